@@ -1,7 +1,7 @@
 //! Mounts as the kernel sees them, and the control files that break a hung one.
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Once;
 
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
@@ -31,20 +31,32 @@ pub fn mounted(path: &Path) -> Option<MountLine> {
     Some(MountLine { minor, kind, options })
 }
 
-/// Ends the connection of the FUSE mount at `path`: whoever waits for its daemon gets an error.
-pub fn abort(path: &Path) {
+/// The control files of the FUSE mount at `path`.
+fn control(path: &Path) -> Option<PathBuf> {
     static CONTROL: Once = Once::new();
-    let Some(line) = mounted(path).filter(|line| line.kind.starts_with("fuse")) else { return };
+    let line = mounted(path).filter(|line| line.kind.starts_with("fuse"))?;
     CONTROL.call_once(|| {
         let empty = std::fs::read_dir(CONNECTIONS).is_ok_and(|mut d| d.next().is_none());
         if empty {
             let none = None::<&str>;
-            // Without the control files, killing the daemon has to do.
+            // Who needs the files notices that they are missing.
             let _ = mount(Some("fusectl"), CONNECTIONS, Some("fusectl"), MsFlags::empty(), none);
         }
     });
-    // Gone in the meantime is as good.
-    let _ = std::fs::write(format!("{CONNECTIONS}/{}/abort", line.minor), b"1");
+    Some(Path::new(CONNECTIONS).join(line.minor.to_string()))
+}
+
+/// Ends the connection of the FUSE mount at `path`: whoever waits for its daemon gets an error.
+pub fn abort(path: &Path) {
+    let Some(control) = control(path) else { return };
+    // Gone in the meantime is as good; without the file, killing the daemon has to do.
+    let _ = std::fs::write(control.join("abort"), b"1");
+}
+
+/// Whether its daemon has answered all requests, also those that no program waits for.
+pub fn is_idle(path: &Path) -> bool {
+    let waiting = control(path).expect("a FUSE mount").join("waiting");
+    std::fs::read_to_string(waiting).expect("fusectl is mounted").trim() == "0"
 }
 
 /// Takes the mount away from the tree at once, whatever state it is in.

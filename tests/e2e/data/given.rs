@@ -3,7 +3,7 @@
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
-use dfs_tests::{sizes, sys, wait, world};
+use dfs_tests::{fusectl, sizes, sys, wait, world};
 use nix::libc;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -84,6 +84,8 @@ fn pages_given_at_an_open_are_read_while_the_daemon_is_stopped() {
             written.write_all(&vec![7; length]).unwrap();
             written.sync_all().unwrap();
             drop(written);
+            // Only the first handle brings pages, and the end of this one follows close(2).
+            wait::until_true(LIMIT, "the writer is gone", || fusectl::is_idle(mount.path()));
             let file = File::open(&path).unwrap();
             let daemon = mount.daemon();
             daemon.stop();
