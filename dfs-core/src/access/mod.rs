@@ -2,12 +2,14 @@
 //! Permissions; Linux inode(7), capabilities(7), acl(5)).
 
 mod acl;
+mod openers;
 mod owners;
 mod privilege;
 mod reach;
 mod speaker;
 
 pub use acl::{Acl, Entry, Tag};
+pub use openers::Openers;
 pub use owners::Owners;
 pub use privilege::{Privilege, Privileges, Realm};
 pub use reach::Reach;
@@ -46,13 +48,22 @@ pub struct Credentials {
     pub privileges: Privileges,
     /// How far it gets.
     pub reach: Reach,
+    /// For whom else its client speaks.
+    pub openers: Openers,
 }
 
 impl Credentials {
     /// A user with the privileges that users have: the superuser all, others none.
     pub fn new(uid: u32, gid: u32, groups: Vec<u32>) -> Credentials {
         let privileges = Privileges::of_user(uid);
-        Credentials { uid, gid, groups, privileges, reach: Reach::default() }
+        Credentials {
+            uid,
+            gid,
+            groups,
+            privileges,
+            reach: Reach::default(),
+            openers: Openers::Anybody,
+        }
     }
 
     /// The superuser.
@@ -71,7 +82,12 @@ impl Credentials {
             0 => Credentials::nobody(),
             uid => Credentials::new(uid, self.gid, self.groups),
         };
-        Credentials { reach: self.reach, ..who }
+        Credentials { reach: self.reach, openers: self.openers, ..who }
+    }
+
+    /// Whether its client may have the content of every file.
+    pub fn reads_all(&self) -> bool {
+        self.reach.is_whole() && self.openers == Openers::Anybody
     }
 
     /// Whether the caller may do what concerns more than one inode.

@@ -9,14 +9,12 @@ pub struct Reach {
     pub root: Ino,
     /// He changes nothing.
     pub read_only: bool,
-    /// What his client says it has checked when he opened a file counts.
-    pub trusted: bool,
 }
 
 impl Default for Reach {
     /// Everything.
     fn default() -> Reach {
-        Reach { root: Ino::ROOT, read_only: false, trusted: true }
+        Reach { root: Ino::ROOT, read_only: false }
     }
 }
 

@@ -1,6 +1,7 @@
 //! As whom a client may act.
 
-use super::{Credentials, Reach};
+use super::{Credentials, Openers, Reach};
+use std::sync::Arc;
 
 /// Who speaks over a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,13 +17,12 @@ pub enum Speaker {
 impl Speaker {
     /// Who acts when `stated` is said to.
     pub fn admit(&self, stated: Credentials, reach: Reach) -> Credentials {
-        let who = match self {
-            Speaker::Everybody => stated,
-            Speaker::Users => stated.squashed(),
-            Speaker::One(who) => who.clone(),
+        let (who, openers) = match self {
+            Speaker::Everybody => (stated, Openers::Anybody),
+            Speaker::Users => (stated.squashed(), Openers::AllButRoot),
+            Speaker::One(who) => (who.clone(), Openers::Among(Arc::default())),
         };
-        let trusted = !matches!(self, Speaker::One(_));
-        Credentials { reach: Reach { trusted, ..reach }, ..who }
+        Credentials { reach, openers, ..who }
     }
 }
 
@@ -43,10 +43,10 @@ mod tests {
             (&alice, 0, 1000),
             (&alice, 5, 1000),
         ];
-        let reach = Reach { root: Ino(9), read_only: true, trusted: true };
+        let reach = Reach { root: Ino(9), read_only: true };
         for (speaker, stated, acts) in cases {
             let who = speaker.admit(user(stated), reach);
-            let reach = Reach { trusted: *speaker != alice, ..reach };
+            assert_eq!(who.openers == Openers::Anybody, *speaker == Speaker::Everybody);
             assert_eq!((who.uid, who.reach), (acts, reach), "{speaker:?} {stated}");
         }
         assert_eq!(alice.admit(user(0), reach).privileges, user(1000).privileges);

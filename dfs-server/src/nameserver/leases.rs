@@ -88,10 +88,8 @@ impl NameServer {
         if wish.mode == Mode::Write {
             self.may_change(caller)?;
         }
-        if !cx.has_opened(&attr, wish.opened) {
-            let mask = if wish.mode == Mode::Write { WRITE } else { READ };
-            resolve::demand(&cx, &*self.store, &attr, mask)?;
-        }
+        let want = if wish.mode == Mode::Write { WRITE } else { READ };
+        resolve::demand_open(&cx, &*self.store, &attr, want, wish.opened)?;
         resolve::demand_file(&attr)?;
         self.lock().admit(self.clock.now(), caller)?;
         let grant = self.wait_for(caller, wish).await?;
@@ -214,9 +212,7 @@ impl NameServer {
         self.may_change(caller)?;
         self.reaches(caller, ino)?;
         let attr = resolve::attr(&*self.store, ino)?;
-        if !self.context(caller).has_opened(&attr, true) {
-            resolve::demand(&self.context(caller), &*self.store, &attr, WRITE)?;
-        }
+        resolve::demand_open(&self.context(caller), &*self.store, &attr, WRITE, true)?;
         if attr.content_ver != base_ver && !planted(Fault::NoBaseCheck) {
             let text = format!("inode {ino} moved on from version {base_ver}");
             return Err(FsError::new(Code::Fenced, text));

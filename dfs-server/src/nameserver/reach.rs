@@ -7,7 +7,8 @@
 use super::content::objects_of;
 use super::resolve::{self, Context};
 use super::{Caller, NameServer};
-use dfs_core::access::Credentials;
+use crate::metastore::Inode;
+use dfs_core::access::{Credentials, Openers, WRITE};
 use dfs_core::attr::Kind;
 use dfs_core::extent::ObjectName;
 use dfs_core::name::Name;
@@ -41,16 +42,46 @@ impl NameServer {
     /// Whether the caller may read an object for the file `ino`. Files that were copied share objects.
     pub fn may_fetch(&self, caller: &Caller, ino: Ino, name: ObjectName) -> Result<()> {
         self.may_read(caller)?;
-        if caller.who.reach.is_whole() && caller.who.reach.trusted {
+        if caller.who.reads_all() {
             return Ok(());
         }
-        self.reaches(caller, ino)?;
-        let attr = resolve::attr(&*self.store, ino)?;
-        resolve::demand_content(&self.context(caller), &*self.store, &attr, true)?;
-        if name.ino == ino || objects_of(&*self.store, ino)?.contains(&name) {
+        let has_content = |ino| {
+            self.reaches(caller, ino)?;
+            let attr = resolve::attr(&*self.store, ino)?;
+            resolve::demand_content(&self.context(caller), &*self.store, &attr, true)
+        };
+        has_content(ino)?;
+        let reads_origin = name.ino == ino || has_content(name.ino).is_ok();
+        if reads_origin || objects_of(&*self.store, ino)?.contains(&name) {
             return Ok(());
         }
         Err(FsError::new(Code::Stale, format!("{name:?} is no object of inode {ino}")))
+    }
+
+    /// Whether an earlier start of the server could have given the caller a lease to `write` an inode, or else one to
+    /// read it, or a lock. Nothing is noted of these, and a lease is all that a commit needs.
+    pub(super) fn could_hold(&self, caller: &Caller, ino: Ino, write: bool) -> Result<bool> {
+        if write && caller.who.reach.read_only {
+            return Ok(false);
+        }
+        if caller.who.reads_all() {
+            return Ok(true);
+        }
+        let Some(Inode { attr, .. }) = self.store.inode(ino)? else {
+            // Made in a directory of its own, and not told yet.
+            return Ok(caller.who.openers == Openers::Anybody && ino < self.first_ino);
+        };
+        // Where a file without names was nobody knows.
+        let reached = if attr.nlink == 0 { Ok(()) } else { self.reaches(caller, ino) };
+        let cx = self.context(caller);
+        let permitted = reached.and_then(|()| match write {
+            true => resolve::demand_open(&cx, &*self.store, &attr, WRITE, true),
+            false => resolve::demand_content(&cx, &*self.store, &attr, true),
+        });
+        match permitted {
+            Err(error) if matches!(error.code, Code::Stale | Code::AccessDenied) => Ok(false),
+            other => other.map(|()| true),
+        }
     }
 
     /// Whether the identity of a session's client begins so.

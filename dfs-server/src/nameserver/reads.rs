@@ -181,7 +181,11 @@ impl NameServer {
                 let (before, xattrs) = resolve::xattrs(&*self.store, ino)?;
                 let after = resolve::attr(&*self.store, ino)?;
                 if before.attr_ver == after.attr_ver {
+                    let all = xattrs.len();
                     let xattrs = self.shown(caller, &after, xattrs)?;
+                    // A part is not to be kept: another user may come to the client, who may read all.
+                    let promised =
+                        Promised { attr: promised.attr && xattrs.len() == all, ..promised };
                     return Ok(((after, xattrs), promised));
                 }
             }
@@ -194,7 +198,9 @@ impl NameServer {
     /// itself.
     fn shown(&self, caller: &Caller, attr: &Attr, mut xattrs: Xattrs) -> Result<Xattrs> {
         let cx = self.context(caller);
-        if !caller.who.reach.trusted && !resolve::permits(&cx, &*self.store, attr, READ)? {
+        if !resolve::could_open(&cx, &*self.store, attr, READ)?
+            && !resolve::permits(&cx, &*self.store, attr, READ)?
+        {
             xattrs.retain(|(name, _)| !name.starts_with(b"user."));
         }
         Ok(xattrs)

@@ -1,6 +1,6 @@
 //! Restating after a restart what a session held before it (PROTOCOL 2.5).
 //!
-//! A session is believed, within bounds: what could not have been given before this server started,
+//! A session is believed, within bounds: what could not have been given to it before this server started,
 //! what others hold, and more than anybody may hold is refused or passed over.
 
 use super::machines::Machines;
@@ -19,18 +19,28 @@ impl NameServer {
     pub fn reclaim(&self, caller: &Caller, req: v1::ReclaimReq) -> Result<v1::ReclaimRep> {
         self.check_meant(req.leader_epoch)?;
         let (now, sid) = (self.clock.now(), caller.sid);
-        let undone = req.grants.iter().map(|claim| self.is_undone(claim));
-        let undone = undone.collect::<Result<Vec<bool>>>()?;
-        let mut machines = self.lock();
-        machines.sessions.check_reclaim(sid, caller.epoch)?;
-        let mut refused = Vec::new();
-        for (claim, undone) in req.grants.iter().zip(undone) {
-            refused.extend(match undone {
-                true => Some(lost_grant(claim)),
-                false => self.reclaim_grant(&mut machines, now, sid, claim).err(),
-            });
+        let (mut grants, mut locks, mut refused) = (Vec::new(), Vec::new(), Vec::new());
+        for claim in req.grants {
+            match self.could_hold(caller, ino_from(claim.ino), claim.write)?
+                && !self.is_undone(&claim)?
+            {
+                true => grants.push(claim),
+                false => refused.push(lost_grant(&claim)),
+            }
         }
         for claim in req.locks {
+            let ino = ino_from(claim.ino);
+            match self.could_hold(caller, ino, false)? {
+                true => locks.push(claim),
+                false => refused.push(LostItem::Locks { ino }),
+            }
+        }
+        let mut machines = self.lock();
+        machines.sessions.check_reclaim(sid, caller.epoch)?;
+        for claim in grants {
+            refused.extend(self.reclaim_grant(&mut machines, now, sid, &claim).err());
+        }
+        for claim in locks {
             refused.extend(reclaim_lock(&mut machines, now, sid, &claim).err());
         }
         for item in &refused {

@@ -173,6 +173,9 @@ impl NameServer {
     /// The grant of a new file: the one that was drawn for it (true), or that its maker has already.
     /// `left_in`: an earlier daemon made it in this directory.
     fn grant_to_maker(&self, caller: &Caller, guard: Guard, left_in: Option<Ino>) -> Result<bool> {
+        if guard.ino < self.first_ino && !self.could_hold(caller, guard.ino, true)? {
+            return Err(not_drawn(caller.sid, guard.ino));
+        }
         let now = self.clock.now();
         let mut machines = self.lock();
         machines.sessions.check(caller.sid, caller.epoch, now)?;

@@ -8,6 +8,7 @@ mod site;
 mod stores;
 mod wire;
 
+use dfs_proto::v1::{ReclaimGrant, ReclaimLock, ReclaimRep, ReclaimReq};
 use harness::run;
 use prost::Message;
 use rows::{Scene, Session, ask};
@@ -103,6 +104,46 @@ fn nobody_gets_or_changes_what_is_not_his() {
             }
         }
         assert!(wrong.is_empty(), "{wrong:#?}");
+    });
+}
+
+#[test]
+fn regression_nobody_restates_after_a_restart_what_he_could_not_have_had() {
+    run(async {
+        let site = Site::start().await;
+        let (ino, mut all) = (Scene::new(&site).await.file, Vec::new());
+        for (whom, rights, mark) in rows::WHO.into_iter().chain([("owner", &["--root"][..], 'o')]) {
+            let (certificate, key) = site.certified(whom, rights).await;
+            let wire =
+                Wire(site.connect(Some((certificate.clone(), key.clone_key()))).await.unwrap());
+            all.push((whom, mark, (certificate, key), Session::new(&wire).await));
+        }
+        let site = site.restart().await;
+        for (whom, mark, certified, session) in all {
+            let wire = Wire(site.connect(Some(certified)).await.unwrap());
+            let lease = |ino, n| ReclaimGrant {
+                ino,
+                grant: n,
+                fence: n,
+                write: true,
+                ..Default::default()
+            };
+            let request = ReclaimReq {
+                caller: session.caller(&methods()[0]),
+                // The second one would be that of a file that somebody makes later.
+                grants: vec![lease(ino, 1), lease(1 << 40, 2)],
+                locks: vec![ReclaimLock { ino, owner: 1, end: 9, ..Default::default() }],
+                ..Default::default()
+            };
+            let reply: ReclaimRep =
+                rows::done(&wire, "dfs.v1.Session.Reclaim", wire::bytes(request)).await;
+            let lost = match mark {
+                'o' => 0,
+                'r' => 2,
+                _ => 3,
+            };
+            assert_eq!(reply.lost.len(), lost, "{whom}: {reply:?}");
+        }
     });
 }
 

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use dfs_proto::v1::*;
 use protox::prost_reflect::MethodDescriptor;
 
-/// Members, their rights, and the letter in the rows: another user; a machine in the directory beside; a
-/// machine that changes nothing. None is an operator.
-pub const WHO: [(&str, &[&str], char); 3] = [
+/// Members, their rights, and the letter in the rows: other users than the owner, alone or on a machine
+/// without its superuser; a machine in the directory beside; a machine that changes nothing. None is an operator.
+pub const WHO: [(&str, &[&str], char); 4] = [
     ("other-user", &["--as", "daemon"], 'u'),
+    ("host", &["--host"], 'u'),
     ("beside", &["--root", "--path", "/beside"], 'b'),
     ("reader", &["--root", "--read-only"], 'r'),
 ];
@@ -19,7 +20,8 @@ pub const WHO: [(&str, &[&str], char); 3] = [
 pub struct Scene {
     operator: Wire,
     dir: u64,
-    file: u64,
+    /// The file.
+    pub file: u64,
     /// Its content.
     pub object: ObjectName,
     version: u64,

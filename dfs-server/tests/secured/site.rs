@@ -27,7 +27,7 @@ pub type Certified = (CertificateDer<'static>, PrivatePkcs8KeyDer<'static>);
 
 /// The server and its folder.
 pub struct Site {
-    _process: Process,
+    process: Process,
     stores: Vec<(Process, String)>,
     folder: tempfile::TempDir,
     /// `HOST:PORT`
@@ -97,7 +97,16 @@ impl Site {
         let (process, running) = Process::start_with(Path::new(&data), args);
         let address = running.url.trim_start_matches("http://").to_owned();
         until_it_listens(&address).await;
-        Site { _process: process, stores: Vec::new(), folder, address, data }
+        Site { process, stores: Vec::new(), folder, address, data }
+    }
+
+    /// Kills a server that is alone, and starts it at another address.
+    pub async fn restart(self) -> Site {
+        self.process.kill();
+        let (process, running) = Process::start(Path::new(&self.data));
+        let address = running.url.trim_start_matches("http://").to_owned();
+        until_it_listens(&address).await;
+        Site { process, address, ..self }
     }
 
     /// Invites somebody.

@@ -21,7 +21,7 @@ pub(super) fn permit(
     set: &SetAttr,
     opened: bool,
 ) -> Result<()> {
-    let opened = cx.has_opened(attr, opened);
+    let opened = opened && resolve::could_open(cx, view, attr, WRITE)?;
     let demand_write = || resolve::demand(cx, view, attr, WRITE);
     let owner = cx.who.owns(attr);
     let refuse = |what: &str| {

@@ -55,13 +55,8 @@ impl CloneRange {
     fn permit(&self, cx: &Context<'_>, view: &dyn Read, src: &Inode, dst: &Inode) -> Result<()> {
         resolve::demand_file(&src.attr)?;
         resolve::demand_file(&dst.attr)?;
-        if !cx.has_opened(&src.attr, self.opened) {
-            resolve::demand(cx, view, &src.attr, READ)?;
-        }
-        match cx.has_opened(&dst.attr, self.opened) {
-            true => Ok(()),
-            false => resolve::demand(cx, view, &dst.attr, WRITE),
-        }
+        resolve::demand_open(cx, view, &src.attr, READ, self.opened)?;
+        resolve::demand_open(cx, view, &dst.attr, WRITE, self.opened)
     }
 }
 

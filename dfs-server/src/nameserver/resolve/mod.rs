@@ -17,7 +17,9 @@ pub use list::{Page, list};
 pub use place::{Place, no_directory};
 
 use crate::metastore::{Inode, Read};
-use dfs_core::access::{self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials, EXEC, READ, WRITE};
+use dfs_core::access::{
+    self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials, EXEC, Openers, READ, WRITE,
+};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -28,14 +30,6 @@ pub struct Context<'a> {
     pub who: &'a Credentials,
     /// Key of the directory cookies.
     pub cookie_key: &'a [u8; 16],
-}
-
-impl Context<'_> {
-    /// Whether it counts that a permission was checked when the handle was `opened`. The client of a single
-    /// user is not believed, but the owner always may, as with NFS: he could give himself the permission.
-    pub fn has_opened(&self, attr: &Attr, opened: bool) -> bool {
-        opened && (self.who.reach.trusted || self.who.uid == attr.uid)
-    }
 }
 
 /// Extended attributes, name and value, by name.
@@ -112,10 +106,35 @@ pub fn demand(cx: &Context<'_>, view: &dyn Read, attr: &Attr, mask: u32) -> Resu
     Err(FsError::new(Code::AccessDenied, text))
 }
 
-/// `AccessDenied` unless the caller may have the content of a file, to read or to write on: a client has
-/// files as a whole. `opened`: as in [`Context::has_opened`].
+/// Whether the client of the caller is believed that the file was opened with one of the permissions `any`. That of
+/// the owner always is, as with NFS.
+pub fn could_open(cx: &Context<'_>, view: &dyn Read, attr: &Attr, any: u32) -> Result<bool> {
+    if cx.who.openers == Openers::Anybody || cx.who.uid == attr.uid {
+        return Ok(true);
+    }
+    Ok(cx.who.openers.could_open(attr, acl(view, attr)?.as_ref(), any))
+}
+
+/// As [`demand`] for one permission, which the client says it has checked if the file is `opened`.
+pub fn demand_open(
+    cx: &Context<'_>,
+    view: &dyn Read,
+    attr: &Attr,
+    want: u32,
+    opened: bool,
+) -> Result<()> {
+    if opened && could_open(cx, view, attr, want)? {
+        return Ok(());
+    }
+    demand(cx, view, attr, want)
+}
+
+/// `AccessDenied` unless the caller may have the content of a file, whatever it is `opened` for: a client has
+/// files as a whole.
 pub fn demand_content(cx: &Context<'_>, view: &dyn Read, attr: &Attr, opened: bool) -> Result<()> {
-    if cx.has_opened(attr, opened) || opened && permits(cx, view, attr, WRITE)? {
+    if opened
+        && (could_open(cx, view, attr, READ | WRITE | EXEC)? || permits(cx, view, attr, WRITE)?)
+    {
         return Ok(());
     }
     demand(cx, view, attr, READ)
