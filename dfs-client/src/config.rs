@@ -108,6 +108,8 @@ pub struct Config {
     pub cache_bytes: u64,
     /// Refuse every change with EROFS.
     pub read_only: bool,
+    /// Each user acts by his own Kerberos ticket, and is nobody without one.
+    pub multiuser: bool,
     /// What to do while the server does not answer.
     pub patience: Patience,
     /// What open readers see.

@@ -184,6 +184,12 @@ pub const LOCKS_PER_SESSION: usize = 65_536;
 pub const CAPABILITY_TERM: Duration = Duration::from_secs(60);
 /// A client keeps so many; more, and it asks for them anew.
 pub const CAPABILITIES_MAX: usize = 4096;
+/// So often a `multiuser` mount shows the ticket of a user anew: it may be a newer one, or gone.
+pub const TICKET_SHOWN_EVERY: Duration = Duration::from_secs(60);
+/// A thread that had no ticket is nobody for so long before its ticket is looked for again.
+pub const TICKET_MISSED_FOR: Duration = Duration::from_secs(1);
+/// Longest wait for the program that shows a ticket or looks at one.
+pub const TICKET_WAIT_MAX: Duration = Duration::from_secs(20);
 /// Oldest protocol number this program speaks.
 pub const PROTOCOL_MIN: u32 = 1;
 /// Newest protocol number this program speaks.

@@ -89,6 +89,9 @@ fn serve(
     let _inside = runtime.enter();
     let notifier = Notifier::new(Threads::Many);
     runtime.block_on(enter(args))?;
+    if options.multiuser {
+        runtime.block_on(check_multiuser(&args.source.server))?;
+    }
     let vfs = start_client(&runtime, client_config(args, &mountpoint, place), notifier.clone())?;
     let ending = Arc::new(Ending::new((vfs, notifier, runtime), lock, mountpoint.clone()));
 
@@ -184,6 +187,18 @@ async fn enter(args: &MountArgs) -> Result<()> {
     Ok(())
 }
 
+/// Refuses a mount on which everybody would be nobody.
+async fn check_multiuser(server: &Address) -> Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        return Err(Failure::usage(
+            "option 'multiuser' is for root, who can show the tickets of others",
+        ));
+    }
+    reach::server(server).await?;
+    let checked = transport::Introducer::new(server).check().await;
+    checked.map_err(|e| Failure::mount(format!("option 'multiuser': {}", e.message)))
+}
+
 /// Connects to the server.
 fn start_client(runtime: &Handle, config: Config, notifier: Arc<Notifier>) -> Result<Arc<Vfs>> {
     let server = config.server.to_string();
@@ -240,6 +255,7 @@ fn client_config(args: &MountArgs, mountpoint: &Path, place: &Place) -> Config {
         cache_dir: place.cache.clone(),
         cache_bytes: place.cache_bytes,
         read_only: options.read_only,
+        multiuser: options.multiuser,
         patience: options.patience,
         strict: options.strict,
         reads: options.reads,

@@ -47,6 +47,7 @@ Access:
   oracle=zookeeper[/PATH]
                          the source names ZooKeeper (zk1,zk2,zk3:/), which knows the server that leads
   sec=krb5               show the server the Kerberos ticket of who mounts, as `dfs login --krb5` does
+  multiuser              each user acts by his own Kerberos ticket, and is nobody without one
   dev, suid, exec        as in mount(8) (default for root; users get nodev,nosuid)
 
 Waiting:

@@ -31,6 +31,8 @@ pub struct Options {
     pub oracle: Option<String>,
     /// `sec=krb5`: this machine shows a Kerberos ticket.
     pub ticket: bool,
+    /// `multiuser`: each user acts by his own ticket.
+    pub multiuser: bool,
     /// `mode=close|strict`.
     pub strict: bool,
     /// `reads=follow|snapshot`.
@@ -87,6 +89,7 @@ impl Default for Options {
             reads: Reads::Follow,
             rdwr_lease: RdwrLease::Try,
             rwlock: false,
+            multiuser: false,
             passthrough: true,
             lease_wait: LEASE_WAIT_MAX,
             allow_other: None,
@@ -107,6 +110,7 @@ impl Options {
             ("cache", self.cache == other.cache),
             ("cache_size", self.cache_bytes == other.cache_bytes),
             ("hard or soft", self.patience == other.patience),
+            ("multiuser", self.multiuser == other.multiuser),
             ("mode", self.strict == other.strict),
             ("reads", self.reads == other.reads),
             ("rdwr_lease", self.rdwr_lease == other.rdwr_lease),

@@ -1,6 +1,8 @@
 //! What `/proc/TID` tells about a thread: who it is and its signals (proc(5)).
 
 use dfs_core::range::Range;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 
 /// SIGKILL, which cannot be blocked or ignored.
@@ -92,6 +94,16 @@ impl Identity {
             capabilities: u64::from_str_radix(capabilities, 16).unwrap_or_default(),
         }
     }
+}
+
+/// A variable of the environment that a thread was started with, if the user `uid` has started it: that of a
+/// set-user-id program is the word of somebody else.
+pub fn variable(tid: u32, uid: u32, name: &str) -> Option<OsString> {
+    let real: u32 = field(&read(tid)?, "Uid:")?.split_ascii_whitespace().next()?.parse().ok()?;
+    let all = std::fs::read(format!("/proc/{tid}/environ")).ok().filter(|_| real == uid)?;
+    let mut all = all.split(|byte| *byte == 0);
+    let value = all.find_map(|one| one.strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
+    Some(OsStr::from_bytes(value).to_owned())
 }
 
 /// Which user namespace a thread is in; `None` if it is gone or hidden.

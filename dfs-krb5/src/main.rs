@@ -5,6 +5,7 @@
 
 use dfs_core::hex;
 use dfs_krb5::{Acceptor, Answer, Binding, Initiator, Step, default_realm, local_user};
+use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::UNIX_EPOCH;
@@ -13,6 +14,7 @@ const HELP: &str = "\
 Show or look at a Kerberos ticket, for dfs and dfs-server
 
 Usage: dfs-krb5 initiate HOST --binding HEX   Prints a token, reads the answer, and succeeds if it is the host's
+           --as UID GID                       With the rights and the ticket of that user; for root
        dfs-krb5 accept --binding HEX          Reads a token, prints PRINCIPAL USER UNTIL ANSWER
        dfs-krb5 accept --http                 The same for one that came over HTTP
 ";
@@ -22,6 +24,9 @@ fn main() -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match args[..] {
         ["initiate", host, "--binding", binding] => initiate(host, binding),
+        ["initiate", host, "--binding", binding, "--as", uid, gid] => {
+            become_user(uid, gid).and_then(|()| initiate(host, binding))
+        }
         ["accept", "--binding", binding] => bytes(binding)
             .and_then(|binding| accept(Acceptor::new(None, &Binding::exporter(&binding)))),
         ["accept", "--http"] => accept(Acceptor::http(None, None)),
@@ -49,6 +54,14 @@ fn explained(error: dfs_krb5::Error) -> String {
         Some(hint) => format!("{error}: {hint}"),
         None => error.to_string(),
     }
+}
+
+/// For good: a user says himself where his ticket is, and must not get at that of another one so.
+fn become_user(uid: &str, gid: &str) -> Result<(), String> {
+    let number = |text: &str| text.parse().map_err(|_| format!("'{text}' is no number"));
+    let (uid, gid) = (Uid::from_raw(number(uid)?), Gid::from_raw(number(gid)?));
+    let became = setgroups(&[]).and_then(|()| setgid(gid)).and_then(|()| setuid(uid));
+    became.map_err(|error| format!("cannot act as user {uid}: {error}"))
 }
 
 fn initiate(host: &str, binding: &str) -> Result<(), String> {

@@ -127,6 +127,7 @@ fn config(source: &Source, cache: &Path) -> Config {
         reads: Reads::Snapshot,
         rdwr_lease: RdwrLease::Open,
         rwlock: false,
+        multiuser: false,
         passthrough: false,
         lease_wait: PATIENCE,
         threads: Threads::Many,

@@ -18,7 +18,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const NAME: &str = "name";
 const AUTHORITY: &str = "authority.crt";
@@ -49,7 +49,12 @@ pub struct Identity {
 impl Identity {
     /// Whether the certificate has ended.
     pub fn is_over(&self, now: SystemTime) -> Result<bool> {
-        Ok(seconds(now) >= self.lifetime()?.1)
+        Ok(self.left(now)?.is_zero())
+    }
+
+    /// For how long the certificate still counts.
+    pub fn left(&self, now: SystemTime) -> Result<Duration> {
+        Ok(Duration::from_secs((self.lifetime()?.1 - seconds(now)).try_into().unwrap_or(0)))
     }
 
     /// Whether it is time for a new certificate, which the server gives: a third of the present one's lifetime

@@ -19,7 +19,7 @@ pub use invitation::{Invitation, Secret};
 pub use key::Key;
 pub use pin::{Pin, digest};
 pub use seal::{Seal, opened};
-pub use ticket::{Shown, Ticket};
+pub use ticket::{Bearer, Shown, Ticket};
 
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider};

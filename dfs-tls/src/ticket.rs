@@ -1,8 +1,12 @@
 //! Kerberos tickets. The program `dfs-krb5` shows them and looks at them: what strangers send is read by the
 //! libraries of the machine, and not in a process that has files. Calls wait for it.
 
+use dfs_core::limits::TICKET_WAIT_MAX;
 use dfs_core::{Code, FsError, Result, hex};
-use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::ffi::OsString;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -25,12 +29,12 @@ pub struct Shown {
 impl Shown {
     /// Looks at what a client showed over a connection with this binding.
     pub fn by(token: &[u8], binding: &[u8]) -> Result<Shown> {
-        Shown::to(End::start(&["accept", "--binding", &hex::encode(binding)])?, token)
+        Shown::to(End::start(&["accept", "--binding", &hex::encode(binding)], None)?, token)
     }
 
     /// Looks at what came in `Authorization: Negotiate` of HTTP (RFC 4559), which names no connection.
     pub fn over_http(token: &[u8]) -> Result<Shown> {
-        Shown::to(End::start(&["accept", "--http"])?, token)
+        Shown::to(End::start(&["accept", "--http"], None)?, token)
     }
 
     fn to(mut end: End, token: &[u8]) -> Result<Shown> {
@@ -52,13 +56,30 @@ impl Shown {
     }
 }
 
-/// The ticket of whoever runs this program, while a server looks at it.
+/// Another user of this machine, who may have a ticket.
+#[derive(Clone, Debug)]
+pub struct Bearer {
+    /// His number.
+    pub uid: u32,
+    /// That of his group.
+    pub gid: u32,
+    /// Where he says it is (`KRB5CCNAME`); none: where Kerberos keeps it by itself.
+    pub cache: Option<OsString>,
+}
+
+/// A ticket, while a server looks at it.
 pub struct Ticket(End);
 
 impl Ticket {
-    /// What to show to the server `host` over a connection with this binding.
-    pub fn show(host: &str, binding: &[u8]) -> Result<(Vec<u8>, Ticket)> {
-        let mut end = End::start(&["initiate", host, "--binding", &hex::encode(binding)])?;
+    /// Fails with `NotSupported` if the program is missing.
+    pub fn is_supported() -> Result<()> {
+        End::start(&["--help"], None)?.succeeded()
+    }
+
+    /// What to show to the server `host` over a connection with this binding: the ticket of a bearer, or else of
+    /// whoever runs this program.
+    pub fn show(host: &str, binding: &[u8], of: Option<&Bearer>) -> Result<(Vec<u8>, Ticket)> {
+        let mut end = End::start(&["initiate", host, "--binding", &hex::encode(binding)], of)?;
         let token = end.hear()?;
         if token.is_empty() {
             end.succeeded()?;
@@ -75,28 +96,44 @@ impl Ticket {
 }
 
 /// One end of an exchange, in a process of its own.
-struct End(Child);
+struct End {
+    process: Child,
+    says: BufReader<UnixStream>,
+    complains: UnixStream,
+}
+
+/// Both ends of what a program writes to. No pipe: those are read without a time limit.
+fn output() -> io::Result<(UnixStream, OwnedFd)> {
+    let (ours, its) = UnixStream::pair()?;
+    ours.set_read_timeout(Some(TICKET_WAIT_MAX))?;
+    Ok((ours, its.into()))
+}
 
 impl End {
-    fn start(args: &[&str]) -> Result<End> {
+    fn start(args: &[&str], bearer: Option<&Bearer>) -> Result<End> {
         let beside = std::env::current_exe().ok().map(|own| own.with_file_name(PROGRAM));
         let program =
             beside.filter(|path| path.is_file()).unwrap_or_else(|| PathBuf::from(PROGRAM));
-        let spawned = Command::new(program)
-            .args(args)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn();
-        spawned.map(End).map_err(|error| match error.kind() {
+        let (says, stdout) = output().map_err(failed)?;
+        let (complains, stderr) = output().map_err(failed)?;
+        let mut command = Command::new(program);
+        command.args(args).stdin(Stdio::piped()).stdout(stdout).stderr(stderr);
+        if let Some(Bearer { uid, gid, cache }) = bearer {
+            command.args(["--as", &uid.to_string(), &gid.to_string()]);
+            // Kerberos looks into his home, which may be on the mount that waits for this.
+            command.env("HOME", "/").env_remove("KRB5_CLIENT_KTNAME").env_remove("KRB5CCNAME");
+            command.envs(cache.iter().map(|cache| ("KRB5CCNAME", cache)));
+        }
+        let process = command.spawn().map_err(|error| match error.kind() {
             ErrorKind::NotFound => FsError::new(Code::NotSupported, "dfs-krb5 is not installed"),
             _ => failed(error),
-        })
+        })?;
+        Ok(End { process, says: BufReader::new(says), complains })
     }
 
     /// Says the last token.
     fn say(&mut self, token: &[u8]) {
-        if let Some(mut stdin) = self.0.stdin.take() {
+        if let Some(mut stdin) = self.process.stdin.take() {
             // It may have ended already: then it says why.
             let _ = writeln!(stdin, "{}", hex::encode(token));
         }
@@ -105,24 +142,18 @@ impl End {
     /// Its next line, empty if it says no more.
     fn hear(&mut self) -> Result<String> {
         let mut line = String::new();
-        if let Some(stdout) = &mut self.0.stdout {
-            // No more than one line comes before it is answered.
-            BufReader::new(stdout).read_line(&mut line).map_err(failed)?;
-        }
+        self.says.read_line(&mut line).map_err(unheard)?;
         Ok(line.trim().into())
     }
 
     /// Waits for its end. Fails with `NotPermitted` and its reason.
     fn succeeded(&mut self) -> Result<()> {
         let mut why = String::new();
-        if let Some(stderr) = &mut self.0.stderr {
-            // Without a reason there is none to tell.
-            let _ = BufReader::new(stderr).read_line(&mut why);
-        }
-        match self.0.wait().map_err(failed)?.success() {
+        self.complains.read_to_string(&mut why).map_err(unheard)?;
+        match self.process.wait().map_err(failed)?.success() {
             true => Ok(()),
             false => {
-                let why = why.trim().trim_start_matches("dfs-krb5: ");
+                let why = why.lines().next().unwrap_or_default().trim_start_matches("dfs-krb5: ");
                 Err(FsError::new(Code::NotPermitted, why))
             }
         }
@@ -132,8 +163,15 @@ impl End {
 impl Drop for End {
     fn drop(&mut self) {
         // It has ended by itself, or nobody wants it to go on.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn unheard(error: io::Error) -> FsError {
+    match error.kind() {
+        ErrorKind::WouldBlock => failed(format_args!("no answer within {TICKET_WAIT_MAX:?}")),
+        _ => failed(error),
     }
 }
 

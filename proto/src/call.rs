@@ -164,6 +164,7 @@ replies!(
     WhoAmIRep,
     CertificateRep,
     TicketRep,
+    IntroduceRep,
     InviteRep,
     MembersRep,
     RevokeRep,

@@ -224,6 +224,7 @@ fn config(name: &str, world: &World) -> Config {
         reads: Reads::Follow,
         rdwr_lease: RdwrLease::Try,
         rwlock: world.rwlock,
+        multiuser: false,
         passthrough: false,
         lease_wait: Duration::from_secs(60),
         threads: machine::THREADS,

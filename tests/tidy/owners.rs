@@ -73,6 +73,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-cli/src/txn/private.rs",
             "dfs-cli/src/sync/eyes.rs",
             "dfs-cli/src/sync/place.rs",
+            "dfs-krb5/src/main.rs",
             "dfs-library/src/client.rs",
             "dfs-pfs/src/lib.rs",
             "sim/src/disk.rs",

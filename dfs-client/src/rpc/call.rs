@@ -146,6 +146,7 @@ impl Rpc {
             epoch: identity.epoch,
             op_id: op.map_or(0, |op| op.id),
             done_below: self.session.ops.done_below(),
+            by_ticket: self.users.is_some(),
             ..convert::credentials_to(who)
         }
     }

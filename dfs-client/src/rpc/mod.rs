@@ -10,9 +10,11 @@ mod listing;
 mod objects;
 mod stores;
 pub mod transaction;
+mod users;
 
 pub(crate) use call::Order;
 pub use listing::Pages;
+pub use users::Asker;
 
 use crate::config::{Config, Patience};
 use crate::metrics::Metrics;
@@ -32,6 +34,8 @@ pub struct Rpc {
     channels: Channels,
     direct: Arc<Direct>,
     stores: Arc<stores::Stores>,
+    /// If each acts by his own ticket.
+    users: Option<Arc<users::Users>>,
     session: Arc<Session>,
     metrics: Arc<Metrics>,
     patience: Patience,
@@ -48,6 +52,7 @@ impl Rpc {
             channels: Channels::new(&config.server)?,
             direct: Arc::new(Direct::new(&config.server, config.threads)),
             stores: Arc::new(stores::Stores::new(config.server.clone())),
+            users: config.multiuser.then(|| Arc::new(users::Users::new(&config.server))),
             session,
             metrics,
             patience: config.patience,

@@ -7,15 +7,15 @@ impl Session {
     /// Whether the server takes the superuser for nobody. The first stream says so, before anything
     /// is cached.
     pub fn root_squash(&self) -> bool {
-        self.state().root_squash
+        self.multiuser || self.state().root_squash
     }
 
     /// The user of the server that all calls act as, whoever makes them.
     pub fn acts_as(&self) -> Option<Credentials> {
-        self.state().acts_as.clone()
+        self.state().acts_as.clone().filter(|_| !self.multiuser)
     }
 
-    /// A caller as the server takes him.
+    /// A caller as the server takes him, unless each has a ticket of his own.
     pub fn seen_by_the_server(&self, who: Credentials) -> Credentials {
         let state = self.state();
         match &state.acts_as {

@@ -1,6 +1,6 @@
 //! Certificates: the first one for an invitation, and a new one before the last one ends.
 
-use super::connector::{over, reach, reason};
+use super::connector::{over, reach_one, reason};
 use crate::config::Address;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
@@ -21,6 +21,8 @@ use tonic::{Response, Status};
 const ANSWER: Duration = Duration::from_secs(10);
 /// How often a mount looks whether its certificate is due.
 const LOOK: Duration = Duration::from_secs(3600);
+/// The same when it is about to end, or has ended.
+const LOOK_SOON: Duration = Duration::from_secs(10);
 
 /// Uses an invitation at `server`, as `HOST:PORT`, and stores who one is there from now on; the name. With
 /// `first` nothing is done if that is known already and still counts.
@@ -39,7 +41,8 @@ pub async fn join(server: &str, invitation: &Invitation, first: bool) -> Result<
     let key = place.key()?;
     let (secret, request) = (invitation.secret.0.to_vec().into(), key.request()?.into());
     let request = JoinReq { secret, request, store: false };
-    let (channel, _) = Box::pin(open(server, Connector::invited(invitation.pin)?)).await?;
+    let Opened { channel, .. } =
+        Box::pin(open(server, Connector::invited(invitation.pin)?)).await?;
     let joined = answer(AuthClient::new(channel).join(request)).await?;
     let identity = identity(key, &joined)?;
     if Pin::of(&identity.authority) != invitation.pin {
@@ -79,7 +82,7 @@ pub async fn present(server: &str, files: &Files) -> Result<String> {
 }
 
 async fn who_am_i(server: &str, identity: &Identity) -> Result<WhoAmIRep> {
-    let (channel, _) = Box::pin(open(server, Connector::of(identity)?)).await?;
+    let Opened { channel, .. } = Box::pin(open(server, Connector::of(identity)?)).await?;
     answer(AuthClient::new(channel).who_am_i(WhoAmIReq {})).await
 }
 
@@ -99,9 +102,8 @@ async fn is_refused(server: &str, identity: &Identity) -> Result<bool> {
 /// Errors: `Unavailable` if nobody answers, `NotPermitted` without a good ticket or if another server answers,
 /// `NotSupported` without the program.
 pub async fn ticket(server: &str) -> Result<String> {
-    let (channel, binding) = Box::pin(open(server, Connector::unproven()?)).await?;
-    let host = host(server).to_owned();
-    let (token, ticket) = beside(move || Ticket::show(&host, &binding)).await?;
+    let Opened { channel, host, binding } = Box::pin(open(server, Connector::unproven()?)).await?;
+    let (token, ticket) = beside(move || Ticket::show(&host, &binding, None)).await?;
     let changing = change().await?;
     let place = changing.place(server)?;
     let key = place.key()?;
@@ -121,7 +123,9 @@ fn host(server: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-async fn beside<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub(crate) async fn beside<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|error| FsError::new(Code::Io, error.to_string()))?
 }
@@ -129,10 +133,7 @@ async fn beside<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'st
 /// Gets a new certificate for `server` if there is one that is due; whether it did. Later connections use it.
 pub async fn renew(server: &str) -> Result<bool> {
     let due = |identity: Option<Identity>| match identity {
-        Some(identity) => {
-            let now = SystemTime::now();
-            Ok((identity.is_due(now)? && !identity.is_over(now)?).then_some(identity))
-        }
+        Some(identity) => Ok(identity.is_due(SystemTime::now())?.then_some(identity)),
         None => Ok::<_, FsError>(None),
     };
     if due(Identities::of_caller().find(server)?)?.is_none() {
@@ -142,9 +143,18 @@ pub async fn renew(server: &str) -> Result<bool> {
     // Somebody else may have been faster, or it is not this user's.
     let place = changing.place(server)?;
     let Some(identity) = due(place.find()?)? else { return Ok(false) };
-    let request = RenewReq { request: identity.key.request()?.into() };
-    let (channel, _) = Box::pin(open(server, Connector::of(&identity)?)).await?;
-    let renewed = match answer(AuthClient::new(channel).renew(request)).await {
+    let renewed = async {
+        if identity.is_over(SystemTime::now())? {
+            return Err(FsError::new(
+                Code::NotPermitted,
+                "it has ended: `kinit`, or a new invitation",
+            ));
+        }
+        let request = RenewReq { request: identity.key.request()?.into() };
+        let Opened { channel, .. } = Box::pin(open(server, Connector::of(&identity)?)).await?;
+        answer(AuthClient::new(channel).renew(request)).await
+    };
+    let renewed = match renewed.await {
         // It was given for a Kerberos ticket, and there may be a newer one.
         Err(error) if error.code == Code::NotPermitted => {
             drop(changing);
@@ -167,7 +177,9 @@ pub async fn keep(server: &Address) {
             Ok(false) => {}
             Err(error) => tracing::warn!(%error, server, "the certificate was not renewed"),
         }
-        tokio::time::sleep(LOOK).await;
+        let identity = Identities::of_caller().find(server).ok().flatten();
+        let left = identity.and_then(|identity| identity.left(SystemTime::now()).ok());
+        tokio::time::sleep(left.map_or(LOOK, |left| (left / 2).clamp(LOOK_SOON, LOOK))).await;
     }
 }
 
@@ -176,22 +188,37 @@ async fn change() -> Result<Changing> {
     beside(|| Identities::of_caller().change()).await
 }
 
-/// A new connection, and what names it.
-async fn open(server: &str, connector: Connector) -> Result<(Channel, [u8; 32])> {
+/// A connection that is not made again when it breaks.
+#[derive(Clone)]
+pub(super) struct Opened {
+    pub channel: Channel,
+    /// Which of the name servers it leads to.
+    pub host: String,
+    /// What names it.
+    pub binding: [u8; 32],
+}
+
+pub(super) async fn open(server: &str, connector: Connector) -> Result<Opened> {
     let away = |why: String| FsError::new(Code::Unavailable, format!("server {server}: {why}"));
-    let connected = timeout(ANSWER, async { connector.connect(reach(server).await?).await });
+    let connected = timeout(ANSWER, async {
+        let (reached, stream) = reach_one(server).await?;
+        io::Result::Ok((reached, connector.connect(stream).await?))
+    });
     let stream = connected.await.map_err(|_| away("no answer in time".into()))?;
-    let stream = stream.map_err(|error| match error.kind() {
+    let (reached, stream) = stream.map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied => {
             FsError { code: Code::NotPermitted, ..away(reason(&error)) }
         }
         _ => away(reason(&error)),
     })?;
     let binding = dfs_tls::binding(&stream)?;
-    Ok((Box::pin(over(stream)).await.map_err(|error| away(reason(&error)))?, binding))
+    let channel = Box::pin(over(stream)).await.map_err(|error| away(reason(&error)))?;
+    Ok(Opened { channel, host: host(&reached).to_owned(), binding })
 }
 
-async fn answer<T: Reply>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
+pub(super) async fn answer<T: Reply>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T> {
     let reply = timeout(ANSWER, Box::pin(call)).await;
     let reply = reply.map_err(|_| FsError::new(Code::Unavailable, "no answer in time"))?;
     reply.map_err(|status| status::to_error(&status))?.into_inner().into_result()

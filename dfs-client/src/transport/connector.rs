@@ -51,6 +51,11 @@ async fn candidates(server: &str) -> io::Result<Vec<String>> {
 
 /// Connects to whichever name server answers first: only the one that leads listens.
 pub async fn reach(server: &str) -> io::Result<TcpStream> {
+    Ok(reach_one(server).await?.1)
+}
+
+/// The same, with `HOST:PORT` of the one that has answered.
+pub(super) async fn reach_one(server: &str) -> io::Result<(String, TcpStream)> {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
@@ -58,12 +63,13 @@ pub async fn reach(server: &str) -> io::Result<TcpStream> {
     let mut running = JoinSet::new();
     for host in candidates(server).await? {
         let uri = Uri::try_from(format!("http://{host}")).map_err(io::Error::other)?;
-        running.spawn(tcp.clone().oneshot(uri));
+        let connecting = tcp.clone().oneshot(uri);
+        running.spawn(async { connecting.await.map(|stream| (host, stream.into_inner())) });
     }
     let mut last = io::Error::from(io::ErrorKind::NotConnected);
     while let Some(reached) = running.join_next().await {
         match reached.map_err(io::Error::other)? {
-            Ok(stream) => return Ok(stream.into_inner()),
+            Ok(reached) => return Ok(reached),
             Err(error) => last = io::Error::other(error),
         }
     }

@@ -5,15 +5,18 @@ mod certificates;
 mod channel;
 mod connector;
 pub(crate) mod direct;
+mod introducer;
 mod stream;
 mod verbs;
 mod written;
 
+pub(crate) use certificates::beside;
 pub use certificates::{join, keep, present, renew, ticket};
 pub use channel::Channels;
 pub(crate) use channel::{data_channel, session_client};
 pub use connector::{reach, reason, secured, tcp};
 pub(crate) use direct::Sent;
+pub use introducer::Introducer;
 pub use verbs::{Call, Verb};
 
 use rand::TryRng;

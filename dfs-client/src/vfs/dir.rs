@@ -74,6 +74,9 @@ impl Vfs {
         positions: Positions,
     ) -> Result<(u64, DirOpen)> {
         self.gate_of(ino).await?;
+        if ino != self.root {
+            self.check_for_squashed(who, ino, access::READ).await?;
+        }
         // Else the server checks when it is asked for the first page.
         let attr = self.client.metadata.attr(ino);
         let checked = attr.is_some() && !self.client.ttl().is_zero();

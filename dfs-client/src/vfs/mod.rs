@@ -22,10 +22,12 @@ mod space;
 mod statfs;
 mod strict;
 mod sync;
+mod users;
 mod walk;
 mod write;
 mod xattr;
 
+pub use crate::rpc::Asker;
 pub use crate::types::*;
 
 use crate::cache::Cache;

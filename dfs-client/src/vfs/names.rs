@@ -117,6 +117,9 @@ impl Vfs {
 
     /// An inode found by a name: the lifetime holds for both.
     pub(crate) fn entry(&self, dir: Ino, name: &Name, attr: Attr) -> Entry {
+        if self.client.config.multiuser {
+            self.client.metadata.saw(dir, name, Target::Present(attr.ino));
+        }
         let mut entry = self.client.entry(attr);
         entry.ttl = self.lend(dir, name, Target::Present(entry.attr.ino), entry.ttl);
         entry

@@ -29,7 +29,7 @@ impl Vfs {
         let name = Name::new(name)?;
         if self.client.metadata.is_leaving(dir, &name) {
             interrupt::wait(self.client.removals_over(&[dir])).await?;
-            if let Some(made) = self.create_now(|| who.clone(), dir, name.as_bytes(), mode, flags) {
+            if let Some(made) = self.create_now(who, dir, name.as_bytes(), mode, flags) {
                 return made;
             }
         }
@@ -72,11 +72,10 @@ impl Vfs {
     }
 
     /// As [`create`](Vfs::create), if that can be done without asking anybody: the file is opened for
-    /// writing, and its directory delegated to this client. None: it was not done. `who` is asked only
-    /// if it may be.
+    /// writing, and its directory delegated to this client. None: it was not done.
     pub fn create_now(
         &self,
-        who: impl FnOnce() -> Credentials,
+        who: &Credentials,
         dir: Ino,
         name: &[u8],
         mode: NewMode,

@@ -101,7 +101,7 @@ impl Vfs {
     }
 
     /// The answer of the server, or what is `known` if that is away. Soft mounts fail in their time.
-    async fn or_known<T>(
+    pub(super) async fn or_known<T>(
         &self,
         fresh: impl Future<Output = Result<T>>,
         known: impl Fn() -> Option<T>,

@@ -26,10 +26,38 @@ impl Speaker {
     }
 }
 
+impl Credentials {
+    /// Who acts in place of this caller at a machine that has shown tickets of `users`. `by_ticket`: the machine says
+    /// that it is this one of them.
+    pub fn among(self, users: Arc<[Credentials]>, by_ticket: Option<u32>) -> Credentials {
+        let proven = |uid| users.iter().find(|user| user.uid == uid).cloned();
+        let user = by_ticket.map(|uid| proven(uid).unwrap_or_else(Credentials::nobody));
+        let openers = match &self.openers {
+            Openers::Among(_) => Openers::Among(users),
+            all => all.clone(),
+        };
+        Credentials { reach: self.reach, openers, ..user.unwrap_or(self) }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Ino;
+
+    #[test]
+    fn caller_by_ticket_is_a_user_who_has_shown_one_or_nobody() {
+        let reach = Reach { root: Ino(9), read_only: true };
+        let users: Arc<[_]> = [Credentials::new(5, 6, vec![7])].into();
+        let nobody = Credentials::nobody().uid;
+        for speaker in [Speaker::Everybody, Speaker::One(Credentials::new(8, 8, Vec::new()))] {
+            let machine = speaker.admit(Credentials::new(8, 0, vec![1]), reach);
+            let acts = |said| machine.clone().among(users.clone(), said);
+            assert_eq!([None, Some(0), Some(8)].map(|said| acts(said).uid), [8, nobody, nobody]);
+            let who = acts(Some(5));
+            assert_eq!((who.uid, who.gid, who.groups, who.reach), (5, 6, vec![7], reach));
+        }
+    }
 
     #[test]
     fn speaker_decides_who_acts() {

@@ -3,12 +3,10 @@
 use super::Driver;
 use crate::attr::{self, Numbers};
 use crate::busy_poll::Turn;
-use crate::callers;
 use crate::waitlist::Waiting;
 use dfs_client::interrupt::{self, Interrupt};
 use dfs_client::sending;
 use dfs_client::vfs::Vfs;
-use dfs_core::access::{Credentials, Privilege};
 use dfs_core::{FsError, Ino};
 use fuser::Errno;
 use std::any::Any;
@@ -40,28 +38,6 @@ impl<'a> Call<'a> {
     /// The numbers of inodes on this mount.
     pub fn numbers(&self) -> Numbers {
         self.driver.numbers.clone()
-    }
-
-    /// The calling process.
-    pub fn who(&self) -> Credentials {
-        let request = self.request;
-        let who = callers::credentials(request.pid(), request.uid(), request.gid());
-        self.driver.vfs.as_the_server_sees(who)
-    }
-
-    /// The calling process as far as the kernel tells, which costs nothing to ask: for those that only
-    /// read what the kernel let them open.
-    pub fn who_in_short(&self) -> Credentials {
-        let request = self.request;
-        let who = Credentials::new(request.uid(), request.gid(), Vec::new());
-        self.driver.vfs.as_the_server_sees(who)
-    }
-
-    /// The calling process, for what the kernel does not check ([`callers::exactly`]).
-    pub fn exactly_who(&self, decisive: &[Privilege]) -> Credentials {
-        let request = self.request;
-        let who = callers::exactly(request.pid(), request.uid(), request.gid(), decisive);
-        self.driver.vfs.as_the_server_sees(who)
     }
 
     /// Nobody waits for the answer, so no signal may end the request. The thread named in it may be

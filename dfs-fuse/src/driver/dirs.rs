@@ -26,7 +26,7 @@ pub fn opendir(call: Call<'_>, reply: ReplyOpen) {
     // Such a program fails on larger positions (EOVERFLOW).
     let positions =
         if task_status::is_32_bit(call.tid) { Positions::Small } else { Positions::Lasting };
-    let work = async move { vfs.opendir(&who, ino, positions).await };
+    let work = async move { vfs.opendir(&who.looking_at(ino).await?, ino, positions).await };
     call.serve(reply, work, |reply, (fh, open)| {
         let flags = match open {
             DirOpen::Plain => FopenFlags::empty(),
@@ -61,7 +61,7 @@ pub fn fsyncdir(call: Call<'_>, reply: ReplyEmpty) {
 /// As readdir, with the attributes of each entry.
 pub fn readdirplus(call: Call<'_>, fh: u64, after: u64, reply: ReplyDirectoryPlus) {
     let (vfs, who, dir, entering) = (call.vfs(), call.who(), call.ino, call.driver.entering());
-    let work = async move { full_page(&vfs, &who, dir, fh, after).await };
+    let work = async move { full_page(&vfs, &who.anywhere().await?, dir, fh, after).await };
     call.serve(reply, work, move |mut reply, page: Vec<Listed>| {
         for item in &page {
             if push(&entering, &mut reply, item) {

@@ -33,10 +33,10 @@ pub fn open(call: Call<'_>, bits: i32, reply: ReplyOpen) {
         opened.flush |= locks.need_flush(ino);
         passthrough::answer((&answering, &backings), (op, ino), reply, &opened);
     };
-    let now = || vfs.open_now(&call.who_in_short(), ino, flags).map(Ok);
+    let now = || vfs.open_now(call.who_in_short().now()?, ino, flags).map(Ok);
     let Some(reply) = call.serve_now(reply, now, answer.clone()) else { return };
     let who = call.exactly_who(&[Privilege::SetId]);
-    let work = async move { vfs.open(&who, ino, flags).await };
+    let work = async move { vfs.open(&who.using(&[ino]).await?, ino, flags).await };
     call.serve(reply, work, answer);
 }
 

@@ -34,8 +34,11 @@ pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAt
         false => call.exactly_who(&[Privilege::SetId]),
     };
     numbers.set_owner(&mut set);
-    set.drop_suid = drops_suid(&set, who.may(Privilege::SetId));
-    let work = async move { vfs.setattr(&who, ino, fh, set).await };
+    let work = async move {
+        let who = who.using(&[ino]).await?;
+        set.drop_suid = drops_suid(&set, who.may(Privilege::SetId));
+        vfs.setattr(&who, ino, fh, set).await
+    };
     call.serve(reply, work, move |reply, entry| {
         reply.attr(&entry.ttl, &numbers.file_attr(&entry.attr));
     });
@@ -67,7 +70,7 @@ pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
             want |= bit;
         }
     }
-    let work = async move { vfs.access(&who, ino, want).await };
+    let work = async move { vfs.access(&who.using(&[ino]).await?, ino, want).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 

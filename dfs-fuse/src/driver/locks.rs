@@ -151,7 +151,7 @@ pub fn set(call: Call<'_>, asked: Asked, wait: bool, reply: ReplyEmpty) {
             vfs.may_lock(fh)?;
         }
         let kind = lock_call::kind(tid).await;
-        vfs.setlk(&who, ino, &asked.record(kind)?, unlock, wait).await
+        vfs.setlk(&who.anywhere().await?, ino, &asked.record(kind)?, unlock, wait).await
     };
     call.serve(reply, work, |reply, ()| reply.ok());
 }

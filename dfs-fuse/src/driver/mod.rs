@@ -17,6 +17,7 @@ mod lock_call;
 mod locks;
 mod names;
 mod passthrough;
+mod who;
 mod xattr;
 
 use crate::attr::Numbers;

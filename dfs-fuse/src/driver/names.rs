@@ -27,10 +27,10 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
         // Inode number 0: the kernel remembers that there is nothing.
         Found::Absent { ttl } => reply.entry(&ttl, &NO_ATTR, NO_REUSE),
     };
-    let now = || vfs.lookup_now(&who, dir, name.as_bytes());
+    let now = || vfs.lookup_now(who.now()?, dir, name.as_bytes());
     let Some(reply) = call.serve_now(reply, now, answer.clone()) else { return };
     let name = name.as_bytes().to_vec();
-    let work = async move { vfs.lookup(&who, dir, &name).await };
+    let work = async move { vfs.lookup(&who.anywhere().await?, dir, &name).await };
     call.serve_asking(reply, work, answer);
 }
 
@@ -39,7 +39,7 @@ pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, 
     let entering = call.driver.entering();
     let work = async move {
         let kind = attr::kind_of_mode(kind).ok_or(Code::Invalid)?;
-        vfs.mknod(&who, dir, &name, kind, mode, rdev).await
+        vfs.mknod(&who.using(&[dir]).await?, dir, &name, kind, mode, rdev).await
     };
     call.serve_asking(reply, work, move |reply, entry| entered(&entering, reply, &entry));
 }
@@ -47,7 +47,7 @@ pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, 
 pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
     let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
     let entering = call.driver.entering();
-    let work = async move { vfs.mkdir(&who, dir, &name, mode).await };
+    let work = async move { vfs.mkdir(&who.using(&[dir]).await?, dir, &name, mode).await };
     // As `unlink`.
     call.serve(reply, work, move |reply, entry| entered(&entering, reply, &entry));
 }
@@ -55,28 +55,28 @@ pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
 pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
     let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
     let (entering, target) = (call.driver.entering(), target.as_os_str().as_bytes().to_vec());
-    let work = async move { vfs.symlink(&who, dir, &name, &target).await };
+    let work = async move { vfs.symlink(&who.using(&[dir]).await?, dir, &name, &target).await };
     call.serve_asking(reply, work, move |reply, entry| entered(&entering, reply, &entry));
 }
 
 pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
     let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
     let entering = call.driver.entering();
-    let work = async move { vfs.link(&who, ino, dir, &name).await };
+    let work = async move { vfs.link(&who.using(&[ino, dir]).await?, ino, dir, &name).await };
     // As `unlink`.
     call.serve(reply, work, move |reply, entry| entered(&entering, reply, &entry));
 }
 
 pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
-    let work = async move { vfs.unlink(&who, dir, &name).await };
+    let work = async move { vfs.unlink(&who.using(&[dir]).await?, dir, &name).await };
     // This thread may send it and answer.
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
 pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
-    let work = async move { vfs.rmdir(&who, dir, &name).await };
+    let work = async move { vfs.rmdir(&who.using(&[dir]).await?, dir, &name).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
@@ -89,8 +89,10 @@ pub fn rename(
 ) {
     let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
     let to_name = to_name.as_bytes().to_vec();
-    let work =
-        async move { vfs.rename(&who, dir, &name, to_dir, &to_name, flags::rename(bits)?).await };
+    let work = async move {
+        let who = who.using(&[dir, to_dir]).await?;
+        vfs.rename(&who, dir, &name, to_dir, &to_name, flags::rename(bits)?).await
+    };
     // As `unlink`.
     call.serve(reply, work, |reply, ()| reply.ok());
 }
@@ -98,17 +100,17 @@ pub fn rename(
 pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, name) = (call.vfs(), call.ino, name.as_bytes());
     let (flags, entering) = (flags::open(bits), call.driver.entering());
-    let who = || call.exactly_who(&[Privilege::SetId]);
+    let who = call.exactly_who(&[Privilege::SetId]);
     let (answering, backings, op) = (call.vfs(), call.driver.backings.clone(), call.op);
     let answer = move |reply, (entry, opened): (Entry, Opened)| {
         let ino = entry.attr.ino;
         let reply = Created { reply, ttl: entry.ttl, attr: entering.attr(&entry) };
         passthrough::answer((&answering, &backings), (op, ino), reply, &opened);
     };
-    let now = || vfs.create_now(who, dir, name, mode, flags);
+    let now = || vfs.create_now(who.now()?, dir, name, mode, flags);
     let Some(reply) = call.serve_now(reply, now, answer.clone()) else { return };
-    let (who, name) = (who(), name.to_vec());
-    let work = async move { vfs.create(&who, dir, &name, mode, flags).await };
+    let name = name.to_vec();
+    let work = async move { vfs.create(&who.using(&[dir]).await?, dir, &name, mode, flags).await };
     call.serve_asking(reply, work, answer);
 }
 

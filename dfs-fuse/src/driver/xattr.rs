@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::flags;
-use dfs_core::access::{ACL_ACCESS, Privilege};
+use dfs_core::access::{ACL_ACCESS, Privilege, READ};
 use fuser::{Errno, ReplyEmpty, ReplyXattr};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -13,7 +13,12 @@ pub fn get(call: Call<'_>, name: &OsStr, size: u32, reply: ReplyXattr) {
     let Some(reply) = call.serve_now(reply, || vfs.getxattr_now(ino, &name), answer) else {
         return;
     };
+    // The kernel has checked that he may read them, but knows of no tickets.
+    let reader = (call.is_multiuser() && name.starts_with(b"user.")).then(|| call.who());
     let work = async move {
+        if let Some(who) = reader {
+            vfs.access(&who.using(&[ino]).await?, ino, READ).await?;
+        }
         match ino == vfs.root() {
             true => vfs.getxattr_outside(&name).await,
             false => vfs.getxattr(ino, &name).await,
@@ -26,6 +31,7 @@ pub fn list(call: Call<'_>, size: u32, reply: ReplyXattr) {
     let (vfs, ino) = (call.vfs(), call.ino);
     let who = call.exactly_who(&[Privilege::Admin]);
     let work = async move {
+        let who = who.looking_at(ino).await?;
         match ino == vfs.root() {
             true => vfs.listxattr_outside(&who).await,
             false => vfs.listxattr(&who, ino).await,
@@ -47,13 +53,15 @@ pub fn set(call: Call<'_>, name: &OsStr, value: &[u8], bits: i32, reply: ReplyEm
     let decisive: &[Privilege] = if name == ACL_ACCESS { &[Privilege::SetId] } else { &[] };
     let who = call.exactly_who(decisive);
     let value = value.to_vec();
-    let work = async move { vfs.setxattr(&who, ino, &name, &value, flags::setxattr(bits)?).await };
+    let work = async move {
+        vfs.setxattr(&who.using(&[ino]).await?, ino, &name, &value, flags::setxattr(bits)?).await
+    };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
 pub fn remove(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, who, ino, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
-    let work = async move { vfs.removexattr(&who, ino, &name).await };
+    let work = async move { vfs.removexattr(&who.using(&[ino]).await?, ino, &name).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 

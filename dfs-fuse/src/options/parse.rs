@@ -20,6 +20,8 @@ const KNOWN: &[&str] = &[
     "fg",
     "invite=",
     "sec=",
+    "multiuser",
+    "oracle=",
     "mode=",
     "reads=",
     "rdwr_lease=",
@@ -46,7 +48,6 @@ const KNOWN: &[&str] = &[
     "noauto",
     "nofail",
     "_netdev",
-    "noexec",
 ];
 
 /// The words of a switch.
@@ -123,6 +124,7 @@ impl Options {
             "rw" => self.read_only = false,
             "hard" => self.patience = Patience::Hard,
             "soft" => self.patience = Patience::Soft(JEOPARDY),
+            "multiuser" => self.multiuser = true,
             "bg" => self.background = true,
             "fg" => self.background = false,
             "allow_other" => self.allow_other = Some(true),

@@ -1,78 +1,9 @@
-//! `dfs login --krb5` at a secured server. The programs are those of the workspace, built before.
+//! `dfs login --krb5` and curl(1) at a secured server.
 
 use crate::LONG;
-use crate::kdc::Kdc;
+use crate::site::Site;
 use std::fs;
-use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
-
-/// A secured server that takes tickets, and the programs beside each other.
-struct Site {
-    kdc: Kdc,
-    server: Child,
-    address: String,
-    /// The port for HTTP.
-    http: u16,
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.server.kill();
-        let _ = self.server.wait();
-    }
-}
-
-/// Puts a program into the folder, where it finds the others beside it.
-fn install(program: &Path, folder: &Path) {
-    let to = folder.join(program.file_name().expect("a program has a name"));
-    let linked = fs::hard_link(program, &to).or_else(|_| fs::copy(program, &to).map(drop));
-    linked.unwrap_or_else(|e| panic!("{}: {e}: cargo build --workspace", program.display()));
-}
-
-impl Site {
-    fn start() -> Option<Site> {
-        let kdc = Kdc::start(&["ONE.TEST"])?;
-        for service in ["dfs/localhost", "HTTP/localhost"] {
-            kdc.service(service, &kdc.path("keytab"));
-        }
-        let built = std::env::var_os("DFS_BIN_DIR")
-            .map(PathBuf::from)
-            .unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/debug"));
-        for program in ["dfs", "dfs-server"] {
-            install(&built.join(program), &kdc.path(""));
-        }
-        install(Path::new(env!("CARGO_BIN_EXE_dfs-krb5")), &kdc.path(""));
-        let data = kdc.path("data");
-        let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
-        let [port, http] = free.map(|free| free.local_addr().expect("it is bound").port());
-        let secure =
-            kdc.command(kdc.path("dfs-server")).arg("secure").arg("--data").arg(&data).output();
-        assert!(secure.expect("it starts").status.success());
-        let mut server = kdc.command(kdc.path("dfs-server"));
-        server.arg("--data").arg(&data).args(["--listen", &format!("127.0.0.1:{port}")]);
-        server.args(["--http-listen", &format!("127.0.0.1:{http}")]);
-        let server = server.stdout(Stdio::null()).spawn().expect("the server starts");
-        let site = Site { kdc, server, address: format!("localhost:{port}"), http };
-        let begun = Instant::now();
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            assert!(begun.elapsed() < Duration::from_secs(30), "the server listens");
-            // Looks again soon.
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        Some(site)
-    }
-
-    /// Runs `dfs` for somebody with a ticket in this cache.
-    fn dfs(&self, who: &str, line: &str) -> Output {
-        let mut command: Command = self.kdc.command(self.kdc.path("dfs"));
-        command.env("KRB5CCNAME", self.kdc.path(who)).env("DFS_SERVER", &self.address);
-        command.env("DFS_IDENTITIES", self.kdc.path(&format!("{who}-identities")));
-        command.current_dir(self.kdc.path("")).args(line.split(' ')).output().expect("dfs starts")
-    }
-}
+use std::process::Output;
 
 #[test]
 fn ticket_lets_a_user_in_as_himself() {
@@ -99,7 +30,7 @@ fn ticket_lets_a_user_in_as_himself() {
 #[test]
 fn curl_acts_as_the_user_of_its_ticket() {
     let Some(site) = Site::start() else { return };
-    let (home, root) = (site.kdc.path("home"), site.kdc.path("data"));
+    let home = site.kdc.path("home");
     for who in ["daemon", "stranger"] {
         site.kdc.user(who);
         site.kdc.kinit(who, LONG, &site.kdc.path(who));
@@ -121,8 +52,6 @@ fn curl_acts_as_the_user_of_its_ticket() {
     assert!(curl("daemon", &[], "/v1/auth/members").ends_with(" 403"));
     assert!(curl("stranger", &[], "/v1/list/").ends_with(" 401"));
     assert!(curl("nobody", &[], "/v1/list/").ends_with(" 401"));
-    let mut invite = site.kdc.command(site.kdc.path("dfs-server"));
-    invite.args(["invite", "daemon@ONE.TEST", "--certified", "--admin", "--data"]).arg(root);
-    assert!(invite.output().expect("it starts").status.success());
+    site.administer("invite daemon@ONE.TEST --certified --admin");
     assert!(curl("daemon", &[], "/v1/auth/members").contains("daemon@ONE.TEST"));
 }

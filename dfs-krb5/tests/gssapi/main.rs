@@ -6,6 +6,8 @@ mod http;
 #[path = "../kdc/mod.rs"]
 mod kdc;
 mod login;
+mod mounts;
+mod site;
 
 use ends::{End, Said, exchange};
 use kdc::Kdc;

@@ -3,7 +3,7 @@
 use super::{NOBODY, Services};
 use crate::security::{self, Certified, Member, Security, moment};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::convert::time_to;
+use dfs_proto::convert::{credentials_to, time_to};
 use dfs_proto::v1::auth_server::Auth;
 use dfs_proto::v1::{self, *};
 use tonic::{Request, Response, Status};
@@ -17,6 +17,10 @@ impl Services {
     ) -> Result<T> {
         security::ask(self.security.as_ref(), question).await
     }
+}
+
+fn no_certificate() -> FsError {
+    FsError::new(Code::NotPermitted, "you have no certificate")
 }
 
 fn certificate_rep(certified: Certified) -> CertificateRep {
@@ -59,9 +63,7 @@ impl Auth for Services {
     async fn ticket(&self, req: Request<TicketReq>) -> Answer<TicketRep> {
         self.answer("ticket", NOBODY, async {
             let TicketReq { token, request } = req.into_inner();
-            let text = "a ticket is shown over TLS, without a certificate";
-            let binding = self.peer.binding();
-            let binding = binding.ok_or_else(|| FsError::new(Code::NotPermitted, text))?;
+            let binding = self.peer.binding()?;
             let shown = self.ask(move |its| its.ticket(&token, &binding, &request)).await;
             let (certified, token) = shown?;
             let certificate = Some(certificate_rep(certified));
@@ -70,10 +72,27 @@ impl Auth for Services {
         .await
     }
 
+    async fn introduce(&self, req: Request<IntroduceReq>) -> Answer<IntroduceRep> {
+        let (token, peer) = (req.into_inner().token, self.peer.clone());
+        let work = self.ask(move |its| {
+            let machine = peer.admitted().ok_or_else(no_certificate)?;
+            if token.is_empty() {
+                return its.takes_tickets().map(|()| IntroduceRep::default());
+            }
+            let proven = its.introduce(machine, &token, &peer.binding()?)?;
+            Ok(IntroduceRep {
+                fail: None,
+                token: proven.token.into(),
+                user: Some(credentials_to(&proven.user)),
+                lasts_ms: proven.lasts.as_millis() as u64,
+            })
+        });
+        self.answer("introduce", NOBODY, work).await
+    }
+
     async fn renew(&self, req: Request<RenewReq>) -> Answer<CertificateRep> {
         self.answer("renew", NOBODY, async {
-            let refused = || FsError::new(Code::NotPermitted, "you have no certificate");
-            let name = self.peer.admitted().ok_or_else(refused)?.name.clone();
+            let name = self.peer.admitted().ok_or_else(no_certificate)?.name.clone();
             let request = req.into_inner().request;
             self.ask(move |its| its.renew(&name, &request)).await.map(certificate_rep)
         })

@@ -200,7 +200,12 @@ impl Services {
 
     /// Who asks, if he says so.
     fn caller_of(&self, stated: &v1::Caller) -> Caller {
-        self.peer.call(&self.server, self.server.caller(stated))
+        let mut caller = self.peer.call(&self.server, self.server.caller(stated));
+        if let Some(security) = &self.security {
+            let users = security.users_of(self.peer.name());
+            caller.who = caller.who.among(users, stated.by_ticket.then_some(stated.uid));
+        }
+        caller
     }
 
     /// Counts a call; session 0 is nobody's.

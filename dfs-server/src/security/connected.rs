@@ -1,6 +1,7 @@
 //! Those who are connected, for as long as they are let in.
 
 use super::authority::{self, Kind};
+use super::introduced::Introduced;
 use super::trust::Leavers;
 use super::{Admitted, Audit, Peer, Porter, Security, machine, now};
 use crate::disk;
@@ -20,6 +21,8 @@ pub struct Known {
     pub peers: Vec<Weak<Peer>>,
     /// The certificates of file stores, as SHA-256.
     pub stores: Vec<Vec<u8>>,
+    /// For whom machines speak that have shown their tickets.
+    pub introduced: Introduced,
     /// Whose capabilities have ended.
     pub leavers: Leavers,
 }
@@ -66,13 +69,17 @@ impl Security {
 
     /// Ends the connections of those who are not let in any more, or for whom something else holds now.
     pub fn look_again(&self) {
+        // Of two looks at once the earlier one must not have the last word.
+        let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
         match self.members.all() {
             Ok(all) => {
                 let stores = all.iter().filter(|member| member.rights.store);
                 let stores = stores.flat_map(|store| store.certified(now())).collect();
-                self.known().stores = stores;
+                let introduced = Introduced::of(&all, now());
+                let mut known = self.known();
+                (known.stores, known.introduced) = (stores, introduced);
             }
-            Err(error) => tracing::error!(%error, "which file stores are let in"),
+            Err(error) => tracing::error!(%error, "cannot read who is let in"),
         }
         let peers = self.known().peers.clone();
         for peer in peers.iter().filter_map(Weak::upgrade) {
@@ -97,13 +104,13 @@ impl Porter for Security {
         &self.audit
     }
 
-    fn know(&self, chain: &[CertificateDer<'_>]) -> Result<Arc<Peer>> {
+    fn know(&self, chain: &[CertificateDer<'_>], binding: Option<[u8; 32]>) -> Result<Arc<Peer>> {
         let is_ours = self.ours.as_ref().is_some_and(|ours| ours.know(chain));
         let certificate = chain.first().filter(|_| is_ours);
         if certificate.is_some_and(|certificate| Kind::of(certificate) == Kind::NameServer) {
             return Ok(Arc::new(Peer::name_server()));
         }
-        let peer = Arc::new(Peer::member(self.whose(chain)?, is_ours));
+        let peer = Arc::new(Peer::member(self.whose(chain)?, is_ours, binding));
         let mut known = self.known();
         known.peers.retain(|peer| peer.strong_count() > 0);
         known.peers.push(Arc::downgrade(&peer));

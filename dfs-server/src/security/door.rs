@@ -32,7 +32,7 @@ pub trait Porter: Send + Sync {
     fn audit(&self) -> &Audit;
 
     /// Whose the first certificate of a chain is. May wait for the disk. Fails with `NotPermitted` if he is not let in.
-    fn know(&self, chain: &[CertificateDer<'_>]) -> Result<Arc<Peer>>;
+    fn know(&self, chain: &[CertificateDer<'_>], binding: Option<[u8; 32]>) -> Result<Arc<Peer>>;
 }
 
 /// What all connections share.
@@ -145,12 +145,12 @@ impl Door {
             return Ok((Box::new(stream), Peer::stranger(None).into()));
         }
         let stream = TlsAcceptor::from(porter.tls()).accept(stream).await.map_err(gone)?;
+        let binding = stream.get_ref().1.export_keying_material([0; 32], BINDING, None).ok();
         let Some(chain) = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec) else {
-            let binding = stream.get_ref().1.export_keying_material([0; 32], BINDING, None);
-            return Ok((Box::new(stream), Peer::stranger(binding.ok()).into()));
+            return Ok((Box::new(stream), Peer::stranger(binding).into()));
         };
         let its = porter.clone();
-        let known = tokio::task::spawn_blocking(move || its.know(&chain));
+        let known = tokio::task::spawn_blocking(move || its.know(&chain, binding));
         match known.await.map_err(|e| FsError::new(Code::Io, e.to_string()))? {
             // A server with a file store of its own calls itself.
             Ok(peer) if peer.is_name_server() => Ok((Box::new(stream), peer)),

@@ -75,7 +75,7 @@ impl Porter for Joined {
         &self.audit
     }
 
-    fn know(&self, chain: &[CertificateDer<'_>]) -> Result<Arc<Peer>> {
+    fn know(&self, chain: &[CertificateDer<'_>], _: Option<[u8; 32]>) -> Result<Arc<Peer>> {
         let text = "a connection without certificate";
         let certificate = chain.first().ok_or_else(|| FsError::new(Code::NotPermitted, text))?;
         let name = subject_of(certificate)?.0;

@@ -34,6 +34,8 @@ pub struct Member {
     pub rights: Rights,
     /// His certificates, as SHA-256, and when each ends.
     certificates: Vec<(String, u64)>,
+    /// The members that have shown his ticket, and when it ends.
+    machines: BTreeMap<String, u64>,
     /// What he was invited with, if that may still be used.
     invitation: Option<Invited>,
     /// He was let in, and is not any more, whatever others say of him.
@@ -57,12 +59,18 @@ impl Member {
 
     /// Whether he has not used his invitation yet.
     pub fn is_invited(&self) -> bool {
-        self.certificates.is_empty()
+        self.certificates.is_empty() && self.machines.is_empty()
     }
 
-    /// When his last certificate ends, or his invitation.
+    /// When his last certificate or ticket ends, or his invitation.
     pub fn until(&self) -> u64 {
-        let last = self.certificates.iter().map(|(_, until)| *until).max();
+        let last = self
+            .certificates
+            .iter()
+            .map(|(_, until)| until)
+            .chain(self.machines.values())
+            .max()
+            .copied();
         last.or(self.invitation.as_ref().map(|invited| invited.until)).unwrap_or_default()
     }
 
@@ -88,6 +96,22 @@ impl Member {
         self.certificates.drain(..old);
     }
 
+    /// The members that speak for him.
+    pub fn machines(&self, now: u64) -> impl Iterator<Item = &String> {
+        self.machines.iter().filter(move |(_, until)| **until > now).map(|(name, _)| name)
+    }
+
+    /// Has a member speak for him until then, at least; whether that is news.
+    pub fn add_machine(&mut self, name: &str, until: u64, now: u64) -> bool {
+        self.machines.retain(|_, until| *until > now);
+        // The end of one ticket is worked out a little differently each time.
+        let is_new = self.machines.get(name).is_none_or(|known| until > known + 1);
+        if is_new {
+            self.machines.insert(name.into(), until);
+        }
+        is_new
+    }
+
     fn to_json(&self) -> Value {
         let mut value = json::rights(&self.rights);
         value["certificates"] =
@@ -95,6 +119,7 @@ impl Member {
         value["invitation"] = self.invitation.as_ref().map_or(Value::Null, |invited| {
             json!({ "secret": invited.secret, "until": invited.until, "key": invited.key })
         });
+        value["machines"] = json!(self.machines);
         value["revoked"] = self.revoked.into();
         value
     }
@@ -114,6 +139,10 @@ impl Member {
                 .iter()
                 .map(certificate)
                 .collect::<Option<_>>()?,
+            machines: match &value["machines"] {
+                Value::Null => BTreeMap::new(),
+                machines => serde_json::from_value(machines.clone()).ok()?,
+            },
             invitation: invited(&value["invitation"]),
             revoked: value["revoked"].as_bool()?,
         })
@@ -227,7 +256,8 @@ impl Members {
         match self.find(name) {
             Ok(Some(member)) if !member.revoked && member.is_vouched_for() => {
                 // He would come again.
-                return self.put(&Member { revoked: true, certificates: Vec::new(), ..member });
+                let Member { name, rights, .. } = member;
+                return self.put(&Member { name, rights, revoked: true, ..Member::default() });
             }
             Ok(Some(member)) if !member.revoked => {}
             // Damaged.

@@ -15,6 +15,7 @@ mod connected;
 mod door;
 mod following;
 mod given;
+mod introduced;
 mod joined;
 pub mod machine;
 mod members;
@@ -80,7 +81,7 @@ pub struct Security {
     ours: Option<Vouchers>,
     vouchers: Option<Vouchers>,
     known: Mutex<Known>,
-    /// Held while an invitation is used.
+    /// Held while a member is changed, or all are looked at.
     joining: Mutex<()>,
 }
 
@@ -305,7 +306,7 @@ impl Security {
         let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
         let names = names.map(Name::new).collect::<Result<Vec<_>>>()?;
         let root = if names.is_empty() { Ino::ROOT } else { self.server.confine(&names)? };
-        Ok((speaker, Reach { root, read_only: *read_only, ..Reach::default() }))
+        Ok((speaker, Reach { root, read_only: *read_only }))
     }
 }
 

@@ -73,6 +73,8 @@ pub struct Peer {
     tag: Option<[u8; 8]>,
     /// The session that was found to be his last.
     session: AtomicU64,
+    /// What names his TLS connection, if it is one (RFC 9266).
+    binding: Option<[u8; 32]>,
     /// File stores know his certificate, too.
     is_ours: bool,
     over: AtomicBool,
@@ -104,12 +106,12 @@ pub struct Admitted {
 enum Who {
     /// The server does not ask.
     Anybody,
-    /// Nobody whom it lets in, and why not if he has a certificate; what names his TLS connection, if it is one.
-    Stranger { why: String, binding: Option<[u8; 32]> },
+    /// Nobody whom it lets in, and why not if he has a certificate.
+    Stranger { why: String },
     /// A user of this machine, by a Unix socket.
     Local { name: String, admin: bool },
     /// Somebody with a certificate.
-    Member(Admitted),
+    Member(Box<Admitted>),
     /// The name server of this cluster.
     NameServer,
     /// At a file store: another one with this certificate.
@@ -150,8 +152,8 @@ impl Peer {
         let named = !matches!(who, Who::Anybody);
         let tag =
             named.then(|| digest(who.name().as_bytes())).and_then(|tag| tag.first_chunk().copied());
-        let is_ours = false;
-        Peer { who, speaker, reach, tag, session, is_ours, over, ended, refused, routes }
+        let (binding, is_ours) = (None, false);
+        Peer { who, speaker, reach, tag, session, binding, is_ours, over, ended, refused, routes }
     }
 
     /// Who has sent a request. Whoever came in another way than by the door is nobody.
@@ -171,12 +173,12 @@ impl Peer {
 
     /// Somebody whom the server does not know.
     pub fn stranger(binding: Option<[u8; 32]>) -> Peer {
-        Peer::nobody(Who::Stranger { why: String::new(), binding })
+        Peer { binding, ..Peer::refused(String::new()) }
     }
 
     /// Somebody whose certificate does not count any more.
     pub fn refused(why: String) -> Peer {
-        Peer::nobody(Who::Stranger { why, binding: None })
+        Peer::nobody(Who::Stranger { why })
     }
 
     fn nobody(who: Who) -> Peer {
@@ -192,9 +194,9 @@ impl Peer {
     }
 
     /// Somebody with a certificate, which the authority of the server has signed or another one.
-    pub fn member(admitted: Admitted, is_ours: bool) -> Peer {
+    pub fn member(admitted: Admitted, is_ours: bool, binding: Option<[u8; 32]>) -> Peer {
         let (speaker, reach) = (admitted.speaker.clone(), admitted.reach);
-        Peer { is_ours, ..Peer::new(Who::Member(admitted), speaker, reach) }
+        Peer { is_ours, binding, ..Peer::new(Who::Member(admitted.into()), speaker, reach) }
     }
 
     /// The name server of this cluster.
@@ -217,7 +219,7 @@ impl Peer {
         match &self.who {
             Who::Anybody | Who::NameServer | Who::Local { admin: true, .. } => AtStore::Trusted,
             Who::Member(member) if member.rights.store => AtStore::Trusted,
-            Who::Member(Admitted { name, .. }) | Who::Client { name } => AtStore::Client(name),
+            Who::Member(_) | Who::Client { .. } => AtStore::Client(self.name()),
             Who::Store { pin, .. } => AtStore::Store(*pin),
             Who::Stranger { .. } | Who::Local { .. } => AtStore::Nobody,
         }
@@ -250,12 +252,9 @@ impl Peer {
         }
     }
 
-    /// What names his TLS connection, if he has not said who he is over it (RFC 9266).
-    pub fn binding(&self) -> Option<[u8; 32]> {
-        match self.who {
-            Who::Stranger { binding, .. } => binding,
-            _ => None,
-        }
+    /// What a ticket must be bound to that he shows. Fails with `NotPermitted` without TLS.
+    pub fn binding(&self) -> Result<[u8; 32]> {
+        self.binding.ok_or_else(|| FsError::new(Code::NotPermitted, "a ticket is shown over TLS"))
     }
 
     /// What he may do.
@@ -282,7 +281,7 @@ impl Peer {
 
     /// Refuses a stranger.
     pub fn is_known(&self) -> Result<()> {
-        let Who::Stranger { why, .. } = &self.who else { return Ok(()) };
+        let Who::Stranger { why } = &self.who else { return Ok(()) };
         let why = if why.is_empty() { "the server lets in only whom it knows" } else { why };
         Err(FsError::new(Code::NotPermitted, format!("{why}: `dfs login INVITATION`")))
     }

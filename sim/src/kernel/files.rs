@@ -49,7 +49,7 @@ impl Kernel {
             }
             let epoch = self.cache().epoch;
             let (vfs, mode) = (&self.vfs, MODE.into());
-            let (entry, opened) = match vfs.create_now(who, dir, name.as_bytes(), mode, flags) {
+            let (entry, opened) = match vfs.create_now(&who(), dir, name.as_bytes(), mode, flags) {
                 Some(made) => made?,
                 None => vfs.create(&who(), dir, name.as_bytes(), mode, flags).await?,
             };

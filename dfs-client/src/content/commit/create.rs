@@ -28,7 +28,7 @@ impl Content {
     /// caller has looked at the session's lease.
     pub(crate) fn make_here(
         &self,
-        who: impl FnOnce() -> Credentials,
+        who: &Credentials,
         dir: Ino,
         name: &Name,
         mode: NewMode,
@@ -41,13 +41,13 @@ impl Content {
         self.draw_more();
         let _making = creates.making();
         let drawn = creates.draw(now)?;
-        let (who, at) = (who(), self.server_time());
+        let at = self.server_time();
         let place = (dir, name.clone());
         let file = Arc::new(PendingCreate::new(drawn, place, who.clone(), mode, (at, now)));
         // Before it is seen: who is asked for the directory back finds it.
         creates.add(Arc::clone(&file));
         let child =
-            |dir: &Attr| Some(birth::plain_child(drawn.ino, Kind::File, mode, dir, &who, at));
+            |dir: &Attr| Some(birth::plain_child(drawn.ino, Kind::File, mode, dir, who, at));
         let Some(attr) = self.client.metadata.defer(dir, name, child) else {
             creates.remove(drawn.ino);
             creates.put_back(drawn);
@@ -57,7 +57,7 @@ impl Content {
         self.tell_in_time();
         let (grant, fence) = (GrantId(drawn.fence.0), drawn.fence);
         let held = Held { grant, fence, hold: LEASE_HOLD_MIN };
-        Some(self.open_new(&who, &attr, held, flags).map(|opened| (attr, opened)))
+        Some(self.open_new(who, &attr, held, flags).map(|opened| (attr, opened)))
     }
 
     /// Asks for more numbers when few are left.

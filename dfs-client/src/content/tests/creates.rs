@@ -45,7 +45,7 @@ pub(super) async fn alone_with(change: impl FnOnce(&mut Config)) -> Rig {
 }
 
 pub(super) fn make(rig: &Rig, text: &str) -> Option<(Ino, u64)> {
-    let made = rig.content.make_here(root, DIR, &name(text), 0o666.into(), flags("w"))?;
+    let made = rig.content.make_here(&root(), DIR, &name(text), 0o666.into(), flags("w"))?;
     let (attr, opened) = made.unwrap();
     Some((attr.ino, opened.fh))
 }

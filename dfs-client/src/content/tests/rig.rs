@@ -136,6 +136,7 @@ impl Rig {
             reads: Reads::Follow,
             rdwr_lease: RdwrLease::Try,
             rwlock: false,
+            multiuser: false,
             threads: Default::default(),
             passthrough: true,
             lease_wait: Duration::from_secs(5),

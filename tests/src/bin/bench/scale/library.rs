@@ -45,6 +45,7 @@ pub fn session(
         reads: Reads::Follow,
         rdwr_lease: RdwrLease::Try,
         rwlock: false,
+        multiuser: false,
         threads: Default::default(),
         lease_wait: PATIENCE,
         passthrough: false,

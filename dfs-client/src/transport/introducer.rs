@@ -1,0 +1,65 @@
+//! Showing the server the Kerberos tickets of this machine's users.
+
+use super::certificates::{Opened, answer, beside, open};
+use crate::config::Address;
+use dfs_core::access::Credentials;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::convert::credentials_from;
+use dfs_proto::v1::auth_client::AuthClient;
+use dfs_proto::v1::{IntroduceRep, IntroduceReq};
+use dfs_tls::{Bearer, Connector, Identities, Ticket};
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tonic::transport::Channel;
+
+/// Has a connection of its own: a ticket counts for the one that it was made ready for.
+pub struct Introducer {
+    server: String,
+    connection: Mutex<Option<Opened>>,
+}
+
+impl Introducer {
+    /// One for a server; it connects when it is first used.
+    pub fn new(server: &Address) -> Introducer {
+        Introducer { server: server.to_string(), connection: Mutex::default() }
+    }
+
+    /// Says why, if no ticket would be of any use.
+    pub async fn check(&self) -> Result<()> {
+        let channel = self.connection().await?.channel;
+        beside(Ticket::is_supported).await?;
+        self.send(channel, Vec::new()).await.map(drop)
+    }
+
+    /// Shows a ticket: who its bearer is at the server, and for how long. Errors: `Unavailable`; `NotPermitted` without
+    /// a good ticket.
+    pub(crate) async fn introduce(&self, bearer: Bearer) -> Result<(Credentials, Duration)> {
+        let Opened { channel, host, binding } = self.connection().await?;
+        let (token, ticket) = beside(move || Ticket::show(&host, &binding, Some(&bearer))).await?;
+        let IntroduceRep { token, user, lasts_ms, .. } = self.send(channel, token).await?;
+        beside(move || ticket.is_answered(&token)).await?;
+        let user = user.ok_or_else(|| FsError::new(Code::Invalid, "reply without a user"))?;
+        Ok((credentials_from(&user), Duration::from_millis(lasts_ms)))
+    }
+
+    async fn send(&self, channel: Channel, token: Vec<u8>) -> Result<IntroduceRep> {
+        let request = IntroduceReq { token: token.into() };
+        let reply = answer(AuthClient::new(channel).introduce(request)).await;
+        if reply.is_err() {
+            *self.connection.lock().await = None;
+        }
+        reply
+    }
+
+    async fn connection(&self) -> Result<Opened> {
+        let mut connection = self.connection.lock().await;
+        if let Some(opened) = &*connection {
+            return Ok(opened.clone());
+        }
+        let text = "it takes a secured server that has let this machine in: `dfs login INVITATION`";
+        let identity = Identities::of_caller().find(&self.server)?;
+        let identity = identity.ok_or_else(|| FsError::new(Code::NotPermitted, text))?;
+        let opened = Box::pin(open(&self.server, Connector::of(&identity)?)).await?;
+        Ok(connection.insert(opened).clone())
+    }
+}

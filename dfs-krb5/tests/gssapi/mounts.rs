@@ -1,0 +1,194 @@
+//! Real mounts with `sec=krb5` and `multiuser`. Their users are those that every machine has.
+
+use crate::LONG;
+use crate::site::{Site, until};
+use nix::unistd::{User, geteuid};
+use std::fs::{self, Permissions};
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+/// Seconds of a ticket whose end is waited for.
+const SHORT: u32 = 12;
+
+/// A mount with its daemon, which is killed in the end.
+struct Mount(PathBuf, Child);
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.1.kill();
+        let _ = self.1.wait();
+        let _ = nix::mount::umount2(&self.0, nix::mount::MntFlags::MNT_DETACH);
+    }
+}
+
+fn user(name: &str) -> (u32, u32) {
+    let user = User::from_name(name).unwrap().expect("every machine has this user");
+    (user.uid.as_raw(), user.gid.as_raw())
+}
+
+impl Site {
+    /// With a home for `daemon` and one for `bin`, and the mount `all` of a machine that may do everything.
+    fn with_homes() -> Option<(Site, Mount)> {
+        if !geteuid().is_root() || !Path::new("/dev/fuse").exists() {
+            let _ = writeln!(std::io::stderr(), "skipped: mounts need root and /dev/fuse");
+            return None;
+        }
+        let site = Site::start()?;
+        fs::set_permissions(site.kdc.path(""), Permissions::from_mode(0o755)).unwrap();
+        let all = site.mount("all", &format!("invite={}", site.administer("invite all --root")));
+        for who in ["daemon", "bin"] {
+            site.kdc.user(who);
+            site.says("root", &format!("install -d -m 700 -o {who} -g {who} all/{who}"));
+        }
+        site.says("root", "mkdir -m 1777 all/tmp");
+        Some((site, all))
+    }
+
+    fn mount(&self, name: &str, options: &str) -> Mount {
+        let (path, beside) = (self.kdc.path(name), |what| self.kdc.path(&format!("{name}-{what}")));
+        fs::create_dir_all(&path).unwrap();
+        let mut daemon = self.kdc.command(self.kdc.path("dfs-fuse"));
+        daemon.env("DFS_IDENTITIES", beside("identities")).arg("-f").arg(self.address()).arg(&path);
+        daemon.arg("-o").arg(format!("{options},log=error,cache={}", beside("cache").display()));
+        let mut mount = Mount(path, daemon.spawn().unwrap());
+        until("it is mounted", || {
+            assert_eq!(mount.1.try_wait().unwrap(), None, "the daemon has ended");
+            fs::read_to_string("/proc/mounts").unwrap().contains(&format!("{} ", mount.0.display()))
+        });
+        mount
+    }
+
+    /// The mount `lab` of a machine that may do nothing by itself.
+    fn shared(&self) -> Mount {
+        self.mount(
+            "lab",
+            &format!("multiuser,invite={}", self.administer("invite lab --as nobody")),
+        )
+    }
+
+    fn kinit(&self, who: &str, seconds: u32) {
+        let new = self.kdc.path("new");
+        self.kdc.kinit(who, seconds, &new);
+        chown(&new, Some(user(who).0), None).unwrap();
+        fs::rename(new, self.kdc.path(who)).unwrap();
+    }
+
+    fn shell(&self, who: &str, script: &str) -> Command {
+        let (mut shell, (uid, gid)) = (self.kdc.command("timeout"), user(who));
+        shell.args(["-s", "KILL", "120", "sh", "-ec", script]).uid(uid).gid(gid);
+        shell
+            .env("KRB5CCNAME", self.kdc.path(who))
+            .env("LC_ALL", "C")
+            .current_dir(self.kdc.path(""));
+        shell
+    }
+
+    fn says(&self, who: &str, script: &str) -> String {
+        let output = self.shell(who, script).output().unwrap();
+        assert!(output.status.success(), "{who}: {script}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    fn refuses(&self, who: &str, script: &str) -> bool {
+        let output = self.shell(who, script).output().unwrap();
+        String::from_utf8_lossy(&output.stderr).contains("Permission denied")
+    }
+}
+
+#[test]
+fn mount_acts_as_the_user_of_its_ticket_and_goes_on_with_the_next_one() {
+    let Some((site, _all)) = Site::with_homes() else { return };
+    site.kdc.kinit("daemon", SHORT, &site.kdc.path("ccache"));
+    let _his = site.mount("his", "sec=krb5");
+    assert_eq!(site.says("root", "touch his/daemon/f; stat -c %U all/daemon/f"), "daemon\n");
+    assert!(site.refuses("root", "ls his/bin"));
+    until("the ticket has ended", || site.administer("clients").contains("ended"));
+    // The server looks at all who are connected when there is news, and else each minute.
+    site.administer("invite news");
+    site.kdc.kinit("daemon", LONG, &site.kdc.path("ccache"));
+    until("the new ticket is shown", || !site.administer("clients").contains("ended"));
+    until("he is back", || {
+        site.shell("root", "mkdir his/daemon/d").output().unwrap().status.success()
+    });
+}
+
+#[test]
+fn users_of_one_mount_act_by_their_own_tickets_and_are_nobody_without() {
+    let Some((site, _all)) = Site::with_homes() else { return };
+    let _lab = site.shared();
+    let make = "cd all/daemon; umask 77; head -c 5000000 /dev/urandom > large; setfattr -n user.a -v b large .";
+    site.says("daemon", make);
+    for script in [
+        "ls lab/daemon",
+        "cat lab/daemon/large",
+        "touch lab/daemon/f",
+        "getfattr -n user.a lab/daemon",
+    ] {
+        assert!(site.refuses("daemon", script), "without a ticket: {script}");
+    }
+    site.kinit("daemon", LONG);
+    let work = "cmp lab/daemon/large all/daemon/large; cd lab/daemon; getfattr --only-values -n user.a large .
+        mkdir -m 777 open; echo his > open/f; cp -p large copy; flock copy mv copy moved; cmp large ../../all/daemon/moved";
+    assert_eq!(site.says("daemon", work), "bb");
+    // The kernel would let root do all of it, with what it knows by now.
+    for script in [
+        "cat open/f",
+        "cat large",
+        "ls open",
+        "touch open/g",
+        "ln open/f ../tmp",
+        "getfattr -n user.a large",
+    ] {
+        assert!(site.refuses("root", &format!("cd lab/daemon; {script}")), "root: {script}");
+    }
+    site.says("bin", &format!("KRB5CCNAME={} mkdir lab/tmp/1", site.kdc.path("daemon").display()));
+    site.says("root", "touch lab/tmp/2");
+    site.kinit("bin", LONG);
+    site.says("bin", "touch lab/tmp/3 lab/bin/f");
+    site.says("daemon", "touch lab/tmp/4");
+    assert_eq!(site.says("root", "stat -c %U all/tmp/*"), "nobody\nnobody\nbin\ndaemon\n");
+    assert!(site.refuses("bin", "cat lab/daemon/open/f"));
+}
+
+#[test]
+fn user_of_a_shared_mount_outlives_kills_but_not_his_revocation() {
+    let Some((mut site, _all)) = Site::with_homes() else { return };
+    let lab = site.shared();
+    site.kinit("daemon", LONG);
+    let mut writer = site.shell("daemon", "umask 77; exec tee lab/daemon/f");
+    let mut writer = writer.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut echoed = BufReader::new(writer.stdout.take().unwrap()).lines();
+    let mut write = |line: &str| {
+        writeln!(writer.stdin.as_ref().unwrap(), "{line}").unwrap();
+        assert_eq!(echoed.next().unwrap().unwrap(), line);
+    };
+    write("before");
+    site.restart();
+    write("after");
+    assert!(writer.wait().unwrap().success());
+    drop(lab);
+    let _lab = site.mount("lab", "multiuser");
+    site.says("daemon", "echo again >> lab/daemon/f");
+    assert_eq!(site.says("root", "cat all/daemon/f"), "before\nafter\nagain\n");
+    site.administer("revoke daemon@ONE.TEST");
+    until("he is nobody", || site.refuses("daemon", "mktemp -p lab/daemon"));
+    // A machine has one cache and one lease for all: it cannot keep one of its users from writing.
+    site.administer("invite bin@ONE.TEST --certified --as bin --read-only");
+    site.kinit("bin", LONG);
+    assert!(site.refuses("bin", "touch lab/bin/f"));
+}
+
+#[test]
+fn user_of_a_shared_mount_is_nobody_when_his_ticket_has_ended() {
+    let Some((site, _all)) = Site::with_homes() else { return };
+    let _lab = site.shared();
+    site.kinit("daemon", SHORT);
+    site.says("daemon", "echo cached > lab/daemon/f");
+    until("he is nobody", || site.refuses("daemon", "cat lab/daemon/f"));
+    site.kinit("daemon", LONG);
+    assert_eq!(site.says("daemon", "cat lab/daemon/f"), "cached\n");
+}
