@@ -90,19 +90,17 @@ impl ZooKeeper {
         Ok(text.and_then(|text| text.lines().next().map(str::to_owned)))
     }
 
-    /// A number that is kept under this name; 0 if none is.
-    pub async fn number(&self, name: &str) -> Result<u64> {
-        let found = self.ask("read a number", self.0.get_data(&format!("/{name}"))).await?;
-        let Some((data, _)) = found else { return Ok(0) };
-        let number = String::from_utf8_lossy(&data).trim().parse();
-        number.map_err(|_| FsError::new(Code::Io, format!("ZooKeeper: /{name} has no number")))
+    /// The text that is kept under this name, if one is.
+    pub async fn kept(&self, name: &str) -> Result<Option<String>> {
+        let found = self.ask("read what is kept", self.0.get_data(&format!("/{name}"))).await?;
+        Ok(found.map(|(data, _)| String::from_utf8_lossy(&data).into_owned()))
     }
 
-    /// Keeps a number under this name.
-    pub async fn keep(&self, name: &str, number: u64) -> Result<()> {
-        let (path, data) = (format!("/{name}"), number.to_string());
+    /// Keeps a text under this name.
+    pub async fn keep(&self, name: &str, data: &str) -> Result<()> {
+        let path = format!("/{name}");
         if self
-            .ask("write a number", self.0.set_data(&path, data.as_bytes(), None))
+            .ask("keep something", self.0.set_data(&path, data.as_bytes(), None))
             .await?
             .is_some()
         {
@@ -110,7 +108,7 @@ impl ZooKeeper {
         }
         let mode = CreateMode::Persistent.with_acls(Acls::anyone_all());
         let made = self.0.create(&path, data.as_bytes(), &mode).await;
-        made.map(drop).map_err(|error| failed("write a number", &error))
+        made.map(drop).map_err(|error| failed("keep something", &error))
     }
 }
 

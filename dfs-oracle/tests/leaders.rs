@@ -33,11 +33,11 @@ async fn one_leads_and_the_next_one_follows() {
 async fn numbers_are_kept_as_text_also_when_zookeeper_starts_anew() {
     let Some(mut server) = zookeeper::Server::start() else { return };
     let oracle = ZooKeeper::connect(&server.address).await.unwrap();
-    assert_eq!(oracle.number("maxver").await.unwrap(), 0);
+    assert_eq!(oracle.kept("maxver").await.unwrap(), None);
     for number in [10, 20] {
-        oracle.keep("maxver", number).await.unwrap();
+        oracle.keep("maxver", &number.to_string()).await.unwrap();
     }
     server.kill_and_restart();
     let oracle = ZooKeeper::connect(&server.address).await.unwrap();
-    assert_eq!(oracle.number("maxver").await.unwrap(), 20);
+    assert_eq!(oracle.kept("maxver").await.unwrap().as_deref(), Some("20"));
 }

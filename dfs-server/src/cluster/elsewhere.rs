@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     /// All bytes of an object, from whichever store has them; none: nobody has it. Fails with `Retry` if a store that
-    /// may have it is away.
+    /// may have it is away, `Grace` if one has not spoken yet.
     async fn fetch(&self, name: ObjectName) -> Result<Option<Bytes>> {
         let text = ObjectStore::text(name);
         let own = self.own.get().map(|own| own.address.clone());
@@ -130,7 +130,7 @@ impl Cluster {
             }
         }
         match last {
-            None => Ok(None),
+            None => self.is_ready().map(|()| None),
             Some(error) if error.code == Code::Unavailable => {
                 Err(FsError::new(Code::Retry(SOON), error.message))
             }

@@ -1,7 +1,7 @@
 //! The name server's side of many file stores (PROTOCOL 6): which of them are there, what they have, and what is to
 //! be copied, renewed or removed.
 //!
-//! Nothing of this is stored: the stores say what they have when a server takes the lead. `dfs_core::stores` decides
+//! Only their addresses are stored: they say what they have when a server takes the lead. `dfs_core::stores` decides
 //! where things go and when old copies do.
 
 mod elsewhere;
@@ -26,6 +26,7 @@ use dfs_proto::v1;
 pub use elsewhere::Stores;
 use records::Records;
 use roster::Roster;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -77,6 +78,8 @@ pub struct Cluster {
     clock: tokio::sync::Mutex<Clock>,
     table: Table,
     roster: Mutex<Roster>,
+    /// The roster as the oracle has it. Held while the oracle is told anything about stores.
+    noted: tokio::sync::Mutex<BTreeSet<String>>,
     peers: Peers,
     records: Records,
     unused: Mutex<Unused>,
@@ -104,6 +107,13 @@ impl Cluster {
     ) -> Result<Arc<Cluster>> {
         let clock = Clock::lead(oracle.get(Key::Maxver).await?);
         let minver = oracle.get(Key::Minver).await?;
+        let roster = match plan.is_shared {
+            true => Roster::after(
+                oracle.stores(Key::Roster).await?,
+                oracle.stores(Key::Draining).await?,
+            ),
+            false => Roster::default(),
+        };
         Ok(Arc::new(Cluster {
             paths: Paths::own(server.clone()),
             began: server.clock.now(),
@@ -113,7 +123,8 @@ impl Cluster {
             oracle,
             clock: tokio::sync::Mutex::new(clock),
             table: Table::new()?,
-            roster: Mutex::default(),
+            noted: roster.addresses().into(),
+            roster: roster.into(),
             peers,
             records: Records::default(),
             unused: Mutex::default(),
@@ -165,11 +176,12 @@ impl Cluster {
 
     /// Fails with `Grace` as long as stores that should be there have not said what they have.
     fn is_ready(&self) -> Result<()> {
-        let count = self.roster().count();
-        if count >= self.plan.stores || self.now().since(self.began) >= REGISTER {
+        let roster = self.roster();
+        let (count, expected) = (roster.count(), roster.expected(self.plan.stores));
+        if count >= expected || self.now().since(self.began) >= REGISTER {
             return Ok(());
         }
-        let text = format!("{count} of {} file stores are there yet", self.plan.stores);
+        let text = format!("{count} of {expected} file stores are there yet");
         Err(FsError::new(Code::Grace(SOON), text))
     }
 
@@ -277,9 +289,22 @@ impl Cluster {
         }
         let now = self.now();
         self.roster().enter(info, now);
+        self.note_roster().await;
         self.changed.notify_one();
         let minver = self.minver.load(Ordering::Acquire);
         Ok(v1::RegisterRep { minver, cluster: self.info(), ..v1::RegisterRep::default() })
+    }
+
+    /// Leaves word for the next leader, if the stores are others by now. What fails is tried again at the next look.
+    async fn note_roster(&self) {
+        let mut noted = self.noted.lock().await;
+        let stores = self.roster().addresses();
+        if self.is_shared() && stores != *noted {
+            match self.oracle.set_stores(Key::Roster, &stores).await {
+                Ok(()) => *noted = stores,
+                Err(error) => tracing::warn!(%error, "cannot note which file stores there are"),
+            }
+        }
     }
 
     /// A store lives.
@@ -308,10 +333,15 @@ impl Cluster {
     }
 
     /// Moves everything away from a store, or lets it have new things again.
-    pub fn drain(&self, store: &str, undo: bool) -> Result<()> {
-        if !self.roster().drain(store, undo) {
+    pub async fn drain(&self, store: &str, undo: bool) -> Result<()> {
+        let _alone = self.noted.lock().await;
+        let mut draining = self.roster().draining.clone();
+        if !draining.remove(store) && !self.roster().addresses().contains(store) {
             return Err(FsError::new(Code::NotFound, format!("there is no file store {store}")));
         }
+        draining.extend((!undo).then(|| store.to_owned()));
+        self.oracle.set_stores(Key::Draining, &draining).await?;
+        self.roster().draining = draining;
         self.changed.notify_one();
         Ok(())
     }

@@ -49,6 +49,8 @@ impl Cluster {
             if self.is_ready().is_err() {
                 continue;
             }
+            self.roster().stop_waiting();
+            self.note_roster().await;
             let freed = self.server.take_freed();
             let changed = changed || !gone.is_empty() || !freed.is_empty();
             self.unused().begin(freed);

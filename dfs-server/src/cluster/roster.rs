@@ -5,7 +5,7 @@ use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::stores::{GONE, Store};
 use dfs_proto::convert::store_from;
 use dfs_proto::v1::StoreInfo;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// When the same stores were there for so long, what is more than enough may go.
@@ -22,16 +22,39 @@ struct Member {
 #[derive(Default)]
 pub struct Roster {
     members: BTreeMap<String, Member>,
+    /// Those that were there for the last leader, and have not come yet.
+    awaited: BTreeSet<String>,
     /// Those that everything is moved away from.
-    draining: Vec<String>,
+    pub draining: BTreeSet<String>,
     /// When somebody came or went.
     changed: BootTime,
 }
 
 impl Roster {
+    /// That of a new leader, with what the last one has left.
+    pub fn after(awaited: BTreeSet<String>, draining: BTreeSet<String>) -> Roster {
+        Roster { awaited, draining, ..Roster::default() }
+    }
+
+    /// How many have to be there: all of the last leader, and `planned` at least.
+    pub fn expected(&self, planned: usize) -> usize {
+        planned.max(self.members.len() + self.awaited.len())
+    }
+
+    /// Who has not come by now is not waited for.
+    pub fn stop_waiting(&mut self) {
+        self.awaited.clear();
+    }
+
+    /// Whom the next leader is to wait for.
+    pub fn addresses(&self) -> BTreeSet<String> {
+        self.members.keys().chain(&self.awaited).cloned().collect()
+    }
+
     /// A store has told all that it has.
     pub fn enter(&mut self, info: StoreInfo, now: BootTime) {
         self.changed = now;
+        self.awaited.remove(&info.address);
         self.members.insert(info.address.clone(), Member { info, seen: now });
     }
 
@@ -62,19 +85,6 @@ impl Roster {
         self.members.remove(address);
     }
 
-    /// Moves everything away from a store, or not any more; false: it is not known.
-    pub fn drain(&mut self, address: &str, undo: bool) -> bool {
-        self.draining.retain(|draining| draining != address);
-        if !undo {
-            self.draining.push(address.into());
-        }
-        self.members.contains_key(address)
-    }
-
-    fn is_draining(&self, address: &str) -> bool {
-        self.draining.iter().any(|draining| draining == address)
-    }
-
     /// How many there are.
     pub fn count(&self) -> usize {
         self.members.len()
@@ -84,7 +94,7 @@ impl Roster {
     pub fn infos(&self) -> Vec<StoreInfo> {
         let most = self.members.values().map(|member| member.info.free_bytes).max().unwrap_or(0);
         let info = |member: &Member| {
-            let draining = self.is_draining(&member.info.address);
+            let draining = self.draining.contains(&member.info.address);
             let free = member.info.free_bytes;
             let weight = match free {
                 // Not even one object.
@@ -118,7 +128,7 @@ fn roster_forgets_who_is_silent_and_weighs_by_room() {
     roster.enter(info("c", 0), at(0));
     let weights = |roster: &Roster| roster.stores().iter().map(|s| s.weight).collect::<Vec<_>>();
     assert_eq!(weights(&roster), [8, 2, 0]);
-    assert!(roster.drain("a", false) && !roster.drain("x", false));
+    roster.draining.insert("a".into());
     assert_eq!(weights(&roster), [0, 2, 0]);
     assert!(roster.seen(info("a", 800), at(20)));
     assert!(!roster.is_settled(at(299)) && roster.is_settled(at(300)));

@@ -26,14 +26,14 @@ pub async fn all(State(http): State<Http>, query: Query) -> Answer {
 /// Moves everything away from one.
 pub async fn drain(State(http): State<Http>, Path(store): Path<String>, query: Query) -> Answer {
     query.only(&[])?;
-    cluster(&http)?.drain(&store, false)?;
+    cluster(&http)?.drain(&store, false).await?;
     Ok(StatusCode::ACCEPTED.into_response())
 }
 
 /// Lets one have new things again.
 pub async fn undo(State(http): State<Http>, Path(store): Path<String>, query: Query) -> Answer {
     query.only(&[])?;
-    cluster(&http)?.drain(&store, true)?;
+    cluster(&http)?.drain(&store, true).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

@@ -1,5 +1,5 @@
-//! What name servers agree on: who leads, and which numbers copies may have (PROTOCOL 6.7). One server alone keeps
-//! the numbers in its data folder; several ask ZooKeeper.
+//! What name servers agree on: who leads, which numbers copies may have, and which file stores there are (PROTOCOL 6.7).
+//! One server alone keeps that in its data folder; several ask ZooKeeper.
 
 mod lead;
 
@@ -8,16 +8,21 @@ pub use lead::Lead;
 use crate::datadir;
 use dfs_core::{Code, FsError, Result};
 use dfs_oracle::ZooKeeper;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// A number that is kept.
+/// What is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
     /// Copies with a lower one go.
     Minver,
     /// All up to it are used.
     Maxver,
+    /// The file stores that were there last.
+    Roster,
+    /// Those that everything is moved away from.
+    Draining,
 }
 
 impl Key {
@@ -26,6 +31,8 @@ impl Key {
         match self {
             Key::Minver => "minver",
             Key::Maxver => "maxver",
+            Key::Roster => "roster",
+            Key::Draining => "draining",
         }
     }
 }
@@ -33,7 +40,7 @@ impl Key {
 /// See the module.
 #[derive(Clone)]
 pub enum Oracle {
-    /// Numbers in files of a folder that this process alone has.
+    /// In files of a folder that this process alone has.
     Alone(PathBuf),
     /// ZooKeeper, of which this process has a session.
     Shared(Arc<ZooKeeper>),
@@ -42,26 +49,43 @@ pub enum Oracle {
 impl Oracle {
     /// A number; 0 if none was kept.
     pub async fn get(&self, key: Key) -> Result<u64> {
-        let folder = match self {
-            Oracle::Alone(folder) => folder,
-            Oracle::Shared(zookeeper) => return zookeeper.number(key.name()).await,
-        };
-        match std::fs::read_to_string(folder.join(key.name())) {
-            Ok(text) => text.trim().parse().map_err(|_| {
-                FsError::new(Code::Io, format!("the file '{}' has no number", key.name()))
-            }),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(0),
-            Err(error) => Err(crate::disk::failed(format!("read '{}'", key.name()), &error)),
-        }
+        let number = self.read(key).await?.map_or(Ok(0), |text| text.trim().parse());
+        number.map_err(|_| FsError::new(Code::Io, format!("'{}' has no number", key.name())))
     }
 
     /// Keeps a number, durably.
     pub async fn set(&self, key: Key, value: u64) -> Result<()> {
+        self.write(key, &value.to_string()).await
+    }
+
+    /// Addresses of file stores.
+    pub async fn stores(&self, key: Key) -> Result<BTreeSet<String>> {
+        Ok(self.read(key).await?.unwrap_or_default().split_whitespace().map(Into::into).collect())
+    }
+
+    /// Keeps them, durably.
+    pub async fn set_stores(&self, key: Key, stores: &BTreeSet<String>) -> Result<()> {
+        self.write(key, &Vec::from_iter(stores.iter().cloned()).join("\n")).await
+    }
+
+    async fn read(&self, key: Key) -> Result<Option<String>> {
+        let folder = match self {
+            Oracle::Alone(folder) => folder,
+            Oracle::Shared(zookeeper) => return zookeeper.kept(key.name()).await,
+        };
+        match std::fs::read_to_string(folder.join(key.name())) {
+            Ok(text) => Ok(Some(text)),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(crate::disk::failed(format!("read '{}'", key.name()), &error)),
+        }
+    }
+
+    async fn write(&self, key: Key, text: &str) -> Result<()> {
         match self {
             Oracle::Alone(folder) => {
-                datadir::replace(folder, key.name(), format!("{value}\n").as_bytes())
+                datadir::replace(folder, key.name(), format!("{text}\n").as_bytes())
             }
-            Oracle::Shared(zookeeper) => zookeeper.keep(key.name(), value).await,
+            Oracle::Shared(zookeeper) => zookeeper.keep(key.name(), text).await,
         }
     }
 }

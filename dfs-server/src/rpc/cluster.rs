@@ -154,7 +154,7 @@ impl NameServer for Services {
     async fn drain(&self, req: Request<DrainReq>) -> Answer<DrainRep> {
         let DrainReq { store, undo } = req.into_inner();
         let work = async {
-            self.cluster()?.cluster.drain(&store, undo)?;
+            self.cluster()?.cluster.drain(&store, undo).await?;
             Ok(DrainRep::default())
         };
         self.answer("store_drain", NOBODY, work).await

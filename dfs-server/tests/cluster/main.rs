@@ -123,18 +123,44 @@ async fn damaged_copy_is_written_anew_and_a_drained_store_is_emptied() {
     drain(&place.stores[1], true).await.unwrap();
 }
 
+/// Who has an object that was never written.
+async fn find(names: &site::Server) -> Result<Vec<Holders>, Code> {
+    let objects = vec![ObjectName { ino: 5, born: 6, n: 0 }];
+    let rep = names.names().find(FindReq { objects }).await.unwrap().into_inner();
+    rep.into_result().map(|rep| rep.found).map_err(|error| error.code)
+}
+
 #[tokio::test]
 async fn object_is_missing_only_when_all_stores_have_spoken() {
     let folder = tempfile::tempdir().unwrap();
     let (names, _stores) = site(folder.path(), 2).await;
-    let find = async || {
-        let objects = vec![ObjectName { ino: 5, born: 6, n: 0 }];
-        let rep = names.names().find(FindReq { objects }).await.unwrap().into_inner();
-        rep.into_result().map(|rep| rep.found).map_err(|error| error.code)
-    };
-    assert!(matches!(find().await, Err(Code::Grace(_))));
+    assert!(matches!(find(&names).await, Err(Code::Grace(_))));
     let args = ["--role", "store", "--name-server", &names.address];
     let _third = site::Server::start(folder.path().join("third"), &args);
-    until("nobody has it", async || (find().await == Ok(vec![Holders::default()])).then_some(()))
-        .await;
+    until("nobody has it", async || {
+        (find(&names).await == Ok(vec![Holders::default()])).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn regression_next_name_server_waits_for_the_last_roster_and_goes_on_draining() {
+    let folder = tempfile::tempdir().unwrap();
+    // One more than the cluster is to have.
+    let (mut names, mut stores) = site(folder.path(), 4).await;
+    let request = DrainReq { store: stores[0].address.clone(), undo: false };
+    names.names().drain(request).await.unwrap().into_inner().into_result().unwrap();
+    names.kill();
+    stores[3].kill();
+    names.begin();
+    let there = until("three stores are back", async || {
+        let there = names.names().stores(StoresReq {}).await.ok()?.into_inner().stores;
+        (there.len() == 3).then_some(there)
+    });
+    for store in there.await {
+        assert_eq!(store.draining, store.address == stores[0].address, "{store:?}");
+    }
+    assert!(matches!(find(&names).await, Err(Code::Grace(_))), "the fourth may have it");
+    stores[3].begin();
+    until("all have spoken", async || find(&names).await.ok()).await;
 }
