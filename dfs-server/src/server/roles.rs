@@ -28,8 +28,8 @@ use tokio::time::sleep;
 
 /// Before ZooKeeper is looked for again.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often a file store looks whether its certificate is due.
-const LOOK: Duration = Duration::from_secs(3600);
+/// How often a file store looks whether its certificate is due; at its start it knows no name server yet.
+const LOOK: Duration = Duration::from_secs(60);
 
 /// The file store of this process, which tells whoever leads what it has.
 fn keeper(
