@@ -52,6 +52,10 @@ pub const STRANGERS_PER_ADDRESS: usize = 32;
 pub const STRANGER_MESSAGE_MAX: usize = 64 * 1024;
 /// Calls at a time on one connection.
 pub const CALLS_PER_CONNECTION: u32 = 256;
+/// Bytes in flight of one call (HTTP/2 flow control).
+pub const STREAM_WINDOW: u32 = 1 << 20;
+/// The same of all calls of a connection.
+pub const CONNECTION_WINDOW: u32 = 2 << 20;
 /// Grants of one session.
 pub const GRANTS_PER_SESSION: usize = 262_144;
 /// Files that one session may have made without saying so, and numbers drawn for more of them; the

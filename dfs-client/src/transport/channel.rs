@@ -5,7 +5,7 @@ use super::connector::{CONNECT_TIMEOUT, counted, dialed, store, tcp, unix};
 use super::stream::CallStream;
 use super::written::Written;
 use crate::config::Address;
-use dfs_core::limits::MESSAGE_MAX;
+use dfs_core::limits::{CONNECTION_WINDOW, MESSAGE_MAX, STREAM_WINDOW};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::calls_client::CallsClient;
 use dfs_proto::v1::coherence_client::CoherenceClient;
@@ -15,9 +15,6 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
 
-/// HTTP/2 flow control windows: one stream, all streams of a connection.
-const STREAM_WINDOW: u32 = 1 << 20;
-const CONNECTION_WINDOW: u32 = 2 << 20;
 /// Largest HTTP/2 frame; decides the speed of bulk data.
 const DATA_FRAME: u32 = 256 << 10;
 /// How often a peer is asked for a sign of life on connections that are open all the time.

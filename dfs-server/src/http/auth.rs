@@ -5,11 +5,11 @@ use super::Http;
 use super::answer::{Answer, Refusal, json_of, json_with};
 use super::origin::Origin;
 use super::url::Query;
-use crate::security::{self, Member, Security};
+use crate::security::{self, Asking, Member, Security};
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, Request, State};
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
 use base64::Engine as _;
@@ -51,12 +51,11 @@ pub async fn admit(
     let path = request.uri().path().to_owned();
     let shown = security::ask(Some(security), move |its| its.over_http(&ticket?)).await;
     let (mut response, proof) = match shown {
-        Ok((asking, _)) if !asking.admin && is_for_operators(&path) => {
-            security.audit().note("refused", &asking.name, &path);
-            let text = "for operators only: `dfs-server invite NAME --certified --admin`";
-            return Refusal::from(FsError::new(Code::NotPermitted, text)).into_response();
-        }
         Ok((asking, proof)) => {
+            if let Err(error) = may_ask(&asking, request.method(), &path) {
+                security.audit().note("refused", &asking.name, &path);
+                return Refusal::from(error).into_response();
+            }
             let routes = routes.clone().with_state(http.of(asking));
             let answered = routes.oneshot(request).await;
             (answered.unwrap_or_else(|never| match never {}), BASE64_STANDARD.encode(proof))
@@ -72,6 +71,16 @@ pub async fn admit(
         response.headers_mut().insert(header::WWW_AUTHENTICATE, proof);
     }
     response
+}
+
+/// Refuses what is for operators to others. What is for all the permissions of files decide.
+fn may_ask(asking: &Asking, method: &Method, path: &str) -> dfs_core::Result<()> {
+    let why = match is_for_operators(path) {
+        true if !asking.admin => "for operators only: `dfs-server invite NAME --certified --admin`",
+        true if asking.who.reach.read_only && !method.is_safe() => "this operator may only read",
+        _ => return Ok(()),
+    };
+    Err(FsError::new(Code::NotPermitted, why))
 }
 
 fn is_for_operators(path: &str) -> bool {
@@ -187,4 +196,27 @@ pub async fn revoke(State(http): State<Http>, Path(name): Path<String>, query: Q
     let by = operator(&http);
     security::ask(http.security.as_ref(), move |its| its.revoke(&by, &name)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+#[test]
+fn each_route_is_for_all_or_for_operators() {
+    use dfs_core::access::Credentials;
+    for (path, _) in super::routes() {
+        let for_all = match path.trim_start_matches("/v1/").split('{').next().unwrap() {
+            "files/" | "ids/" | "fetch/" | "store/" | "names" | "names/" | "stat/" | "list/"
+            | "directories/" | "move" | "transactions" | "changes" | "changes/" | "locks/"
+            | "auth" | "status" | "openapi.json" => true,
+            "sessions" | "leases" | "locks" | "auth/members" | "auth/members/" | "stores"
+            | "stores/" | "copies/" | "/metrics" => false,
+            _ => panic!("a new route: who may not ask for {path}?"),
+        };
+        let may = |admin, read_only, method| {
+            let mut who = Credentials::root();
+            who.reach.read_only = read_only;
+            may_ask(&Asking { name: String::new(), who, admin }, &method, path).is_ok()
+        };
+        assert_eq!(may(false, false, Method::GET), for_all, "a user: {path}");
+        assert_eq!(may(true, true, Method::POST), for_all, "an operator who only reads: {path}");
+        assert!(may(true, true, Method::GET) && may(true, false, Method::POST), "{path}");
+    }
 }

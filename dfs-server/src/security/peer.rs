@@ -50,8 +50,17 @@ const OF_SERVERS: [&str; 6] = [
     "/dfs.v1.Auth/Renew",
     "/dfs.v1.Auth/WhoAmI",
 ];
-/// What changes something but files, and is not for who may only read.
-const CHANGES: [&str; 3] = ["/dfs.v1.Auth/Invite", "/dfs.v1.Auth/Revoke", "/dfs.v1.Care/Clean"];
+/// What changes something past the permissions of files, and is not for who may only read.
+const CHANGES: [&str; 8] = [
+    "/dfs.v1.Admin/Collect",
+    "/dfs.v1.Auth/Invite",
+    "/dfs.v1.Auth/Revoke",
+    "/dfs.v1.Care/Clean",
+    "/dfs.v1.FileStore/Create",
+    "/dfs.v1.NameServer/DoCreate",
+    "/dfs.v1.NameServer/DoDelete",
+    "/dfs.v1.NameServer/Drain",
+];
 /// What somebody may ask whom the server does not know.
 const FOR_STRANGERS: [&str; 4] = [
     "/dfs.v1.Auth/Join",

@@ -6,7 +6,7 @@
 use crate::cli::Listen;
 use crate::security::{Door, Guest};
 use anyhow::{Context as _, Result};
-use dfs_core::limits::CALLS_PER_CONNECTION;
+use dfs_core::limits::{CALLS_PER_CONNECTION, CONNECTION_WINDOW, STREAM_WINDOW};
 use dfs_threads::{Service, Threads};
 use rand::seq::SliceRandom;
 use std::fs::Permissions;
@@ -28,9 +28,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-/// HTTP/2 windows and frames: bulk data at full speed, small calls beside it.
-const STREAM_WINDOW: u32 = 1 << 20;
-const CONNECTION_WINDOW: u32 = 2 << 20;
+/// HTTP/2 frames: bulk data at full speed, small calls beside it.
 const FRAME: u32 = 256 << 10;
 /// Clients that do not answer a ping for this long are gone.
 const KEEPALIVE: Duration = Duration::from_secs(20);

@@ -1,7 +1,7 @@
 //! Connections to other servers of the cluster.
 
 use crate::security::{Encrypted, open_channel};
-use dfs_core::limits::MESSAGE_MAX;
+use dfs_core::limits::{CONNECTION_WINDOW, MESSAGE_MAX, STREAM_WINDOW};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_tls::Connector;
@@ -10,9 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
-/// HTTP/2 windows and frames, as those of clients.
-const STREAM_WINDOW: u32 = 1 << 20;
-const CONNECTION_WINDOW: u32 = 2 << 20;
+/// HTTP/2 frames, as those of clients.
 const FRAME: u32 = 256 << 10;
 /// A server that is there answers sooner.
 const CONNECT: Duration = Duration::from_secs(1);

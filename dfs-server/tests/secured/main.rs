@@ -8,7 +8,9 @@ mod site;
 mod stores;
 mod wire;
 
-use dfs_proto::v1::{ReclaimGrant, ReclaimLock, ReclaimRep, ReclaimReq};
+use dfs_proto::v1::{
+    DoCreateReq, DoDeleteReq, DrainReq, ReclaimGrant, ReclaimLock, ReclaimRep, ReclaimReq,
+};
 use harness::run;
 use prost::Message;
 use rows::{Scene, Session, ask};
@@ -148,6 +150,29 @@ fn regression_nobody_restates_after_a_restart_what_he_could_not_have_had() {
 }
 
 #[test]
+fn regression_operator_who_only_reads_changes_nothing_at_the_stores() {
+    run(async {
+        let site = Site::start().await;
+        let scene = Scene::new(&site).await;
+        let all = scene.all().await;
+        let wire = site.member("backup", &["--root", "--admin", "--read-only"]).await;
+        for (name, request) in [
+            ("DoDelete", wire::bytes(DoDeleteReq { path: "/mine/file".into() })),
+            ("DoCreate", wire::bytes(DoCreateReq { path: "/new".into() })),
+            ("Drain", wire::bytes(DrainReq { store: site.address.clone(), undo: false })),
+        ] {
+            let method = methods().into_iter().find(|method| method.name() == name).unwrap();
+            let said = wire.call(&method, request).await;
+            assert!(
+                matches!(&said, Said::NoCall(status) if status.code() == Code::PermissionDenied),
+                "{name}: {said:?}"
+            );
+        }
+        assert_eq!(scene.all().await, all);
+    });
+}
+
+#[test]
 fn page_opens_with_the_token_only() {
     run(async {
         let site = Site::start().await;
@@ -161,10 +186,12 @@ fn page_opens_with_the_token_only() {
             );
             site::ask(address, &(head + body)).await
         };
-        for line in
-            ["GET /", "GET /v1/list/", "PUT /v1/files/x", "GET /v1/auth/members", "GET /metrics"]
-        {
-            assert!(ask(line, "", "").await.starts_with("HTTP/1.1 401"), "{line}");
+        let routes = dfs_server::http::routes().map(|(path, _)| path.replace(['{', '*', '}'], ""));
+        for path in routes.iter().map(String::as_str).chain(["/"]) {
+            for method in ["GET", "PUT", "POST", "DELETE"] {
+                let line = format!("{method} {path}");
+                assert!(ask(&line, "", "").await.starts_with("HTTP/1.1 401"), "{line}");
+            }
         }
         assert!(ask("GET /?token=x", "", "").await.starts_with("HTTP/1.1 401"));
         let opened = ask(&format!("GET /?token={token}"), "", "").await;
