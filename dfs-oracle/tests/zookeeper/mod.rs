@@ -51,7 +51,9 @@ impl Server {
     fn answers(&self) -> bool {
         let Ok(mut stream) = TcpStream::connect(&self.address) else { return false };
         let mut said = String::new();
-        stream.write_all(b"srvr").is_ok()
+        // While it starts it may take a connection and never close it.
+        stream.set_read_timeout(Some(Duration::from_secs(2))).is_ok()
+            && stream.write_all(b"srvr").is_ok()
             && stream.read_to_string(&mut said).is_ok()
             && said.contains("Mode:")
     }
