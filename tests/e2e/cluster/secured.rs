@@ -25,7 +25,7 @@ fn cluster_that_is_secured_goes_on_without_a_store() {
         let stores: Vec<_> = (0..3).map(|i| store(w, &names, &format!("store{i}"))).collect();
         let a = member(w, &names, "a", "--host --root");
         write(&a, "first", 1);
-        check(&member(w, &names, "b", "--host"), "first", 1);
+        check(&member(w, &names, "b", "--root"), "first", 1);
         // Who may read everything neither asks for each file nor has the name server pass it on.
         let asked = || {
             let metrics = names.metrics();
@@ -41,6 +41,8 @@ fn cluster_that_is_secured_goes_on_without_a_store() {
         fs::write(a.at("private"), vec![3; 200_000]).unwrap();
         let only_root = std::os::unix::fs::PermissionsExt::from_mode(0o600);
         fs::set_permissions(a.at("private"), only_root).unwrap();
+        check(&member(w, &names, "host", "--host"), "first", 1);
+        assert_eq!(asked(), ["allow"], "what is for root alone is not for this machine");
         let user = member(w, &names, "user", "--as daemon");
         check(&user, "first", 1);
         check(&user, "second", 2);
