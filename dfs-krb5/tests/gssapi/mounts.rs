@@ -2,6 +2,7 @@
 
 use crate::LONG;
 use crate::site::{Site, until};
+use dfs_core::limits::TICKET_SHOWN_EVERY;
 use nix::unistd::{User, geteuid};
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader, Write};
@@ -9,6 +10,7 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Instant;
 
 /// Seconds of a ticket whose end is waited for.
 const SHORT: u32 = 12;
@@ -191,4 +193,17 @@ fn user_of_a_shared_mount_is_nobody_when_his_ticket_has_ended() {
     until("he is nobody", || site.refuses("daemon", "cat lab/daemon/f"));
     site.kinit("daemon", LONG);
     assert_eq!(site.says("daemon", "cat lab/daemon/f"), "cached\n");
+}
+
+#[test]
+fn regression_user_is_revoked_also_while_another_member_is_damaged() {
+    let Some((site, _all)) = Site::with_homes() else { return };
+    let _lab = site.shared();
+    site.kinit("daemon", LONG);
+    let shown = Instant::now();
+    site.says("daemon", "touch lab/daemon/f");
+    fs::write(site.kdc.path("data/security/members/other"), "damaged").unwrap();
+    site.administer("revoke daemon@ONE.TEST");
+    until("he is nobody", || site.refuses("daemon", "mktemp -p lab/daemon"));
+    assert!(shown.elapsed() < TICKET_SHOWN_EVERY, "only the mount has refused him");
 }

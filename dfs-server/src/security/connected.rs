@@ -79,7 +79,11 @@ impl Security {
                 let mut known = self.known();
                 (known.stores, known.introduced) = (stores, introduced);
             }
-            Err(error) => tracing::error!(%error, "cannot read who is let in"),
+            Err(error) => {
+                tracing::error!(%error, "cannot read who is let in");
+                // Else they would outlast their tickets, and `revoke`.
+                self.known().introduced = Introduced::default();
+            }
         }
         let peers = self.known().peers.clone();
         for peer in peers.iter().filter_map(Weak::upgrade) {
