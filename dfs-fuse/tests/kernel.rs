@@ -12,7 +12,6 @@ use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
 use std::ffi::OsStr;
 use std::os::fd::{AsFd, AsRawFd};
-use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::{Duration, Instant};
@@ -69,11 +68,8 @@ struct Mounted {
 }
 
 impl Mounted {
-    fn new() -> Option<Mounted> {
-        if !nix::unistd::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
-            eprintln!("skipped: needs root and /dev/fuse");
-            return None;
-        }
+    fn new() -> Mounted {
+        dfs_fixtures::require_mounts();
         let folder = tempfile::tempdir().unwrap();
         let asked = Arc::new(Asked::default());
         let mut config = Config::default();
@@ -83,7 +79,7 @@ impl Mounted {
         let arriving = Arc::<Arriving>::default();
         let about = (Numbers::new(Ino(1), None), arriving.clone());
         let device = Some(Device::new(session.notifier(), fd, about, folder.path().to_owned()));
-        Some(Mounted { asked, arriving, device, session: Some(session.spawn().unwrap()), folder })
+        Mounted { asked, arriving, device, session: Some(session.spawn().unwrap()), folder }
     }
 
     /// How many lookups and getattrs one stat of `name` causes.
@@ -118,7 +114,7 @@ fn now<T>(work: impl Future<Output = T>) -> T {
 
 #[test]
 fn notifications_make_the_kernel_ask_again() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let mut mounted = Mounted::new();
     let device = mounted.device.take().unwrap();
     mounted.stat("a");
     assert_eq!(mounted.stat("a"), (0, 0), "cached");
@@ -155,7 +151,7 @@ fn notifications_make_the_kernel_ask_again() {
 /// name in it blocks; the batch must be done all the same, and nothing stale may be believed.
 #[test]
 fn a_hanging_lookup_does_not_hold_up_a_batch() {
-    let Some(mut mounted) = Mounted::new() else { return };
+    let mut mounted = Mounted::new();
     let notifier = Notifier::new(Default::default());
     notifier.attach(Box::new(mounted.device.take().unwrap())).unwrap();
     mounted.stat("a");

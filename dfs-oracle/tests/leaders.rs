@@ -10,7 +10,7 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn one_leads_and_the_next_one_follows() {
-    let Some(server) = zookeeper::Server::start() else { return };
+    let server = zookeeper::Server::start();
     let cluster = format!("{}/site/dfs", server.address);
     assert_eq!(leader_of(&cluster).await.unwrap_err().code, Code::Unavailable);
     let connect = async || ZooKeeper::connect(&cluster).await.unwrap();
@@ -31,7 +31,7 @@ async fn one_leads_and_the_next_one_follows() {
 
 #[tokio::test]
 async fn numbers_are_kept_as_text_also_when_zookeeper_starts_anew() {
-    let Some(mut server) = zookeeper::Server::start() else { return };
+    let mut server = zookeeper::Server::start();
     let oracle = ZooKeeper::connect(&server.address).await.unwrap();
     assert_eq!(oracle.kept("maxver").await.unwrap(), None);
     for number in [10, 20] {

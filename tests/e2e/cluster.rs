@@ -39,11 +39,11 @@ pub struct Engines {
 }
 
 impl Engines {
-    /// Starts them; none: they are not installed.
-    pub fn start() -> Option<Engines> {
-        let (zookeeper, postgresql) = (zookeeper::Server::start()?, postgresql::Server::start()?);
+    /// Starts both, or skips the test if one is not installed.
+    pub fn start() -> Engines {
+        let (zookeeper, postgresql) = (zookeeper::Server::start(), postgresql::Server::start());
         let database = postgresql.database();
-        Some(Engines { zookeeper, _postgresql: postgresql, database })
+        Engines { zookeeper, _postgresql: postgresql, database }
     }
 
     fn oracle(&self) -> String {
@@ -183,7 +183,7 @@ fn cluster_grows_out_of_a_server_that_was_alone() {
 #[test]
 fn cluster_goes_on_with_the_next_name_server() {
     world::run(LIMIT, |w| {
-        let Some(engines) = Engines::start() else { return };
+        let engines = Engines::start();
         let first = engines.name_server(w, "first").start();
         let second = engines.name_server(w, "second").stand_by();
         let stores = ["store0", "store1", "store2"].map(|name| engines.store(w, name));
@@ -212,9 +212,9 @@ fn cluster_goes_on_with_the_next_name_server() {
 #[test]
 fn cluster_goes_on_with_the_standby_of_a_database_that_nobody_reaches() {
     world::run(LIMIT, |w| {
-        let Some((network, hosts)) = Network::new(w, 4) else { return };
+        let (network, hosts) = Network::new(w, 4);
         let host = |i: usize| postgresql::Host { net: hosts[i].net(), ip: hosts[i].ip() };
-        let Some(database) = postgresql::Server::start_on(Some(host(0))) else { return };
+        let database = postgresql::Server::start_on(Some(host(0)));
         let standby = database.standby(host(1));
         let metadata = format!(
             "--metadata=postgresql://postgres@{},{}/postgres",

@@ -15,7 +15,7 @@ const STEP: Duration = Duration::from_secs(60);
 
 /// Compiles a C program with `libdfs_pfs`.
 fn compile(w: &World, source: &Path) -> PathBuf {
-    programs::need("cc");
+    dfs_fixtures::require_program("cc");
     let (library, program) = (programs::ours("libdfs_pfs.so"), w.dir().join("program"));
     let folder = library.parent().expect("a library lies in a folder").display();
     let line = format!(

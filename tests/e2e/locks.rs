@@ -9,7 +9,7 @@ mod worker;
 use dfs_proto::v1::LockKind;
 use dfs_tests::shell::Running;
 use dfs_tests::sys::{self, errno};
-use dfs_tests::{admin, programs, shell, sizes, wait, world};
+use dfs_tests::{admin, shell, sizes, wait, world};
 use nix::libc;
 use nix::sys::signal::Signal;
 use std::collections::VecDeque;
@@ -306,7 +306,7 @@ except OSError as error:
 #[test]
 fn locks_that_cross_on_two_mounts_are_a_deadlock() {
     world::run(LIMIT, |w| {
-        programs::need("python3");
+        dfs_fixtures::require_program("python3");
         let (_server, a, b) = w.two_mounts();
         drop((open(&a.at("f")), open(&a.at("g"))));
         let (out_a, out_b) = (w.dir().join("out-a"), w.dir().join("out-b"));

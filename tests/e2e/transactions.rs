@@ -3,6 +3,7 @@
 use dfs_tests::mount::Mount;
 use dfs_tests::world::World;
 use dfs_tests::{programs, shell, sizes, wait, world};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rand::RngExt;
 use std::fs;
 use std::process::Output;
@@ -24,17 +25,17 @@ fn run(mount: &Mount, script: &str) -> Output {
     shell::try_script(STEP, mount.path(), &line)
 }
 
-/// Whether a command can have a view of its own: not where the folder of the tests lies on an overlay itself, as in
-/// many containers.
-fn has_views(w: &World, mount: &Mount) -> bool {
-    let output = run(mount, "true");
-    let has = !String::from_utf8_lossy(&output.stderr).contains("no view of its own");
-    if has {
-        assert!(output.status.success(), "{}", shell::describe(&output));
-    } else {
-        w.say("left out: no overlay on this folder");
-    }
-    has
+/// Requires that the test directory can hold the layers of an overlay. It cannot where it is on an
+/// overlay itself, as in many containers.
+fn require_overlayfs(w: &World) {
+    let [lower, upper, work, merged] =
+        ["lower", "upper", "work", "merged"].map(|name| w.folder(&format!("probe/{name}")));
+    let [lower, upper, work] = [&lower, &upper, &work].map(|path| path.display());
+    let options = format!("lowerdir={lower},upperdir={upper},workdir={work}");
+    let kind = Some("overlay");
+    let mounted = mount(kind, &merged, kind, MsFlags::empty(), Some(options.as_str()));
+    dfs_fixtures::require(mounted.is_ok(), "a temporary directory that supports overlayfs");
+    umount2(&merged, MntFlags::MNT_DETACH).expect("cannot unmount the probe");
 }
 
 /// Gives all files this content, some of them other ones; the first is changed last.
@@ -54,9 +55,7 @@ fn contents(mount: &Mount) -> Vec<String> {
 fn command_changes_all_files_at_one_moment_for_others() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        if !has_views(w, &a) {
-            return;
-        }
+        require_overlayfs(w);
         assert!(run(&a, &rewrite(0)).status.success());
         let over = Arc::new(AtomicBool::new(false));
         let (seen, ends) = (b.path().to_path_buf(), over.clone());
@@ -89,9 +88,7 @@ fn command_changes_all_files_at_one_moment_for_others() {
 fn command_that_fails_or_meets_others_changes_nothing() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        if !has_views(w, &a) {
-            return;
-        }
+        require_overlayfs(w);
         shell::script(STEP, a.path(), "mkdir d; echo 1 > d/one; echo 1 > d/two; ln -s one d/link");
         let tree = |mount: &Mount| shell::script(STEP, mount.path(), "ls -R; cat d/* || true");
         let failed = run(&a, "echo 2 > d/one; rm d/two; exit 7");
@@ -119,9 +116,7 @@ fn command_that_fails_or_meets_others_changes_nothing() {
 fn kills_of_the_server_leave_all_changes_of_a_command_or_none() {
     world::run(sizes::limit(LIMIT), |w| {
         let (server, a, b) = w.two_mounts();
-        if !has_views(w, &a) {
-            return;
-        }
+        require_overlayfs(w);
         assert!(run(&a, &rewrite(0)).status.success());
         let (mut random, mut last, mut done) = (w.random(1), 0, 0);
         let a = Arc::new(a);

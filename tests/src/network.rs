@@ -89,14 +89,11 @@ impl Host {
 }
 
 impl Network {
-    /// So many hosts that reach each other; none where the system cannot do that.
-    pub fn new(w: &World, hosts: usize) -> Option<(Network, Vec<Host>)> {
+    /// Creates `hosts` hosts that can reach each other.
+    pub fn new(w: &World, hosts: usize) -> (Network, Vec<Host>) {
         let router = Namespace::new(w);
         let forwards = "echo 1 > /proc/sys/net/ipv4/ip_forward && ip rule add from 10.78.0.1 to 10.78.0.2 blackhole";
-        if !router.run(forwards) {
-            w.say("hosts are not cut off: needs ip(8) and a kernel with rules for routes");
-            return None;
-        }
+        dfs_fixtures::require(router.run(forwards), "ip(8) and a kernel with policy routing");
         let hosts = (0..hosts).map(|number| {
             let host = Host { net: Namespace::new(w), number };
             let (ip, pid) = (host.ip(), host.net.process.id());
@@ -112,7 +109,7 @@ impl Network {
             host
         });
         let hosts = hosts.collect();
-        Some((Network(router), hosts))
+        (Network(router), hosts)
     }
 
     /// Drops what one host sends to another, until it is [healed](Network::heal).

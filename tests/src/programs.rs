@@ -27,13 +27,6 @@ fn beside_the_test() -> PathBuf {
     }
 }
 
-/// Fails if a program of the system is missing: scripts/test installs what the tests need.
-pub fn need(name: &str) {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).any(|folder| folder.join(name).is_file());
-    assert!(found, "{name} is not installed: apt install {name}, or run scripts/test as root");
-}
-
 /// The folder of this workspace's sources.
 pub fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lies in the workspace")

@@ -99,6 +99,7 @@ fn run_in(
     limit: Duration,
     body: impl FnOnce(&World) + Send + 'static,
 ) {
+    dfs_fixtures::require_mounts();
     let limit = sizes::limit(limit);
     if let Some(name) = isolated::name() {
         return run_here(&name, limit, body);

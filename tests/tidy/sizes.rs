@@ -10,7 +10,7 @@ const FUNCTION_MAX: usize = 70;
 
 /// Functions that may be longer: path, name, reason.
 const LONG_FUNCTIONS: &[(&str, &str, &str)] =
-    &[("dfs-server/tests/secured/rows.rs", "ask", "a table: a row for each call")];
+    &[("dfs-server/tests/server/secured/rows.rs", "ask", "a table: a row for each call")];
 
 #[test]
 fn sizes_of_files_are_bounded() {

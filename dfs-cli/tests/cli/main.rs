@@ -8,6 +8,7 @@ mod insight;
 mod login;
 mod manual;
 mod recovered;
+mod sync;
 mod world;
 
 use std::net::TcpListener;

@@ -11,7 +11,7 @@ use std::process::Stdio;
 
 #[test]
 fn http_clients_may_name_their_connection_but_no_other() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     kdc.service("HTTP/files.one.test", &kdc.path("keytab"));
     let http = "HTTP@files.one.test";
     for (client, server, end) in [
@@ -30,13 +30,12 @@ fn http_clients_may_name_their_connection_but_no_other() {
 /// The header of a real client goes in as it comes, and the answer satisfies it.
 #[test]
 fn http_acceptor_knows_who_runs_curl() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     kdc.service("HTTP/files.one.test", &kdc.path("keytab"));
     let features = kdc.command("curl").arg("--version").output();
-    if !features.is_ok_and(|out| String::from_utf8_lossy(&out.stdout).contains("SPNEGO")) {
-        let _ = writeln!(std::io::stderr(), "skipped, missing: curl with SPNEGO (Debian: curl)");
-        return;
-    }
+    let has_spnego =
+        features.is_ok_and(|out| String::from_utf8_lossy(&out.stdout).contains("SPNEGO"));
+    dfs_fixtures::require(has_spnego, "curl with SPNEGO");
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port of the loopback");
     let port = listener.local_addr().expect("it is bound").port();
     let mut curl = kdc.command("curl");

@@ -7,7 +7,7 @@ use std::process::Output;
 
 #[test]
 fn ticket_lets_a_user_in_as_himself() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     for who in ["daemon", "stranger"] {
         site.kdc.user(who);
         site.kdc.kinit(who, LONG, &site.kdc.path(who));
@@ -29,7 +29,7 @@ fn ticket_lets_a_user_in_as_himself() {
 
 #[test]
 fn curl_acts_as_the_user_of_its_ticket() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let home = site.kdc.path("home");
     for who in ["daemon", "stranger"] {
         site.kdc.user(who);

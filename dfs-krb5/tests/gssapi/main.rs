@@ -22,17 +22,17 @@ const LONG: u32 = 3600;
 type Case<'a> = (&'a str, &'a [&'a str], &'a [&'a str], &'a str, &'a str);
 
 /// A realm with a server, and `alice`, who has a ticket in the default cache.
-fn realm() -> Option<Kdc> {
-    let kdc = Kdc::start(&["ONE.TEST", "TWO.TEST"])?;
+fn realm() -> Kdc {
+    let kdc = Kdc::start(&["ONE.TEST", "TWO.TEST"]);
     kdc.service("dfs/files.one.test", &kdc.path("keytab"));
     kdc.user("alice");
     kdc.kinit("alice", LONG, &kdc.path("ccache"));
-    Some(kdc)
+    kdc
 }
 
 #[test]
 fn ends_know_each_other_or_what_is_wrong() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     kdc.user("bob@TWO.TEST");
     kdc.kinit("bob@TWO.TEST", LONG, &kdc.path("bob"));
     kdc.service("HTTP/files.one.test", &kdc.path("keytab"));
@@ -68,7 +68,7 @@ fn ends_know_each_other_or_what_is_wrong() {
 
 #[test]
 fn user_of_a_trusted_realm_is_named_with_it() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     kdc.trust("TWO.TEST", "ONE.TEST");
     kdc.user("alice@TWO.TEST");
     let ccache = kdc.path("two");
@@ -82,7 +82,7 @@ fn user_of_a_trusted_realm_is_named_with_it() {
 
 #[test]
 fn acceptor_says_until_when_the_ticket_is_good() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     let mut server = End::new(&kdc, &["accept", "-", "A"]);
     server.hear(&token(&kdc, &["initiate", SERVER, "-", "A"]));
     assert!(matches!(server.says(), Said::Send(_)));
@@ -93,13 +93,13 @@ fn acceptor_says_until_when_the_ticket_is_good() {
 
 #[test]
 fn default_realm_is_that_of_the_configuration() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     assert_eq!(End::new(&kdc, &["realm"]).end(), "done ONE.TEST");
 }
 
 #[test]
 fn token_that_comes_again_is_refused() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     let token = token(&kdc, &["initiate", SERVER, "-", "A"]);
     for expected in ["done alice@ONE.TEST", "refused Replayed"] {
         // Another process each time, as after a restart.
@@ -111,7 +111,7 @@ fn token_that_comes_again_is_refused() {
 
 #[test]
 fn ticket_for_an_old_key_is_refused() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     let token = token(&kdc, &["initiate", SERVER, "-", "A"]);
     let renewed = kdc.path("renewed");
     kdc.renew_key("dfs/files.one.test", &renewed);
@@ -122,7 +122,7 @@ fn ticket_for_an_old_key_is_refused() {
 
 #[test]
 fn server_that_passes_on_a_proof_is_not_believed() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     let mut client = End::new(&kdc, &["initiate", SERVER, "-", "A"]);
     assert!(matches!(client.says(), Said::Send(_)));
     let mut server = End::new(&kdc, &["accept", "-", "A"]);
@@ -134,7 +134,7 @@ fn server_that_passes_on_a_proof_is_not_believed() {
 
 #[test]
 fn what_is_too_old_is_refused() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     let (short, unused) = (kdc.path("short"), kdc.path("unused"));
     kdc.kinit("alice", 4, &short);
     kdc.kinit("alice", 4, &unused);
@@ -161,7 +161,7 @@ fn what_is_too_old_is_refused() {
 
 #[test]
 fn realm_whose_server_is_away_is_said_so() {
-    let Some(mut kdc) = realm() else { return };
+    let mut kdc = realm();
     kdc.stop();
     let client = End::new(&kdc, &["initiate", SERVER, "-", "A"]);
     assert_eq!(client.end(), "refused NoKdc");
@@ -169,7 +169,7 @@ fn realm_whose_server_is_away_is_said_so() {
 
 #[test]
 fn bytes_that_are_no_token_are_refused() {
-    let Some(kdc) = realm() else { return };
+    let kdc = realm();
     let token = token(&kdc, &["initiate", SERVER, "-", "A"]);
     // Two digits are a byte.
     let cut = &token[..token.len() / 4 * 2];

@@ -3,12 +3,12 @@
 use crate::LONG;
 use crate::site::{Site, until};
 use dfs_core::limits::TICKET_SHOWN_EVERY;
-use nix::unistd::{User, geteuid};
+use nix::unistd::User;
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
@@ -34,12 +34,9 @@ fn user(name: &str) -> (u32, u32) {
 
 impl Site {
     /// With a home for `daemon` and one for `bin`, and the mount `all` of a machine that may do everything.
-    fn with_homes() -> Option<(Site, Mount)> {
-        if !geteuid().is_root() || !Path::new("/dev/fuse").exists() {
-            let _ = writeln!(std::io::stderr(), "skipped: mounts need root and /dev/fuse");
-            return None;
-        }
-        let site = Site::start()?;
+    fn with_homes() -> (Site, Mount) {
+        dfs_fixtures::require_mounts();
+        let site = Site::start();
         fs::set_permissions(site.kdc.path(""), Permissions::from_mode(0o755)).unwrap();
         let all = site.mount("all", &format!("invite={}", site.administer("invite all --root")));
         for who in ["daemon", "bin"] {
@@ -47,7 +44,7 @@ impl Site {
             site.says("root", &format!("install -d -m 700 -o {who} -g {who} all/{who}"));
         }
         site.says("root", "mkdir -m 1777 all/tmp");
-        Some((site, all))
+        (site, all)
     }
 
     fn mount(&self, name: &str, options: &str) -> Mount {
@@ -103,7 +100,7 @@ impl Site {
 
 #[test]
 fn mount_acts_as_the_user_of_its_ticket_and_goes_on_with_the_next_one() {
-    let Some((site, _all)) = Site::with_homes() else { return };
+    let (site, _all) = Site::with_homes();
     site.kdc.kinit("daemon", SHORT, &site.kdc.path("ccache"));
     let _his = site.mount("his", "sec=krb5");
     assert_eq!(site.says("root", "touch his/daemon/f; stat -c %U all/daemon/f"), "daemon\n");
@@ -120,7 +117,7 @@ fn mount_acts_as_the_user_of_its_ticket_and_goes_on_with_the_next_one() {
 
 #[test]
 fn users_of_one_mount_act_by_their_own_tickets_and_are_nobody_without() {
-    let Some((site, _all)) = Site::with_homes() else { return };
+    let (site, _all) = Site::with_homes();
     let _lab = site.shared();
     let make = "cd all/daemon; umask 77; head -c 5000000 /dev/urandom > large; setfattr -n user.a -v b large .";
     site.says("daemon", make);
@@ -158,7 +155,7 @@ fn users_of_one_mount_act_by_their_own_tickets_and_are_nobody_without() {
 
 #[test]
 fn user_of_a_shared_mount_outlives_kills_but_not_his_revocation() {
-    let Some((mut site, _all)) = Site::with_homes() else { return };
+    let (mut site, _all) = Site::with_homes();
     let lab = site.shared();
     site.kinit("daemon", LONG);
     let mut writer = site.shell("daemon", "umask 77; exec tee lab/daemon/f");
@@ -186,7 +183,7 @@ fn user_of_a_shared_mount_outlives_kills_but_not_his_revocation() {
 
 #[test]
 fn user_of_a_shared_mount_is_nobody_when_his_ticket_has_ended() {
-    let Some((site, _all)) = Site::with_homes() else { return };
+    let (site, _all) = Site::with_homes();
     let _lab = site.shared();
     site.kinit("daemon", SHORT);
     site.says("daemon", "echo cached > lab/daemon/f");
@@ -197,7 +194,7 @@ fn user_of_a_shared_mount_is_nobody_when_his_ticket_has_ended() {
 
 #[test]
 fn regression_user_is_revoked_also_while_another_member_is_damaged() {
-    let Some((site, _all)) = Site::with_homes() else { return };
+    let (site, _all) = Site::with_homes();
     let _lab = site.shared();
     site.kinit("daemon", LONG);
     let shown = Instant::now();

@@ -40,8 +40,8 @@ pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 impl Site {
-    pub fn start() -> Option<Site> {
-        let kdc = Kdc::start(&["ONE.TEST"])?;
+    pub fn start() -> Site {
+        let kdc = Kdc::start(&["ONE.TEST"]);
         for service in ["dfs/localhost", "HTTP/localhost"] {
             kdc.service(service, &kdc.path("keytab"));
         }
@@ -57,7 +57,7 @@ impl Site {
         let mut site = Site { kdc, server: None, port, http };
         site.administer("secure");
         site.restart();
-        Some(site)
+        site
     }
 
     fn kill(&mut self) {

@@ -41,17 +41,13 @@ impl Kdc {
     /// Starts a server for these realms, of which the first is the default. The names of hosts below
     /// the realm's name in lower case belong to it: `files.one.test` to `ONE.TEST`.
     ///
-    /// `None`, after saying what is missing, if the programs are not installed.
-    pub fn start(realms: &[&str]) -> Option<Kdc> {
-        let missing: Vec<String> = PROGRAMS
-            .iter()
-            .filter(|(program, _)| find(program).is_none())
-            .map(|(program, package)| format!("{program} (Debian: {package})"))
-            .collect();
-        if !missing.is_empty() {
-            // Past the output that a test which passes keeps to itself.
-            let _ = writeln!(std::io::stderr(), "skipped, missing: {}", missing.join(", "));
-            return None;
+    /// Skips the test if the programs are not installed.
+    pub fn start(realms: &[&str]) -> Kdc {
+        for (program, package) in PROGRAMS {
+            dfs_fixtures::require(
+                find(program).is_some(),
+                &format!("{program} (Debian: {package})"),
+            );
         }
         let folder = tempfile::tempdir().expect("a temporary folder");
         let realms = realms.iter().map(|&realm| realm.to_owned()).collect();
@@ -67,7 +63,7 @@ impl Kdc {
                 }
             }
             if kdc.serve() {
-                return Some(kdc);
+                return kdc;
             }
         }
         panic!("no port for the Kerberos server after {PORTS_TRIED} attempts");

@@ -23,20 +23,17 @@ pub struct Server {
 }
 
 impl Server {
-    /// `None`, after saying what is missing, if it is not installed.
-    pub fn start() -> Option<Server> {
-        if !Path::new(JARS).join("zookeeper.jar").exists() {
-            // Past the output that a test which passes keeps to itself.
-            let _ = writeln!(std::io::stderr(), "skipped, missing: ZooKeeper (Debian: zookeeper)");
-            return None;
-        }
+    /// Starts a server, or skips the test if ZooKeeper is not installed.
+    pub fn start() -> Server {
+        let installed = Path::new(JARS).join("zookeeper.jar").exists();
+        dfs_fixtures::require(installed, "ZooKeeper (Debian: libzookeeper-java)");
         let folder = tempfile::tempdir().expect("a temporary folder");
         let free = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
         let address = free.expect("a port").to_string();
         let server = run(&address, folder.path());
         let server = Server { address, folder, server };
         server.until_it_answers();
-        Some(server)
+        server
     }
 
     fn until_it_answers(&self) {

@@ -101,7 +101,7 @@ fn names_are_the_same_after_a_way_there_and_back() {
     use crate::metastore::Read;
     use crate::metastore::postgres::server::Server;
     use dfs_core::Ino;
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let folder = tempfile::tempdir().unwrap();
     let (old, new, url) = (folder.path().join("old"), folder.path().join("new"), server.database());
     {

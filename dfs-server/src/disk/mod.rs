@@ -88,18 +88,15 @@ pub(crate) mod tests {
     pub(crate) struct TinyDisk(TempDir);
 
     impl TinyDisk {
-        /// `None`, with a note, without the right to mount.
-        pub(crate) fn new(bytes: u64) -> Option<TinyDisk> {
+        /// Skips the test without permission to mount.
+        pub(crate) fn new(bytes: u64) -> TinyDisk {
             let dir = tempfile::tempdir().unwrap();
             let options = format!("size={bytes}");
             let options = Some(options.as_str());
-            match mount(Some("tmpfs"), dir.path(), Some("tmpfs"), MsFlags::empty(), options) {
-                Ok(()) => Some(TinyDisk(dir)),
-                Err(err) => {
-                    eprintln!("not run, cannot mount a tmpfs: {err}");
-                    None
-                }
-            }
+            let mounted =
+                mount(Some("tmpfs"), dir.path(), Some("tmpfs"), MsFlags::empty(), options);
+            dfs_fixtures::require(mounted.is_ok(), "permission to mount a tmpfs");
+            TinyDisk(dir)
         }
 
         pub(crate) fn path(&self) -> &Path {

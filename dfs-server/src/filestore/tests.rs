@@ -337,7 +337,7 @@ fn strict_object_has_no_name_before_its_bytes_are_durable() {
 
 #[test]
 fn full_disk_leaves_no_trace() {
-    let Some(disk) = TinyDisk::new(1 << 20) else { return };
+    let disk = TinyDisk::new(1 << 20);
     let (store, _) = ObjectStore::open(disk.path(), STRICT).unwrap();
     put(&store, NAME, &content(300_000)).unwrap();
     let two = ObjectName { n: 2, ..NAME };
@@ -358,7 +358,7 @@ fn full_disk_leaves_no_trace() {
 
 #[test]
 fn reserve_is_kept_free() {
-    let Some(disk) = TinyDisk::new(2 << 20) else { return };
+    let disk = TinyDisk::new(2 << 20);
     let options = Options { reserve: 1 << 20, ..STRICT };
     let (store, _) = ObjectStore::open(disk.path(), options).unwrap();
     put(&store, NAME, &content(500_000)).unwrap();

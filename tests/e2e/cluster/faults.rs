@@ -77,20 +77,14 @@ struct Cluster {
     names: Server,
     stores: Vec<Server>,
     mounts: Vec<Mount>,
-    network: Option<(Network, Vec<Host>)>,
+    network: (Network, Vec<Host>),
 }
 
 impl Cluster {
     fn start(w: &World) -> Cluster {
         let network = Network::new(w, 1 + STORES + MOUNTS.len());
-        let host = |i: usize| network.as_ref().map(|(_, hosts)| &hosts[i]);
-        let server = |i, name: &str| {
-            let builder = w.server_builder().data(&w.dir().join(name));
-            match host(i) {
-                Some(host) => builder.on(host),
-                None => builder,
-            }
-        };
+        let host = |i: usize| &network.1[i];
+        let server = |i, name: &str| w.server_builder().data(&w.dir().join(name)).on(host(i));
         let names = server(0, "data").arg("--role=name").arg("--num-file-servers=4");
         // So what was acknowledged outlives any two of them.
         let names = names.arg("--min-write-replicas=3").start();
@@ -98,14 +92,17 @@ impl Cluster {
         let store = |i| server(i, &format!("store{i}")).arg("--role=store").arg(&leader).start();
         let stores = (1..=STORES).map(store).collect();
         let mounts = MOUNTS.iter().enumerate();
-        let mounts = mounts.map(|(i, name)| mount(w, &names, name, host(1 + STORES + i))).collect();
+        let mounts = mounts
+            .map(|(i, name)| w.mount_builder(&names, name).on(host(1 + STORES + i)).start())
+            .collect();
         Cluster { names, stores, mounts, network }
     }
 
     /// Does harm to somebody, for a while.
     fn harm(&self, w: &World, random: &mut StdRng) {
         let pause = Duration::from_millis(random.random_range(50..2500));
-        if let Some((network, hosts)) = self.network.as_ref().filter(|_| random.random_bool(0.4)) {
+        if random.random_bool(0.4) {
+            let (network, hosts) = &self.network;
             let from = random.random_range(0..hosts.len());
             let to = (from + random.random_range(1..hosts.len())) % hosts.len();
             let both = random.random_bool(0.5);
@@ -137,14 +134,6 @@ impl Cluster {
     }
 }
 
-fn mount(w: &World, names: &Server, name: &str, host: Option<&Host>) -> Mount {
-    let builder = w.mount_builder(names, name);
-    match host {
-        Some(host) => builder.on(host).start(),
-        None => builder.start(),
-    }
-}
-
 #[test]
 fn cluster_loses_nothing_under_random_faults() {
     world::run(LIMIT, |w| {
@@ -171,8 +160,8 @@ fn cluster_loses_nothing_under_random_faults() {
         });
         let lost = w.random(5).random_range(0..STORES);
         [lost, (lost + 1) % STORES].iter().for_each(|i| cluster.stores[*i].kill());
-        let host = cluster.network.as_ref().and_then(|(_, hosts)| hosts.last());
-        let cold = mount(w, &cluster.names, "cold", host);
+        let host = cluster.network.1.last().expect("there are hosts");
+        let cold = w.mount_builder(&cluster.names, "cold").on(host).start();
         let done = done.into_inner().unwrap();
         for (name, version) in &done {
             let found = version_of(name, &fs::read(cold.at(name)).unwrap());

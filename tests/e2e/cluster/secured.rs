@@ -66,7 +66,7 @@ fn cluster_that_is_secured_goes_on_without_a_store() {
 #[test]
 fn next_name_server_knows_whom_the_last_one_has_let_in() {
     world::run(LIMIT, |w| {
-        let Some(engines) = Engines::start() else { return };
+        let engines = Engines::start();
         let (first, second) = (w.dir().join("first"), w.dir().join("second"));
         administer(&first, "secure");
         fs::create_dir(&second).unwrap();

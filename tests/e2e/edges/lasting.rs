@@ -6,7 +6,7 @@ use super::one_mount;
 use dfs_tests::mount::Mount;
 use dfs_tests::server::Server;
 use dfs_tests::unwrapped::{FileHandle, name_to_handle, open_by_handle};
-use dfs_tests::{programs, shell, sys, world};
+use dfs_tests::{shell, sys, world};
 use nix::libc;
 use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ const LARGE: u64 = (1 << 52) + 77;
 
 /// Lets a server give out numbers from `first` on, as after so many files.
 fn count_from(server: &Server, first: u64) {
-    programs::need("sqlite3");
+    dfs_fixtures::require_program("sqlite3");
     server.stop();
     let sql = format!("update number set value = {first} where name = 'ino_limit' returning value");
     let set = shell::script(LIMIT, server.data(), &format!("sqlite3 meta.db \"{sql}\""));

@@ -1,7 +1,7 @@
 //! A process that takes and gives back locks as it is told.
 
 use dfs_tests::shell::Running;
-use dfs_tests::{programs, wait};
+use dfs_tests::wait;
 use nix::libc;
 use nix::sys::signal::Signal;
 use std::fs::File;
@@ -34,7 +34,7 @@ pub struct Worker {
 impl Worker {
     /// Starts one on files that exist; it says in `out` what its calls gave.
     pub fn start(files: &[PathBuf], out: &Path) -> Worker {
-        programs::need("python3");
+        dfs_fixtures::require_program("python3");
         let mut command = Command::new("python3");
         command.args(["-c", include_str!("worker.py")]).args(files);
         command.stdout(File::create(out).unwrap());

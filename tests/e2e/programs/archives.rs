@@ -111,7 +111,7 @@ fn everything(folder: &Path) {
 #[test]
 fn rsync_copies_everything() {
     world::run(LIMIT, |w| {
-        programs::need("rsync");
+        dfs_fixtures::require_program("rsync");
         let (_server, a, b) = w.two_mounts();
         let sources = w.folder("sources");
         everything(&sources);
@@ -168,7 +168,7 @@ fn tar_keeps_lists_attributes_and_holes() {
 fn cp_and_zip_there_and_back() {
     world::run(LIMIT, |w| {
         for name in ["zip", "unzip"] {
-            programs::need(name);
+            dfs_fixtures::require_program(name);
         }
         let (_server, a, b) = w.two_mounts();
         let (sources, back) = (w.folder("sources"), w.folder("back"));

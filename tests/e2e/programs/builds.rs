@@ -81,8 +81,8 @@ fn c_project() -> PathBuf {
 #[test]
 fn make_of_a_c_project() {
     world::run(LIMIT, |w| {
-        programs::need("make");
-        programs::need("cc");
+        dfs_fixtures::require_program("make");
+        dfs_fixtures::require_program("cc");
         let (_server, a, b) = w.two_mounts();
         let (here, there) = (a.at("project"), b.at("project"));
         let copy = format!("cp -r '{}' project", c_project().display());
@@ -120,7 +120,7 @@ fn make_of_a_c_project() {
 #[test]
 fn python_environment_and_its_compiled_modules() {
     world::run(LIMIT, |w| {
-        programs::need("python3");
+        dfs_fixtures::require_program("python3");
         let (_server, a, b) = w.two_mounts();
         let make = "python3 -m venv --without-pip env
              site=$(env/bin/python -c 'import site; print(site.getsitepackages()[0])')
@@ -153,7 +153,7 @@ print(sum(importlib.import_module(f'part.m{n}').get() for n in range(1, 41)))";
 #[ignore = "needs npm, which brings hundreds of packages: scripts/conformance --full"]
 fn npm_installs_a_tree() {
     world::run(LIMIT, |w| {
-        programs::need("npm");
+        dfs_fixtures::require_program("npm");
         let (_server, a, b) = w.two_mounts();
         // Packages of our own: no network.
         let make = "for n in $(seq 30); do
@@ -188,7 +188,7 @@ fn npm_installs_a_tree() {
 #[ignore = "needs the network: scripts/conformance --full"]
 fn configure_and_make_of_vendored_sources() {
     world::run(LIMIT, |w| {
-        programs::need("make");
+        dfs_fixtures::require_program("make");
         let (_server, a, b) = w.two_mounts();
         let manifest = "[package]\nname = \"v\"\nversion = \"0.1.0\"\nedition = \"2021\"\n\
                         [dependencies]\nlibffi-sys = \"=4.2.2\"\n";

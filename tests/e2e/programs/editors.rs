@@ -2,7 +2,7 @@
 
 use super::{LIMIT, STEP};
 use dfs_tests::terminal::Terminal;
-use dfs_tests::{programs, shell, sys, wait, world};
+use dfs_tests::{shell, sys, wait, world};
 use std::io::Write;
 
 #[test]
@@ -44,7 +44,7 @@ fn editors_save() {
 #[test]
 fn vim_saves() {
     world::run(LIMIT, |w| {
-        programs::need("vim");
+        dfs_fixtures::require_program("vim");
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), "one\n").unwrap();
         for (style, mount, other) in [("no", &a, &b), ("yes", &b, &a), ("auto", &a, &b)] {
@@ -64,7 +64,7 @@ fn vim_saves() {
 #[test]
 fn vim_in_a_terminal() {
     world::run(LIMIT, |w| {
-        programs::need("vim");
+        dfs_fixtures::require_program("vim");
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), "first\n").unwrap();
         let vim = "vim -u NONE -i NONE --cmd 'set backup backupcopy=no backupskip=' f";
@@ -104,7 +104,7 @@ fn vim_in_a_terminal() {
 #[test]
 fn nano_in_a_terminal() {
     world::run(LIMIT, |w| {
-        programs::need("nano");
+        dfs_fixtures::require_program("nano");
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), "first\n").unwrap();
         let nano = "nano --ignorercfiles --backup --locking f";
@@ -134,7 +134,7 @@ fn nano_in_a_terminal() {
 #[ignore = "needs emacs, which is large: scripts/conformance --full"]
 fn emacs_in_a_terminal() {
     world::run(LIMIT, |w| {
-        programs::need("emacs");
+        dfs_fixtures::require_program("emacs");
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), "first\n").unwrap();
         // By itself it makes no backups below /tmp and TMPDIR, where the mounts are.
@@ -171,7 +171,7 @@ fn emacs_in_a_terminal() {
 #[test]
 fn less_follows_the_other_mount() {
     world::run(LIMIT, |w| {
-        programs::need("less");
+        dfs_fixtures::require_program("less");
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("log"), "first\n").unwrap();
         let mut less = Terminal::start(w, "less", b.path(), "less +F log");

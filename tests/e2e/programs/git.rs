@@ -13,7 +13,7 @@ const NAMED: &str = "export GIT_AUTHOR_NAME=x GIT_AUTHOR_EMAIL=x@x GIT_COMMITTER
 #[test]
 fn git_clone_and_fsck() {
     world::run(LIMIT, |w| {
-        programs::need("git");
+        dfs_fixtures::require_program("git");
         let (_server, a, b) = w.two_mounts();
         let repository = source_repository(w.dir());
         let clone = format!("git clone -q --no-local '{}' clone", repository.display());
@@ -39,7 +39,7 @@ fn git_clone_and_fsck() {
 #[test]
 fn git_worktrees_of_one_mount_are_used_on_the_other() {
     world::run(LIMIT, |w| {
-        programs::need("git");
+        dfs_fixtures::require_program("git");
         let (_server, a, b) = w.two_mounts();
         let git = |mount: &Mount, folder: &str, text: &str| {
             shell::script(STEP, &mount.at(folder), &format!("{NAMED}{text}"))
@@ -85,7 +85,7 @@ echo tries $tries";
 #[test]
 fn git_pushes_of_two_mounts_are_all_there() {
     world::run(LIMIT, |w| {
-        programs::need("git");
+        dfs_fixtures::require_program("git");
         let (_server, a, b) = w.two_mounts();
         let init =
             "git init -q --bare -b main hub.git && git -C hub.git config receive.autogc false
@@ -123,7 +123,7 @@ fn git_pushes_of_two_mounts_are_all_there() {
 #[test]
 fn git_references_raced_for_by_two_mounts_have_one_winner() {
     world::run(LIMIT, |w| {
-        programs::need("git");
+        dfs_fixtures::require_program("git");
         let (_server, a, b) = w.two_mounts();
         let rounds = sizes::reference_races();
         // Any commits will do; every round has one for each mount.

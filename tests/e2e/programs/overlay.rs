@@ -150,7 +150,7 @@ fn programs_run_with_their_set_user_id_and_capabilities() {
 #[test]
 fn disk_image_on_the_mount() {
     world::run_apart(LIMIT, |w| {
-        programs::need("mkfs.ext4");
+        dfs_fixtures::require_program("mkfs.ext4");
         let (_server, a, b) = w.two_mounts();
         let inside = w.folder("inside");
         let sources = programs::workspace().join("dfs-core");

@@ -3,7 +3,7 @@
 use super::{LIMIT, STEP};
 use dfs_tests::mount::Mount;
 use dfs_tests::shell::Running;
-use dfs_tests::{programs, shell, sizes, wait, world};
+use dfs_tests::{shell, sizes, wait, world};
 use nix::sys::signal::Signal;
 use rand::RngExt;
 use std::path::{Path, PathBuf};
@@ -63,8 +63,8 @@ struct Database {
 
 impl Database {
     fn make(w: &world::World, mount: &Mount, name: &str, mode: &str) -> Database {
-        programs::need("python3");
-        programs::need("sqlite3");
+        dfs_fixtures::require_program("python3");
+        dfs_fixtures::require_program("sqlite3");
         let sql = format!("pragma journal_mode={mode}; create table t(who, n, text);");
         shell::script(STEP, mount.path(), &format!("sqlite3 {name} '{sql}'"));
         let noted = w.dir().join(format!("{name}.noted"));

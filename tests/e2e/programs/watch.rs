@@ -3,7 +3,7 @@
 use super::{LIMIT, STEP};
 use dfs_tests::mount::Mount;
 use dfs_tests::shell::Running;
-use dfs_tests::{programs, shell, sys, wait, world};
+use dfs_tests::{shell, sys, wait, world};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -20,7 +20,7 @@ struct Watch {
 
 impl Watch {
     fn start(folder: &Path, log: PathBuf, what: &str) -> Watch {
-        programs::need("inotifywait");
+        dfs_fixtures::require_program("inotifywait");
         let errors = log.with_extension("errors");
         let mut command = Command::new("sh");
         command.args(["-c", &format!("exec inotifywait -m --format '%w%f %e' {what}")]);
@@ -146,7 +146,7 @@ fn tail_follows_a_rotated_log_on_both_mounts() {
 #[test]
 fn newer_files_are_newer_on_every_mount() {
     world::run_alone(LIMIT, |w| {
-        programs::need("make");
+        dfs_fixtures::require_program("make");
         let (_server, a, b) = w.two_mounts();
         let count = 60;
         for number in 0..count {

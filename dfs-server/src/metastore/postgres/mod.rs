@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn postgres_store_passes_the_suite() {
-        let Some(server) = server::Server::start() else { return };
+        let server = server::Server::start();
         // Each read asks another process.
         suite::run_with(2, || (Box::new(PostgresStore::open(&server.database()).unwrap()), ()));
     }
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn commit_waits_for_no_connection_that_was_lost() {
         use crate::metastore::{Batch, Durability, MetaStore, Read};
-        let Some(server) = server::Server::start() else { return };
+        let server = server::Server::start();
         let store = PostgresStore::open(&server.database()).unwrap();
         let epoch = store.raise_epoch().unwrap();
         server.cut_connections();

@@ -68,18 +68,14 @@ fn folder() -> tempfile::TempDir {
 }
 
 impl Server {
-    /// `None`, after saying what is missing, if it is not installed.
-    pub fn start() -> Option<Server> {
+    /// Starts a server, or skips the test if PostgreSQL is not installed.
+    pub fn start() -> Server {
         Server::start_on(None)
     }
 
     /// The same on a host of its own.
-    pub fn start_on(host: Option<Host>) -> Option<Server> {
-        if programs().is_none() {
-            // Past the output that a test which passes keeps to itself.
-            let _ = writeln!(std::io::stderr(), "skipped, missing: initdb (Debian: postgresql-15)");
-            return None;
-        }
+    pub fn start_on(host: Option<Host>) -> Server {
+        dfs_fixtures::require(programs().is_some(), "PostgreSQL (Debian: postgresql-15)");
         let (folder, user) = (folder(), format!("--username={USER}"));
         let data = folder.path().join("data");
         let mut make = as_user("initdb", None);
@@ -89,7 +85,7 @@ impl Server {
         // Only who is in the same network gets there.
         let anybody = b"host all all all trust\nhost replication all all trust\n";
         access.unwrap().write_all(anybody).unwrap();
-        Some(Server::serve(folder, host))
+        Server::serve(folder, host)
     }
 
     fn serve(folder: tempfile::TempDir, host: Option<Host>) -> Server {

@@ -236,7 +236,7 @@ fn sqlite_store_refuses_all_after_a_failed_sync() {
 
 #[test]
 fn sqlite_store_on_a_full_disk_says_so_and_stays_whole() {
-    let Some(disk) = crate::disk::tests::TinyDisk::new(8 << 20) else { return };
+    let disk = crate::disk::tests::TinyDisk::new(8 << 20);
     let dir = DataDir::open(disk.path()).unwrap();
     let filler = dir.path().join("filler");
     fs::write(&filler, vec![0; 2 << 20]).unwrap();

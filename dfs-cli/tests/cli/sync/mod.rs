@@ -1,0 +1,6 @@
+//! `dfs sync` against a real server.
+
+mod local;
+mod renames;
+mod steps;
+mod stops;

@@ -1,0 +1,170 @@
+//! Where a sync refuses or waits, so that nothing is lost.
+
+use super::local::Dir;
+use crate::world::{World, until};
+
+/// `count` files in a directory of both, `a` in step.
+fn filled<'w>(world: &'w World, count: usize) -> Dir<'w> {
+    let a = Dir::new(world, "a");
+    for number in 0..count {
+        a.write(&format!("d/{number}"), &number.to_string());
+    }
+    a.once();
+    a
+}
+
+#[test]
+fn second_sync_of_a_directory_is_refused() {
+    let world = World::new();
+    let mut a = Dir::new(&world, "a");
+    assert_eq!(a.sync("--status").code, 1);
+    a.start();
+    a.until_says("in step\n");
+    let said = a.sync("--once");
+    assert!(said.code == 1 && said.stderr.contains("another `dfs sync` runs"), "{said:?}");
+    a.kill();
+    assert!(a.sync("--status").stdout.starts_with("not running"));
+}
+
+#[test]
+fn removal_of_more_than_half_waits_for_somebody() {
+    let world = World::new();
+    let mut a = filled(&world, 30);
+    for number in 0..20 {
+        std::fs::remove_file(a.at(&format!("d/{number}"))).unwrap();
+    }
+    let said = a.sync("--once");
+    assert!(said.code == 1 && said.stderr.contains("20 of 30 files"), "{said:?}");
+    assert_eq!(world.ok("ls d").lines().count(), 30);
+    // What is new is no reason to go on.
+    for number in 0..25 {
+        a.write(&format!("more/{number}"), "new");
+    }
+    assert_eq!(a.sync("--once").code, 1);
+    assert_eq!((world.ok("ls d").lines().count(), world.ok("ls more").lines().count()), (30, 25));
+    a.start();
+    a.until_says("stopped: 20 of 30 files would be removed at the server");
+    a.write("new", "goes on");
+    until("the rest goes on", || world.ok("ls").contains("new"));
+    assert_eq!(world.ok("ls d").lines().count(), 30);
+    assert_eq!(a.sync("--confirm").code, 0);
+    a.until_says("in step");
+    assert_eq!(world.ok("ls d").lines().count(), 10);
+    a.kill();
+    world.ok("rm -r more");
+    assert_eq!(a.sync("--once --confirm").code, 0);
+    // The same from the other side.
+    for number in 10..30 {
+        a.write(&format!("d/{number}"), "again");
+    }
+    a.write("d/x", "x");
+    a.once();
+    world.ok("rm -r d");
+    let said = a.sync("--once");
+    assert!(said.code == 1 && said.stderr.contains("would be removed here"), "{said:?}");
+    assert_eq!(a.names("d/").len(), 21);
+    assert_eq!(a.sync("--once --confirm").code, 0);
+    assert_eq!(a.names(""), ["new"]);
+}
+
+#[test]
+fn removal_that_was_taken_back_is_forgotten() {
+    let world = World::new();
+    let a = filled(&world, 30);
+    let change = |numbers: std::ops::Range<usize>, text: Option<&str>| {
+        for path in numbers.map(|number| format!("d/{number}")) {
+            match text {
+                Some(text) => a.write(&path, text),
+                None => std::fs::remove_file(a.at(&path)).unwrap(),
+            }
+        }
+    };
+    change(0..20, None);
+    assert_eq!(a.sync("--once").code, 1);
+    change(0..100, Some("again"));
+    a.once();
+    change(0..25, None);
+    a.once();
+    assert_eq!(world.ok("ls d").lines().count(), 75);
+}
+
+#[test]
+fn directory_that_is_empty_or_away_was_not_emptied() {
+    let world = World::new();
+    let mut a = filled(&world, 3);
+    // As if its disk was not mounted.
+    let (here, away) = (a.at(""), world.folder.join("away"));
+    std::fs::rename(&here, &away).unwrap();
+    assert_eq!(a.sync("--once").code, 1);
+    std::fs::create_dir(&here).unwrap();
+    let said = a.sync("--once");
+    assert!(
+        said.code == 1 && said.stderr.contains("not the directory that was synced"),
+        "{said:?}"
+    );
+    assert_eq!(world.ok("ls d").lines().count(), 3);
+    std::fs::remove_dir(&here).unwrap();
+    std::fs::rename(&away, &here).unwrap();
+    a.once();
+    // While it runs.
+    a.start();
+    a.until_says("in step");
+    std::fs::rename(&here, &away).unwrap();
+    std::fs::create_dir(&here).unwrap();
+    a.write("x", "x");
+    std::fs::remove_dir_all(away.join("d")).unwrap();
+    until("the daemon ends", || a.sync("--status").stdout.starts_with("not running"));
+    assert_eq!(world.ok("ls d").lines().count(), 3);
+    // With --confirm it is another first time.
+    assert_eq!(a.sync("--once --confirm").code, 0);
+    assert_eq!(a.names(""), ["d", "d/0", "d/1", "d/2", "x"]);
+    // Emptied, but there.
+    std::fs::remove_dir_all(a.at("d")).unwrap();
+    std::fs::remove_file(a.at("x")).unwrap();
+    assert_eq!(a.sync("--once").code, 1);
+    assert_eq!(world.ok("ls d").lines().count(), 3);
+}
+
+#[test]
+fn directory_that_is_replaced_before_the_server_answers_is_not_taken_for_it() {
+    let world = World::new();
+    let mut a = filled(&world, 3);
+    let (here, away) = (a.at(""), world.folder.join("away"));
+    let (socket, hidden) = (world.folder.join("s"), world.folder.join("hidden"));
+    std::fs::rename(&socket, &hidden).unwrap();
+    a.start();
+    a.until_says("the server does not answer");
+    std::fs::rename(&here, &away).unwrap();
+    std::fs::create_dir(&here).unwrap();
+    std::fs::remove_dir_all(away.join("d")).unwrap();
+    std::fs::rename(&hidden, &socket).unwrap();
+    until("the daemon ends", || a.sync("--status").stdout.starts_with("not running"));
+    assert_eq!(world.ok("ls d").lines().count(), 3);
+}
+
+/// Whoever holds a file open while it is replaced has lost nothing.
+#[test]
+fn write_to_a_file_that_was_just_replaced_becomes_a_conflict_copy() {
+    use std::io::Write;
+    let world = World::new();
+    let (mut a, b) = (Dir::new(&world, "a"), Dir::new(&world, "b"));
+    a.write("f", "old");
+    a.write("g", "old");
+    a.once();
+    b.once();
+    a.start();
+    a.until_says("in step");
+    let open = |name| std::fs::File::options().append(true).open(a.at(name)).unwrap();
+    let (mut f, mut g) = (open("f"), open("g"));
+    b.write("f", "newer");
+    std::fs::remove_file(b.at("g")).unwrap();
+    b.once();
+    until("both have reached it", || a.read("f") == "newer" && !a.at("g").exists());
+    f.write_all(b" and mine").unwrap();
+    g.write_all(b" and mine").unwrap();
+    for name in ["f.conflict-", "g.conflict-"] {
+        until("the copy", || {
+            a.names(name).first().is_some_and(|copy| a.read(copy) == "old and mine")
+        });
+    }
+}

@@ -1,0 +1,282 @@
+//! Every call of every service, by everybody who must not: the rows come from the descriptors, and a new
+//! call without one fails.
+
+mod rows;
+mod site;
+mod stores;
+mod wire;
+
+use crate::harness::run;
+use dfs_proto::v1::{
+    DoCreateReq, DoDeleteReq, DrainReq, ReclaimGrant, ReclaimLock, ReclaimRep, ReclaimReq,
+};
+use prost::Message;
+use rows::{Scene, Session, ask};
+use site::{Site, signed};
+use tonic::Code;
+use wire::{Said, Wire, methods};
+
+/// What somebody without a name may call: to get one, and to be told that he has none.
+const FOR_STRANGERS: [&str; 4] = ["Join", "Ticket", "WhoAmI", "Establish"];
+
+async fn is_a_stranger(whom: &str, wire: Wire) {
+    for method in methods() {
+        let said = wire.call(&method, Vec::new()).await;
+        match said {
+            Said::NoCall(status) if status.code() == Code::PermissionDenied => {}
+            Said::Refused(_) | Said::Done(_) if FOR_STRANGERS.contains(&method.name()) => {}
+            other => panic!("{whom}: {}: {other:?}", method.full_name()),
+        }
+    }
+    let establish = methods().into_iter().find(|method| method.name() == "Establish").unwrap();
+    let said = wire.call(&establish, wire::bytes(crate::harness::hello(([1; 16], [1; 16])))).await;
+    assert!(matches!(said, Said::Refused(_)), "{whom}: {said:?}");
+}
+
+#[test]
+fn whom_the_server_does_not_know_calls_nothing() {
+    run(async {
+        let site = Site::start().await;
+        is_a_stranger("without TLS", Wire(site.connect_plainly().await)).await;
+        is_a_stranger("without certificate", Wire(site.connect(None).await.unwrap())).await;
+        // Signed by the authority, but for nobody whom the server knows.
+        let forged =
+            site.forged(|params| params.distinguished_name.push(rcgen::DnType::CommonName, "x"));
+        is_a_stranger("unknown", Wire(site.connect(Some(forged)).await.unwrap())).await;
+        let revoked = site.certified("gone", &["--root", "--admin"]).await;
+        site.revoke("gone");
+        is_a_stranger("revoked", Wire(site.connect(Some(revoked)).await.unwrap())).await;
+    });
+}
+
+#[test]
+fn certificate_that_does_not_count_gets_no_connection() {
+    run(async {
+        let site = Site::start().await;
+        let expired = site.forged(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let other = rcgen::Issuer::new(params, rcgen::KeyPair::generate().unwrap());
+        for (why, certified) in [("expired", expired), ("other authority", signed(&other, |_| {}))]
+        {
+            // With TLS 1.3 the server's refusal comes after the client's own handshake.
+            let Ok(channel) = site.connect(Some(certified)).await else { continue };
+            let said = Wire(channel).call(&methods()[0], Vec::new()).await;
+            assert!(
+                matches!(&said, Said::NoCall(status) if status.code() != Code::PermissionDenied),
+                "{why}: {said:?}"
+            );
+        }
+    });
+}
+
+#[test]
+fn nobody_gets_or_changes_what_is_not_his() {
+    run(async {
+        let site = Site::start().await;
+        let scene = Scene::new(&site).await;
+        let (all, mut wrong) = (scene.all().await, Vec::new());
+        for (whom, rights, mark) in rows::WHO {
+            let wire = site.member(whom, rights).await;
+            let session = Session::new(&wire).await;
+            for method in methods() {
+                let (request, refused) = ask(&method, &scene, &session);
+                let said = wire.call(&method, request).await;
+                let is_refused = !matches!(said, Said::Done(_));
+                let name = method.full_name();
+                if is_refused != refused.contains(mark) {
+                    wrong.push(format!("{whom}: {name}: {said:?}"));
+                }
+                match &said {
+                    Said::NoCall(status) => {
+                        assert_eq!(status.code(), Code::PermissionDenied, "{whom}: {name}");
+                    }
+                    Said::Done(answer) if mark != 'r' => {
+                        let answer = answer.encode_to_vec();
+                        let tells = answer.windows(4).any(|bytes| bytes == b"file");
+                        assert!(!tells, "{whom}: {name} tells a name");
+                    }
+                    _ => {}
+                }
+                if refused.contains(mark) {
+                    assert_eq!(scene.all().await, all, "{whom}: {name} has changed something");
+                }
+            }
+        }
+        assert!(wrong.is_empty(), "{wrong:#?}");
+    });
+}
+
+#[test]
+fn regression_nobody_restates_after_a_restart_what_he_could_not_have_had() {
+    run(async {
+        let site = Site::start().await;
+        let (ino, mut all) = (Scene::new(&site).await.file, Vec::new());
+        for (whom, rights, mark) in rows::WHO.into_iter().chain([("owner", &["--root"][..], 'o')]) {
+            let (certificate, key) = site.certified(whom, rights).await;
+            let wire =
+                Wire(site.connect(Some((certificate.clone(), key.clone_key()))).await.unwrap());
+            all.push((whom, mark, (certificate, key), Session::new(&wire).await));
+        }
+        let site = site.restart().await;
+        for (whom, mark, certified, session) in all {
+            let wire = Wire(site.connect(Some(certified)).await.unwrap());
+            let lease = |ino, n| ReclaimGrant {
+                ino,
+                grant: n,
+                fence: n,
+                write: true,
+                ..Default::default()
+            };
+            let request = ReclaimReq {
+                caller: session.caller(&methods()[0]),
+                // The second one would be that of a file that somebody makes later.
+                grants: vec![lease(ino, 1), lease(1 << 40, 2)],
+                locks: vec![ReclaimLock { ino, owner: 1, end: 9, ..Default::default() }],
+                ..Default::default()
+            };
+            let reply: ReclaimRep =
+                rows::done(&wire, "dfs.v1.Session.Reclaim", wire::bytes(request)).await;
+            let lost = match mark {
+                'o' => 0,
+                'r' => 2,
+                _ => 3,
+            };
+            assert_eq!(reply.lost.len(), lost, "{whom}: {reply:?}");
+        }
+    });
+}
+
+#[test]
+fn regression_operator_who_only_reads_changes_nothing_at_the_stores() {
+    run(async {
+        let site = Site::start().await;
+        let scene = Scene::new(&site).await;
+        let all = scene.all().await;
+        let wire = site.member("backup", &["--root", "--admin", "--read-only"]).await;
+        for (name, request) in [
+            ("DoDelete", wire::bytes(DoDeleteReq { path: "/mine/file".into() })),
+            ("DoCreate", wire::bytes(DoCreateReq { path: "/new".into() })),
+            ("Drain", wire::bytes(DrainReq { store: site.address.clone(), undo: false })),
+        ] {
+            let method = methods().into_iter().find(|method| method.name() == name).unwrap();
+            let said = wire.call(&method, request).await;
+            assert!(
+                matches!(&said, Said::NoCall(status) if status.code() == Code::PermissionDenied),
+                "{name}: {said:?}"
+            );
+        }
+        assert_eq!(scene.all().await, all);
+    });
+}
+
+#[test]
+fn page_opens_with_the_token_only() {
+    run(async {
+        let site = Site::start().await;
+        let link = site.link();
+        let (page, token) = link.split_once("/?token=").unwrap();
+        let address = page.trim_start_matches("http://");
+        let ask = async |line: &str, headers: &str, body: &str| {
+            let len = body.len();
+            let head = format!(
+                "{line} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {len}\r\n{headers}\r\n"
+            );
+            site::ask(address, &(head + body)).await
+        };
+        let routes = dfs_server::http::routes().map(|(path, _)| path.replace(['{', '*', '}'], ""));
+        for path in routes.iter().map(String::as_str).chain(["/"]) {
+            for method in ["GET", "PUT", "POST", "DELETE"] {
+                let line = format!("{method} {path}");
+                assert!(ask(&line, "", "").await.starts_with("HTTP/1.1 401"), "{line}");
+            }
+        }
+        assert!(ask("GET /?token=x", "", "").await.starts_with("HTTP/1.1 401"));
+        let opened = ask(&format!("GET /?token={token}"), "", "").await;
+        assert!(opened.starts_with("HTTP/1.1 303"), "{opened}");
+        let cookie = opened.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
+        assert!(cookie.contains("HttpOnly; SameSite=Strict"), "{cookie}");
+        let cookie = format!("Cookie: a=b; {}\r\n", cookie.split(';').next().unwrap());
+        assert!(ask("GET /", &cookie, "").await.contains("<html"));
+        let bearer = format!("Authorization: Bearer {token}\r\n");
+        let invited = ask("POST /v1/auth/members", &bearer, r#"{"name":"eve","admin":true}"#).await;
+        assert!(invited.contains("dfs-invite:"), "{invited}");
+        assert!(ask("GET /v1/auth/members", &bearer, "").await.contains(r#""name":"eve""#));
+        assert!(ask("DELETE /v1/auth/members/eve", &bearer, "").await.starts_with("HTTP/1.1 204"));
+        let wrong = ask("POST /v1/auth/members", &bearer, r#"{"nam":"eve"}"#).await;
+        assert!(wrong.starts_with("HTTP/1.1 400") && wrong.contains("no 'nam' here"), "{wrong}");
+    });
+}
+
+/// What curl(1) prints of an answer, head and body; none: it does not trust the server.
+fn curl(site: &Site, url: &str, args: &[&str]) -> Option<String> {
+    let mut curl = std::process::Command::new("curl");
+    curl.args(["--silent", "--include", "--max-time", "60"]).args(args).arg(url);
+    let said = curl.output().expect("curl is installed");
+    match said.status.code() {
+        Some(0) => Some(String::from_utf8_lossy(&said.stdout).into_owned()),
+        // CURLE_PEER_FAILED_VERIFICATION
+        Some(60) => None,
+        _ => panic!("curl {url} at {}: {said:?}", site.address),
+    }
+}
+
+#[test]
+fn page_of_others_is_encrypted_and_keeps_its_token() {
+    run(async {
+        // No loopback address as they are written, but nobody else reaches it.
+        let site = Site::start_with_page("[::ffff:127.0.0.1]:0").await;
+        let (link, authority) = (site.link(), site.authority());
+        let (page, token) = link.split_once("/?token=").unwrap();
+        let (_, port) = page.rsplit_once(':').unwrap();
+        assert!(page.starts_with("https://"), "{page}");
+        let url = format!("https://localhost:{port}");
+        let ask = |path: &str, args: &[&str]| {
+            let trusts = ["--cacert", authority.to_str().unwrap()];
+            curl(&site, &format!("{url}{path}"), &[&trusts, args].concat()).unwrap()
+        };
+        assert_eq!(curl(&site, &url, &[]), None, "its authority is not known");
+        assert!(ask("/v1/status", &[]).starts_with("HTTP/1.1 401 "));
+        let opened = ask(&format!("/?token={token}"), &[]);
+        let cookie = opened.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
+        assert!(cookie.contains("; HttpOnly; SameSite=Strict") && cookie.ends_with("; Secure"));
+        let (cookie, _) = cookie.split_once(';').unwrap();
+        assert!(ask("/v1/status", &["--cookie", cookie]).starts_with("HTTP/1.1 200 "));
+        let make = |name: &str, origin: &str| {
+            let (origin, path) = (format!("Origin: {origin}"), format!("/v1/directories/{name}"));
+            let answer = ask(&path, &["--cookie", cookie, "-X", "POST", "-H", &origin]);
+            answer.split(' ').nth(1).unwrap().to_owned()
+        };
+        assert_eq!(make("a", "https://a.example"), "403", "another site");
+        assert_eq!(
+            make("a", &url.replace("https", "http")),
+            "403",
+            "who reads what is sent plainly"
+        );
+        // It acts as nobody, who may not change the root: it came as far as that.
+        let own = make("a", &url);
+        let bearer = format!("Authorization: Bearer {token}");
+        let program = ask("/v1/directories/b", &["-X", "POST", "-H", &bearer]);
+        assert_eq!(Some(own.as_str()), program.split(' ').nth(1), "{program}");
+        assert!(program.contains("AccessDenied"), "{program}");
+    });
+}
+
+#[test]
+fn revoked_member_is_cut_off() {
+    run(async {
+        let site = Site::start().await;
+        let wire = site.member("laptop", &["--root"]).await;
+        let stat = methods().into_iter().find(|method| method.full_name() == "dfs.v1.Paths.Stat");
+        let stat = stat.unwrap();
+        let reads = async || wire.call(&stat, rows::stat("")).await;
+        assert!(matches!(reads().await, Said::Done(_)));
+        site.revoke("laptop");
+        let started = std::time::Instant::now();
+        while matches!(reads().await, Said::Done(_)) {
+            assert!(started.elapsed() < crate::harness::DEADLINE, "he still reads");
+            // A pause between two looks.
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    });
+}

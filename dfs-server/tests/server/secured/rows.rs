@@ -1,0 +1,271 @@
+//! What is asked by each call, and who must be refused.
+
+use super::site::Site;
+use super::wire::{Said, Wire, bytes, methods};
+use crate::harness;
+use bytes::Bytes;
+use dfs_proto::v1::*;
+use protox::prost_reflect::MethodDescriptor;
+
+/// Members, their rights, and the letter in the rows: other users than the owner, alone or on a machine
+/// without its superuser; a machine in the directory beside; a machine that changes nothing. None is an operator.
+pub const WHO: [(&str, &[&str], char); 4] = [
+    ("other-user", &["--as", "daemon"], 'u'),
+    ("host", &["--host"], 'u'),
+    ("beside", &["--root", "--path", "/beside"], 'b'),
+    ("reader", &["--root", "--read-only"], 'r'),
+];
+
+/// A directory and a file in it that only their owner may use, and an operator who looks after them.
+pub struct Scene {
+    operator: Wire,
+    dir: u64,
+    /// The file.
+    pub file: u64,
+    /// Its content.
+    pub object: ObjectName,
+    version: u64,
+    session: Session,
+}
+
+/// Who asks.
+pub struct Session {
+    rep: EstablishRep,
+}
+
+fn place(path: &str) -> Option<Place> {
+    Some(Place { at: Some(place::At::Path(path.into())) })
+}
+
+fn root() -> Option<User> {
+    Some(User { client: "test".into(), ..User::default() })
+}
+
+/// A request for the attributes of a path.
+pub fn stat(path: &str) -> Vec<u8> {
+    bytes(StatReq { user: root(), place: place(path) })
+}
+
+/// What a call answers that is carried out.
+pub async fn done<T: prost::Message + Default>(wire: &Wire, name: &str, request: Vec<u8>) -> T {
+    let method = methods().into_iter().find(|method| method.full_name() == name).unwrap();
+    match wire.call(&method, request).await {
+        Said::Done(message) => message.transcode_to().unwrap(),
+        other => panic!("{name}: {other:?}"),
+    }
+}
+
+impl Scene {
+    /// Makes them.
+    pub async fn new(site: &Site) -> Scene {
+        let operator = site.member("operator", &["--root", "--admin"]).await;
+        for (path, mode) in [("mine", 0o700), ("beside", 0o777)] {
+            let make =
+                MakeDirReq { user: root(), place: place(path), mode: Some(mode), parents: false };
+            done::<NodeRep>(&operator, "dfs.v1.Paths.MakeDir", bytes(make)).await;
+        }
+        // Longer than what comes along with metadata.
+        let header = StoreHeader {
+            user: root(),
+            place: place("mine/file"),
+            mode: Some(0o600),
+            ..StoreHeader::default()
+        };
+        let store = StoreReq {
+            header: Some(header),
+            data: vec![7; 200_000].into(),
+            end: true,
+            ..StoreReq::default()
+        };
+        let file: NodeRep = done(&operator, "dfs.v1.Paths.Store", bytes(store)).await;
+        let dir: NodeRep = done(&operator, "dfs.v1.Paths.Stat", stat("mine")).await;
+        let ino = |rep: NodeRep| rep.node.unwrap().attr.unwrap().ino;
+        let (dir, file) = (ino(dir), ino(file));
+        let session = Session::new(&operator).await;
+        let caller = session.caller(&methods()[0]);
+        let content = GetContentReq { caller, ino: file, ..GetContentReq::default() };
+        let content: ContentRep =
+            done(&operator, "dfs.v1.Coherence.GetContent", bytes(content)).await;
+        let manifest = content.manifest.unwrap();
+        let source = manifest.extents[0].source.clone();
+        let Some(extent::Source::Object(object)) = source else { panic!("{source:?}") };
+        Scene { operator, dir, file, object, version: manifest.ver, session }
+    }
+
+    /// Everything there is, with its versions.
+    pub async fn all(&self) -> Vec<(String, Option<Attr>)> {
+        let list =
+            ListReq { user: root(), place: place(""), recursive: true, ..ListReq::default() };
+        let mut list: ListRep = done(&self.operator, "dfs.v1.Paths.List", bytes(list)).await;
+        list.nodes.sort_by(|a, b| a.path.cmp(&b.path));
+        list.nodes.into_iter().map(|node| (node.path, node.attr)).collect()
+    }
+}
+
+impl Session {
+    /// A new one over a connection.
+    pub async fn new(wire: &Wire) -> Session {
+        let hello = harness::hello(([9; 16], [9; 16]));
+        Session { rep: done(wire, "dfs.v1.Session.Establish", bytes(hello)).await }
+    }
+
+    /// Says to be the superuser.
+    pub fn caller(&self, method: &MethodDescriptor) -> Option<Caller> {
+        // Each call has a number of its own.
+        let mut all = methods().into_iter();
+        let place = all.position(|other| other.full_name() == method.full_name());
+        let op_id = place.unwrap() as u64 + 1;
+        let EstablishRep { sid, epoch, .. } = self.rep;
+        Some(Caller { sid, epoch, op_id, ..Caller::default() })
+    }
+}
+
+/// A request for what is not his, or in the session of somebody else, and whom the server must refuse it.
+#[allow(clippy::needless_update)] // some requests have no other field
+pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<u8>, &'static str) {
+    let (dir, ino, user, name) = (scene.dir, scene.file, root(), Bytes::from_static(b"file"));
+    let (file, new, new_name) = (place("mine/file"), place("mine/new"), Bytes::from_static(b"new"));
+    let (caller, foreign) = (session.caller(method), scene.session.caller(method));
+    let (object, mode) = (Some(scene.object), 0o644);
+    let set = Some(SetAttr { mode: Some(0o777), ..SetAttr::default() });
+    let content = GetContentReq { caller: caller.clone(), ino, opened: true, ..Default::default() };
+    // Who is to be refused; empty: everybody may.
+    let (all, readers, no) = ("ubr", "ub", "");
+    macro_rules! ask {
+        ($who:expr, $message:ident { $($field:ident $(: $value:expr)?),* }) => {
+            (bytes($message { $($field $(: $value)?,)* ..Default::default() }), $who)
+        };
+    }
+    match method.full_name().trim_start_matches("dfs.v1.") {
+        // For operators.
+        "Admin.Sessions" | "Admin.Grants" | "Admin.Locks" | "Admin.Collect" | "Admin.WhoHas"
+        | "Admin.Traffic" | "Care.Check" | "Care.Backup" | "Care.Clean" | "Auth.Invite"
+        | "Auth.Members" | "Auth.Revoke" => (Vec::new(), all),
+        // For operators and other servers.
+        "NameServer.DoCreate"
+        | "NameServer.DoDelete"
+        | "NameServer.DoRead"
+        | "NameServer.List"
+        | "NameServer.RegisterFilesAndTombstones"
+        | "NameServer.HeartBeat"
+        | "NameServer.AddFileOrTombstone"
+        | "NameServer.Drain"
+        | "Auth.Records"
+        | "FileStore.Delete"
+        | "FileStore.ListFilesAndTombstones"
+        | "FileStore.CopyFile"
+        | "FileStore.BumpVersion"
+        | "FileStore.Gossip" => (Vec::new(), all),
+        "Admin.Status" | "Auth.WhoAmI" | "NameServer.Stores" | "NameServer.Find" => {
+            (Vec::new(), no)
+        }
+        "NameServer.Allow" => ask!(readers, AllowReq { caller, name: object, file: ino }),
+        // Without an invitation, or without a key.
+        "Auth.Join" | "Auth.Ticket" | "Auth.Renew" => (Vec::new(), all),
+        "Auth.Introduce" => ask!(all, IntroduceReq { token: "no ticket".into() }),
+        "Session.Establish" => (bytes(harness::hello(([8; 16], [8; 16]))), no),
+        "Session.Control" => {
+            let (sid, epoch) = (scene.session.rep.sid, scene.session.rep.epoch);
+            let attach = Attach { sid, epoch, features: Vec::new() };
+            (bytes(FromClient { kind: Some(from_client::Kind::Attach(attach)) }), all)
+        }
+        "Session.Reclaim" => ask!(all, ReclaimReq { caller: foreign }),
+        "Session.ReclaimDone" => ask!(all, ReclaimDoneReq { caller: foreign }),
+        "Session.Close" => ask!(all, CloseReq { caller: foreign }),
+        "Meta.Lookup" => ask!(readers, LookupReq { caller, dir, name }),
+        "Meta.LookupPath" => {
+            let components = vec!["mine".into(), name];
+            ask!(readers, LookupPathReq { caller, dir: 1, components })
+        }
+        // As over NFS: who knows a number may see the attributes.
+        "Meta.GetAttr" => ask!("b", GetAttrReq { caller, ino }),
+        "Meta.GetXattrs" => ask!("b", GetXattrsReq { caller, ino }),
+        "Meta.SetAttr" => ask!(all, SetAttrReq { caller, ino, set, opened: true }),
+        "Meta.ReadDir" => ask!(readers, ReadDirReq { caller, dir }),
+        "Meta.Create" => ask!(all, CreateReq { caller, dir, name: new_name, mode }),
+        "Meta.Mkdir" => ask!(all, MkdirReq { caller, dir, name: new_name, mode }),
+        "Meta.Mknod" => {
+            ask!(all, MknodReq { caller, dir, name: new_name, mode, kind: Kind::Fifo.into() })
+        }
+        "Meta.Symlink" => ask!(all, SymlinkReq { caller, dir, name: new_name, target: name }),
+        "Meta.Link" => ask!(all, LinkReq { caller, ino, dir: 1, name: new_name }),
+        "Meta.Unlink" => ask!(all, UnlinkReq { caller, dir, name }),
+        "Meta.Rmdir" => ask!(all, RmdirReq { caller, dir: 1, name: "beside".into() }),
+        "Meta.Rename" => {
+            ask!(
+                all,
+                RenameReq { caller, from_dir: dir, from_name: name, to_dir: 1, to_name: new_name }
+            )
+        }
+        "Meta.SetXattr" => {
+            let xattr = Some(Xattr { name: "user.a".into(), value: "b".into() });
+            ask!(all, SetXattrReq { caller, ino, xattr })
+        }
+        "Meta.RemoveXattr" => ask!(all, RemoveXattrReq { caller, ino, name: "user.a".into() }),
+        "Meta.StatFs" => ask!(no, StatFsReq { caller }),
+        "Meta.Flush" => ask!(no, FlushReq { caller }),
+        "Meta.Access" => ask!(readers, AccessReq { caller, ino, mask: 4 }),
+        "Coherence.GetContent" => (bytes(content), readers),
+        "Coherence.GetContents" => ask!(readers, GetContentsReq { caller, inos: vec![ino] }),
+        "Coherence.Acquire" => {
+            ask!(all, AcquireReq { caller, ino, write: true, nonblock: true, opened: true })
+        }
+        "Coherence.Release" => ask!(all, ReleaseReq { caller, ino, grant: 1, fence: 1 }),
+        "Coherence.Rescue" => {
+            ask!(all, RescueReq { caller, ino, base_ver: scene.version, fence: 1 })
+        }
+        "Coherence.NewUpload" => ask!(all, NewUploadReq { caller, ino, grant: 1, fence: 1 }),
+        "Coherence.ReadRange" => ask!(readers, ReadRangeReq { caller, ino, len: 1 }),
+        "Coherence.WriteRange" => ask!(all, WriteRangeReq { caller, ino, off: Some(0) }),
+        // Numbers for what he makes.
+        "Coherence.Reserve" => ask!(no, ReserveReq { caller, count: 1 }),
+        "Coherence.Commit" => ask!(all, CommitReq { caller, ino, grant: 1, fence: 1, size: 1 }),
+        "Coherence.Clone" => {
+            ask!(all, CloneReq { caller, src: ino, len: 1, dst: ino, grant: 1, fence: 1 })
+        }
+        "Coherence.Lock" => ask!(readers, LockReq { caller, ino, owner: 1, end: 9 }),
+        "Coherence.TestLock" => ask!(readers, TestLockReq { caller, ino, owner: 1, end: 9 }),
+        // Only what he holds himself.
+        "Coherence.Unlock" => ask!(no, UnlockReq { caller, ino, owner: 1, end: 9 }),
+        "Calls.Run" => {
+            let request = Some(one_call::Request::GetContent(content));
+            ask!(readers, OneCall { id: 1, request })
+        }
+        "FileStore.Create" => {
+            let header =
+                Some(ObjectHeader { caller, name: object, len: 1, ..ObjectHeader::default() });
+            ask!(all, CreateObjectReq { header, data: "x".into() })
+        }
+        "FileStore.Read" => {
+            ask!(readers, ReadObjectReq { caller, name: object, len: 10, file: ino })
+        }
+        "Paths.Stat" => (stat("mine/file"), readers),
+        "Paths.List" => ask!(readers, ListReq { user, place: place("mine") }),
+        "Paths.Fetch" => ask!(readers, FetchReq { user, place: file }),
+        "Paths.UserXattrs" => ask!(readers, UserXattrsReq { user, place: file }),
+        "Paths.WatchTable" => ask!(readers, WatchTableReq { user, place: place("mine") }),
+        // Those that he may see.
+        "Paths.Names" => ask!(no, NamesReq { user, file_ids: vec![ino] }),
+        "Paths.Store" => {
+            let header = Some(StoreHeader { user, place: new, ..StoreHeader::default() });
+            ask!(all, StoreReq { header, end: true })
+        }
+        "Paths.Unlock" => ask!(all, UnlockFileReq { user, lock: "x".to_owned() }),
+        "Paths.Delete" => ask!(all, DeleteReq { user, place: file }),
+        "Paths.MakeDir" => ask!(all, MakeDirReq { user, place: new }),
+        "Paths.MakeLink" => ask!(all, MakeLinkReq { user, place: new, target: name }),
+        "Paths.Move" => ask!(all, MoveReq { user, from: file, to: new }),
+        "Paths.Copy" => ask!(all, CopyReq { user, from: file, to: new }),
+        "Paths.Change" => ask!(all, ChangeReq { user, place: file, set }),
+        "Locks.Lock" => ask!(all, LockIdReq { user, file_id: ino }),
+        // Nobody has one here.
+        "Locks.Unlock" => ask!(all, UnlockIdReq { user, file_id: ino }),
+        "Locks.Holders" => ask!("b", HoldersReq { user, file_id: ino }),
+        "Transactions.Transact" => {
+            let what = Some(change::What::Remove(true));
+            let changes = vec![Change { place: file, what }];
+            ask!(all, TransactReq { user, changes, end: true })
+        }
+        other => panic!("a new call: who may not {other}?"),
+    }
+}

@@ -1,0 +1,192 @@
+//! File stores of a secured cluster: who must not, gets nothing there and changes nothing.
+
+use super::rows;
+use super::rows::{Scene, Session, done};
+use super::site::{Certified, Site, plainly};
+use super::wire::{Said, Wire, bytes, methods};
+use crate::harness::{DEADLINE, run};
+use bytes::Bytes;
+use dfs_core::limits::CAPABILITY_TERM;
+use dfs_proto::v1::*;
+use dfs_tls::Seal;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tonic::Code;
+
+const READ: &str = "dfs.v1.FileStore.Read";
+const CREATE: &str = "dfs.v1.FileStore.Create";
+
+/// A member, at the name server and at the store.
+struct Member {
+    names: Wire,
+    store: Wire,
+}
+
+impl Member {
+    async fn new(site: &Site, name: &str, rights: &[&str]) -> Member {
+        let certified: Certified = site.certified(name, rights).await;
+        let again = (certified.0.clone(), certified.1.clone_key());
+        let names = Wire(site.connect(Some(certified)).await.unwrap());
+        Member { names, store: Wire(site.connect_to_store(Some(again)).await.unwrap()) }
+    }
+
+    /// That for everything, if he gets one.
+    async fn for_all(&self) -> Bytes {
+        done::<StoresRep>(&self.names, "dfs.v1.NameServer.Stores", Vec::new()).await.capability
+    }
+
+    async fn reads(&self, name: ObjectName, capability: &Bytes) -> Said {
+        read(&self.store, name, capability).await
+    }
+
+    async fn creates(&self, name: ObjectName, capability: &Bytes) -> Said {
+        let (name, capability) = (Some(name), capability.clone());
+        let header = Some(ObjectHeader { name, len: 1, capability, ..ObjectHeader::default() });
+        let (data, crc) = (Bytes::from_static(b"x"), crc32c::crc32c(b"x"));
+        call(&self.store, CREATE, bytes(CreateObjectReq { header, data, crc })).await
+    }
+}
+
+async fn call(wire: &Wire, name: &str, request: Vec<u8>) -> Said {
+    let method = methods().into_iter().find(|method| method.full_name() == name).unwrap();
+    wire.call(&method, request).await
+}
+
+async fn read(store: &Wire, name: ObjectName, capability: &Bytes) -> Said {
+    let (name, capability) = (Some(name), capability.clone());
+    let request = ReadObjectReq { name, len: 10, capability, ..ReadObjectReq::default() };
+    call(store, READ, bytes(request)).await
+}
+
+fn is_refused(what: &str, said: &Said, why: &str) {
+    let Said::Refused(fail) = said else { panic!("{what}: {said:?}") };
+    // EPERM
+    assert!(fail.errno == 1 && fail.text.contains(why), "{what}: {fail:?}");
+}
+
+/// What the name server would sign.
+fn signed(site: &Site, given: u64, text: &str) -> Bytes {
+    let key = Seal::new(&site.read("authority.key"))
+        .derive(&format!("dfs capabilities {}", given / 3600));
+    Seal::new(&key).close(&format!("{given} {text}")).into()
+}
+
+/// What is not his, with the capability of an operator and his own ones. Only who may read it does.
+async fn gets_nothing(
+    whom: &str,
+    member: &Member,
+    (object, new): (ObjectName, ObjectName),
+    for_all: &Bytes,
+) {
+    is_refused(whom, &member.reads(object, for_all).await, "somebody else");
+    let reads_all = member.for_all().await;
+    assert_eq!(reads_all.is_empty(), whom != "reader", "{whom}");
+    let said = member.reads(object, &reads_all).await;
+    assert_eq!(matches!(said, Said::Done(_)), whom == "reader", "{whom}: {said:?}");
+    let session = Session::new(&member.names).await;
+    let allow = methods().into_iter().find(|method| method.name() == "Allow").unwrap();
+    let caller = session.caller(&allow);
+    let request = AllowReq { caller, name: Some(new), create: true, ..AllowReq::default() };
+    let said = member.names.call(&allow, bytes(request)).await;
+    assert!(matches!(said, Said::Refused(_)), "{whom} has no upload: {said:?}");
+    is_refused(whom, &member.creates(new, &reads_all).await, "");
+    // What servers do with each other.
+    for method in methods().iter().filter(|m| m.parent_service().name() == "FileStore") {
+        let said = member.store.call(method, Vec::new()).await;
+        let is_for_clients = [READ, CREATE].contains(&method.full_name());
+        let refused = match &said {
+            Said::NoCall(status) => status.code() == Code::PermissionDenied,
+            said => is_for_clients && matches!(said, Said::Refused(_)),
+        };
+        assert!(refused, "{whom}: {}: {said:?}", method.full_name());
+    }
+}
+
+#[test]
+fn store_serves_only_for_whom_the_name_server_has_signed() {
+    run(async {
+        let site = Site::with_store().await;
+        let scene = Scene::new(&site).await;
+        let object = scene.object;
+        let new = ObjectName { n: object.n + 1, ..object };
+        let begun = Instant::now();
+        while !site.has(object) {
+            assert!(begun.elapsed() < DEADLINE, "the store gets a copy");
+            // A pause between two looks.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let operator = Member::new(&site, "laptop", &["--root", "--admin"]).await;
+        let for_all = operator.for_all().await;
+        assert!(matches!(operator.reads(object, &for_all).await, Said::Done(_)));
+        is_refused("without one", &operator.reads(object, &Bytes::new()).await, "shows no");
+        is_refused("to write", &operator.creates(new, &for_all).await, "something else");
+
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let term = CAPABILITY_TERM.as_secs();
+        let good = signed(&site, now, "read laptop ");
+        assert!(matches!(operator.reads(object, &good).await, Said::Done(_)));
+        let old = signed(&site, now - term - 5, "read laptop ");
+        is_refused("an old one", &operator.reads(object, &old).await, "has ended");
+        let other = signed(&site, now, &format!("read laptop {}.", object.ino + 1));
+        is_refused("another file's", &operator.reads(object, &other).await, "something else");
+        let mut forged = good.to_vec();
+        *forged.last_mut().unwrap() ^= 1;
+        is_refused("a changed one", &operator.reads(object, &forged.into()).await, "shows no");
+
+        for (whom, rights, _) in rows::WHO {
+            let member = Member::new(&site, whom, rights).await;
+            gets_nothing(whom, &member, (object, new), &for_all).await;
+        }
+        for stranger in [site.connect_to_store(None).await.unwrap(), plainly(site.store()).await] {
+            let said = read(&Wire(stranger), object, &for_all).await;
+            let Said::NoCall(status) = &said else { panic!("a stranger: {said:?}") };
+            assert_eq!(status.code(), Code::PermissionDenied);
+        }
+        assert!(site.has(object) && !site.has(new), "nobody has changed anything");
+
+        site.revoke("laptop");
+        let begun = Instant::now();
+        while let Said::Done(_) = operator.reads(object, &for_all).await {
+            assert!(begun.elapsed() < DEADLINE.min(CAPABILITY_TERM / 2), "he still reads");
+            // A pause between two looks.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+}
+
+#[test]
+fn store_that_is_revoked_is_none_of_them_any_more() {
+    run(async {
+        let mut site = Site::with_store().await;
+        site.add_store("other").await;
+        let connect = async || {
+            let names = site.connect(Some(site.certified_store("other"))).await.unwrap();
+            let store = site.connect_to_store(Some(site.certified_store("other"))).await.unwrap();
+            (Wire(names), Wire(store))
+        };
+        let (names, store) = connect().await;
+        let lists = async |store: &Wire| {
+            let listed = call(store, "dfs.v1.FileStore.ListFilesAndTombstones", Vec::new()).await;
+            matches!(listed, Said::Done(_))
+        };
+        let until = async |wanted: bool| {
+            let begun = Instant::now();
+            while lists(&store).await != wanted {
+                assert!(begun.elapsed() < DEADLINE, "other stores hear of it");
+                // A pause between two looks.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        until(true).await;
+        // It is a store and nothing else.
+        for method in ["Session.Establish", "Paths.Stat", "Auth.Records", "Auth.Invite"] {
+            let said = call(&names, &format!("dfs.v1.{method}"), Vec::new()).await;
+            let refused = matches!(&said, Said::Refused(_))
+                || matches!(&said, Said::NoCall(status) if status.code() == Code::PermissionDenied);
+            assert!(refused, "{method}: {said:?}");
+        }
+        site.revoke("other");
+        until(false).await;
+        let said = call(&connect().await.0, "dfs.v1.NameServer.HeartBeat", Vec::new()).await;
+        assert!(matches!(&said, Said::NoCall(status) if status.code() == Code::PermissionDenied));
+    });
+}
