@@ -20,6 +20,8 @@ pub enum Address {
     Unix(PathBuf),
     /// Wherever this leads.
     Through(Dialer),
+    /// As `Through`, for a cluster on a network other than TCP.
+    Network(Dialer, StoreDialer),
 }
 
 impl Address {
@@ -58,12 +60,24 @@ impl PartialEq for Dialer {
 
 impl Eq for Dialer {}
 
+/// Opens a connection to the file store with this address.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreDialer(pub fn(&str) -> Dialing);
+
+impl PartialEq for StoreDialer {
+    fn eq(&self, other: &StoreDialer) -> bool {
+        std::ptr::fn_addr_eq(self.0, other.0)
+    }
+}
+
+impl Eq for StoreDialer {}
+
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Address::Tcp(host_port) => f.write_str(host_port),
             Address::Unix(path) => write!(f, "unix:{}", path.display()),
-            Address::Through(_) => f.write_str("the server"),
+            Address::Through(_) | Address::Network(..) => f.write_str("the server"),
         }
     }
 }

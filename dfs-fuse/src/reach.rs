@@ -24,7 +24,7 @@ pub async fn server(address: &Address) -> Result<()> {
                 Err(error) => Err(std::io::Error::other(reason(&error))),
             },
             Address::Unix(path) => UnixStream::connect(path).await.map(drop),
-            Address::Through(dialer) => (dialer.0)().await.map(drop),
+            Address::Through(dialer) | Address::Network(dialer, _) => (dialer.0)().await.map(drop),
         }
     };
     let why = match tokio::time::timeout(CONNECT_MAX, attempt).await {

@@ -11,7 +11,7 @@ use crate::cli::{Listen, Options, Role};
 use crate::clock::SystemClock;
 use crate::collect::Collector;
 use crate::datadir::DataDir;
-use crate::filestore::{self, ObjectStore};
+use crate::filestore::{self, ObjectStore, Objects};
 use crate::http::{self, Encrypted, Http};
 use crate::import;
 use crate::metastore::{self, Durability, MetaStore, PostgresStore, Recent};
@@ -67,14 +67,17 @@ pub fn run(options: &Options) -> Result<()> {
         lock_pool: options.lock_pool,
         followed: options.cluster.metadata.is_some(),
     };
-    let objects = Arc::new(objects);
-    let server = NameServer::start(store, objects, Arc::new(SystemClock), settings)?;
+    let replicas = runtime.block_on(roles::replicas(options, &leading))?;
+    let replicated = replicas.is_shared().then(|| replicas.clone() as _);
+    let objects = Objects::new(objects, replicated, settings.threads);
+    let server = NameServer::start_with(store, objects, Arc::new(SystemClock), settings)?;
     server.remember_delegations(&data.delegations())?;
     runtime.block_on(async {
         tokio::spawn(server.clone().keep_time());
         take_in(options, &server, &data).await?;
         let security = security(options, &server, &data)?;
-        let sharing = roles::sharing(options, &server, &data, security.as_deref(), leading).await?;
+        let sharing =
+            roles::sharing(options, &server, &data, security.as_deref(), leading, replicas).await?;
         serve(options, &crew, &server, security, sharing).await
     })?;
     crew.end();

@@ -107,7 +107,9 @@ fn connect(server: &Address, purpose: Purpose) -> Result<Channel> {
     Ok(match server {
         Address::Tcp(server) => endpoint.connect_with_connector_lazy(tcp(server)),
         Address::Unix(path) => endpoint.connect_with_connector_lazy(unix(path.clone())),
-        Address::Through(dialer) => endpoint.connect_with_connector_lazy(dialed(dialer.clone())),
+        Address::Through(dialer) | Address::Network(dialer, _) => {
+            endpoint.connect_with_connector_lazy(dialed(dialer.clone()))
+        }
     })
 }
 
@@ -124,7 +126,7 @@ pub(super) fn connect_direct(server: &Address, written: &Written) -> Result<Chan
         Address::Unix(path) => {
             endpoint.connect_with_connector_lazy(counted(unix(path.clone()), written))
         }
-        Address::Through(dialer) => {
+        Address::Through(dialer) | Address::Network(dialer, _) => {
             endpoint.connect_with_connector_lazy(counted(dialed(dialer.clone()), written))
         }
     })
@@ -140,7 +142,7 @@ fn endpoint(server: &Address, purpose: Purpose) -> Result<Endpoint> {
             })?
         }
         // The name is only for the HTTP headers.
-        Address::Tcp(_) | Address::Unix(_) | Address::Through(_) => {
+        Address::Tcp(_) | Address::Unix(_) | Address::Through(_) | Address::Network(..) => {
             Endpoint::from_static("http://dfs")
         }
     };

@@ -98,13 +98,17 @@ pub(super) fn store(
 ) -> impl Service<Uri, Response = TokioIo<Box<dyn Wire>>, Error = io::Error, Future: Send> + Send + use<>
 {
     let address = address.to_owned();
-    let server = match server {
-        Address::Tcp(server) => Some(server.clone()),
-        Address::Unix(_) | Address::Through(_) => None,
+    let (server, dialer) = match server {
+        Address::Tcp(server) => (Some(server.clone()), None),
+        Address::Unix(_) | Address::Through(_) => (None, None),
+        Address::Network(_, dialer) => (None, Some(*dialer)),
     };
     service_fn(move |_: Uri| {
         let (address, server) = (address.clone(), server.clone());
         async move {
+            if let Some(dialer) = dialer {
+                return Ok(TokioIo::new((dialer.0)(&address).await?));
+            }
             let stream = reach(&address).await?;
             let Some(server) = server else { return Ok(TokioIo::new(Box::new(stream) as Box<_>)) };
             Ok(TokioIo::new(encrypted(&server, Connector::to_store, stream).await?))

@@ -39,7 +39,7 @@ impl Backup {
     /// `NoSpace` (for a copy of the metadata) or `Io`.
     pub async fn begin(server: &Arc<NameServer>) -> Result<Backup> {
         server.hear_all().await?;
-        let store = server.objects.clone();
+        let store = server.objects.local().clone();
         let copy = server.moment(move |metadata| {
             let (meta, mut names) = (store.temp(), Vec::new());
             metadata.copy_to(meta.path(), &mut |name| names.push(name))?;
@@ -83,7 +83,7 @@ impl Backup {
                 _ => Err(FsError::new(Code::Invalid, format!("there is no file {number}"))),
             };
         };
-        let objects = &self.moment.server.objects;
+        let objects = self.moment.server.objects.local();
         let health = objects.examine(*name, Depth::Content);
         let what = health.lost.or((!health.bad.is_empty()).then_some("is damaged"));
         let place = ObjectStore::place(*name);

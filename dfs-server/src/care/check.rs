@@ -70,7 +70,7 @@ impl Check {
         damages.sort_by_key(|damage| !is_count(damage));
         first.extend(named(&*server.store, damages)?);
         let depth = if wish.data { Depth::Content } else { Depth::Footers };
-        let objects = ObjectStore::clone(&server.objects);
+        let objects = server.objects.local().clone();
         let contents = Contents::new(objects, depth, checked.uses, wish.rate);
         Ok(Check { moment, wish, first: Some(first), contents, inodes: checked.inodes })
     }

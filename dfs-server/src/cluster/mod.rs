@@ -4,37 +4,33 @@
 //! Only their addresses are stored: they say what they have when a server takes the lead. `dfs_core::stores` decides
 //! where things go and when old copies do.
 
-mod elsewhere;
 mod files;
+mod objects;
 pub mod rebuild;
 mod records;
 mod repair;
+mod replica_map;
 mod roster;
 mod table;
 
-use crate::filestore::ObjectStore;
 use crate::nameserver::NameServer;
-use crate::oracle::{Key, Oracle};
+use crate::oracle::Key;
 use crate::paths::{Paths, User};
+use crate::stores::Peers;
 use crate::stores::names::cluster_of;
-use crate::stores::{Keeper, Peers};
 use dfs_core::access::Credentials;
-use dfs_core::extent::ObjectName;
-use dfs_core::stores::{self, Clock, Draw, Stripes, Unused, key_of};
-use dfs_core::{BootTime, Code, FsError, Result};
+use dfs_core::stores::{Stripes, Unused};
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1;
-pub use elsewhere::Stores;
 use records::Records;
-use roster::Roster;
+pub use replica_map::Replicas;
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use table::Table;
 use tokio::sync::Notify;
 
-/// Longest time that a new leader waits for stores.
-const REGISTER: Duration = Duration::from_secs(30);
 /// A store takes no longer for anything, not even to copy an object.
 const COPY: Duration = Duration::from_secs(60);
 /// Who asks too early asks again.
@@ -71,146 +67,62 @@ impl Default for Plan {
 pub struct Cluster {
     server: Arc<NameServer>,
     paths: Paths,
-    plan: Plan,
+    replicas: Arc<Replicas>,
     /// Where others reach this server.
     address: String,
-    oracle: Oracle,
-    clock: tokio::sync::Mutex<Clock>,
-    table: Table,
-    roster: Mutex<Roster>,
     /// The roster as the oracle has it. Held while the oracle is told anything about stores.
     noted: tokio::sync::Mutex<BTreeSet<String>>,
     peers: Peers,
     records: Records,
     unused: Mutex<Unused>,
-    began: BootTime,
     /// Copies with a lower number go.
     minver: AtomicU64,
     /// A number that is higher than those of all name servers before.
     leader: AtomicU64,
     /// How many things have too few copies, as of the last look.
     missing: AtomicU64,
-    /// The file store of this process.
-    own: OnceLock<Arc<Keeper>>,
     /// Something is to be looked at.
     changed: Notify,
+}
+
+impl Deref for Cluster {
+    type Target = Replicas;
+
+    fn deref(&self) -> &Replicas {
+        &self.replicas
+    }
 }
 
 impl Cluster {
     /// Takes the lead over the stores that are going to say what they have.
     pub async fn lead(
         server: Arc<NameServer>,
-        plan: Plan,
+        replicas: Arc<Replicas>,
         address: String,
-        oracle: Oracle,
         peers: Peers,
     ) -> Result<Arc<Cluster>> {
-        let clock = Clock::lead(oracle.get(Key::Maxver).await?);
-        let minver = oracle.get(Key::Minver).await?;
-        let roster = match plan.is_shared {
-            true => Roster::after(
-                oracle.stores(Key::Roster).await?,
-                oracle.stores(Key::Draining).await?,
-            ),
-            false => Roster::default(),
-        };
+        let minver = replicas.oracle.get(Key::Minver).await?;
+        let noted = replicas.roster().addresses();
+        replicas.connect(peers.clone());
         Ok(Arc::new(Cluster {
             paths: Paths::own(server.clone()),
-            began: server.clock.now(),
             server,
-            plan,
+            replicas,
             address,
-            oracle,
-            clock: tokio::sync::Mutex::new(clock),
-            table: Table::new()?,
-            noted: roster.addresses().into(),
-            roster: roster.into(),
+            noted: noted.into(),
             peers,
             records: Records::default(),
             unused: Mutex::default(),
             minver: AtomicU64::new(minver),
             leader: AtomicU64::new(0),
             missing: AtomicU64::new(0),
-            own: OnceLock::new(),
             changed: Notify::new(),
         }))
-    }
-
-    /// Whether objects are in other stores, too.
-    pub fn is_shared(&self) -> bool {
-        self.plan.is_shared
-    }
-
-    /// The file store of this process.
-    pub fn has(&self, own: Arc<Keeper>) {
-        // There is one at most.
-        let _ = self.own.set(own);
-    }
-
-    fn roster(&self) -> MutexGuard<'_, Roster> {
-        self.roster.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn now(&self) -> BootTime {
-        self.server.clock.now()
     }
 
     /// As whom the server itself works with files.
     fn user() -> User {
         User { who: Credentials::root(), client: "file store".into() }
-    }
-
-    /// A number that nothing has.
-    async fn number(&self) -> Result<u64> {
-        let mut clock = self.clock.lock().await;
-        loop {
-            match clock.draw() {
-                Draw::Number(number) => return Ok(number),
-                Draw::Raise(max) => {
-                    self.oracle.set(Key::Maxver, max).await?;
-                    clock.raised(max);
-                }
-            }
-        }
-    }
-
-    /// Fails with `Grace` as long as stores that should be there have not said what they have.
-    fn is_ready(&self) -> Result<()> {
-        let roster = self.roster();
-        let (count, expected) = (roster.count(), roster.expected(self.plan.stores));
-        if count >= expected || self.now().since(self.began) >= REGISTER {
-            return Ok(());
-        }
-        let text = format!("{count} of {expected} file stores are there yet");
-        Err(FsError::new(Code::Grace(SOON), text))
-    }
-
-    /// The stores that are to have a new thing. Fails with `Unavailable` if there are too few.
-    fn chain(&self, key: stores::Key) -> Result<Vec<String>> {
-        let mut stores = self.with_room(key)?;
-        stores.truncate(self.plan.replicas);
-        Ok(stores)
-    }
-
-    /// All stores that may have a new thing, the best ones first. Fails like [`Cluster::chain`].
-    fn with_room(&self, key: stores::Key) -> Result<Vec<String>> {
-        let stores = self.roster().stores();
-        let ranked = stores::ranked(&stores, key);
-        let with_room = ranked.into_iter().filter(|store| store.weight > 0);
-        let with_room: Vec<_> = with_room.map(|store| store.address.clone()).collect();
-        self.are_enough(with_room.len()).map(|()| with_room)
-    }
-
-    /// Fails with `Unavailable` if a new thing would have fewer copies than it must have.
-    fn are_enough(&self, stores: usize) -> Result<()> {
-        let wanted = self.plan.min_write_replicas.max(1);
-        let text = || format!("{stores} file stores have room, {wanted} are wanted");
-        let few = || FsError::new(Code::Unavailable, text());
-        (stores >= wanted).then_some(()).ok_or_else(few)
-    }
-
-    fn key(&self, name: ObjectName) -> stores::Key {
-        key_of(name, self.plan.stripes.width)
     }
 
     /// The stores, and the number for copies that are written soon.
@@ -242,21 +154,6 @@ impl Cluster {
             min_write_replicas: self.plan.min_write_replicas as u32,
             ..v1::StoresRep::default()
         }
-    }
-
-    /// Who has an object. Fails with `Grace` if nobody has it as far as is known, and others have yet to say.
-    pub fn find(&self, name: ObjectName) -> Result<Vec<String>> {
-        let holders = self.holders(&ObjectStore::text(name))?;
-        if holders.is_empty() {
-            self.is_ready()?;
-        }
-        Ok(holders)
-    }
-
-    fn holders(&self, name: &str) -> Result<Vec<String>> {
-        let holders = self.table.holders(name)?;
-        let live = holders.into_iter().filter(|(_, copy)| !copy.tombstone);
-        Ok(live.map(|(store, _)| store).collect())
     }
 
     /// A store begins to say what it has; what was known of it is forgotten.

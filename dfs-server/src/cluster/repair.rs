@@ -3,7 +3,7 @@
 
 use super::table::{Holders, held};
 use super::{COPY, Cluster};
-use crate::filestore::{Entry, ObjectStore};
+use crate::filestore::ObjectStore;
 use crate::nameserver::collect::Needed;
 use crate::oracle::Key;
 use crate::stores::carry_out;
@@ -70,7 +70,6 @@ impl Cluster {
             }
             if ticked.elapsed() >= TICK {
                 ticked = Instant::now();
-                self.tidy().await;
                 if let Err(error) = self.renew().await {
                     self.log(&error);
                 }
@@ -80,27 +79,6 @@ impl Cluster {
 
     fn unused(&self) -> MutexGuard<'_, Unused> {
         self.unused.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// A server without a file store of its own keeps what it has read for a while.
-    async fn tidy(self: &Arc<Self>) {
-        if self.own.get().is_some() {
-            return;
-        }
-        let objects = self.server.objects.clone();
-        let tidied = self.server.beside(async move {
-            for entry in objects.list() {
-                if let Entry::Object { name, age, .. } = entry?
-                    && age >= TICK
-                {
-                    objects.remove(name)?;
-                }
-            }
-            Ok(())
-        });
-        if let Ok(Err(error)) = tidied.await {
-            self.log(&error);
-        }
     }
 
     fn log(&self, error: &FsError) {

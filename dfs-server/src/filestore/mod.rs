@@ -24,6 +24,7 @@
 //! Lock order: `sealing`, `folders` and `unsynced` are never held together; `flushing` is taken
 //! before `unsynced`.
 
+mod access;
 mod direct;
 mod format;
 mod list;
@@ -35,22 +36,21 @@ mod tests;
 mod whole;
 mod writer;
 
+pub use access::{Objects, Replicated};
 pub use list::{Checked, Depth, Entry, Listing};
 pub use whole::Health;
 pub use writer::{Temp, Writer};
 
 use crate::disk::{self, Space};
 use crate::metastore::Durability;
-use bytes::Bytes;
 use dfs_core::extent::ObjectName;
-use dfs_core::stores::Stripes;
 use dfs_core::{Code, FsError, Result};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// Longest object in bytes: 16 times the usual stripe unit. Reads hold as much in memory.
 pub const OBJECT_MAX: u64 = 16 * dfs_core::limits::STRIPE_UNIT;
@@ -86,21 +86,8 @@ pub struct ObjectStore {
     inner: Arc<Inner>,
 }
 
-/// Other stores, which may have what is not here.
-pub trait Elsewhere: Send + Sync {
-    /// All bytes of an object; none: nobody has it. Waits for them.
-    fn fetch(&self, name: ObjectName) -> Result<Option<Bytes>>;
-    /// Gives copies of an object that is here to those who are to have it. Waits for them.
-    fn spread(&self, name: ObjectName, objects: &ObjectStore) -> Result<()>;
-    /// Room for content in all of them.
-    fn space(&self) -> Space;
-    /// How the bytes of files are spread over them.
-    fn stripes(&self) -> Stripes;
-}
-
 struct Inner {
     dir: PathBuf,
-    elsewhere: OnceLock<Box<dyn Elsewhere>>,
     options: Options,
     next_temp: AtomicU64,
     /// Memory for what goes past the page cache.
@@ -129,7 +116,6 @@ impl ObjectStore {
         disk::sync_folder(dir)?;
         let inner = Inner {
             dir: dir.to_path_buf(),
-            elsewhere: OnceLock::new(),
             options,
             next_temp: AtomicU64::new(0),
             buffers: direct::Pool::default(),
@@ -141,42 +127,6 @@ impl ObjectStore {
             broken: AtomicBool::new(false),
         };
         Ok((ObjectStore { inner: Arc::new(inner) }, repair))
-    }
-
-    /// From now on what is not here is looked for there. Then only threads that may wait read objects.
-    pub fn share(&self, elsewhere: impl Elsewhere + 'static) {
-        // Once: the server has one cluster.
-        let _ = self.inner.elsewhere.set(Box::new(elsewhere));
-    }
-
-    /// Whether other stores have objects, too.
-    pub fn is_shared(&self) -> bool {
-        self.inner.elsewhere.get().is_some()
-    }
-
-    /// Room for content in all stores, if there are others.
-    pub fn shared_space(&self) -> Option<Space> {
-        self.inner.elsewhere.get().map(|elsewhere| elsewhere.space())
-    }
-
-    /// How the bytes of files are spread over the stores, if there are others.
-    pub fn stripes(&self) -> Option<Stripes> {
-        self.inner.elsewhere.get().map(|elsewhere| elsewhere.stripes())
-    }
-
-    /// Gives copies of a new object to other stores, if there are any.
-    pub fn spread(&self, name: ObjectName) -> Result<()> {
-        self.inner.elsewhere.get().map_or(Ok(()), |elsewhere| elsewhere.spread(name, self))
-    }
-
-    /// Brings a copy of an object here that others have; whether there is one now.
-    fn bring(&self, name: ObjectName) -> Result<bool> {
-        let Some(elsewhere) = self.inner.elsewhere.get() else { return Ok(false) };
-        let Some(bytes) = elsewhere.fetch(name)? else { return Ok(false) };
-        let mut writer = self.create(name, bytes.len() as u64)?;
-        writer.write(&bytes, crc32c::crc32c(&bytes))?;
-        writer.finish()?;
-        Ok(true)
     }
 
     /// Starts an object of `len` bytes, 1 to [`OBJECT_MAX`]. Fails with `Invalid` (length),

@@ -28,18 +28,14 @@ impl ObjectStore {
         self.sealed(name)?.read(off, len)
     }
 
-    /// Opens an object, from wherever it is.
+    /// Reads and verifies a whole object. Fails as [`read`](ObjectStore::read).
+    pub fn read_whole(&self, name: ObjectName) -> Result<Bytes> {
+        let sealed = self.sealed(name)?;
+        sealed.read(0, sealed.len)
+    }
+
     fn sealed(&self, name: ObjectName) -> Result<Sealed> {
-        let path = self.path_of(name);
-        match Sealed::open(&path, name) {
-            Err(error)
-                if matches!(error.code, Code::NotFound | Code::BadChecksum)
-                    && self.bring(name)? =>
-            {
-                Sealed::open(&path, name)
-            }
-            opened => opened,
-        }
+        Sealed::open(&self.path_of(name), name)
     }
 
     /// Hands `len` bytes from `off`, verified, to `sink`, with their CRC-32C and in pieces of at most

@@ -162,12 +162,13 @@ impl NameServer {
         let mut collector = collector.lock().expect("no panic under this lock");
         let freed = self.freed.lock().clone();
         let (now, is_freed) = (self.clock.now(), |ino| freed.contains(&ino));
-        let decided = collector.decide(now, &*self.store, &self.objects, live, pinned, is_freed);
+        let decided =
+            collector.decide(now, &*self.store, self.objects.local(), live, pinned, is_freed);
         let (report, decision) = decided?;
         if !agrees(&decision) {
             return Ok(report);
         }
-        let report = collector.carry_out(decision, &self.objects, report);
+        let report = collector.carry_out(decision, self.objects.local(), report);
         self.freed.lock().retain(|ino| !freed.contains(ino));
         Ok(report)
     }

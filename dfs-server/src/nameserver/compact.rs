@@ -6,10 +6,10 @@ use super::committer::Work;
 use super::op::Compact;
 use crate::metastore::Stripe;
 use dfs_core::access::Credentials;
-use dfs_core::extent::{Extent, ObjectName, Source, needs_compaction, part_to_compact};
+use dfs_core::extent::{Extent, ObjectName, needs_compaction, part_to_compact};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Ino, Result, SessionId};
+use dfs_core::{Code, Ino, Result, SessionId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -88,41 +88,15 @@ impl NameServer {
         index: u64,
         stripe: Stripe,
     ) -> Result<()> {
-        let (server, read) = (self.clone(), stripe.clone());
-        let write = self.beside(async move {
-            let bytes = server.stripe_bytes(&read)?;
-            let mut writer = server.objects.create(object, bytes.len() as u64)?;
-            writer.write(&bytes, crc32c::crc32c(&bytes))?;
-            writer.finish()?;
-            server.objects.spread(object)
-        });
-        write.await.map_err(|_| FsError::new(Code::Io, "the disk task was cut off"))??;
+        let (Some(first), Some(last)) = (stripe.first(), stripe.last()) else { return Ok(()) };
+        let all = Range::new(first.range.start, last.range.end);
+        let bytes = self.objects.read_extents(&stripe, all).await?;
+        self.objects.write(object, bytes.into()).await?;
         let work = Work::Op {
             op: Arc::new(Compact { ino, index, read: stripe, object }),
             who: Credentials::root(),
             answer: None,
         };
         self.commit_work(work).await.map(|_| ())
-    }
-
-    /// The bytes from the first extent to the end of the last, holes between them as zeros.
-    fn stripe_bytes(&self, stripe: &Stripe) -> Result<Vec<u8>> {
-        let (Some(first), Some(last)) = (stripe.first(), stripe.last()) else {
-            return Ok(Vec::new());
-        };
-        let all = Range::new(first.range.start, last.range.end);
-        let mut bytes = vec![0; all.len() as usize];
-        for extent in stripe {
-            let at = (extent.range.start - all.start) as usize;
-            let to = &mut bytes[at..at + extent.range.len() as usize];
-            match &extent.source {
-                Source::Inline(inline) => to.copy_from_slice(inline),
-                Source::Object(name, off) => {
-                    to.copy_from_slice(&self.objects.read(*name, *off, extent.range.len())?);
-                }
-                Source::Hole => {}
-            }
-        }
-        Ok(bytes)
     }
 }

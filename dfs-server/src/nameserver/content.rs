@@ -5,12 +5,11 @@ use super::resolve::Context;
 use super::resolve::{self, Content};
 use super::{Caller, NameServer};
 use crate::metastore::Read;
-use bytes::Bytes;
 use dfs_core::attr::Attr;
-use dfs_core::extent::{Extent, ObjectName, Source};
+use dfs_core::extent::{ObjectName, Source};
 use dfs_core::limits::{CONTENTS_MAX, REPLY_DATA_MAX};
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Code, Ino, Result};
 use std::sync::Arc;
 
 /// What a client wants to know of a file's content.
@@ -98,7 +97,8 @@ impl NameServer {
             if !is_asked || content.more || !names_objects(&content) {
                 return Ok(Found { attr, content: Some(content), data: None, promised });
             }
-            let data = match self.bytes(&content).await {
+            let all = Range::new(0, attr.size);
+            let data = match self.objects.read_extents(&content.extents, all).await {
                 Err(error) if error.code == Code::NotFound => {
                     if resolve::attr(&*self.store, ino)?.content_ver != attr.content_ver {
                         // The version was replaced and its objects collected while they were read.
@@ -135,41 +135,11 @@ impl NameServer {
         }
         Ok(contents)
     }
-
-    /// All bytes of a small file.
-    async fn bytes(self: &Arc<Self>, content: &Content) -> Result<Vec<u8>> {
-        let mut bytes = vec![0; content.attr.size as usize];
-        let (extents, objects) = (content.extents.clone(), self.objects.clone());
-        let read = self.beside(async move {
-            fill(&mut bytes, &extents, |name, off, len| objects.read(name, off, len))?;
-            Ok(bytes)
-        });
-        read.await.map_err(|_| FsError::new(Code::Io, "reading objects was cut off"))?
-    }
 }
 
 /// Whether there are bytes that do not come along with the extents.
 fn names_objects(content: &Content) -> bool {
     content.extents.iter().any(|extent| matches!(extent.source, Source::Object(..)))
-}
-
-/// Copies extents into the bytes of a file of that length.
-fn fill(
-    bytes: &mut [u8],
-    extents: &[Extent],
-    read: impl Fn(ObjectName, u64, u64) -> Result<Bytes>,
-) -> Result<()> {
-    for extent in extents {
-        let range = extent.range.start as usize..extent.range.end as usize;
-        match &extent.source {
-            Source::Inline(inline) => bytes[range].copy_from_slice(inline),
-            Source::Object(name, off) => {
-                bytes[range].copy_from_slice(&read(*name, *off, extent.range.len())?);
-            }
-            Source::Hole => {}
-        }
-    }
-    Ok(())
 }
 
 /// Extents and attributes of one version; `None`: a commit came between the reads.

@@ -39,8 +39,7 @@ pub mod traffic;
 mod uploads;
 
 use crate::clock::Clock;
-use crate::disk::Space;
-use crate::filestore::ObjectStore;
+use crate::filestore::Objects;
 use crate::metastore::{Durability, MetaStore};
 use committer::{Committer, Work};
 use dfs_core::access::Credentials;
@@ -113,8 +112,8 @@ impl Default for RootDir {
 pub struct NameServer {
     /// Durable metadata.
     pub store: Arc<dyn MetaStore>,
-    /// Objects of the embedded file store.
-    pub objects: Arc<ObjectStore>,
+    /// File data, on the local disk or in the file stores.
+    pub objects: Objects,
     /// Leader epoch.
     pub leader_epoch: u16,
     /// Clocks.
@@ -181,7 +180,7 @@ impl NameServer {
     /// Totals of the file system (statvfs(3)).
     pub fn statfs(&self, caller: &Caller) -> Result<v1::StatFsRep> {
         self.may_read(caller)?;
-        let space = self.space()?;
+        let space = self.objects.space()?;
         Ok(v1::StatFsRep {
             fail: None,
             total_bytes: space.total,
@@ -207,14 +206,9 @@ impl NameServer {
         self.clock.now().since(self.started).as_millis() as u64
     }
 
-    /// Room for content: of this disk, or of all file stores.
-    fn space(&self) -> Result<Space> {
-        self.objects.shared_space().map_or_else(|| self.objects.statfs(), Ok)
-    }
-
     /// How the server is.
     pub fn status(&self) -> Result<v1::StatusRep> {
-        let space = self.space()?;
+        let space = self.objects.space()?;
         let recovering = self.lock().sessions.in_grace();
         Ok(v1::StatusRep {
             fail: None,

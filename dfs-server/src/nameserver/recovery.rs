@@ -7,7 +7,7 @@ use super::numbers::Numbers;
 use super::standing::Pool;
 use super::{NameServer, RootDir, Settings};
 use crate::clock::Clock;
-use crate::filestore::ObjectStore;
+use crate::filestore::{ObjectStore, Objects};
 use crate::metastore::{Batch, Durability, MetaStore, Recovered};
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, OpenSession};
@@ -16,10 +16,21 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 impl NameServer {
-    /// Takes the lead over a store. Every batch of an earlier leader is refused from now on.
+    /// As [`start_with`](NameServer::start_with), with all objects on the local disk.
     pub fn start(
         store: Arc<dyn MetaStore>,
         objects: Arc<ObjectStore>,
+        clock: Arc<dyn Clock>,
+        settings: Settings,
+    ) -> Result<Arc<NameServer>> {
+        let objects = Objects::new(Arc::unwrap_or_clone(objects), None, settings.threads);
+        NameServer::start_with(store, objects, clock, settings)
+    }
+
+    /// Takes the lead over a store. Every batch of an earlier leader is refused from now on.
+    pub fn start_with(
+        store: Arc<dyn MetaStore>,
+        objects: Objects,
         clock: Arc<dyn Clock>,
         settings: Settings,
     ) -> Result<Arc<NameServer>> {

@@ -10,7 +10,6 @@ use dfs_core::file_lock::Token;
 use dfs_core::limits::CHUNK;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
-use std::future::ready;
 use tokio::sync::mpsc;
 
 /// Pieces that may wait for the network.
@@ -171,16 +170,7 @@ impl Paths {
         off: u64,
         len: u64,
     ) -> Result<Vec<Piece>> {
-        let objects = self.server.objects.clone();
-        let read = self.server.beside(async move {
-            let mut pieces = Vec::new();
-            let take = |bytes, crc| {
-                pieces.push(Piece::Data(bytes, Some(crc)));
-                ready(true)
-            };
-            objects.stream(name, off, len, take).await?;
-            Ok(pieces)
-        });
-        read.await.map_err(|_| FsError::new(Code::Io, "the disk task was cut off"))?
+        let chunks = self.server.objects.read_chunks(name, off, len).await?;
+        Ok(chunks.into_iter().map(|(bytes, crc)| Piece::Data(bytes, Some(crc))).collect())
     }
 }

@@ -333,12 +333,7 @@ impl<'a> Upload<'a> {
         let name = self.paths.server.object_name(self.ino, born, count, range.start)?;
         self.written().await?;
         let objects = self.paths.server.objects.clone();
-        self.writing = Some(self.paths.server.beside(async move {
-            let mut writer = objects.create(name, bytes.len() as u64)?;
-            writer.write(&bytes, crc32c::crc32c(&bytes))?;
-            writer.finish()?;
-            objects.spread(name)
-        }));
+        self.writing = Some(tokio::spawn(async move { objects.write(name, bytes).await }));
         self.extents.push(Extent { range, source: extent::Source::Object(name, 0) });
         Ok(())
     }

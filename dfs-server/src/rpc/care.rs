@@ -129,8 +129,9 @@ impl Services {
             (self.server.clone(), self.collector.clone(), req.dry_run);
         let sweep = self.server.beside(async move {
             let mut rep = CleanRep::default();
-            let bytes =
-                |name: &ObjectName| server.objects.file_len(*name).ok().flatten().unwrap_or(0);
+            let bytes = |name: &ObjectName| {
+                server.objects.local().file_len(*name).ok().flatten().unwrap_or(0)
+            };
             let report = server.sweep_if(&collector, |decision| {
                 rep.removed = decision.remove.len() as u64;
                 rep.removed_bytes = decision.remove.iter().map(bytes).sum();

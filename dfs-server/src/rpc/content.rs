@@ -46,16 +46,8 @@ impl Services {
         self.server.may_upload(&caller, name)?;
         let counts = self.server.traffic.session(caller.sid);
         counts.call();
-        let (tx, mut rx) = mpsc::channel::<(Bytes, u32)>(QUEUE);
-        let objects = self.server.objects.clone();
-        let disk = self.server.beside(async move {
-            let mut writer = objects.create(name, header.len)?;
-            while let Some((data, crc)) = rx.recv().await {
-                writer.write(&data, crc)?;
-            }
-            writer.finish()?;
-            objects.spread(name)
-        });
+        let (tx, rx) = mpsc::channel(QUEUE);
+        let disk = self.server.objects.receive(name, header.len, rx);
         let mut chunk = Some(first);
         while let Some(piece) = chunk {
             counts.written(piece.data.len() as u64);
@@ -84,15 +76,17 @@ impl Services {
         let counts = self.server.traffic.session(caller.sid);
         let (objects, session) = (self.server.objects.clone(), caller.sid.0);
         // Ends with the object or when the client leaves.
-        self.server.beside(async move {
-            let send = async |message| tx.send(message).await.is_ok();
-            let piece = |data: Bytes, crc| {
+        tokio::spawn(async move {
+            let to = tx.clone();
+            let piece = move |data: Bytes, crc| {
                 counts.read(data.len() as u64);
-                send(ReadObjectRep { data, crc, ..ReadObjectRep::default() })
+                let (to, rep) = (to.clone(), ReadObjectRep { data, crc, ..Default::default() });
+                async move { to.send(rep).await.is_ok() }
             };
             if let Err(error) = objects.stream(name, off, len, piece).await {
                 super::log_refusal("object_read", session, &error);
-                send(ReadObjectRep::refuse(&error)).await;
+                // A client that has left does not need the error.
+                let _ = tx.send(ReadObjectRep::refuse(&error)).await;
             }
         });
         Ok(rx)

@@ -4,7 +4,7 @@ use super::connections::Crew;
 use super::{address, announce, drain, hang_ups, until_stopped};
 use crate::cli::{Options, Role};
 use crate::clock::{Clock, SystemClock};
-use crate::cluster::{Cluster, Stores};
+use crate::cluster::{Cluster, Replicas};
 use crate::datadir::DataDir;
 use crate::filestore::ObjectStore;
 use crate::nameserver::NameServer;
@@ -15,6 +15,7 @@ use crate::stores::{Copies, Keeper, Leaders, Peers, Reporter};
 use anyhow::Result;
 use dfs_oracle::ZooKeeper;
 use dfs_proto::v1::StoreInfo;
+use dfs_threads::Threads;
 use std::convert::Infallible;
 use std::future::pending;
 use std::os::unix::process::CommandExt;
@@ -42,7 +43,8 @@ fn keeper(
     let address = address(options);
     let (group, copies) = (options.cluster.group.clone(), Copies::open(&data.copies())?);
     let store = StoreInfo { address: address.clone(), group, ..StoreInfo::default() };
-    let keeper = Keeper::new(address, objects, copies, Reporter::new(leaders, store, peers));
+    let reporter = Reporter::new(leaders, store, peers);
+    let keeper = Keeper::new(address, objects, copies, reporter, Threads::Many);
     if options.cluster.role == Role::Store || options.cluster.plan.is_shared {
         keeper.take_stock()?;
     }
@@ -176,13 +178,20 @@ fn step_down() {
     std::process::exit(1);
 }
 
+/// The replica map that a leader starts with.
+pub async fn replicas(options: &Options, leading: &Leading) -> Result<Arc<Replicas>> {
+    let (plan, has_own_store) = (options.cluster.plan, options.cluster.role == Role::All);
+    Ok(Replicas::open(plan, has_own_store, leading.oracle.clone(), Arc::new(SystemClock)).await?)
+}
+
 /// What a name server has to do with file stores; nothing if it listens on no TCP address.
 pub async fn sharing(
     options: &Options,
     server: &Arc<NameServer>,
     data: &DataDir,
     security: Option<&Security>,
-    Leading { oracle, lead }: Leading,
+    Leading { lead, .. }: Leading,
+    replicas: Arc<Replicas>,
 ) -> Result<Option<Sharing>> {
     let address = address(options);
     if address.is_empty() {
@@ -199,19 +208,17 @@ pub async fn sharing(
         });
     }
     let peers = Peers::new(security.map(Security::encrypted).transpose()?);
-    let (plan, led) = (options.cluster.plan, address.clone());
-    let cluster = Cluster::lead(server.clone(), plan, led, oracle, peers.clone()).await?;
+    let cluster = Cluster::lead(server.clone(), replicas, address.clone(), peers.clone()).await?;
     let mut own = None;
     if options.cluster.role == Role::All {
         let leaders = Leaders::Listed(vec![address]);
-        let objects = ObjectStore::clone(&server.objects);
+        let objects = server.objects.local().clone();
         let keeper = keeper(options, data, objects, leaders, peers)?;
         cluster.has(keeper.clone());
         tokio::spawn(keeper.clone().keep_reporting());
         own = Some(keeper);
     }
     if cluster.is_shared() {
-        server.objects.share(Stores::new(cluster.clone()));
         tokio::spawn(cluster.clone().keep());
         tokio::spawn(cluster.clone().keep_records());
     }

@@ -48,6 +48,7 @@ pub struct Keeper {
     peers: Peers,
     reporter: Reporter,
     circle: Circle,
+    threads: Threads,
 }
 
 impl Keeper {
@@ -57,10 +58,11 @@ impl Keeper {
         objects: ObjectStore,
         copies: Copies,
         reporter: Reporter,
+        threads: Threads,
     ) -> Arc<Keeper> {
         let circle = Circle::open(&address, &copies);
         let peers = reporter.peers().clone();
-        Arc::new(Keeper { address, objects, copies, peers, reporter, circle })
+        Arc::new(Keeper { address, objects, copies, peers, reporter, circle, threads })
     }
 
     /// The name server that answered last.
@@ -144,7 +146,7 @@ impl Keeper {
         work: impl FnOnce(&Keeper) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let me = self.clone();
-        let done = Threads::Many.blocking(&Handle::current(), async move { work(&me) });
+        let done = self.threads.blocking(&Handle::current(), async move { work(&me) });
         done.await.map_err(|_| cut_off())?
     }
 

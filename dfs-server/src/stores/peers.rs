@@ -29,7 +29,12 @@ struct Inner {
     names: Mutex<HashMap<String, Channel>>,
     stores: Mutex<HashMap<String, Channel>>,
     encrypted: Option<Encrypted>,
+    /// Replaces TCP.
+    transport: Option<Transport>,
 }
+
+/// Opens a channel with these settings to `host:port`.
+type Transport = fn(Endpoint, &str) -> Channel;
 
 impl Peers {
     /// Those of a cluster that is secured if it has something that encrypts.
@@ -37,16 +42,22 @@ impl Peers {
         Peers(Arc::new(Inner { encrypted, ..Inner::default() }))
     }
 
+    /// Connections over another transport than TCP, such as a simulated network.
+    pub fn over(transport: Transport) -> Peers {
+        Peers(Arc::new(Inner { transport: Some(transport), ..Inner::default() }))
+    }
+
     /// The one to the file store at `host:port`. Fails with `Invalid` if that is no address.
     pub fn to(&self, address: &str) -> Result<Channel> {
         let encrypted = self.0.encrypted.as_ref().map(|encrypted| &encrypted.stores);
-        open(&self.0.stores, address, encrypted)
+        open(&self.0.stores, address, encrypted, self.0.transport)
     }
 
     /// The name server at an address. Fails like [`to`](Peers::to).
     pub fn names(&self, address: &str) -> Result<Names> {
         let encrypted = self.0.encrypted.as_ref().map(|encrypted| &encrypted.names);
-        let client = NameServerClient::new(open(&self.0.names, address, encrypted)?);
+        let client =
+            NameServerClient::new(open(&self.0.names, address, encrypted, self.0.transport)?);
         Ok(client.max_decoding_message_size(MESSAGE_MAX))
     }
 }
@@ -55,6 +66,7 @@ fn open(
     known: &Mutex<HashMap<String, Channel>>,
     address: &str,
     encrypted: Option<&Connector>,
+    transport: Option<Transport>,
 ) -> Result<Channel> {
     let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(channel) = known.get(address) {
@@ -70,9 +82,10 @@ fn open(
         .max_frame_size(FRAME)
         .http2_keep_alive_interval(PING)
         .keep_alive_timeout(PING);
-    let channel = match encrypted {
-        None => endpoint.connect_lazy(),
-        Some(connector) => open_channel(endpoint, address, connector),
+    let channel = match (transport, encrypted) {
+        (Some(transport), _) => transport(endpoint, address),
+        (None, None) => endpoint.connect_lazy(),
+        (None, Some(connector)) => open_channel(endpoint, address, connector),
     };
     known.insert(address.to_owned(), channel.clone());
     Ok(channel)

@@ -9,7 +9,6 @@ use dfs_proto::bulk::Receiving;
 use dfs_proto::convert::object_from;
 use dfs_proto::objects;
 use dfs_proto::v1::{self, CreateObjectReq, ObjectHeader};
-use dfs_threads::Threads;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -101,8 +100,8 @@ impl Writing {
             return Err(FsError::new(Code::Invalid, format!("an object of {len} bytes")));
         }
         let (chunks, rx) = mpsc::channel(QUEUE);
-        let keeper = keeper.clone();
-        let disk = Threads::Many.blocking(&Handle::current(), async move {
+        let (threads, keeper) = (keeper.threads, keeper.clone());
+        let disk = threads.blocking(&Handle::current(), async move {
             match name {
                 Name::Object(name) => {
                     write_object(&keeper, name, len, rx).await?;

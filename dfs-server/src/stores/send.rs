@@ -10,7 +10,6 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::extents_from;
 use dfs_proto::v1::{CopyHeader, ReadObjectRep};
 use dfs_proto::{objects, v1};
-use dfs_threads::Threads;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -89,7 +88,7 @@ impl Keeper {
         to: &To,
     ) -> Result<u64> {
         let (objects, to) = (self.objects.clone(), to.clone());
-        let read = Threads::Many.blocking(&Handle::current(), async move {
+        let read = self.threads.blocking(&Handle::current(), async move {
             let mut sent = 0;
             let send = |data: Bytes, crc| {
                 sent += data.len() as u64;

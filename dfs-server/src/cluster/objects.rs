@@ -1,0 +1,140 @@
+//! Reads and writes of the name server itself in the file stores: for the path API, HTTP,
+//! compaction, backups, and clients that cannot reach the stores.
+
+use super::{Replicas, SOON};
+use crate::disk::Space;
+use crate::filestore::{ObjectStore, Replicated};
+use crate::stores::Peers;
+use bytes::Bytes;
+use dfs_core::extent::ObjectName;
+use dfs_core::range::Range;
+use dfs_core::stores::{Stripes, ranked};
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::objects::Reading;
+use dfs_proto::{objects, v1};
+use futures_util::future::BoxFuture;
+
+impl Replicated for Replicas {
+    fn read(&self, name: ObjectName, part: Option<Range>) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(self.read_any(name, part))
+    }
+
+    fn write(&self, name: ObjectName, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.replicate(name, bytes))
+    }
+
+    fn includes_local(&self) -> bool {
+        self.has_own_store
+    }
+
+    fn space(&self) -> Space {
+        let stores = self.roster().infos();
+        let copies = self.plan.replicas.min(stores.len()).max(1) as u64;
+        let free = stores.iter().map(|store| store.free_bytes).sum::<u64>() / copies;
+        let stored = stores.iter().map(|store| store.stored_bytes).sum::<u64>() / copies;
+        Space { total: stored + free, free, available: free }
+    }
+
+    fn stripes(&self) -> Stripes {
+        self.plan.stripes
+    }
+}
+
+impl Replicas {
+    /// Writes an object with this version to the stores of its replica set.
+    pub(super) async fn write(&self, name: ObjectName, version: u64, bytes: Bytes) -> Result<()> {
+        let stores = self.with_room(self.key(name))?;
+        self.send((name, version), stores, 0, bytes).await
+    }
+
+    async fn replicate(&self, name: ObjectName, bytes: Bytes) -> Result<()> {
+        if !self.is_connected() {
+            // An import. The local store indexes these objects when it starts, and repair then
+            // replicates them.
+            let text = "cannot import file data without a local file store: use --role all";
+            return self.has_own_store.then_some(()).ok_or(FsError::new(Code::Invalid, text));
+        }
+        let version = self.number().await?;
+        let (mut stores, own) = (self.with_room(self.key(name))?, self.own.get());
+        if let Some(own) = own {
+            own.note(name, version, bytes.len() as u64).await?;
+            stores.retain(|store| *store != own.address);
+        }
+        self.send((name, version), stores, own.iter().len(), bytes).await
+    }
+
+    /// Writes an object to the first of `stores` that accept it; `has` replicas exist already.
+    async fn send(
+        &self,
+        (name, version): (ObjectName, u64),
+        mut stores: Vec<String>,
+        has: usize,
+        bytes: Bytes,
+    ) -> Result<()> {
+        loop {
+            self.are_enough(has + stores.len())?;
+            let chain = &stores[..stores.len().min(self.plan.replicas - has)];
+            let Some((first, rest)) = chain.split_first() else { return Ok(()) };
+            let (to, header) = (self.peers()?.to(first)?, objects::header(name, version));
+            match objects::create_along(to, rest, header, bytes.clone()).await {
+                Err(FsError { code: Code::NoCopy(place), message })
+                    if chain.len() > place as usize =>
+                {
+                    tracing::debug!(%message, "retrying a write without the store that failed");
+                    stores.remove(place as usize);
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// Tries the known holders, then all other stores: a new replica is reported with a delay.
+    async fn read_any(&self, name: ObjectName, part: Option<Range>) -> Result<Bytes> {
+        let (text, peers) = (ObjectStore::text(name), self.peers()?);
+        let (mut candidates, stores) = (self.holders(&text)?, self.roster().stores());
+        for store in ranked(&stores, self.key(name)) {
+            if !candidates.contains(&store.address) {
+                candidates.push(store.address.clone());
+            }
+        }
+        let (mut unreachable, mut failed) = (None, None);
+        for store in candidates {
+            match read_from(peers, &store, &text, part).await {
+                Ok(bytes) => return Ok(bytes),
+                Err(error) if error.code == Code::NotFound => {}
+                Err(error) if error.code == Code::Unavailable => unreachable = Some(error),
+                Err(error) => failed = Some(error),
+            }
+        }
+        if let Some(error) = unreachable {
+            return Err(FsError::new(Code::Retry(SOON), error.message));
+        }
+        self.is_ready()?;
+        Err(failed.unwrap_or_else(|| FsError::new(Code::NotFound, format!("object {text}"))))
+    }
+}
+
+/// Reads a part of an object, or all of it, from one store.
+async fn read_from(peers: &Peers, store: &str, name: &str, part: Option<Range>) -> Result<Bytes> {
+    // In a request, length 0 means "to the end".
+    let (off, len) = match part {
+        Some(part) if part.is_empty() => return Ok(Bytes::new()),
+        Some(part) => (part.start, part.len()),
+        None => (0, 0),
+    };
+    let request = v1::ReadObjectReq { path: name.into(), off, len, ..Default::default() };
+    let mut reading = Reading::start(peers.to(store)?, request).await?;
+    let mut pieces = Vec::new();
+    while let Some(piece) = reading.next().await? {
+        pieces.push(piece);
+    }
+    let bytes = Bytes::from(pieces.concat());
+    let interrupted = || FsError::new(Code::Unavailable, format!("{store} stopped sending {name}"));
+    let whole = reading.header.ok_or_else(interrupted)?.len;
+    let wanted = part.unwrap_or(Range::new(0, whole));
+    if wanted.end > whole {
+        let text = format!("{len} bytes at {off} of object {name} of {whole}");
+        return Err(FsError::new(Code::Invalid, text));
+    }
+    (bytes.len() as u64 == wanted.len()).then_some(bytes).ok_or_else(interrupted)
+}

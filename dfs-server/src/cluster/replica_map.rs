@@ -1,0 +1,174 @@
+//! Membership of the file stores and the map of their replicas.
+//!
+//! This is all that reading and writing objects needs. It never refers to the name server, so the
+//! name server can own it.
+
+use super::roster::Roster;
+use super::table::Table;
+use super::{Plan, SOON};
+use crate::clock;
+use crate::filestore::ObjectStore;
+use crate::oracle::{Key, Oracle};
+use crate::stores::{Keeper, Peers};
+use dfs_core::extent::ObjectName;
+use dfs_core::stores::{self, Clock, Draw, key_of};
+use dfs_core::{BootTime, Code, FsError, Result};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+/// Longest time that a new leader waits for stores.
+const REGISTER: Duration = Duration::from_secs(30);
+
+/// The file stores that a leader knows, and the replicas that each has reported.
+pub struct Replicas {
+    pub(super) plan: Plan,
+    pub(super) oracle: Oracle,
+    /// Allocates replica versions.
+    pub(super) clock: tokio::sync::Mutex<Clock>,
+    pub(super) table: Table,
+    roster: Mutex<Roster>,
+    time: Arc<dyn clock::Clock>,
+    /// Whether this process runs a file store (`--role all`).
+    pub(super) has_own_store: bool,
+    /// That file store, once it has started.
+    pub(super) own: OnceLock<Arc<Keeper>>,
+    connection: OnceLock<Connection>,
+}
+
+/// Available after an import and after the certificates are loaded, which both need the metadata.
+struct Connection {
+    peers: Peers,
+    since: BootTime,
+}
+
+impl Replicas {
+    /// Loads what the previous leader left in the coordination service.
+    pub async fn open(
+        plan: Plan,
+        has_own_store: bool,
+        oracle: Oracle,
+        time: Arc<dyn clock::Clock>,
+    ) -> Result<Arc<Replicas>> {
+        let clock = Clock::lead(oracle.get(Key::Maxver).await?);
+        let roster = match plan.is_shared {
+            true => Roster::after(
+                oracle.stores(Key::Roster).await?,
+                oracle.stores(Key::Draining).await?,
+            ),
+            false => Roster::default(),
+        };
+        Ok(Arc::new(Replicas {
+            plan,
+            oracle,
+            clock: tokio::sync::Mutex::new(clock),
+            table: Table::new()?,
+            roster: roster.into(),
+            time,
+            has_own_store,
+            own: OnceLock::new(),
+            connection: OnceLock::new(),
+        }))
+    }
+
+    /// Starts to use the network, and to wait for the stores to register.
+    pub(super) fn connect(&self, peers: Peers) {
+        self.connection.get_or_init(|| Connection { peers, since: self.now() });
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.connection.get().is_some()
+    }
+
+    pub(super) fn peers(&self) -> Result<&Peers> {
+        let early = || FsError::new(Code::Grace(SOON), "the name server is still starting");
+        self.connection.get().map(|connection| &connection.peers).ok_or_else(early)
+    }
+
+    /// Whether objects are in other stores, too.
+    pub fn is_shared(&self) -> bool {
+        self.plan.is_shared
+    }
+
+    /// The file store of this process.
+    pub fn has(&self, own: Arc<Keeper>) {
+        // There is one at most.
+        let _ = self.own.set(own);
+    }
+
+    pub(super) fn roster(&self) -> MutexGuard<'_, Roster> {
+        self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn now(&self) -> BootTime {
+        self.time.now()
+    }
+
+    /// A number that nothing has.
+    pub(super) async fn number(&self) -> Result<u64> {
+        let mut clock = self.clock.lock().await;
+        loop {
+            match clock.draw() {
+                Draw::Number(number) => return Ok(number),
+                Draw::Raise(max) => {
+                    self.oracle.set(Key::Maxver, max).await?;
+                    clock.raised(max);
+                }
+            }
+        }
+    }
+
+    /// Fails with `Grace` as long as stores that should be there have not said what they have.
+    pub(super) fn is_ready(&self) -> Result<()> {
+        let roster = self.roster();
+        let (count, expected) = (roster.count(), roster.expected(self.plan.stores));
+        let waited = self.connection.get().map(|connection| self.now().since(connection.since));
+        if count >= expected || waited.is_some_and(|waited| waited >= REGISTER) {
+            return Ok(());
+        }
+        let text = format!("{count} of {expected} file stores are there yet");
+        Err(FsError::new(Code::Grace(SOON), text))
+    }
+
+    /// The stores that are to have a new thing. Fails with `Unavailable` if there are too few.
+    pub(super) fn chain(&self, key: stores::Key) -> Result<Vec<String>> {
+        let mut stores = self.with_room(key)?;
+        stores.truncate(self.plan.replicas);
+        Ok(stores)
+    }
+
+    /// All stores that may have a new thing, the best ones first. Fails like [`Replicas::chain`].
+    pub(super) fn with_room(&self, key: stores::Key) -> Result<Vec<String>> {
+        let stores = self.roster().stores();
+        let ranked = stores::ranked(&stores, key);
+        let with_room = ranked.into_iter().filter(|store| store.weight > 0);
+        let with_room: Vec<_> = with_room.map(|store| store.address.clone()).collect();
+        self.are_enough(with_room.len()).map(|()| with_room)
+    }
+
+    /// Fails with `Unavailable` if a new thing would have fewer copies than it must have.
+    pub(super) fn are_enough(&self, stores: usize) -> Result<()> {
+        let wanted = self.plan.min_write_replicas.max(1);
+        let text = || format!("{stores} file stores have room, {wanted} are wanted");
+        let few = || FsError::new(Code::Unavailable, text());
+        (stores >= wanted).then_some(()).ok_or_else(few)
+    }
+
+    pub(super) fn key(&self, name: ObjectName) -> stores::Key {
+        key_of(name, self.plan.stripes.width)
+    }
+
+    /// Who has an object. Fails with `Grace` if nobody has it as far as is known, and others have yet to say.
+    pub fn find(&self, name: ObjectName) -> Result<Vec<String>> {
+        let holders = self.holders(&ObjectStore::text(name))?;
+        if holders.is_empty() {
+            self.is_ready()?;
+        }
+        Ok(holders)
+    }
+
+    pub(super) fn holders(&self, name: &str) -> Result<Vec<String>> {
+        let holders = self.table.holders(name)?;
+        let live = holders.into_iter().filter(|(_, copy)| !copy.tombstone);
+        Ok(live.map(|(store, _)| store).collect())
+    }
+}
