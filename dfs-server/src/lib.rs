@@ -27,3 +27,4 @@ pub mod rpc;
 pub mod security;
 pub mod server;
 pub mod stores;
+pub mod timers;

@@ -40,6 +40,10 @@ fn main() -> ExitCode {
         eprintln!("dfs-server: cannot open log file {}: {error}", path.display());
         return ExitCode::FAILURE;
     }
+    if let Err(error) = dfs_server::timers::load() {
+        eprintln!("dfs-server: {error}");
+        return ExitCode::from(2);
+    }
     stop_on_panic();
     allow_connections();
     match dfs_server::server::run(&options) {

@@ -1,0 +1,108 @@
+//! The long timers of a server. Tests shorten them with the environment variable
+//! `DFS_TEST_TIMERS`, for example `collection=1s,repair=500ms,session=3s`.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+const VARIABLE: &str = "DFS_TEST_TIMERS";
+
+static TIMERS: OnceLock<Timers> = OnceLock::new();
+
+/// The base durations; related timers are multiples of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timers {
+    /// How long an object must stay unexplained before it is quarantined.
+    pub collection: Duration,
+    /// The interval between checks of recently written replicas.
+    pub repair: Duration,
+    /// The session term; `None` is the term of the protocol.
+    pub session: Option<Duration>,
+}
+
+impl Default for Timers {
+    fn default() -> Timers {
+        let (collection, repair) = (Duration::from_secs(120), Duration::from_secs(20));
+        Timers { collection, repair, session: None }
+    }
+}
+
+/// The timers of this process.
+pub fn timers() -> &'static Timers {
+    TIMERS.get_or_init(Timers::default)
+}
+
+/// Sets the timers of this process from the environment. Has no effect after their first use.
+pub fn load() -> Result<(), String> {
+    let Some(text) = std::env::var_os(VARIABLE) else { return Ok(()) };
+    let parsed = Timers::parse(&text.to_string_lossy());
+    parsed.map(Timers::install).map_err(|why| format!("{VARIABLE}: {why}"))
+}
+
+impl Timers {
+    /// Makes these the timers of this process. Has no effect after their first use.
+    pub fn install(self) {
+        TIMERS.get_or_init(|| self);
+    }
+
+    fn parse(text: &str) -> Result<Timers, String> {
+        let mut timers = Timers::default();
+        for setting in text.split(',') {
+            let (name, value) = setting.split_once('=').unwrap_or((setting, ""));
+            let value = duration(value)
+                .ok_or_else(|| format!("'{setting}' is not NAME=DURATION, such as repair=500ms"))?;
+            match name {
+                "collection" => timers.collection = value,
+                "repair" => timers.repair = value,
+                "session" => timers.session = Some(value),
+                _ => return Err(format!("'{name}' is not collection, repair or session")),
+            }
+        }
+        Ok(timers)
+    }
+
+    /// The interval between audits of all objects: one hour.
+    pub fn audit(&self) -> Duration {
+        self.collection * 30
+    }
+
+    /// How long garbage waits when the metadata is in an external database: one hour.
+    pub fn external_garbage_delay(&self) -> Duration {
+        self.collection * 30
+    }
+
+    /// How long a new leader waits for the file stores of the previous one: 30 seconds.
+    pub fn store_wait(&self) -> Duration {
+        (self.repair * 3 / 2).max(Duration::from_secs(5))
+    }
+
+    /// The silence after which a file store counts as absent: 31 seconds.
+    pub fn store_timeout(&self) -> Duration {
+        self.store_wait() + Duration::from_secs(1)
+    }
+
+    /// The interval between full repair passes, and how long membership must be stable before
+    /// surplus replicas are dropped: five minutes.
+    pub fn full_repair(&self) -> Duration {
+        self.repair * 15
+    }
+}
+
+fn duration(text: &str) -> Option<Duration> {
+    let (digits, unit_ms) = match text.strip_suffix("ms") {
+        Some(digits) => (digits, 1),
+        None => (text.strip_suffix('s')?, 1000),
+    };
+    let count = digits.parse::<u32>().ok().filter(|count| *count > 0)?;
+    Some(Duration::from_millis(u64::from(count) * unit_ms))
+}
+
+#[test]
+fn timers_are_parsed_strictly() {
+    let timers = Timers::parse("repair=500ms,session=3s").unwrap();
+    assert_eq!(timers.repair, Duration::from_millis(500));
+    assert_eq!(timers.session, Some(Duration::from_secs(3)));
+    assert_eq!(timers.collection, Timers::default().collection);
+    for bad in ["", "repair", "repair=0s", "repair=1", "other=1s"] {
+        assert!(Timers::parse(bad).is_err(), "{bad}");
+    }
+}
