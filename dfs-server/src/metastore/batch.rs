@@ -2,6 +2,8 @@
 
 use super::Read;
 use super::rows::{Dentry, Inode, LostRow, SessionRow, Stripe, check_stripe};
+use dfs_core::extent::ObjectName;
+use dfs_core::refcount::RefCount;
 use dfs_core::{Ino, OpId, Result, SessionId};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +21,8 @@ pub struct Batch {
     pub xattrs: BTreeMap<(Ino, Vec<u8>), Option<Vec<u8>>>,
     /// Stripes by inode and index.
     pub stripes: BTreeMap<(Ino, u64), Option<Stripe>>,
+    /// Reference counts of objects, as totals. The committer derives them from `stripes`.
+    pub counts: BTreeMap<ObjectName, Option<RefCount>>,
     /// Open sessions.
     pub sessions: BTreeMap<SessionId, Option<SessionRow>>,
     /// Losses to record.
@@ -40,6 +44,7 @@ impl Batch {
         self.dentries.extend(later.dentries);
         self.xattrs.extend(later.xattrs);
         self.stripes.extend(later.stripes);
+        self.counts.extend(later.counts);
         self.sessions.extend(later.sessions);
         self.lost.extend(later.lost);
         self.forget_sessions.extend(later.forget_sessions);
@@ -76,6 +81,7 @@ impl Batch {
             && self.dentries.is_empty()
             && self.xattrs.is_empty()
             && self.stripes.is_empty()
+            && self.counts.is_empty()
             && self.sessions.is_empty()
             && self.lost.is_empty()
             && self.forget_sessions.is_empty()

@@ -1,9 +1,10 @@
 //! A metadata store in memory, for tests: the same rules, and a power loss when a test wants one.
 
 use super::rows::{Dentry, Inode, LostRow, Row, SessionRow, Stripe};
-use super::{Batch, Durability, MetaStore, Read, Recovered};
+use super::{Batch, Durability, MetaStore, Read, Recovered, Reference};
 use dfs_core::extent::{ObjectName, Source};
 use dfs_core::planted::{Fault, planted};
+use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -23,6 +24,7 @@ struct Tables {
     dentries: BTreeMap<(Ino, u64), Dentry>,
     xattrs: BTreeMap<(Ino, Vec<u8>), Vec<u8>>,
     stripes: BTreeMap<(Ino, u64), Stripe>,
+    counts: BTreeMap<ObjectName, RefCount>,
     sessions: BTreeMap<SessionId, SessionRow>,
     lost: BTreeSet<LostRow>,
     answers: BTreeMap<(SessionId, OpId), Vec<u8>>,
@@ -60,6 +62,7 @@ impl Tables {
         apply_rows(&mut self.dentries, &batch.dentries);
         apply_rows(&mut self.xattrs, &batch.xattrs);
         apply_rows(&mut self.stripes, &batch.stripes);
+        apply_rows(&mut self.counts, &batch.counts);
         apply_rows(&mut self.sessions, &batch.sessions);
         self.lost.extend(batch.lost.iter().cloned());
         self.answers.extend(batch.answers.clone());
@@ -177,6 +180,32 @@ impl MetaStore for MemoryStore {
                 each(name);
             }
         }
+        Ok(())
+    }
+
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
+        let tables = self.tables();
+        Ok(names.iter().map(|name| tables.counts.get(name).copied()).collect())
+    }
+
+    fn garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, RefCount)>> {
+        let tables = self.tables();
+        let rows = tables.counts.iter().map(|(name, count)| (*name, *count));
+        Ok(rows
+            .filter(|(name, count)| count.is_garbage() && Some(*name) > after)
+            .take(limit)
+            .collect())
+    }
+
+    fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
+        let tables = self.tables();
+        let objects = tables.stripes.values().flat_map(super::codec::stripe::objects);
+        let counts = tables.counts.iter().map(|(name, count)| Reference::Count(*name, *count));
+        objects.map(Reference::Extent).chain(counts).for_each(each);
         Ok(())
     }
 

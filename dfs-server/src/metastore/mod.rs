@@ -20,10 +20,13 @@ pub use logged::Logged;
 pub use memory::MemoryStore;
 pub use postgres::PostgresStore;
 pub use recent::Recent;
-pub use rows::{COOKIES_PER_HASH, Dentry, Inode, LostRow, Row, SessionRow, Stripe, cookie_base};
+pub use rows::{
+    COOKIES_PER_HASH, Dentry, Inode, LostRow, Reference, Row, SessionRow, Stripe, cookie_base,
+};
 pub use sqlite::SqliteStore;
 
 use dfs_core::extent::ObjectName;
+use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use std::path::Path;
 
@@ -105,6 +108,24 @@ pub trait MetaStore: Read + Send + Sync {
     }
     /// Calls `each` for every object that a stripe refers to, as of one moment.
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()>;
+    /// The reference counts of these objects, in the same order.
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
+        Ok(vec![None; names.len()])
+    }
+    /// At most `limit` objects with a count of zero that sort after `after`, in order.
+    fn garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, RefCount)>> {
+        let _ = (after, limit);
+        Ok(Vec::new())
+    }
+    /// Calls `each` for every extent in an object and every reference count, in one read snapshot.
+    fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
+        let _ = each;
+        Err(FsError::new(Code::NotSupported, "this metadata store keeps no reference counts"))
+    }
     /// Calls `each` for every name of every directory, as of one moment.
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()>;
     /// Calls `each` for every row of the tree, as of one moment: inodes, then names, then stripes. One

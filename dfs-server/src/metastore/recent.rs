@@ -5,10 +5,11 @@
 //! when it succeeded; what was read meanwhile, and may be old, is not kept.
 
 use super::rows::{COOKIES_PER_HASH, Dentry, Inode, Row, Stripe};
-use super::{Batch, Durability, MetaStore, Read, Recovered};
+use super::{Batch, Durability, MetaStore, Read, Recovered, Reference};
 use dfs_core::attr::Kind;
 use dfs_core::extent::{Extent, ObjectName};
 use dfs_core::limits::INLINE_MAX;
+use dfs_core::refcount::RefCount;
 use dfs_core::{Ino, OpId, Result, Seq, SessionId};
 use lru::LruCache;
 use std::collections::HashSet;
@@ -254,6 +255,22 @@ impl<S: MetaStore> MetaStore for Recent<S> {
 
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
         self.store.each_object(each)
+    }
+
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
+        self.store.counts(names)
+    }
+
+    fn garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, RefCount)>> {
+        self.store.garbage(after, limit)
+    }
+
+    fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
+        self.store.each_reference(each)
     }
 
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {

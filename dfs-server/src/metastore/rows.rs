@@ -1,8 +1,9 @@
 //! The rows of the metadata store and the cookies of directory entries.
 
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::extent::{Extent, Source};
+use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::name::Name;
+use dfs_core::refcount::RefCount;
 use dfs_core::{Code, Fence, FsError, Ino, Result, SessionId};
 use siphasher::sip::SipHasher13;
 use std::hash::Hasher;
@@ -44,6 +45,31 @@ pub enum Row {
     Name(Dentry),
     /// The stripe of a file with this index.
     Stripe(Ino, u64, Stripe),
+}
+
+/// The two sides that an audit of reference counts compares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reference {
+    /// One extent refers to this object.
+    Extent(ObjectName),
+    /// The stored count of an object.
+    Count(ObjectName, RefCount),
+}
+
+/// The key of an object's row: inode, version and index, big-endian, so that keys sort as names do.
+pub(super) fn object_key(name: ObjectName) -> Vec<u8> {
+    [&name.ino.0.to_be_bytes()[..], &name.born.to_be_bytes(), &name.n.to_be_bytes()].concat()
+}
+
+/// The object of such a key. Fails with `Io`.
+pub(super) fn object_of_key(key: &[u8]) -> Result<ObjectName> {
+    let parse = || {
+        let (ino, rest) = key.split_first_chunk()?;
+        let (born, n) = rest.split_first_chunk()?;
+        let (ino, born) = (Ino(u64::from_be_bytes(*ino)), u64::from_be_bytes(*born));
+        Some(ObjectName { ino, born, n: u32::from_be_bytes(n.try_into().ok()?) })
+    };
+    parse().ok_or_else(|| super::damaged("the key of a reference count"))
 }
 
 /// Whether `stripe` is what [`Stripe`] says, without holes and with all inline bytes there. Fails

@@ -6,6 +6,7 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::name::Name;
 use dfs_core::range::Range;
+use dfs_core::refcount::RefCount;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, Fence, Ino, OpId, Seq, SessionId};
 use proptest::prelude::*;
@@ -61,6 +62,10 @@ pub(super) fn stripe(seed: u64) -> Stripe {
     ]
 }
 
+fn object(ino: u64, born: u64) -> ObjectName {
+    ObjectName { ino: Ino(ino), born, n: born as u32 }
+}
+
 fn session(sid: SessionId, seed: u64) -> SessionRow {
     let bytes = u128::from(seed).to_le_bytes();
     SessionRow {
@@ -106,6 +111,8 @@ pub(super) fn batch() -> impl Strategy<Value = Batch> {
         }
         for (a, b, seed) in stripes {
             batch.stripes.insert((Ino(a), b), seed.map(stripe));
+            let count = |s: u64| RefCount { refs: (s % 3) as i64 - 1, released_s: s.cast_signed() };
+            batch.counts.insert(object(a, b), seed.map(count));
         }
         for (a, _, seed) in sessions {
             batch.sessions.insert(SessionId(a), seed.map(|s| session(SessionId(a), s)));
@@ -161,9 +168,27 @@ fn assert_reads_equal(a: &dyn Read, b: &dyn Read) {
     }
 }
 
+fn assert_counts_equal(a: &dyn MetaStore, b: &dyn MetaStore) {
+    let names: Vec<_> = NUMBERS.iter().flat_map(|x| NUMBERS.map(|y| object(*x, y))).collect();
+    assert_eq!(a.counts(&names), b.counts(&names));
+    for after in [None, Some(object(1, 7)), Some(object(1 << 63, 0))] {
+        for limit in [1, usize::MAX] {
+            assert_eq!(a.garbage(after, limit), b.garbage(after, limit), "after {after:?}");
+        }
+    }
+    let references = |store: &dyn MetaStore| {
+        let mut found = Vec::new();
+        store.each_reference(&mut |reference| found.push(format!("{reference:?}"))).unwrap();
+        found.sort();
+        found
+    };
+    assert_eq!(references(a), references(b));
+}
+
 /// Fails unless `a` and `b` hold the same.
 pub(crate) fn assert_equal(a: &dyn MetaStore, b: &dyn MetaStore) {
     assert_reads_equal(a, b);
+    assert_counts_equal(a, b);
     let (one, two) = (a.recover().unwrap(), b.recover().unwrap());
     assert_eq!(one.sessions, two.sessions);
     assert_eq!(one.lost, two.lost);

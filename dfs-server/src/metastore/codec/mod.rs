@@ -4,6 +4,7 @@
 //! A stripe whose last row is at hand is kept as what differs from it (`docs/design/durability.md`).
 
 pub(crate) mod attr;
+mod count;
 pub(crate) mod standing;
 pub(super) mod stripe;
 
@@ -41,6 +42,8 @@ struct StoredBatch {
     answers_done: Vec<StoredDone>,
     #[prost(message, repeated, tag = "11")]
     numbers: Vec<StoredNumber>,
+    #[prost(message, repeated, tag = "12")]
+    counts: Vec<count::StoredCount>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -246,6 +249,7 @@ pub(super) fn encode<'a>(
             .iter()
             .map(|(name, number)| StoredNumber { name: name.to_string(), number: *number })
             .collect(),
+        counts: batch.counts.iter().map(count::store).collect(),
     };
     message.encode_to_vec()
 }
@@ -353,6 +357,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Record> {
     let done = stored.answers_done.into_iter();
     batch.answers_done.extend(done.map(|row| (SessionId(row.sid), OpId(row.first_kept))));
     batch.numbers.extend(stored.numbers.into_iter().map(|row| (row.name.into(), row.number)));
+    batch.counts = stored.counts.into_iter().map(count::load).collect::<Result<_>>()?;
     Ok(Record { seq: Seq(stored.seq), batch, patches })
 }
 

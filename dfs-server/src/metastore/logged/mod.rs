@@ -18,8 +18,9 @@ mod segment;
 mod tests;
 
 use super::{Batch, Durability, MetaStore, Overlay, Read, Recovered, codec};
-use super::{Dentry, Inode, Row, Stripe};
+use super::{Dentry, Inode, Reference, Row, Stripe};
 use dfs_core::extent::ObjectName;
+use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use segment::Log;
 use std::path::Path;
@@ -72,6 +73,12 @@ impl State {
     fn stripe(&self, of: &(Ino, u64)) -> Option<&Stripe> {
         let under_way = || self.under_way.as_deref()?.1.stripes.get(of);
         self.fresh.stripes.get(of).or_else(under_way)?.as_ref()
+    }
+
+    /// The change of a reference count, if one is laid over the store.
+    fn count(&self, name: &ObjectName) -> Option<Option<RefCount>> {
+        let under_way = || self.under_way.as_deref()?.1.counts.get(name);
+        self.fresh.counts.get(name).or_else(under_way).copied()
     }
 }
 
@@ -407,6 +414,30 @@ impl<S: MetaStore + 'static> MetaStore for Logged<S> {
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
         self.shared.apply()?;
         self.shared.store.each_object(each)
+    }
+
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
+        let state = self.shared.seen();
+        let stored = self.shared.store.counts(names)?;
+        Ok(names
+            .iter()
+            .zip(stored)
+            .map(|(name, stored)| state.count(name).unwrap_or(stored))
+            .collect())
+    }
+
+    fn garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, RefCount)>> {
+        self.shared.apply()?;
+        self.shared.store.garbage(after, limit)
+    }
+
+    fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
+        self.shared.apply()?;
+        self.shared.store.each_reference(each)
     }
 
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {

@@ -30,6 +30,7 @@
 //! again.
 
 mod connect;
+mod counts;
 mod moment;
 mod open;
 mod read;

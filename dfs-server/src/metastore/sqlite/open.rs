@@ -60,6 +60,7 @@ fn open_log(path: &Path) -> Result<File> {
 fn set_up_writer(conn: &Connection) -> rusqlite::Result<()> {
     conn.pragma_update(None, "wal_autocheckpoint", 1000)?;
     conn.pragma_update(None, "synchronous", "FULL")?;
+    conn.execute_batch(super::counts::TABLE)?;
     // Opens the log, which `open_log` expects.
     conn.query_row("SELECT epoch FROM leader", (), |_| Ok(()))
 }

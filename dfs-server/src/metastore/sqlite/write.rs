@@ -1,12 +1,13 @@
 //! Commits, on the one write connection.
 
 use super::schema::{self, kind_number, loaded, runs, stored};
-use super::{SqliteStore, failed, moment, read};
+use super::{SqliteStore, counts, failed, moment, read};
 use crate::disk;
 use crate::metastore::codec::stripe;
 use crate::metastore::damaged;
-use crate::metastore::{Batch, Dentry, Durability, MetaStore, Recovered, Row};
+use crate::metastore::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row};
 use dfs_core::extent::ObjectName;
+use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, OpId, Result, Seq, errno};
 use rusqlite::{Connection, ffi, params};
 use std::path::Path;
@@ -104,6 +105,22 @@ impl MetaStore for SqliteStore {
 
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
         read::each_object(self, each)
+    }
+
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
+        counts::get(self, names)
+    }
+
+    fn garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, RefCount)>> {
+        counts::garbage(self, after, limit)
+    }
+
+    fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
+        counts::each_reference(self, each)
     }
 
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
@@ -217,6 +234,7 @@ fn apply(txn: &Connection, seq: Seq, batch: &Batch) -> rusqlite::Result<()> {
     put_dentries(txn, batch)?;
     put_xattrs(txn, batch)?;
     put_stripes(txn, batch)?;
+    counts::put(txn, batch)?;
     put_sessions(txn, batch)?;
     put_answers(txn, batch)?;
     forget(txn, batch)?;
