@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dfs_core::access::{Credentials, Privileges, Realm};
 use dfs_core::attr::{Attr, Kind, MODE_MASK, SetAttr, SetTime};
 use dfs_core::extent::{Extent, ObjectName, Source};
+use dfs_core::identity::{FileSystemId, Identity, Position};
 use dfs_core::lock;
 use dfs_core::range::Range;
 use dfs_core::stores::{Held, Store};
@@ -304,6 +305,17 @@ fn realm_to(realm: &Realm) -> v1::Realm {
     let range = |ids: &Range| v1::IdRange { first: ids.start as u32, count: ids.len() as u32 };
     let ranges = |list: &[Range]| list.iter().map(range).collect();
     v1::Realm { uids: ranges(&realm.uids), gids: ranges(&realm.gids) }
+}
+
+/// The wire form of an identity.
+pub fn identity_to(Identity { id, position }: Identity) -> v1::FileSystemIdentity {
+    v1::FileSystemIdentity { id: id.0, start: position.start, seq: position.seq }
+}
+
+/// The identity of a message; `None` if it has none.
+pub fn identity_from(identity: Option<v1::FileSystemIdentity>) -> Option<Identity> {
+    let v1::FileSystemIdentity { id, start, seq } = identity.filter(|identity| identity.id != 0)?;
+    Some(Identity { id: FileSystemId(id), position: Position { start, seq } })
 }
 
 #[cfg(test)]

@@ -218,7 +218,7 @@ fn objects_that_no_file_has_are_counted_before_they_go() {
         let old = SystemTime::now() - Duration::from_secs(3600);
         File::options().write(true).open(&left).unwrap().set_modified(old).unwrap();
         for dry_run in [true, false] {
-            let request = CleanReq { user: root(), dry_run };
+            let request = CleanReq { user: root(), dry_run, ..CleanReq::default() };
             let reply = care(&server).await.clean(request).await.unwrap().into_inner();
             let bytes = fs::metadata(&left).unwrap().len();
             let waiting =
@@ -226,7 +226,7 @@ fn objects_that_no_file_has_are_counted_before_they_go() {
             assert_eq!(reply, waiting);
         }
         let stranger = Some(User { uid: 12345, ..User::default() });
-        let request = CleanReq { user: stranger.clone(), dry_run: true };
+        let request = CleanReq { user: stranger.clone(), dry_run: true, ..CleanReq::default() };
         let refused = care(&server).await.clean(request).await.unwrap().into_inner().into_result();
         assert_eq!(refused.unwrap_err().code, Code::NotPermitted);
         let request = BackupReq { user: stranger, files: Vec::new() };
