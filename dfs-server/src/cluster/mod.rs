@@ -70,8 +70,8 @@ pub struct Cluster {
     replicas: Arc<Replicas>,
     /// Where others reach this server.
     address: String,
-    /// The roster as the oracle has it. Held while the oracle is told anything about stores.
-    noted: tokio::sync::Mutex<BTreeSet<String>>,
+    /// The absent and the listed stores as last written. Held while any list of stores is written.
+    noted: tokio::sync::Mutex<[Option<BTreeSet<String>>; 2]>,
     peers: Peers,
     records: Records,
     unused: Mutex<Unused>,
@@ -102,14 +102,13 @@ impl Cluster {
         peers: Peers,
     ) -> Result<Arc<Cluster>> {
         let minver = replicas.oracle.get(Key::Minver).await?;
-        let noted = replicas.roster().addresses();
         replicas.connect(peers.clone());
         Ok(Arc::new(Cluster {
             paths: Paths::own(server.clone()),
             server,
             replicas,
             address,
-            noted: noted.into(),
+            noted: Default::default(),
             peers,
             records: Records::default(),
             unused: Mutex::default(),
@@ -195,11 +194,22 @@ impl Cluster {
     /// Leaves word for the next leader, if the stores are others by now. What fails is tried again at the next look.
     async fn note_roster(&self) {
         let mut noted = self.noted.lock().await;
-        let stores = self.roster().addresses();
-        if self.is_shared() && stores != *noted {
-            match self.oracle.set_stores(Key::Roster, &stores).await {
-                Ok(()) => *noted = stores,
-                Err(error) => tracing::warn!(%error, "cannot note which file stores there are"),
+        let (stores, absent) = {
+            let roster = self.roster();
+            (roster.addresses(), roster.absent().clone())
+        };
+        // In this order, a store that is leaving the roster is always in one of the lists.
+        for ((key, stores), noted) in
+            [(Key::Absent, absent), (Key::Roster, stores)].into_iter().zip(&mut *noted)
+        {
+            if !self.is_shared() || noted.as_ref() == Some(&stores) {
+                continue;
+            }
+            match self.oracle.set_stores(key, &stores).await {
+                Ok(()) => *noted = Some(stores),
+                Err(error) => {
+                    return tracing::warn!(%error, "cannot record the list of file stores");
+                }
             }
         }
     }
@@ -229,16 +239,24 @@ impl Cluster {
         })
     }
 
+    fn knows(&self, store: &str) -> bool {
+        let roster = self.roster();
+        roster.addresses().contains(store) || roster.absent().contains(store)
+    }
+
     /// Moves everything away from a store, or lets it have new things again.
     pub async fn drain(&self, store: &str, undo: bool) -> Result<()> {
         let _alone = self.noted.lock().await;
         let mut draining = self.roster().draining.clone();
-        if !draining.remove(store) && !self.roster().addresses().contains(store) {
+        if !draining.remove(store) && !self.knows(store) {
             return Err(FsError::new(Code::NotFound, format!("there is no file store {store}")));
         }
         draining.extend((!undo).then(|| store.to_owned()));
         self.oracle.set_stores(Key::Draining, &draining).await?;
         self.roster().draining = draining;
+        if !undo {
+            self.roster().give_up(store);
+        }
         self.changed.notify_one();
         Ok(())
     }

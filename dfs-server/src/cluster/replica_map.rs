@@ -10,14 +10,11 @@ use crate::clock;
 use crate::filestore::ObjectStore;
 use crate::oracle::{Key, Oracle};
 use crate::stores::{Keeper, Peers};
+use crate::timers::timers;
 use dfs_core::extent::ObjectName;
 use dfs_core::stores::{self, Clock, Draw, key_of};
 use dfs_core::{BootTime, Code, FsError, Result};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
-
-/// Longest time that a new leader waits for stores.
-const REGISTER: Duration = Duration::from_secs(30);
 
 /// The file stores that a leader knows, and the replicas that each has reported.
 pub struct Replicas {
@@ -53,6 +50,7 @@ impl Replicas {
         let roster = match plan.is_shared {
             true => Roster::after(
                 oracle.stores(Key::Roster).await?,
+                oracle.stores(Key::Absent).await?,
                 oracle.stores(Key::Draining).await?,
             ),
             false => Roster::default(),
@@ -99,6 +97,11 @@ impl Replicas {
         self.roster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The stores that are not registered and may hold replicas.
+    pub fn absent(&self) -> Vec<String> {
+        self.roster().absent().iter().cloned().collect()
+    }
+
     pub(super) fn now(&self) -> BootTime {
         self.time.now()
     }
@@ -122,7 +125,7 @@ impl Replicas {
         let roster = self.roster();
         let (count, expected) = (roster.count(), roster.expected(self.plan.stores));
         let waited = self.connection.get().map(|connection| self.now().since(connection.since));
-        if count >= expected || waited.is_some_and(|waited| waited >= REGISTER) {
+        if count >= expected || waited.is_some_and(|waited| waited >= timers().store_wait()) {
             return Ok(());
         }
         let text = format!("{count} of {expected} file stores are there yet");

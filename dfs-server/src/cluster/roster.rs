@@ -1,15 +1,13 @@
 //! The file stores that are there, as long as they say so.
 
+use crate::timers::timers;
 use dfs_core::BootTime;
 use dfs_core::limits::STRIPE_UNIT;
-use dfs_core::stores::{GONE, Store};
+use dfs_core::stores::Store;
 use dfs_proto::convert::store_from;
 use dfs_proto::v1::StoreInfo;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-/// When the same stores were there for so long, what is more than enough may go.
-const SETTLED: Duration = Duration::from_secs(300);
 /// Most numbers that a store draws: one with a quarter of the room of the roomiest gets a quarter of the new things.
 const WEIGHT: u64 = 8;
 
@@ -24,6 +22,8 @@ pub struct Roster {
     members: BTreeMap<String, Member>,
     /// Those that were there for the last leader, and have not come yet.
     awaited: BTreeSet<String>,
+    /// Stores that are not registered and may hold replicas.
+    absent: BTreeSet<String>,
     /// Those that everything is moved away from.
     pub draining: BTreeSet<String>,
     /// When somebody came or went.
@@ -32,8 +32,24 @@ pub struct Roster {
 
 impl Roster {
     /// That of a new leader, with what the last one has left.
-    pub fn after(awaited: BTreeSet<String>, draining: BTreeSet<String>) -> Roster {
-        Roster { awaited, draining, ..Roster::default() }
+    pub fn after(
+        awaited: BTreeSet<String>,
+        mut absent: BTreeSet<String>,
+        draining: BTreeSet<String>,
+    ) -> Roster {
+        absent.extend(awaited.iter().cloned());
+        Roster { awaited, absent, draining, ..Roster::default() }
+    }
+
+    /// The stores that are not registered and may hold replicas.
+    pub fn absent(&self) -> &BTreeSet<String> {
+        &self.absent
+    }
+
+    /// Stops counting on an absent store.
+    pub fn give_up(&mut self, address: &str) {
+        self.absent.remove(address);
+        self.awaited.remove(address);
     }
 
     /// How many have to be there: all of the last leader, and `planned` at least.
@@ -54,7 +70,7 @@ impl Roster {
     /// A store has told all that it has.
     pub fn enter(&mut self, info: StoreInfo, now: BootTime) {
         self.changed = now;
-        self.awaited.remove(&info.address);
+        self.give_up(&info.address);
         self.members.insert(info.address.clone(), Member { info, seen: now });
     }
 
@@ -67,8 +83,10 @@ impl Roster {
 
     /// Those that were not heard of for too long, which are not known any more.
     pub fn gone(&mut self, now: BootTime) -> Vec<String> {
-        let gone = self.members.extract_if(.., |_, member| now.since(member.seen) >= GONE);
-        let gone: Vec<_> = gone.map(|(address, _)| address).collect();
+        let is_silent = |member: &Member| now.since(member.seen) >= timers().store_timeout();
+        let gone = self.members.iter().filter(|(_, member)| is_silent(member));
+        let gone: Vec<_> = gone.map(|(address, _)| address.clone()).collect();
+        gone.iter().for_each(|address| self.leave(address));
         if !gone.is_empty() {
             self.changed = now;
         }
@@ -77,12 +95,16 @@ impl Roster {
 
     /// Whether the same stores have been there for a while.
     pub fn is_settled(&self, now: BootTime) -> bool {
-        now.since(self.changed) >= SETTLED
+        now.since(self.changed) >= timers().full_repair()
     }
 
-    /// Forgets one.
+    /// A store is no longer registered. It counts as absent unless it was drained completely.
     pub fn leave(&mut self, address: &str) {
-        self.members.remove(address);
+        if let Some(member) = self.members.remove(address)
+            && (member.info.copies > 0 || !self.draining.contains(address))
+        {
+            self.absent.insert(address.to_owned());
+        }
     }
 
     /// How many there are.
@@ -115,7 +137,7 @@ impl Roster {
 
 #[test]
 fn roster_forgets_who_is_silent_and_weighs_by_room() {
-    let at = |seconds| BootTime(Duration::from_secs(seconds));
+    let at = |seconds| BootTime(std::time::Duration::from_secs(seconds));
     let info = |address: &str, free_bytes| StoreInfo {
         address: address.into(),
         free_bytes: free_bytes * STRIPE_UNIT,
@@ -134,4 +156,8 @@ fn roster_forgets_who_is_silent_and_weighs_by_room() {
     assert!(!roster.is_settled(at(299)) && roster.is_settled(at(300)));
     assert_eq!((roster.gone(at(31)), roster.count()), (vec!["b".to_owned(), "c".to_owned()], 1));
     assert!(!roster.is_settled(at(300)), "two have gone");
+    roster.leave("a");
+    assert_eq!(Vec::from_iter(roster.absent()), ["b", "c"], "an emptied store is not missed");
+    roster.enter(info("b", 200), at(301));
+    assert_eq!(Vec::from_iter(roster.absent()), ["c"]);
 }

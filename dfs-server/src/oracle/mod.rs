@@ -23,6 +23,10 @@ pub enum Key {
     Roster,
     /// Those that everything is moved away from.
     Draining,
+    /// The file stores that are not registered and may hold replicas.
+    Absent,
+    /// The file system and the last position of its history.
+    Identity,
 }
 
 impl Key {
@@ -33,6 +37,8 @@ impl Key {
             Key::Maxver => "maxver",
             Key::Roster => "roster",
             Key::Draining => "draining",
+            Key::Absent => "absent",
+            Key::Identity => "identity",
         }
     }
 }
@@ -68,7 +74,8 @@ impl Oracle {
         self.write(key, &Vec::from_iter(stores.iter().cloned()).join("\n")).await
     }
 
-    async fn read(&self, key: Key) -> Result<Option<String>> {
+    /// A text; `None` if none was kept.
+    pub async fn read(&self, key: Key) -> Result<Option<String>> {
         let folder = match self {
             Oracle::Alone(folder) => folder,
             Oracle::Shared(zookeeper) => return zookeeper.kept(key.name()).await,
@@ -80,7 +87,8 @@ impl Oracle {
         }
     }
 
-    async fn write(&self, key: Key, text: &str) -> Result<()> {
+    /// Keeps a text, durably.
+    pub async fn write(&self, key: Key, text: &str) -> Result<()> {
         match self {
             Oracle::Alone(folder) => {
                 datadir::replace(folder, key.name(), format!("{text}\n").as_bytes())
