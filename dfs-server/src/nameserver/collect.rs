@@ -87,6 +87,11 @@ impl NameServer {
         looked.await.map_err(|_| FsError::new(Code::Io, "the metadata was not read"))?
     }
 
+    /// Whether the reference counts cover all stripes.
+    pub fn is_counted(&self) -> bool {
+        self.counted.load(std::sync::atomic::Ordering::Acquire)
+    }
+
     /// Inodes that were freed since this was asked last.
     pub fn take_freed(&self) -> BTreeSet<Ino> {
         std::mem::take(&mut *self.freed.lock())

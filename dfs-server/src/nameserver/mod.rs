@@ -4,6 +4,7 @@
 //! [`machines`]; this folder carries their decisions out. The way of a change is in [`mutate`], of
 //! a read in [`reads`], of a lease in [`leases`].
 
+pub mod activity;
 pub mod changes;
 pub mod collect;
 pub mod committer;
@@ -11,6 +12,7 @@ mod compact;
 pub mod content;
 mod delegations;
 pub mod guests;
+pub mod history;
 pub mod holders;
 mod journal;
 pub mod leases;
@@ -140,6 +142,11 @@ pub struct NameServer {
     pub traffic: traffic::Traffic,
     delegations: OnceLock<Mutex<delegations::Delegations>>,
     freed: Arc<collect::Freed>,
+    /// Wakes the garbage collector.
+    pub activity: Arc<activity::Activity>,
+    history: history::History,
+    /// Whether the reference counts cover all stripes; false until the first recount.
+    counted: AtomicBool,
     standing: standing::Pool,
     /// Of the task that lets time pass.
     rest: Arc<Rest>,
@@ -221,7 +228,8 @@ impl NameServer {
             total_bytes: space.total,
             available_bytes: space.available.saturating_sub(self.settings.reserve_bytes),
             inodes: self.store.inodes()?,
-            secured: false,
+            file_system_id: self.identity().id.0,
+            ..v1::StatusRep::default()
         })
     }
 

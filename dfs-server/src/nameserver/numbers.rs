@@ -77,6 +77,14 @@ impl Numbers {
         self.versions.take(batch)
     }
 
+    /// Makes all later content versions greater than `floor`.
+    pub fn skip_versions(&mut self, floor: u64, batch: &mut Batch) {
+        if floor >= self.versions.next && floor < i64::MAX as u64 {
+            (self.versions.next, self.versions.limit) = (floor, floor);
+            self.new_version(batch);
+        }
+    }
+
     /// The last batch is durable: what it recorded need not be recorded again.
     pub fn committed(&mut self) {
         self.inos.safe = self.inos.limit;

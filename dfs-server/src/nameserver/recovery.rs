@@ -1,7 +1,9 @@
 //! Starting a name server: a new leader epoch, the sessions of the journal, the root directory, and
 //! the threads and tasks that keep it going (PROTOCOL 2.5, 6.6).
 
+use super::activity::Activity;
 use super::committer::{Committer, Setup};
+use super::history::History;
 use super::machines::Machines;
 use super::numbers::Numbers;
 use super::standing::Pool;
@@ -11,9 +13,13 @@ use crate::filestore::{ObjectStore, Objects};
 use crate::metastore::{Batch, Durability, MetaStore, Recovered};
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, OpenSession};
+use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result, Seq, hub};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
+
+/// The number that names the last leader epoch whose reference counts were complete.
+pub const COUNTED_EPOCH: &str = "counted_epoch";
 
 impl NameServer {
     /// As [`start_with`](NameServer::start_with), with all objects on the local disk.
@@ -38,7 +44,8 @@ impl NameServer {
         let recovered = store.recover()?;
         let now = clock.wall();
         let seq = Arc::new(Mutex::new(Sequencer::of_start(leader_epoch, now.as_nanos() as u64)));
-        make_root(&*store, leader_epoch, &seq, &*clock, settings.root)?;
+        let (history, counted) = first_commit(&*store, leader_epoch, &seq, now, settings.root)?;
+        let activity = Arc::<Activity>::default();
         let numbers = Numbers::load(&*store, now)?;
         let (first_version, first_ino) = (numbers.next_version(), numbers.next_ino());
         let committer = Committer::start(Setup {
@@ -50,6 +57,7 @@ impl NameServer {
             cookie_key: recovered.cookie_key,
             durability: settings.durability,
             threads: settings.threads,
+            activity: activity.clone(),
         });
         let committer =
             committer.map_err(|e| crate::disk::failed("start the committing thread", &e))?;
@@ -75,6 +83,9 @@ impl NameServer {
             traffic: Default::default(),
             delegations: Default::default(),
             freed: Default::default(),
+            activity,
+            history,
+            counted: counted.into(),
             standing,
             rest: Default::default(),
             me: me.clone(),
@@ -123,19 +134,25 @@ fn open_sessions(recovered: &Recovered) -> Vec<OpenSession> {
     recovered.sessions.iter().map(open).collect()
 }
 
-/// A new file system begins with an empty root directory.
-fn make_root(
+/// Records this start in the history, and creates the root directory of a new file system. Also
+/// returns whether the reference counts are complete.
+fn first_commit(
     store: &dyn MetaStore,
     epoch: u16,
     seq: &Mutex<Sequencer>,
-    clock: &dyn Clock,
+    now: Timestamp,
     root: RootDir,
-) -> Result<()> {
-    if store.inode(Ino::ROOT)?.is_some() {
-        return Ok(());
-    }
+) -> Result<(History, bool)> {
     let mut batch = Batch::default();
-    batch.inodes.insert(Ino::ROOT, Some(super::op::root(root, clock.wall())));
+    let is_new = store.inodes()? == 0;
+    if store.inode(Ino::ROOT)?.is_none() {
+        batch.inodes.insert(Ino::ROOT, Some(super::op::root(root, now)));
+    }
+    // Any other writer since the last start has raised the epoch without keeping the counts.
+    let counted = is_new || store.number(COUNTED_EPOCH)? == Some(u64::from(epoch) - 1);
+    batch.numbers.insert(COUNTED_EPOCH.into(), if counted { epoch.into() } else { u64::MAX });
     let first = seq.lock().expect("no panic under this lock").next();
-    store.commit(epoch, first, &batch, Durability::Strict)
+    let history = History::begin(store, (now.as_nanos() as u64).max(1), first, &mut batch)?;
+    store.commit(epoch, first, &batch, Durability::Strict)?;
+    Ok((history, counted))
 }

@@ -55,9 +55,7 @@ impl fmt::Display for Name {
 
 /// What stores call their cluster, by the key that its name servers keep.
 pub fn cluster_of(key: &[u8; 16]) -> u64 {
-    let mut hasher = SipHasher13::new_with_key(key);
-    hasher.write(b"cluster");
-    hasher.finish().max(1)
+    crate::nameserver::history::id_of(key).0
 }
 
 /// The objects of a file that was written by its path under a number, and the bytes that each has.

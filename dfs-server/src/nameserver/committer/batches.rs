@@ -1,6 +1,6 @@
 //! Batches of jobs: one transaction of the store for each.
 
-use super::{Done, Job, Setup, Work};
+use super::{Done, Job, Setup, Work, counts};
 use crate::metastore::{Batch, Durability};
 use crate::nameserver::op::{self, Allocate, Flush, Txn};
 use crate::nameserver::resolve::Context;
@@ -66,11 +66,13 @@ impl Batches {
                 Work::Flush => true,
                 Work::Rows(_) => strict,
                 // Their record, if there is one, is (below).
-                Work::Version | Work::Inos(_) => false,
+                Work::Version | Work::VersionsAbove(_) | Work::Inos(_) => false,
+                Work::Counts(_) => false,
             };
             self.effect(&job.work, &mut batch)
         });
         let results = results.collect::<Result<Vec<_>>>();
+        let results = results.and_then(|results| self.count(group, &mut batch).map(|()| results));
         // Numbers are given out for good: a power loss must not bring them back.
         durable |= !batch.numbers.is_empty();
         let committed = results.and_then(|results| {
@@ -78,6 +80,7 @@ impl Batches {
                 let durability = if durable { Durability::Strict } else { Durability::Relaxed };
                 let seq = self.setup.seq.lock().expect("no panic under this lock").next();
                 self.setup.store.commit(self.setup.epoch, seq, &batch, durability)?;
+                self.setup.activity.committed(&batch);
                 // A strict commit flushes everything before it, too.
                 self.unflushed = match durable {
                     true => None,
@@ -95,6 +98,14 @@ impl Batches {
         committed
     }
 
+    fn count(&self, group: &[Job], batch: &mut Batch) -> Result<()> {
+        let edits = group.iter().filter_map(|job| match &job.work {
+            Work::Counts(edit) => Some(edit),
+            _ => None,
+        });
+        counts::derive(&*self.setup.store, batch, edits, self.setup.clock.wall().seconds)
+    }
+
     fn effect(&mut self, work: &Work, batch: &mut Batch) -> Result<Done> {
         match work {
             Work::Version => {
@@ -108,7 +119,11 @@ impl Batches {
                 }
                 Ok(Done { number: first, ..Done::default() })
             }
-            Work::Flush => Ok(Done::default()),
+            Work::VersionsAbove(floor) => {
+                self.setup.numbers.skip_versions(*floor, batch);
+                Ok(Done::default())
+            }
+            Work::Flush | Work::Counts(_) => Ok(Done::default()),
             Work::Rows(rows) => {
                 batch.append(rows.clone());
                 Ok(Done::default())

@@ -9,13 +9,16 @@
 //! lately been slow (`docs/design/durability.md`).
 
 mod batches;
+mod counts;
 
+use super::activity::Activity;
 use super::numbers::Numbers;
 use super::op::{Op, Outcome};
 use super::serial::Spent;
 use crate::clock::Clock;
 use crate::metastore::{Batch, Durability, MetaStore};
 use batches::Batches;
+pub use counts::CountEdit;
 use dfs_core::access::Credentials;
 use dfs_core::seq::Sequencer;
 use dfs_core::{OpId, Result, SessionId};
@@ -59,8 +62,12 @@ pub enum Work {
     },
     /// Rows that depend on nothing.
     Rows(Batch),
+    /// A change of reference counts.
+    Counts(CountEdit),
     /// A new version number.
     Version,
+    /// Later version numbers are above this one.
+    VersionsAbove(u64),
     /// So many inode numbers that follow each other.
     Inos(u32),
     /// Nothing: it is done when everything before it survives a power loss.
@@ -102,6 +109,8 @@ pub struct Setup {
     pub durability: Durability,
     /// Which thread is the committing one.
     pub threads: Threads,
+    /// Is told of every commit.
+    pub activity: Arc<Activity>,
 }
 
 /// The queue, and the thread that sees to it that it is emptied. Dropping it finishes what is queued

@@ -120,6 +120,7 @@ fn start(durability: Durability) -> Setting {
         numbers: Numbers::load(&*disk, Default::default()).unwrap(),
         seq: Arc::new(Mutex::new(Sequencer::new(epoch))),
         clock: Arc::new(SystemClock),
+        activity: Arc::default(),
         epoch,
         cookie_key: [7; 16],
         durability,
