@@ -24,8 +24,10 @@ Usage: dfs-server --data DIR [OPTIONS]
        dfs-server --restore BACKUP --data NEW_DIR
        dfs-server metadata --data DIR --to URL          Move all names to PostgreSQL
        dfs-server metadata --data NEW_DIR --from URL    and back
-       dfs-server rebuild --from-stores HOST:PORT,... --data NEW_DIR    Make lost names anew
-                  [--security DIR]     With that folder of the lost name server, if it was secured
+       dfs-server rebuild --from-stores HOST:PORT,... --data NEW_DIR
+                                       Rebuild metadata from the file stores; one names the others
+                  [--security DIR]     The lost name server's 'security' directory, if it had one
+                  [--allow-partial]    Succeed although file stores or records are missing
 
 Storage:
   --data DIR               Keep everything in this folder; it is made if it is missing
@@ -39,6 +41,8 @@ Storage:
 Network:
   --listen ADDRESS         HOST:PORT or unix:/path; may be given more than once
                            [default: 127.0.0.1:7440]
+  --advertise HOST[:PORT]  The address that clients and other servers use to reach this one
+                           [default: that of --listen; for 0.0.0.0 or [::], the host name]
   --metrics-listen ADDRESS  Serve counters as Prometheus text over HTTP at HOST:PORT
   --http-listen ADDRESS    Serve files and a page for browsers over HTTP at HOST:PORT: a loopback
                            address such as 127.0.0.1:7480, or, if the server is secured, any, over TLS
@@ -48,7 +52,8 @@ Many machines:
                            store: content only
   --name-server LIST       Of a store: HOST:PORT of the name servers, with commas between them
   --oracle URL             zookeeper://HOST:PORT,HOST:PORT[/PATH]: one name server leads, others stand by
-                           [default: this one leads]
+                           [default: this one leads]; credentials and TLS files are read from
+                           $DFS_ZOOKEEPER_DIR [default: /etc/dfs/zookeeper]
   --metadata URL           postgresql://...: keep names there, where the next name server finds them
                            [default: in the data folder]
   --num-file-servers N     File stores when all are there [default: 1, the one of this server]
@@ -98,6 +103,8 @@ pub struct Options {
     pub import: Option<PathBuf>,
     /// Where to listen.
     pub listen: Vec<Listen>,
+    /// The first TCP address of `--listen` as it was written; `None` for the default.
+    pub listen_text: Option<String>,
     /// When changes are answered.
     pub durability: Durability,
     /// Calls of the lock service that are carried out at once.
@@ -136,15 +143,8 @@ pub enum Command {
         /// The new folder.
         to: PathBuf,
     },
-    /// Make lost metadata anew.
-    Rebuild {
-        /// `host:port` of the file stores.
-        stores: Vec<String>,
-        /// The new folder.
-        to: PathBuf,
-        /// The folder `security` of the lost name server.
-        security: Option<PathBuf>,
-    },
+    /// Rebuild lost metadata from the file stores.
+    Rebuild(crate::cluster::rebuild::Request),
     /// Move the metadata of a data folder to PostgreSQL, or back.
     Move {
         /// The data folder.
@@ -168,6 +168,7 @@ impl Options {
             data: PathBuf::new(),
             import: None,
             listen: Vec::new(),
+            listen_text: None,
             durability: Durability::Strict,
             lock_pool: 64,
             threads: threads(),
@@ -181,6 +182,15 @@ impl Options {
             log: "info".into(),
             log_file: None,
         }
+    }
+
+    fn add_listen(&mut self, text: String) -> Result<(), String> {
+        let listen = listen(&text)?;
+        if matches!(listen, Listen::Tcp(_)) {
+            self.listen_text.get_or_insert(text);
+        }
+        self.listen.push(listen);
+        Ok(())
     }
 }
 
@@ -209,7 +219,7 @@ where
             Long("data") => data = Some(path(&mut parser)?),
             Long("import") => options.import = Some(path(&mut parser)?),
             Long("restore") => backup = Some(path(&mut parser)?),
-            Long("listen") => options.listen.push(listen(&text(&mut parser)?)?),
+            Long("listen") => options.add_listen(text(&mut parser)?)?,
             Long("durability") => options.durability = durability(&text(&mut parser)?)?,
             Long("lock-pool") => options.lock_pool = number("--lock-pool", 65_536, &mut parser)?,
             Long("threads") => options.threads = number("--threads", 1024, &mut parser)?,

@@ -14,9 +14,7 @@ fn main() -> ExitCode {
         Ok(Command::Serve(options)) => options,
         Ok(Command::Restore { from, to }) => return restore(&from, &to),
         Ok(Command::Security(command)) => return print(command.run()),
-        Ok(Command::Rebuild { stores, to, security }) => {
-            return print(rebuild::run(&stores, &to, security.as_deref()));
-        }
+        Ok(Command::Rebuild(request)) => return print(rebuild::run(&request)),
         Ok(Command::Move { data, url, back: false }) => return print(to_database(&data, &url)),
         Ok(Command::Move { data, url, back: true }) => return print(from_database(&url, &data)),
         Ok(Command::Print(text)) => {

@@ -1,5 +1,9 @@
 //! Counters of the server, and the only place where their names and meanings stand.
 
+mod roles;
+
+pub use roles::{standby_text, store_text};
+
 use dfs_proto::v1::{SessionInfo, StoresRep};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::encode;

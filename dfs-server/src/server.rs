@@ -1,11 +1,19 @@
 //! The process: opens the data folder, starts the name server with its embedded file store, listens,
 //! and drains when told to stop. What each process of a cluster does differently is in `roles`.
 
+mod advertise;
+mod ballast;
 mod connections;
 mod roles;
+mod signals;
+mod standby;
 
 pub use connections::grpc;
+
+use advertise::{address, reached};
 use connections::{Crew, bind};
+use signals::Signals;
+use standby::Standby;
 
 use crate::cli::{Listen, Options, Role};
 use crate::clock::SystemClock;
@@ -18,7 +26,7 @@ use crate::metastore::{self, Durability, MetaStore, PostgresStore, Recent};
 use crate::metrics::Metrics;
 use crate::nameserver::{NameServer, Settings};
 use crate::rpc::{Services, Sharing};
-use crate::security::{Door, Given, Porter, Security, check_folder, machine};
+use crate::security::{Door, Given, Porter, Security, check_folder};
 use anyhow::Result;
 use dfs_threads::Threads;
 use futures_util::FutureExt;
@@ -26,7 +34,6 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -39,24 +46,63 @@ const START_TERM: Duration = Duration::from_secs(60);
 /// A stopping server waits this long for calls to end.
 const DRAIN: Duration = Duration::from_secs(5);
 
+/// A name server that is ready to serve.
+struct Started {
+    server: Arc<NameServer>,
+    security: Option<Arc<Security>>,
+    sharing: Option<Sharing>,
+}
+
 /// Serves until a signal says stop.
 pub fn run(options: &Options) -> Result<()> {
-    let data = DataDir::open(&options.data)?;
-    let (objects, reserve) = open_objects(&data)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut signals = runtime.block_on(async { Signals::install() })?;
+    roles::check(options)?;
+    ballast::make_room_to_start(&options.data);
+    let data = Arc::new(DataDir::open(&options.data)?);
+    let (objects, reserve) = open_objects(&data)?;
+    runtime.spawn(ballast::keep_adjusting(options.data.clone()));
     let crew = Crew::start(runtime.handle(), options.threads)?;
     if options.cluster.role == Role::Store {
-        runtime.block_on(roles::store(options, &crew, &data, objects))?;
+        runtime.block_on(roles::store(options, &crew, &data, objects, &mut signals))?;
         crew.end();
         runtime.shutdown_timeout(DRAIN);
         tracing::info!("stopped");
         return Ok(());
     }
-    let leading = runtime.block_on(roles::lead(options, &data))?;
-    let store: Arc<dyn MetaStore> = match &options.cluster.metadata {
-        None => Arc::new(metastore::open(&data.meta_db())?),
-        Some(url) => Arc::new(Recent::new(PostgresStore::open(url)?)),
+    let started = runtime.block_on(async {
+        tokio::select! {
+            started = Box::pin(start(options, &data, objects, reserve)) => Some(started),
+            () = signals.stop() => None,
+        }
+    });
+    let Some(started) = started else {
+        // The start may be waiting for the database. Ending it here is as safe as a crash.
+        runtime.shutdown_background();
+        tracing::info!("stopped");
+        return Ok(());
     };
+    let started = started.inspect_err(|error| roles::restart_after_outage(options, error))?;
+    let server = started.server.clone();
+    runtime.block_on(serve(options, &crew, started, &mut signals))?;
+    crew.end();
+    runtime.shutdown_timeout(DRAIN);
+    // Whoever still holds the server ends with the runtime; the last batch is flushed here.
+    server.finish();
+    drop(data);
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Waits for the leadership and the metadata, and starts the name server.
+async fn start(
+    options: &Options,
+    data: &Arc<DataDir>,
+    objects: ObjectStore,
+    reserve: u64,
+) -> Result<Started> {
+    let standby = Standby::start(options).await?;
+    let leading = roles::lead(options, data, &standby).await?;
     let settings = Settings {
         durability: options.durability,
         root_squash: options.root_squash,
@@ -67,26 +113,36 @@ pub fn run(options: &Options) -> Result<()> {
         lock_pool: options.lock_pool,
         followed: options.cluster.metadata.is_some(),
     };
-    let replicas = runtime.block_on(roles::replicas(options, &leading))?;
+    let replicas = roles::replicas(options, &leading).await?;
     let replicated = replicas.is_shared().then(|| replicas.clone() as _);
     let objects = Objects::new(objects, replicated, settings.threads);
+    let (url, dir) = (options.cluster.metadata.clone(), data.clone());
+    // This can take long, and the ZooKeeper session ends unless the runtime keeps running.
+    let opened = tokio::task::spawn_blocking(move || open(url, &dir, objects, settings));
+    let server = opened.await??;
+    tokio::spawn(server.clone().keep_time());
+    take_in(options, &server, data).await?;
+    let security = security(options, &server, data)?;
+    let sharing =
+        roles::sharing(options, &server, data, security.as_deref(), leading, replicas).await?;
+    standby.end().await;
+    Ok(Started { server, security, sharing })
+}
+
+/// Opens the metadata, in PostgreSQL if there is a `url`, and starts the name server on it.
+fn open(
+    url: Option<String>,
+    data: &DataDir,
+    objects: Objects,
+    settings: Settings,
+) -> Result<Arc<NameServer>> {
+    let store: Arc<dyn MetaStore> = match &url {
+        None => Arc::new(metastore::open(&data.meta_db())?),
+        Some(url) => Arc::new(Recent::new(PostgresStore::open(url)?)),
+    };
     let server = NameServer::start_with(store, objects, Arc::new(SystemClock), settings)?;
     server.remember_delegations(&data.delegations())?;
-    runtime.block_on(async {
-        tokio::spawn(server.clone().keep_time());
-        take_in(options, &server, &data).await?;
-        let security = security(options, &server, &data)?;
-        let sharing =
-            roles::sharing(options, &server, &data, security.as_deref(), leading, replicas).await?;
-        serve(options, &crew, &server, security, sharing).await
-    })?;
-    crew.end();
-    runtime.shutdown_timeout(DRAIN);
-    // Whoever still holds the server ends with the runtime; the last batch is flushed here.
-    server.finish();
-    drop(data);
-    tracing::info!("stopped");
-    Ok(())
+    Ok(server)
 }
 
 /// Opens the objects; answers also how many bytes they leave free.
@@ -135,29 +191,11 @@ fn security(
     Ok(Some(Security::open(server.clone(), &folder, &address, &options.given, audit)?))
 }
 
-/// Where others reach the server.
-fn address(options: &Options) -> String {
-    let tcp = options.listen.iter().find_map(|listen| match listen {
-        Listen::Tcp(address) => Some(*address),
-        Listen::Unix(_) => None,
-    });
-    tcp.map(reached).unwrap_or_default()
-}
-
-/// How others call an address of this machine.
-fn reached(address: SocketAddr) -> String {
-    match address.ip().is_unspecified() {
-        true => format!("{}:{}", machine::host(), address.port()),
-        false => address.to_string(),
-    }
-}
-
 async fn serve(
     options: &Options,
     crew: &Crew,
-    server: &Arc<NameServer>,
-    security: Option<Arc<Security>>,
-    sharing: Option<Sharing>,
+    Started { server, security, sharing }: Started,
+    signals: &mut Signals,
 ) -> Result<()> {
     let metrics = Arc::new(Metrics::new());
     let collector = Arc::new(Mutex::new(Collector::new()));
@@ -197,9 +235,9 @@ async fn serve(
     }
     tokio::spawn(server.clone().keep_compact());
     tokio::spawn(server.clone().keep_clean(collector));
-    tokio::spawn(hang_ups(signal(SignalKind::hangup())?));
+    ballast::adjust(&options.data);
     announce(options, security.is_some());
-    until_stopped(&mut tasks).await?;
+    until_stopped(&mut tasks, signals).await?;
     server.farewell();
     drain(stop, tasks).await;
     Ok(())
@@ -230,9 +268,9 @@ fn page(
 }
 
 /// Serves until a signal says stop, or until somebody cannot.
-async fn until_stopped(tasks: &mut JoinSet<Result<()>>) -> Result<()> {
+async fn until_stopped(tasks: &mut JoinSet<Result<()>>, signals: &mut Signals) -> Result<()> {
     tokio::select! {
-        signal = terminated() => tracing::info!(signal = signal?, "stopping"),
+        () = signals.stop() => {}
         Some(ended) = tasks.join_next() => ended??,
     }
     // A service manager that does not listen is not told.
@@ -278,19 +316,4 @@ fn place(listen: &Listen) -> String {
         Listen::Tcp(address) => address.to_string(),
         Listen::Unix(path) => format!("unix:{}", path.display()),
     }
-}
-
-/// Opens the log anew at each SIGHUP.
-async fn hang_ups(mut signals: Signal) {
-    while signals.recv().await.is_some() {
-        dfs_logs::reopen();
-    }
-}
-
-async fn terminated() -> Result<&'static str> {
-    let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    Ok(tokio::select! {
-        _ = term.recv() => "SIGTERM",
-        _ = int.recv() => "SIGINT",
-    })
 }

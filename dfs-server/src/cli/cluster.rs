@@ -1,12 +1,13 @@
 //! Options of a process that is one of many.
 
 use super::Command;
-use crate::cluster::Plan;
+use crate::cluster::{Plan, rebuild};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::source::{self, ZOOKEEPER};
 use dfs_core::stores::WIDTH_MAX;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 /// What a process of a cluster does.
@@ -35,10 +36,13 @@ pub struct Cluster {
     pub metadata: Option<String>,
     /// What fails together with this store.
     pub group: String,
+    /// The host to announce, and the port if it is not that of `--listen`.
+    pub advertise: Option<(String, Option<u16>)>,
 }
 
 /// The options that [`Cluster::set`] knows.
-const NAMES: [&str; 10] = [
+const NAMES: [&str; 11] = [
+    "advertise",
     "role",
     "name-server",
     "oracle",
@@ -55,7 +59,7 @@ impl Default for Cluster {
     fn default() -> Cluster {
         let (names, group) = Default::default();
         let (role, plan) = (Role::All, Plan::default());
-        Cluster { role, plan, names, oracle: None, metadata: None, group }
+        Cluster { role, plan, names, oracle: None, metadata: None, group, advertise: None }
     }
 }
 
@@ -72,6 +76,7 @@ impl Cluster {
             number.ok_or_else(|| format!("--{name} is a number from 1 on, not '{value}'"))
         };
         match name {
+            "advertise" => self.advertise = Some(advertise(value)?),
             "role" => self.role = role(value)?,
             "name-server" => self.names = value.split(',').map(str::to_owned).collect(),
             "oracle" => self.oracle = Some(oracle(value)?),
@@ -119,11 +124,13 @@ impl Cluster {
 pub fn command(args: &[OsString]) -> Option<Result<Command, String>> {
     let what = args.first()?.to_str().filter(|what| ["metadata", "rebuild"].contains(what))?;
     let mut values = BTreeMap::new();
-    for pair in args[1..].chunks(2) {
+    let is_partial = |arg: &&OsString| what == "rebuild" && *arg == "--allow-partial";
+    let (partial, pairs): (Vec<_>, Vec<_>) = args[1..].iter().partition(is_partial);
+    for pair in pairs.chunks(2) {
         let [name, value] = pair else {
             return Some(Err(format!("{} lacks a value", pair[0].display())));
         };
-        values.insert(name.to_string_lossy().into_owned(), value.clone());
+        values.insert(name.to_string_lossy().into_owned(), (*value).clone());
     }
     let mut take = |name: &str| values.remove(name).and_then(|value| value.into_string().ok());
     let data = take("--data").map(PathBuf::from);
@@ -133,15 +140,43 @@ pub fn command(args: &[OsString]) -> Option<Result<Command, String>> {
             (None, Some(url)) => Some(Command::Move { data, url, back: true }),
             _ => None,
         },
-        ("rebuild", Some(to)) => take("--from-stores").map(|stores| Command::Rebuild {
-            stores: stores.split(',').map(str::to_owned).collect(),
-            to,
-            security: take("--security").map(PathBuf::from),
-        }),
+        ("rebuild", Some(to)) => match take("--from-stores").map(|list| stores(&list)) {
+            Some(Ok(stores)) => {
+                let security = take("--security").map(PathBuf::from);
+                let allow_partial = !partial.is_empty();
+                Some(Command::Rebuild(rebuild::Request { stores, to, security, allow_partial }))
+            }
+            Some(Err(error)) => return Some(Err(error)),
+            None => None,
+        },
         _ => None,
     };
     let command = command.filter(|_| values.is_empty());
     Some(command.ok_or_else(|| format!("wrong arguments for {what}, see dfs-server --help")))
+}
+
+/// The addresses in a list of `HOST[:PORT]`, each with a port.
+fn addresses(list: &str) -> Result<Vec<String>, String> {
+    if list.contains('/') {
+        return Err("is not HOST[:PORT]".into());
+    }
+    Ok(source::parse(list)?.server.split(',').map(str::to_owned).collect())
+}
+
+fn stores(list: &str) -> Result<Vec<String>, String> {
+    addresses(list).map_err(|why| format!("--from-stores '{list}' {why}"))
+}
+
+fn advertise(value: &str) -> Result<(String, Option<u16>), String> {
+    let wrong = |why: &str| format!("--advertise '{value}' {why}");
+    let all = addresses(value).map_err(|why| wrong(&why))?;
+    let [address] = &all[..] else { return Err(wrong("names more than one host")) };
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    if host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+        return Err(wrong("is a wildcard: name an address that other hosts can connect to"));
+    }
+    let has_port = value.trim_end_matches(':').len() > host.len();
+    Ok((host.to_owned(), port.parse().ok().filter(|_| has_port)))
 }
 
 /// What follows `zookeeper://`, with all ports.
@@ -210,6 +245,10 @@ fn cluster_says_what_does_not_go_together() {
     let told = read("role store oracle zookeeper://z,y:1/p/").unwrap();
     assert_eq!(told.oracle.as_deref(), Some("z:2181,y:1/p"));
     for (text, why) in [
+        ("advertise 0.0.0.0:1", "is a wildcard"),
+        ("advertise a,b", "more than one host"),
+        ("advertise a/b", "is not HOST[:PORT]"),
+        ("advertise a:0", "wrong port"),
         ("role both", "all, name or store"),
         ("replicas 0", "a number from 1 on"),
         ("stripe-width 2", "more than --num-file-servers 1"),

@@ -1,108 +1,210 @@
-//! `dfs-server rebuild`: makes lost metadata anew from what the file stores have (`records`).
+//! `dfs-server rebuild`: creates a data directory from the metadata records in the file stores
+//! (`records`).
+//!
+//! It only reads from the stores. It succeeds only if every store answered and every record could
+//! be read, unless the caller accepts a partial result.
 
-use super::records::place_of;
-use crate::datadir::DataDir;
-use crate::filestore::ObjectStore;
-use crate::metastore::{self, Durability, MetaStore, SqliteStore};
+mod survey;
+mod target;
+
+use crate::metastore::{self, Batch, Durability, MetaStore, SqliteStore};
+use crate::oracle::{Key, Oracle};
 use crate::security::encrypted;
-use crate::stores::{Peers, part_of};
-use dfs_core::extent::ObjectName;
-use dfs_core::{Code, FsError, Ino, Result, Seq};
-use dfs_proto::call::Reply;
-use dfs_proto::objects;
-use dfs_proto::status::to_error;
-use dfs_proto::v1::ListCopiesReq;
-use dfs_proto::v1::file_store_client::FileStoreClient;
-use std::collections::BTreeMap;
-use std::path::Path;
+use crate::stores::Peers;
+use crate::stores::names::cluster_of;
+use dfs_core::{Code, FsError, Ino, Result, Seq, extent};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use survey::{Highest, Survey};
+use target::Target;
 
-/// The parts of a record, each with its length and those who have it.
-type Parts = BTreeMap<u32, (ObjectName, u64, Vec<String>)>;
+use super::records::GROUP;
 
-/// Makes the data folder `to` of what these stores have, and says so. `security`: that folder of the lost name server,
-/// if it was secured. Fails with `NotFound` if they have no names.
-pub fn run(stores: &[String], to: &Path, security: Option<&Path>) -> Result<String> {
-    let peers = Peers::new(security.map(encrypted).transpose()?);
+/// Inode and version numbers that were allocated after the last record are skipped by this margin.
+const MARGIN: u64 = 1 << 20;
+/// Problems that one message lists.
+const LISTED_MAX: usize = 20;
+
+/// The arguments of `rebuild`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request {
+    /// `host:port` of one or more file stores; the others are discovered.
+    pub stores: Vec<String>,
+    /// The new data directory.
+    pub to: PathBuf,
+    /// The `security` directory of the lost name server, if authentication was enabled.
+    pub security: Option<PathBuf>,
+    /// Succeed although stores or records are missing.
+    pub allow_partial: bool,
+}
+
+/// Rebuilds the metadata and returns the text to print. After a failure the same request can be
+/// run again.
+///
+/// Fails with `Unavailable` (stores or records are missing), `Invalid` (stores of different file
+/// systems), `NotFound` (no records), `NotEmpty`, or an error of the disk.
+pub fn run(request: &Request) -> Result<String> {
+    let peers = Peers::new(request.security.as_deref().map(encrypted).transpose()?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| crate::disk::failed("start", &e))?;
-    let data = DataDir::begin(to)?;
-    let rows = runtime.block_on(read(&peers, stores))?;
-    if rows.is_empty() {
-        return Err(FsError::new(Code::NotFound, "these file stores have no names of files"));
+    let target = Target::begin(&request.to)?;
+    let (inodes, problems) = match runtime.block_on(Box::pin(fill(&target, peers, request))) {
+        Ok(filled) => filled,
+        Err(error) => {
+            target.abandon();
+            return Err(error);
+        }
+    };
+    target.complete(request.security.as_deref())?;
+    if !problems.is_empty() {
+        eprintln!("dfs-server: the result is partial:{}", listed(&problems));
     }
-    let sqlite = SqliteStore::open(&data.meta_db())?;
-    let key = rows.iter().find_map(metastore::key_of);
-    sqlite.set_cookie_key(key.ok_or_else(|| FsError::new(Code::Io, "the records have no key"))?)?;
-    drop(sqlite);
-    let store = metastore::open(&data.meta_db())?;
-    let epoch = store.raise_epoch()?;
-    let mut last = Ino::ROOT;
-    for (seq, mut batch) in rows.into_iter().enumerate() {
-        last = batch.inodes.keys().last().copied().unwrap_or(last).max(last);
-        batch.numbers.clear();
-        store.commit(epoch, Seq(seq as u64 + 1), &batch, Durability::Relaxed)?;
-    }
-    // Numbers that were given out since the last record are not used again.
-    let mut batch = metastore::Batch::default();
-    batch.numbers.insert("ino_limit".into(), last.0 + (1 << 20));
-    store.commit(epoch, Seq(u64::from(u32::MAX)), &batch, Durability::Strict)?;
-    let inodes = store.inodes()?;
-    store.finish()?;
-    drop(store);
-    data.complete()?;
     Ok(format!(
-        "{inodes} files and directories are in {}: start a name server there, then `dfs fsck --repair`\n",
-        to.display()
+        "{inodes} files and directories are in {}: start a name server there, then run \
+         `dfs fsck --repair`\n",
+        request.to.display()
     ))
 }
 
-/// The newest rows of each group of inodes.
-async fn read(peers: &Peers, stores: &[String]) -> Result<Vec<metastore::Batch>> {
-    // By group, then by age.
-    let mut groups: BTreeMap<u64, BTreeMap<u64, Parts>> = BTreeMap::new();
-    for store in stores {
-        let mut client = FileStoreClient::new(peers.to(store)?);
-        let listed = client.list_files_and_tombstones(ListCopiesReq::default()).await;
-        let mut listed = listed.map_err(|status| to_error(&status))?.into_inner();
-        while let Some(page) = listed.message().await.map_err(|status| to_error(&status))? {
-            for copy in page.into_result()?.copies {
-                let Some(name) = ObjectStore::named(&copy.name).filter(|_| !copy.tombstone) else {
-                    continue;
-                };
-                let Some((group, part, _)) = place_of(name) else { continue };
-                let parts = groups.entry(group).or_default().entry(name.born).or_default();
-                let part = parts.entry(part).or_insert_with(|| (name, copy.len, Vec::new()));
-                part.2.push(store.clone());
-            }
-        }
-    }
-    let mut rows = Vec::new();
-    for (group, records) in groups {
-        let is_whole = |parts: &&Parts| {
-            let count = parts.values().next().and_then(|(name, ..)| place_of(*name));
-            count.is_some_and(|(_, _, count)| parts.len() == count as usize)
-        };
-        let Some(parts) = records.values().rev().find(is_whole) else {
-            eprintln!("the names of inodes {group} x 64 are lost");
+/// Writes the metadata. Returns the number of inodes and the accepted problems.
+async fn fill(target: &Target, peers: Peers, request: &Request) -> Result<(u64, Vec<String>)> {
+    let survey = Survey::of(peers, &request.stores).await?;
+    let mut problems = survey.missing_stores();
+    accept(request, &problems)?;
+    let (mut output, mut highest) = (None, survey.highest);
+    let (mut recovered, mut parents) = (BTreeSet::new(), BTreeSet::from([Ino::ROOT.0 / GROUP]));
+    for group in survey.groups() {
+        let Some((key, mut rows)) = newest_rows(&survey, group, &mut problems).await else {
             continue;
         };
-        let mut packed = Vec::new();
-        for (name, len, holders) in parts.values() {
-            packed.extend(part(peers, *name, *len, holders).await?);
-        }
-        rows.push(metastore::unpack(&packed)?);
+        let output = match &mut output {
+            Some(output) => output,
+            None => output.insert(Output::create(target, key)?),
+        };
+        recovered.insert(group);
+        parents.extend(rows.dentries.keys().map(|(dir, _)| dir.0 / GROUP));
+        prepare(&mut rows, &mut highest);
+        output.add(&rows)?;
     }
-    Ok(rows)
+    let Some(output) = output else {
+        let text = format!("the file stores hold no readable metadata{}", listed(&problems));
+        return Err(FsError::new(Code::NotFound, text));
+    };
+    for group in parents.difference(&recovered) {
+        problems.push(format!("{} include directories but have no record", inodes_of(*group)));
+    }
+    accept(request, &problems)?;
+    Oracle::Alone(request.to.clone()).set(Key::Maxver, highest.replica_version).await?;
+    Ok((output.finish(highest)?, problems))
 }
 
-async fn part(peers: &Peers, name: ObjectName, len: u64, holders: &[String]) -> Result<Vec<u8>> {
-    let mut last = FsError::from(Code::NotFound);
-    for store in holders {
-        let mut pieces = Vec::new();
-        match objects::read(peers.to(store)?, part_of(name, 0, len), &mut pieces).await {
-            Ok(()) => return Ok(pieces.concat()),
-            Err(error) => last = error,
+/// Fails if there are problems that the caller has not accepted.
+fn accept(request: &Request, problems: &[String]) -> Result<()> {
+    if problems.is_empty() || request.allow_partial {
+        return Ok(());
+    }
+    let text = format!(
+        "cannot rebuild all metadata:{}\nhint: start the missing file stores and run this command \
+         again, or accept the loss with --allow-partial",
+        listed(problems)
+    );
+    Err(FsError::new(Code::Unavailable, text))
+}
+
+fn listed(problems: &[String]) -> String {
+    let mut text: String =
+        problems.iter().take(LISTED_MAX).flat_map(|problem| ["\n  ", problem]).collect();
+    if problems.len() > LISTED_MAX {
+        text += &format!("\n  and {} more", problems.len() - LISTED_MAX);
+    }
+    text
+}
+
+fn inodes_of(group: u64) -> String {
+    format!("inodes {} to {}", group * GROUP, (group + 1) * GROUP - 1)
+}
+
+/// The cookie key and the rows of the newest usable record of a group.
+async fn newest_rows(
+    survey: &Survey,
+    group: u64,
+    problems: &mut Vec<String>,
+) -> Option<([u8; 16], Batch)> {
+    let before = problems.len();
+    // An incomplete record is one whose name server stopped while writing it.
+    for record in survey.complete_records(group) {
+        let why = match survey.read(record).await {
+            Ok((key, rows)) if Some(FileSystemId(cluster_of(&key))) == survey.id => {
+                return Some((key, rows));
+            }
+            Ok((key, _)) => format!("belongs to file system {}", FileSystemId(cluster_of(&key))),
+            Err(error) => format!("cannot be read: {}", error.message),
+        };
+        problems.push(format!("a record of {} {why}", inodes_of(group)));
+    }
+    if problems.len() == before {
+        problems.push(format!("parts of the record of {} are missing", inodes_of(group)));
+    }
+    None
+}
+
+/// Makes the rows of a record fit for the new store, and notes the numbers they use.
+fn prepare(rows: &mut Batch, highest: &mut Highest) {
+    rows.numbers.clear();
+    for (ino, inode) in &mut rows.inodes {
+        let Some(inode) = inode else { continue };
+        highest.ino = highest.ino.max(ino.0);
+        highest.content_version = highest.content_version.max(inode.attr.content_ver);
+        // A record is not a snapshot: a commit may have come between the inode and its stripes.
+        let stripes = rows.stripes.range((*ino, 0)..=(*ino, u64::MAX));
+        if inode.attr.kind == dfs_core::attr::Kind::File {
+            inode.attr.blocks = stripes.flat_map(|(_, s)| s).map(|s| extent::blocks(s)).sum();
         }
     }
-    Err(last)
+}
+
+/// The new metadata store.
+struct Output {
+    store: Box<dyn MetaStore>,
+    epoch: u16,
+    commits: u64,
+}
+
+impl Output {
+    /// The cookie key determines the file system ID, so the result has the ID of the stores.
+    fn create(target: &Target, cookie_key: [u8; 16]) -> Result<Output> {
+        SqliteStore::open(&target.meta_db())?.set_cookie_key(cookie_key)?;
+        let store = Box::new(metastore::open(&target.meta_db())?);
+        Ok(Output { epoch: store.raise_epoch()?, store, commits: 0 })
+    }
+
+    fn add(&mut self, rows: &Batch) -> Result<()> {
+        self.commits += 1;
+        self.store.commit(self.epoch, Seq(self.commits), rows, Durability::Relaxed)
+    }
+
+    /// Moves all counters above `highest` and returns the number of inodes.
+    fn finish(mut self, highest: Highest) -> Result<u64> {
+        let mut batch = Batch::default();
+        batch.numbers.insert("ino_limit".into(), highest.ino + MARGIN);
+        batch.numbers.insert("maxver".into(), highest.content_version.saturating_add(MARGIN));
+        self.add(&batch)?;
+        self.store.flush()?;
+        while self.epoch <= highest.epoch {
+            self.epoch = self.store.raise_epoch()?;
+        }
+        let inodes = self.store.inodes()?;
+        self.store.finish()?;
+        Ok(inodes)
+    }
+}
+
+/// The ID of a file system.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct FileSystemId(u64);
+
+impl std::fmt::Display for FileSystemId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
 }

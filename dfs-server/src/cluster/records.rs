@@ -16,10 +16,10 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// Inode numbers from here on are those of records: no inode has one.
-const RECORDS: u64 = 1 << 61;
+pub(super) const RECORDS: u64 = 1 << 61;
 const END: u64 = 1 << 62;
 /// Inodes whose rows are together.
-const GROUP: u64 = 64;
+pub(super) const GROUP: u64 = 64;
 /// How often what has changed is written.
 const EVERY: Duration = Duration::from_secs(20);
 /// A new leader writes again what was changed so lately: the last one may not have done it.

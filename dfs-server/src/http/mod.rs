@@ -23,6 +23,7 @@ mod stores;
 mod transactions;
 mod url;
 
+pub use operators::metrics_router;
 pub use serving::{Encrypted, serve};
 
 use crate::cluster::Cluster;

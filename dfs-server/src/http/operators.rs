@@ -4,9 +4,11 @@ use super::Http;
 use super::answer::{Answer, json_of};
 use super::url::Query;
 use crate::metrics::Seen;
+use axum::Router;
 use axum::extract::State;
-use axum::http::header;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use axum::routing::get;
 use dfs_proto::json;
 use dfs_proto::v1::{GrantInfo, StatusRep};
 
@@ -43,6 +45,21 @@ pub async fn metrics(State(http): State<Http>) -> Response {
     let stores = http.cluster.as_ref().map(|cluster| cluster.known()).unwrap_or_default();
     let (sessions, serial) = (http.server.session_list(), http.server.serial().into());
     let seen = Seen { sessions, serial, stores };
-    let text = http.metrics.text(&seen);
+    prometheus(http.metrics.text(&seen))
+}
+
+/// Serves `text` at every path, for a process that runs no name server.
+pub fn metrics_router<F>(text: impl Fn() -> F + Clone + Send + Sync + 'static) -> Router
+where
+    F: Future<Output = dfs_core::Result<String>> + Send + 'static,
+{
+    let respond = |text: dfs_core::Result<String>| match text {
+        Ok(text) => prometheus(text),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.message).into_response(),
+    };
+    Router::new().fallback_service(get(move || async move { respond(text().await) }))
+}
+
+fn prometheus(text: String) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
 }

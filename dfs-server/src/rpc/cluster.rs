@@ -104,7 +104,7 @@ impl NameServer for Services {
                 Ok(Holders { stores: self.sharing.as_ref().map_or(Ok(Vec::new()), find)? })
             };
             let found = req.into_inner().objects.into_iter().map(find).collect::<Result<_>>()?;
-            Ok(FindRep { fail: None, found })
+            Ok(FindRep { found, ..FindRep::default() })
         };
         self.answer("find_objects", NOBODY, work).await
     }

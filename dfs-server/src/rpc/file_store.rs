@@ -91,6 +91,10 @@ pub fn listed(
     let (tx, rx) = mpsc::channel(QUEUE);
     let keeper = keeper.clone();
     tokio::spawn(async move {
+        let mut first = match req.names.is_empty() {
+            true => Some(keeper.beside(|its| its.describe()).await),
+            false => None,
+        };
         let mut pages = match req.names.is_empty() {
             true => keeper.pages(),
             false => {
@@ -101,10 +105,9 @@ pub fn listed(
             }
         };
         while let Some(page) = pages.recv().await {
-            let page = match page {
-                Ok(copies) => ListCopiesRep { fail: None, copies },
-                Err(error) => ListCopiesRep::refuse(&error),
-            };
+            let header = first.take().unwrap_or_else(|| Ok(ListCopiesRep::default()));
+            let page = header.and_then(|header| Ok(ListCopiesRep { copies: page?, ..header }));
+            let page = page.unwrap_or_else(|error| ListCopiesRep::refuse(&error));
             if tx.send(Ok(page)).await.is_err() {
                 return;
             }

@@ -1,7 +1,7 @@
 //! The processes of a cluster: file stores, and name servers of which one leads.
 
-use super::connections::Crew;
-use super::{address, announce, drain, hang_ups, until_stopped};
+use super::connections::{Crew, bind};
+use super::{Signals, Standby, address, advertise, announce, ballast, drain, until_stopped};
 use crate::cli::{Options, Role};
 use crate::clock::{Clock, SystemClock};
 use crate::cluster::{Cluster, Replicas};
@@ -12,17 +12,20 @@ use crate::oracle::{Lead, Oracle};
 use crate::rpc::{Sharing, StoreService};
 use crate::security::{Audit, Door, Following, Joined, Porter, Security, machine};
 use crate::stores::{Copies, Keeper, Leaders, Peers, Reporter};
+use crate::{http, metrics};
 use anyhow::Result;
-use dfs_oracle::ZooKeeper;
+use dfs_core::{Code, FsError};
+use dfs_oracle::{Access, LeaderLookup, ZooKeeper};
 use dfs_proto::v1::StoreInfo;
 use dfs_threads::Threads;
+use futures_util::FutureExt;
 use std::convert::Infallible;
 use std::future::pending;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -31,6 +34,18 @@ use tokio::time::sleep;
 const PAUSE: Duration = Duration::from_secs(1);
 /// How often a file store looks whether its certificate is due; at its start it knows no name server yet.
 const LOOK: Duration = Duration::from_secs(60);
+
+/// Refuses settings with which this process cannot take part in its cluster.
+pub fn check(options: &Options) -> Result<()> {
+    let is_store = options.cluster.role == Role::Store;
+    if options.cluster.oracle.is_some() {
+        dfs_oracle::check_settings(if is_store { Access::Read } else { Access::Write })?;
+    }
+    if is_store && options.http.is_some() {
+        tracing::warn!("--http-listen is ignored: a file store serves only --metrics-listen");
+    }
+    advertise::check(options)
+}
 
 /// The file store of this process, which tells whoever leads what it has.
 fn keeper(
@@ -57,10 +72,11 @@ pub async fn store(
     crew: &Crew,
     data: &DataDir,
     objects: ObjectStore,
+    signals: &mut Signals,
 ) -> Result<()> {
     anyhow::ensure!(!address(options).is_empty(), "a file store listens on HOST:PORT");
     let leaders = match &options.cluster.oracle {
-        Some(cluster) => Leaders::Asked(zookeeper(cluster).await),
+        Some(cluster) => Leaders::Asked(LeaderLookup::new(cluster)),
         None => Leaders::Listed(options.cluster.names.clone()),
     };
     let joined = match data.is_secured()? {
@@ -73,6 +89,11 @@ pub async fn store(
     let service = StoreService(keeper.clone());
     let routes = if joined.is_some() { service.guarded() } else { service.routes() };
     let door = Door::new(joined.clone().map(|joined| joined as Arc<dyn Porter>));
+    if let Some(address) = options.metrics {
+        let keeper = keeper.clone();
+        let router = http::metrics_router(move || store_metrics(keeper.clone()));
+        tasks.spawn(http::serve(bind(address).await?, router, None, stopped.clone()).map(Ok));
+    }
     for listen in &options.listen {
         crew.listen(&mut tasks, listen, (&door, &routes), &stopped).await?;
     }
@@ -80,11 +101,16 @@ pub async fn store(
         tokio::spawn(keep_certified(joined.clone(), keeper.clone()));
     }
     tokio::spawn(keeper.keep_reporting());
-    tokio::spawn(hang_ups(signal(SignalKind::hangup())?));
+    ballast::adjust(&options.data);
     announce(options, joined.is_some());
-    until_stopped(&mut tasks).await?;
+    until_stopped(&mut tasks, signals).await?;
     drain(stop, tasks).await;
     Ok(())
+}
+
+async fn store_metrics(keeper: Arc<Keeper>) -> dfs_core::Result<String> {
+    let (store, is_registered) = keeper.status().await?;
+    Ok(metrics::store_text(&store, is_registered))
 }
 
 /// Renews the certificate of a file store whenever it is due.
@@ -101,14 +127,15 @@ async fn keep_certified(joined: Arc<Joined>, keeper: Arc<Keeper>) {
     }
 }
 
-/// A session of ZooKeeper, as soon as it is there.
+/// Opens a session as soon as ZooKeeper is available.
 async fn zookeeper(cluster: &str) -> ZooKeeper {
-    let mut told = false;
+    let mut last = None;
     loop {
-        match ZooKeeper::connect(cluster).await {
+        match Box::pin(ZooKeeper::connect(cluster)).await {
             Ok(zookeeper) => return zookeeper,
-            Err(error) if !std::mem::replace(&mut told, true) => {
+            Err(error) if last.as_ref() != Some(&error) => {
                 tracing::warn!(%error, "waiting for ZooKeeper at {cluster}");
+                last = Some(error);
             }
             Err(_) => {}
         }
@@ -123,7 +150,7 @@ pub struct Leading {
 }
 
 /// Returns when this name server leads: at once if it is the only one.
-pub async fn lead(options: &Options, data: &DataDir) -> Result<Leading> {
+pub async fn lead(options: &Options, data: &DataDir, standby: &Standby) -> Result<Leading> {
     let Some(cluster) = &options.cluster.oracle else {
         return Ok(Leading { oracle: Oracle::Alone(data.path().into()), lead: None });
     };
@@ -133,7 +160,7 @@ pub async fn lead(options: &Options, data: &DataDir) -> Result<Leading> {
     let stands_by = |leader: &str| {
         println!("dfs-server stands by on {service}, {leader} leads");
         tracing::info!(leader, "another name server leads");
-        // It does what it should.
+        standby.follows(Some(leader));
         super::ready();
     };
     loop {
@@ -142,20 +169,26 @@ pub async fn lead(options: &Options, data: &DataDir) -> Result<Leading> {
             led = zookeeper.lead(&service, &host, stands_by) => led,
             never = follow(&zookeeper, &service, following.as_ref()) => match never {},
         };
+        standby.follows(None);
         let asked = clock.now();
         match led {
             Ok(()) if zookeeper.leads().await.unwrap_or(false) => {
                 let lead = Arc::new(Lead::new(zookeeper.clone(), clock, asked));
+                let watched = lead.clone();
+                tokio::spawn(async move {
+                    watched.lost().await;
+                    step_down();
+                });
                 return Ok(Leading { oracle: Oracle::Shared(zookeeper), lead: Some(lead) });
             }
             Ok(()) => {}
-            Err(error) => tracing::warn!(%error, "trying again to take the lead"),
+            Err(error) => tracing::warn!(%error, "restarting the election with a new session"),
         }
         sleep(PAUSE).await;
     }
 }
 
-/// Keeps up with whom the server that leads lets in.
+/// Keeps a copy of the leader's member list.
 async fn follow(zookeeper: &ZooKeeper, own: &str, following: Option<&Following>) -> Infallible {
     let Some(following) = following else { return pending().await };
     loop {
@@ -163,19 +196,32 @@ async fn follow(zookeeper: &ZooKeeper, own: &str, following: Option<&Following>)
             && leader != own
             && let Err(error) = following.follow(&leader).await
         {
-            tracing::warn!(%error, leader, "whom the server that leads lets in is not known here");
+            tracing::warn!(%error, leader, "cannot fetch the member list from the leader");
         }
         sleep(PAUSE).await;
     }
 }
 
-/// Begins anew as one that stands by. Nothing that is under way is answered any more.
+/// Restarts this process as a standby. Requests in flight get no reply.
 fn step_down() {
-    tracing::error!("this name server does not lead any more");
+    tracing::error!("this name server lost the leadership and restarts as a standby");
     let program = std::env::current_exe().unwrap_or_else(|_| "dfs-server".into());
+    // Linux adds this to the path of a program that an upgrade has replaced.
+    let replaced = program.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
+    let program = replaced.map_or(program.as_path(), Path::new);
     let error = Command::new(program).args(std::env::args_os().skip(1)).exec();
-    tracing::error!(%error, "it cannot begin anew");
+    tracing::error!(%error, "cannot restart {}", program.display());
     std::process::exit(1);
+}
+
+/// Restarts as a standby if a new leader could not start because a dependency went away.
+pub fn restart_after_outage(options: &Options, error: &anyhow::Error) {
+    let code = error.downcast_ref::<FsError>().map(|error| error.code);
+    if options.cluster.oracle.is_some() && code == Some(Code::Unavailable) {
+        tracing::warn!(%error, "cannot start as the leader");
+        std::thread::park_timeout(PAUSE);
+        step_down();
+    }
 }
 
 /// The replica map that a leader starts with.
@@ -200,12 +246,6 @@ pub async fn sharing(
             "file stores need a name server at HOST:PORT"
         );
         return Ok(None);
-    }
-    if let Some(lead) = lead.clone() {
-        tokio::spawn(async move {
-            lead.lost().await;
-            step_down();
-        });
     }
     let peers = Peers::new(security.map(Security::encrypted).transpose()?);
     let cluster = Cluster::lead(server.clone(), replicas, address.clone(), peers.clone()).await?;

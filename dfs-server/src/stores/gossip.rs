@@ -9,7 +9,7 @@ use dfs_core::{BootTime, Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::convert::store_from;
 use dfs_proto::v1::file_store_client::FileStoreClient;
-use dfs_proto::v1::{ClusterInfo, GossipRep, GossipReq, StoreBeat, StoreInfo};
+use dfs_proto::v1::{ClusterInfo, GossipRep, GossipReq, ListCopiesRep, StoreBeat, StoreInfo};
 use prost::Message;
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -92,6 +92,13 @@ impl Keeper {
             its.copies.note(CLUSTER, &info.encode_to_vec())
         })
         .await
+    }
+
+    /// What the first reply of a full listing says about this store and its cluster.
+    pub fn describe(&self) -> Result<ListCopiesRep> {
+        let cluster = Some(self.circle.lock().info.clone());
+        let (address, highest) = (self.address.clone(), self.copies.highest()?);
+        Ok(ListCopiesRep { cluster, address, highest, ..ListCopiesRep::default() })
     }
 
     /// Speaks with the other stores until the process ends.

@@ -3,7 +3,7 @@
 use super::{Guard, Keeper, Peers};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
-use dfs_oracle::ZooKeeper;
+use dfs_oracle::LeaderLookup;
 use dfs_proto::call::{Reply, answer};
 use dfs_proto::convert::object_to;
 use dfs_proto::v1;
@@ -36,14 +36,17 @@ pub enum Leaders {
     /// One of these.
     Listed(Vec<String>),
     /// Whom ZooKeeper names.
-    Asked(ZooKeeper),
+    Asked(LeaderLookup),
 }
 
 impl Leaders {
     async fn candidates(&self) -> Result<Vec<String>> {
         match self {
             Leaders::Listed(names) => Ok(names.clone()),
-            Leaders::Asked(zookeeper) => Ok(zookeeper.leader().await?.into_iter().collect()),
+            Leaders::Asked(lookup) => {
+                let failed = |error: &FsError| tracing::warn!(%error, "waiting for ZooKeeper");
+                Ok(lookup.leader().await.inspect_err(failed)?.into_iter().collect())
+            }
         }
     }
 }
@@ -65,6 +68,7 @@ struct News {
     copies: VecDeque<v1::Copy>,
     /// It does not know all that is here.
     is_lost: bool,
+    is_registered: bool,
 }
 
 impl Reporter {
@@ -195,6 +199,7 @@ impl Reporter {
             match self.register(&keeper).await {
                 Ok(()) => {
                     tracing::info!("the name server knows what is here");
+                    self.news().is_registered = true;
                     let error = self.go_on(&keeper).await;
                     tracing::info!(why = %error, "the name server is told anew");
                 }
@@ -285,6 +290,14 @@ impl Reporter {
                 return error;
             }
         }
+    }
+}
+
+impl Keeper {
+    /// The usage of this store, and whether it is registered with a leader.
+    pub async fn status(self: &Arc<Self>) -> Result<(v1::StoreInfo, bool)> {
+        let usage = self.reporter.beat(self).await?;
+        Ok((usage, self.reporter.news().is_registered))
     }
 }
 

@@ -1,0 +1,63 @@
+//! The base path of a file system in ZooKeeper, and the ACL of the nodes below it.
+//!
+//! ZooKeeper does not inherit ACLs, so name servers copy the ACL of the base path to each node. An
+//! ACL that an administrator has set is never changed; only an open one is.
+
+use crate::session::request;
+use dfs_core::{Code, FsError, Result};
+use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
+
+/// Creates the base path if it is missing and returns the ACL for nodes below it.
+pub(crate) async fn prepare(client: &Client, path: &str, has_password: bool) -> Result<Vec<Acl>> {
+    let default = match has_password {
+        true => vec![
+            Acl::new(Permission::ALL, AuthId::authed()),
+            Acl::new(Permission::READ, AuthId::anyone()),
+        ],
+        false => Acls::anyone_all().to_vec(),
+    };
+    // Checked first: the permission to create it is not needed if it exists.
+    if request("read the base path", client.check_stat(path)).await?.flatten().is_none() {
+        let mode = CreateMode::Persistent.with_acls(Acls::new(&default));
+        request("create the base path", client.mkdir(path, &mode)).await?;
+    }
+    let gone = || FsError::new(Code::Unavailable, format!("ZooKeeper path {path} was deleted"));
+    let base = request("read the ACL of the base path", client.get_acl(path)).await?;
+    let (base, _) = base.ok_or_else(gone)?;
+    Ok(if is_inheritable(&base) { base } else { default })
+}
+
+/// Gives `acl` to the base path and its nodes where they are still open to everyone.
+pub(crate) async fn restrict(client: &Client, path: &str, acl: &[Acl]) -> Result<()> {
+    if is_open(acl) {
+        return Ok(());
+    }
+    if path == "/" {
+        tracing::warn!("the ACL of the ZooKeeper root is left as it is: give --oracle a path");
+        return Ok(());
+    }
+    let children = request("list the base path", client.list_children(path)).await?;
+    let children = children.into_iter().flatten().map(|name| format!("{path}/{name}"));
+    for node in children.chain([path.to_owned()]) {
+        if let Some((old, stat)) = request("read an ACL", client.get_acl(&node)).await?
+            && is_open(&old)
+            // A child with children is the base path of something else.
+            && (node == path || stat.num_children == 0)
+        {
+            request("restrict an ACL", client.set_acl(&node, acl, None)).await?;
+            tracing::info!(node, "restricted the ACL of a ZooKeeper node");
+        }
+    }
+    Ok(())
+}
+
+fn is_open(acl: &[Acl]) -> bool {
+    *acl == *Acls::anyone_all()
+}
+
+/// ZooKeeper shows the hash of a digest as `x` to a session without the admin permission.
+fn is_inheritable(acl: &[Acl]) -> bool {
+    let is_masked = |entry: &Acl| entry.scheme() == "digest" && entry.id().ends_with(":x");
+    let writes = |entry: &Acl| entry.permission().has(Permission::WRITE);
+    !is_open(acl) && acl.iter().any(writes) && !acl.iter().any(is_masked)
+}

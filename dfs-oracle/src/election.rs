@@ -1,0 +1,85 @@
+//! The session of a name server: the election, and the values that the next leader needs.
+
+use crate::session::{chroot, connect, failed, request, split};
+use crate::settings::{Access, Settings};
+use crate::{LEADER, acl, service_of};
+use dfs_core::Result;
+use zookeeper_client::{Acl, Acls, Client, CreateMode, Error};
+
+/// One session with write access. Leadership ends with it, so it is never replaced silently: after
+/// a failure the caller connects again and stands for election again.
+pub struct ZooKeeper {
+    client: Client,
+    /// The ACL of the nodes that this session creates.
+    acl: Vec<Acl>,
+    /// The same session above the base path, and that path.
+    root: (Client, String),
+}
+
+impl ZooKeeper {
+    /// Opens a session at `HOST:PORT,HOST:PORT[/PATH]` and creates the path if it is missing.
+    pub async fn connect(cluster: &str) -> Result<ZooKeeper> {
+        let (hosts, path) = split(cluster);
+        let settings = Settings::from_environment(Access::Write)?;
+        let has_password = settings.auth.is_some();
+        let root = Box::pin(connect(hosts, settings)).await?;
+        // Rejects an invalid path before anything is created.
+        let client = chroot(root.clone(), &path)?;
+        let acl = acl::prepare(&root, &path, has_password).await?;
+        Ok(ZooKeeper { client, acl, root: (root, path) })
+    }
+
+    /// Waits until no other name server leads, then announces `service` as the leader. `waits` is
+    /// called with the address of each leader in the meantime.
+    pub async fn lead(&self, service: &str, machine: &str, waits: impl Fn(&str)) -> Result<()> {
+        let data = format!("{service}\n{machine}\n");
+        loop {
+            let mode = CreateMode::Ephemeral.with_acls(Acls::new(&self.acl));
+            match self.client.create(LEADER, data.as_bytes(), &mode).await {
+                // Only now: a standby must not lock out a leader that has no password yet.
+                Ok(_) => return acl::restrict(&self.root.0, &self.root.1, &self.acl).await,
+                Err(Error::NodeExists) => {}
+                Err(error) => return Err(failed("become the leader", &error)),
+            }
+            match self.client.get_and_watch_data(LEADER).await {
+                Ok((leader, _, watcher)) => {
+                    waits(&service_of(&leader).unwrap_or_default());
+                    watcher.changed().await;
+                }
+                Err(Error::NoNode) => {}
+                Err(error) => return Err(failed("watch the leader", &error)),
+            }
+        }
+    }
+
+    /// Whether this session still leads. Fails with `Unavailable` if that is unknown.
+    pub async fn leads(&self) -> Result<bool> {
+        let found = request("look up the leader", self.client.check_stat(LEADER)).await?.flatten();
+        Ok(found.is_some_and(|stat| stat.ephemeral_owner == self.client.session_id().0))
+    }
+
+    /// The `host:port` of the leader, if there is one.
+    pub async fn leader(&self) -> Result<Option<String>> {
+        let found = request("look up the leader", self.client.get_data(LEADER)).await?;
+        Ok(found.and_then(|(data, _)| service_of(&data)))
+    }
+
+    /// The text stored under this name, if any.
+    pub async fn kept(&self, name: &str) -> Result<Option<String>> {
+        let path = format!("/{name}");
+        let found = request(&format!("read {path}"), self.client.get_data(&path)).await?;
+        Ok(found.map(|(data, _)| String::from_utf8_lossy(&data).into_owned()))
+    }
+
+    /// Stores a text under this name.
+    pub async fn keep(&self, name: &str, data: &str) -> Result<()> {
+        let (path, data) = (format!("/{name}"), data.as_bytes());
+        let attempt = format!("write {path}");
+        if request(&attempt, self.client.set_data(&path, data, None)).await?.is_some() {
+            return Ok(());
+        }
+        let mode = CreateMode::Persistent.with_acls(Acls::new(&self.acl));
+        let created = request(&attempt, self.client.create(&path, data, &mode)).await?;
+        created.map(drop).ok_or_else(|| failed(&attempt, &Error::NoNode))
+    }
+}
