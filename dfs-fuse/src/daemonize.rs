@@ -28,8 +28,7 @@ pub fn split(foreground: bool) -> Result<Side> {
         return Ok(Side::Caller(result_of(reader)));
     }
     drop(reader);
-    // A new session has no terminal, and `/` keeps no other file system busy.
-    let _ = nix::unistd::setsid();
+    // `/` keeps no other file system busy.
     let _ = nix::unistd::chdir("/");
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
     Ok(Side::Daemon(Reporter(Some(writer))))
@@ -48,9 +47,14 @@ fn fork() -> Result<bool> {
 }
 
 impl Reporter {
-    /// The mount can be used: lets the caller go, and lets go of its terminal and pipes.
+    /// Reports success to the caller and detaches from its session, terminal and pipes.
+    ///
+    /// The daemon must stay in the caller's process group until now. While an automount is pending,
+    /// the kernel blocks all access to the mount point from outside the automounter's group.
     pub fn ready(&mut self) {
         let Some(mut pipe) = self.0.take() else { return };
+        // Fails only for a process group leader, which a forked child is not.
+        let _ = nix::unistd::setsid();
         let _ = pipe.write_all(&[0]);
         if let Ok(null) = OpenOptions::new().read(true).write(true).open("/dev/null") {
             let _ = nix::unistd::dup2_stdin(&null);

@@ -5,6 +5,7 @@ use dfs_tests::{fusectl, programs, shell, sys, wait, world};
 use nix::libc;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::Signal;
+use nix::unistd::{Pid, getpgid, getpgrp, getsid};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -228,5 +229,29 @@ fn options_unix_socket_and_subtree_can_be_mounted() {
         std::fs::write(c.at("f"), b"y").unwrap();
         assert_eq!(std::fs::read(a.at("deep/er/f")).unwrap(), b"y");
         w.say("a Unix socket and two subtrees");
+    });
+}
+
+/// While an automount is pending, only the automounter's process group can reach the mount point.
+#[test]
+fn regression_daemon_leaves_the_callers_process_group_only_after_mounting() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (mountpoint, log) = (w.folder("mnt"), w.dir().join("fuse.log"));
+        w.left().mount(&mountpoint);
+        // The daemon cannot get as far as mounting until the server resumes.
+        server.process().stop();
+        let mut command = Command::new(programs::ours("dfs-fuse"));
+        command.arg(server.source()).arg(&mountpoint).arg("-o");
+        command.arg(format!("cache={},log_file={}", w.folder("cache").display(), log.display()));
+        let mut helper = shell::Running::start(command);
+        wait::until_true(LIMIT, "the daemon's log", || log.exists());
+        let daemon = Process::running(helper.pid()).unwrap().children()[0];
+        w.left().process(daemon);
+        let pid = Pid::from_raw(daemon.pid());
+        assert_eq!(getpgid(Some(pid)), Ok(getpgrp()));
+        server.process().resume();
+        assert!(helper.end_within(LIMIT).success());
+        assert_eq!(getsid(Some(pid)), Ok(pid), "the mounted daemon has its own session");
     });
 }
