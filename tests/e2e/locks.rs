@@ -2,6 +2,7 @@
 
 mod model;
 mod processes;
+mod queries;
 mod random;
 mod standing;
 mod worker;

@@ -10,8 +10,8 @@ use std::time::Duration;
 const FLOCK: [i64; 2] = [libc::SYS_flock, 143];
 /// fcntl(2), the same, with the two that 32-bit programs have.
 const FCNTL: [i64; 3] = [libc::SYS_fcntl, 55, 221];
-/// Commands for locks of open files; nix has them for some C libraries only.
-const OPEN_FILE: [u64; 2] = [37, 38];
+/// `F_OFD_GETLK`, `F_OFD_SETLK` and `F_OFD_SETLKW`; nix has them for some C libraries only.
+const OPEN_FILE: [u64; 3] = [36, 37, 38];
 /// A caller that has not gone to sleep yet, which takes it microseconds, is looked at again at once so
 /// often, and then so often with a pause.
 const AT_ONCE: u32 = 20;
@@ -85,6 +85,8 @@ mod tests {
             (143, 38, Kind::Flock),
             (libc::SYS_fcntl, 7, Kind::Process),
             (221, 14, Kind::Process),
+            (libc::SYS_fcntl, 5, Kind::Process),
+            (libc::SYS_fcntl, 36, Kind::OpenFile),
             (libc::SYS_fcntl, 38, Kind::OpenFile),
             (libc::SYS_fcntl, 0xffff_ffff_0000_0025, Kind::OpenFile),
             (libc::SYS_read, 38, Kind::Any),
