@@ -31,6 +31,8 @@ const SOON: Duration = Duration::from_millis(20);
 const NEAR: Duration = Duration::from_millis(250);
 /// Pause after the server did not answer.
 const AWAY: Duration = Duration::from_secs(1);
+/// Delay before the next attempt to remove a directory that still had entries.
+const EMPTYING: Duration = Duration::from_millis(500);
 /// Longest pause before a path is tried again that changes all the time, and that is refused.
 const CHANGING_MAX: Duration = Duration::from_secs(10);
 const REFUSED_MAX: Duration = Duration::from_secs(300);
@@ -192,7 +194,10 @@ impl Engine {
         let growing = |first: u64, max: Duration| {
             Duration::from_millis(first << tries.saturating_sub(3).min(16)).min(max)
         };
-        if matches!(settled, Ok(Settled::InStep | Settled::Again { .. } | Settled::Copied(_))) {
+        // A directory that waits for its entries must release them, or each waits for the other.
+        if let Ok(Settled::InStep | Settled::Again { .. } | Settled::Copied(_))
+        | Err(Trouble::NotEmpty) = settled
+        {
             self.unblock(&path);
         }
         let (pause, last) = match settled {
@@ -218,12 +223,14 @@ impl Engine {
             }
             Ok(Settled::Again { last }) if tries < 3 => (Duration::ZERO, last),
             Ok(Settled::Again { last }) => (growing(20, CHANGING_MAX), last),
-            Err(Trouble::Blocked) => {
+            Err(Trouble::Blocked) if path.contains(&b'/') => {
                 self.look_at(split(&path).0, now);
                 self.blocked.insert(path);
                 return Ok(());
             }
-            Err(Trouble::Changed) => (growing(20, CHANGING_MAX), false),
+            // A top-level path has no ancestor whose decision would unblock it.
+            Err(Trouble::Changed | Trouble::Blocked) => (growing(20, CHANGING_MAX), false),
+            Err(Trouble::NotEmpty) => (EMPTYING, false),
             Err(Trouble::Wait(pause)) => (pause, false),
             Err(Trouble::Away) => {
                 self.away_since.get_or_insert_with(Instant::now);
@@ -257,6 +264,7 @@ impl Engine {
     /// A path is not under way any more.
     fn done(&mut self, path: &[u8]) {
         self.queue.done(path);
+        self.blocked.remove(path);
         self.judge.forget(path);
         if let Some(from) = self.renaming.remove(path) {
             self.queue.done(&from);

@@ -4,6 +4,7 @@ use super::journal::Record;
 use super::place::rename_new;
 use super::sides::{Local, Sides};
 use super::trouble::Trouble;
+use dfs_core::Code;
 use dfs_core::sync::{Follow, Inodes, Stored, Thing, follow};
 use std::os::unix::fs::MetadataExt;
 
@@ -72,8 +73,13 @@ impl Sides {
         match follow {
             Follow::There => {
                 let renamed = self.client.move_aside(&self.place(from), &self.place(to)).await;
-                if renamed.as_ref().is_err_and(|error| error.code == dfs_core::Code::NotFound) {
-                    self.make_above_there(to).await?;
+                match renamed.as_ref().map_err(|error| error.code) {
+                    Err(Code::NotFound) => self.make_above_there(to).await?,
+                    // Retrying would keep the ancestor waiting, since it is replaced last.
+                    Err(Code::NotDirectory) if self.is_blocked_there(to).await? => {
+                        return Err(Trouble::Blocked);
+                    }
+                    _ => {}
                 }
                 renamed?;
             }

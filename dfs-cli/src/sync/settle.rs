@@ -13,12 +13,9 @@ use dfs_core::time::Timestamp;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// What whoever wants to fill or empty a directory needs.
 const FILLABLE: u32 = 0o700;
-/// Until a directory is tried again that others are still emptying.
-pub const EMPTYING: Duration = Duration::from_millis(500);
 
 /// How far a path is.
 #[derive(Debug, PartialEq, Eq)]
@@ -232,7 +229,7 @@ impl Sides {
                     Ok(Settled::InStep)
                 }
                 true if self.is_blocked_there(path).await? => Err(Trouble::Blocked),
-                true => Err(Trouble::Wait(EMPTYING)),
+                true => Err(Trouble::NotEmpty),
                 false => Err(error.into()),
             };
         }
@@ -267,13 +264,13 @@ impl Sides {
     async fn emptied_there(&self, path: &[u8], here: Option<Local>) -> Result<Settled, Trouble> {
         let filter = crate::client::Filter::default();
         let mut pages = self.client.pages(&self.place(path), filter);
-        while let Some(page) = pages.next().await.map_err(|_| Trouble::Wait(EMPTYING))? {
+        while let Some(page) = pages.next().await.map_err(|_| Trouble::NotEmpty)? {
             let is_synced = |name: &[u8]| !self.ignore.has(&crate::path::join(path, name));
             if page.entries.iter().any(|entry| is_synced(&entry.path)) {
                 return match here {
                     Some(here) => self.conflict(path, &here),
                     None if self.is_blocked_here(path)? => Err(Trouble::Blocked),
-                    None => Err(Trouble::Wait(EMPTYING)),
+                    None => Err(Trouble::NotEmpty),
                 };
             }
         }
@@ -293,7 +290,7 @@ impl Sides {
     }
 
     /// The same at the server.
-    async fn is_blocked_there(&self, path: &[u8]) -> Result<bool, Trouble> {
+    pub async fn is_blocked_there(&self, path: &[u8]) -> Result<bool, Trouble> {
         for above in above(path) {
             let found = self.client.look(&self.place(above)).await?;
             if found.as_ref().is_none_or(|found| found.attr.kind != Kind::Directory) {

@@ -15,6 +15,8 @@ pub enum Trouble {
     Wait(Duration),
     /// On the other side something else is in the place of its directory, which is decided first.
     Blocked,
+    /// A directory that is to be removed still has entries, which are decided first.
+    NotEmpty,
     /// The server does not answer.
     Away,
     /// This path cannot be synced.

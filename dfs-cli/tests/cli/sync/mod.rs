@@ -1,5 +1,6 @@
 //! `dfs sync` against a real server.
 
+mod blocked;
 mod local;
 mod renames;
 mod steps;
