@@ -1,5 +1,6 @@
 //! Who leads, by a real ZooKeeper.
 
+#[allow(dead_code, reason = "the end-to-end tests use all of it")]
 mod zookeeper;
 
 use dfs_core::Code;

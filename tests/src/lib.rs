@@ -8,6 +8,7 @@
 pub mod admin;
 pub mod budget;
 pub mod cover;
+pub mod disk;
 pub mod fusectl;
 mod isolated;
 pub mod load;

@@ -19,6 +19,9 @@ const FURTHER_STARTS: usize = 4;
 /// A drain is bounded by the server itself.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 
+/// The session term of servers that are built with [`ServerBuilder::short_session`].
+pub const SHORT_SESSION: Duration = Duration::from_secs(5);
+
 /// How to start a server.
 pub struct ServerBuilder<'w> {
     world: &'w World,
@@ -26,6 +29,7 @@ pub struct ServerBuilder<'w> {
     args: Vec<String>,
     address: SocketAddr,
     net: Option<String>,
+    timers: Option<String>,
 }
 
 impl<'w> ServerBuilder<'w> {
@@ -36,6 +40,7 @@ impl<'w> ServerBuilder<'w> {
             args: Vec::new(),
             address: free_address(),
             net: None,
+            timers: None,
         }
     }
 
@@ -55,6 +60,12 @@ impl<'w> ServerBuilder<'w> {
     pub fn on(mut self, host: &Host) -> Self {
         self.net = Some(host.net());
         self.at(host.address())
+    }
+
+    /// Shortens the session term, and with it the grace period, to [`SHORT_SESSION`].
+    pub fn short_session(mut self) -> Self {
+        self.timers = Some(format!("session={}s", SHORT_SESSION.as_secs()));
+        self
     }
 
     /// A further argument.
@@ -92,6 +103,7 @@ impl<'w> ServerBuilder<'w> {
             metrics: free_address(),
             args: self.args,
             net: self.net,
+            timers: self.timers,
             log: self.world.dir().join(log),
             line,
         };
@@ -115,6 +127,8 @@ struct Spec {
     args: Vec<String>,
     /// The network namespace that it is in, if it has one of its own.
     net: Option<String>,
+    /// The value of `DFS_TEST_TIMERS`.
+    timers: Option<String>,
     log: PathBuf,
     /// What it says when it is started.
     line: &'static str,
@@ -138,6 +152,7 @@ impl Spec {
         let threads = std::env::var("DFS_E2E_THREADS").ok();
         let says = self.args.iter().any(|arg| arg.starts_with("--threads"));
         command.args(threads.filter(|_| !says).map(|threads| format!("--threads={threads}")));
+        command.envs(self.timers.iter().map(|timers| ("DFS_TEST_TIMERS", timers)));
         command.env("DFS_OUT", self.stdout()).env("DFS_LOG", &self.log);
         command.stdin(Stdio::piped()).spawn().expect("cannot start a shell")
     }

@@ -130,6 +130,11 @@ pub fn syncing() -> Duration {
     Duration::from_secs(pick(40, 900))
 }
 
+/// An outage that outlasts all shortened timers; in the full size also the default ones.
+pub fn long_outage() -> Duration {
+    Duration::from_secs(pick(10, 150))
+}
+
 /// Entries of the largest folder.
 pub fn names_of_one_folder() -> usize {
     pick(2_000, 1_000_000)

@@ -22,11 +22,16 @@ pub struct Server {
     server: Child,
 }
 
+/// Skips the test if ZooKeeper is not installed.
+pub fn require() {
+    let installed = Path::new(JARS).join("zookeeper.jar").exists();
+    dfs_fixtures::require(installed, "ZooKeeper (Debian: libzookeeper-java)");
+}
+
 impl Server {
     /// Starts a server, or skips the test if ZooKeeper is not installed.
     pub fn start() -> Server {
-        let installed = Path::new(JARS).join("zookeeper.jar").exists();
-        dfs_fixtures::require(installed, "ZooKeeper (Debian: libzookeeper-java)");
+        require();
         let folder = tempfile::tempdir().expect("a temporary folder");
         let free = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
         let address = free.expect("a port").to_string();
@@ -58,11 +63,27 @@ impl Server {
     /// As the power does; it comes back with what it had.
     pub fn kill_and_restart(&mut self) {
         self.kill();
+        self.restart();
+    }
+
+    /// Starts a killed server with its data and address.
+    pub fn restart(&mut self) {
         self.server = run(&self.address, self.folder.path());
         self.until_it_answers();
     }
 
-    fn kill(&mut self) {
+    /// The directory that holds `data`, the server's state.
+    pub fn directory(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// The process ID.
+    pub fn pid(&self) -> u32 {
+        self.server.id()
+    }
+
+    /// Kills the server.
+    pub fn kill(&mut self) {
         // It may have ended by itself.
         let _ = self.server.kill();
         let _ = self.server.wait();

@@ -6,7 +6,7 @@ use postgres::NoTls;
 use std::ffi::OsString;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -37,6 +37,11 @@ fn programs() -> Option<PathBuf> {
     versions
         .filter_map(|entry| Some(entry.ok()?.path().join("bin")))
         .find(|bin| bin.join("initdb").exists())
+}
+
+/// Skips the test if PostgreSQL is not installed.
+pub fn require() {
+    dfs_fixtures::require(programs().is_some(), "PostgreSQL (Debian: postgresql-15)");
 }
 
 /// PostgreSQL refuses to run as root.
@@ -75,7 +80,7 @@ impl Server {
 
     /// The same on a host of its own.
     pub fn start_on(host: Option<Host>) -> Server {
-        dfs_fixtures::require(programs().is_some(), "PostgreSQL (Debian: postgresql-15)");
+        require();
         let (folder, user) = (folder(), format!("--username={USER}"));
         let data = folder.path().join("data");
         let mut make = as_user("initdb", None);
@@ -89,19 +94,34 @@ impl Server {
     }
 
     fn serve(folder: tempfile::TempDir, host: Option<Host>) -> Server {
-        let listen = host.as_ref().map_or("", |host| &host.ip);
-        let server = as_user("postgres", host.as_ref())
-            .arg("-D")
-            .arg(folder.path().join("data"))
-            .args(["-c", &format!("listen_addresses={listen}"), "-c", "fsync=off", "-k"])
-            .arg(folder.path())
-            .spawn();
-        let server = server.unwrap();
+        let server = spawn(folder.path(), host.as_ref());
         let server = Server { folder, host, server, databases: AtomicU32::new(0) };
-        until("PostgreSQL starts", || {
-            postgres::Client::connect(&server.local("postgres"), NoTls).is_ok()
-        });
+        server.until_it_answers();
         server
+    }
+
+    fn until_it_answers(&self) {
+        until("PostgreSQL starts", || {
+            postgres::Client::connect(&self.local("postgres"), NoTls).is_ok()
+        });
+    }
+
+    /// Ends the server and its backends without a checkpoint, so a restart runs crash recovery.
+    pub fn kill(&mut self) {
+        let pid = nix::unistd::Pid::from_raw(self.pid() as i32);
+        nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGQUIT).unwrap();
+        self.server.wait().unwrap();
+    }
+
+    /// Starts a killed server with its data and address.
+    pub fn restart(&mut self) {
+        self.server = spawn(self.folder.path(), self.host.as_ref());
+        self.until_it_answers();
+    }
+
+    /// The process ID of the postmaster.
+    pub fn pid(&self) -> u32 {
+        self.server.id()
     }
 
     /// Another one that follows this one: from now on nothing is committed here that it does not have.
@@ -156,6 +176,17 @@ impl Drop for Server {
         let _ = self.server.kill();
         let _ = self.server.wait();
     }
+}
+
+fn spawn(folder: &Path, host: Option<&Host>) -> Child {
+    let listen = host.map_or("", |host| &host.ip);
+    as_user("postgres", host)
+        .arg("-D")
+        .arg(folder.join("data"))
+        .args(["-c", &format!("listen_addresses={listen}"), "-c", "fsync=off", "-k"])
+        .arg(folder)
+        .spawn()
+        .unwrap()
 }
 
 fn until(what: &str, mut is_so: impl FnMut() -> bool) {
