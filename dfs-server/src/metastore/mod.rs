@@ -5,6 +5,7 @@
 //! Nothing here knows the rules of a file system; those are in `nameserver/op`.
 
 mod batch;
+pub mod checksum;
 pub(crate) mod codec;
 mod logged;
 mod memory;
