@@ -24,6 +24,8 @@ pub(super) struct Held {
     pub(super) state: State,
     /// Commits under it that the server carries out just now.
     pub(super) commits: u32,
+    /// The holder released it while a commit was in flight; it ends with the last such commit.
+    pub(super) released: bool,
 }
 
 /// One inode. Invariants after each step: no two grants conflict; a `HELD` grant conflicts with no
@@ -91,10 +93,19 @@ impl Manager {
         if self.current(session, id, fence).is_none() {
             return false;
         }
-        // K8
-        self.drop_grant(id, step);
-        self.settle(step);
+        self.grants.get_mut(&id).expect("just looked up").released = true;
+        self.end_if_released(id, step);
         true
+    }
+
+    /// K8: a released grant ends when no commit under it is in flight. Otherwise the next holder
+    /// would start from a version that the commit is about to replace.
+    pub(super) fn end_if_released(&mut self, id: GrantId, step: &mut Step) {
+        let held = &self.grants[&id];
+        if held.released && held.commits == 0 && held.state != State::Revoking {
+            self.drop_grant(id, step);
+            self.settle(step);
+        }
     }
 
     /// The grant of that number, if its session may still use it (K9, K16).
@@ -126,7 +137,7 @@ impl Manager {
             true => grant,
             false => Grant { min_until: step.now + min_hold, ..grant },
         };
-        self.grants.insert(id, Held { grant, state: State::Held, commits: 0 });
+        self.grants.insert(id, Held { grant, state: State::Held, commits: 0, released: false });
         step.out.push(Effect::Reclaimed { grant });
         self.settle(step);
         true
@@ -227,7 +238,8 @@ impl Manager {
             return Decision::Wait;
         }
         let own = self.grants.values().find(|held| {
-            let usable = held.state == State::Held && held.grant.session == session;
+            let usable =
+                held.state == State::Held && !held.released && held.grant.session == session;
             usable && held.grant.allows(mode, required)
         });
         if let Some(own) = own {
@@ -275,7 +287,8 @@ impl Manager {
         if !grant.passing {
             self.replace_reads(grant, step);
         }
-        self.grants.insert(grant.id, Held { grant, state: State::Held, commits: 0 });
+        self.grants
+            .insert(grant.id, Held { grant, state: State::Held, commits: 0, released: false });
         step.out.push(Effect::Granted { req: request.req, grant, fresh: true });
     }
 

@@ -91,8 +91,8 @@ impl GrantTable {
             }
             Event::Commits { session, id, begins } => {
                 if let Some(ino) = self.index.ino_of(id) {
-                    self.on(ino, now, seq, &mut out, |manager, _| {
-                        manager.commits(session, id, begins, now)
+                    self.on(ino, now, seq, &mut out, |manager, step| {
+                        manager.commits(session, id, begins, step)
                     });
                 }
             }

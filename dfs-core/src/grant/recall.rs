@@ -55,7 +55,13 @@ impl Manager {
 
     /// K7: the server begins or ends to carry out a commit. It may wait for others meanwhile, which is not
     /// the holder's fault.
-    pub(super) fn commits(&mut self, session: SessionId, id: GrantId, begins: bool, now: BootTime) {
+    pub(super) fn commits(
+        &mut self,
+        session: SessionId,
+        id: GrantId,
+        begins: bool,
+        step: &mut Step,
+    ) {
         let Some(held) = self.grants.get_mut(&id).filter(|held| held.grant.session == session)
         else {
             return;
@@ -66,8 +72,9 @@ impl Manager {
         }
         held.commits = held.commits.saturating_sub(1);
         if let State::Recalling { soft, hard, .. } = &mut held.state {
-            *soft = (now + RECALL_PROGRESS).max(*soft).min(*hard);
+            *soft = (step.now + RECALL_PROGRESS).max(*soft).min(*hard);
         }
+        self.end_if_released(id, step);
     }
 
     /// Does what time has brought.

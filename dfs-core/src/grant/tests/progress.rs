@@ -58,3 +58,27 @@ fn k7_commit_that_waits_for_others_is_no_lack_of_progress() {
     assert_eq!(b.table.next_deadline(), Some(b.now + limits::RECALL_PROGRESS));
     assert_eq!(b.wait(10_000), [journal_lost(grant)]);
 }
+
+/// A client releases a lease that it does not know, which the server took for its `truncate`.
+#[test]
+fn regression_k8_release_takes_effect_after_the_commit_in_flight() {
+    let (mut b, grant, _) = recalled();
+    let commits = |b: &mut Bench, begins| {
+        b.step(Event::Commits { session: SessionId(A), id: grant.id, begins })
+    };
+    commits(&mut b, true);
+    assert_eq!(b.release(grant), [], "the next holder would read the old version");
+    assert!(b.may_commit(grant));
+    let effects = commits(&mut b, false);
+    assert_eq!(effects[0], dropped(grant));
+    assert_eq!(granted(&effects).map(|next| next.session), Some(SessionId(B)));
+}
+
+#[test]
+fn k8_released_grant_is_not_given_to_its_session_again() {
+    let mut b = Bench::new();
+    let grant = b.write(1, A);
+    b.step(Event::Commits { session: SessionId(A), id: grant.id, begins: true });
+    b.release(grant);
+    assert_ne!(b.write(2, A).id, grant.id);
+}
