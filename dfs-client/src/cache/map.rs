@@ -36,7 +36,7 @@ pub struct FileMap {
     pub sums: Sums,
     /// Checksums of unsaved bytes, as far as they were not cut since: theirs once they are clean.
     pub fresh: Sums,
-    /// Number of bytes in `dirty`.
+    /// Number of bytes in `dirty` that are not holes.
     pub dirty_bytes: u64,
 }
 
@@ -85,9 +85,10 @@ impl FileMap {
         }
         self.unsum(range);
         self.fresh.remove(range);
+        self.dirty_bytes += range.len() - self.dirty_data(range);
         self.holes.remove(range);
         self.present.insert(range);
-        self.add_dirty(range);
+        self.dirty.insert(range);
     }
 
     /// As [`wrote`](FileMap::wrote), with the checksums of the bytes and of what they leave over.
@@ -106,6 +107,7 @@ impl FileMap {
     pub fn zeroed(&mut self, range: Range) {
         self.wrote(range);
         self.holes.insert(range);
+        self.dirty_bytes -= range.len();
     }
 
     /// The size was set. Pieces it cuts must have been verified: their rest becomes loose.
@@ -114,10 +116,10 @@ impl FileMap {
             let gone = Range::new(size, u64::MAX);
             self.unsum(gone);
             self.fresh.remove(gone);
+            self.dirty_bytes -= self.dirty_data(gone);
             for set in [&mut self.present, &mut self.dirty, &mut self.holes, &mut self.loose] {
                 set.remove(gone);
             }
-            self.dirty_bytes = self.dirty.bytes();
             self.min_size = self.min_size.min(size);
         } else {
             self.holes.insert(Range::new(self.size, size));
@@ -194,7 +196,7 @@ impl FileMap {
                 }
             }
         }
-        self.dirty_bytes = self.dirty.bytes();
+        self.dirty_bytes = self.dirty_data(Range::ALL);
         self.base_ver = ver;
         self.base_size = base_size;
         self.min_size = min_size;
@@ -236,9 +238,10 @@ impl FileMap {
         self.dirty.iter().flat_map(|r| self.holes.within(r)).collect()
     }
 
-    fn add_dirty(&mut self, range: Range) {
-        self.dirty_bytes += self.dirty.gaps(range).into_iter().map(Range::len).sum::<u64>();
-        self.dirty.insert(range);
+    /// Number of unsaved bytes in `range` that are not holes.
+    fn dirty_data(&self, range: Range) -> u64 {
+        let holes = |part| self.holes.within(part).map(Range::len).sum::<u64>();
+        self.dirty.within(range).map(|part| part.len() - holes(part)).sum()
     }
 
     /// Takes the pieces under `range` away; what they cover outside of it becomes loose.
@@ -281,7 +284,7 @@ impl FileMap {
             all.insert(part);
         }
         assert_eq!(all, self.present, "{self:?}");
-        assert_eq!(self.dirty.bytes(), self.dirty_bytes);
+        assert_eq!(self.dirty_data(Range::ALL), self.dirty_bytes);
         assert!(self.present.covers(Range::new(self.min_size, self.size)), "{self:?}");
         assert!(!self.present.overlaps(Range::new(self.size, u64::MAX)), "{self:?}");
         assert!(self.min_size <= self.base_size && self.min_size <= self.size, "{self:?}");

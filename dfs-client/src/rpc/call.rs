@@ -10,6 +10,7 @@ use crate::session::ops::Op;
 use crate::transport::direct;
 use crate::transport::{Call, Sent, Verb};
 use dfs_core::access::Credentials;
+use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::{convert, status, v1};
@@ -31,6 +32,8 @@ const PATIENT: Duration = Duration::from_secs(2);
 const SOON: Duration = Duration::from_millis(100);
 /// Added to the server's own bound of a wait before the client stops believing in an answer.
 const SLACK: Duration = Duration::from_secs(10);
+/// Most bytes that the stream of calls adds to a request.
+const ENVELOPE: usize = 64;
 
 /// How a call is made beside others.
 #[derive(Clone, Debug, Default)]
@@ -88,6 +91,7 @@ impl Rpc {
                 op = Some(interrupt::wait(self.session.ops.begin()).await?);
             }
             request.set_caller(self.caller(identity, op.as_ref(), who));
+            check_size(&request)?;
             self.metrics.sent(Q::VERB);
             let begun = Instant::now();
             let ahead = match sent.take() {
@@ -227,6 +231,18 @@ impl Rpc {
             sleep(left.max(SOON)).await;
         }
     }
+}
+
+/// Refuses a request that exceeds the message limit. The transport reports that like a lost
+/// connection, so the request would be retried forever.
+fn check_size<Q: Call>(request: &Q) -> Result<()> {
+    let len = request.encoded_len();
+    if len + ENVELOPE <= MESSAGE_MAX {
+        return Ok(());
+    }
+    let text =
+        format!("{}: the request has {len} bytes, the limit is {MESSAGE_MAX}", Q::VERB.name());
+    Err(FsError::new(Code::Invalid, text))
 }
 
 /// Turns a request that waits at the server into one that does not. False: it never waits.

@@ -10,7 +10,7 @@ use std::future::Future;
 use tonic::Status;
 
 /// A unary request, its reply, and how it is sent.
-pub trait Call: Request + Sync {
+pub trait Call: Request + prost::Message + Sync {
     /// What comes back.
     type Reply: Reply;
     /// Which call it is.

@@ -11,7 +11,7 @@ use super::remote::{Wanted, system};
 use crate::cache::Snapshot;
 use crate::client::Client;
 use crate::client::change;
-use crate::content::commit::plan::{Piece, plan};
+use crate::content::commit::plan::{Piece, data_of, plan, restrict};
 use crate::content::file::batch::Taken;
 use crate::content::file::view::View;
 use crate::content::file::{File, State};
@@ -24,8 +24,7 @@ use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::extent::{Extent, Source};
 use dfs_core::inode_state::{Event, Held};
-use dfs_core::limits::{INLINE_MAX, STRIPE_UNIT};
-use dfs_core::range::RangeSet;
+use dfs_core::limits::{INLINE_MAX, MESSAGE_MAX, STRIPE_UNIT};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
@@ -62,6 +61,8 @@ pub(crate) struct Job {
     uploaded: Vec<Extent>,
     /// Changes that travel in the message, with their bytes.
     inline: Vec<Extent>,
+    /// Offset of the first change that did not fit into this commit.
+    rest: Option<u64>,
 }
 
 impl Content {
@@ -136,20 +137,24 @@ impl Content {
         }
     }
 
-    /// Commits once, or again after the lease was lost and got back. Whether there was something to
-    /// commit: an earlier commit may have taken it.
+    /// Commits what is unsaved: in several parts if it does not fit into one message, and again
+    /// after the lease was lost and recovered. Returns whether there was something to commit: an
+    /// earlier commit may have taken it.
     async fn commit_until_clean(&self, file: &Arc<File>, aim: &Aim) -> Result<bool> {
         let losses = file.lock().losses;
+        let mut from = 0;
         loop {
             // Unsaved bytes without lease: their rescue is under way.
             file.wait_until(|s| s.machine.committable().is_some() || !s.machine.is_dirty()).await;
             let ahead = self.end_uploads(file).await;
-            let Some(job) = self.prepare(file, ahead).await? else {
+            let Some(job) = self.prepare(file, ahead, from).await? else {
                 return match file.lock().losses == losses {
                     true => Ok(false),
                     false => Err(FsError::new(Code::Io, "unsaved bytes are in the recovery area")),
                 };
             };
+            // Only the last part releases the lease, or needs to be durable.
+            let aim = if job.rest.is_some() { &Aim::Show } else { aim };
             file.lock().leaving = matches!(aim, Aim::Return);
             let sent = self.send(file, &job, aim).await;
             if let Ok((attr, extents)) = &sent {
@@ -157,7 +162,10 @@ impl Content {
             }
             file.lock().leaving = false;
             match sent {
-                Ok(_) => return Ok(true),
+                Ok(_) => match job.rest {
+                    Some(rest) => from = rest,
+                    None => return Ok(true),
+                },
                 Err(e) if e.code == Code::Fenced => {
                     self.step(file, Event::Revoked(job.held.fence));
                 }
@@ -172,8 +180,13 @@ impl Content {
         }
     }
 
-    /// Takes the snapshot that the commit is about; none if nothing is unsaved.
-    async fn prepare(&self, file: &Arc<File>, ahead: Option<Taken>) -> Result<Option<Job>> {
+    /// Takes the snapshot of a commit, from offset `from` on; none if nothing is unsaved.
+    async fn prepare(
+        &self,
+        file: &Arc<File>,
+        ahead: Option<Taken>,
+        from: u64,
+    ) -> Result<Option<Job>> {
         let unit = self.stripe_unit();
         let _gate = file.gate.write().await;
         let mut state = file.lock();
@@ -190,7 +203,7 @@ impl Content {
         let content = view.working.has_work();
         let snapshot = view.working.dirty_snapshot();
         state.taken_up(unit);
-        let snapshot = match snapshot {
+        let mut snapshot = match snapshot {
             Ok(snapshot) => snapshot,
             Err(error) => {
                 state.give_up(ahead);
@@ -199,25 +212,15 @@ impl Content {
         };
         drop(state);
         let uploaded = ahead.as_ref().map_or_else(Vec::new, |ahead| ahead.unchanged(&snapshot));
-        let inline_max = or(self.client.session.limits().inline_max_bytes.into(), INLINE_MAX);
-        let mut data: RangeSet = snapshot.ranges.iter().copied().collect();
-        snapshot.holes.iter().for_each(|hole| data.remove(*hole));
+        let limits = self.client.session.limits();
+        let inline_max = or(limits.inline_max_bytes.into(), INLINE_MAX);
+        let message_max = or(limits.message_max_bytes.into(), MESSAGE_MAX as u64);
+        let rest = restrict(&mut snapshot, from, unit, message_max);
+        let mut data = data_of(&snapshot);
         uploaded.iter().for_each(|extent| data.remove(extent.range));
         let data: Vec<_> = data.iter().collect();
         let pieces = plan(&data, &snapshot.holes, unit, inline_max);
-        let mut inline = Vec::new();
-        for piece in &pieces {
-            match piece {
-                Piece::Hole(range) => inline.push(Extent { range: *range, source: Source::Hole }),
-                Piece::Inline(ranges) => {
-                    for range in ranges {
-                        let bytes = view.working.read_dirty(&[*range])?;
-                        inline.push(Extent { range: *range, source: Source::Inline(bytes.into()) });
-                    }
-                }
-                Piece::Object(_) => {}
-            }
-        }
+        let inline = read_inline(&view, &pieces)?;
         let job = Job {
             held,
             view,
@@ -229,6 +232,7 @@ impl Content {
             ahead,
             uploaded,
             inline,
+            rest,
         };
         Ok(Some(job))
     }
@@ -386,7 +390,10 @@ impl Content {
         if job.content {
             state.pages = state.pages.move_to(ver);
         }
-        state.unstage(job);
+        if job.rest.is_none() {
+            // Every part carries the attributes, or a later part would overwrite the mtime.
+            state.unstage(job);
+        }
         let clean =
             !state.view.working.has_work() && state.staged.is_empty() && state.written_at.is_none();
         self.step_locked(file, &mut state, Event::Committed { clean });
@@ -425,6 +432,24 @@ impl Content {
     pub(crate) fn stripe_unit(&self) -> u64 {
         or(self.client.session.limits().stripe_unit_bytes, STRIPE_UNIT)
     }
+}
+
+/// The extents of the pieces that travel in the message.
+fn read_inline(view: &View, pieces: &[Piece]) -> Result<Vec<Extent>> {
+    let mut inline = Vec::new();
+    for piece in pieces {
+        match piece {
+            Piece::Hole(range) => inline.push(Extent { range: *range, source: Source::Hole }),
+            Piece::Inline(ranges) => {
+                for range in ranges {
+                    let bytes = view.working.read_dirty(&[*range])?;
+                    inline.push(Extent { range: *range, source: Source::Inline(bytes.into()) });
+                }
+            }
+            Piece::Object(_) => {}
+        }
+    }
+    Ok(inline)
 }
 
 fn lacks_room(error: &FsError) -> bool {

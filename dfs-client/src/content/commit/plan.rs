@@ -1,11 +1,15 @@
 //! How the unsaved bytes of a file travel in a commit (PROTOCOL 4.2): inside the message, or as
 //! objects of at most one stripe each.
 
+use crate::cache::Snapshot;
 use dfs_core::limits::{COMMIT_INLINE_MAX, COMPACT_EXTENTS, COMPACT_INLINE};
-use dfs_core::range::Range;
+use dfs_core::range::{Range, RangeSet};
 
 /// What an extent costs in a message beside its bytes.
 const OVERHEAD: u64 = 64;
+/// A commit has one extent for this many bytes of the message limit. That leaves room for inline
+/// data and for the extents of early uploads.
+const MESSAGE_BYTES_PER_EXTENT: u64 = 4 * OVERHEAD;
 
 /// The bytes of one stripe that changed, as they will be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,7 +18,7 @@ pub(crate) enum Piece {
     Inline(Vec<Range>),
     /// All ranges, one behind the other, are one object.
     Object(Vec<Range>),
-    /// Zeros.
+    /// Zeros, across any number of stripes.
     Hole(Range),
 }
 
@@ -50,8 +54,42 @@ pub(crate) fn plan(data: &[Range], holes: &[Range], unit: u64, inline_max: u64) 
             pieces.push(Piece::Object(stripe));
         }
     }
-    pieces.extend(holes.iter().flat_map(|r| r.cut(unit)).map(Piece::Hole));
+    pieces.extend(holes.iter().copied().map(Piece::Hole));
     pieces
+}
+
+/// Restricts a snapshot to the changes from offset `from` on that fit into a message of
+/// `message_max` bytes. Returns the offset of the first change that needs a further commit.
+pub(crate) fn restrict(
+    snapshot: &mut Snapshot,
+    from: u64,
+    unit: u64,
+    message_max: u64,
+) -> Option<u64> {
+    let extents_max = (message_max / MESSAGE_BYTES_PER_EXTENT).max(1) as usize;
+    keep(snapshot, Range::new(from, u64::MAX));
+    let data = data_of(snapshot);
+    let pieces = data.iter().flat_map(|range| range.cut(unit)).take(extents_max + 1);
+    let holes = snapshot.holes.iter().copied().take(extents_max + 1);
+    let mut starts: Vec<u64> = pieces.chain(holes).map(|range| range.start).collect();
+    starts.sort_unstable();
+    let rest = *starts.get(extents_max)?;
+    keep(snapshot, Range::new(from, rest));
+    Some(rest)
+}
+
+/// The changed bytes of a snapshot that are not holes.
+pub(crate) fn data_of(snapshot: &Snapshot) -> RangeSet {
+    let mut data: RangeSet = snapshot.ranges.iter().copied().collect();
+    snapshot.holes.iter().for_each(|hole| data.remove(*hole));
+    data
+}
+
+fn keep(snapshot: &mut Snapshot, window: Range) {
+    for ranges in [&mut snapshot.ranges, &mut snapshot.holes] {
+        ranges.iter_mut().for_each(|range| *range = range.intersect(window));
+        ranges.retain(|range| !range.is_empty());
+    }
 }
 
 fn by_stripe(data: &[Range], unit: u64) -> Vec<Vec<Range>> {
@@ -68,7 +106,6 @@ fn by_stripe(data: &[Range], unit: u64) -> Vec<Vec<Range>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::range::RangeSet;
     use proptest::prelude::*;
 
     fn ranges(list: &[(u64, u64)]) -> Vec<Range> {

@@ -9,9 +9,10 @@ use crate::content::remote::{Wanted, system};
 use crate::interrupt;
 use bytes::Bytes;
 use dfs_core::extent::{Extent, ObjectName, Source};
-use dfs_core::limits::REPLY_DATA_MAX;
+use dfs_core::limits::{CHECKSUM_BLOCK, REPLY_DATA_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -24,6 +25,8 @@ const AT_ONCE: usize = 4;
 pub(crate) const ROUNDS: usize = 16;
 /// Pages of extents of one manifest that are asked for before the server is taken for confused.
 const PAGES_MAX: usize = 100_000;
+/// Times a fetch asks for new extents because an object is gone: compaction replaces objects.
+const REFETCHES: usize = 3;
 
 impl Content {
     /// Makes `range` of `view` local. It may be outdated when this returns, or evicted: who reads
@@ -34,7 +37,7 @@ impl Content {
         view: &Arc<View>,
         range: Range,
     ) -> Result<()> {
-        let mut fresh = false;
+        let mut refetches = 0;
         let passed = file.lock().is_passed();
         // What the kernel reads by itself is filled as a whole, in order.
         let range = if passed { Range::ALL } else { range };
@@ -51,8 +54,11 @@ impl Content {
             match fetched {
                 Ok(()) => {}
                 // The objects may have been replaced or collected: the newest extents know.
-                Err(e) if !fresh && matches!(e.code, Code::NotFound | Code::BadChecksum) => {
-                    fresh = true;
+                Err(e)
+                    if refetches < REFETCHES
+                        && matches!(e.code, Code::NotFound | Code::BadChecksum) =>
+                {
+                    refetches += 1;
                     self.refetch_extents(file, view).await?;
                 }
                 Err(e) if matches!(e.code, Code::NotFound | Code::BadChecksum) => {
@@ -116,20 +122,23 @@ impl Content {
         for (ver, extent) in pieces {
             parts.extend(fill_given(view, ver, extent)?);
         }
-        if let [part] = parts.as_slice() {
-            return self.fetch_part(view, *part).await;
+        let requests = coalesce(parts);
+        if let [parts] = requests.as_slice() {
+            return self.fetch_parts(view, parts).await;
         }
         // Who waits for a part that is here goes on.
         let done = |claim: &Claim, ended| {
-            joined(ended).map(|range| range.into_iter().for_each(|range| claim.filled(range)))
+            let parts: Vec<Part> = joined(ended)?.unwrap_or_default();
+            parts.iter().for_each(|part| claim.filled(part.range));
+            Ok::<(), FsError>(())
         };
-        let mut running: JoinSet<Result<Range>> = JoinSet::new();
-        for part in parts {
+        let mut running: JoinSet<Result<Vec<Part>>> = JoinSet::new();
+        for parts in requests {
             if running.len() >= AT_ONCE {
                 done(claim, running.join_next().await)?;
             }
             let (content, view) = (self.arc(), Arc::clone(view));
-            let task = async move { content.fetch_part(&view, part).await.map(|()| part.range) };
+            let task = async move { content.fetch_parts(&view, &parts).await.map(|()| parts) };
             running.spawn_on(task, &self.client.runtime);
         }
         while let Some(ended) = running.join_next().await {
@@ -138,9 +147,23 @@ impl Content {
         Ok(())
     }
 
-    async fn fetch_part(&self, view: &View, part: Part) -> Result<()> {
-        let pieces = self.read_part(part).await?;
-        view.working.fill_pieces(part.ver, part.range.start, &slices(&pieces))?;
+    /// Fetches one group of [`coalesce`] with one request.
+    async fn fetch_parts(&self, view: &View, parts: &[Part]) -> Result<()> {
+        let (first, last) = (parts[0], parts[parts.len() - 1]);
+        let range = Range::of_len(first.range.start, last.end() - first.off);
+        let pieces = self.read_part(Part { range, ..first }).await?;
+        if let [part] = parts {
+            return view
+                .working
+                .fill_pieces(part.ver, part.range.start, &slices(&pieces))
+                .map(drop);
+        }
+        let bytes = pieces.concat();
+        for part in parts {
+            let place = (part.off - first.off) as usize..(part.end() - first.off) as usize;
+            let short = || FsError::new(Code::Io, format!("short read of {:?}", part.name));
+            view.working.fill(part.ver, part.range.start, bytes.get(place).ok_or_else(short)?)?;
+        }
         Ok(())
     }
 
@@ -258,6 +281,34 @@ struct Part {
     range: Range,
     name: ObjectName,
     off: u64,
+}
+
+impl Part {
+    /// The offset in the object behind its last byte.
+    fn end(&self) -> u64 {
+        self.off + self.range.len()
+    }
+}
+
+/// Groups parts that lie close together in one object, so that a stripe which scattered writes have
+/// fragmented takes few requests. A gap never contains a whole checksum block.
+fn coalesce(parts: Vec<Part>) -> Vec<Vec<Part>> {
+    let mut groups: Vec<Vec<Part>> = Vec::new();
+    let mut newest: BTreeMap<ObjectName, usize> = BTreeMap::new();
+    for part in parts {
+        let fits = |group: &[Part]| {
+            let gap = part.off.checked_sub(group[group.len() - 1].end());
+            gap.is_some_and(|gap| gap < CHECKSUM_BLOCK) && part.end() - group[0].off <= PIECE
+        };
+        match newest.get(&part.name).filter(|at| fits(&groups[**at])) {
+            Some(at) => groups[*at].push(part),
+            None => {
+                newest.insert(part.name, groups.len());
+                groups.push(vec![part]);
+            }
+        }
+    }
+    groups
 }
 
 /// Fills what came with an extent, or answers what is to be fetched for it.

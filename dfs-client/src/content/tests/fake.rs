@@ -52,6 +52,8 @@ pub(super) struct Store {
     pub(super) slow_commits: bool,
     /// The stripe unit it tells, in bytes; 0: it tells none.
     pub(super) unit: u64,
+    /// The announced message limit; 0: none is announced.
+    pub(super) message_max: u32,
     /// It says that it runs `--durability relaxed`.
     pub(super) relaxed: bool,
     /// It says that it has much room.
@@ -394,6 +396,7 @@ impl Session for Fake {
     type ControlStream = Pieces<FromServer>;
 
     async fn establish(&self, _: Request<EstablishReq>) -> Answer<EstablishRep> {
+        let message_max_bytes = self.lock().message_max;
         Ok(Response::new(EstablishRep {
             sid: 1,
             epoch: 1,
@@ -405,6 +408,7 @@ impl Session for Fake {
             limits: Some(Limits {
                 stripe_unit_bytes: self.lock().unit,
                 inline_max_bytes: 16 * 1024,
+                message_max_bytes,
                 ..Default::default()
             }),
             ..Default::default()

@@ -11,6 +11,7 @@ mod recalls;
 mod reclaim;
 mod returning;
 mod rig;
+mod sparse;
 mod sync;
 
 use crate::cache::{Cache, Owner};
