@@ -87,9 +87,9 @@ pub const COMMIT_INLINE_MAX: u64 = 1024 * 1024;
 pub const TXN_INLINE_MAX: u64 = 4 * 1024 * 1024;
 /// Conditions and changes of one transaction.
 pub const TXN_PARTS: usize = 200_000;
-/// A stripe with more extents than this is compacted.
+/// A stripe is defragmented only if that saves more extents than this.
 pub const COMPACT_EXTENTS: usize = 16;
-/// A stripe with more inline bytes than this is compacted.
+/// A stripe with more inline bytes than this has them moved into an object.
 pub const COMPACT_INLINE: u64 = 64 * 1024;
 /// An object must be unreferenced in two sweeps this far apart before it is removed.
 pub const COLLECT_GAP: Duration = Duration::from_secs(120);

@@ -4,16 +4,14 @@
 //! hole. Maps are values: every function here returns a new one, nothing stored is changed.
 
 mod alike;
+pub mod compaction;
 mod map;
 mod patch;
 mod read;
 #[cfg(test)]
 mod tests;
 
-pub use map::{
-    blocks, cut, merge, needs_compaction, overlay, part_to_compact, replace, share,
-    split_at_stripes,
-};
+pub use map::{blocks, cut, merge, overlay, share, split_at_stripes};
 pub use patch::Patch;
 pub use read::{plan, seek_data, seek_hole};
 

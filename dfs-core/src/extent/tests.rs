@@ -1,7 +1,7 @@
 //! Extent maps against an array of bytes.
 
+use super::compaction::replace;
 use super::*;
-use crate::limits::{COMPACT_EXTENTS, COMPACT_INLINE};
 use proptest::prelude::*;
 use std::slice::from_ref;
 
@@ -89,27 +89,29 @@ proptest! {
     #[test]
     fn extent_compaction_changes_no_byte(before in prop::collection::vec(change(), 1..16),
                                          after in prop::collection::vec(change(), 0..8),
-                                         part in (0..16usize, 1..16usize)) {
+                                         selected in any::<u64>()) {
         let old = laid(Vec::new(), &before);
-        let first = part.0.min(old.len());
-        let read = &old[first..(first + part.1).min(old.len())];
-        let now = laid(old.clone(), &after);
+        let pieces = plan(&old, Range::new(0, SPACE)).into_iter().enumerate();
+        let read: Vec<_> = pieces.filter(|(n, _)| selected >> n & 1 == 1).map(|p| p.1).collect();
+        let now = laid(old, &after);
         let object = name(77);
-        let new = replace(&now, read, object);
+        let new = replace(&now, &read, object);
         assert_well_formed(&new);
-        let start = read.first().map_or(0, |extent| extent.range.start);
-        let (old, now, new) = (flat(&old), flat(&now), flat(&new));
-        let copied = replace(read, read, object);
-        prop_assert_eq!(copied.len(), usize::from(!read.is_empty()));
-        let copied = flat(&copied);
-        for at in 0..SPACE as usize {
-            let in_object = copied[at].map(|_| object_byte(object, at as u64 - start));
-            // The object has the old byte there, a hole as zero.
-            let fits = new[at] == now[at] || (new[at] == in_object && old[at] == now[at]);
-            prop_assert!(fits, "byte {}: {:?} became {:?}", at, now[at], new[at]);
-        }
-        if after.is_empty() {
-            prop_assert!((0..SPACE as usize).all(|at| copied[at].is_none() || new[at] == copied[at]));
+        // The object has a hole as zeros.
+        let content: Vec<u8> = read.iter().flat_map(bytes_of).map(|b| b.unwrap_or(0)).collect();
+        let is_read = |at: u64| read.iter().any(|extent| extent.range.covers(Range::of_len(at, 1)));
+        for (at, want) in (0..SPACE).zip(flat(&now)) {
+            let byte = plan(&new, Range::of_len(at, 1)).remove(0);
+            match byte.source {
+                Source::Object(name, offset) if name == object => {
+                    prop_assert!(is_read(at));
+                    prop_assert_eq!(content[offset as usize], want.unwrap_or(0));
+                }
+                _ => {
+                    prop_assert!(!after.is_empty() || !is_read(at));
+                    prop_assert_eq!(bytes_of(&byte)[0], want);
+                }
+            }
         }
     }
 
@@ -193,19 +195,4 @@ fn seeking_behind_the_end_finds_nothing() {
     assert_eq!(seek_hole(&map, 30, 10), Some(20));
     assert_eq!(seek_hole(&map, 20, 10), Some(20), "the end is a hole");
     assert_eq!(seek_hole(&map, 20, 20), None);
-}
-
-#[test]
-fn compaction_starts_beyond_its_bounds() {
-    let at =
-        |i: u64| Extent { range: Range::of_len(i * 2, 1), source: Source::Inline(vec![0].into()) };
-    let extents: Vec<_> = (0..=COMPACT_EXTENTS as u64).map(at).collect();
-    assert!(needs_compaction(&extents) && !needs_compaction(&extents[1..]));
-    let inline = |len: u64| {
-        let source = Source::Inline(vec![0; len as usize].into());
-        [Extent { range: Range::of_len(0, len), source }]
-    };
-    assert!(
-        !needs_compaction(&inline(COMPACT_INLINE)) && needs_compaction(&inline(COMPACT_INLINE + 1))
-    );
 }

@@ -1,9 +1,9 @@
 //! What is wrong with a stored tree: the decisions of a check, without reading anything.
 //!
-//! [`Tree`] is shown every row as of one moment, inodes first. It keeps some 70 bytes for each inode.
+//! [`Tree`] is shown every row as of one moment, inodes first. It keeps some 80 bytes for each inode.
 
 use crate::attr::{Attr, Kind};
-use crate::extent::{Extent, ObjectName, Source};
+use crate::extent::{self, Extent, ObjectName, Source};
 use crate::id::Ino;
 use crate::name::Name;
 use crate::range::Range;
@@ -193,6 +193,8 @@ struct Node {
     kind: Kind,
     links: u32,
     size: u64,
+    /// Blocks that the inode counts and no stripe has accounted for yet.
+    unseen_blocks: u64,
     unit: u64,
     parent: Ino,
     /// Names that stand for it, and the directory of the last one.
@@ -244,6 +246,7 @@ impl Tree {
             kind: attr.kind,
             links: attr.nlink,
             size: attr.size,
+            unseen_blocks: attr.blocks,
             unit,
             parent: attr.parent,
             names: 0,
@@ -288,7 +291,11 @@ impl Tree {
     pub fn stripe(&mut self, ino: Ino, index: u64, extents: &[Extent]) {
         let (Some(first), Some(last)) = (extents.first(), extents.last()) else { return };
         let all = Range::new(first.range.start, last.range.end.max(first.range.end));
-        let file = self.find(ino).map(|at| &self.nodes[at]).filter(|node| node.kind == Kind::File);
+        let at = self.find(ino);
+        if let Some(unseen) = at.map(|at| &mut self.nodes[at].unseen_blocks) {
+            *unseen = unseen.saturating_sub(extent::blocks(extents));
+        }
+        let file = at.map(|at| &self.nodes[at]).filter(|node| node.kind == Kind::File);
         let what = match file {
             None => Some("stored for a file that does not exist"),
             Some(_) if extents.windows(2).any(|two| two[0].range.end > two[1].range.start) => {
@@ -322,6 +329,10 @@ impl Tree {
                 removed.push(node.ino);
             } else if node.ino != Ino::ROOT && node.names == 0 {
                 self.damages.push(Damage::Unnamed { ino: node.ino, said: node.links });
+            }
+            if node.kind == Kind::File && node.unseen_blocks > 0 {
+                let (range, what) = (Range::new(0, node.size), "a stripe is missing or corrupt");
+                self.damages.push(Damage::Extents { ino: node.ino, range, what });
             }
             self.damages.extend(node.miscounted().into_iter().flatten());
         }

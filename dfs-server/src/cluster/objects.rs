@@ -23,6 +23,11 @@ impl Replicated for Replicas {
         Box::pin(self.replicate(name, bytes))
     }
 
+    fn stored_len(&self, name: ObjectName) -> Result<Option<u64>> {
+        let replicas = self.table.holders(&ObjectStore::text(name))?;
+        Ok(replicas.into_values().find(|copy| !copy.tombstone).map(|copy| copy.len))
+    }
+
     fn includes_local(&self) -> bool {
         self.has_own_store
     }

@@ -28,6 +28,8 @@ pub trait Replicated: Send + Sync {
     fn read(&self, name: ObjectName, part: Option<Range>) -> BoxFuture<'_, Result<Bytes>>;
     /// Writes the replicas of a new object, except for the local one, which is already written.
     fn write(&self, name: ObjectName, bytes: Bytes) -> BoxFuture<'_, Result<()>>;
+    /// Length of an object as the stores have reported it; `None` if none has.
+    fn stored_len(&self, name: ObjectName) -> Result<Option<u64>>;
     /// Whether the local [`ObjectStore`] is one of the file stores.
     fn includes_local(&self) -> bool;
     /// Capacity for file data in all stores, after replication.
@@ -82,6 +84,14 @@ impl Objects {
     /// Length of the local replica of an object; `None` if there is no local replica.
     pub fn content_len(&self, name: ObjectName) -> Result<Option<u64>> {
         self.local.content_len(name)
+    }
+
+    /// Length of an object in any store; `None` if it is not known.
+    pub fn stored_len(&self, name: ObjectName) -> Result<Option<u64>> {
+        match (self.content_len(name)?, &self.replicated) {
+            (None, Some(stores)) => stores.stored_len(name),
+            (local, _) => Ok(local),
+        }
     }
 
     /// Reads and verifies `len` bytes from `off`. Fails as [`ObjectStore::read`] or

@@ -1,49 +1,115 @@
-//! Compaction in the background (PROTOCOL 4.2): a stripe that many small commits have cut into
-//! pieces is rewritten as one object. It changes no byte and no version, so nobody is told.
+//! Background compaction (PROTOCOL 4.2). [`compaction`] decides what pays; this module decides when,
+//! and copies the data. Compaction changes no byte and no version, so clients are not notified.
 
 use super::NameServer;
 use super::committer::Work;
 use super::op::Compact;
-use crate::metastore::Stripe;
+use crate::filestore::Objects;
 use dfs_core::access::Credentials;
-use dfs_core::extent::{Extent, ObjectName, needs_compaction, part_to_compact};
+use dfs_core::extent::compaction::{self, Compaction, ObjectUsage, Reason};
+use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
-use dfs_core::{Code, Ino, Result, SessionId};
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use dfs_core::{BootTime, Code, Ino, Result, SessionId};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 /// Stripes that may wait for compaction. What does not fit is noted again by the next commit.
-const NOTES_MAX: usize = 4096;
-/// How often the stripes of new commits are looked at. Every commit writes the inline bytes of its
-/// stripe again, so a writer that commits many small changes must not get far in that time.
+const NOTES_MAX: usize = 65_536;
+/// Interval between passes. Every commit writes the inline bytes of its stripe again, so a writer
+/// that commits many small changes must not get far in that time.
 const EVERY: Duration = Duration::from_millis(250);
+/// A stripe is defragmented when it was not written for this long: further writes would undo it.
+const IDLE: Duration = Duration::from_secs(5);
+/// Minimum time between two rewrites of a stripe. It exceeds the delay of garbage collection, so
+/// that at most one replaced copy of a stripe takes space.
+const COOLDOWN: Duration = Duration::from_secs(3);
 
-/// Stripes to look at.
+/// An inode and the index of one of its stripes.
+type StripeKey = (Ino, u64);
+
+/// Stripes that were written recently.
 #[derive(Default)]
 pub struct Notes {
-    stripes: Mutex<BTreeSet<(Ino, u64)>>,
+    stripes: Mutex<BTreeMap<StripeKey, Note>>,
     more: Arc<Notify>,
 }
 
+/// The recent history of one stripe.
+#[derive(Clone, Copy, Default)]
+struct Note {
+    written: BootTime,
+    /// The next check; none after a write, which is checked by the next pass.
+    check_at: Option<BootTime>,
+    cooldown_until: BootTime,
+}
+
 impl Notes {
-    /// A commit has touched these extents of a file.
-    pub fn touched(&self, ino: Ino, unit: u64, extents: &[Extent]) {
-        let mut notes = self.stripes.lock().expect("no panic under this lock");
-        for extent in extents {
-            if notes.len() < NOTES_MAX {
-                notes.insert((ino, extent.range.start / unit));
+    /// Records that these ranges of a file changed. Stripes inside a range were replaced as a whole,
+    /// so only its first and last stripe can need compaction.
+    pub fn touched(&self, ino: Ino, ranges: impl IntoIterator<Item = Range>, now: BootTime) {
+        let mut notes = self.lock();
+        for range in ranges {
+            for offset in [range.start, range.end.saturating_sub(1)] {
+                let key = (ino, offset / STRIPE_UNIT);
+                if notes.len() < NOTES_MAX || notes.contains_key(&key) {
+                    let note = notes.entry(key).or_default();
+                    (note.written, note.check_at) = (now, None);
+                }
             }
         }
         self.more.notify_one();
     }
 
-    fn take(&self) -> BTreeSet<(Ino, u64)> {
-        std::mem::take(&mut *self.stripes.lock().expect("no panic under this lock"))
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<StripeKey, Note>> {
+        self.stripes.lock().expect("no panic under this lock")
     }
+
+    fn due(&self, now: BootTime) -> Vec<StripeKey> {
+        let notes = self.lock();
+        let due = notes.iter().filter(|(_, note)| note.check_at.is_none_or(|at| at <= now));
+        due.map(|(key, _)| *key).collect()
+    }
+
+    /// Starts the check of a stripe. A write from now on resets `check_at`, and is not missed.
+    fn begin(&self, key: StripeKey, now: BootTime) -> Note {
+        let mut notes = self.lock();
+        let note = notes.entry(key).or_default();
+        note.check_at = Some(now);
+        *note
+    }
+
+    /// Ends the check of a stripe, and forgets it if nothing is left to do or to wait for.
+    fn end(&self, key: StripeKey, outcome: Checked, now: BootTime) {
+        let mut notes = self.lock();
+        let Some(note) = notes.get_mut(&key) else { return };
+        if outcome == Checked::Rewritten {
+            note.cooldown_until = now + COOLDOWN;
+        }
+        if note.check_at.is_none() {
+            return;
+        }
+        if now < note.cooldown_until {
+            note.check_at = Some(note.cooldown_until);
+        } else if outcome == Checked::Postponed {
+            note.check_at = Some(note.written + IDLE);
+        } else {
+            notes.remove(&key);
+        }
+    }
+}
+
+/// The result of checking one stripe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Checked {
+    /// No rewrite pays.
+    Done,
+    /// A rewrite may pay later.
+    Postponed,
+    Rewritten,
 }
 
 impl NameServer {
@@ -51,52 +117,106 @@ impl NameServer {
     pub async fn keep_compact(self: Arc<Self>) {
         let (me, more) = (Arc::downgrade(&self), self.notes.more.clone());
         drop(self);
+        let mut is_idle = true;
         loop {
-            more.notified().await;
+            if is_idle {
+                more.notified().await;
+            }
             sleep(EVERY).await;
             let Some(server) = me.upgrade() else { return };
-            for (ino, index) in server.notes.take() {
-                match server.compact(ino, index).await {
-                    Ok(()) => {}
+            for key in server.notes.due(server.clock.now()) {
+                let note = server.notes.begin(key, server.clock.now());
+                let outcome = server.check_stripe(key, note).await.unwrap_or_else(|error| {
                     // Written again or removed meanwhile: the next commit notes it again.
-                    Err(e)
-                        if matches!(e.code, Code::StaleVersion | Code::NotFound | Code::Stale) => {}
-                    Err(error) => tracing::warn!(inode = %ino, index, %error, "compaction failed"),
-                }
+                    if !matches!(error.code, Code::StaleVersion | Code::NotFound | Code::Stale) {
+                        tracing::warn!(inode = %key.0, index = key.1, %error, "compaction failed");
+                    }
+                    Checked::Done
+                });
+                server.notes.end(key, outcome, server.clock.now());
+                tokio::task::consume_budget().await;
             }
+            is_idle = server.notes.lock().is_empty();
         }
     }
 
-    async fn compact(self: &Arc<Self>, ino: Ino, index: u64) -> Result<()> {
-        let mut found = self.store.stripes(ino, index, index)?;
-        let Some((_, stripe)) = found.pop() else { return Ok(()) };
-        if !needs_compaction(&stripe) {
-            return Ok(());
-        }
+    async fn check_stripe(self: &Arc<Self>, key: StripeKey, note: Note) -> Result<Checked> {
+        let Some((_, stripe)) = self.store.stripes(key.0, key.1, key.1)?.pop() else {
+            return Ok(Checked::Done);
+        };
+        let now = self.clock.now();
+        let rewrite = match now < note.cooldown_until {
+            true => None,
+            false => compaction::rewrite(&stripe, &self.usage(&stripe)?),
+        };
+        let outcome = match rewrite {
+            None => Checked::Done,
+            Some(Compaction { reason: Reason::Fragmented, .. }) if now < note.written + IDLE => {
+                Checked::Postponed
+            }
+            Some(rewrite) => return self.compact(key, rewrite).await.map(|()| Checked::Rewritten),
+        };
+        let Some(pack) = compaction::pack_inline(&stripe) else { return Ok(outcome) };
+        self.compact(key, pack).await?;
+        Ok(Checked::Postponed)
+    }
+
+    /// Describes the objects of a stripe.
+    fn usage(&self, stripe: &[Extent]) -> Result<BTreeMap<ObjectName, ObjectUsage>> {
+        let describe = |name| {
+            let len = self.objects.stored_len(name)?.unwrap_or(0);
+            Ok((name, ObjectUsage { len, shared: false }))
+        };
+        compaction::objects(stripe).into_iter().map(describe).collect()
+    }
+
+    async fn compact(self: &Arc<Self>, key: StripeKey, compaction: Compaction) -> Result<()> {
+        tracing::debug!(inode = %key.0, index = key.1, reason = ?compaction.reason, "compacting");
         let born = self.reserve_version(SessionId::default(), None).await?;
-        let object = self.object_name(ino, born, 0, index * STRIPE_UNIT)?;
-        let part = part_to_compact(&stripe).to_vec();
-        let result = self.rewrite(object, ino, index, part).await;
+        let result = self.copy_and_replace(key, born, compaction.extents).await;
         self.upload_done(born);
         result
     }
 
-    async fn rewrite(
+    async fn copy_and_replace(
         self: &Arc<Self>,
-        object: ObjectName,
-        ino: Ino,
-        index: u64,
-        stripe: Stripe,
+        (ino, index): StripeKey,
+        born: u64,
+        extents: Vec<Extent>,
     ) -> Result<()> {
-        let (Some(first), Some(last)) = (stripe.first(), stripe.last()) else { return Ok(()) };
-        let all = Range::new(first.range.start, last.range.end);
-        let bytes = self.objects.read_extents(&stripe, all).await?;
+        let object = self.object_name(ino, born, 0, index * STRIPE_UNIT)?;
+        let bytes = concatenate(&self.objects, &extents).await?;
         self.objects.write(object, bytes.into()).await?;
         let work = Work::Op {
-            op: Arc::new(Compact { ino, index, read: stripe, object }),
+            op: Arc::new(Compact { ino, index, read: extents, object }),
             who: Credentials::root(),
             answer: None,
         };
         self.commit_work(work).await.map(|_| ())
     }
+}
+
+/// The bytes of `extents` back to back. Each object is read once.
+async fn concatenate(objects: &Objects, extents: &[Extent]) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let mut targets: BTreeMap<ObjectName, Vec<(usize, Range)>> = BTreeMap::new();
+    for Extent { range, source } in extents {
+        let at = bytes.len();
+        bytes.resize(at + range.len() as usize, 0);
+        match source {
+            Source::Inline(inline) => bytes[at..].copy_from_slice(inline),
+            Source::Object(name, offset) => {
+                targets.entry(*name).or_default().push((at, Range::of_len(*offset, range.len())));
+            }
+            Source::Hole => {}
+        }
+    }
+    for (name, span) in compaction::spans(extents) {
+        let content = objects.read(name, span.start, span.len()).await?;
+        for (at, part) in &targets[&name] {
+            let (from, len) = ((part.start - span.start) as usize, part.len() as usize);
+            bytes[*at..at + len].copy_from_slice(&content[from..from + len]);
+        }
+    }
+    Ok(bytes)
 }

@@ -337,7 +337,19 @@ impl NameServer {
 
     /// A commit has changed these parts of a file.
     pub fn touched(&self, ino: Ino, extents: &[Extent]) {
-        self.notes.touched(ino, limits::STRIPE_UNIT, extents);
+        self.notes.touched(ino, extents.iter().map(|extent| extent.range), self.clock.now());
+    }
+
+    /// A file was truncated to this size.
+    pub fn truncated(&self, ino: Ino, size: u64) {
+        if !size.is_multiple_of(limits::STRIPE_UNIT) {
+            self.replaced(ino, Range::of_len(size, 1));
+        }
+    }
+
+    /// A clone has replaced this range of a file.
+    pub fn replaced(&self, ino: Ino, range: Range) {
+        self.notes.touched(ino, [range], self.clock.now());
     }
 
     /// Carries out a change that needs the write lease only for itself, such as a truncation by

@@ -163,6 +163,7 @@ impl Services {
         };
         self.server.upload_done(req.upload_ver);
         self.server.touched(guard.ino, &extents);
+        self.server.truncated(guard.ino, req.min_size);
         if req.release {
             // Taken by force since the commit: then it is given back already.
             let _ = self.server.release(&caller, guard);
@@ -193,6 +194,7 @@ impl Services {
         let guard = guard(req.dst, req.grant, req.fence);
         let mutation = Mutation { guards: vec![guard], ..Mutation::new(clone) };
         let applied = self.server.mutate(self.caller(&req), mutation).await?;
+        self.server.replaced(guard.ino, range::Range::of_len(req.dst_off, req.len));
         Ok(commit_rep(&applied, self.server.is_roomy()))
     }
 

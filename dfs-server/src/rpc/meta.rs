@@ -56,7 +56,9 @@ impl Services {
         let applied = match set.size.take() {
             Some(size) => {
                 let mutation = Mutation::new(op::Truncate { ino, size, set, opened });
-                self.server.mutate_under_lease(caller, ino, mutation).await?
+                let applied = self.server.mutate_under_lease(caller, ino, mutation).await?;
+                self.server.truncated(ino, size);
+                applied
             }
             None => {
                 let mutation =

@@ -5,11 +5,11 @@ use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict};
 use crate::metastore::{Read, Stripe};
 use crate::nameserver::resolve;
-use dfs_core::extent::{self, ObjectName};
+use dfs_core::extent::{self, ObjectName, compaction};
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module.
+/// Points the extents that were copied at the new object.
 #[derive(Clone, Debug)]
 pub struct Compact {
     /// File.
@@ -20,8 +20,7 @@ pub struct Compact {
     /// now; if that is all of it, `StaleVersion`: else a writer who never rests would never be
     /// compacted.
     pub read: Stripe,
-    /// The object with the bytes from the start of the first extent to the end of the last, holes
-    /// between them as zeros.
+    /// The object that holds the extents of `read` back to back.
     pub object: ObjectName,
 }
 
@@ -31,7 +30,7 @@ impl Compact {
         let mut found = view.stripes(self.ino, self.index, self.index)?;
         let now = found.pop().map(|(_, stripe)| stripe).unwrap_or_default();
         let size = resolve::inode(view, self.ino)?.attr.size;
-        let new = extent::cut(&extent::replace(&now, &self.read, self.object), size);
+        let new = extent::cut(&compaction::replace(&now, &self.read, self.object), size);
         if new != now {
             return Ok((now, new));
         }

@@ -46,7 +46,7 @@ impl NewContent {
         if self.min_size < row.attr.size {
             stripes.cut(txn, self.min_size)?;
         }
-        for changes in self.changes.chunk_by(|one, next| share_stripe(one, next, row.unit)) {
+        for changes in self.changes.chunk_by(|one, next| is_one_step(one, next, row.unit)) {
             stripes.overlay(txn, changes)?;
         }
         for (index, touched) in stripes.touched {
@@ -69,12 +69,13 @@ pub(super) fn demand_size(size: u64) -> Result<()> {
     Ok(())
 }
 
-/// Whether two changes are data of the same stripe, one behind the other.
-fn share_stripe(one: &Extent, next: &Extent, unit: u64) -> bool {
-    one.range.end <= next.range.start
-        && one.source != Source::Hole
-        && next.source != Source::Hole
-        && one.range.start / unit == next.range.start / unit
+/// Whether two changes can be applied together: they are in order and lie in one stripe, or they
+/// are parts of one hole, which an older client cuts at every stripe boundary.
+fn is_one_step(one: &Extent, next: &Extent, unit: u64) -> bool {
+    let are_holes = one.source == Source::Hole && next.source == Source::Hole;
+    let is_one_hole = are_holes && one.range.end == next.range.start;
+    let share_stripe = one.range.start / unit == (next.range.end - 1) / unit;
+    is_one_hole || share_stripe && one.range.end <= next.range.start
 }
 
 /// The stripes of a file that a change touches.
@@ -121,22 +122,24 @@ impl Stripes {
         Ok(())
     }
 
-    /// Lays changes over: data of one stripe, or one hole. A hole only touches stripes that have a
-    /// record: it may span more stripes than could ever be visited.
+    /// Applies changes that are in order. A hole only touches stripes that have a record: it may
+    /// span more stripes than could ever be visited.
     fn overlay(&mut self, txn: &Txn<'_>, changes: &[Extent]) -> Result<()> {
         let range = Range::new(changes[0].range.start, changes[changes.len() - 1].range.end);
         let (first, last) = self.indexes(range);
-        if changes[0].source == Source::Hole {
+        if first != last || !self.touched.contains_key(&first) {
             self.load(txn, range)?;
-        } else {
-            assert_eq!(first, last, "data lies in one stripe");
-            if !self.touched.contains_key(&first) {
-                self.load(txn, range)?;
-                self.touched.entry(first).or_default();
-            }
         }
-        for (_, touched) in self.touched.range_mut(first..=last) {
-            touched.stripe = extent::overlay(&touched.stripe, changes);
+        for data in changes.iter().filter(|change| change.source != Source::Hole) {
+            let (first, last) = self.indexes(data.range);
+            assert_eq!(first, last, "data lies in one stripe");
+            self.touched.entry(first).or_default();
+        }
+        for (index, touched) in self.touched.range_mut(first..=last) {
+            let stripe = Range::of_len(index * self.unit, self.unit);
+            let from = changes.partition_point(|change| change.range.end <= stripe.start);
+            let to = changes.partition_point(|change| change.range.start < stripe.end);
+            touched.stripe = extent::overlay(&touched.stripe, &changes[from..to]);
         }
         Ok(())
     }

@@ -133,8 +133,9 @@ fn compaction_replaces_only_the_record_it_read() {
     let after = w.must(&Compact { ino: f, index: 0, read: read.clone(), object });
     assert_eq!((after.attr_ver, after.content_ver), (before.attr_ver, before.content_ver));
     assert!(w.items.is_empty());
-    let whole = Extent { range: Range::new(0, 9), source: Source::Object(object, 0) };
-    assert_eq!(w.store.stripes(f, 0, 0).unwrap(), [(0, vec![whole])]);
+    let stored =
+        |start, at| Extent { range: Range::of_len(start, 2), source: Source::Object(object, at) };
+    assert_eq!(w.store.stripes(f, 0, 0).unwrap(), [(0, vec![stored(0, 0), stored(7, 2)])]);
     let again = Compact { ino: f, index: 0, read, object: ObjectName { born: 100, ..object } };
     assert_eq!(w.run(&Credentials::root(), &again).unwrap_err(), Code::StaleVersion);
 }
@@ -155,7 +156,8 @@ fn compaction_leaves_alone_what_was_written_meanwhile() {
         range: Range::new(start, end),
         source: Source::Object(object, at),
     };
-    let want = vec![stored(0, 1, 0), inline(1, b"B"), stored(2, 8, 2), inline(9, b"new")];
+    let want =
+        vec![stored(0, 1, 0), inline(1, b"B"), stored(2, 3, 2), stored(7, 8, 3), inline(9, b"new")];
     assert_eq!(w.store.stripes(f, 0, 0).unwrap(), [(0, want)]);
     assert_eq!(after.blocks, 1);
     let op = commit(&w, f, 1, 1, vec![]);
