@@ -66,7 +66,8 @@ impl Known {
     fn chain(&self, name: ObjectName) -> Result<Vec<String>> {
         let with_room = self.ranked(name).into_iter().filter(|store| store.weight > 0);
         let mut chain: Vec<String> = with_room.map(|store| store.address.clone()).collect();
-        if chain.is_empty() && !self.stores.is_empty() {
+        // If only draining stores are left, the others are unreachable rather than full.
+        if chain.is_empty() && self.stores.iter().any(|store| !store.is_leaving) {
             return Err(FsError::new(Code::NoSpace, "no file store has room"));
         }
         let least = self.rep.min_write_replicas.max(1) as usize;
@@ -82,6 +83,18 @@ impl Known {
         chain.truncate(self.rep.replicas.max(1) as usize);
         Ok(chain)
     }
+}
+
+/// Whether a store that failed like this may still deliver later.
+fn is_transient(error: &FsError) -> bool {
+    matches!(error.code, Code::Unavailable | Code::Grace(_) | Code::Retry(_))
+}
+
+/// Of the failures of two stores, the one that decides the read. Data is corrupt only if no store
+/// is unreachable, and missing only if all stores say so.
+fn decisive(first: FsError, second: FsError) -> FsError {
+    let rank = |error: &FsError| (is_transient(error), error.code != Code::NotFound);
+    if rank(&first) > rank(&second) { first } else { second }
 }
 
 /// What begins to come from a store.
@@ -175,6 +188,11 @@ impl Stores {
                 Code::StaleVersion => self.avoid(None),
                 _ => return error,
             }
+            let known = self.lock();
+            if known.stores.iter().all(|s| s.weight == 0 || known.is_avoided(&s.address)) {
+                // An outage: the caller backs off, and a signal can end its wait.
+                return FsError::new(Code::Unavailable, error.message);
+            }
             FsError::new(Code::Retry(Duration::ZERO), error.message)
         })
     }
@@ -193,6 +211,8 @@ impl Stores {
         let ranked: Vec<String> =
             self.lock().ranked(name).iter().map(|store| store.address.clone()).collect();
         let (mut have, mut stall, mut asked) = (0, STALL, false);
+        // Set if a store that may have an intact replica could not be asked.
+        let mut outage = None;
         let mut left: VecDeque<String> = ranked.into();
         while have < len {
             let request = v1::ReadObjectReq {
@@ -207,10 +227,15 @@ impl Stores {
                 Err(error) if !asked && error.code != Code::NotPermitted => {
                     // It is elsewhere: the stores were others when it was written.
                     asked = true;
-                    left = self.find(names, name).await?.into();
+                    let (holders, absent) = self.find(names, name).await?;
+                    let text = format!("waiting for {absent} unreachable file stores");
+                    outage = (absent > 0).then(|| FsError::new(Code::Unavailable, text));
+                    outage = outage.or(Some(error).filter(is_transient));
+                    left = holders.into();
                     continue;
                 }
-                Err(error) => return Err(error),
+                Err(error) if error.code == Code::NotPermitted => return Err(error),
+                Err(error) => return Err(outage.unwrap_or(error)),
             };
             let Begun { mut reading, first, from } = begun;
             let mut next = Some(first);
@@ -264,10 +289,12 @@ impl Stores {
                     if error.code == Code::Unavailable {
                         self.avoid([&from]);
                     }
-                    // That nobody has it is only true if all say so.
-                    if error.code != Code::NotFound || last.code == Code::NotFound {
-                        last = error;
-                    }
+                    last = match (last.code, error.code) {
+                        // The caller renews its capability.
+                        (Code::NotPermitted, _) => last,
+                        (_, Code::NotPermitted) => error,
+                        _ => decisive(last, error),
+                    };
                 }
                 Ok(_) => {}
                 Err(_) if left.is_empty() => {
@@ -278,16 +305,12 @@ impl Stores {
         }
     }
 
-    /// Asks the name server who has an object.
-    async fn find(&self, names: &Channel, name: ObjectName) -> Result<Vec<String>> {
+    /// Asks the name server for the stores that have an object, and how many stores are absent.
+    async fn find(&self, names: &Channel, name: ObjectName) -> Result<(Vec<String>, u32)> {
         let request = v1::FindReq { objects: vec![object_to(name)] };
         let mut names = NameServerClient::new(names.clone());
         let rep = answer(ANSWER, names.find(request)).await?;
-        let stores = rep.found.into_iter().next().unwrap_or_default().stores;
-        match stores.is_empty() {
-            true => Err(FsError::new(Code::NotFound, "no file store has the object")),
-            false => Ok(stores),
-        }
+        Ok((rep.found.into_iter().next().unwrap_or_default().stores, rep.absent))
     }
 }
 
@@ -324,5 +347,19 @@ mod tests {
         assert_eq!(chain(&known), Err(Code::Unavailable));
         known.stores.truncate(1);
         assert_eq!(chain(&known), Err(Code::NoSpace));
+        known.stores[0].is_leaving = true;
+        assert_eq!(chain(&known), Err(Code::Unavailable));
+    }
+
+    #[test]
+    fn unreachable_store_outweighs_a_corrupt_or_missing_replica_in_any_order() {
+        for (weak, strong) in [
+            (Code::NotFound, Code::BadChecksum),
+            (Code::NotFound, Code::Unavailable),
+            (Code::BadChecksum, Code::Unavailable),
+        ] {
+            assert_eq!(decisive(weak.into(), strong.into()).code, strong);
+            assert_eq!(decisive(strong.into(), weak.into()).code, strong);
+        }
     }
 }

@@ -96,6 +96,7 @@ impl Replicas {
     /// Tries the known holders, then all other stores: a new replica is reported with a delay.
     async fn read_any(&self, name: ObjectName, part: Option<Range>) -> Result<Bytes> {
         let (text, peers) = (ObjectStore::text(name), self.peers()?);
+        let absent = self.absent_count();
         let (mut candidates, stores) = (self.holders(&text)?, self.roster().stores());
         for store in ranked(&stores, self.key(name)) {
             if !candidates.contains(&store.address) {
@@ -115,6 +116,12 @@ impl Replicas {
             return Err(FsError::new(Code::Retry(SOON), error.message));
         }
         self.is_ready()?;
+        // Also counted before the attempts: a store may have registered during them.
+        let absent = absent.max(self.absent_count());
+        if absent > 0 {
+            let text = format!("object {text} may be on one of {absent} unreachable file stores");
+            return Err(FsError::new(Code::Retry(SOON), text));
+        }
         Err(failed.unwrap_or_else(|| FsError::new(Code::NotFound, format!("object {text}"))))
     }
 }

@@ -82,6 +82,17 @@ impl Replicas {
         self.connection.get().map(|connection| &connection.peers).ok_or_else(early)
     }
 
+    /// How many stores may hold replicas and are not registered. This includes planned stores that
+    /// no list names: the lists are lost when ZooKeeper loses its data.
+    pub fn absent_count(&self) -> usize {
+        if !self.is_shared() {
+            return 0;
+        }
+        let roster = self.roster();
+        let accounted = roster.addresses().union(&roster.draining).count();
+        roster.absent().len().max(self.plan.stores.saturating_sub(accounted))
+    }
+
     /// Whether objects are in other stores, too.
     pub fn is_shared(&self) -> bool {
         self.plan.is_shared

@@ -98,13 +98,16 @@ impl NameServer for Services {
 
     async fn find(&self, req: Request<FindReq>) -> Answer<FindRep> {
         let work = async {
+            let absent = || self.sharing.as_ref().map_or(0, |s| s.cluster.absent_count() as u32);
+            // Before and after: a store may register or leave while the objects are looked up.
+            let before = absent();
             let find = |object| {
                 let name = object_from(Some(object))?;
                 let find = |sharing: &Sharing| sharing.cluster.find(name);
                 Ok(Holders { stores: self.sharing.as_ref().map_or(Ok(Vec::new()), find)? })
             };
             let found = req.into_inner().objects.into_iter().map(find).collect::<Result<_>>()?;
-            Ok(FindRep { found, ..FindRep::default() })
+            Ok(FindRep { fail: None, found, absent: absent().max(before) })
         };
         self.answer("find_objects", NOBODY, work).await
     }
