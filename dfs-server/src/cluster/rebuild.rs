@@ -7,18 +7,17 @@
 mod survey;
 mod target;
 
+use super::records::{EPOCH, GROUP};
 use crate::metastore::{self, Batch, Durability, MetaStore, SqliteStore};
+use crate::nameserver::history::id_of;
 use crate::oracle::{Key, Oracle};
 use crate::security::encrypted;
 use crate::stores::Peers;
-use crate::stores::names::cluster_of;
 use dfs_core::{Code, FsError, Ino, Result, Seq, extent};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use survey::{Highest, Survey};
 use target::Target;
-
-use super::records::GROUP;
 
 /// Inode and version numbers that were allocated after the last record are skipped by this margin.
 const MARGIN: u64 = 1 << 20;
@@ -60,8 +59,8 @@ pub fn run(request: &Request) -> Result<String> {
         eprintln!("dfs-server: the result is partial:{}", listed(&problems));
     }
     Ok(format!(
-        "{inodes} files and directories are in {}: start a name server there, then run \
-         `dfs fsck --repair`\n",
+        "{inodes} files and directories are in {}: start a name server there, run \
+         `dfs fsck --repair`, check the files, then run `dfs gc --accept-history`\n",
         request.to.display()
     ))
 }
@@ -134,10 +133,10 @@ async fn newest_rows(
     // An incomplete record is one whose name server stopped while writing it.
     for record in survey.complete_records(group) {
         let why = match survey.read(record).await {
-            Ok((key, rows)) if Some(FileSystemId(cluster_of(&key))) == survey.id => {
+            Ok((key, rows)) if Some(id_of(&key)) == survey.id => {
                 return Some((key, rows));
             }
-            Ok((key, _)) => format!("belongs to file system {}", FileSystemId(cluster_of(&key))),
+            Ok((key, _)) => format!("belongs to file system {}", id_of(&key)),
             Err(error) => format!("cannot be read: {}", error.message),
         };
         problems.push(format!("a record of {} {why}", inodes_of(group)));
@@ -150,6 +149,8 @@ async fn newest_rows(
 
 /// Makes the rows of a record fit for the new store, and notes the numbers they use.
 fn prepare(rows: &mut Batch, highest: &mut Highest) {
+    let epoch = rows.numbers.get(EPOCH).and_then(|epoch| u16::try_from(*epoch).ok());
+    highest.epoch = highest.epoch.max(epoch.unwrap_or(0));
     rows.numbers.clear();
     for (ino, inode) in &mut rows.inodes {
         let Some(inode) = inode else { continue };
@@ -188,6 +189,8 @@ impl Output {
         let mut batch = Batch::default();
         batch.numbers.insert("ino_limit".into(), highest.ino + MARGIN);
         batch.numbers.insert("maxver".into(), highest.content_version.saturating_add(MARGIN));
+        // The result lacks the last changes, so their objects and records must stay.
+        batch.numbers.insert("deletion_suspended".into(), 1);
         self.add(&batch)?;
         self.store.flush()?;
         while self.epoch <= highest.epoch {
@@ -196,15 +199,5 @@ impl Output {
         let inodes = self.store.inodes()?;
         self.store.finish()?;
         Ok(inodes)
-    }
-}
-
-/// The ID of a file system.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct FileSystemId(u64);
-
-impl std::fmt::Display for FileSystemId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:016x}", self.0)
     }
 }

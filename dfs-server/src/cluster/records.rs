@@ -1,18 +1,21 @@
-//! Names in the file stores: what the metadata says of each file is there, too, at most half a minute old, so that lost
-//! metadata can be made anew (`rebuild`). Small contents are part of it.
+//! A copy of the metadata in the file stores, from which `rebuild` recovers it. The copy includes
+//! inline data and is at most half a minute old.
 //!
-//! The rows of neighbouring inodes are one object, in the form that the log of the metadata has (`metastore::pack`),
-//! cut into parts if it is long. A newer one of the same inodes takes its place.
+//! A record holds the rows of a group of neighbouring inodes in the format of the metadata log
+//! (`metastore::pack`), in several objects if it is long. A record is obsolete only when all parts
+//! of a newer one of its group exist. While deletion is suspended the stores may hold newer
+//! metadata than this name server, so no record is written and none is obsolete.
 
 use super::Cluster;
+use crate::filestore::ObjectStore;
 use crate::metastore::{self, Batch, Read, Row};
+use crate::timers::timers;
 use dfs_core::extent::ObjectName;
 use dfs_core::hub::Item;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// Inode numbers from here on are those of records: no inode has one.
@@ -20,12 +23,20 @@ pub(super) const RECORDS: u64 = 1 << 61;
 const END: u64 = 1 << 62;
 /// Inodes whose rows are together.
 pub(super) const GROUP: u64 = 64;
-/// How often what has changed is written.
-const EVERY: Duration = Duration::from_secs(20);
+/// The number in a record that holds the leader epoch of its writer.
+pub(super) const EPOCH: &str = "leader_epoch";
 /// A new leader writes again what was changed so lately: the last one may not have done it.
 const LATELY: i64 = 3600;
 
-/// The number of each group's newest record.
+/// Which groups a scan of the metadata selects, apart from those without a complete record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scan {
+    /// Those that changed within [`LATELY`].
+    Recent,
+    All,
+}
+
+/// The version of each group's newest complete record.
 #[derive(Default)]
 pub struct Records(Mutex<BTreeMap<u64, u64>>);
 
@@ -46,7 +57,24 @@ impl Records {
         Some(self.lock().get(&group).is_some_and(|newest| name.born < *newest))
     }
 
-    /// There is one of a group with this number.
+    /// Notes the complete records among these parts. Returns the groups with a newer record that
+    /// lacks parts.
+    fn load(&self, parts: &[ObjectName]) -> BTreeSet<u64> {
+        let mut found = BTreeMap::<(u64, u64), u32>::new();
+        for name in parts {
+            let Some((group, _, count)) = place_of(*name) else { continue };
+            let found = found.entry((group, name.born)).or_default();
+            *found += 1;
+            if *found == count {
+                self.saw(group, name.born);
+            }
+        }
+        let newest = self.lock();
+        let interrupted = found.into_keys().filter(|(group, born)| newest.get(group) < Some(born));
+        interrupted.map(|(group, _)| group).collect()
+    }
+
+    /// A group has a complete record with this version.
     fn saw(&self, group: u64, born: u64) {
         let mut newest = self.lock();
         let newest = newest.entry(group).or_default();
@@ -74,29 +102,40 @@ fn rows_of(store: &dyn Read, cookie_key: [u8; 16], group: u64) -> Result<Batch> 
 }
 
 impl Cluster {
-    /// Writes records of what changes until the process ends.
+    /// Keeps the records up to date until the process ends.
     pub async fn keep_records(self: Arc<Self>) {
-        let (mut changes, mut all) = (self.server.changes.listen(), true);
+        let (mut changes, mut scan) = (self.server.changes.listen(), Some(Scan::Recent));
         let mut groups = BTreeSet::new();
         loop {
-            let until = Instant::now() + EVERY;
+            let until = Instant::now() + timers().repair;
             while let Ok(told) = timeout_at(until, changes.next()).await {
                 match told {
                     Some(told) => told.iter().flat_map(|told| told.iter()).for_each(|item| {
                         groups.extend(self.inodes_of(item).map(|ino| ino.0 / GROUP));
                     }),
-                    None => (changes, all) = (self.server.changes.listen(), true),
+                    None => {
+                        changes = self.server.changes.listen();
+                        scan.get_or_insert(Scan::Recent);
+                    }
                 }
+            }
+            if self.server.is_deletion_suspended() {
+                self.records.lock().clear();
+                // Once this history is accepted, any record may be of the abandoned one.
+                scan = Some(Scan::All);
+                continue;
             }
             if self.is_ready().is_err() {
                 continue;
             }
             let written = async {
-                if all {
-                    groups.extend(self.stale_groups().await?);
-                    all = false;
+                if let Some(wanted) = scan {
+                    groups.extend(self.stale_groups(wanted).await?);
+                    scan = None;
                 }
-                while let Some(group) = groups.first().copied() {
+                while let Some(group) = groups.first().copied()
+                    && !self.server.is_deletion_suspended()
+                {
                     self.record(group).await?;
                     groups.remove(&group);
                 }
@@ -105,7 +144,7 @@ impl Cluster {
             match written.await {
                 Ok(()) => {}
                 Err(FsError { code: Code::Grace(_), .. }) => {}
-                Err(error) => tracing::warn!(%error, "names are not in the file stores yet"),
+                Err(error) => tracing::warn!(%error, "cannot copy metadata to the file stores"),
             }
         }
     }
@@ -121,25 +160,24 @@ impl Cluster {
         named.collect::<Vec<_>>().into_iter().chain([ino])
     }
 
-    /// Groups without a record, and those that were changed lately.
-    async fn stale_groups(self: &Arc<Self>) -> Result<BTreeSet<u64>> {
+    /// The groups whose records have to be written.
+    async fn stale_groups(self: &Arc<Self>, scan: Scan) -> Result<BTreeSet<u64>> {
         let me = self.clone();
         let looked = self.server.beside(async move {
-            let mut after = String::new();
+            let (mut after, mut parts) = (String::new(), Vec::new());
             loop {
                 let page = me.table.page(&after)?;
                 let Some((last, _)) = page.last() else { break };
                 after.clone_from(last);
-                for (name, _) in &page {
-                    let name = crate::filestore::ObjectStore::named(name);
-                    if let Some((name, (group, ..))) = name.and_then(|n| Some((n, place_of(n)?))) {
-                        me.records.saw(group, name.born);
-                    }
-                }
+                let live = page.iter().filter(|(_, all)| all.values().any(|copy| !copy.tombstone));
+                let names = live.filter_map(|(name, _)| ObjectStore::named(name));
+                parts.extend(names.filter(|name| place_of(*name).is_some()));
             }
+            let interrupted = me.records.load(&parts);
             me.server.store.index_names()?;
             let lately = me.server.clock.wall().seconds - LATELY;
-            let (known, mut stale) = (me.records.lock().clone(), BTreeSet::new());
+            let (known, mut stale) = (me.records.lock().clone(), interrupted);
+            stale.extend(known.keys().filter(|_| scan == Scan::All));
             me.server.store.each_row(&mut |row| {
                 if let Ok(Row::Inode(row)) = row {
                     let group = row.attr.ino.0 / GROUP;
@@ -156,7 +194,8 @@ impl Cluster {
     async fn record(self: &Arc<Self>, group: u64) -> Result<()> {
         let me = self.clone();
         let packed = self.server.beside(async move {
-            let rows = rows_of(&*me.server.store, me.server.cookie_key(), group)?;
+            let mut rows = rows_of(&*me.server.store, me.server.cookie_key(), group)?;
+            rows.numbers.insert(EPOCH.into(), me.server.leader_epoch.into());
             Ok::<_, FsError>(metastore::pack(&rows))
         });
         let cut = |_| FsError::new(Code::Io, "the metadata was not read");
@@ -185,4 +224,14 @@ fn record_is_old_when_a_newer_one_of_its_inodes_is_there() {
     assert_eq!((old(4), old(5), old(6)), (Some(true), Some(false), Some(false)));
     assert_eq!(records.is_old(name(RECORDS + 8, 1)), Some(false), "nothing newer is known");
     assert_eq!(records.is_old(name(7, 1)), None);
+}
+
+#[test]
+fn regression_interrupted_record_does_not_replace_the_last_complete_one() {
+    let part = |born, index| ObjectName { ino: Ino(RECORDS + 7), born, n: (2 << 16) | index };
+    let records = Records::default();
+    assert_eq!(records.load(&[part(4, 0), part(4, 1), part(5, 0)]), BTreeSet::from([7]));
+    assert_eq!(records.is_old(part(4, 0)), Some(false));
+    assert_eq!(records.load(&[part(4, 0), part(5, 0), part(5, 1)]), BTreeSet::new());
+    assert_eq!(records.is_old(part(4, 0)), Some(true));
 }

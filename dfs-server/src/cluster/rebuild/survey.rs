@@ -1,12 +1,12 @@
 //! Discovers all file stores of a file system from some of them, and lists what they hold.
 
-use super::FileSystemId;
 use crate::cluster::records::{RECORDS, place_of};
 use crate::filestore::ObjectStore;
 use crate::metastore::{self, Batch};
-use crate::stores::names::cluster_of;
+use crate::nameserver::history::id_of;
 use crate::stores::{Peers, part_of};
 use dfs_core::extent::ObjectName;
+use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::{Reply, answer};
 use dfs_proto::objects;
@@ -152,7 +152,7 @@ impl Survey {
         merge(&mut own, address, &listing.parts);
         for record in own.values().flat_map(BTreeMap::values).filter(|r| r.is_complete()) {
             if let Ok((key, _)) = self.read(record).await {
-                id = Some(cluster_of(&key));
+                id = Some(id_of(&key).0);
                 break;
             }
         }
