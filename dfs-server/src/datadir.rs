@@ -9,6 +9,7 @@
 //! DIR/security/ whom the server lets in (security); absent: everybody
 //! DIR/copies.db numbers of the copies of a file store (stores/copies.rs)
 //! DIR/minver, DIR/maxver  which numbers copies may have (oracle)
+//! DIR/free-space.reserve  released when the disk is full (server/ballast.rs)
 //! DIR/import    whose files were taken in, if any were (import/note.rs)
 //! DIR/backup/   only of a backup: what arrives of the next one
 //! ```
@@ -30,7 +31,7 @@ pub const FORMAT: u32 = 1;
 /// The same layout with a folder that says whom the server lets in: a program that does not know it must
 /// not serve the files to everybody.
 const SECURED: u32 = 2;
-/// A start with fewer bytes available than this is refused: not even removing files would work.
+/// A new data directory needs this many available bytes.
 pub const FREE_MIN: u64 = 4 * 1024 * 1024;
 
 /// The file that says the layout; written last.
@@ -65,7 +66,8 @@ impl DataDir {
         make_folder(path)?;
         let lock = lock(path)?;
         let space = Space::of(path)?;
-        if space.available < FREE_MIN {
+        // An existing directory must open on a full disk: only a running server can delete files.
+        if space.available < FREE_MIN && !path.join(FORMAT_FILE).exists() {
             let text = format!(
                 "data folder {} has {} bytes left, a start needs {FREE_MIN}",
                 path.display(),
@@ -213,6 +215,8 @@ fn lock(path: &Path) -> Result<Flock<File>> {
     let text = format!("process {}\n", std::process::id());
     lock.set_len(0)
         .and_then(|()| lock.write_all(text.as_bytes()))
+        // The text only decorates a message.
+        .or_else(|e| if e.kind() == io::ErrorKind::StorageFull { Ok(()) } else { Err(e) })
         .map_err(|e| refused(path, "write its file 'lock'", &e))?;
     Ok(lock)
 }
