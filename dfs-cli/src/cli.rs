@@ -44,8 +44,8 @@ its name, the local one becomes NAME.conflict-HOST-TIME. Patterns in DIR/.dfsign
 leave alone. When all or more than half would be removed, it waits for --confirm.";
 
 const ANEW: &str = "\
-The next backup into the same directory copies what is new, and replaces this one when it is complete.
-`dfs restore` makes a data folder of it.";
+Running it again updates the backup; it exits with 1 if anything was skipped or is corrupt.
+`dfs restore` creates a data directory from a backup.";
 
 /// Copy and manage the files of a dfs server without a mount, and see who uses them
 #[derive(Debug, Parser)]

@@ -137,6 +137,7 @@ async fn carry_out(cli: &Cli, name: &str, source: &Source, named: bool) -> Resul
         Command::Leases(args) => holders::leases(&client().await?, here, args).await,
         Command::Locks(args) => holders::locks(&client().await?, here, args).await,
         Command::Stores(args) => stores::run(&client().await?, args).await,
+        Command::Backup(args) if args.verify => backup::verify(args),
         Command::Backup(args) => backup::run(&client().await?, args).await,
         Command::Restore(args) => backup::restore(args),
         Command::Fsck(args) => care::fsck(&client().await?, args).await,

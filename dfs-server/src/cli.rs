@@ -22,6 +22,7 @@ Serve one directory to many machines
 
 Usage: dfs-server --data DIR [OPTIONS]
        dfs-server --restore BACKUP --data NEW_DIR
+       dfs-server --verify BACKUP                       Check every byte of a backup
        dfs-server metadata --data DIR --to URL          Move all names to PostgreSQL
        dfs-server metadata --data NEW_DIR --from URL    and back
        dfs-server rebuild --from-stores HOST:PORT,... --data NEW_DIR
@@ -136,6 +137,8 @@ pub struct Options {
 pub enum Command {
     /// Serve.
     Serve(Box<Options>),
+    /// Check a backup.
+    Verify(PathBuf),
     /// Make a data folder from a backup.
     Restore {
         /// The backup.
@@ -210,6 +213,11 @@ where
     }
     if let Some(command) = cluster::command(&args) {
         return command;
+    }
+    if let [flag, backup] = &args[..]
+        && flag == "--verify"
+    {
+        return Ok(Command::Verify(backup.into()));
     }
     let mut parser = lexopt::Parser::from_args(args);
     let (mut data, mut backup, mut certificate, mut key) = (None, None, None, None);

@@ -1,9 +1,9 @@
 //! `dfs-server`: serves one directory to many machines.
 
 use dfs_server::care::moving::{from_database, to_database};
+use dfs_server::care::restore;
 use dfs_server::cli::{self, Command};
 use dfs_server::cluster::rebuild;
-use std::path::Path;
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -12,7 +12,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let options = match cli::parse(std::env::args_os().skip(1)) {
         Ok(Command::Serve(options)) => options,
-        Ok(Command::Restore { from, to }) => return restore(&from, &to),
+        Ok(Command::Restore { from, to }) => return checked(restore::run(&from, &to)),
+        Ok(Command::Verify(backup)) => return checked(restore::run_verify(&backup)),
         Ok(Command::Security(command)) => return print(command.run()),
         Ok(Command::Rebuild(request)) => return print(rebuild::run(&request)),
         Ok(Command::Move { data, url, back: false }) => return print(to_database(&data, &url)),
@@ -66,8 +67,8 @@ fn print(done: dfs_core::Result<String>) -> ExitCode {
     }
 }
 
-fn restore(from: &Path, to: &Path) -> ExitCode {
-    match dfs_server::care::restore::run(from, to) {
+fn checked(is_intact: dfs_core::Result<bool>) -> ExitCode {
+    match is_intact {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

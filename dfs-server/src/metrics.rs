@@ -4,6 +4,7 @@ mod roles;
 
 pub use roles::{standby_text, store_text};
 
+use crate::care::availability::Scan;
 use dfs_proto::v1::{SessionInfo, StoresRep};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::encode;
@@ -11,6 +12,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -32,6 +34,51 @@ struct Store {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Leader {
     leader: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct State {
+    state: &'static str,
+}
+
+/// The last scan of the replicas. There are no counts without a successful scan.
+#[derive(Default)]
+struct Availability {
+    objects: Family<State, Gauge>,
+    files: Family<State, Gauge>,
+    age: Gauge,
+}
+
+impl Availability {
+    fn register(&self, registry: &mut Registry) {
+        let text = "Objects that files refer to: intact, under_replicated, unavailable or lost";
+        registry.register("objects", text, self.objects.clone());
+        let text = "Files with an object that is under_replicated, unavailable or lost";
+        registry.register("files_affected", text, self.files.clone());
+        let text = "Age of the scan that counted them; -1: there is no successful scan";
+        registry.register_with_unit("scan_age", text, Unit::Seconds, self.age.clone());
+    }
+
+    fn set(&self, scan: Option<&Scan>) {
+        let Some(Scan { report: Ok(report), began, .. }) = scan else {
+            self.objects.clear();
+            self.files.clear();
+            self.age.set(-1);
+            return;
+        };
+        let mut intact = report.objects;
+        for (state, affected) in [
+            ("lost", &report.lost),
+            ("unavailable", &report.unavailable),
+            ("under_replicated", &report.under_replicated),
+        ] {
+            self.objects.get_or_create(&State { state }).set(affected.objects as i64);
+            self.files.get_or_create(&State { state }).set(affected.files as i64);
+            intact -= affected.objects;
+        }
+        self.objects.get_or_create(&State { state: "intact" }).set(intact as i64);
+        self.age.set(began.elapsed().as_secs() as i64);
+    }
 }
 
 /// What is known of file stores.
@@ -95,6 +142,8 @@ pub struct Seen {
     pub serial: Vec<(&'static str, Duration)>,
     /// The file stores, if there are others than that of the server.
     pub stores: StoresRep,
+    /// The last scan of the replicas.
+    pub scan: Option<Arc<Scan>>,
 }
 
 /// All metrics of one server.
@@ -106,6 +155,7 @@ pub struct Metrics {
     promises: Gauge,
     serial: Family<Part, Counter<f64, AtomicU64>>,
     stores: Stores,
+    availability: Availability,
 }
 
 impl Metrics {
@@ -123,7 +173,9 @@ impl Metrics {
         registry.register_with_unit("serial", text, Unit::Seconds, serial.clone());
         let stores = Stores::default();
         stores.register(&mut registry);
-        Metrics { registry, rpcs, refusals, sessions, promises, serial, stores }
+        let availability = Availability::default();
+        availability.register(&mut registry);
+        Metrics { availability, registry, rpcs, refusals, sessions, promises, serial, stores }
     }
 
     /// Counts a call.
@@ -145,6 +197,7 @@ impl Metrics {
             total.inner().store(time.as_secs_f64().to_bits(), Ordering::Relaxed);
         }
         self.stores.set(&seen.stores);
+        self.availability.set(seen.scan.as_deref());
         let mut text = String::new();
         // Writing into a String cannot fail.
         let _ = encode(&mut text, &self.registry);

@@ -217,7 +217,8 @@ async fn serve(
     let mut tasks = JoinSet::new();
     let paths = services.paths().clone();
     let http = Http::new(paths, metrics, options.http_user.clone(), stopped.clone());
-    let http = http.secured(security.clone()).of_cluster(cluster);
+    let http =
+        http.secured(security.clone()).of_cluster(cluster).with_monitor(services.monitor.clone());
     if let Some(address) = options.metrics {
         let (listener, router) = (bind(address).await?, http.clone().counters());
         tasks.spawn(http::serve(listener, router, None, stopped.clone()).map(Ok));

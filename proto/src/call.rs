@@ -174,6 +174,8 @@ replies!(
     CopyFileRep,
     BumpVersionRep,
     GossipRep,
+    VerifyRep,
+    HealthRep,
     DoCreateRep,
     DoDeleteRep,
     DoReadRep,

@@ -5,12 +5,14 @@
 //!
 //! [`FsError`]: dfs_core::FsError
 
+pub mod backup;
 pub mod bulk;
 pub mod call;
 pub mod convert;
 pub mod fail;
 pub mod json;
 pub mod mount;
+pub mod object_file;
 pub mod objects;
 pub mod status;
 

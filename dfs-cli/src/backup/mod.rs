@@ -1,26 +1,35 @@
-//! `dfs backup` and `dfs restore`: a copy of all that a server stores, as of one moment.
+//! `dfs backup` and `dfs restore`: a consistent copy of everything that a server stores.
 
-mod folder;
+mod directory;
+mod history;
+mod update;
 
-use crate::client::{Client, Part};
+use crate::client::Client;
 use crate::failure::{Complaints, Failure, Result};
 use crate::mount;
 use crate::output::Output;
-use crate::progress::Progress;
 use crate::text;
-use crate::transfer::{PIECES_AHEAD, joined};
+use crate::transfer::joined;
 use clap::Args;
-use folder::Folder;
 use std::ffi::OsString;
 use std::path::PathBuf;
-use tokio::sync::mpsc;
+use tokio::runtime::Handle;
 
 /// `dfs backup`
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct Backup {
     /// A local directory: a new one, or that of an earlier backup
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
+    /// Only check every byte of the backup; this needs no running server
+    #[arg(long, conflicts_with_all = ["repair", "force"])]
+    pub verify: bool,
+    /// Also check the data that the backup has, and copy again what is corrupt
+    #[arg(long)]
+    pub repair: bool,
+    /// Accept another file system or an earlier state; the old backup is kept in DIR/previous-N
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// `dfs restore`
@@ -33,53 +42,38 @@ pub struct Restore {
     pub dir: PathBuf,
 }
 
-/// Becomes the program that knows what a data folder is made of.
+/// Executes `dfs-server`, which knows the format of the metadata.
 pub fn restore(args: &Restore) -> Result<()> {
     let args =
         ["--restore".as_ref(), args.backup.as_os_str(), "--data".as_ref(), args.dir.as_os_str()];
     mount::become_it("dfs-server", &args.map(OsString::from))
 }
 
-/// Brings a backup up to date.
+/// Executes `dfs-server`, as [`restore`] does.
+pub fn verify(args: &Backup) -> Result<()> {
+    mount::become_it("dfs-server", &["--verify".into(), args.dir.clone().into()])
+}
+
+/// Creates or updates a backup. Fails if anything was skipped or is corrupt.
 pub async fn run(client: &Client, args: &Backup) -> Result<()> {
-    let folder = Folder::open(&args.dir)?;
-    let mut moment = client.moment().await?;
-    let all = std::mem::take(&mut moment.files);
-    let numbered = (0..).zip(&all).filter(|(_, file)| !folder.has(file));
-    let (numbers, wanted): (Vec<u64>, Vec<_>) = numbered.map(|(n, f)| (n, f.clone())).unzip();
-    let new_bytes = wanted.iter().map(|file| file.bytes).sum();
-    let all_bytes = all.iter().map(|file| file.bytes).sum();
-    let progress = Progress::over(new_bytes);
-    let (parts, arriving) = mpsc::channel::<Part>(PIECES_AHEAD);
-    let files = wanted.len();
-    // Disks take their time, and the connection must be answered meanwhile.
-    let writing = tokio::task::spawn_blocking(move || folder.renew(&all, &wanted, arriving));
-    moment.ask(numbers);
-    let mut left = files;
-    let received = async {
-        while left > 0 {
-            let part = moment.part().await?;
-            left -= usize::from(part.end);
-            progress.add(part.data.len() as u64);
-            if parts.send(part).await.is_err() {
-                // Who writes says itself why it has ended.
-                return Ok(());
-            }
-        }
-        Ok(())
-    };
-    let received: Result<()> = received.await;
-    drop(parts);
-    let written = joined(writing.await);
-    progress.end();
-    received.and(written)?;
+    let (client, options, runtime) = (client.clone(), args.clone(), Handle::current());
+    // The runtime thread must keep the connection alive while the disk is busy.
+    let update = tokio::task::spawn_blocking(move || update::run(&runtime, &client, &options));
+    let summary = joined(update.await)?;
     let mut complaints = Complaints::new();
-    for damaged in &moment.damaged {
-        let hint = "`dfs fsck --data` names the files that need it";
-        complaints.add(Failure::new("damaged at the server", damaged).hint(hint))?;
+    for problem in summary.problems {
+        let hint = "`dfs scrub` names the affected files";
+        complaints.add(Failure::new("damaged at the server", problem).hint(hint))?;
     }
     let mut out = Output::new();
-    out.line(&format!("{}, {} of it new", text::size(all_bytes), text::size(new_bytes)))?;
+    if let Some(previous) = summary.previous {
+        out.line(&format!("the previous backup is kept in {}", text::shown(&previous)))?;
+    }
+    if summary.repaired > 0 {
+        out.line(&format!("{} corrupt objects in the backup were replaced", summary.repaired))?;
+    }
+    let (all, new) = (text::size(summary.all_bytes), text::size(summary.new_bytes));
+    out.line(&format!("{all}, {new} of it new"))?;
     out.flush()?;
     complaints.end()
 }

@@ -6,7 +6,10 @@ use bytes::Bytes;
 use dfs_core::{Code, FsError};
 use dfs_proto::call::Reply;
 use dfs_proto::status;
-use dfs_proto::v1::{BackupFile, BackupRep, BackupReq, CheckRep, CheckReq, CleanRep, CleanReq};
+use dfs_proto::v1::{
+    BackupFile, BackupRep, BackupReq, CheckRep, CheckReq, CleanRep, CleanReq, HealthCheck,
+    HealthReq,
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -15,7 +18,7 @@ use tonic::Streaming;
 const ASKED_AT_ONCE: usize = 1000;
 
 /// The files of a server's data folder as of one moment, which lasts as long as this.
-pub struct Moment {
+pub struct Snapshot {
     ask: mpsc::Sender<BackupReq>,
     replies: Streaming<BackupRep>,
     /// All of them; the server knows them by their places here.
@@ -66,21 +69,34 @@ impl Client {
         reply.await.map_err(|error| Failure::of_server("objects", &error))
     }
 
-    /// Takes a moment, as soon as the server knows what its clients have changed.
-    pub async fn moment(&self) -> Result<Moment> {
+    /// The server's own health checks; `None` from an earlier release, which has none.
+    pub async fn health(&self) -> Result<Option<Vec<HealthCheck>>> {
+        let reply = self.admin.clone().health(HealthReq { user: Some(self.user.clone()) }).await;
+        let reply = reply.map_err(|s| status::to_error(&s));
+        match reply.and_then(|reply| reply.into_inner().into_result()) {
+            Ok(reply) => Ok(Some(reply.checks)),
+            // Such a server refuses an unknown `Admin` call to clients that are not operators.
+            Err(error) if matches!(error.code, Code::TooOld | Code::NotPermitted) => Ok(None),
+            Err(error) => Err(Failure::of_server("health", &error)),
+        }
+    }
+
+    /// Takes a snapshot, as soon as the server knows what its clients have changed.
+    pub async fn snapshot(&self) -> Result<Snapshot> {
         let begun = patiently(|| async {
             let (ask, asked) = mpsc::channel(1);
-            let first = BackupReq { user: Some(self.user.clone()), files: Vec::new() };
+            let user = Some(self.user.clone());
+            let first = BackupReq { user, keeps_damaged: true, ..BackupReq::default() };
             // The channel is new and holds one message.
             let _ = ask.try_send(first);
             let replies = self.care.clone().backup(ReceiverStream::new(asked)).await;
             let replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
-            let mut moment = Moment { ask, replies, files: Vec::new(), damaged: Vec::new() };
+            let mut snapshot = Snapshot { ask, replies, files: Vec::new(), damaged: Vec::new() };
             loop {
-                let part = moment.next().await?;
-                moment.files.extend(part.files);
+                let part = snapshot.next().await?;
+                snapshot.files.extend(part.files);
                 if part.listed {
-                    return Ok(moment);
+                    return Ok(snapshot);
                 }
             }
         });
@@ -88,7 +104,7 @@ impl Client {
     }
 }
 
-impl Moment {
+impl Snapshot {
     async fn next(&mut self) -> dfs_core::Result<BackupRep> {
         let reply = self.replies.message().await.map_err(|s| status::to_error(&s))?;
         let cut_off = || FsError::new(Code::Unavailable, "the backup was cut off");
@@ -98,11 +114,11 @@ impl Moment {
     }
 
     /// Asks for files; their parts follow in this order.
-    pub fn ask(&self, files: Vec<u64>) {
+    pub fn request(&self, files: Vec<u64>) {
         let ask = self.ask.clone();
         tokio::spawn(async move {
             for files in files.chunks(ASKED_AT_ONCE) {
-                let request = BackupReq { user: None, files: files.to_vec() };
+                let request = BackupReq { files: files.to_vec(), ..BackupReq::default() };
                 if ask.send(request).await.is_err() {
                     return;
                 }

@@ -4,7 +4,7 @@ mod care;
 mod content;
 mod exact;
 
-pub use care::Part;
+pub use care::Snapshot;
 pub use content::{Content, Header, Piece};
 pub use exact::Told;
 

@@ -119,6 +119,7 @@ fn path_of(finding: &Finding) -> Option<Vec<u8>> {
 /// `PATH: what is wrong (what was done)`
 fn say(out: &mut Output, finding: &Finding) -> Result<()> {
     let who = path_of(finding).unwrap_or_else(|| match finding.file_id {
+        0 if !finding.store.is_empty() => format!("store {}", finding.store).into_bytes(),
         0 => b"metadata".to_vec(),
         ino => format!("inode {ino}").into_bytes(),
     });
@@ -133,6 +134,7 @@ fn to_json(finding: &Finding) -> serde_json::Value {
     json!({
         "path": path_of(finding).map(|path| String::from_utf8_lossy(&path).into_owned()),
         "inode": finding.file_id,
+        "store": (!finding.store.is_empty()).then_some(&finding.store),
         "wrong": finding.what,
         "repaired": (!finding.repair.is_empty()).then_some(&finding.repair),
     })

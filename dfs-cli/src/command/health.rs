@@ -8,7 +8,8 @@ use crate::output::{Align, Output, Table};
 use crate::{row, text};
 use clap::Args;
 use dfs_proto::v1::{
-    GrantInfo, LockInfo, MountStatusRep, MountStatusReq, SessionInfo, StatusRep, StoresRep,
+    GrantInfo, HealthCheck, LockInfo, MountStatusRep, MountStatusReq, SessionInfo, StatusRep,
+    StoresRep,
 };
 use serde_json::json;
 use std::path::PathBuf;
@@ -22,14 +23,10 @@ const LOCK_LONG: Duration = Duration::from_secs(60);
 /// Work that is on this machine only for so long does not wait for its turn any more.
 const UNSAVED_LONG: Duration = Duration::from_secs(60);
 
-/// One thing that was looked at.
-#[derive(Debug, PartialEq, Eq)]
-struct Check {
-    name: &'static str,
-    ok: bool,
-    found: String,
-    /// What to do, or where to see more.
-    hint: Option<&'static str>,
+/// The result of a check that this command makes itself.
+fn check(name: &str, ok: bool, found: String, hint: Option<&str>) -> HealthCheck {
+    let (name, hint) = (name.into(), hint.unwrap_or_default().into());
+    HealthCheck { name, ok, found, hint, paths: Vec::new() }
 }
 
 /// What the server says of itself.
@@ -37,6 +34,8 @@ struct Check {
 struct Answers {
     after: Duration,
     status: StatusRep,
+    /// The checks that the server makes itself; `None` from an earlier release.
+    reported: Option<Vec<HealthCheck>>,
     /// The rest is shown to operators only.
     operator: bool,
     sessions: Vec<SessionInfo>,
@@ -67,31 +66,40 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     let mut checks = match answers {
         Err(_) if !must_answer => Vec::new(),
         Ok(answers) => checks(&answers),
-        Err(Failure::Said(said)) => vec![Check {
-            name: "server",
-            ok: false,
-            found: said.line().trim_start_matches("server ").to_owned(),
-            hint: Some("see whether dfs-server runs, and its log; --server names another"),
-        }],
+        Err(Failure::Said(said)) => {
+            let found = said.line().trim_start_matches("server ").to_owned();
+            let hint = "see whether dfs-server runs, and its log; --server names another";
+            vec![check("server", false, found, Some(hint))]
+        }
         Err(other) => return Err(other),
     };
     checks.extend(mounts.iter().flat_map(|(mount, answer)| of_mount(mount, answer)));
     let mut out = Output::new();
     if args.table.json {
-        let line =
-            |c: &Check| json!({"check": c.name, "ok": c.ok, "found": c.found, "hint": c.hint});
-        out.json(&checks.iter().map(line).collect())?;
+        out.json(&checks.iter().map(to_json).collect())?;
     } else {
-        let line = |c: &Check| {
-            let hint = c.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
-            let found = out.name(c.found.as_bytes()).into_owned();
-            row![if c.ok { "ok" } else { "FAILED" }, c.name, [found, hint.into()].concat()]
-        };
-        let rows: Vec<_> = checks.iter().map(line).collect();
+        let mut rows = Vec::new();
+        for c in &checks {
+            let separator = if c.hint.is_empty() { "" } else { "; " };
+            let text = format!("{}{separator}{}", c.found, c.hint);
+            rows.push(row![
+                if c.ok { "ok" } else { "FAILED" },
+                &*c.name,
+                out.name(text.as_bytes())
+            ]);
+            rows.extend(c.paths.iter().map(|path| row!["", "", out.name(path)]));
+        }
         out.table(&[Align::Left; 3], &rows)?;
     }
     out.flush()?;
     if checks.iter().all(|check| check.ok) { Ok(()) } else { Err(Failure::Told) }
+}
+
+fn to_json(check: &HealthCheck) -> serde_json::Value {
+    let HealthCheck { name, ok, found, hint, paths } = check;
+    let paths: Vec<_> = paths.iter().map(|path| String::from_utf8_lossy(path)).collect();
+    let hint = (!hint.is_empty()).then_some(hint);
+    json!({"check": name, "ok": ok, "found": found, "hint": hint, "paths": paths})
 }
 
 async fn answers(server: &str) -> Result<Answers> {
@@ -99,12 +107,14 @@ async fn answers(server: &str) -> Result<Answers> {
     let asked = Instant::now();
     let status = client.status().await?;
     let after = asked.elapsed();
+    let reported = client.health().await?;
     let Some(sessions) = client.sessions_if_shown().await? else {
-        return Ok(Answers { after, status, ..Answers::default() });
+        return Ok(Answers { after, status, reported, ..Answers::default() });
     };
     Ok(Answers {
         after,
         status,
+        reported,
         operator: true,
         sessions,
         grants: client.grants().await?,
@@ -113,23 +123,17 @@ async fn answers(server: &str) -> Result<Answers> {
     })
 }
 
-/// File stores, if there are others than that of the server.
-fn of_stores(stores: &StoresRep) -> Option<Check> {
+/// The file stores of a server of an earlier release, if it has any.
+fn of_stores(stores: &StoresRep) -> Option<HealthCheck> {
     let count = stores.stores.len();
     let few = count < stores.planned as usize || stores.missing > 0;
-    let check = Check {
-        name: "stores",
-        ok: !few,
-        found: format!("{count} of {} there, {} copies missing", stores.planned, stores.missing),
-        hint: few.then_some("`dfs stores` names those that are there"),
-    };
-    (count > 0).then_some(check)
+    let found = format!("{count} of {} there, {} copies missing", stores.planned, stores.missing);
+    let hint = few.then_some("`dfs stores` names those that are there");
+    (count > 0 || stores.planned > 1).then(|| check("stores", !few, found, hint))
 }
 
-fn checks(answers: &Answers) -> Vec<Check> {
-    let Answers { after, status, operator, sessions, grants, locks, stores } = answers;
-    let check =
-        |name, ok, found: String, hint: Option<&'static str>| Check { name, ok, found, hint };
+fn checks(answers: &Answers) -> Vec<HealthCheck> {
+    let Answers { after, status, reported, operator, sessions, grants, locks, stores } = answers;
     let (free, total) = (status.available_bytes, status.total_bytes);
     let away = sessions.iter().filter(|session| session.state != "active").count();
     let waiters: u32 = grants.iter().map(|grant| grant.waiters).sum();
@@ -169,10 +173,10 @@ fn checks(answers: &Answers) -> Vec<Check> {
             when(full, "`dfs du /` shows what takes it"),
         ),
     ];
+    checks.extend(reported.clone().unwrap_or_else(|| Vec::from_iter(of_stores(stores))));
     if !operator {
         return checks;
     }
-    checks.extend(of_stores(stores));
     checks.extend([
         check(
             "clients",
@@ -197,9 +201,8 @@ fn checks(answers: &Answers) -> Vec<Check> {
 }
 
 /// What is to be said of a mount: of each only what is worth a look.
-fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<Check> {
+fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> {
     let at = text::shown(&mount.at);
-    let check = |name, ok, found: String, hint| Check { name, ok, found, hint };
     let status = match answer {
         Ok(status) => status,
         Err(failure) => {
@@ -246,7 +249,7 @@ mod tests {
     #[test]
     fn server_that_is_well_passes_without_a_word_of_advice() {
         let seen = checks(&answers());
-        assert!(seen.iter().all(|check| check.ok && check.hint.is_none()));
+        assert!(seen.iter().all(|check| check.ok && check.hint.is_empty()));
         // Others see less.
         assert_eq!(checks(&Answers { operator: false, ..answers() }), seen[..4]);
     }
@@ -261,7 +264,7 @@ mod tests {
         sick.grants.push(GrantInfo { waiters: 2, ..GrantInfo::default() });
         sick.locks.push(LockInfo { waiting_ms: Some(60_000), ..LockInfo::default() });
         let found: Vec<_> =
-            checks(&sick).iter().map(|check| (check.ok, check.hint.is_some())).collect();
+            checks(&sick).iter().map(|check| (check.ok, !check.hint.is_empty())).collect();
         let (well, look, failed) = ((true, false), (true, true), (false, true));
         assert_eq!(found, [well, look, failed, failed, look, look, look]);
     }
@@ -275,16 +278,19 @@ mod tests {
         let mount = Mount { at, root, source, device, uid: 0 };
         let verdict = |status| {
             let checks = of_mount(&mount, &Ok(status));
-            checks.iter().map(|c| (c.name, c.ok, c.hint.is_some())).collect::<Vec<_>>()
+            checks
+                .iter()
+                .map(|c| format!("{} {} {}", c.name, c.ok, !c.hint.is_empty()))
+                .collect::<Vec<_>>()
         };
         let since = |since_ms| {
             let unsaved = vec![UnsavedFile { since_ms, ..UnsavedFile::default() }];
             MountStatusRep { unsaved, ..MountStatusRep::default() }
         };
-        assert_eq!(verdict(since(59_999)), [("mount", true, false)]);
-        assert_eq!(verdict(since(60_000)), [("mount", true, false), ("unsaved", false, true)]);
+        assert_eq!(verdict(since(59_999)), ["mount true false"]);
+        assert_eq!(verdict(since(60_000)), ["mount true false", "unsaved false true"]);
         let lost = MountStatusRep { recovered: 1, silent_ms: Some(1), ..since(0) };
-        assert_eq!(verdict(lost), [("mount", false, true), ("recovery", false, true)]);
+        assert_eq!(verdict(lost), ["mount false true", "recovery false true"]);
         let silent = of_mount(&mount, &Err(Failure::new("/mnt", "is stopped")));
         assert_eq!((silent[0].ok, silent[0].found.as_str()), (false, "/mnt: is stopped"));
     }

@@ -14,7 +14,7 @@ const WORDS: usize = 12_000;
 
 impl World {
     /// A server on what is restored from a backup in this folder.
-    fn restored(&self, backup: &str) -> World {
+    pub fn restored(&self, backup: &str) -> World {
         let world = World::without_server();
         let to = world.folder.join("data").display().to_string();
         let said = run(&mut self.dfs(&format!("restore {backup} {to}")));

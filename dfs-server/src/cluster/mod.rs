@@ -6,6 +6,7 @@
 
 mod files;
 mod objects;
+mod probe;
 pub mod rebuild;
 mod records;
 mod repair;
@@ -22,6 +23,7 @@ use dfs_core::access::Credentials;
 use dfs_core::stores::{Stripes, Unused};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1;
+pub use probe::{Membership, Prober, Replica};
 use records::Records;
 pub use replica_map::Replicas;
 use std::collections::BTreeSet;

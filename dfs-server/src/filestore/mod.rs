@@ -26,9 +26,7 @@
 
 mod access;
 mod direct;
-mod format;
 mod list;
-mod name;
 mod once;
 mod read;
 #[cfg(test)]
@@ -45,6 +43,7 @@ use crate::disk::{self, Space};
 use crate::metastore::Durability;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::object_file::{self as format, name};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;

@@ -20,15 +20,31 @@ pub struct Health {
     pub lost: Option<&'static str>,
 }
 
+impl Health {
+    /// The file does not exist.
+    pub const MISSING: &str = "is missing";
+    /// Its length, checksum table or footer is wrong.
+    pub const MALFORMED: &str = "is cut off or damaged";
+    /// The disk reports an error.
+    pub const UNREADABLE: &str = "cannot be read";
+    /// All values of [`Health::lost`].
+    pub const FAULTS: [&str; 3] = [Self::MISSING, Self::MALFORMED, Self::UNREADABLE];
+
+    /// Whether the object passed the check.
+    pub fn is_intact(&self) -> bool {
+        self.lost.is_none() && self.bad.is_empty()
+    }
+}
+
 impl ObjectStore {
     /// Looks at one object.
     pub fn examine(&self, name: ObjectName, depth: Depth) -> Health {
         let lost = |why| Health { len: 0, bad: Vec::new(), lost: Some(why) };
         let sealed = match Sealed::open(&self.path_of(name), name) {
             Ok(sealed) => sealed,
-            Err(error) if error.code == Code::NotFound => return lost("is missing"),
-            Err(error) if error.code == Code::BadChecksum => return lost("is cut off or damaged"),
-            Err(_) => return lost("cannot be read"),
+            Err(error) if error.code == Code::NotFound => return lost(Health::MISSING),
+            Err(error) if error.code == Code::BadChecksum => return lost(Health::MALFORMED),
+            Err(_) => return lost(Health::UNREADABLE),
         };
         let bad = match depth {
             Depth::Footers => Vec::new(),

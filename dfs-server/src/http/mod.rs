@@ -26,6 +26,7 @@ mod url;
 pub use operators::metrics_router;
 pub use serving::{Encrypted, serve};
 
+use crate::care::availability::Monitor;
 use crate::cluster::Cluster;
 use crate::metrics::Metrics;
 use crate::nameserver::NameServer;
@@ -57,6 +58,7 @@ pub struct Http {
     security: Option<Arc<Security>>,
     /// The file stores, if it knows of any.
     cluster: Option<Arc<Cluster>>,
+    monitor: Arc<Monitor>,
     /// Who asks, if he has shown a ticket.
     name: Option<Arc<str>>,
 }
@@ -80,6 +82,7 @@ impl Http {
             stopped,
             security: None,
             cluster: None,
+            monitor: Arc::default(),
             name: None,
         }
     }
@@ -92,6 +95,11 @@ impl Http {
     /// The same of a server that knows of file stores.
     pub fn of_cluster(self, cluster: Option<Arc<Cluster>>) -> Http {
         Http { cluster, ..self }
+    }
+
+    /// Shares the scans of the replicas with `dfs health`.
+    pub fn with_monitor(self, monitor: Arc<Monitor>) -> Http {
+        Http { monitor, ..self }
     }
 
     /// The same for one request of somebody.

@@ -11,6 +11,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use dfs_proto::json;
 use dfs_proto::v1::{GrantInfo, StatusRep};
+use std::time::Duration;
+
+/// Longest wait for a scan of the replicas, well below the timeout of a Prometheus scrape.
+const SCAN_WAIT: Duration = Duration::from_secs(2);
 
 /// The clients.
 pub async fn sessions(State(http): State<Http>, query: Query) -> Answer {
@@ -44,7 +48,9 @@ pub async fn status(State(http): State<Http>, query: Query) -> Answer {
 pub async fn metrics(State(http): State<Http>) -> Response {
     let stores = http.cluster.as_ref().map(|cluster| cluster.known()).unwrap_or_default();
     let (sessions, serial) = (http.server.session_list(), http.server.serial().into());
-    let seen = Seen { sessions, serial, stores };
+    let cluster = http.cluster.as_ref().filter(|cluster| cluster.is_shared());
+    let scan = http.monitor.scan(&http.server, cluster, SCAN_WAIT).await;
+    let seen = Seen { sessions, serial, stores, scan };
     prometheus(http.metrics.text(&seen))
 }
 

@@ -34,6 +34,10 @@ impl Admin for Services {
         .await
     }
 
+    async fn health(&self, req: Request<HealthReq>) -> Answer<HealthRep> {
+        self.answer("health", NOBODY, self.check_health(req.into_inner())).await
+    }
+
     async fn who_has(&self, req: Request<WhoHasReq>) -> Answer<WhoHasRep> {
         self.answer("who_has", NOBODY, async {
             let req = req.into_inner();

@@ -1,8 +1,12 @@
 //! The `Care` service: what keeps a server whole.
 
 use super::{NOBODY, Services, log_refusal};
-use crate::care::backup::{Backup, Listed};
-use crate::care::check::{Check, Found, Wish};
+use crate::care::backup::Backup;
+use crate::care::check::{Check, Options};
+use crate::care::contents::Found;
+use crate::care::health;
+use crate::care::storage::Storage;
+use crate::cluster::Cluster;
 use dfs_core::extent::ObjectName;
 use dfs_core::limits::{CHUNK, READDIR_PAGE};
 use dfs_core::{Code, FsError, Result};
@@ -10,6 +14,7 @@ use dfs_proto::call::Reply;
 use dfs_proto::v1::care_server::Care;
 use dfs_proto::v1::*;
 use std::io::Read;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -19,6 +24,8 @@ type Sent<T> = Result<T, Status>;
 
 /// Messages that may wait for the network.
 const QUEUE: usize = 4;
+/// Findings in one message; each may have a long path.
+const FINDINGS_PAGE: usize = 100;
 
 /// Where the messages of a stream go.
 struct Replies<T>(mpsc::Sender<Sent<T>>);
@@ -71,19 +78,25 @@ impl Services {
         mut asked: Streaming<BackupReq>,
         replies: Replies<BackupRep>,
     ) -> Result<()> {
-        let first = next(&mut asked).await?;
-        self.is_for(first.and_then(|first| first.user))?;
-        let mut backup = Backup::begin(&self.server).await?;
-        let damaged = std::mem::take(&mut backup.missing);
+        let first = next(&mut asked).await?.unwrap_or_default();
+        self.is_for(first.user)?;
+        let (storage, secured) = (self.storage().await, self.security.is_some());
+        let mut backup = Box::pin(Backup::begin(&self.server, storage, secured)).await?;
+        if !backup.damaged.is_empty() && !first.keeps_damaged {
+            backup.prevent_pruning();
+        }
+        for damaged in std::mem::take(&mut backup.damaged).chunks(FINDINGS_PAGE) {
+            replies.send(BackupRep { damaged: damaged.to_vec(), ..BackupRep::default() }).await?;
+        }
         let mut files = Vec::new();
-        for Listed { path, bytes, fixed } in backup.files()? {
-            files.push(BackupFile { path, bytes, fixed });
+        for file in backup.files()? {
+            files.push(file);
             if files.len() == READDIR_PAGE {
                 let files = std::mem::take(&mut files);
                 replies.send(BackupRep { files, ..BackupRep::default() }).await?;
             }
         }
-        replies.send(BackupRep { files, damaged, listed: true, ..BackupRep::default() }).await?;
+        replies.send(BackupRep { files, listed: true, ..BackupRep::default() }).await?;
         while let Some(request) = next(&mut asked).await? {
             for number in request.files {
                 send_file(&backup, number, &replies).await?;
@@ -91,32 +104,56 @@ impl Services {
         }
         Ok(())
     }
-}
 
-impl Services {
+    /// The cluster, if the objects are on separate file stores.
+    fn shared_cluster(&self) -> Option<&Arc<Cluster>> {
+        self.sharing.as_ref().map(|sharing| &sharing.cluster).filter(|cluster| cluster.is_shared())
+    }
+
+    /// The objects, once the file stores have had time to register.
+    async fn storage(&self) -> Storage {
+        if let Some(cluster) = self.shared_cluster() {
+            cluster.await_registration().await;
+        }
+        Storage::of(&self.server, self.shared_cluster())
+    }
+
+    /// See `Admin.Health`.
+    pub(super) async fn check_health(&self, req: HealthReq) -> Result<HealthRep> {
+        let mut checks = health::run(&self.server, self.shared_cluster(), &self.monitor).await;
+        if !self.peer.is_admin() || self.is_for(req.user).is_err() {
+            checks.iter_mut().for_each(|check| check.paths.clear());
+        }
+        Ok(HealthRep { fail: None, checks })
+    }
+
     async fn check_all(self, req: CheckReq, replies: Replies<CheckRep>) -> Result<()> {
-        self.is_for(req.user)?;
-        if req.repair && self.peer.rights().read_only {
+        let CheckReq { user, data, repair, bytes_per_second: rate } = req;
+        self.is_for(user)?;
+        let read_only = self.peer.rights().read_only;
+        if repair && read_only {
             return Err(FsError::new(Code::ReadOnly, "this client may only read"));
         }
-        let _alone = match req.repair {
+        let _alone = match repair {
             true => Some(self.repairing.lock().await),
             false => None,
         };
-        let wish = Wish { data: req.data, repair: req.repair, rate: req.bytes_per_second };
-        let mut check = Check::begin(&self.server, wish).await?;
+        let options = Options { data, repair, repair_replicas: repair || data && !read_only, rate };
+        let mut check = Check::begin(&self.server, self.storage().await, options).await?;
         loop {
-            let found = check.next().await?;
+            let found = Box::pin(check.next()).await?;
             let end = found.is_none();
-            let rep = CheckRep {
-                fail: None,
-                findings: found.into_iter().flatten().map(finding).collect(),
-                done_bytes: check.contents.done,
-                all_bytes: check.contents.all,
-                inodes: check.inodes,
-                end,
-            };
-            replies.send(rep).await?;
+            if end && data {
+                self.monitor.set_corrupt(std::mem::take(&mut check.contents.corrupt));
+            }
+            let (done_bytes, all_bytes) = (check.contents.done, check.contents.all);
+            let inodes = check.inodes;
+            let progress = CheckRep { done_bytes, all_bytes, inodes, ..CheckRep::default() };
+            for page in found.unwrap_or_default().chunks(FINDINGS_PAGE) {
+                let findings = page.iter().cloned().map(finding).collect();
+                replies.send(CheckRep { findings, ..progress.clone() }).await?;
+            }
+            replies.send(CheckRep { end, ..progress }).await?;
             if end {
                 return Ok(());
             }
@@ -150,7 +187,8 @@ fn finding(found: Found) -> Finding {
     let shown = found.path.map(|path| super::paths::shown(&path));
     let (path, raw_path) = shown.unzip();
     Finding {
-        file_id: found.damage.map_or(0, |damage| damage.ino().0),
+        file_id: found.ino.map_or(0, |ino| ino.0),
+        store: found.store.unwrap_or_default(),
         path,
         raw_path: raw_path.unwrap_or_default().into(),
         what: found.what,
@@ -163,7 +201,7 @@ async fn next(stream: &mut Streaming<BackupReq>) -> Result<Option<BackupReq>> {
 }
 
 async fn send_file(backup: &Backup, number: u64, replies: &Replies<BackupRep>) -> Result<()> {
-    let (mut file, damage) = backup.open(number)?;
+    let (mut file, damage) = Box::pin(backup.open(number)).await?;
     loop {
         let mut data = Vec::with_capacity(CHUNK);
         let read = file.by_ref().take(CHUNK as u64).read_to_end(&mut data);

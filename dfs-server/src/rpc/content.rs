@@ -154,6 +154,11 @@ impl FileStore for Services {
         self.answer("file_copy", NOBODY, Box::pin(work)).await
     }
 
+    async fn verify(&self, req: Request<VerifyReq>) -> Answer<VerifyRep> {
+        let work = async { self.keeper()?.verify(req.into_inner()).await };
+        self.answer("file_verify", NOBODY, Box::pin(work)).await
+    }
+
     async fn gossip(&self, req: Request<GossipReq>) -> Answer<GossipRep> {
         let work = async { self.keeper()?.gossip(req.into_inner()).await };
         self.answer("file_gossip", NOBODY, Box::pin(work)).await

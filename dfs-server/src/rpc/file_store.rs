@@ -156,6 +156,10 @@ impl FileStore for StoreService {
         answer("file_copy", copy(&self.0, req.into_inner()).await)
     }
 
+    async fn verify(&self, req: Request<VerifyReq>) -> Answer<VerifyRep> {
+        answer("file_verify", self.0.verify(req.into_inner()).await)
+    }
+
     async fn gossip(&self, req: Request<GossipReq>) -> Answer<GossipRep> {
         answer("file_gossip", self.0.gossip(req.into_inner()).await)
     }

@@ -18,6 +18,7 @@ mod paths;
 mod session;
 mod transaction;
 
+use crate::care::availability::Monitor;
 use crate::cluster::Cluster;
 use crate::collect::Collector;
 use crate::metrics::Metrics;
@@ -71,6 +72,8 @@ pub struct Services {
     stopped: watch::Receiver<bool>,
     /// Held by a check that repairs.
     repairing: Arc<tokio::sync::Mutex<()>>,
+    /// Scans the replicas for health reports.
+    pub monitor: Arc<Monitor>,
     /// What it has to do with other file stores.
     sharing: Option<Sharing>,
     /// If the server asks who somebody is.
@@ -97,6 +100,7 @@ impl Services {
             collector,
             stopped,
             repairing,
+            monitor: Arc::default(),
             sharing: None,
             security,
             peer,

@@ -178,6 +178,7 @@ fn text(parser: &mut lexopt::Parser) -> Result<String, String> {
 /// Gives a data folder an authority. The folder appears whole or not at all.
 fn secure(path: &Path) -> Result<String> {
     let data = DataDir::open(path)?;
+    super::remove_backup_marker(&data)?;
     let folder = data.security();
     if folder.is_dir() {
         return Ok(format!("{} is secured already\n", path.display()));

@@ -41,6 +41,7 @@ use dfs_core::access::{Credentials, Reach, Speaker};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::backup::SECURED_MARKER;
 use dfs_proto::v1::Rights;
 use dfs_tls::{Invitation, Pin, Secret, Shown, digest};
 use given::Vouchers;
@@ -313,7 +314,7 @@ impl Security {
 /// The folder that says whom the server of a secured data folder lets in. Fails with `NotFound`.
 pub fn check_folder(data: &DataDir) -> Result<PathBuf> {
     let (folder, path) = (data.security(), data.path().display());
-    let text = if !folder.is_dir() {
+    let text = if !folder.is_dir() || has_only_backup_marker(data) {
         format!(
             "{path} is secured, but its folder 'security' is missing: bring it back, or make a new one with \
              `dfs-server secure`"
@@ -324,6 +325,22 @@ pub fn check_folder(data: &DataDir) -> Result<PathBuf> {
         return Ok(folder);
     };
     Err(FsError::new(Code::NotFound, text))
+}
+
+/// Whether `security` is only the placeholder of a backup, which has no keys.
+fn has_only_backup_marker(data: &DataDir) -> bool {
+    let marker = data.path().join(SECURED_MARKER);
+    let entries = std::fs::read_dir(data.security());
+    entries.is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(|e| e.path() == marker)))
+}
+
+/// Removes that placeholder. The format of the data directory must already require authentication.
+pub fn remove_backup_marker(data: &DataDir) -> Result<()> {
+    if !has_only_backup_marker(data) {
+        return Ok(());
+    }
+    let removed = std::fs::remove_dir_all(data.security());
+    removed.map_err(|e| crate::disk::failed(format!("remove {}", data.security().display()), &e))
 }
 
 /// Says what is missing for tickets.

@@ -14,7 +14,8 @@ use tonic::codegen::http::Extensions;
 use tonic::service::Routes;
 
 /// What anybody may ask who is let in.
-const FOR_ALL: [&str; 4] = [
+const FOR_ALL: [&str; 5] = [
+    "/dfs.v1.Admin/Health",
     "/dfs.v1.Admin/Status",
     "/dfs.v1.NameServer/Stores",
     "/dfs.v1.NameServer/Find",
@@ -30,7 +31,8 @@ const FOR_ADMINS: [&str; 6] = [
     "/dfs.v1.NameServer/",
 ];
 /// What only file stores and the name server ask each other.
-const FOR_SERVERS: [&str; 9] = [
+const FOR_SERVERS: [&str; 10] = [
+    "/dfs.v1.FileStore/Verify",
     "/dfs.v1.Auth/Records",
     "/dfs.v1.NameServer/RegisterFilesAndTombstones",
     "/dfs.v1.NameServer/HeartBeat",

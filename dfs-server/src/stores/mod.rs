@@ -16,6 +16,7 @@ mod reporter;
 mod scrub;
 mod send;
 mod substitute;
+mod verify;
 
 pub use copies::Copies;
 use copies::PAGE;
@@ -24,6 +25,7 @@ pub use guard::Guard;
 pub use order::carry_out;
 pub use peers::Peers;
 pub use reporter::{Leaders, Reporter};
+pub use verify::VERIFY_BATCH_MAX;
 
 use crate::filestore::{Entry, ObjectStore};
 use crate::security::Peer;
@@ -292,7 +294,11 @@ impl Keeper {
             if store == self.address {
                 continue;
             }
-            match self.pull(name.clone(), &store, 0).await {
+            let pulled = match self.require_intact_at(&store, object).await {
+                Ok(()) => self.pull(name.clone(), &store, 0).await,
+                Err(error) => Err(error),
+            };
+            match pulled {
                 Ok(_) => {
                     tracing::warn!(%name, from = store, "a damaged copy was written anew");
                     // It may have been removed meanwhile.

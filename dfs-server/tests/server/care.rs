@@ -229,7 +229,7 @@ fn objects_that_no_file_has_are_counted_before_they_go() {
         let request = CleanReq { user: stranger.clone(), dry_run: true, ..CleanReq::default() };
         let refused = care(&server).await.clean(request).await.unwrap().into_inner().into_result();
         assert_eq!(refused.unwrap_err().code, Code::NotPermitted);
-        let request = BackupReq { user: stranger, files: Vec::new() };
+        let request = BackupReq { user: stranger, ..BackupReq::default() };
         let replies = care(&server).await.backup(tokio_stream::iter([request])).await;
         let first = replies.unwrap().into_inner().message().await.unwrap().unwrap();
         assert_eq!(first.into_result().unwrap_err().code, Code::NotPermitted);

@@ -155,10 +155,10 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         | "FileStore.ListFilesAndTombstones"
         | "FileStore.CopyFile"
         | "FileStore.BumpVersion"
+        | "FileStore.Verify"
         | "FileStore.Gossip" => (Vec::new(), all),
-        "Admin.Status" | "Auth.WhoAmI" | "NameServer.Stores" | "NameServer.Find" => {
-            (Vec::new(), no)
-        }
+        "Admin.Status" | "Admin.Health" | "Auth.WhoAmI" | "NameServer.Stores"
+        | "NameServer.Find" => (Vec::new(), no),
         "NameServer.Allow" => ask!(readers, AllowReq { caller, name: object, file: ino }),
         // Without an invitation, or without a key.
         "Auth.Join" | "Auth.Ticket" | "Auth.Renew" => (Vec::new(), all),

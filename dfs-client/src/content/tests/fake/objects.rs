@@ -65,6 +65,10 @@ impl FileStore for Fake {
         Err(not_for_mounts())
     }
 
+    async fn verify(&self, _: Request<VerifyReq>) -> Answer<VerifyRep> {
+        Err(not_for_mounts())
+    }
+
     async fn gossip(&self, _: Request<GossipReq>) -> Answer<GossipRep> {
         Err(not_for_mounts())
     }

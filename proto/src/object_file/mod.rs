@@ -20,12 +20,14 @@
 //! The content starts at 0, so that its pages are those of the file; table and footer stand at the
 //! end, where the writer knows them, and one read fetches both: `len` follows from the file's size.
 
+pub mod name;
+
 use dfs_core::Ino;
 use dfs_core::extent::ObjectName;
 use dfs_core::limits::CHECKSUM_BLOCK;
 
 /// Bytes of the footer.
-pub(super) const FOOTER: usize = 64;
+pub const FOOTER: usize = 64;
 const MAGIC: &[u8; 8] = b"DFSOBJ1\n";
 const FORMAT: u32 = 1;
 /// Bytes of a checksum.
@@ -33,18 +35,18 @@ const SUM: u64 = 4;
 
 /// What the footer says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Footer {
+pub struct Footer {
     /// Name of the object.
-    pub(super) name: ObjectName,
+    pub name: ObjectName,
     /// Bytes of content.
-    pub(super) len: u64,
+    pub len: u64,
     /// CRC-32C of the checksum table.
-    pub(super) table_crc: u32,
+    pub table_crc: u32,
 }
 
 /// Why bytes are no footer of ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BadFooter {
+pub enum BadFooter {
     /// Some byte is not what was written.
     Damaged,
     /// Written in another format, by a newer program.
@@ -52,30 +54,58 @@ pub(super) enum BadFooter {
 }
 
 /// Number of blocks of `len` bytes.
-pub(super) fn blocks(len: u64) -> u64 {
+pub fn blocks(len: u64) -> u64 {
     len.div_ceil(CHECKSUM_BLOCK)
 }
 
 /// Length of content in a file of `file_len` bytes, `None` if no object has such a file.
-pub(super) fn content_len(file_len: u64) -> Option<u64> {
+pub fn content_len(file_len: u64) -> Option<u64> {
     let rest = file_len.checked_sub(FOOTER as u64)?;
     let len = rest.checked_sub(SUM * rest.div_ceil(CHECKSUM_BLOCK + SUM))?;
     (len > 0 && len + SUM * blocks(len) == rest).then_some(len)
 }
 
+/// Length of the file of an object with `len` bytes of content.
+pub fn file_len(len: u64) -> u64 {
+    len + SUM * blocks(len) + FOOTER as u64
+}
+
+/// The file of an object with this content.
+pub fn seal(name: ObjectName, mut content: Vec<u8>) -> Vec<u8> {
+    content.extend(trailer(name, &content));
+    content
+}
+
+/// Whether `file` is the intact file of this object.
+pub fn is_intact(name: ObjectName, file: &[u8]) -> bool {
+    content_len(file.len() as u64).is_some_and(|len| {
+        let (content, found) = file.split_at(len as usize);
+        found == trailer(name, content)
+    })
+}
+
+/// The checksum table and the footer.
+fn trailer(name: ObjectName, content: &[u8]) -> Vec<u8> {
+    let sums: Vec<_> = content.chunks(CHECKSUM_BLOCK as usize).map(crc32c::crc32c).collect();
+    let mut bytes = encode_table(&sums);
+    let footer = Footer { name, len: content.len() as u64, table_crc: crc32c::crc32c(&bytes) };
+    bytes.extend(footer.encode());
+    bytes
+}
+
 /// The checksum table as bytes.
-pub(super) fn encode_table(table: &[u32]) -> Vec<u8> {
+pub fn encode_table(table: &[u32]) -> Vec<u8> {
     table.iter().flat_map(|sum| sum.to_le_bytes()).collect()
 }
 
 /// The checksum table from bytes.
-pub(super) fn decode_table(bytes: &[u8]) -> Vec<u32> {
+pub fn decode_table(bytes: &[u8]) -> Vec<u32> {
     bytes.as_chunks().0.iter().map(|sum| u32::from_le_bytes(*sum)).collect()
 }
 
 impl Footer {
     /// As bytes.
-    pub(super) fn encode(&self) -> [u8; FOOTER] {
+    pub fn encode(&self) -> [u8; FOOTER] {
         let mut bytes = [0; FOOTER];
         bytes[0..8].copy_from_slice(MAGIC);
         bytes[8..12].copy_from_slice(&FORMAT.to_le_bytes());
@@ -91,7 +121,7 @@ impl Footer {
     }
 
     /// From bytes.
-    pub(super) fn decode(bytes: &[u8; FOOTER]) -> Result<Footer, BadFooter> {
+    pub fn decode(bytes: &[u8; FOOTER]) -> Result<Footer, BadFooter> {
         let u32_at = |at| u32::from_le_bytes(array(bytes, at));
         let u64_at = |at| u64::from_le_bytes(array(bytes, at));
         if bytes[0..8] != *MAGIC || crc32c::crc32c(&bytes[..60]) != u32_at(60) {
@@ -139,6 +169,19 @@ mod tests {
         let sum = crc32c::crc32c(&bytes[..60]);
         bytes[60..].copy_from_slice(&sum.to_le_bytes());
         assert_eq!(Footer::decode(&bytes), Err(BadFooter::Format(2)));
+    }
+
+    #[test]
+    fn sealed_file_is_intact_until_a_bit_or_its_name_changes() {
+        let name = footer().name;
+        let file = seal(name, vec![7; 100]);
+        assert!(is_intact(name, &file) && file.len() as u64 == file_len(100));
+        assert!(!is_intact(ObjectName { n: 8, ..name }, &file) && !is_intact(name, &file[1..]));
+        for bit in 0..file.len() * 8 {
+            let mut bad = file.clone();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            assert!(!is_intact(name, &bad), "bit {bit}");
+        }
     }
 
     #[test]

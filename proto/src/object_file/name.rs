@@ -5,17 +5,17 @@ use dfs_core::extent::ObjectName;
 use std::ops::Range;
 
 /// Number of leaf folders: 64 times 64.
-pub(super) const LEAVES: u16 = 1 << (2 * BITS);
+pub const LEAVES: u16 = 1 << (2 * BITS);
 /// Bits of the hash that one level takes.
 const BITS: u32 = 6;
 
 /// The file name of an object: `INO.BORN.N` in decimal.
-pub(super) fn text(name: ObjectName) -> String {
+pub fn text(name: ObjectName) -> String {
     format!("{}.{}.{}", name.ino, name.born, name.n)
 }
 
 /// The object of a file name. Only what [`text`] gives is a name: no signs, no leading zeros.
-pub(super) fn parse(file_name: &str) -> Option<ObjectName> {
+pub fn parse(file_name: &str) -> Option<ObjectName> {
     let mut parts = file_name.splitn(3, '.');
     let name = ObjectName {
         ino: Ino(parts.next()?.parse().ok()?),
@@ -26,18 +26,18 @@ pub(super) fn parse(file_name: &str) -> Option<ObjectName> {
 }
 
 /// The leaf folder of an inode's objects, below [`LEAVES`].
-pub(super) fn leaf(ino: Ino) -> u16 {
+pub fn leaf(ino: Ino) -> u16 {
     (crc32c::crc32c(&ino.0.to_le_bytes()) >> (u32::BITS - 2 * BITS)) as u16
 }
 
 /// The leaf folders in the same upper folder as this one.
-pub(super) fn beside(leaf: u16) -> Range<usize> {
+pub fn beside(leaf: u16) -> Range<usize> {
     let first = usize::from(leaf >> BITS) << BITS;
     first..first + (1 << BITS)
 }
 
 /// The path of a leaf folder below the store's folder.
-pub(super) fn leaf_folder(leaf: u16) -> String {
+pub fn leaf_folder(leaf: u16) -> String {
     format!("{:02x}/{:02x}", leaf >> BITS, leaf & ((1 << BITS) - 1))
 }
 

@@ -1,0 +1,248 @@
+//! The directory of a backup. Only the files of the backup are ever replaced or removed.
+//!
+//! New files are written to the staging directory [`BACKUP`], synced, and renamed into place. That
+//! directory also marks a backup: a server that uses the backup as its data directory removes it,
+//! because from then on the directory may hold the only copy of some files.
+
+use crate::failure::{Failure, Result};
+use crate::text;
+use dfs_core::data_folder::{BACKUP, LOCK, LOST_FOUND};
+use dfs_core::extent::ObjectName;
+use dfs_proto::backup::{
+    FORMAT, MANIFEST, METADATA, OBJECTS, SECURED_MARKER, SECURITY, object_at, object_path,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// Where a previous generation is assembled.
+const PARTIAL: &str = "previous-incomplete";
+
+/// A locked backup directory.
+pub struct Directory {
+    root: PathBuf,
+    _lock: File,
+    staged: u64,
+}
+
+/// A file in the staging directory. It is removed if it is dropped before it is installed.
+pub struct Staged {
+    temp: PathBuf,
+    /// Its destination, relative to the backup.
+    pub path: String,
+}
+
+impl Staged {
+    /// Its current location.
+    pub fn temp(&self) -> &Path {
+        &self.temp
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        // It is gone if it was installed, and the next run removes what remains.
+        let _ = fs::remove_file(&self.temp);
+    }
+}
+
+/// Converts an error about a local path.
+pub fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
+    |error| Failure::of_local(path, &error)
+}
+
+impl Directory {
+    /// Opens an existing backup, or starts one in a new or empty directory.
+    pub fn open(root: &Path) -> Result<Directory> {
+        match DirBuilder::new().mode(0o700).create(root) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                return Err(Failure::of_local(root, &error));
+            }
+            _ => {}
+        }
+        if !is_empty_or_backup(root)? {
+            let hint = "name a new directory; a backup that a server was started on is a data \
+                        directory from then on";
+            return Err(Failure::new(text::shown(root), "is neither empty nor a backup").hint(hint));
+        }
+        let staging = root.join(BACKUP);
+        make_dir(&staging).map_err(failed(&staging))?;
+        let lock = lock(root)?;
+        // The staged files of an interrupted run.
+        for name in names_in(&staging)?.iter().filter(|name| name.parse::<u64>().is_ok()) {
+            fs::remove_file(staging.join(name)).map_err(failed(&staging))?;
+        }
+        sync(root.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new(".")))?;
+        Ok(Directory { root: root.to_path_buf(), _lock: lock, staged: 0 })
+    }
+
+    /// The location of a file of the backup.
+    pub fn at(&self, path: &str) -> PathBuf {
+        self.root.join(path)
+    }
+
+    /// The objects in the backup, with the lengths of their files.
+    pub fn objects(&self) -> Result<BTreeMap<ObjectName, u64>> {
+        let (mut found, mut pending) = (BTreeMap::new(), vec![OBJECTS.to_owned()]);
+        while let Some(dir) = pending.pop() {
+            let is_leaf = dir.matches('/').count() == 2;
+            for name in names_in(&self.at(&dir))? {
+                let path = format!("{dir}/{name}");
+                if let Some(object) = object_at(&path) {
+                    let place = self.at(&path);
+                    let file = fs::symlink_metadata(&place).map_err(failed(&place))?;
+                    found.extend(file.is_file().then_some((object, file.len())));
+                } else if !is_leaf && name.len() == 2 && self.at(&path).is_dir() {
+                    pending.push(path);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Creates an empty staged file that is destined for `path`.
+    pub fn create(&mut self, path: &str) -> Result<(Staged, File)> {
+        self.staged += 1;
+        let temp = self.root.join(BACKUP).join(self.staged.to_string());
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&temp);
+        let file = file.map_err(failed(&temp))?;
+        Ok((Staged { temp, path: path.into() }, file))
+    }
+
+    /// Stages a file with these contents.
+    pub fn stage(&mut self, path: &str, contents: &[u8]) -> Result<Staged> {
+        let (staged, mut file) = self.create(path)?;
+        file.write_all(contents).map_err(failed(&self.at(path)))?;
+        Ok(staged)
+    }
+
+    /// Syncs staged files, moves them into place, and makes that durable.
+    pub fn install(&self, files: impl IntoIterator<Item = Staged>) -> Result<()> {
+        let mut dirs = BTreeSet::new();
+        for staged in files {
+            sync(&staged.temp)?;
+            let place = self.at(&staged.path);
+            make_parents(&self.root, &place, &mut dirs).map_err(failed(&place))?;
+            fs::rename(&staged.temp, &place).map_err(failed(&place))?;
+        }
+        dirs.iter().try_for_each(|dir| sync(dir))
+    }
+
+    /// Durably removes the manifest, before the files that it describes change.
+    pub fn remove_manifest(&self) -> Result<()> {
+        let path = self.at(MANIFEST);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(&path)(error)),
+            _ => sync(&self.at(BACKUP)),
+        }
+    }
+
+    /// Removes an object that the installed metadata does not refer to.
+    pub fn remove_object(&self, object: ObjectName) -> Result<()> {
+        let path = self.at(&object_path(object));
+        fs::remove_file(&path).map_err(failed(&path))
+    }
+
+    /// Keeps the current metadata and these objects as a backup of their own in a new directory
+    /// `previous-N`, and returns its path. Nothing ever removes it.
+    pub fn preserve(&self, objects: impl Iterator<Item = ObjectName>) -> Result<PathBuf> {
+        let partial = self.at(PARTIAL);
+        if partial.exists() {
+            // An interrupted run left it, before it changed any of the originals.
+            fs::remove_dir_all(&partial).map_err(failed(&partial))?;
+        }
+        make_dir(&partial.join(BACKUP)).map_err(failed(&partial))?;
+        let mut dirs = BTreeSet::from([partial.clone()]);
+        for object in objects {
+            let path = object_path(object);
+            let (old, new) = (self.at(&path), partial.join(&path));
+            make_parents(&partial, &new, &mut dirs).map_err(failed(&new))?;
+            if fs::hard_link(&old, &new).is_err() {
+                copy(&old, &new)?;
+            }
+        }
+        // Copies, because a server that is started on either directory writes to its database.
+        for path in [SECURED_MARKER, METADATA, FORMAT, MANIFEST] {
+            if self.at(path).is_file() {
+                let new = partial.join(path);
+                make_parents(&partial, &new, &mut dirs).map_err(failed(&new))?;
+                copy(&self.at(path), &new)?;
+            }
+        }
+        dirs.iter().try_for_each(|dir| sync(dir))?;
+        let mut names = (1_u64..).map(|number| self.at(&format!("previous-{number}")));
+        let place = names.find(|place| fs::symlink_metadata(place).is_err());
+        let place = place.expect("a directory has fewer than 2^64 entries");
+        fs::rename(&partial, &place).map_err(failed(&place))?;
+        sync(&self.root).map(|()| place)
+    }
+}
+
+/// A subdirectory named `backup` is not enough: many directories have one.
+fn is_empty_or_backup(root: &Path) -> Result<bool> {
+    let mut names = names_in(root)?;
+    names.retain(|name| name != LOST_FOUND);
+    if names.is_empty() || !root.join(BACKUP).is_dir() {
+        return Ok(names.is_empty());
+    }
+    let has_format = fs::read(root.join(FORMAT)).is_ok_and(|text| text.starts_with(b"dfs "));
+    if has_format || fs::read(root.join(MANIFEST)).is_ok_and(|text| text.starts_with(b"dfs ")) {
+        return Ok(true);
+    }
+    // A first run that was interrupted. It creates the lock before it stages anything.
+    let is_ours = |name: &String| [BACKUP, LOCK, OBJECTS, METADATA, SECURITY].contains(&&**name);
+    let has_lock = names.iter().any(|name| name == LOCK);
+    Ok(match has_lock {
+        true => names.iter().all(is_ours),
+        false => names.len() == 1 && names_in(&root.join(BACKUP))?.is_empty(),
+    })
+}
+
+fn lock(root: &Path) -> Result<File> {
+    let path = root.join(LOCK);
+    let file = File::options().create(true).append(true).mode(0o600).open(&path);
+    let file = file.map_err(failed(&path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            Err(Failure::new(text::shown(root), "a server or another backup uses this directory"))
+        }
+        Err(TryLockError::Error(error)) => Err(Failure::of_local(&path, &error)),
+    }
+}
+
+/// The names in a directory; none if it does not exist.
+fn names_in(dir: &Path) -> Result<Vec<String>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(failed(dir))?,
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.collect::<io::Result<_>>().map_err(failed(dir))
+}
+
+fn make_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).recursive(true).create(path)
+}
+
+/// Creates the directories above `place`, and adds those from `root` down to `unsynced`.
+fn make_parents(root: &Path, place: &Path, unsynced: &mut BTreeSet<PathBuf>) -> io::Result<()> {
+    let parent = place.parent().unwrap_or(root);
+    if !unsynced.contains(parent) {
+        make_dir(parent)?;
+        let dirs = parent.ancestors().take_while(|dir| dir.starts_with(root));
+        unsynced.extend(dirs.map(Path::to_path_buf));
+    }
+    Ok(())
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    fs::copy(from, to).map_err(failed(to))?;
+    sync(to)
+}
+
+fn sync(path: &Path) -> Result<()> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(failed(path))
+}

@@ -1,0 +1,114 @@
+//! Decides whether a server's metadata continues the history of a backup.
+//!
+//! Both sides are read from their `meta.db` (docs/FORMATS.md), so this also works for servers and
+//! backups of earlier releases.
+
+use super::directory::{Directory, failed};
+use crate::failure::{Failure, Result};
+use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
+use dfs_proto::backup::{self as layout, Manifest};
+use rusqlite::{Connection, OpenFlags};
+use siphasher::sip::SipHasher13;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::hash::Hasher;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+const CHECKPOINTS: &str = "SELECT substr(name, 9), value FROM number WHERE name GLOB 'history.*'";
+/// Within one history the versions of an inode only grow. This is the only evidence of a rollback
+/// that the metadata of an earlier release has, because it records no checkpoints.
+const OLDER_INODE: &str = "SELECT 1 FROM old.inode AS o JOIN main.inode AS n USING (ino) \
+                           WHERE n.attr_ver < o.attr_ver OR n.dir_ver < o.dir_ver LIMIT 1";
+
+/// A metadata database, opened read-only.
+struct Metadata {
+    connection: Connection,
+    id: FileSystemId,
+    /// The last checkpoint of each start of a name server.
+    checkpoints: BTreeMap<u64, u64>,
+}
+
+/// Returns the identity of the metadata at `new`, and the reason why it must not replace the
+/// backup's, if there is one.
+pub fn compare(
+    backup: &Directory,
+    manifest: Option<&Manifest>,
+    new: &Path,
+) -> Result<(Identity, Option<String>)> {
+    let unreadable = |error| Failure::new("cannot read the server's metadata", error);
+    let new = Metadata::open(new).map_err(unreadable)?;
+    let path = backup.at(layout::METADATA);
+    let (recorded, is_readable) = match manifest {
+        Some(manifest) => {
+            let crc = File::open(&path).and_then(layout::checksum);
+            (manifest.identity, crc.is_ok_and(|crc| crc == manifest.metadata_crc))
+        }
+        None if !is_complete(backup)? => return Ok((new.identity(), None)),
+        None => match Metadata::open(&path) {
+            Ok(old) => (old.identity(), true),
+            Err(error) => {
+                let objection = format!("cannot tell which file system it is a backup of: {error}");
+                return Ok((new.identity(), Some(objection)));
+            }
+        },
+    };
+    let checkpoint = new.checkpoints.get(&recorded.position.start).copied();
+    // Accepting a history at the server does not give up the data in a backup.
+    let peer = Peer { id: Some(new.id), checkpoint, accepted_before: 0 };
+    let objection = match identity::check(recorded, peer) {
+        Verdict::Foreign => Some(format!(
+            "is a backup of file system {}, but the server has file system {}",
+            recorded.id, new.id
+        )),
+        // A query that fails has hit corruption in the backup, which the update repairs.
+        Verdict::Same if !is_readable || !new.has_older_inode(&path).unwrap_or(false) => None,
+        Verdict::Same | Verdict::Behind => Some(format!(
+            "the server lacks changes that the backup has: file system {} was rolled back",
+            new.id
+        )),
+    };
+    Ok((new.identity(), objection))
+}
+
+/// Whether a run has ever installed metadata in this directory.
+fn is_complete(backup: &Directory) -> Result<bool> {
+    let exists = |name| backup.at(name).try_exists().map_err(failed(&backup.at(name)));
+    Ok(exists(layout::METADATA)? || exists(layout::FORMAT)?)
+}
+
+impl Metadata {
+    fn open(path: &Path) -> rusqlite::Result<Metadata> {
+        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
+        let connection = Connection::open_with_flags(uri(path), flags)?;
+        let key = "SELECT value FROM config WHERE name = 'cookie_key'";
+        let mut hasher = SipHasher13::new_with_key(&connection.query_row(key, (), |r| r.get(0))?);
+        hasher.write(b"cluster");
+        let checkpoints = connection
+            .prepare(CHECKPOINTS)?
+            .query_map((), |row| {
+                let start = row.get::<_, String>(0)?.parse().unwrap_or(0);
+                Ok((start, row.get::<_, i64>(1)?.cast_unsigned()))
+            })?
+            .collect::<rusqlite::Result<_>>()?;
+        Ok(Metadata { connection, id: FileSystemId(hasher.finish().max(1)), checkpoints })
+    }
+
+    fn identity(&self) -> Identity {
+        let last = self.checkpoints.iter().max_by_key(|(_, seq)| **seq);
+        let position = last.map(|(&start, &seq)| Position { start, seq }).unwrap_or_default();
+        Identity { id: self.id, position }
+    }
+
+    fn has_older_inode(&self, old: &Path) -> rusqlite::Result<bool> {
+        self.connection.execute("ATTACH ?1 AS old", [uri(old)])?;
+        self.connection.prepare(OLDER_INODE)?.exists(())
+    }
+}
+
+/// `immutable` keeps SQLite from creating files next to the database.
+fn uri(path: &Path) -> String {
+    let escaped: String =
+        path.as_os_str().as_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
+    format!("file:{escaped}?immutable=1")
+}

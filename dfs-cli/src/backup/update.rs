@@ -1,0 +1,284 @@
+//! Updates a backup so that it never gets worse.
+//!
+//! The order is: stage the metadata, compare its history with the backup's, install verified
+//! objects, install the metadata, remove objects that it does not refer to. The directory is a
+//! complete backup after every step. An update that may lose something keeps the previous backup.
+
+use super::Backup as Options;
+use super::directory::{Directory, Staged, failed};
+use super::history;
+use crate::client::{Client, Snapshot};
+use crate::failure::{Failure, Result};
+use crate::progress::Progress;
+use crate::text;
+use dfs_core::data_folder::{BACKUP, LOCK};
+use dfs_core::extent::ObjectName;
+use dfs_proto::backup::{self as layout, Manifest, object_at, object_path};
+use dfs_proto::object_file;
+use dfs_proto::v1::BackupFile;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Component, Path, PathBuf};
+use tokio::runtime::Handle;
+
+/// Most objects that are staged before they are installed together.
+const STAGED_MAX: usize = 128;
+/// The same in bytes, so that an interrupted run keeps most of its work.
+const STAGED_BYTES_MAX: usize = 256 << 20;
+
+/// The result of an update.
+#[derive(Default)]
+pub struct Summary {
+    /// Size of the backup.
+    pub all_bytes: u64,
+    /// Bytes that were transferred.
+    pub new_bytes: u64,
+    /// Corrupt objects of the backup that were replaced.
+    pub repaired: u64,
+    /// Where the previous backup was kept.
+    pub previous: Option<PathBuf>,
+    /// Everything that the server could not supply intact.
+    pub problems: Vec<String>,
+}
+
+struct Update<'a> {
+    runtime: &'a Handle,
+    directory: Directory,
+    snapshot: Snapshot,
+    /// The objects that the backup had at the start, with the lengths of their files.
+    had: BTreeMap<ObjectName, u64>,
+    /// The objects of which the backup has an intact copy.
+    intact: BTreeSet<ObjectName>,
+    /// Corrupt objects of which the backup has no copy. Their intact blocks are better than
+    /// nothing, but they are installed only together with the manifest that lists them.
+    salvaged: Vec<Staged>,
+    summary: Summary,
+}
+
+/// Creates or updates the backup. Blocks, and needs another thread to drive `runtime`.
+pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summary> {
+    let directory = Directory::open(&options.dir)?;
+    let old = fs::read(directory.at(layout::MANIFEST)).ok();
+    let old = old.and_then(|bytes| Manifest::decode(&bytes));
+    let had = directory.objects()?;
+    let intact = intact_objects(&directory, &had, old.as_ref().filter(|_| !options.repair));
+    // A backup that required authentication never stops requiring it.
+    let secured =
+        runtime.block_on(client.status())?.secured || directory.at(layout::SECURED_MARKER).exists();
+    let mut snapshot = runtime.block_on(client.snapshot())?;
+    let files = std::mem::take(&mut snapshot.files);
+    if let Some(file) = files.iter().find(|file| !is_inside(&file.path)) {
+        return Err(Failure::new(&file.path, "the server sent an invalid path"));
+    }
+    let (salvaged, summary) = (Vec::new(), Summary::default());
+    let mut update = Update { runtime, directory, snapshot, had, intact, salvaged, summary };
+    update.summary.all_bytes = files.iter().map(|file| file.bytes).sum();
+    let staged = update.stage_metadata(&files, secured)?;
+    let metadata = staged.iter().find(|staged| staged.path == layout::METADATA);
+    let metadata = metadata.ok_or_else(|| Failure::line("the server sent no metadata"))?.temp();
+    let (identity, objection) = history::compare(&update.directory, old.as_ref(), metadata)?;
+    if let Some(objection) = objection {
+        if !options.force {
+            let hint = "the backup is unchanged; check --server, back up into a new directory, or \
+                        pass --force";
+            return Err(Failure::new(text::shown(&options.dir), objection).hint(hint));
+        }
+        update.preserve()?;
+        // Another history may use the same object names for other data.
+        update.intact.clear();
+    }
+    let metadata_crc = File::open(metadata).and_then(layout::checksum).map_err(failed(metadata))?;
+    update.fetch_objects(&files)?;
+    let (referenced, defects) = update.assess(&files);
+    let known: BTreeSet<_> = old.iter().flat_map(|old| &old.defects).collect();
+    if defects.iter().any(|defect| !known.contains(defect)) {
+        // The previous backup may have an intact older version of the affected files.
+        update.preserve()?;
+    }
+    update.commit(staged, &Manifest { identity, metadata_crc, defects })?;
+    for object in update.had.keys().filter(|object| !referenced.contains(object)) {
+        update.directory.remove_object(*object)?;
+    }
+    Ok(update.summary)
+}
+
+/// The objects that are intact according to the manifest or, without one, their checksums.
+fn intact_objects(
+    directory: &Directory,
+    had: &BTreeMap<ObjectName, u64>,
+    manifest: Option<&Manifest>,
+) -> BTreeSet<ObjectName> {
+    if let Some(manifest) = manifest {
+        let corrupt: BTreeSet<_> = manifest.defects.iter().filter_map(|d| object_at(d)).collect();
+        return had.keys().filter(|object| !corrupt.contains(object)).copied().collect();
+    }
+    let progress = Progress::over(had.values().sum());
+    let intact = had.iter().filter(|(object, len)| {
+        progress.add(**len);
+        is_intact(directory, **object)
+    });
+    let intact = intact.map(|(object, _)| *object).collect();
+    progress.end();
+    intact
+}
+
+fn is_intact(directory: &Directory, object: ObjectName) -> bool {
+    let file = fs::read(directory.at(&object_path(object)));
+    file.is_ok_and(|file| object_file::is_intact(object, &file))
+}
+
+impl Update<'_> {
+    /// Stages all files that are not objects, in the order in which they must be installed.
+    fn stage_metadata(&mut self, files: &[BackupFile], secured: bool) -> Result<Vec<Staged>> {
+        let mut staged = Vec::new();
+        let others = (0..).zip(files).filter(|(_, file)| object_at(&file.path).is_none());
+        for (number, file) in others {
+            self.snapshot.request(vec![number]);
+            let (temp, mut out) = self.directory.create(&file.path)?;
+            let progress = Progress::over(file.bytes);
+            let len = self.receive(file, &mut out, &progress);
+            progress.end();
+            if len? != file.bytes {
+                return Err(Failure::new(&file.path, "is shorter than the server announced"));
+            }
+            staged.push(temp);
+        }
+        // A server of an earlier release sends the files of an open server in any case.
+        if secured && !staged.iter().any(|staged| staged.path == layout::SECURED_MARKER) {
+            let mut stage = |path, text: &str| self.directory.stage(path, text.as_bytes());
+            staged.retain(|staged| staged.path != layout::FORMAT);
+            staged.insert(0, stage(layout::SECURED_MARKER, layout::SECURED_MARKER_TEXT)?);
+            staged.push(stage(layout::FORMAT, layout::FORMAT_SECURED)?);
+        }
+        Ok(staged)
+    }
+
+    /// Writes the next requested file to `out` and returns its length.
+    fn receive(
+        &mut self,
+        file: &BackupFile,
+        out: &mut dyn Write,
+        progress: &Progress,
+    ) -> Result<u64> {
+        let mut len = 0;
+        loop {
+            let part = self.runtime.block_on(self.snapshot.part())?;
+            len += part.data.len() as u64;
+            if len > file.bytes {
+                return Err(Failure::new(&file.path, "is longer than the server announced"));
+            }
+            out.write_all(&part.data).map_err(failed(&self.directory.at(&file.path)))?;
+            progress.add(part.data.len() as u64);
+            if part.end {
+                self.summary.new_bytes += len;
+                return Ok(len);
+            }
+        }
+    }
+
+    /// Fetches the objects that the backup lacks, and installs those that match their checksums.
+    fn fetch_objects(&mut self, files: &[BackupFile]) -> Result<()> {
+        let mut wanted = Vec::new();
+        for (number, file) in (0..).zip(files) {
+            let Some(object) = object_at(&file.path) else { continue };
+            let differs = self.had.get(&object) != Some(&file.bytes);
+            if differs && self.intact.contains(&object) && !is_intact(&self.directory, object) {
+                self.intact.remove(&object);
+            }
+            if differs || !self.intact.contains(&object) {
+                wanted.push((number, object, file));
+            }
+        }
+        self.snapshot.request(wanted.iter().map(|(number, ..)| *number).collect());
+        let progress = Progress::over(wanted.iter().map(|(.., file)| file.bytes).sum());
+        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        let fetched = wanted.into_iter().try_for_each(|(_, object, file)| {
+            let mut bytes = Vec::new();
+            self.receive(file, &mut bytes, &progress)?;
+            batch.extend(self.stage_object(object, &bytes)?);
+            batch_bytes += bytes.len();
+            if batch.len() >= STAGED_MAX || batch_bytes >= STAGED_BYTES_MAX {
+                batch_bytes = 0;
+                self.directory.install(batch.drain(..))?;
+            }
+            Ok(())
+        });
+        progress.end();
+        fetched.and_then(|()| self.directory.install(batch))
+    }
+
+    /// Returns the staged file if the object is intact. A corrupt one never replaces a copy.
+    fn stage_object(&mut self, object: ObjectName, bytes: &[u8]) -> Result<Option<Staged>> {
+        let (path, had_copy) = (object_path(object), self.had.contains_key(&object));
+        if !object_file::is_intact(object, bytes) {
+            if !had_copy && !bytes.is_empty() {
+                self.salvaged.push(self.directory.stage(&path, bytes)?);
+            }
+            // The server usually reports it too, with the cause.
+            let place = &path[layout::OBJECTS.len() + 1..];
+            if self.snapshot.damaged.last().and_then(|text| object_in(text)) != Some(object) {
+                self.snapshot.damaged.push(format!("{place} does not match its checksums"));
+            }
+            return Ok(None);
+        }
+        let was_corrupt = self.intact.insert(object) && had_copy;
+        self.summary.repaired += u64::from(was_corrupt && self.summary.previous.is_none());
+        self.directory.stage(&path, bytes).map(Some)
+    }
+
+    /// Returns the objects that the new metadata refers to, and the defects of the new backup.
+    fn assess(&mut self, files: &[BackupFile]) -> (BTreeSet<ObjectName>, Vec<String>) {
+        let mut referenced: BTreeSet<_> = files.iter().filter_map(|f| object_at(&f.path)).collect();
+        let mut defects = Vec::new();
+        for problem in std::mem::take(&mut self.snapshot.damaged) {
+            let mut problem = text::safe(problem.as_bytes()).into_owned();
+            match object_in(&problem) {
+                Some(object) => {
+                    // The server does not list an object that it has lost.
+                    referenced.insert(object);
+                    if self.intact.contains(&object) && is_intact(&self.directory, object) {
+                        problem += "; the backup keeps its intact copy";
+                    } else {
+                        problem += "; the backup has no intact copy";
+                        defects.push(object_path(object));
+                    }
+                }
+                None => defects.push(problem.clone()),
+            }
+            self.summary.problems.push(problem);
+        }
+        (referenced, defects)
+    }
+
+    /// Keeps the previous backup, if there is one and it is not kept yet.
+    fn preserve(&mut self) -> Result<()> {
+        if self.summary.previous.is_none() && self.directory.at(layout::METADATA).exists() {
+            self.summary.previous = Some(self.directory.preserve(self.had.keys().copied())?);
+        }
+        Ok(())
+    }
+
+    /// Makes the directory the new backup. If this is interrupted, the backup has no manifest, and
+    /// the next run verifies all of it.
+    fn commit(&mut self, files: Vec<Staged>, manifest: &Manifest) -> Result<()> {
+        let manifest = self.directory.stage(layout::MANIFEST, manifest.encode().as_bytes())?;
+        self.directory.remove_manifest()?;
+        self.directory.install(self.salvaged.drain(..))?;
+        files.into_iter().chain([manifest]).try_for_each(|file| self.directory.install([file]))
+    }
+}
+
+/// The object that an entry of `BackupRep.damaged` is about.
+fn object_in(problem: &str) -> Option<ObjectName> {
+    object_at(&format!("{}/{}", layout::OBJECTS, problem.split(' ').next()?))
+}
+
+/// Whether a backup may have a file at this path.
+fn is_inside(path: &str) -> bool {
+    let is_allowed = |name: Component<'_>| match name {
+        Component::Normal(name) => name != BACKUP && name != LOCK,
+        _ => false,
+    };
+    !path.is_empty() && Path::new(path).components().all(is_allowed)
+}
