@@ -238,7 +238,7 @@ impl Cluster {
             stores: stores.collect(),
             replicas: self.plan.replicas as u32,
             width: self.plan.stripes.width,
-            absent: Vec::new(),
+            absent: self.absent(),
         })
     }
 
