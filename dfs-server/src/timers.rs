@@ -60,6 +60,11 @@ impl Timers {
         Ok(timers)
     }
 
+    /// The session term, which is also the grace period after a start.
+    pub fn session_term(&self) -> Duration {
+        self.session.unwrap_or(dfs_core::limits::SESSION_TERM)
+    }
+
     /// The interval between audits of all objects: one hour.
     pub fn audit(&self) -> Duration {
         self.collection * 30

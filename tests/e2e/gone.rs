@@ -2,6 +2,7 @@
 //! (PROTOCOL 2.3, 5.4).
 
 use dfs_tests::mount::Mount;
+use dfs_tests::server::SHORT_SESSION;
 use dfs_tests::{shell, sys, wait, world};
 use nix::libc;
 use nix::sys::signal::Signal;
@@ -47,13 +48,13 @@ fn gone_hard_mount_waits_and_goes_on() {
 #[test]
 fn gone_hard_mount_goes_on_after_the_session_term() {
     world::run(LIMIT, |w| {
-        let (server, a, b) = w.two_mounts();
+        let (server, a, b) = w.two_mounts_with_short_sessions();
         let file = sys::open(&a.at("f"), libc::O_RDWR | libc::O_CREAT).unwrap();
         file.write_all_at(b"unsaved", 0).unwrap();
         let path = a.at("f");
         server.kill();
         let gone = Instant::now();
-        wait::until_true(LIMIT, "a term to pass", || gone.elapsed() > Duration::from_secs(20));
+        wait::until_true(LIMIT, "a term to pass", || gone.elapsed() > SHORT_SESSION * 3 / 2);
         let look = wait::start("stat after the term", move || sys::look(&path).unwrap());
         let save = wait::start("fsync", move || file.sync_all().unwrap());
         save.must_wait(Duration::from_secs(1));
@@ -61,7 +62,7 @@ fn gone_hard_mount_goes_on_after_the_session_term() {
         save.within(BACK_WITHIN);
         look.within(BACK_WITHIN);
         assert_eq!(std::fs::read(b.at("f")).unwrap(), b"unsaved");
-        w.say("20 s without a server, nothing lost");
+        w.say("more than a session term without a server, nothing lost");
     });
 }
 
@@ -274,11 +275,11 @@ fn gone_cached_places_still_answer() {
 #[test]
 fn gone_server_keeps_nobody_who_looks_from_outside() {
     world::run_alone(LIMIT, |w| {
-        let server = w.server();
+        let server = w.server_builder().short_session().start();
         let a = w.mount(&server, "a");
         server.kill();
         let gone = Instant::now();
-        wait::until_true(LIMIT, "a term to pass", || gone.elapsed() > Duration::from_secs(17));
+        wait::until_true(LIMIT, "a term to pass", || gone.elapsed() > SHORT_SESSION * 3 / 2);
         let (above, path) = (w.dir().to_path_buf(), a.path().display().to_string());
         let look = wait::start("df and ls", move || {
             let shown = shell::script(LIMIT, &above, "df; ls -la --color=always .");

@@ -209,6 +209,13 @@ impl World {
         (server, a, b)
     }
 
+    /// The same with a session term of [`SHORT_SESSION`](crate::server::SHORT_SESSION).
+    pub fn two_mounts_with_short_sessions(&self) -> (Server, Mount, Mount) {
+        let server = self.server_builder().short_session().start();
+        let (a, b) = (self.mount(&server, "a"), self.mount(&server, "b"));
+        (server, a, b)
+    }
+
     /// Says in one line what was done.
     pub fn say(&self, what: impl std::fmt::Display) {
         let seconds = self.started.elapsed().as_secs_f64();

@@ -4,8 +4,8 @@
 //! that starts anew does not wait for it.
 
 use super::{Caller, NameServer};
+use crate::timers::timers;
 use dfs_core::access::Credentials;
-use dfs_core::limits::SESSION_TERM;
 use dfs_core::session::{Effect, Event};
 use dfs_core::{Code, FsError, OpId, Result, Seq, SessionId};
 use std::sync::Arc;
@@ -101,7 +101,7 @@ impl Drop for Guest {
 /// Keeps a session alive until it is told to stop.
 async fn renew(server: Arc<NameServer>, sid: SessionId, epoch: Seq) {
     loop {
-        sleep(SESSION_TERM / 3).await;
+        sleep(timers().session_term() / 3).await;
         server.lock().session(server.clock.now(), Event::Renew { sid, epoch, overdue: None });
     }
 }

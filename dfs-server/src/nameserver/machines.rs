@@ -15,6 +15,7 @@ use super::outbox::Outboxes;
 use super::replay::Replay;
 use super::reserved::Reserved;
 use super::uploads::Uploads;
+use crate::timers::timers;
 use dfs_core::grant::{self, GrantTable};
 use dfs_core::hub::{self, Hub, Key, MutationId};
 use dfs_core::lock::{self, LockTable};
@@ -73,7 +74,11 @@ impl Machines {
     pub fn new(seq: Arc<Mutex<Sequencer>>, leader_epoch: u16) -> Machines {
         let pushes_above = Seq::start_of(leader_epoch).0;
         Machines {
-            sessions: SessionTable::new(session::Config::default()),
+            sessions: SessionTable::new(session::Config {
+                term: timers().session_term(),
+                grace: timers().session_term(),
+                ..session::Config::default()
+            }),
             grants: GrantTable::new(),
             hub: Hub::new(hub::Config { pushes_above, ..hub::Config::default() }),
             locks: LockTable::new(lock::Config::default()),

@@ -2,6 +2,7 @@
 //! (PROTOCOL G7, G8, 2.3).
 
 use dfs_tests::mount::Mount;
+use dfs_tests::server::SHORT_SESSION;
 use dfs_tests::{sys, tree, wait, world};
 use nix::libc;
 use std::os::unix::fs::FileExt;
@@ -28,7 +29,7 @@ fn write_beside_a_stopped_holder(mount: &Mount, name: &str) -> Duration {
 #[test]
 fn stopped_holder_loses_its_lease_and_its_late_bytes_are_saved_aside() {
     world::run_alone(LIMIT, |w| {
-        let (_server, a, b) = w.two_mounts();
+        let (_server, a, b) = w.two_mounts_with_short_sessions();
         std::fs::write(a.at("f"), b"base content").unwrap();
         let held = sys::open(&a.at("f"), libc::O_WRONLY).unwrap();
         held.write_all_at(b"late", 5).unwrap();
@@ -59,7 +60,7 @@ fn stopped_holder_loses_its_lease_and_its_late_bytes_are_saved_aside() {
 #[test]
 fn stopped_holder_of_names_delays_changes_for_a_bounded_time() {
     world::run_alone(LIMIT, |w| {
-        let (_server, a, b) = w.two_mounts();
+        let (_server, a, b) = w.two_mounts_with_short_sessions();
         std::fs::write(a.at("f"), b"x").unwrap();
         sys::look(&a.at("f")).unwrap();
         a.daemon().stop();
@@ -78,18 +79,18 @@ fn stopped_holder_of_names_delays_changes_for_a_bounded_time() {
 #[test]
 fn stopped_holder_without_conflict_loses_nothing() {
     world::run_alone(LIMIT, |w| {
-        let (_server, a, b) = w.two_mounts();
+        let (_server, a, b) = w.two_mounts_with_short_sessions();
         std::fs::write(a.at("f"), b"base content").unwrap();
         let held = sys::open(&a.at("f"), libc::O_WRONLY).unwrap();
         held.write_all_at(b"LATE", 5).unwrap();
         a.daemon().stop();
         let stopped = std::time::Instant::now();
         wait::until_true(LIMIT, "the session to lapse", || {
-            stopped.elapsed() > Duration::from_secs(20)
+            stopped.elapsed() > SHORT_SESSION * 3 / 2
         });
         a.daemon().resume();
         wait::within(BACK_WITHIN, "fsync after a lapse", move || held.sync_all().unwrap());
         assert_eq!(std::fs::read(b.at("f")).unwrap(), b"base LATEent");
-        w.say("a lapse of 20 s without conflict: the unsaved bytes were committed");
+        w.say("a lapse without conflict: the unsaved bytes were committed");
     });
 }
