@@ -10,6 +10,7 @@ mod made;
 mod named;
 mod power;
 mod relaxed;
+mod unflushed;
 
 use acknowledged::Acknowledged;
 use dfs_tests::{sizes, sys, wait, world};
