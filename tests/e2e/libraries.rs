@@ -51,7 +51,7 @@ fn with_mount(w: &World) -> (Server, Mount) {
 
 #[test]
 fn c_program_does_what_the_header_says() {
-    world::run(LIMIT, |w| {
+    world::run_alone(LIMIT, |w| {
         let (server, mount) = with_mount(w);
         let program = compile(w, &programs::workspace().join("tests/e2e/libraries/pfs.c"));
         let folder = mount.path().to_str().expect("a plain path");

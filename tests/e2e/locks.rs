@@ -98,7 +98,7 @@ fn locks_of_a_reader_go_when_it_closes() {
 #[test]
 fn regression_lock_of_a_closed_file_is_free() {
     const ROUNDS: u32 = 100;
-    world::run(LIMIT, |w| {
+    world::run_alone(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         // A busy mount hears of it later.
         let script = "while :; do head -c 5000 /dev/zero >busy; done";

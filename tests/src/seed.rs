@@ -1,7 +1,7 @@
 //! Where random numbers begin.
 
-use rand::rngs::{StdRng, SysRng};
-use rand::{RngExt, SeedableRng, TryRng};
+use rand::TryRng;
+use rand::rngs::SysRng;
 
 /// A number nobody could foresee.
 pub fn fresh() -> u64 {
@@ -14,9 +14,4 @@ pub fn of_this_run() -> u64 {
         Ok(value) => value.parse().expect("DFS_SEED is a number"),
         Err(_) => fresh() % 1_000_000_000,
     }
-}
-
-/// An unforeseeable number in a range, for what need not repeat, such as ports.
-pub fn any_of(range: std::ops::Range<u16>) -> u16 {
-    StdRng::seed_from_u64(fresh()).random_range(range)
 }

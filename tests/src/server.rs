@@ -6,11 +6,13 @@ use crate::world::{Left, World};
 use crate::{logs, programs, secured, sizes, wait};
 use nix::sys::signal::Signal;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+pub use dfs_fixtures::free_address;
 
 /// A start takes far less; the machine may be busy.
 const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -268,16 +270,4 @@ impl Drop for Server {
             let _ = child.wait();
         }
     }
-}
-
-/// A free address below the ports that the kernel gives to outgoing connections, so that nobody
-/// takes it while the server is down.
-pub fn free_address() -> SocketAddr {
-    for _ in 0..1000 {
-        let address = SocketAddr::from(([127, 0, 0, 1], crate::seed::any_of(15_000..32_000)));
-        if TcpListener::bind(address).is_ok() {
-            return address;
-        }
-    }
-    panic!("no free port found");
 }

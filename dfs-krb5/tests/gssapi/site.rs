@@ -2,7 +2,7 @@
 
 use crate::kdc::Kdc;
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -52,8 +52,7 @@ impl Site {
             install(&built.join(program), &kdc.path(""));
         }
         install(Path::new(env!("CARGO_BIN_EXE_dfs-krb5")), &kdc.path(""));
-        let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
-        let [port, http] = free.map(|free| free.local_addr().expect("it is bound").port());
+        let [port, http] = [(); 2].map(|()| dfs_fixtures::free_address().port());
         let mut site = Site { kdc, server: None, port, http };
         site.administer("secure");
         site.restart();

@@ -4,7 +4,7 @@
 //! need `tempfile`.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -33,8 +33,7 @@ impl Server {
     pub fn start() -> Server {
         require();
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let free = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
-        let address = free.expect("a port").to_string();
+        let address = dfs_fixtures::free_address().to_string();
         let server = run(&address, folder.path());
         let server = Server { address, folder, server };
         server.until_it_answers();

@@ -6,7 +6,6 @@ use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::*;
 use std::fs::File;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -31,8 +30,7 @@ impl Drop for Server {
 
 /// An address that nobody listens at.
 pub fn free_address() -> String {
-    let free = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
-    free.expect("a port").to_string()
+    dfs_fixtures::free_address().to_string()
 }
 
 impl Server {

@@ -32,7 +32,7 @@ impl Process {
 
     /// The same with more arguments.
     pub fn start_with(dir: &Path, args: impl IntoIterator<Item = String>) -> (Process, Running) {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let free = dfs_fixtures::free_address();
         let mut command = Command::new(env!("CARGO_BIN_EXE_dfs-server"));
         command.arg("--data").arg(dir).args(["--log", "warn"]).args(args);
         command.args(["--listen", &free.to_string()]);
