@@ -1,223 +1,147 @@
-//! Which stored objects go: the decision of mark and sweep.
+//! Decides what becomes of stored objects (`docs/SAFETY.md`).
 //!
-//! An object goes if in two sweeps, [`COLLECT_GAP`] or more apart, no stripe refers to it, nobody
-//! has pinned it, and its upload cannot be under way. The last is told by its number `born`: every
-//! live upload has a version number, so an object below the lowest of them belongs to an upload
-//! that is over. The second sweep guards against a mistake of the first, as does the age.
-//!
-//! What belongs to an inode that was freed needs neither the second sweep nor the age: nobody can commit it
-//! any more, and its space is wanted back.
-//!
-//! The shell must look in this order: lowest live upload, then marks, then the listing. An upload
-//! that ends in between is either still below protection or already marked.
+//! An object is deleted only on positive evidence: its reference count dropped to zero in a
+//! committed transaction, or its upload ended without a commit. An object that the metadata merely
+//! does not mention is quarantined instead.
 
 use crate::extent::ObjectName;
-use crate::id::Ino;
-use crate::limits::{COLLECT_CANDIDATES, COLLECT_GAP};
+use crate::refcount::RefCount;
 use crate::time::BootTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The objects some stripe refers to: 24 bytes of memory each.
-#[derive(Clone, Debug, Default)]
-pub struct Marks(Vec<ObjectName>);
+/// Most unexplained objects that one audit remembers; further ones wait for a later audit.
+const SUSPECTS_MAX: usize = 1_000_000;
 
-impl FromIterator<ObjectName> for Marks {
-    fn from_iter<I: IntoIterator<Item = ObjectName>>(names: I) -> Marks {
-        let mut marks: Vec<ObjectName> = names.into_iter().collect();
-        marks.sort_unstable();
-        marks.dedup();
-        Marks(marks)
-    }
-}
-
-impl Marks {
-    /// Whether a stripe refers to the object.
-    pub fn contains(&self, name: ObjectName) -> bool {
-        self.0.binary_search(&name).is_ok()
-    }
-
-    /// Number of objects.
-    pub fn count(&self) -> usize {
-        self.0.len()
-    }
-}
-
-/// A stored object.
+/// What the running name server knows about an object outside the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Listed {
-    /// Its name.
-    pub name: ObjectName,
-    /// Time since it was written.
+pub enum Usage {
+    /// An upload, a reader or a backup holds it.
+    Held,
+    /// This name server registered its upload, which has ended.
+    UploadEnded,
+    /// Nothing.
+    Unknown,
+}
+
+/// What the audit does with an object that is in service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// It is explained: leave it.
+    Explained,
+    /// Its upload was abandoned: put it in the garbage queue.
+    Abandoned,
+    /// Quarantine it if it stays unexplained.
+    Unexplained,
+}
+
+/// Judges a stored object. `usage` must have been read before `count`: an upload that is committed
+/// in between is then seen in at least one of them.
+pub fn judge(usage: Usage, count: Option<RefCount>) -> Finding {
+    match (usage, count) {
+        (Usage::Held, _) | (_, Some(_)) => Finding::Explained,
+        (Usage::UploadEnded, None) => Finding::Abandoned,
+        (Usage::Unknown, None) => Finding::Unexplained,
+    }
+}
+
+/// What becomes of a quarantined replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// It stays in quarantine.
+    Keep,
+    /// It returns to service.
+    Restore,
+    /// It is deleted.
+    Purge,
+}
+
+/// The facts about a quarantined replica.
+#[derive(Clone, Copy, Debug)]
+pub struct Quarantined {
+    /// Whether a file refers to the object.
+    pub is_referenced: bool,
+    /// Whether the object has fewer replicas in service than it should.
+    pub lacks_replicas: bool,
+    /// The time since it was quarantined.
     pub age: Duration,
 }
 
-/// Objects found free, and when that was seen first without a break.
-pub type Candidates = BTreeMap<ObjectName, BootTime>;
-
-/// What holds objects back in one sweep.
-pub struct View<'a> {
-    /// When the sweep began.
-    pub now: BootTime,
-    /// What stripes refer to.
-    pub marks: &'a Marks,
-    /// The lowest version number of a live upload; without one, the next number to be given out.
-    pub lowest_live: u64,
-    /// Whether somebody still reads a version the object is part of.
-    pub pinned: &'a dyn Fn(ObjectName) -> bool,
-    /// Whether this server has freed an inode.
-    pub freed: &'a dyn Fn(Ino) -> bool,
-}
-
-impl View<'_> {
-    fn is_free(&self, object: Listed) -> bool {
-        object.name.born < self.lowest_live
-            && (object.age >= COLLECT_GAP || (self.freed)(object.name.ino))
-            && !self.marks.contains(object.name)
-            && !(self.pinned)(object.name)
+/// Decides about a quarantined replica. Nothing expires if `retention` is `None`.
+///
+/// A replica of a referenced object is never purged. When it expires it returns to service, where
+/// it is dropped as surplus only after the other replicas were verified.
+pub fn release(replica: Quarantined, retention: Option<Duration>) -> Release {
+    let is_expired = retention.is_some_and(|retention| replica.age >= retention);
+    match replica.is_referenced {
+        true if replica.lacks_replicas || is_expired => Release::Restore,
+        false if is_expired => Release::Purge,
+        _ => Release::Keep,
     }
 }
 
-/// What a sweep decided.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Decision {
-    /// Remove these.
-    pub remove: Vec<ObjectName>,
-    /// What the next sweep gets as `before`.
-    pub candidates: Candidates,
-}
+/// Unexplained objects, with the time since which every audit has found them so.
+#[derive(Clone, Debug, Default)]
+pub struct Suspects(BTreeMap<ObjectName, BootTime>);
 
-/// Decides about every listed object; `before` are the candidates of the sweep before. An object
-/// that is held back once starts over.
-pub fn sweep(
-    view: &View<'_>,
-    listed: impl IntoIterator<Item = Listed>,
-    before: &Candidates,
-) -> Decision {
-    let mut decision = Decision::default();
-    for object in listed {
-        if !view.is_free(object) {
-            continue;
-        }
-        match before.get(&object.name) {
-            _ if (view.freed)(object.name.ino) => decision.remove.push(object.name),
-            Some(since) if view.now.since(*since) >= COLLECT_GAP => {
-                decision.remove.push(object.name);
-            }
-            Some(since) => {
-                decision.candidates.insert(object.name, *since);
-            }
-            None if decision.candidates.len() < COLLECT_CANDIDATES => {
-                decision.candidates.insert(object.name, view.now);
-            }
-            None => {}
-        }
+impl Suspects {
+    /// Records the unexplained objects of a complete audit, and returns those that have been
+    /// unexplained for `gap`. An object that was explained once starts over.
+    pub fn update(
+        &mut self,
+        found: &[ObjectName],
+        now: BootTime,
+        gap: Duration,
+    ) -> Vec<ObjectName> {
+        let since = |name: &ObjectName| (*name, self.0.get(name).copied().unwrap_or(now));
+        self.0 = found.iter().take(SUSPECTS_MAX).map(since).collect();
+        let due = self.0.extract_if(.., |_, since| now.since(*since) >= gap);
+        due.map(|(name, _)| name).collect()
     }
-    decision
+
+    /// Whether no object waits for a further audit.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
+    use crate::Ino;
 
-    fn name(ino: u64, born: u64) -> ObjectName {
-        ObjectName { ino: Ino(ino), born, n: 0 }
-    }
+    const DAY: Duration = Duration::from_secs(24 * 3600);
 
-    const OLD: Duration = COLLECT_GAP;
-
-    fn run(now: BootTime, marks: &[ObjectName], live: u64, before: &Candidates) -> Decision {
-        let marks = marks.iter().copied().collect();
-        let view =
-            View { now, marks: &marks, lowest_live: live, pinned: &|_| false, freed: &|_| false };
-        sweep(&view, [Listed { name: name(1, 5), age: OLD }], before)
+    #[test]
+    fn absence_of_a_record_is_not_evidence() {
+        assert_eq!(judge(Usage::Unknown, None), Finding::Unexplained);
+        assert_eq!(judge(Usage::UploadEnded, None), Finding::Abandoned);
+        assert_eq!(judge(Usage::Held, None), Finding::Explained);
+        let used = Some(RefCount { refs: 1, released_s: 0 });
+        assert_eq!(judge(Usage::UploadEnded, used), Finding::Explained);
     }
 
     #[test]
-    fn free_object_goes_in_the_second_sweep_after_the_gap() {
-        let start = BootTime(Duration::from_secs(7));
-        let first = run(start, &[], 6, &Candidates::new());
-        assert_eq!(first.remove, []);
-        let early = run(start + COLLECT_GAP - Duration::from_nanos(1), &[], 6, &first.candidates);
-        assert_eq!((early.remove.len(), &early.candidates), (0, &first.candidates));
-        let last = run(start + COLLECT_GAP, &[], 6, &early.candidates);
-        assert_eq!(last.remove, [name(1, 5)]);
-        assert!(last.candidates.is_empty());
-    }
-
-    #[test]
-    fn object_of_a_freed_inode_goes_at_once_unless_another_has_it() {
-        let run = |marks: &[ObjectName], lowest_live| {
-            let marks = marks.iter().copied().collect();
-            let (pinned, freed) = (&|_| false, &|ino| ino == Ino(1));
-            let view = View { now: BootTime::default(), marks: &marks, lowest_live, pinned, freed };
-            let young = [name(1, 5), name(2, 5)].map(|name| Listed { name, age: Duration::ZERO });
-            sweep(&view, young, &Candidates::new()).remove
+    fn quarantined_replica_is_purged_only_when_expired_and_unreferenced() {
+        let decide = |is_referenced, lacks_replicas, age, retention| {
+            release(Quarantined { is_referenced, lacks_replicas, age }, retention)
         };
-        assert_eq!(run(&[], 6), [name(1, 5)]);
-        assert_eq!(run(&[name(1, 5)], 6), []);
-        assert_eq!(run(&[], 5), []);
+        assert_eq!(decide(false, true, DAY, Some(DAY)), Release::Purge);
+        assert_eq!(decide(false, true, DAY / 2, Some(DAY)), Release::Keep);
+        assert_eq!(decide(false, true, 999 * DAY, None), Release::Keep);
+        assert_eq!(decide(true, true, Duration::ZERO, None), Release::Restore);
+        assert_eq!(decide(true, false, DAY / 2, Some(DAY)), Release::Keep);
+        assert_eq!(decide(true, false, DAY, Some(DAY)), Release::Restore);
     }
 
     #[test]
-    fn object_of_a_live_upload_stays() {
-        let late = BootTime(Duration::from_secs(9999));
-        let before = Candidates::from([(name(1, 5), BootTime::default())]);
-        assert_eq!(run(late, &[], 5, &before), Decision::default());
-        assert_eq!(run(late, &[name(1, 5)], 9, &before), Decision::default());
-        assert_eq!(run(late, &[], 6, &before).remove.len(), 1);
-    }
-
-    #[derive(Clone, Debug)]
-    struct Round {
-        wait: u64,
-        marked: Vec<bool>,
-        pinned: Vec<bool>,
-        ages: Vec<u64>,
-        live: u64,
-    }
-
-    const OBJECTS: usize = 6;
-
-    fn round() -> impl Strategy<Value = Round> {
-        let flags = || prop::collection::vec(prop::bool::weighted(0.2), OBJECTS);
-        let ages = prop::collection::vec(100..2000u64, OBJECTS);
-        (0..200u64, flags(), flags(), ages, 3..9u64).prop_map(
-            |(wait, marked, pinned, ages, live)| Round { wait, marked, pinned, ages, live },
-        )
-    }
-
-    proptest! {
-        /// An object goes exactly if an unbroken run of sweeps that long found it free.
-        #[test]
-        fn sweep_removes_what_was_free_throughout(rounds in prop::collection::vec(round(), 1..12)) {
-            let mut now = BootTime::default();
-            let mut free_since = [None; OBJECTS];
-            let mut gone = [false; OBJECTS];
-            let mut candidates = Candidates::new();
-            for r in rounds {
-                now = now + Duration::from_secs(r.wait);
-                let marks = (0..OBJECTS).filter(|&i| r.marked[i]).map(|i| name(i as u64, i as u64));
-                let marks: Marks = marks.collect();
-                let pinned = |n: ObjectName| r.pinned[n.born as usize];
-                let view = View { now, marks: &marks, lowest_live: r.live, pinned: &pinned, freed: &|_| false };
-                let listed = (0..OBJECTS).filter(|&i| !gone[i]).map(|i| Listed {
-                    name: name(i as u64, i as u64),
-                    age: Duration::from_secs(r.ages[i]),
-                });
-                let decision = sweep(&view, listed, &candidates);
-                for i in 0..OBJECTS {
-                    let free = !r.marked[i] && !r.pinned[i] && (i as u64) < r.live
-                        && Duration::from_secs(r.ages[i]) >= COLLECT_GAP;
-                    let due = free && free_since[i].is_some_and(|t| now.since(t) >= COLLECT_GAP);
-                    let removed = decision.remove.contains(&name(i as u64, i as u64));
-                    prop_assert_eq!(removed, due && !gone[i], "object {}", i);
-                    gone[i] |= removed;
-                    free_since[i] = if free { free_since[i].or(Some(now)) } else { None };
-                }
-                candidates = decision.candidates;
-            }
-        }
+    fn suspect_is_due_only_after_an_unbroken_gap() {
+        let [a, b] = [1, 2].map(|ino| ObjectName { ino: Ino(ino), born: 1, n: 0 });
+        let mut suspects = Suspects::default();
+        assert_eq!(suspects.update(&[a, b], BootTime(Duration::ZERO), DAY), []);
+        assert_eq!(suspects.update(&[a], BootTime(DAY / 2), DAY), []);
+        assert_eq!(suspects.update(&[a, b], BootTime(DAY), DAY), [a]);
+        assert_eq!(suspects.update(&[b], BootTime(2 * DAY), DAY), [b]);
+        assert!(suspects.is_empty());
     }
 }

@@ -91,10 +91,6 @@ pub const TXN_PARTS: usize = 200_000;
 pub const COMPACT_EXTENTS: usize = 16;
 /// A stripe with more inline bytes than this has them moved into an object.
 pub const COMPACT_INLINE: u64 = 64 * 1024;
-/// An object must be unreferenced in two sweeps this far apart before it is removed.
-pub const COLLECT_GAP: Duration = Duration::from_secs(120);
-/// Candidates for removal of one sweep; further ones wait for a later sweep.
-pub const COLLECT_CANDIDATES: usize = 1_000_000;
 /// Stripe unit of new files: no object is longer and none crosses its boundary.
 pub const STRIPE_UNIT: u64 = 4 * 1024 * 1024;
 /// A file written from front to back for so many stripes is uploaded while the writing goes on.

@@ -58,15 +58,9 @@ impl Changes {
         }
     }
 
-    /// Every object that was touched. One whose references were both added and dropped has a change
-    /// of zero; if it has no row, it has become garbage.
-    pub fn into_touched(self) -> impl Iterator<Item = (ObjectName, i64)> {
-        self.0.into_iter()
-    }
-
     /// The objects whose count changes.
     pub fn into_nonzero(self) -> Vec<(ObjectName, i64)> {
-        self.into_touched().filter(|(_, change)| *change != 0).collect()
+        self.0.into_iter().filter(|(_, change)| *change != 0).collect()
     }
 }
 

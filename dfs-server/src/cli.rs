@@ -4,7 +4,9 @@ mod cluster;
 
 pub use cluster::{Cluster, Role};
 
+use crate::collect::QUARANTINE_RETENTION;
 use crate::datadir;
+use crate::identity::Abandon;
 use crate::metastore::Durability;
 use crate::nameserver::RootDir;
 use crate::security::{Given, command, machine};
@@ -12,6 +14,7 @@ use dfs_core::access::Credentials;
 use nix::unistd::Group;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Where to listen when nothing is said.
 pub const DEFAULT_LISTEN: &str = "127.0.0.1:7440";
@@ -34,6 +37,9 @@ Storage:
   --data DIR               Keep everything in this folder; it is made if it is missing
   --durability MODE        strict: answer after the flush (default);
                            relaxed: answer at once, flush within 10 ms and on every fsync
+  --quarantine-days N      Days to keep objects that no record explains [default: 7]
+  --abandon ID             Give up the file system with this ID if the metadata or the name server is of
+                           another one; its objects are quarantined. The refusal names the ID
   --lock-pool N            Calls of the lock service that are carried out at once [default: 64]
   --threads N              Threads that serve connections [default: one for two processors]
   --import DIR             First take in all files of this directory, into a new data folder
@@ -108,6 +114,10 @@ pub struct Options {
     pub listen_text: Option<String>,
     /// When changes are answered.
     pub durability: Durability,
+    /// How long objects stay in quarantine.
+    pub quarantine: Duration,
+    /// The file system that this process may give up.
+    pub abandon: Option<Abandon>,
     /// Calls of the lock service that are carried out at once.
     pub lock_pool: usize,
     /// Threads that serve connections.
@@ -173,6 +183,8 @@ impl Options {
             listen: Vec::new(),
             listen_text: None,
             durability: Durability::Strict,
+            quarantine: QUARANTINE_RETENTION,
+            abandon: None,
             lock_pool: 64,
             threads: threads(),
             metrics: None,
@@ -229,6 +241,8 @@ where
             Long("restore") => backup = Some(path(&mut parser)?),
             Long("listen") => options.add_listen(text(&mut parser)?)?,
             Long("durability") => options.durability = durability(&text(&mut parser)?)?,
+            Long("quarantine-days") => options.quarantine = days("--quarantine-days", &mut parser)?,
+            Long("abandon") => options.abandon = Some(text(&mut parser)?.parse()?),
             Long("lock-pool") => options.lock_pool = number("--lock-pool", 65_536, &mut parser)?,
             Long("threads") => options.threads = number("--threads", 1024, &mut parser)?,
             Long("metrics-listen") => {
@@ -286,6 +300,10 @@ fn number(flag: &str, max: usize, parser: &mut lexopt::Parser) -> Result<usize, 
     let value = text(parser)?;
     let found = value.parse().ok().filter(|number| (1..=max).contains(number));
     found.ok_or_else(|| format!("{flag} is a number from 1 to {max}, not '{value}'"))
+}
+
+fn days(flag: &str, parser: &mut lexopt::Parser) -> Result<Duration, String> {
+    number(flag, 36_500, parser).map(|days| Duration::from_secs(days as u64 * 24 * 3600))
 }
 
 fn durability(value: &str) -> Result<Durability, String> {

@@ -16,6 +16,7 @@ pub mod datadir;
 pub mod disk;
 pub mod filestore;
 pub mod http;
+pub mod identity;
 pub mod import;
 pub mod lasting;
 pub mod metastore;

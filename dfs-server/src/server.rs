@@ -1,6 +1,7 @@
 //! The process: opens the data folder, starts the name server with its embedded file store, listens,
 //! and drains when told to stop. What each process of a cluster does differently is in `roles`.
 
+mod admission;
 mod advertise;
 mod ballast;
 mod connections;
@@ -8,6 +9,7 @@ mod roles;
 mod signals;
 mod standby;
 
+use admission::Admission;
 pub use connections::grpc;
 
 use advertise::{address, reached};
@@ -32,7 +34,7 @@ use dfs_threads::Threads;
 use futures_util::FutureExt;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -51,6 +53,7 @@ struct Started {
     server: Arc<NameServer>,
     security: Option<Arc<Security>>,
     sharing: Option<Sharing>,
+    collector: Arc<Collector>,
 }
 
 /// Serves until a signal says stop.
@@ -114,25 +117,31 @@ async fn start(
         followed: options.cluster.metadata.is_some(),
     };
     let replicas = roles::replicas(options, &leading).await?;
+    let admission = Admission::begin(options, data, &objects, &replicas).await?;
     let replicated = replicas.is_shared().then(|| replicas.clone() as _);
     let objects = Objects::new(objects, replicated, settings.threads);
     let (url, dir) = (options.cluster.metadata.clone(), data.clone());
+    let checks = admission.clone();
     // This can take long, and the ZooKeeper session ends unless the runtime keeps running.
-    let opened = tokio::task::spawn_blocking(move || open(url, &dir, objects, settings));
+    let opened = tokio::task::spawn_blocking(move || open(url, &dir, &checks, objects, settings));
     let server = opened.await??;
     tokio::spawn(server.clone().keep_time());
+    admission.apply(&server).await?;
     take_in(options, &server, data).await?;
     let security = security(options, &server, data)?;
     let sharing =
         roles::sharing(options, &server, data, security.as_deref(), leading, replicas).await?;
+    let cluster = sharing.as_ref().map(|sharing| &sharing.cluster);
+    let collector = admission.collector(options, &server, cluster).await?;
     standby.end().await;
-    Ok(Started { server, security, sharing })
+    Ok(Started { server, security, sharing, collector })
 }
 
 /// Opens the metadata, in PostgreSQL if there is a `url`, and starts the name server on it.
 fn open(
     url: Option<String>,
     data: &DataDir,
+    admission: &Admission,
     objects: Objects,
     settings: Settings,
 ) -> Result<Arc<NameServer>> {
@@ -140,6 +149,7 @@ fn open(
         None => Arc::new(metastore::open(&data.meta_db())?),
         Some(url) => Arc::new(Recent::new(PostgresStore::open(url)?)),
     };
+    admission.verify(&*store, &objects)?;
     let server = NameServer::start_with(store, objects, Arc::new(SystemClock), settings)?;
     server.remember_delegations(&data.delegations())?;
     Ok(server)
@@ -194,11 +204,10 @@ fn security(
 async fn serve(
     options: &Options,
     crew: &Crew,
-    Started { server, security, sharing }: Started,
+    Started { server, security, sharing, collector }: Started,
     signals: &mut Signals,
 ) -> Result<()> {
     let metrics = Arc::new(Metrics::new());
-    let collector = Arc::new(Mutex::new(Collector::new()));
     let (stop, stopped) = watch::channel(false);
     let mut services =
         Services::new(server.clone(), metrics.clone(), collector.clone(), stopped.clone());
@@ -235,7 +244,7 @@ async fn serve(
         crew.listen(&mut tasks, listen, (&door, &routes), &stopped).await?;
     }
     tokio::spawn(server.clone().keep_compact());
-    tokio::spawn(server.clone().keep_clean(collector));
+    tokio::spawn(collector.run());
     ballast::adjust(&options.data);
     announce(options, security.is_some());
     until_stopped(&mut tasks, signals).await?;

@@ -173,6 +173,7 @@ replies!(
     ListCopiesRep,
     CopyFileRep,
     BumpVersionRep,
+    QuarantineRep,
     GossipRep,
     VerifyRep,
     HealthRep,

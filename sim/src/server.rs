@@ -20,7 +20,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, watch};
@@ -79,12 +79,13 @@ pub async fn run(disk: Arc<Disk>, running: Rc<Running>) -> turmoil::Result {
     let server = NameServer::start(store, Arc::new(objects), clock, settings)?;
     running.serves(&server);
     server.remember_delegations(&data.join("delegations"))?;
-    let (metrics, collector) = (Arc::new(Metrics::new()), Arc::new(Mutex::new(Collector::new())));
+    let (metrics, collector) = (Arc::new(Metrics::new()), Collector::local(server.clone()));
     let (_stop, stopped) = watch::channel(false);
     let services = Services::new(server.clone(), metrics, collector.clone(), stopped);
     tokio::spawn(server.clone().keep_time());
     tokio::spawn(server.clone().keep_compact());
-    tokio::spawn(server.keep_clean(collector));
+    collector.prepare().await?;
+    tokio::spawn(collector.run());
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     let (accepted, incoming) = mpsc::channel(1);
     tokio::spawn(async move {

@@ -59,10 +59,9 @@ impl Client {
     }
 
     /// Removes stored objects that nothing refers to, or says what would go.
-    pub async fn clean(&self, dry_run: bool) -> Result<CleanRep> {
+    pub async fn clean(&self, request: CleanReq) -> Result<CleanRep> {
         let reply = patiently(|| async {
-            let request =
-                CleanReq { user: Some(self.user.clone()), dry_run, ..CleanReq::default() };
+            let request = CleanReq { user: Some(self.user.clone()), ..request.clone() };
             let reply = self.care.clone().clean(request).await;
             reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
         });

@@ -6,7 +6,7 @@ use crate::output::{Output, Table};
 use crate::progress::Progress;
 use crate::text;
 use clap::Args;
-use dfs_proto::v1::{CheckReq, CleanRep, Finding};
+use dfs_proto::v1::{CheckReq, CleanRep, CleanReq, Finding};
 use serde_json::json;
 
 /// How fast content is read.
@@ -54,6 +54,12 @@ pub struct Gc {
     /// Remove nothing, only say what would go
     #[arg(long)]
     pub dry_run: bool,
+    /// Also delete all quarantined objects that no file refers to
+    #[arg(long)]
+    pub purge_quarantine: bool,
+    /// Accept metadata that was rolled back or replaced, and let deletion resume
+    #[arg(long, conflicts_with = "dry_run")]
+    pub accept_history: bool,
 }
 
 /// Checks everything, all content included.
@@ -140,10 +146,16 @@ fn to_json(finding: &Finding) -> serde_json::Value {
     })
 }
 
-/// Removes stored objects that nothing refers to.
+/// Collects garbage now. Fails if deletion is suspended.
 pub async fn gc(client: &Client, args: &Gc) -> Result<()> {
-    let CleanRep { removed, removed_bytes, waiting, waiting_bytes, kept, .. } =
-        client.clean(args.dry_run).await?;
+    let Gc { dry_run, purge_quarantine, accept_history, .. } = *args;
+    let request = CleanReq { user: None, dry_run, purge_quarantine, accept_history };
+    let reply = client.clean(request).await?;
+    if (purge_quarantine || accept_history) && !reply.has_quarantine {
+        return Err(Failure::line("this server has no quarantine").hint("upgrade dfs-server"));
+    }
+    let CleanRep { removed, removed_bytes, waiting, waiting_bytes, kept, .. } = reply;
+    let CleanRep { quarantined, quarantined_bytes, purged, purged_bytes, suspended, .. } = reply;
     let mut out = Output::new();
     if args.table.json {
         out.json(&json!([{
@@ -153,14 +165,35 @@ pub async fn gc(client: &Client, args: &Gc) -> Result<()> {
             "waiting": waiting,
             "waiting_bytes": waiting_bytes,
             "kept": kept,
+            "quarantined": quarantined,
+            "quarantined_bytes": quarantined_bytes,
+            "purged": purged,
+            "purged_bytes": purged_bytes,
+            "suspended": !suspended.is_empty(),
         }]))?;
     } else {
         let verb = if args.dry_run { "would be removed" } else { "removed" };
         out.line(&format!("{removed} objects {verb}, {}", text::size(removed_bytes)))?;
         if waiting > 0 {
             let bytes = text::size(waiting_bytes);
-            out.line(&format!("{waiting} more are free, {bytes}: they go within some minutes"))?;
+            out.line(&format!("{waiting} more are unreferenced and not due yet, {bytes}"))?;
+        }
+        if purged > 0 {
+            out.line(&format!(
+                "{purged} objects {verb} from quarantine, {}",
+                text::size(purged_bytes)
+            ))?;
+        }
+        if quarantined > 0 {
+            out.line(&format!(
+                "{quarantined} objects in quarantine, {}",
+                text::size(quarantined_bytes)
+            ))?;
         }
     }
-    out.flush()
+    out.flush()?;
+    match suspended.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::line(format!("deletion is suspended: {suspended}"))),
+    }
 }

@@ -7,6 +7,7 @@ use crate::path::TreePath;
 use crate::{row, text};
 use clap::Args;
 use dfs_core::attr::Kind;
+use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, Ino};
 use serde_json::json;
 use std::collections::{BTreeMap, HashSet};
@@ -117,6 +118,9 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
             "total_bytes": total,
             "available_bytes": free,
             "inodes": status.inodes,
+            "file_system_id": FileSystemId(status.file_system_id).to_string(),
+            "quarantined": status.quarantined,
+            "quarantined_bytes": status.quarantined_bytes,
         }]))?;
     } else {
         let used = total.saturating_sub(free);
@@ -133,6 +137,10 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
         ];
         use Align::{Left, Right};
         out.table(&[Right, Right, Right, Right, Right, Left], &rows)?;
+        if status.quarantined > 0 {
+            let (count, size) = (status.quarantined, text::size(status.quarantined_bytes));
+            out.line(&format!("{count} objects in quarantine, {size}"))?;
+        }
     }
     out.flush()
 }

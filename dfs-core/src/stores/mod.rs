@@ -11,7 +11,6 @@ mod repair;
 mod stripes;
 #[cfg(test)]
 mod tests;
-mod unused;
 
 pub use capability::{Capability, Right, to_create, to_read};
 pub use clock::{Clock, Draw, TICK};
@@ -19,6 +18,5 @@ pub use digest::{Digest, part_of};
 pub use held::{Held, Holders, later, merged, newest};
 pub use members::{GONE, Members, Told};
 pub use placement::{Key, Store, key_of, missing, ranked};
-pub use repair::{Order, Renewal, Repair, repair, surplus};
+pub use repair::{Order, Renewal, Repair, repair, required_replicas, surplus};
 pub use stripes::{Stripes, WIDTH, WIDTH_MAX};
-pub use unused::Unused;

@@ -35,6 +35,12 @@ pub struct Repair {
     pub moved: Vec<String>,
 }
 
+/// How many other replicas must exist before one is dropped, with `staying` stores that are not
+/// being drained. Never zero: draining every store must not delete the last replica.
+pub fn required_replicas(replicas: usize, staying: usize) -> usize {
+    replicas.min(staying).max(1)
+}
+
 /// What is wrong with one thing, of which there are to be so many copies.
 pub fn repair(
     stores: &[Store],
@@ -61,7 +67,7 @@ pub fn repair(
         let order = |to: &String| Order::Delete { to: to.clone(), tombstone: newest };
         return Repair { orders: told.into_iter().map(order).collect(), moved: Vec::new() };
     }
-    let is_enough = staying.len() >= replicas.min(stores.len() - leaving.len());
+    let is_enough = staying.len() >= required_replicas(replicas, stores.len() - leaving.len());
     let moved = holders.keys().filter(|store| is_enough && leaving.contains(store)).cloned();
     let moved = moved.collect();
     let from = staying.first().map(|store| (*store).to_owned());
@@ -202,6 +208,12 @@ mod tests {
         assert_eq!(look(&["a"], &has, true), Repair { orders: vec![], moved: vec!["a".into()] });
         // The last copy is at one that leaves.
         assert_eq!(look(&["a"], &holders([("a", A)]), true).orders.len(), 3);
+    }
+
+    #[test]
+    fn regression_draining_every_store_drops_no_replica() {
+        let has = holders([("a", A), ("b", A), ("c", A)]);
+        assert_eq!(look(&["a", "b", "c", "d"], &has, true), Repair::default());
     }
 
     #[test]

@@ -3,6 +3,8 @@
 
 use super::availability::{Affected, Monitor, Report, Scan};
 use crate::cluster::Cluster;
+use crate::collect::Collector;
+use crate::filestore::Totals;
 use crate::nameserver::NameServer;
 use dfs_proto::v1::HealthCheck;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ const STALE: Duration = Duration::from_secs(30);
 
 /// All checks, in display order. One returns `None` if it does not apply to this server. A check
 /// must not block.
-const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] = &[stores, data, replicas];
+const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] = &[stores, data, replicas, collection];
 
 /// The inputs of the checks.
 pub struct Context<'a> {
@@ -23,6 +25,7 @@ pub struct Context<'a> {
     pub server: &'a Arc<NameServer>,
     /// The cluster, if the server has separate file stores.
     pub cluster: Option<&'a Arc<Cluster>>,
+    collector: &'a Collector,
     scan: Option<Arc<Scan>>,
 }
 
@@ -37,9 +40,10 @@ pub async fn run(
     server: &Arc<NameServer>,
     cluster: Option<&Arc<Cluster>>,
     monitor: &Arc<Monitor>,
+    collector: &Collector,
 ) -> Vec<HealthCheck> {
     let scan = monitor.scan(server, cluster, SCAN_WAIT).await;
-    let context = Context { server, cluster, scan };
+    let context = Context { server, cluster, collector, scan };
     CHECKS.iter().filter_map(|check| check(&context)).collect()
 }
 
@@ -54,6 +58,20 @@ fn failed(name: &str, found: String, hint: &str) -> HealthCheck {
 fn with_paths(check: HealthCheck, affected: &Affected) -> HealthCheck {
     let paths = affected.paths.iter().map(|path| [b"/", &path[..]].concat().into());
     HealthCheck { paths: paths.collect(), ..check }
+}
+
+fn collection(context: &Context<'_>) -> Option<HealthCheck> {
+    let quarantine = match context.collector.quarantine_totals() {
+        Ok(Totals { objects: 0, .. }) => "the quarantine is empty".to_owned(),
+        Ok(Totals { objects, bytes }) => {
+            format!("{objects} objects in quarantine, {} MiB", bytes.div_ceil(1 << 20))
+        }
+        Err(error) => return Some(failed("gc", error.message, "check the object directory")),
+    };
+    Some(match context.collector.obstacle() {
+        None => passed("gc", quarantine),
+        Some((why, remedy)) => failed("gc", format!("suspended: {why}; {quarantine}"), remedy),
+    })
 }
 
 fn stores(context: &Context<'_>) -> Option<HealthCheck> {

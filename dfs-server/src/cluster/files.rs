@@ -1,6 +1,7 @@
 //! Whole files of programs that write and read at the stores themselves.
 
 use super::{COPY, Cluster};
+use crate::filestore::ObjectStore;
 use crate::paths::{DIR_MODE, FILE_MODE, Filter, Place, Seen, Storing};
 use crate::stores::names::{Name, object_of, objects_of};
 use dfs_core::attr::Kind;
@@ -46,6 +47,10 @@ impl Cluster {
     /// A store has got something. A file that a program has written gets its name.
     pub async fn got(&self, store: &str, copy: v1::Copy, is_new: bool) -> Result<()> {
         self.table.add(store, std::slice::from_ref(&copy))?;
+        self.note_recent(&copy.name);
+        if let Some(object) = ObjectStore::named(&copy.name).filter(|_| !copy.tombstone) {
+            self.server.note_stored(object);
+        }
         if !is_new {
             return Ok(());
         }

@@ -9,9 +9,13 @@ mod objects;
 mod probe;
 pub mod rebuild;
 mod records;
+mod registration;
+mod renewal;
 mod repair;
 mod replica_map;
 mod roster;
+mod storage;
+mod surplus;
 mod table;
 
 use crate::nameserver::NameServer;
@@ -20,8 +24,9 @@ use crate::paths::{Paths, User};
 use crate::stores::Peers;
 use crate::stores::names::cluster_of;
 use dfs_core::access::Credentials;
-use dfs_core::stores::{Stripes, Unused};
+use dfs_core::stores::Stripes;
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::convert::identity_to;
 use dfs_proto::v1;
 pub use probe::{Membership, Prober, Replica};
 use records::Records;
@@ -31,6 +36,7 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+pub use storage::storage;
 use tokio::sync::Notify;
 
 /// A store takes no longer for anything, not even to copy an object.
@@ -76,7 +82,8 @@ pub struct Cluster {
     noted: tokio::sync::Mutex<[Option<BTreeSet<String>>; 2]>,
     peers: Peers,
     records: Records,
-    unused: Mutex<Unused>,
+    /// Names that stores have reported since the last check.
+    recent: Mutex<BTreeSet<String>>,
     /// Copies with a lower number go.
     minver: AtomicU64,
     /// A number that is higher than those of all name servers before.
@@ -113,7 +120,7 @@ impl Cluster {
             noted: Default::default(),
             peers,
             records: Records::default(),
-            unused: Mutex::default(),
+            recent: Mutex::default(),
             minver: AtomicU64::new(minver),
             leader: AtomicU64::new(0),
             missing: AtomicU64::new(0),
@@ -157,17 +164,6 @@ impl Cluster {
         }
     }
 
-    /// A store begins to say what it has; what was known of it is forgotten.
-    pub fn register(&self, store: &str) -> Result<()> {
-        self.roster().leave(store);
-        self.table.forget(store)
-    }
-
-    /// It has these.
-    pub async fn add(self: &Arc<Self>, store: String, copies: Vec<v1::Copy>) -> Result<()> {
-        self.beside(move |its| its.table.add(&store, &copies)).await
-    }
-
     /// Runs something that waits for the disk beside the calls.
     async fn beside<T: Send + 'static>(
         self: &Arc<Self>,
@@ -176,21 +172,6 @@ impl Cluster {
         let me = self.clone();
         let done = self.server.beside(async move { work(&me) });
         done.await.map_err(|_| FsError::new(Code::Io, "the disk task was cut off"))?
-    }
-
-    /// It has said all, and knows no higher number than this one.
-    pub async fn registered(&self, info: v1::StoreInfo, highest: u64) -> Result<v1::RegisterRep> {
-        tracing::info!(store = info.address, copies = info.copies, "a file store is there");
-        let is_behind = self.clock.lock().await.saw(highest);
-        if is_behind || self.leader.load(Ordering::Acquire) == 0 {
-            self.leader.store(self.number().await?, Ordering::Release);
-        }
-        let now = self.now();
-        self.roster().enter(info, now);
-        self.note_roster().await;
-        self.changed.notify_one();
-        let minver = self.minver.load(Ordering::Acquire);
-        Ok(v1::RegisterRep { minver, cluster: self.info(), ..v1::RegisterRep::default() })
     }
 
     /// Leaves word for the next leader, if the stores are others by now. What fails is tried again at the next look.
@@ -222,7 +203,8 @@ impl Cluster {
         let registered = self.roster().seen(info, now);
         let minver = self.minver.load(Ordering::Acquire);
         let cluster = self.info();
-        v1::HeartBeatRep { registered, minver, cluster, ..v1::HeartBeatRep::default() }
+        let identity = Some(identity_to(self.server.identity()));
+        v1::HeartBeatRep { registered, minver, cluster, identity, ..v1::HeartBeatRep::default() }
     }
 
     /// What the stores know of each other; none: there is only that of this process.

@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     /// The health of each object's replica on one store; `None` where it holds none.
-    async fn verify(
+    pub(super) async fn verify(
         &self,
         store: &str,
         objects: &[ObjectName],

@@ -228,7 +228,7 @@ fn record_is_old_when_a_newer_one_of_its_inodes_is_there() {
 
 #[test]
 fn regression_interrupted_record_does_not_replace_the_last_complete_one() {
-    let part = |born, index| ObjectName { ino: Ino(RECORDS + 7), born, n: (2 << 16) | index };
+    let part = |born, index: u32| ObjectName { ino: Ino(RECORDS + 7), born, n: (2 << 16) | index };
     let records = Records::default();
     assert_eq!(records.load(&[part(4, 0), part(4, 1), part(5, 0)]), BTreeSet::from([7]));
     assert_eq!(records.is_old(part(4, 0)), Some(false));

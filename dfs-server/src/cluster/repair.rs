@@ -1,18 +1,21 @@
-//! Looking at everything that the stores have: what has too few copies gets more, and what nobody needs goes, as
-//! `dfs_core::stores` decides.
+//! The repair loop: replicates what has too few replicas, and drops replicas that are not wanted
+//! where they are. `dfs_core::stores` decides. It never drops the last replica of file data; only
+//! the collector does.
+//!
+//! Recently written names are checked on their own. A full pass follows each change of the
+//! membership, and runs at a long interval otherwise.
 
+use super::Cluster;
+use super::records::place_of;
+use super::surplus::Surplus;
 use super::table::{Holders, held};
-use super::{COPY, Cluster};
-use crate::filestore::ObjectStore;
-use crate::nameserver::collect::Needed;
-use crate::oracle::Key;
+use crate::nameserver::collect::Holds;
 use crate::stores::carry_out;
 use crate::stores::names::{Name, object_of};
-use dfs_core::stores::{Order, Renewal, TICK, Unused, newest, repair, surplus};
+use crate::timers::timers;
+use dfs_core::collect::Usage;
+use dfs_core::stores::{Order, TICK, newest, repair, surplus};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::call::answer;
-use dfs_proto::v1;
-use dfs_proto::v1::file_store_client::FileStoreClient;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -20,182 +23,215 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often it is looked who lives.
-const LOOK: Duration = Duration::from_secs(1);
-/// How often all is looked at, if nothing has changed.
-const EVERY: Duration = Duration::from_secs(20);
-/// Copies that are made at a time.
-const AT_ONCE: usize = 4;
-/// Names in a message.
-const NAMES: usize = 1000;
+/// The interval between file store liveness checks.
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Replicas that are created concurrently.
+const CONCURRENT_COPIES: usize = 4;
+/// Most recently written names that are remembered; a full pass finds the others.
+const RECENT_MAX: usize = 100_000;
 
-/// What goes, by store.
-type Going = BTreeMap<String, Vec<String>>;
+/// Some names with their replicas.
+pub(super) type Page = Vec<(String, Holders)>;
+
+/// What the metadata says about a name in the stores.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Demand {
+    /// It should have its full number of replicas.
+    pub(super) is_needed: bool,
+    /// A file refers to its newest version.
+    pub(super) is_referenced: bool,
+}
+
+/// The result of checking some names.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    /// Replicas that were created.
+    created: usize,
+    /// Replicas that could not be created or dropped.
+    pending: usize,
+}
 
 impl Cluster {
-    /// Looks after the stores until the process ends.
+    /// Repairs until the process ends.
     pub async fn keep(self: Arc<Self>) {
-        let (mut looked, mut ticked) = (Instant::now(), Instant::now());
+        let (mut checked, mut renewed) = (Instant::now(), Instant::now());
+        let (mut full_pass_due, mut is_changed, mut settling) = (checked, true, BTreeSet::new());
         loop {
-            let changed = timeout(LOOK, self.changed.notified()).await.is_ok();
-            let now = self.now();
-            let gone = self.roster().gone(now);
-            for store in &gone {
-                tracing::warn!(store, "a file store is silent: its copies do not count");
-                if let Err(error) = self.table.forget(store) {
-                    tracing::error!(%error, "the table of stores");
-                }
+            let is_notified = timeout(LIVENESS_INTERVAL, self.changed.notified()).await.is_ok();
+            if self.expire_stores() || is_notified {
+                (full_pass_due, is_changed) = (Instant::now(), true);
             }
             if self.is_ready().is_err() {
                 continue;
             }
             self.roster().stop_waiting();
             self.note_roster().await;
-            let freed = self.server.take_freed();
-            let changed = changed || !gone.is_empty() || !freed.is_empty();
-            self.unused().begin(freed);
-            if changed || looked.elapsed() >= EVERY {
-                looked = Instant::now();
-                let done = self.look().await;
-                // What changes all the time is not looked at all the time.
-                sleep(looked.elapsed()).await;
-                match done {
-                    Ok(0) => {}
-                    Ok(made) => {
-                        tracing::info!(made, "copies were made");
-                        self.changed.notify_one();
-                    }
-                    Err(error) => self.log(&error),
+            if !self.server.is_counted() || self.server.knows_uploads().is_err() {
+                continue;
+            }
+            if full_pass_due <= Instant::now() {
+                let began = Instant::now();
+                let progress = Box::pin(self.check_all()).await.inspect_err(log);
+                full_pass_due = Instant::now() + next_full_pass(progress.as_ref().ok());
+                if progress.is_ok_and(|progress| progress.created == 0) && is_changed {
+                    // A store that has returned may hold objects that were deleted meanwhile.
+                    self.server.activity.request_audit();
+                    is_changed = false;
+                }
+                // Frequent changes must not keep the metadata busy.
+                sleep(began.elapsed().min(timers().repair)).await;
+            }
+            if checked.elapsed() >= timers().repair / 2 {
+                checked = Instant::now();
+                // A name waits one interval, so that all stores of its chain have reported it.
+                let due = std::mem::replace(&mut settling, std::mem::take(&mut *self.recent()));
+                let progress = Box::pin(self.check_names(due)).await.inspect_err(log);
+                if !progress.is_ok_and(|progress| progress.pending == 0) {
+                    full_pass_due = full_pass_due.min(checked + timers().repair);
                 }
             }
-            if ticked.elapsed() >= TICK {
-                ticked = Instant::now();
-                if let Err(error) = self.renew().await {
-                    self.log(&error);
-                }
+            if renewed.elapsed() >= TICK {
+                renewed = Instant::now();
+                Box::pin(self.renew()).await.unwrap_or_else(|error| log(&error));
             }
         }
     }
 
-    fn unused(&self) -> MutexGuard<'_, Unused> {
-        self.unused.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Forgets the replicas of silent stores; whether there were any.
+    fn expire_stores(&self) -> bool {
+        let now = self.now();
+        let gone = self.roster().gone(now);
+        for store in &gone {
+            tracing::warn!(store, "a file store is silent: its copies do not count");
+            self.table.forget(store).unwrap_or_else(|error| log(&error));
+        }
+        !gone.is_empty()
     }
 
-    fn log(&self, error: &FsError) {
-        match error.code {
-            Code::Grace(_) => {}
-            _ => tracing::warn!(%error, "the file stores could not be looked at"),
+    /// A store has reported a new replica or tombstone.
+    pub(super) fn note_recent(&self, name: &str) {
+        let mut recent = self.recent();
+        if recent.len() < RECENT_MAX {
+            recent.insert(name.to_owned());
         }
     }
 
-    /// Whether something that stores have is still needed.
-    fn is_needed(&self, needed: &Needed, name: &str, holders: &Holders) -> bool {
-        match Name::parse(name) {
-            Ok(Name::Object(object)) => match self.records.is_old(object) {
-                Some(is_old) => !is_old,
-                None => needed.has(object),
-            },
-            Ok(Name::File(path)) => {
-                holders.values().any(|copy| needed.has(object_of(&path, copy.born, 0)))
-            }
-            Err(_) => false,
-        }
+    fn recent(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// See [`Table::page`](super::table::Table::page).
-    async fn page(self: &Arc<Self>, after: &str) -> Result<Vec<(String, Holders)>> {
+    pub(super) async fn page(self: &Arc<Self>, after: &str) -> Result<Page> {
         let after = after.to_owned();
         self.beside(move |its| its.table.page(&after)).await
     }
 
-    /// Makes copies where there are too few; how many.
-    async fn look(self: &Arc<Self>) -> Result<usize> {
-        let (mut after, mut made, mut lacking) = (String::new(), 0, 0);
-        let (needed, mut going) = (self.server.needed().await?, Going::new());
+    async fn check_all(self: &Arc<Self>) -> Result<Progress> {
+        let (mut after, mut progress, mut missing) = (String::new(), Progress::default(), 0);
         loop {
             let page = self.page(&after).await?;
             let Some((last, _)) = page.last() else { break };
             after.clone_from(last);
-            for (name, holders) in &page {
-                if let Some(gone) = newest(&held(holders)).filter(|newest| newest.tombstone)
-                    && let Ok(Name::File(path)) = Name::parse(name)
-                    && needed.is_in_file(object_of(&path, gone.born, 0))
-                    && let Err(error) = self.was_deleted(&path, gone.born).await
-                {
-                    tracing::info!(path, %error, "a deleted file has its name still");
-                }
-            }
-            let orders = self.orders(&needed, &page, &mut going);
-            lacking += orders.len() as u64;
-            made += self.carry_out(orders).await;
+            missing += self.check(page, &mut progress).await?;
         }
-        self.unused().end();
-        self.remove(going).await?;
-        self.missing.store(lacking.saturating_sub(made as u64), Ordering::Relaxed);
-        Ok(made)
+        self.missing.store(missing as u64, Ordering::Relaxed);
+        if progress.created > 0 {
+            tracing::info!(made = progress.created, "copies were made");
+        }
+        Ok(progress)
     }
 
-    fn orders(
-        &self,
-        needed: &Needed,
-        page: &[(String, Holders)],
-        going: &mut Going,
-    ) -> Vec<(String, Order)> {
-        let now = self.now();
+    async fn check_names(self: &Arc<Self>, names: BTreeSet<String>) -> Result<Progress> {
+        let mut progress = Progress::default();
+        if names.is_empty() {
+            return Ok(progress);
+        }
+        let page = self.beside(move |cluster| {
+            let mut page = BTreeMap::new();
+            for name in names {
+                match Name::parse(&name) {
+                    // A new metadata record makes the earlier ones of its group obsolete.
+                    Ok(Name::Object(object)) if place_of(object).is_some() => {
+                        page.extend(cluster.table.objects_of(object.ino)?);
+                    }
+                    _ => page.extend([(name.clone(), cluster.table.holders(&name)?)]),
+                }
+            }
+            Ok(Page::from_iter(page))
+        });
+        self.check(page.await?, &mut progress).await?;
+        Ok(progress)
+    }
+
+    /// What the metadata says about each name of a page.
+    pub(super) async fn demands(&self, page: &Page) -> Result<Vec<Demand>> {
+        let object = |(name, holders): &(String, Holders)| match Name::parse(name).ok()? {
+            Name::Object(object) => Some(object),
+            Name::File(path) => Some(object_of(&path, newest(&held(holders))?.born, 0)),
+        };
+        let objects: Vec<_> = page.iter().map(object).collect();
+        let mut holds =
+            self.server.holds(objects.iter().flatten().copied().collect()).await?.into_iter();
+        let demand = |object, holds: Holds| {
+            // An external database can roll back to a state that refers to queued garbage.
+            let may_return = holds.count.is_some() && self.server.has_external_metadata();
+            let is_used = holds.is_referenced() || holds.usage == Usage::Held || may_return;
+            let is_needed = self.records.is_old(object).map_or(is_used, |is_old| !is_old);
+            Demand { is_needed, is_referenced: holds.is_referenced() }
+        };
+        let next =
+            |object: Option<_>| object.and_then(|object| Some(demand(object, holds.next()?)));
+        Ok(objects.into_iter().map(next).map(Option::unwrap_or_default).collect())
+    }
+
+    /// Repairs one page, and returns how many replicas are still missing.
+    async fn check(self: &Arc<Self>, page: Page, progress: &mut Progress) -> Result<usize> {
+        let (demands, now) = (self.demands(&page).await?, self.now());
         let (stores, is_settled) = {
             let roster = self.roster();
             (roster.stores(), roster.is_settled(now) && roster.count() >= self.plan.stores)
         };
-        let (mut unused, mut orders) = (self.unused(), Vec::new());
-        for (name, holders) in page {
+        let (mut orders, mut unwanted) = (Vec::new(), Surplus::default());
+        let (full, mut missing) = (self.membership().replicas, 0);
+        for ((name, holders), demand) in page.iter().zip(demands) {
             let Ok(parsed) = Name::parse(name) else { continue };
-            let is_needed = self.is_needed(needed, name, holders);
-            let mut gives_up = |store: &String| {
-                going.entry(store.clone()).or_default().push(name.clone());
-            };
-            if let Name::Object(object) = parsed
-                && !is_needed
-                && unused.saw(object, now)
-            {
-                // What was deleted is remembered until its number is too low.
-                let has = holders.iter().filter(|(_, copy)| !copy.tombstone);
-                has.for_each(|(store, _)| gives_up(store));
+            let (key, held) = (parsed.key(self.plan.stripes.width), held(holders));
+            match (&parsed, newest(&held)) {
+                (Name::File(path), Some(last)) if last.tombstone && demand.is_referenced => {
+                    if let Err(error) = self.was_deleted(path, last.born).await {
+                        tracing::info!(path, %error, "cannot remove the name of a deleted file");
+                    }
+                }
+                (Name::Object(object), _) if self.records.is_old(*object) == Some(true) => {
+                    if !self.server.is_deletion_suspended() {
+                        unwanted.add_obsolete(name, holders);
+                    }
+                    continue;
+                }
+                _ => {}
             }
-            let key = parsed.key(self.plan.stripes.width);
-            let (holders, replicas) = (held(holders), self.plan.replicas);
-            let repair = repair(&stores, key, &holders, replicas, is_needed);
-            repair.moved.iter().for_each(&mut gives_up);
-            if is_needed && is_settled && holders.len() > replicas {
-                surplus(&stores, key, &holders, replicas).iter().for_each(gives_up);
+            if demand.is_needed && newest(&held).is_some_and(|newest| !newest.tombstone) {
+                missing += full.saturating_sub(held.len());
             }
+            let mut repair = repair(&stores, key, &held, self.plan.replicas, demand.is_needed);
+            if demand.is_needed && is_settled && held.len() > self.plan.replicas {
+                repair.moved.extend(surplus(&stores, key, &held, self.plan.replicas));
+            }
+            unwanted.add(holders, repair.moved);
             orders.extend(repair.orders.into_iter().map(|order| (name.clone(), order)));
         }
-        orders
+        let (wanted, created) = (orders.len(), self.carry_out(orders).await);
+        progress.created += created;
+        progress.pending += wanted - created + Box::pin(self.drop_surplus(unwanted)).await?;
+        Ok(missing.saturating_sub(created))
     }
 
-    /// Has stores remove what is not needed there.
-    async fn remove(&self, going: Going) -> Result<()> {
-        let leader = self.leader.load(Ordering::Acquire);
-        for (store, names) in going {
-            let mut client = FileStoreClient::new(self.peers.to(&store)?);
-            for names in names.chunks(NAMES) {
-                let unused = names.to_vec();
-                let request = v1::DeleteCopyReq { unused, leader, ..v1::DeleteCopyReq::default() };
-                // One that is away is told by the next look.
-                if answer(COPY, client.delete(request)).await.is_ok() {
-                    self.table.remove(&store, names)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Answers how many copies were made.
+    /// Returns how many orders succeeded.
     async fn carry_out(self: &Arc<Self>, orders: Vec<(String, Order)>) -> usize {
         let (mut running, mut made) = (JoinSet::new(), 0);
         let mut orders = orders.into_iter();
         loop {
-            while running.len() < AT_ONCE
+            while running.len() < CONCURRENT_COPIES
                 && let Some((name, order)) = orders.next()
             {
                 let peers = self.peers.clone();
@@ -209,83 +245,19 @@ impl Cluster {
             }
         }
     }
+}
 
-    /// Gives a newer number to all that is needed, and lets the rest go.
-    async fn renew(self: &Arc<Self>) -> Result<()> {
-        let kept = self.number().await?;
-        let now = self.now();
-        let version = {
-            let mut clock = self.clock.lock().await;
-            let version = clock.renewal(now);
-            clock.keep(now, kept);
-            version
-        };
-        let Some(version) = version else { return Ok(()) };
-        let count = self.roster().count();
-        if count < self.plan.stores {
-            tracing::info!("old copies stay: a store is away that may have what others have not");
-            return Ok(());
-        }
-        let needed = self.server.needed().await?;
-        let mut renewal = Renewal::new(version, self.plan.replicas.min(count));
-        let mut after = String::new();
-        loop {
-            let mut page = self.page(&after).await?;
-            let Some((last, _)) = page.last() else { break };
-            after.clone_from(last);
-            page.retain(|(name, holders)| {
-                let of_both = holders.values().any(|copy| copy.tombstone)
-                    && holders.values().any(|copy| !copy.tombstone);
-                of_both || self.is_needed(&needed, name, holders)
-            });
-            self.bump(&renewal, &mut page).await?;
-            let in_file =
-                |name| ObjectStore::named(name).is_some_and(|name| needed.is_in_file(name));
-            if !page.iter().all(|(name, holders)| renewal.has(&held(holders), in_file(name))) {
-                tracing::info!("old copies stay: something has too few new ones");
-                self.changed.notify_one();
-                return Ok(());
-            }
-        }
-        if !renewal.is_whole(needed.in_files()) {
-            tracing::warn!("old copies stay: nobody has some of what files refer to");
-            return Ok(());
-        }
-        self.oracle.set(Key::Minver, version).await?;
-        self.minver.store(version, Ordering::Release);
-        self.table.raise(version)?;
-        self.clock.lock().await.renewed(version);
-        Ok(())
+/// The time until the next full pass; `progress` is `None` after a failure.
+fn next_full_pass(progress: Option<&Progress>) -> Duration {
+    match progress {
+        Some(Progress { created: 1.., .. }) => Duration::ZERO,
+        Some(Progress { pending: 0, .. }) => timers().full_repair(),
+        _ => timers().repair,
     }
+}
 
-    /// Has stores give copies the new number, and notes who has done it.
-    async fn bump(&self, renewal: &Renewal, page: &mut [(String, Holders)]) -> Result<()> {
-        let mut of_stores = BTreeMap::<String, Vec<(usize, v1::Copy)>>::new();
-        for (at, (_, holders)) in page.iter().enumerate() {
-            for store in renewal.outdated(&held(holders)) {
-                let copy = holders[store].clone();
-                of_stores.entry(store.clone()).or_default().push((at, copy));
-            }
-        }
-        for (store, expected) in of_stores {
-            let copies = expected.iter().map(|(_, copy)| copy.clone()).collect();
-            let request = v1::BumpVersionReq { copies, version: renewal.version };
-            let mut client = FileStoreClient::new(self.peers.to(&store)?);
-            // Of one that is away nothing counts.
-            let Ok(rep) = answer(COPY, client.bump_version(request)).await else { continue };
-            let has: BTreeSet<String> = rep.names.into_iter().collect();
-            let mut bumped = Vec::new();
-            for (at, mut copy) in expected {
-                if !has.contains(&copy.name) {
-                    self.table.lost(&store, &copy)?;
-                    continue;
-                }
-                copy.version = renewal.version;
-                page[at].1.insert(store.clone(), copy.clone());
-                bumped.push(copy);
-            }
-            self.table.add(&store, &bumped)?;
-        }
-        Ok(())
+fn log(error: &FsError) {
+    if !matches!(error.code, Code::Grace(_)) {
+        tracing::warn!(%error, "cannot check the replicas in the file stores");
     }
 }

@@ -93,6 +93,11 @@ impl Replicas {
         roster.absent().len().max(self.plan.stores.saturating_sub(accounted))
     }
 
+    /// The coordination service.
+    pub fn oracle(&self) -> &Oracle {
+        &self.oracle
+    }
+
     /// Whether objects are in other stores, too.
     pub fn is_shared(&self) -> bool {
         self.plan.is_shared

@@ -26,6 +26,8 @@ pub struct Roster {
     absent: BTreeSet<String>,
     /// Those that everything is moved away from.
     pub draining: BTreeSet<String>,
+    /// The process that last registered under each address.
+    instances: BTreeMap<String, u64>,
     /// When somebody came or went.
     changed: BootTime,
 }
@@ -67,6 +69,16 @@ impl Roster {
         self.members.keys().chain(&self.awaited).cloned().collect()
     }
 
+    /// A store is about to enter: requests to its address are meant for this process.
+    pub fn introduce(&mut self, info: &StoreInfo) {
+        self.instances.insert(info.address.clone(), info.instance);
+    }
+
+    /// The process that last registered under an address; `None` also for an earlier release.
+    pub fn instance(&self, address: &str) -> Option<u64> {
+        self.instances.get(address).copied().filter(|instance| *instance != 0)
+    }
+
     /// A store has told all that it has.
     pub fn enter(&mut self, info: StoreInfo, now: BootTime) {
         self.changed = now;
@@ -76,7 +88,10 @@ impl Roster {
 
     /// A store lives; false: it is not known.
     pub fn seen(&mut self, info: StoreInfo, now: BootTime) -> bool {
-        let Some(member) = self.members.get_mut(&info.address) else { return false };
+        let member = self.members.get_mut(&info.address);
+        let Some(member) = member.filter(|member| member.info.instance == info.instance) else {
+            return false;
+        };
         *member = Member { info, seen: now };
         true
     }

@@ -1,7 +1,7 @@
 //! What the file stores have, as they say. It is made anew by each server that takes the lead, and in no file that
 //! anybody needs.
 
-use dfs_core::{Code, FsError, Result, stores};
+use dfs_core::{Code, FsError, Ino, Result, stores};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
 use rusqlite::{Connection, Row, params};
@@ -118,14 +118,25 @@ impl Table {
 
     /// Some things behind a name, in the order of their names, and who has them.
     pub fn page(&self, after: &str) -> Result<Vec<(String, Holders)>> {
+        // Every name begins with a digit or `/`.
+        self.between(after, "~")
+    }
+
+    /// The objects of an inode, at most a page of them, and who has them.
+    pub fn objects_of(&self, ino: Ino) -> Result<Vec<(String, Holders)>> {
+        // `/` follows `.` in ASCII.
+        self.between(&format!("{ino}."), &format!("{ino}/"))
+    }
+
+    fn between(&self, after: &str, before: &str) -> Result<Vec<(String, Holders)>> {
         let table = self.lock();
         let read = format!(
-            "SELECT * FROM copy WHERE name IN \
-             (SELECT DISTINCT name FROM copy WHERE name > ?1 ORDER BY name LIMIT {PAGE}) ORDER BY name"
+            "SELECT * FROM copy WHERE name IN (SELECT DISTINCT name FROM copy \
+             WHERE name > ?1 AND name < ?2 ORDER BY name LIMIT {PAGE}) ORDER BY name"
         );
         let mut read = table.prepare_cached(&read).map_err(failed)?;
         let mut page: Vec<(String, Holders)> = Vec::new();
-        for row in read.query_map([after], row_of).map_err(failed)? {
+        for row in read.query_map([after, before], row_of).map_err(failed)? {
             let (store, copy) = row.map_err(failed)?;
             if page.last().is_none_or(|(name, _)| *name != copy.name) {
                 page.push((copy.name.clone(), Holders::new()));

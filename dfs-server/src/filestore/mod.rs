@@ -28,6 +28,7 @@ mod access;
 mod direct;
 mod list;
 mod once;
+mod quarantine;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ mod writer;
 
 pub use access::{Objects, Replicated};
 pub use list::{Checked, Depth, Entry, Listing};
+pub use quarantine::{QuarantineEntry, Totals};
 pub use whole::Health;
 pub use writer::{Temp, Writer};
 
@@ -103,6 +105,8 @@ struct Inner {
     unsynced: Mutex<Vec<(File, u16)>>,
     /// Whether a flush has failed: nobody knows what reached the disk.
     broken: AtomicBool,
+    /// The cached size of the quarantine. Held while the quarantine changes.
+    quarantine: Mutex<Option<Totals>>,
 }
 
 impl ObjectStore {
@@ -124,6 +128,7 @@ impl ObjectStore {
             flushing: Mutex::new(()),
             unsynced: Mutex::new(Vec::new()),
             broken: AtomicBool::new(false),
+            quarantine: Mutex::new(None),
         };
         Ok((ObjectStore { inner: Arc::new(inner) }, repair))
     }

@@ -2,7 +2,11 @@
 
 use crate::metastore::Batch;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::Notify;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// Longest time that a write waits for the collector before it fails for lack of space.
+const RECLAIM_WAIT: Duration = Duration::from_secs(3);
 
 /// Flags that the commit path sets and the collector clears.
 #[derive(Debug, Default)]
@@ -11,6 +15,12 @@ pub struct Activity {
     changed: AtomicBool,
     /// Objects may have become garbage since the last collection.
     garbage: AtomicBool,
+    /// An audit is wanted soon.
+    audit: AtomicBool,
+    /// The number of requests for space; the collector is the only receiver.
+    requested: watch::Sender<u64>,
+    /// The number of those requests that the collector has served.
+    served: watch::Sender<u64>,
     wake: Notify,
 }
 
@@ -28,6 +38,40 @@ impl Activity {
     /// Requests a collection.
     pub fn expect_garbage(&self) {
         self.set(&self.garbage);
+    }
+
+    /// Requests an audit.
+    pub fn request_audit(&self) {
+        self.set(&self.audit);
+    }
+
+    /// Has the collector delete all garbage now, whatever its age, and waits for that.
+    pub async fn reclaim_space(&self) {
+        let mut request = 0;
+        self.requested.send_modify(|count| {
+            *count += 1;
+            request = *count;
+        });
+        if self.requested.receiver_count() > 0 {
+            let mut served = self.served.subscribe();
+            // After a timeout the write fails for lack of space, as it would have anyway.
+            let _ = tokio::time::timeout(RECLAIM_WAIT, served.wait_for(|n| *n >= request)).await;
+        }
+    }
+
+    /// Receives the number of requests for space.
+    pub fn space_requests(&self) -> watch::Receiver<u64> {
+        self.requested.subscribe()
+    }
+
+    /// Ends the wait of the first `count` requests for space.
+    pub fn serve_space_requests(&self, count: u64) {
+        self.served.send_replace(count);
+    }
+
+    /// Whether an audit was requested since the last call.
+    pub fn take_audit(&self) -> bool {
+        self.audit.swap(false, Ordering::AcqRel)
     }
 
     fn set(&self, flag: &AtomicBool) {

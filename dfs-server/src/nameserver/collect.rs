@@ -1,100 +1,127 @@
-//! Freeing what nobody refers to: inodes without names, and objects without extents.
+//! The name server's part of garbage collection: it frees inodes without names, and tells the
+//! collector what holds an object.
 
 use super::NameServer;
-use super::committer::Work;
+use super::committer::{CountEdit, Work};
 use super::op::FreeOrphan;
-use crate::collect::{Collector, Report};
+use super::recovery::COUNTED_EPOCH;
 use dfs_core::access::Credentials;
-use dfs_core::collect::{Decision, Marks};
+use dfs_core::collect::Usage;
 use dfs_core::extent::ObjectName;
+use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, Result};
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
 
-/// Time between two sweeps of the object store.
-const SWEEP_EVERY: Duration = Duration::from_secs(60);
-/// The same when files were removed: more of them go along.
-const SWEEP_SOON: Duration = Duration::from_secs(1);
-/// Sweeps take at most this part of the time, one in so many.
-const SWEEP_PART: u32 = 20;
-/// Freed inodes that are remembered; the objects of others go in their time.
-const FREED_MAX: usize = 1_000_000;
+/// Most objects in one commit or one query of the metadata.
+pub const COUNTS_MAX: usize = 2048;
+/// A write collects garbage first if it would leave less space than this.
+const HEADROOM: u64 = 1 << 20;
 
-/// Inodes that were freed since the last sweep.
-#[derive(Debug, Default)]
-pub(super) struct Freed {
-    inos: Mutex<BTreeSet<Ino>>,
-    more: Notify,
+/// What holds an object.
+#[derive(Clone, Copy, Debug)]
+pub struct Holds {
+    /// Uploads, readers and backups.
+    pub usage: Usage,
+    /// Its row in the metadata.
+    pub count: Option<RefCount>,
 }
 
-impl Freed {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<Ino>> {
-        self.inos.lock().expect("no panic under this lock")
-    }
-
-    fn add(&self, ino: Ino) {
-        let mut inos = self.lock();
-        if inos.len() < FREED_MAX {
-            inos.insert(ino);
-        }
-        drop(inos);
-        self.more.notify_one();
-    }
-}
-
-/// Which objects somebody needs, as of one moment.
-pub struct Needed {
-    server: Arc<NameServer>,
-    marks: Marks,
-    lowest_live: u64,
-}
-
-impl Needed {
-    /// Whether a file refers to it, somebody reads it, or is going to commit it.
-    pub fn has(&self, name: ObjectName) -> bool {
-        name.born >= self.lowest_live
-            || self.marks.contains(name)
-            || self.server.lock().uploads.is_pinned(name)
-    }
-}
-
-impl Needed {
-    /// Whether a file refers to it.
-    pub fn is_in_file(&self, name: ObjectName) -> bool {
-        self.marks.contains(name)
-    }
-
-    /// How many files refer to.
-    pub fn in_files(&self) -> usize {
-        self.marks.count()
+impl Holds {
+    /// Whether a file refers to the object.
+    pub fn is_referenced(&self) -> bool {
+        self.count.is_some_and(|count| !count.is_garbage())
     }
 }
 
 impl NameServer {
-    /// See [`Needed`]. Fails with `Grace` as long as clients restate their uploads.
-    pub async fn needed(self: &Arc<Self>) -> Result<Needed> {
+    /// What holds each of these objects, in the same order.
+    pub async fn holds(self: &Arc<Self>, names: Vec<ObjectName>) -> Result<Vec<Holds>> {
+        self.blocking(move |server| {
+            let mut holds = Vec::with_capacity(names.len());
+            for names in names.chunks(COUNTS_MAX) {
+                // In this order, an upload that is committed in between is seen at least once.
+                let usage: Vec<_> = {
+                    let machines = server.lock();
+                    names.iter().map(|name| machines.uploads.usage(*name)).collect()
+                };
+                let counts = server.store.counts(names)?;
+                holds.extend(
+                    usage.into_iter().zip(counts).map(|(usage, count)| Holds { usage, count }),
+                );
+            }
+            Ok(holds)
+        })
+        .await
+    }
+
+    /// Whether it is certain that nothing refers to any of these objects or holds them.
+    pub async fn are_collected(self: &Arc<Self>, names: Vec<ObjectName>) -> Result<bool> {
+        let is_free = |holds: &Holds| !holds.is_referenced() && holds.usage != Usage::Held;
+        let is_known = self.is_counted() && self.knows_uploads().is_ok();
+        Ok(is_known && self.holds(names).await?.iter().all(is_free))
+    }
+
+    /// Runs work that waits for a disk or a database on a blocking thread.
+    pub async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&NameServer) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let server = self.clone();
-        let looked = self.beside(async move {
-            server.knows_uploads()?;
-            // In this order, as `dfs_core::collect` says.
-            let lowest_live = server.lock().uploads.protected_from();
-            let marks = crate::collect::mark(&*server.store)?;
-            Ok(Needed { server, marks, lowest_live })
-        });
-        looked.await.map_err(|_| FsError::new(Code::Io, "the metadata was not read"))?
+        let done = self.beside(async move { work(&server) }).await;
+        done.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?
+    }
+
+    /// Commits a change of at most [`COUNTS_MAX`] reference counts, after all changes that were
+    /// queued before.
+    pub async fn edit_counts(&self, edit: CountEdit) -> Result<()> {
+        self.commit_work(Work::Counts(edit)).await.map(drop)
+    }
+
+    /// Makes every change that was queued before durable.
+    pub async fn flush(&self) -> Result<()> {
+        self.commit_work(Work::Flush).await.map(drop)
     }
 
     /// Whether the reference counts cover all stripes.
     pub fn is_counted(&self) -> bool {
-        self.counted.load(std::sync::atomic::Ordering::Acquire)
+        self.counted.load(Ordering::Acquire)
     }
 
-    /// Inodes that were freed since this was asked last.
-    pub fn take_freed(&self) -> BTreeSet<Ino> {
-        std::mem::take(&mut *self.freed.lock())
+    /// Records that a recount has completed the reference counts.
+    pub async fn set_counted(&self) -> Result<()> {
+        self.commit_numbers([(COUNTED_EPOCH.into(), self.leader_epoch.into())]).await?;
+        self.counted.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Whether the metadata is in a database server, which can roll back.
+    pub fn has_external_metadata(&self) -> bool {
+        self.settings.followed
+    }
+
+    /// Makes later version numbers greater than that of an object from a lost history.
+    pub async fn skip_versions(&self, floor: u64) -> Result<()> {
+        self.lock().uploads.disown_up_to(floor);
+        self.commit_work(Work::VersionsAbove(floor)).await.map(drop)
+    }
+
+    /// Records that an object is being stored, so that it is collected if its upload is abandoned.
+    pub fn note_stored(&self, name: ObjectName) {
+        self.lock().uploads.note_stored(name);
+    }
+
+    /// The stored objects whose uploads have ended since the last call.
+    pub fn take_ended_uploads(&self) -> Vec<ObjectName> {
+        self.lock().uploads.take_ended()
+    }
+
+    /// Collects garbage first if the local disk is too full for `bytes` more.
+    pub async fn make_room(&self, bytes: u64) {
+        if self.objects.local().room().is_ok_and(|room| room < bytes.saturating_add(HEADROOM)) {
+            self.activity.reclaim_space().await;
+        }
     }
 
     /// A program is going to write a file at the file stores under this number.
@@ -108,10 +135,11 @@ impl NameServer {
         self.lock().uploads.arrived(born);
     }
 
-    fn knows_uploads(&self) -> Result<()> {
+    /// Fails with `Grace` while clients reclaim their uploads and pins after a restart.
+    pub fn knows_uploads(&self) -> Result<()> {
         if self.lock().sessions.in_grace() {
             let after = Duration::from_secs(1);
-            return Err(FsError::new(Code::Grace(after), "clients still restate their uploads"));
+            return Err(FsError::new(Code::Grace(after), "clients are reclaiming their uploads"));
         }
         Ok(())
     }
@@ -121,13 +149,10 @@ impl NameServer {
     pub fn free_orphan(&self, ino: Ino) {
         let work =
             Work::Op { op: Arc::new(FreeOrphan { ino }), who: Credentials::root(), answer: None };
-        let me = self.me.clone();
-        self.committer.submit(work, move |done| match (done, me.upgrade()) {
-            (Err(error), _) => {
+        self.committer.submit(work, move |done| {
+            if let Err(error) = done {
                 tracing::error!(inode = %ino, %error, "an unlinked inode could not be freed");
             }
-            (Ok(_), Some(server)) => server.freed.add(ino),
-            (Ok(_), None) => {}
         });
     }
 
@@ -142,66 +167,7 @@ impl NameServer {
             return Ok(false);
         }
         // It may be on its way out: then it is gone after that.
-        self.commit_work(Work::Flush).await?;
+        self.flush().await?;
         Ok(self.store.inode(ino)?.is_some_and(|row| row.attr.nlink == 0))
-    }
-
-    /// Removes objects that nothing refers to. Blocks on the disk.
-    pub fn sweep(&self, collector: &Mutex<Collector>) -> Result<Report> {
-        self.sweep_if(collector, |_| true)
-    }
-
-    /// The same if `agrees` does when it has seen what would go.
-    pub fn sweep_if(
-        &self,
-        collector: &Mutex<Collector>,
-        agrees: impl FnOnce(&Decision) -> bool,
-    ) -> Result<Report> {
-        self.knows_uploads()?;
-        if self.objects.is_shared() {
-            // The cluster removes what nobody needs.
-            return Ok(Report::default());
-        }
-        let live = || self.lock().uploads.protected_from();
-        let pinned = |name| self.lock().uploads.is_pinned(name);
-        let mut collector = collector.lock().expect("no panic under this lock");
-        let freed = self.freed.lock().clone();
-        let (now, is_freed) = (self.clock.now(), |ino| freed.contains(&ino));
-        let decided =
-            collector.decide(now, &*self.store, self.objects.local(), live, pinned, is_freed);
-        let (report, decision) = decided?;
-        if !agrees(&decision) {
-            return Ok(report);
-        }
-        let report = collector.carry_out(decision, self.objects.local(), report);
-        self.freed.lock().retain(|ino| !freed.contains(ino));
-        Ok(report)
-    }
-
-    /// Sweeps now and then, and soon after files were removed, until the server is dropped.
-    pub async fn keep_clean(self: Arc<Self>, collector: Arc<Mutex<Collector>>) {
-        let me = Arc::downgrade(&self);
-        drop(self);
-        let mut pause = Duration::ZERO;
-        loop {
-            sleep(pause).await;
-            let Some(freed) = me.upgrade().map(|server| server.freed.clone()) else { return };
-            // Those that are freed in the same moment go along.
-            let _ = timeout(SWEEP_EVERY, freed.more.notified()).await;
-            sleep(SWEEP_SOON).await;
-            let Some(server) = me.upgrade() else { return };
-            let began = Instant::now();
-            let (its, collector) = (server.clone(), collector.clone());
-            let sweep = server.beside(async move { its.sweep(&collector) });
-            drop(server);
-            let sweep = sweep.await;
-            match sweep {
-                Ok(Ok(report)) => tracing::debug!(?report, "objects swept"),
-                Ok(Err(error)) if matches!(error.code, Code::Grace(_)) => {}
-                Ok(Err(error)) => tracing::error!(%error, "objects could not be swept"),
-                Err(_) => return,
-            }
-            pause = began.elapsed() * SWEEP_PART;
-        }
     }
 }

@@ -60,13 +60,15 @@ impl NameServer {
         HeldObjects { server: self.clone(), reader }
     }
 
-    /// The name of object `count` of a version, whose bytes begin at `off` of the file.
+    /// Allocates the name of object `count` of a version, whose bytes begin at `off` of the file.
     pub fn object_name(&self, ino: Ino, born: u64, count: u32, off: u64) -> Result<ObjectName> {
         let n = match self.objects.stripes() {
             None => count,
             Some(stripes) => stripes.of_file(&self.store.xattrs(ino)?).number(count, off),
         };
-        Ok(ObjectName { ino, born, n })
+        let name = ObjectName { ino, born, n };
+        self.note_stored(name);
+        Ok(name)
     }
 
     /// Reads extents and, if they are small, bytes of exactly one version (PROTOCOL 0.1 G4).

@@ -255,6 +255,7 @@ impl NameServer {
                 return Err(FsError::new(Code::Busy, text));
             }
         }
+        self.make_room(bytes).await;
         if self.objects.statfs()?.available < bytes {
             let text = format!("{bytes} bytes do not fit on the file store");
             return Err(FsError::new(Code::NoSpace, text));

@@ -141,7 +141,6 @@ pub struct NameServer {
     /// What each client does.
     pub traffic: traffic::Traffic,
     delegations: OnceLock<Mutex<delegations::Delegations>>,
-    freed: Arc<collect::Freed>,
     /// Wakes the garbage collector.
     pub activity: Arc<activity::Activity>,
     history: history::History,
@@ -343,6 +342,9 @@ impl Drop for Locked<'_> {
         self.server.journal(std::mem::take(&mut self.machines.records));
         for ino in std::mem::take(&mut self.machines.orphans) {
             self.server.free_orphan(ino);
+        }
+        if self.machines.uploads.take_has_ended() {
+            self.server.activity.expect_garbage();
         }
         self.server.ruled.add(self.since.elapsed());
     }

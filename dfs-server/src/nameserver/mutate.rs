@@ -136,7 +136,10 @@ impl NameServer {
             Verdict::Done(outcome) => return Ok(Some(self.unpromised(outcome))),
             Verdict::Change(items) => items,
         };
-        self.check_room(&*mutation.op)?;
+        if self.check_room(&*mutation.op).is_err() {
+            self.activity.reclaim_space().await;
+            self.check_room(&*mutation.op)?;
+        }
         self.lock().holds(caller, &mutation.guards)?;
         let told: Told = items.as_slice().into();
         let ready = {

@@ -82,7 +82,6 @@ impl NameServer {
             watchers: Default::default(),
             traffic: Default::default(),
             delegations: Default::default(),
-            freed: Default::default(),
             activity,
             history,
             counted: counted.into(),
@@ -104,6 +103,7 @@ impl NameServer {
         );
         let now = self.clock.now();
         let mut machines = self.lock();
+        machines.uploads.disown_up_to(self.first_version - 1);
         let sessions = open_sessions(&recovered);
         machines.rows = sessions.iter().map(|s| (s.sid, s.clone())).collect();
         machines.session(now, session::Event::Load { sessions });

@@ -1,6 +1,7 @@
 //! Objects that no stripe names (yet, or any more) and that must not be collected: those of live
 //! uploads and those of pinned old versions (PROTOCOL 4.3, 6.8).
 
+use dfs_core::collect::Usage;
 use dfs_core::extent::ObjectName;
 use dfs_core::{BootTime, Fence, Ino, SessionId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -9,12 +10,21 @@ use std::time::Duration;
 /// Who writes a file for longer begins anew.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(24 * 3600);
 
+/// Most stored objects that are tracked until their uploads end; the audit finds the others.
+const STORED_MAX: usize = 1_000_000;
+
 /// What is protected.
 pub struct Uploads {
     /// Version numbers of uploads, who writes them, and under which grant.
     live: BTreeMap<u64, (SessionId, Option<Fence>)>,
     /// One above the highest number given to an upload in this life of the server.
     next: u64,
+    /// Version numbers from this one up to `next` were given out by this name server.
+    first_own: u64,
+    /// Objects of uploads that the collector has not looked at yet.
+    stored: BTreeSet<ObjectName>,
+    /// Whether an upload of one of them may have ended.
+    has_ended: bool,
     /// Objects of old versions that somebody still reads.
     pinned: HashMap<(Ino, u64), BTreeSet<ObjectName>>,
     /// Objects that the server itself reads, by the number of the reader.
@@ -53,6 +63,7 @@ impl Uploads {
     /// A commit has named the objects of an upload.
     pub fn committed(&mut self, ver: u64) {
         self.live.remove(&ver);
+        self.has_ended = true;
     }
 
     /// Whether a session writes under this number.
@@ -63,18 +74,52 @@ impl Uploads {
     /// A session is over: nobody will commit its uploads.
     pub fn forget(&mut self, sid: SessionId) {
         self.live.retain(|_, (owner, _)| *owner != sid);
+        self.has_ended = true;
     }
 
     /// A grant ended: no commit can follow under it.
     pub fn grant_ended(&mut self, fence: Fence) {
         self.live.retain(|_, (_, under)| *under != Some(fence));
+        self.has_ended = true;
     }
 
-    /// Objects born at or above this number may be named by a commit to come. Without a live upload
-    /// it is the number behind the last one, or none at all before the first: an object written
-    /// after this was asked is seen as new by the next sweep.
-    pub fn protected_from(&self) -> u64 {
-        self.live.keys().next().copied().unwrap_or(self.next)
+    /// Version numbers up to `floor` may have been given out by another name server.
+    pub fn disown_up_to(&mut self, floor: u64) {
+        self.first_own = self.first_own.max(floor.saturating_add(1));
+    }
+
+    /// What is known about an object.
+    pub fn usage(&self, name: ObjectName) -> Usage {
+        if self.live.contains_key(&name.born) || self.is_pinned(name) {
+            Usage::Held
+        } else if self.is_own(name) {
+            Usage::UploadEnded
+        } else {
+            Usage::Unknown
+        }
+    }
+
+    fn is_own(&self, name: ObjectName) -> bool {
+        self.next != u64::MAX && (self.first_own..self.next).contains(&name.born)
+    }
+
+    /// Tracks an object if this name server knows its upload.
+    pub fn note_stored(&mut self, name: ObjectName) {
+        let is_live = self.live.contains_key(&name.born);
+        if (is_live || self.is_own(name)) && self.stored.len() < STORED_MAX {
+            self.stored.insert(name);
+            self.has_ended |= !is_live;
+        }
+    }
+
+    /// Whether [`take_ended`](Uploads::take_ended) may have more to return since the last call.
+    pub fn take_has_ended(&mut self) -> bool {
+        std::mem::take(&mut self.has_ended) && !self.stored.is_empty()
+    }
+
+    /// Stops tracking the objects whose uploads have ended, and returns them.
+    pub fn take_ended(&mut self) -> Vec<ObjectName> {
+        self.stored.extract_if(.., |name| !self.live.contains_key(&name.born)).collect()
     }
 
     /// Keeps the objects of an old version.
@@ -131,9 +176,17 @@ impl Uploads {
 
 impl Default for Uploads {
     fn default() -> Uploads {
-        let (live, next) = (BTreeMap::new(), u64::MAX);
-        let (pinned, held, moments) = (HashMap::new(), HashMap::new(), HashMap::new());
-        Uploads { live, next, pinned, held, moments, written: BTreeMap::new() }
+        Uploads {
+            live: BTreeMap::new(),
+            next: u64::MAX,
+            first_own: 0,
+            stored: BTreeSet::new(),
+            has_ended: false,
+            pinned: HashMap::new(),
+            held: HashMap::new(),
+            written: BTreeMap::new(),
+            moments: HashMap::new(),
+        }
     }
 }
 
@@ -146,18 +199,23 @@ mod tests {
     #[test]
     fn upload_protects_until_commit_grant_or_session_end() {
         let mut uploads = Uploads::default();
-        assert_eq!(uploads.protected_from(), u64::MAX, "nothing was ever uploaded");
+        let born = |born| ObjectName { ino: Ino(5), born, n: 0 };
+        uploads.disown_up_to(6);
+        assert_eq!(uploads.usage(born(7)), Usage::Unknown, "nothing was ever uploaded");
         uploads.begin(7, A, Some(Fence(70)));
         uploads.begin(8, A, Some(Fence(80)));
         uploads.begin(9, SessionId(2), None);
+        (6..=10).for_each(|ver| uploads.note_stored(born(ver)));
         assert!(uploads.is_live(7, A) && !uploads.is_live(7, SessionId(2)));
-        assert_eq!(uploads.protected_from(), 7);
+        assert_eq!((uploads.usage(born(7)), uploads.take_ended()), (Usage::Held, vec![]));
         uploads.committed(7);
-        assert_eq!(uploads.protected_from(), 8);
+        assert_eq!(uploads.take_ended(), [born(7)]);
         uploads.grant_ended(Fence(80));
-        assert_eq!(uploads.protected_from(), 9);
+        assert_eq!(uploads.take_ended(), [born(8)]);
         uploads.forget(SessionId(2));
-        assert_eq!(uploads.protected_from(), 10, "what comes next is protected");
+        assert_eq!(uploads.take_ended(), [born(9)]);
+        let usage = [6, 9, 10].map(|ver| uploads.usage(born(ver)));
+        assert_eq!(usage, [Usage::Unknown, Usage::UploadEnded, Usage::Unknown]);
     }
 
     #[test]

@@ -332,6 +332,7 @@ impl<'a> Upload<'a> {
         let count = self.extents.len() as u32;
         let name = self.paths.server.object_name(self.ino, born, count, range.start)?;
         self.written().await?;
+        self.paths.server.make_room(range.len()).await;
         let objects = self.paths.server.objects.clone();
         self.writing = Some(tokio::spawn(async move { objects.write(name, bytes).await }));
         self.extents.push(Extent { range, source: extent::Source::Object(name, 0) });

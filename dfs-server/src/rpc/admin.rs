@@ -29,7 +29,14 @@ impl Admin for Services {
 
     async fn status(&self, _: Request<StatusReq>) -> Answer<StatusRep> {
         self.answer("status", NOBODY, async {
-            Ok(StatusRep { secured: self.security.is_some(), ..self.server.status()? })
+            let quarantine = self.collector.quarantine_totals()?;
+            let (quarantined, quarantined_bytes) = (quarantine.objects, quarantine.bytes);
+            Ok(StatusRep {
+                secured: self.security.is_some(),
+                quarantined,
+                quarantined_bytes,
+                ..self.server.status()?
+            })
         })
         .await
     }
@@ -61,14 +68,8 @@ impl Admin for Services {
 
     async fn collect(&self, _: Request<CollectReq>) -> Answer<CollectRep> {
         self.answer("collect", NOBODY, async {
-            let (server, collector) = (self.server.clone(), self.collector.clone());
-            let sweep = self.server.beside(async move { server.sweep(&collector) }).await;
-            let report = sweep.map_err(|_| FsError::new(Code::Io, "the sweep was cut off"))??;
-            Ok(CollectRep {
-                fail: None,
-                removed: report.removed,
-                kept: report.listed - report.removed,
-            })
+            let report = Box::pin(self.collector.collect_now(Default::default())).await?;
+            Ok(CollectRep { fail: None, removed: report.removed.objects, kept: report.kept })
         })
         .await
     }

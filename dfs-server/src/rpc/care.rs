@@ -7,7 +7,7 @@ use crate::care::contents::Found;
 use crate::care::health;
 use crate::care::storage::Storage;
 use crate::cluster::Cluster;
-use dfs_core::extent::ObjectName;
+use crate::collect;
 use dfs_core::limits::{CHUNK, READDIR_PAGE};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
@@ -120,7 +120,8 @@ impl Services {
 
     /// See `Admin.Health`.
     pub(super) async fn check_health(&self, req: HealthReq) -> Result<HealthRep> {
-        let mut checks = health::run(&self.server, self.shared_cluster(), &self.monitor).await;
+        let mut checks =
+            health::run(&self.server, self.shared_cluster(), &self.monitor, &self.collector).await;
         if !self.peer.is_admin() || self.is_for(req.user).is_err() {
             checks.iter_mut().for_each(|check| check.paths.clear());
         }
@@ -153,7 +154,8 @@ impl Services {
                 let findings = page.iter().cloned().map(finding).collect();
                 replies.send(CheckRep { findings, ..progress.clone() }).await?;
             }
-            replies.send(CheckRep { end, ..progress }).await?;
+            let findings = if end { self.check_counts(repair).await } else { None };
+            replies.send(CheckRep { end, findings: Vec::from_iter(findings), ..progress }).await?;
             if end {
                 return Ok(());
             }
@@ -162,24 +164,36 @@ impl Services {
 
     async fn clean_now(&self, req: CleanReq) -> Result<CleanRep> {
         self.is_for(req.user)?;
-        let (server, collector, dry_run) =
-            (self.server.clone(), self.collector.clone(), req.dry_run);
-        let sweep = self.server.beside(async move {
-            let mut rep = CleanRep::default();
-            let bytes = |name: &ObjectName| {
-                server.objects.local().file_len(*name).ok().flatten().unwrap_or(0)
-            };
-            let report = server.sweep_if(&collector, |decision| {
-                rep.removed = decision.remove.len() as u64;
-                rep.removed_bytes = decision.remove.iter().map(bytes).sum();
-                rep.waiting = decision.candidates.len() as u64;
-                rep.waiting_bytes = decision.candidates.keys().map(bytes).sum();
-                !dry_run
-            })?;
-            rep.kept = report.listed - rep.removed;
-            Ok(rep)
-        });
-        sweep.await.map_err(|_| FsError::new(Code::Io, "the sweep was cut off"))?
+        let CleanReq { dry_run, purge_quarantine, accept_history, .. } = req;
+        if accept_history && !dry_run {
+            self.server.accept_history().await?;
+        }
+        let request = collect::Request { dry_run, purge_quarantine };
+        let report = Box::pin(self.collector.collect_now(request)).await?;
+        let obstacle = self.collector.obstacle();
+        Ok(CleanRep {
+            fail: None,
+            removed: report.removed.objects,
+            removed_bytes: report.removed.bytes,
+            waiting: report.waiting.objects,
+            waiting_bytes: report.waiting.bytes,
+            kept: report.kept,
+            quarantined: report.quarantined.objects,
+            quarantined_bytes: report.quarantined.bytes,
+            purged: report.purged.objects,
+            purged_bytes: report.purged.bytes,
+            suspended: obstacle.map(|(why, remedy)| format!("{why}: {remedy}")).unwrap_or_default(),
+            has_quarantine: true,
+        })
+    }
+
+    /// Compares the reference counts with a recount. The tree check has reported unreadable rows.
+    async fn check_counts(&self, repair: bool) -> Option<Finding> {
+        let wrong =
+            Box::pin(self.collector.recount(repair)).await.ok().filter(|wrong| *wrong > 0)?;
+        let what = format!("{wrong} reference counts are wrong");
+        let repair = if repair { "they were recounted" } else { "" }.into();
+        Some(Finding { what, repair, ..Finding::default() })
     }
 }
 

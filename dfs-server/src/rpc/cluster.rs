@@ -3,10 +3,11 @@
 use super::{NOBODY, Services, Sharing};
 use crate::stores::names::Name;
 use bytes::Bytes;
+use dfs_core::extent::ObjectName;
 use dfs_core::stores::{Right, to_create, to_read};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Request as _;
-use dfs_proto::convert::{ino_from, object_from};
+use dfs_proto::convert::{identity_from, ino_from, object_from};
 use dfs_proto::status::to_error;
 use dfs_proto::v1::name_server_server::NameServer;
 use dfs_proto::v1::*;
@@ -24,13 +25,13 @@ impl Services {
         let cluster = &self.cluster()?.cluster;
         let mut next = async || stream.message().await.map_err(|status| to_error(&status));
         let first = next().await?.unwrap_or_default();
-        let (store, highest) = (store_of(first.store)?, first.highest);
-        cluster.register(&store.address)?;
-        cluster.add(store.address.clone(), first.copies).await?;
+        let (store, recorded) = (store_of(first.store)?, identity_from(first.identity));
+        let mut registration = cluster.register(store, recorded).await?;
+        registration.add(first.copies).await?;
         while let Some(more) = next().await? {
-            cluster.add(store.address.clone(), more.copies).await?;
+            registration.add(more.copies).await?;
         }
-        let rep = cluster.registered(store, highest).await?;
+        let rep = Box::pin(registration.finish(first.highest)).await?;
         Ok(RegisterRep { trust: self.trust(), ..rep })
     }
 
@@ -101,13 +102,17 @@ impl NameServer for Services {
             let absent = || self.sharing.as_ref().map_or(0, |s| s.cluster.absent_count() as u32);
             // Before and after: a store may register or leave while the objects are looked up.
             let before = absent();
-            let find = |object| {
-                let name = object_from(Some(object))?;
-                let find = |sharing: &Sharing| sharing.cluster.find(name);
+            let names = req.into_inner().objects.into_iter().map(|name| object_from(Some(name)));
+            let names = names.collect::<Result<Vec<_>>>()?;
+            let find = |name: &ObjectName| {
+                let find = |sharing: &Sharing| sharing.cluster.find(*name);
                 Ok(Holders { stores: self.sharing.as_ref().map_or(Ok(Vec::new()), find)? })
             };
-            let found = req.into_inner().objects.into_iter().map(find).collect::<Result<_>>()?;
-            Ok(FindRep { fail: None, found, absent: absent().max(before) })
+            let found = names.iter().map(find).collect::<Result<_>>()?;
+            let absent = absent().max(before);
+            // A reader with outdated extents must not wait for an object that was collected.
+            let is_collected = absent > 0 && self.server.are_collected(names).await?;
+            Ok(FindRep { fail: None, found, absent: if is_collected { 0 } else { absent } })
         };
         self.answer("find_objects", NOBODY, work).await
     }
@@ -133,13 +138,17 @@ impl NameServer for Services {
         &self,
         req: Request<Streaming<RegisterReq>>,
     ) -> Answer<RegisterRep> {
-        self.answer("store_register", NOBODY, self.registering(req.into_inner())).await
+        self.answer("store_register", NOBODY, Box::pin(self.registering(req.into_inner()))).await
     }
 
     async fn heart_beat(&self, req: Request<HeartBeatReq>) -> Answer<HeartBeatRep> {
         let work = async {
-            let store = store_of(req.into_inner().store)?;
-            Ok(HeartBeatRep { trust: self.trust(), ..self.cluster()?.cluster.beat(store) })
+            let HeartBeatReq { store, needs_space } = req.into_inner();
+            let rep = self.cluster()?.cluster.beat(store_of(store)?);
+            if needs_space && rep.registered {
+                self.server.activity.reclaim_space().await;
+            }
+            Ok(HeartBeatRep { trust: self.trust(), ..rep })
         };
         self.answer("store_beat", NOBODY, work).await
     }

@@ -44,6 +44,8 @@ impl Services {
             return Err(invalid(format!("an object of {} bytes", header.len)));
         }
         self.server.may_upload(&caller, name)?;
+        self.server.note_stored(name);
+        self.server.make_room(header.len).await;
         let counts = self.server.traffic.session(caller.sid);
         counts.call();
         let (tx, rx) = mpsc::channel(QUEUE);
@@ -157,6 +159,11 @@ impl FileStore for Services {
     async fn verify(&self, req: Request<VerifyReq>) -> Answer<VerifyRep> {
         let work = async { self.keeper()?.verify(req.into_inner()).await };
         self.answer("file_verify", NOBODY, Box::pin(work)).await
+    }
+
+    async fn quarantine(&self, req: Request<QuarantineReq>) -> Answer<QuarantineRep> {
+        let work = async { self.keeper()?.quarantine(req.into_inner()).await };
+        self.answer("file_quarantine", NOBODY, Box::pin(work)).await
     }
 
     async fn gossip(&self, req: Request<GossipReq>) -> Answer<GossipRep> {

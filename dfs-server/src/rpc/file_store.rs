@@ -160,6 +160,10 @@ impl FileStore for StoreService {
         answer("file_verify", self.0.verify(req.into_inner()).await)
     }
 
+    async fn quarantine(&self, req: Request<QuarantineReq>) -> Answer<QuarantineRep> {
+        answer("file_quarantine", self.0.quarantine(req.into_inner()).await)
+    }
+
     async fn gossip(&self, req: Request<GossipReq>) -> Answer<GossipRep> {
         answer("file_gossip", self.0.gossip(req.into_inner()).await)
     }
@@ -173,7 +177,7 @@ impl FileStore for StoreService {
 pub async fn delete(keeper: &Arc<Keeper>, req: DeleteCopyReq) -> Result<DeleteCopyRep> {
     if !req.unused.is_empty() {
         let names = req.unused.iter().map(|name| Name::parse(name)).collect::<Result<_>>()?;
-        keeper.drop_unused(names, req.leader).await?;
+        keeper.drop_unused(names, req.leader, req.target).await?;
         return Ok(DeleteCopyRep { fail: None, removed: true });
     }
     let removed = keeper.delete(Name::parse(&req.name)?, req.version, req.born).await?;

@@ -41,7 +41,7 @@ use dfs_proto::call::{Reply, Request};
 use dfs_proto::convert::attr_to;
 use dfs_proto::v1;
 pub use file_store::StoreService;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::{Response, Status};
@@ -68,7 +68,7 @@ pub struct Services {
     server: Arc<NameServer>,
     paths: Paths,
     metrics: Arc<Metrics>,
-    collector: Arc<Mutex<Collector>>,
+    collector: Arc<Collector>,
     stopped: watch::Receiver<bool>,
     /// Held by a check that repairs.
     repairing: Arc<tokio::sync::Mutex<()>>,
@@ -87,7 +87,7 @@ impl Services {
     pub fn new(
         server: Arc<NameServer>,
         metrics: Arc<Metrics>,
-        collector: Arc<Mutex<Collector>>,
+        collector: Arc<Collector>,
         stopped: watch::Receiver<bool>,
     ) -> Services {
         let paths = Paths::new(server.clone());

@@ -31,7 +31,8 @@ const FOR_ADMINS: [&str; 6] = [
     "/dfs.v1.NameServer/",
 ];
 /// What only file stores and the name server ask each other.
-const FOR_SERVERS: [&str; 10] = [
+const FOR_SERVERS: [&str; 11] = [
+    "/dfs.v1.FileStore/Quarantine",
     "/dfs.v1.FileStore/Verify",
     "/dfs.v1.Auth/Records",
     "/dfs.v1.NameServer/RegisterFilesAndTombstones",

@@ -48,10 +48,16 @@ fn copy_of(row: &Row<'_>) -> rusqlite::Result<v1::Copy> {
 impl Copies {
     /// Opens the table at `path`; makes it if it is missing.
     pub fn open(path: &Path) -> Result<Copies> {
-        let table = Connection::open(path).map_err(failed)?;
-        table.execute_batch(SCHEMA).map_err(failed)?;
-        let digest = Mutex::new(deletions::open(&table)?);
-        Ok(Copies { table: Mutex::new(table), digest })
+        let open = || {
+            let table = Connection::open(path).map_err(failed)?;
+            table.execute_batch(SCHEMA).map_err(failed)?;
+            let digest = Mutex::new(deletions::open(&table)?);
+            Ok(Copies { table: Mutex::new(table), digest })
+        };
+        open().map_err(|FsError { code, message }| {
+            let hint = "if the file is corrupt, remove it: the store rebuilds it from its objects";
+            FsError::new(code, format!("cannot open {}: {message}; {hint}", path.display()))
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Connection> {
@@ -209,6 +215,27 @@ impl Copies {
         let write = "DELETE FROM copy WHERE name = ?1 AND version = ?2";
         let gone = self.lock().execute(write, (&copy.name, copy.version as i64)).map_err(failed)?;
         Ok(gone > 0)
+    }
+
+    /// Forgets many copies in one transaction, except those that got another number.
+    pub fn forget_all(&self, copies: &[v1::Copy]) -> Result<()> {
+        let mut table = self.lock();
+        let change = table.transaction().map_err(failed)?;
+        for copy in copies {
+            let write = "DELETE FROM copy WHERE name = ?1 AND version = ?2";
+            change.execute(write, (&copy.name, copy.version as i64)).map_err(failed)?;
+        }
+        change.commit().map_err(failed)
+    }
+
+    /// Empties the index.
+    pub fn clear(&self) -> Result<()> {
+        let mut table = self.lock();
+        let change = table.transaction().map_err(failed)?;
+        let all = "DELETE FROM copy; DELETE FROM deletion; DELETE FROM number; DELETE FROM note;";
+        change.execute_batch(all).and_then(|()| change.commit()).map_err(failed)?;
+        *self.digest() = Digest::default();
+        Ok(())
     }
 
     /// Gives a higher number to those that are as expected, and answers their names.

@@ -60,6 +60,17 @@ impl Circle {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The file system ID that the last name server reported; 0 if none has.
+    pub fn id(&self) -> u64 {
+        self.lock().info.id
+    }
+
+    /// Forgets the cluster.
+    pub fn clear(&self, address: &str) {
+        let (info, members) = (ClusterInfo::default(), Members::new(address));
+        *self.lock() = Known { info, members, led: now() };
+    }
+
     /// All stores that live, and how many copies there are to be over how many places; none: a name server leads.
     pub fn left_alone(&self) -> Option<(Vec<Store>, usize, u32)> {
         let known = self.lock();
@@ -161,7 +172,7 @@ impl Keeper {
             if leader > its.copies.leader()? {
                 its.copies.follow(leader)?;
             }
-            its.raise(minver)
+            its.raise(minver).map(drop)
         })
         .await
     }

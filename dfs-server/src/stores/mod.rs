@@ -4,6 +4,7 @@
 //! answered (`receive`). `copies` has the numbers and what was deleted, `reporter` tells the name server, `gossip` the
 //! other stores. `scrub` finds damage; `substitute` has copies made while no name server leads.
 
+mod binding;
 mod copies;
 mod deletions;
 mod gossip;
@@ -11,6 +12,7 @@ mod guard;
 pub mod names;
 mod order;
 mod peers;
+mod quarantine;
 mod receive;
 mod reporter;
 mod scrub;
@@ -27,6 +29,7 @@ pub use peers::Peers;
 pub use reporter::{Leaders, Reporter};
 pub use verify::VERIFY_BATCH_MAX;
 
+use crate::clock::{Clock, SystemClock};
 use crate::filestore::{Entry, ObjectStore};
 use crate::security::Peer;
 use dfs_core::extent::ObjectName;
@@ -36,7 +39,7 @@ use dfs_proto::objects::Reading;
 use dfs_proto::v1;
 use dfs_threads::Threads;
 use names::{Name, objects_of};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -50,6 +53,7 @@ pub struct Keeper {
     peers: Peers,
     reporter: Reporter,
     circle: Circle,
+    binding: Mutex<binding::Binding>,
     threads: Threads,
 }
 
@@ -64,7 +68,16 @@ impl Keeper {
     ) -> Arc<Keeper> {
         let circle = Circle::open(&address, &copies);
         let peers = reporter.peers().clone();
-        Arc::new(Keeper { address, objects, copies, peers, reporter, circle, threads })
+        Arc::new(Keeper {
+            address,
+            objects,
+            copies,
+            peers,
+            reporter,
+            circle,
+            binding: Mutex::default(),
+            threads,
+        })
     }
 
     /// The name server that answered last.
@@ -89,21 +102,31 @@ impl Keeper {
         self.reporter.guard()
     }
 
-    /// Gives numbers to objects that were written while no other store wanted to know of them. They are needed until
-    /// somebody finds that they are not.
+    /// Loads the identity of this store, and indexes the objects that the index lacks.
     pub fn take_stock(&self) -> Result<()> {
+        // The store of a name server shares that server's identity record.
+        if !self.is_embedded() {
+            self.bind()?;
+        }
         let version = self.copies.minver()?.max(1);
         let mut found = Vec::new();
         for entry in self.objects.list() {
             let Entry::Object { name, .. } = entry? else { continue };
             if let Some(copy) = self.copies.get(&Name::Object(name))? {
                 if copy.tombstone {
-                    // The last process ended between the two.
-                    self.objects.remove(name)?;
+                    // The last process ended between the two, or the index is wrong.
+                    self.objects.quarantine(name, now_s())?;
                 }
                 continue;
             }
-            let Some(len) = self.objects.content_len(name)? else { continue };
+            let len = match self.objects.content_len(name) {
+                // One corrupt file must not keep the store from starting.
+                Err(error) if error.code == Code::BadChecksum => {
+                    self.objects.quarantine(name, now_s()).map(|()| None)
+                }
+                len => len,
+            };
+            let Some(len) = len? else { continue };
             found.push(copy_of(name, version, len));
             if found.len() == PAGE {
                 self.copies.add(&std::mem::take(&mut found))?;
@@ -202,23 +225,40 @@ impl Keeper {
             .collect()
     }
 
-    /// Removes what is not wanted here any more, and remembers nothing of it. Fails with `StaleLeader` if another name
-    /// server leads since.
-    pub async fn drop_unused(self: &Arc<Self>, names: Vec<Name>, leader: u64) -> Result<()> {
+    /// Deletes replicas without leaving tombstones. Fails with `StaleLeader` if a newer leader is
+    /// known, or `Stale` if the request is meant for another store.
+    pub async fn drop_unused(
+        self: &Arc<Self>,
+        names: Vec<Name>,
+        leader: u64,
+        target: Option<v1::StoreTarget>,
+    ) -> Result<()> {
+        self.check_target(target.as_ref())?;
         self.beside(move |its| {
-            if leader != 0 && leader < its.copies.leader()? {
-                let text = "another name server leads: it says what is unused";
-                return Err(FsError::new(Code::StaleLeader, text));
+            its.check_leader(leader)?;
+            if leader != 0 && target.is_none() {
+                // A leader of an earlier release deletes whatever its metadata does not mention.
+                return its.take_out_of_service(names.into_iter());
             }
+            let mut removed = Vec::new();
             for name in names {
+                // The file first: on a full disk, that makes room for changing the index.
                 if let Some(copy) = its.copies.get(&name)? {
-                    its.copies.forget(&copy)?;
                     its.remove(&copy)?;
+                    removed.push(copy);
                 }
             }
-            Ok(())
+            its.copies.forget_all(&removed)
         })
         .await
+    }
+
+    /// Fails with `StaleLeader` if a newer leader than this one is known; 0 is not a leader.
+    fn check_leader(&self, leader: u64) -> Result<()> {
+        if leader != 0 && leader < self.copies.leader()? {
+            return Err(FsError::new(Code::StaleLeader, "another name server has taken over"));
+        }
+        Ok(())
     }
 
     /// Removes the bytes of a copy. Those of a file go with the numbers of its objects: a mount may use them.
@@ -229,19 +269,24 @@ impl Keeper {
         }
     }
 
-    /// Copies with a lower number go.
-    pub fn raise(&self, minver: u64) -> Result<()> {
+    /// Forgets tombstones and quarantines replicas with a lower version than `minver`. Returns
+    /// whether there were such replicas.
+    pub fn raise(&self, minver: u64) -> Result<bool> {
         if minver <= self.copies.minver()? {
-            return Ok(());
+            return Ok(false);
         }
-        let old = self.copies.raise(minver)?;
-        tracing::info!(minver, copies = old.len(), "old copies go");
-        for copy in old {
-            if self.copies.forget(&copy)? && !copy.tombstone {
-                self.remove(&copy)?;
+        let mut quarantined = 0;
+        for copy in self.copies.raise(minver)? {
+            if self.copies.forget(&copy)?
+                && !copy.tombstone
+                && let Name::Object(name) = Name::parse(&copy.name)?
+            {
+                self.objects.quarantine(name, now_s())?;
+                quarantined += 1;
             }
         }
-        Ok(())
+        tracing::info!(minver, quarantined, "minver was raised");
+        Ok(quarantined > 0)
     }
 
     /// Gives a higher number to copies that are as expected and whole; answers their names.
@@ -348,6 +393,10 @@ impl Keeper {
         let parts = objects_of(&copy.name, copy.born, copy.len);
         parts.map(|(name, range)| (name, range.len())).collect()
     }
+}
+
+fn now_s() -> i64 {
+    SystemClock.wall().seconds
 }
 
 fn copy_of(name: ObjectName, version: u64, len: u64) -> v1::Copy {

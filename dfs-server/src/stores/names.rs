@@ -65,6 +65,11 @@ pub fn objects_of(path: &str, born: u64, len: u64) -> impl Iterator<Item = (Obje
     ranges.zip(0..).map(move |(range, n)| (name(n), range))
 }
 
+/// Whether an object is part of a file that was written by its path.
+pub fn is_of_path(name: ObjectName) -> bool {
+    name.ino.0 >= OF_PATHS
+}
+
 /// Part `n` of such a file.
 pub fn object_of(path: &str, born: u64, n: u32) -> ObjectName {
     let mut hasher = SipHasher13::new();

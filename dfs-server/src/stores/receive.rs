@@ -30,6 +30,7 @@ impl Keeper {
             "" => Name::Object(object_from(header.name)?),
             path => Name::parse(path)?,
         };
+        self.reporter.make_room(self, header.len).await;
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);
         let mut writing = Writing::start(self, name, header.len, version)?;

@@ -1,12 +1,16 @@
 //! What a file store tells the name server: all that it has, once; then what is new, and that it lives.
 
+use super::binding::leader_identity;
 use super::{Guard, Keeper, Peers};
+use crate::timers::timers;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use dfs_oracle::LeaderLookup;
 use dfs_proto::call::{Reply, answer};
-use dfs_proto::convert::object_to;
+use dfs_proto::convert::{identity_to, object_to};
 use dfs_proto::v1;
+use rand::TryRng;
+use rand::rngs::SysRng;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,8 +20,6 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// How often a store says that it lives. The name server is patient for longer; this finds a new one soon.
 const BEAT: Duration = Duration::from_secs(2);
-/// The same to a name server in the same process, which does not end alone.
-const SLOW_BEAT: Duration = Duration::from_secs(15);
 /// An answer comes sooner, or the name server is away.
 const ANSWER: Duration = Duration::from_secs(5);
 /// The same when it is told all that is here.
@@ -75,7 +77,19 @@ impl Reporter {
     /// Tells whoever leads of a store, over these connections.
     pub fn new(leaders: Leaders, store: v1::StoreInfo, peers: Peers) -> Reporter {
         let (guard, news, more) = Default::default();
+        let instance = SysRng.try_next_u64().unwrap_or_else(|_| std::process::id().into()).max(1);
+        let store = v1::StoreInfo { instance, ..store };
         Reporter(Arc::new(Inner { leaders, store, peers, guard, news, more }))
+    }
+
+    /// The random number of this process.
+    pub fn instance(&self) -> u64 {
+        self.0.store.instance
+    }
+
+    /// Whether the only possible name server is at this address.
+    pub fn reports_only_to(&self, address: &str) -> bool {
+        matches!(&self.0.leaders, Leaders::Listed(names) if *names == [address])
     }
 
     /// What leads to other servers.
@@ -195,9 +209,20 @@ impl Reporter {
 
     /// Tells all there is to tell, until the process ends.
     pub(super) async fn run(self, keeper: Arc<Keeper>) {
+        let mut refusal = None;
         loop {
-            match self.register(&keeper).await {
+            match Box::pin(self.register(&keeper)).await {
+                Err(error) if error.code == Code::Invalid => {
+                    if refusal.as_ref() != Some(&error) {
+                        tracing::error!(%error, "cannot register with the name server");
+                    }
+                    refusal = Some(error);
+                    // Another name server in the list may be the right one.
+                    self.news().leader = None;
+                    sleep(BEAT).await;
+                }
                 Ok(()) => {
+                    refusal = None;
                     tracing::info!("the name server knows what is here");
                     self.news().is_registered = true;
                     let error = self.go_on(&keeper).await;
@@ -217,35 +242,73 @@ impl Reporter {
             let mut news = self.news();
             *news = News { leader: news.leader.take(), ..News::default() };
         }
-        let store = self.beat(keeper).await?;
+        let minver = self.hear(keeper).await?.minver;
+        let recorded = keeper.identity().map(identity_to);
+        if recorded.is_some() {
+            // First, so that the name server does not count on replicas that leave service.
+            keeper.beside(move |its| its.raise(minver)).await?;
+        }
+        let store = Some(self.beat(keeper).await?);
         let highest = keeper.beside(|its| its.copies.highest()).await?;
+        let first = v1::RegisterReq { store, highest, identity: recorded, copies: Vec::new() };
         let rep = self.ask(REGISTER, |mut names| {
-            let all = all_of(keeper, store.clone(), highest);
+            let all = all_of(keeper, first.clone());
             async move { names.register_files_and_tombstones(all).await }
         });
-        let v1::RegisterRep { minver, cluster, trust, .. } = rep.await?;
+        let v1::RegisterRep { minver, cluster, trust, identity, .. } = rep.await?;
+        let leader = leader_identity(identity, cluster.as_ref());
+        keeper.admit_leader(leader).await?;
+        keeper.record_leader(leader).await?;
         self.0.guard.told(trust);
         keeper.led(cluster).await?;
         for copy in keeper.copies.unnamed()? {
             self.tell_new(keeper, copy).await?;
         }
-        keeper.beside(move |its| its.raise(minver)).await
+        if keeper.beside(move |its| its.raise(minver)).await? {
+            return Err(FsError::new(Code::Stale, "replicas were quarantined while registering"));
+        }
+        Ok(())
     }
 
     async fn beat(&self, keeper: &Arc<Keeper>) -> Result<v1::StoreInfo> {
-        let counted = keeper.beside(|its| Ok((its.copies.totals()?, its.objects.room()?)));
-        let ((copies, stored_bytes), free_bytes) = counted.await?;
-        Ok(v1::StoreInfo { stored_bytes, free_bytes, copies, ..self.0.store.clone() })
+        let counted = keeper.beside(|its| {
+            Ok((its.copies.totals()?, its.objects.room()?, its.objects.quarantine_totals()?))
+        });
+        let ((copies, stored_bytes), free_bytes, quarantine) = counted.await?;
+        let (quarantined, quarantined_bytes) = (quarantine.objects, quarantine.bytes);
+        let store = self.0.store.clone();
+        Ok(v1::StoreInfo {
+            stored_bytes,
+            free_bytes,
+            copies,
+            quarantined,
+            quarantined_bytes,
+            ..store
+        })
+    }
+
+    /// Has the name server collect garbage if `bytes` more do not fit on this store.
+    pub(super) async fn make_room(&self, keeper: &Arc<Keeper>, bytes: u64) {
+        if keeper.objects.room().is_ok_and(|room| room < bytes) {
+            // Without a reply the write fails for lack of space, as it would have anyway.
+            let _ = Box::pin(self.heartbeat(keeper, true)).await;
+        }
     }
 
     /// Says that the store lives, and hears what is new there.
     pub(super) async fn hear(&self, keeper: &Arc<Keeper>) -> Result<v1::HeartBeatRep> {
-        let request = v1::HeartBeatReq { store: Some(self.beat(keeper).await?) };
+        self.heartbeat(keeper, false).await
+    }
+
+    /// Fails with `Invalid` if the name server is of another file system.
+    async fn heartbeat(&self, keeper: &Arc<Keeper>, needs_space: bool) -> Result<v1::HeartBeatRep> {
+        let request = v1::HeartBeatReq { store: Some(self.beat(keeper).await?), needs_space };
         let rep = self.ask(ANSWER, |mut names| {
             let request = request.clone();
             async move { names.heart_beat(request).await }
         });
         let mut rep = rep.await?;
+        keeper.admit_leader(leader_identity(rep.identity, rep.cluster.as_ref())).await?;
         self.0.guard.told(rep.trust.take());
         Ok(rep)
     }
@@ -256,19 +319,21 @@ impl Reporter {
             match self.hear(keeper).await {
                 Ok(rep) if rep.registered => {
                     let heard = async {
+                        keeper.record_leader(leader_identity(rep.identity, None)).await?;
                         keeper.led(rep.cluster).await?;
                         keeper.beside(move |its| its.raise(rep.minver)).await
                     };
                     if let Err(error) = heard.await {
-                        tracing::error!(%error, "old copies stay");
+                        tracing::error!(%error, "cannot record the reply of the name server");
                     }
                 }
                 Ok(_) => return FsError::new(Code::Stale, "it has started since"),
                 Err(error) => return error,
             }
-            let is_own = matches!(&self.0.leaders, Leaders::Listed(names) if *names == [keeper.address.as_str()]);
+            // A name server in the same process does not fail on its own.
+            let interval = if keeper.is_embedded() { timers().store_wait() / 2 } else { BEAT };
             // Ends when it is time for the next sign of life.
-            let told = timeout(if is_own { SLOW_BEAT } else { BEAT }, async {
+            let told = timeout(interval, async {
                 loop {
                     let next = {
                         let mut news = self.news();
@@ -302,21 +367,21 @@ impl Keeper {
 }
 
 /// All that a store has, behind who it is. If that cannot be read there is no end: what is not named would count as lost.
-fn all_of(
-    keeper: &Arc<Keeper>,
-    store: v1::StoreInfo,
-    highest: u64,
-) -> ReceiverStream<v1::RegisterReq> {
+fn all_of(keeper: &Arc<Keeper>, first: v1::RegisterReq) -> ReceiverStream<v1::RegisterReq> {
     let (tx, rx) = mpsc::channel(1);
     let mut pages = keeper.pages();
     tokio::spawn(async move {
-        let mut store = Some(store);
+        let mut first = Some(first);
         while let Some(page) = pages.recv().await {
             let Ok(copies) = page.inspect_err(|error| tracing::error!(%error, "what is here"))
             else {
                 return tx.closed().await;
             };
-            if tx.send(v1::RegisterReq { store: store.take(), copies, highest }).await.is_err() {
+            if tx
+                .send(v1::RegisterReq { copies, ..first.take().unwrap_or_default() })
+                .await
+                .is_err()
+            {
                 return;
             }
         }

@@ -221,8 +221,13 @@ fn objects_that_no_file_has_are_counted_before_they_go() {
             let request = CleanReq { user: root(), dry_run, ..CleanReq::default() };
             let reply = care(&server).await.clean(request).await.unwrap().into_inner();
             let bytes = fs::metadata(&left).unwrap().len();
-            let waiting =
-                CleanRep { waiting: 1, waiting_bytes: bytes, kept: 2, ..CleanRep::default() };
+            let waiting = CleanRep {
+                waiting: 1,
+                waiting_bytes: bytes,
+                kept: 2,
+                has_quarantine: true,
+                ..CleanRep::default()
+            };
             assert_eq!(reply, waiting);
         }
         let stranger = Some(User { uid: 12345, ..User::default() });

@@ -49,7 +49,6 @@ pub struct NameServer {
     pub minver: u64,
     pub table: BTreeMap<String, Holders>,
     pub known: BTreeSet<usize>,
-    pub unused: Unused,
     /// Uploads that it takes for ended.
     pub given_up: BTreeSet<String>,
     /// With what is left to look at, and what files had when it began.

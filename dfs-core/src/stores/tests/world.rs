@@ -69,7 +69,6 @@ pub struct World {
     names: Vec<NameServer>,
     uploads: BTreeSet<String>,
     files: BTreeSet<String>,
-    freed: BTreeSet<Ino>,
     /// Up to which writing each path was deleted.
     deleted: BTreeMap<String, u64>,
     network: Vec<Message>,
@@ -89,7 +88,6 @@ impl World {
             names: Vec::new(),
             uploads: BTreeSet::new(),
             files: BTreeSet::new(),
-            freed: BTreeSet::new(),
             deleted: BTreeMap::new(),
             network: Vec::new(),
             before: Vec::new(),
@@ -107,13 +105,10 @@ impl World {
             minver: self.minver,
             table: BTreeMap::new(),
             known: BTreeSet::new(),
-            unused: Unused::default(),
             given_up: BTreeSet::new(),
             renewal: None,
         };
         names.number = self.draw(&mut names.clock, true).unwrap();
-        // What an earlier one has freed, this one finds unused.
-        self.freed.clear();
         self.names.push(names);
         if self.names.len() > 2 {
             self.names.remove(0);
@@ -165,7 +160,6 @@ impl World {
             Step::Remove(which) => {
                 if let Some(name) = pick(self.files.clone(), which) {
                     self.files.remove(&name);
-                    self.freed.extend(object(&name).map(|name| name.ino));
                 }
             }
             Step::GiveUp(which) => {
@@ -275,19 +269,12 @@ impl World {
     fn look(&mut self, names: &mut NameServer, which: u8) {
         let Some((name, holders)) = pick(names.table.clone(), which) else { return };
         let needed = self.is_needed(names, &name);
-        if let Some(object) = object(&name)
-            && !needed
-        {
-            names.unused.begin(std::mem::take(&mut self.freed));
-            if names.unused.saw(object, self.now) {
-                let order = |to: &String| {
-                    let (to, name, leader) = (to.clone(), name.clone(), names.number);
-                    Message::Forget { to, name, leader }
-                };
-                self.network.extend(holders.keys().map(order));
-            }
-            // The look goes on with other things.
-            names.unused.end();
+        if object(&name).is_some() && !needed {
+            let order = |to: &String| {
+                let (to, name, leader) = (to.clone(), name.clone(), names.number);
+                Message::Forget { to, name, leader }
+            };
+            self.network.extend(holders.keys().map(order));
         }
         let known = stores(names.known.iter().copied());
         if known.len() == STORES && needed {

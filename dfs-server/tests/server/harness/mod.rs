@@ -22,7 +22,7 @@ use dfs_server::nameserver::{NameServer, Settings};
 use dfs_server::paths::Paths;
 use dfs_server::rpc::Services;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
@@ -69,7 +69,7 @@ impl Running {
         };
         let clock = Arc::new(SystemClock);
         let server = NameServer::start(store, Arc::new(objects), clock, change(settings)).unwrap();
-        let collector = Arc::new(Mutex::new(Collector::new()));
+        let collector = Collector::local(server.clone());
         let (stop, stopped) = watch::channel(false);
         let metrics = Arc::new(Metrics::new());
         let services = Services::new(server.clone(), metrics, collector, stopped);

@@ -155,6 +155,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         | "FileStore.ListFilesAndTombstones"
         | "FileStore.CopyFile"
         | "FileStore.BumpVersion"
+        | "FileStore.Quarantine"
         | "FileStore.Verify"
         | "FileStore.Gossip" => (Vec::new(), all),
         "Admin.Status" | "Admin.Health" | "Auth.WhoAmI" | "NameServer.Stores"

@@ -69,6 +69,10 @@ impl FileStore for Fake {
         Err(not_for_mounts())
     }
 
+    async fn quarantine(&self, _: Request<QuarantineReq>) -> Answer<QuarantineRep> {
+        Err(not_for_mounts())
+    }
+
     async fn gossip(&self, _: Request<GossipReq>) -> Answer<GossipRep> {
         Err(not_for_mounts())
     }

@@ -1,0 +1,149 @@
+//! Admits a file store: checks its identity, learns its replicas, and restores those in its
+//! quarantine that files need (`docs/SAFETY.md`).
+
+use super::records::place_of;
+use super::{Cluster, SOON};
+use crate::collect::quarantine;
+use crate::filestore::ObjectStore;
+use crate::identity::{Abandon, rolled_back};
+use crate::stores::names::is_of_path;
+use dfs_core::collect::Usage;
+use dfs_core::extent::ObjectName;
+use dfs_core::identity::{Identity, Verdict};
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::convert::identity_to;
+use dfs_proto::v1;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The registration of one store, while its list of replicas arrives.
+pub struct Registration {
+    cluster: Arc<Cluster>,
+    info: v1::StoreInfo,
+    /// Whether the store is known to belong to this file system.
+    is_member: bool,
+    /// The replicas that it reported before that was known.
+    withheld: Vec<v1::Copy>,
+    /// The highest version number of its objects; `None` if it has no file data.
+    highest_born: Option<u64>,
+}
+
+impl Cluster {
+    /// Begins a registration. Fails with `Invalid` if the store belongs to another file system, or
+    /// if another running store has its address.
+    pub async fn register(
+        self: &Arc<Self>,
+        info: v1::StoreInfo,
+        recorded: Option<Identity>,
+    ) -> Result<Registration> {
+        let store = &info.address;
+        let is_embedded = self.has_own_store && *store == self.address;
+        if let Some(recorded) = recorded.filter(|_| !is_embedded) {
+            self.check_identity(store, recorded).await?;
+        }
+        let known = self.roster().instance(store);
+        if known.is_some_and(|known| known != info.instance) && self.is_same_process(store).await {
+            let text = format!("another running file store announces {store}; check --advertise");
+            return Err(FsError::new(Code::Invalid, text));
+        }
+        self.roster().leave(store);
+        self.table.forget(store)?;
+        let (cluster, is_member) = (self.clone(), recorded.is_some() || is_embedded);
+        Ok(Registration { cluster, info, is_member, withheld: Vec::new(), highest_born: None })
+    }
+
+    async fn check_identity(&self, store: &str, recorded: Identity) -> Result<()> {
+        match self.server.blocking(move |server| server.check_identity(recorded)).await? {
+            Verdict::Same => Ok(()),
+            Verdict::Behind => {
+                let reason = rolled_back(&format!("file store {store}"), recorded);
+                self.server.suspend_deletion(&reason).await
+            }
+            Verdict::Foreign => {
+                let (id, own) = (recorded.id, self.server.identity().id);
+                let text = format!("file store {store} belongs to file system {id}, not {own}");
+                Err(FsError::new(Code::Invalid, text))
+            }
+        }
+    }
+
+    /// Waits for the first recount after an upgrade or a rebuild.
+    async fn await_counts(&self) {
+        while !self.server.is_counted() {
+            tokio::time::sleep(SOON).await;
+        }
+    }
+}
+
+impl Registration {
+    /// Adds some of the store's replicas.
+    pub async fn add(&mut self, copies: Vec<v1::Copy>) -> Result<()> {
+        let objects = copies.iter().filter_map(|copy| ObjectStore::named(&copy.name));
+        let is_file_data = |name: &ObjectName| place_of(*name).is_none() && !is_of_path(*name);
+        let objects: Vec<_> = objects.filter(is_file_data).collect();
+        self.highest_born = objects.iter().map(|name| name.born).max().max(self.highest_born);
+        self.withheld.extend(copies);
+        if !self.is_member && !objects.is_empty() {
+            // A store without a recorded ID belongs here if this file system knows its objects.
+            self.cluster.await_counts().await;
+            let holds = self.cluster.server.holds(objects).await?;
+            self.is_member = holds
+                .iter()
+                .any(|holds| holds.count.is_some() || holds.usage == Usage::UploadEnded)
+                || holds.iter().all(|holds| holds.usage == Usage::Held);
+        }
+        match self.is_member {
+            true => self.enter_replicas().await,
+            false => Ok(()),
+        }
+    }
+
+    async fn enter_replicas(&mut self) -> Result<()> {
+        let (store, copies) = (self.info.address.clone(), std::mem::take(&mut self.withheld));
+        self.cluster.beside(move |cluster| cluster.table.add(&store, &copies)).await
+    }
+
+    /// Completes the registration; `highest` is the highest replica version that the store knows.
+    /// Fails with `Invalid` if the store has no recorded ID and only unknown objects.
+    pub async fn finish(mut self, highest: u64) -> Result<v1::RegisterRep> {
+        let (cluster, store) = (self.cluster.clone(), self.info.address.clone());
+        if !self.is_member && self.highest_born.is_some() {
+            let text = format!(
+                "file store {store} has no recorded file system ID, and file system {} refers to \
+                 none of its objects. To give up its data, start it with `{}`",
+                cluster.server.identity().id,
+                Abandon(None)
+            );
+            return Err(FsError::new(Code::Invalid, text));
+        }
+        self.enter_replicas().await?;
+        if let Some(floor) = self.highest_born.filter(|_| cluster.server.is_deletion_suspended()) {
+            cluster.server.skip_versions(floor).await?;
+        }
+        let is_behind = cluster.clock.lock().await.saw(highest);
+        if is_behind || cluster.leader.load(Ordering::Acquire) == 0 {
+            cluster.leader.store(cluster.number().await?, Ordering::Release);
+        }
+        cluster.roster().introduce(&self.info);
+        if self.info.quarantined > 0 && cluster.is_shared() {
+            // Before the store counts as present: readers must not find its objects missing.
+            cluster.await_counts().await;
+            if let Err(error) =
+                quarantine::review(&cluster.server, &cluster, &store, None, false).await
+            {
+                tracing::warn!(store, %error, "cannot restore replicas from quarantine");
+            }
+        }
+        tracing::info!(store, copies = self.info.copies, "a file store is there");
+        let now = cluster.now();
+        cluster.roster().enter(self.info, now);
+        cluster.note_roster().await;
+        cluster.changed.notify_one();
+        Ok(v1::RegisterRep {
+            minver: cluster.minver.load(Ordering::Acquire),
+            cluster: cluster.info(),
+            identity: Some(identity_to(cluster.server.identity())),
+            ..v1::RegisterRep::default()
+        })
+    }
+}

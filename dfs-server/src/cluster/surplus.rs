@@ -1,0 +1,134 @@
+//! Drops replicas from stores that are being drained or have one too many.
+//!
+//! The replica table only says what stores once reported. A replica is dropped only after enough
+//! other stores have verified theirs on disk.
+
+use super::table::{Holders, held};
+use super::{COPY, Cluster};
+use crate::filestore::{Depth, ObjectStore};
+use dfs_core::stores::{newest, required_replicas};
+use dfs_core::{Code, Result};
+use dfs_proto::call::answer;
+use dfs_proto::convert::held_from;
+use dfs_proto::v1;
+use dfs_proto::v1::file_store_client::FileStoreClient;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Replicas that a store verifies in one request.
+const VERIFY_MAX: usize = 32;
+
+/// Replicas that the repair loop wants to drop.
+#[derive(Default)]
+pub(super) struct Surplus {
+    /// For each name, the stores that are to drop it.
+    leaving: BTreeMap<String, Vec<String>>,
+    /// For each store, its replicas of those names that stay.
+    staying: BTreeMap<String, Vec<v1::Copy>>,
+    /// For each store, the metadata records that newer ones have replaced.
+    obsolete: BTreeMap<String, Vec<String>>,
+}
+
+impl Surplus {
+    /// `leaving` of these holders are to drop their replicas.
+    pub(super) fn add(&mut self, holders: &Holders, leaving: Vec<String>) {
+        let Some(any) = holders.values().next().filter(|_| !leaving.is_empty()) else { return };
+        let newest = newest(&held(holders)).map(|newest| newest.age());
+        for (store, copy) in holders {
+            if !leaving.contains(store) && Some(held_from(copy).age()) == newest {
+                self.staying.entry(store.clone()).or_default().push(copy.clone());
+            }
+        }
+        self.leaving.insert(any.name.clone(), leaving);
+    }
+
+    /// All holders are to drop a metadata record that a newer one has replaced.
+    pub(super) fn add_obsolete(&mut self, name: &str, holders: &Holders) {
+        for store in holders.keys() {
+            self.obsolete.entry(store.clone()).or_default().push(name.to_owned());
+        }
+    }
+}
+
+impl Cluster {
+    /// Drops the replicas that are safe to drop, and returns how many are left.
+    pub(super) async fn drop_surplus(&self, surplus: Surplus) -> Result<usize> {
+        let Surplus { leaving, staying, obsolete: mut dropping } = surplus;
+        let mut confirmed = BTreeMap::<String, usize>::new();
+        for (store, copies) in staying {
+            match self.confirm(&store, &copies, &leaving).await {
+                Ok(names) => {
+                    names.into_iter().for_each(|name| *confirmed.entry(name).or_default() += 1)
+                }
+                Err(error) => tracing::info!(store, %error, "cannot confirm replicas"),
+            }
+        }
+        let (required, mut left) = (self.required_replicas(), 0);
+        for (name, stores) in leaving {
+            if confirmed.get(&name).copied().unwrap_or(0) < required {
+                left += stores.len();
+                continue;
+            }
+            stores
+                .into_iter()
+                .for_each(|store| dropping.entry(store).or_default().push(name.clone()));
+        }
+        for (store, names) in dropping {
+            if let Err(error) = self.drop_replicas(&store, &names).await {
+                tracing::info!(store, %error, "cannot drop replicas");
+                left += names.len();
+            }
+        }
+        Ok(left)
+    }
+
+    /// Absent stores count as staying: an outage must not lower the number.
+    fn required_replicas(&self) -> usize {
+        let roster = self.roster();
+        let live = roster.infos().into_iter().filter(|store| !store.draining).count();
+        let staying = live + roster.absent().difference(&roster.draining).count();
+        let staying = staying.max(self.plan.min_write_replicas);
+        required_replicas(self.plan.replicas, staying)
+    }
+
+    /// The names of those `copies` that a store has intact. A corrupt one is first repaired from a
+    /// store that is to drop it.
+    async fn confirm(
+        &self,
+        store: &str,
+        copies: &[v1::Copy],
+        leaving: &BTreeMap<String, Vec<String>>,
+    ) -> Result<BTreeSet<String>> {
+        if !self.is_same_process(store).await {
+            return Ok(BTreeSet::new());
+        }
+        // Version 0 changes nothing. Stores of every release answer with the replicas they have.
+        let request = v1::BumpVersionReq { copies: copies.to_vec(), version: 0 };
+        let mut client = FileStoreClient::new(self.peers.to(store)?);
+        let present = Box::pin(answer(COPY, client.bump_version(request))).await?.names;
+        let mut intact: BTreeSet<String> = present.into_iter().collect();
+        for copy in copies.iter().filter(|copy| !intact.contains(&copy.name)) {
+            self.table.lost(store, copy)?;
+        }
+        let objects: Vec<_> = intact.iter().filter_map(|name| ObjectStore::named(name)).collect();
+        for objects in objects.chunks(VERIFY_MAX) {
+            let healths = match self.verify(store, objects, Depth::Content, "").await {
+                // A store of an earlier release cannot verify on request.
+                Err(error) if error.code == Code::TooOld => break,
+                healths => healths?,
+            };
+            for (object, health) in objects.iter().zip(healths) {
+                let name = ObjectStore::text(*object);
+                if !health.is_some_and(|health| health.is_intact()) {
+                    intact.remove(&name);
+                    // The next pass confirms the repaired replica.
+                    if let Err(error) =
+                        self.repair_replica(store, *object, &leaving[&name][0]).await
+                    {
+                        tracing::warn!(store, name, %error, "cannot repair a corrupt replica");
+                    }
+                }
+            }
+        }
+        Ok(intact)
+    }
+}

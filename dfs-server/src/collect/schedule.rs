@@ -1,0 +1,106 @@
+//! The background tasks of the collector: when it checkpoints, collects and audits.
+
+use super::{Collector, Counts, Request};
+use crate::timers::timers;
+use dfs_core::{Code, FsError, Result};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// Changes that come within this time are handled together.
+const BATCH_DELAY: Duration = Duration::from_secs(1);
+/// The interval between checks while garbage is held, or waits for its delay.
+const RECHECK: Duration = Duration::from_secs(3);
+/// Repeated passes take at most one part in so many of the time.
+const DUTY: u32 = 20;
+
+/// The times at which work is due.
+struct Schedule {
+    /// The next pass over the garbage queue; `None` while it is empty.
+    garbage: Option<Instant>,
+    audit: Instant,
+    /// A requested audit does not start earlier.
+    audit_earliest: Instant,
+}
+
+impl Collector {
+    /// Collects until the process ends.
+    pub async fn run(self: Arc<Self>) {
+        let (activity, now) = (&self.server.activity, Instant::now());
+        let mut requests = activity.space_requests();
+        let mut schedule = Schedule { garbage: Some(now), audit: now, audit_earliest: now };
+        // File stores may wait for the counts to register, so this cannot wait for them.
+        while self.counts() == Counts::Pending {
+            if let Err(error) = self.recount(false).await {
+                log(&error);
+                sleep(RECHECK).await;
+            }
+        }
+        loop {
+            let is_urgent = requests.has_changed().unwrap_or(false);
+            let requested = *requests.borrow_and_update();
+            if let Err(error) = Box::pin(self.step(&mut schedule, is_urgent)).await {
+                log(&error);
+            }
+            activity.serve_space_requests(requested);
+            // Waiting garbage is due early when space becomes short.
+            let recheck = schedule.garbage.map(|_| Instant::now() + RECHECK);
+            let due =
+                schedule.garbage.into_iter().chain(recheck).fold(schedule.audit, Instant::min);
+            let idle = async {
+                tokio::select! {
+                    biased;
+                    () = activity.wait() => {}
+                    () = sleep_until(due) => {}
+                }
+                sleep(BATCH_DELAY).await;
+            };
+            tokio::select! {
+                biased;
+                _ = requests.changed() => requests.mark_changed(),
+                () = idle => {}
+            }
+        }
+    }
+
+    async fn step(&self, schedule: &mut Schedule, is_urgent: bool) -> Result<()> {
+        let (activity, began) = (&self.server.activity, Instant::now());
+        let mut suspects = self.state.lock().await;
+        if activity.take_garbage() {
+            let due = began + self.garbage_delay();
+            schedule.garbage = Some(schedule.garbage.map_or(due, |earlier| earlier.min(due)));
+        }
+        if activity.take_audit() {
+            schedule.audit = schedule.audit.min(schedule.audit_earliest);
+        }
+        if activity.take_changed() {
+            self.checkpoint().await?;
+        }
+        self.is_ready()?;
+        self.queue_abandoned(&self.server.take_ended_uploads()).await?;
+        let is_short = schedule.garbage.is_some() && self.storage.is_space_short();
+        if !self.may_delete() {
+            // Whatever allows deletion again requests a collection.
+            schedule.garbage = None;
+        } else if is_urgent || is_short || schedule.garbage.is_some_and(|due| due <= began) {
+            let pass = self.collect_garbage(is_urgent || is_short, false).await?;
+            let pause = (began.elapsed() * DUTY).min(timers().collection).max(RECHECK);
+            schedule.garbage = pass.next_due.map(|remaining| Instant::now() + remaining.max(pause));
+        }
+        if schedule.audit <= began && !is_urgent {
+            let audited = self.audit(&mut suspects, Request::default()).await;
+            let is_settled = audited.is_ok() && suspects.is_empty();
+            let interval = if is_settled { timers().audit() } else { timers().collection };
+            schedule.audit_earliest = Instant::now() + began.elapsed() * DUTY;
+            schedule.audit = (Instant::now() + interval).max(schedule.audit_earliest);
+            audited?;
+        }
+        Ok(())
+    }
+}
+
+fn log(error: &FsError) {
+    if !matches!(error.code, Code::Grace(_)) {
+        tracing::warn!(%error, "garbage collection failed and will be repeated");
+    }
+}
