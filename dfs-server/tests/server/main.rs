@@ -17,6 +17,7 @@ mod negotiation;
 mod page;
 mod paths;
 mod protocol;
+mod safety;
 mod secured;
 mod standing;
 mod standing_many;

@@ -1,7 +1,7 @@
 //! Many file stores, as programs see them that know only the services of the wire.
 
 mod gossip;
-mod site;
+pub mod site;
 
 use dfs_core::Code;
 use dfs_core::limits::STRIPE_UNIT;

@@ -17,8 +17,10 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 /// A server that is killed with the test.
 pub struct Server {
     pub address: String,
-    args: Vec<String>,
-    folder: PathBuf,
+    pub args: Vec<String>,
+    pub folder: PathBuf,
+    /// The value of `DFS_TEST_TIMERS`.
+    timers: Option<&'static str>,
     child: Option<Child>,
 }
 
@@ -36,8 +38,13 @@ pub fn free_address() -> String {
 impl Server {
     /// Starts one with its data in `folder`, which may have been used before.
     pub fn start(folder: PathBuf, args: &[&str]) -> Server {
+        Server::with_timers(folder, args, None)
+    }
+
+    /// The same with shortened timers.
+    pub fn with_timers(folder: PathBuf, args: &[&str], timers: Option<&'static str>) -> Server {
         let args = args.iter().map(|arg| arg.to_string()).collect();
-        let mut server = Server { address: free_address(), args, folder, child: None };
+        let mut server = Server { address: free_address(), args, folder, timers, child: None };
         server.begin();
         server
     }
@@ -50,10 +57,25 @@ impl Server {
             .arg(&self.folder)
             .args(["--listen", &self.address])
             .args(&self.args)
+            .envs(self.timers.map(|timers| ("DFS_TEST_TIMERS", timers)))
             .stdout(Stdio::null())
             .stderr(log.expect("a log file"))
             .spawn();
         self.child = Some(child.expect("it starts"));
+    }
+
+    /// Everything that it has logged.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.folder.with_extension("log")).unwrap_or_default()
+    }
+
+    /// Starts it again, requires that it exits with 1, and returns the last line of its log.
+    pub async fn refusal(&mut self) -> String {
+        self.begin();
+        let child = self.child.as_mut().unwrap();
+        let status = until("the server exits", || std::future::ready(child.try_wait().unwrap()));
+        assert_eq!(status.await.code(), Some(1), "{}", self.log());
+        self.log().lines().last().unwrap_or_default().to_owned()
     }
 
     /// As the power does.
