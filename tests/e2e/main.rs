@@ -25,4 +25,5 @@ mod secured;
 mod server;
 mod strict;
 mod sync;
+mod test_script;
 mod transactions;
