@@ -4,10 +4,11 @@
 mod zookeeper;
 
 use dfs_core::Code;
-use dfs_oracle::{ZooKeeper, leader_of};
+use dfs_oracle::{LeaderLookup, ZooKeeper, leader_of};
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
+use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 #[tokio::test]
 async fn one_leads_and_the_next_one_follows() {
@@ -41,4 +42,26 @@ async fn numbers_are_kept_as_text_also_when_zookeeper_starts_anew() {
     server.kill_and_restart();
     let oracle = ZooKeeper::connect(&server.address).await.unwrap();
     assert_eq!(oracle.kept("maxver").await.unwrap().as_deref(), Some("20"));
+}
+
+#[tokio::test]
+async fn regression_clients_create_nothing_and_nodes_get_the_acl_of_the_base_path() {
+    let server = zookeeper::Server::start();
+    let cluster = format!("{}/dfs", server.address);
+    let lookup = LeaderLookup::new(&cluster);
+    assert_eq!(lookup.leader().await.unwrap(), None);
+    let admin = Client::connect(&server.address).await.unwrap();
+    assert_eq!(admin.check_stat("/dfs").await.unwrap(), None);
+
+    let acl = [Acl::new(Permission::ALL, AuthId::new("ip", "127.0.0.1"))];
+    admin.create("/dfs", b"", &CreateMode::Persistent.with_acls(Acls::new(&acl))).await.unwrap();
+    let open = CreateMode::Persistent.with_acls(Acls::anyone_all());
+    admin.create("/dfs/minver", b"1", &open).await.unwrap();
+    let leader = ZooKeeper::connect(&cluster).await.unwrap();
+    leader.lead("a:1", "one", |_| ()).await.unwrap();
+    leader.keep("maxver", "2").await.unwrap();
+    for node in ["/dfs", "/dfs/leader", "/dfs/minver", "/dfs/maxver"] {
+        assert_eq!(admin.get_acl(node).await.unwrap().0, acl, "{node}");
+    }
+    assert_eq!(lookup.leader().await.unwrap().as_deref(), Some("a:1"));
 }

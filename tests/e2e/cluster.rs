@@ -1,7 +1,10 @@
 //! A mount of many file stores, of which some go.
 
 mod faults;
+mod rebuild;
 mod secured;
+mod services;
+mod upgrade;
 
 use dfs_tests::mount::Mount;
 use dfs_tests::network::Network;

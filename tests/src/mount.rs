@@ -27,6 +27,7 @@ pub struct MountBuilder<'w> {
 #[derive(Clone)]
 struct Spec {
     name: String,
+    program: PathBuf,
     source: String,
     path: PathBuf,
     cache: PathBuf,
@@ -53,6 +54,7 @@ impl<'w> MountBuilder<'w> {
         let spec = Spec {
             invitation: secured::are_all().then(invited),
             name: name.to_owned(),
+            program: programs::ours("dfs-fuse"),
             source: server.source(),
             path: dir.join(format!("mnt-{name}")),
             cache: dir.join(format!("cache-{name}")),
@@ -86,6 +88,12 @@ impl<'w> MountBuilder<'w> {
     /// Another source than the server's address.
     pub fn source(mut self, source: impl Into<String>) -> Self {
         self.spec.source = source.into();
+        self
+    }
+
+    /// Runs the program in this directory, such as that of an earlier release.
+    pub fn programs(mut self, directory: &Path) -> Self {
+        self.spec.program = directory.join("dfs-fuse");
         self
     }
 
@@ -161,7 +169,7 @@ impl Mount {
     }
 
     fn run_command(&mut self) -> Output {
-        let (program, net) = (programs::ours("dfs-fuse"), self.spec.net.as_deref());
+        let (program, net) = (self.spec.program.clone(), self.spec.net.as_deref());
         let mut command = match &self.spec.descriptors {
             None => inside(net, &program, &[]),
             Some(limit) => {

@@ -31,7 +31,8 @@ pub struct ServerBuilder<'w> {
     args: Vec<String>,
     address: SocketAddr,
     net: Option<String>,
-    timers: Option<String>,
+    env: Vec<(String, String)>,
+    program: PathBuf,
 }
 
 impl<'w> ServerBuilder<'w> {
@@ -42,7 +43,8 @@ impl<'w> ServerBuilder<'w> {
             args: Vec::new(),
             address: free_address(),
             net: None,
-            timers: None,
+            env: Vec::new(),
+            program: programs::ours("dfs-server"),
         }
     }
 
@@ -65,8 +67,19 @@ impl<'w> ServerBuilder<'w> {
     }
 
     /// Shortens the session term, and with it the grace period, to [`SHORT_SESSION`].
-    pub fn short_session(mut self) -> Self {
-        self.timers = Some(format!("session={}s", SHORT_SESSION.as_secs()));
+    pub fn short_session(self) -> Self {
+        self.env(("DFS_TEST_TIMERS", &format!("session={}s", SHORT_SESSION.as_secs())))
+    }
+
+    /// Sets an environment variable.
+    pub fn env(mut self, (name, value): (&str, &str)) -> Self {
+        self.env.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// Runs the program in this directory, such as that of an earlier release.
+    pub fn programs(mut self, directory: &Path) -> Self {
+        self.program = directory.join("dfs-server");
         self
     }
 
@@ -91,6 +104,11 @@ impl<'w> ServerBuilder<'w> {
         self.start_until("dfs-server stands by on")
     }
 
+    /// Starts it without waiting for anything.
+    pub fn spawn(self) -> Server {
+        self.start_until("")
+    }
+
     fn start_until(self, line: &'static str) -> Server {
         if secured::are_all() {
             secured::administer(&self.data, "secure");
@@ -105,7 +123,8 @@ impl<'w> ServerBuilder<'w> {
             metrics: free_address(),
             args: self.args,
             net: self.net,
-            timers: self.timers,
+            env: self.env,
+            program: self.program,
             log: self.world.dir().join(log),
             line,
         };
@@ -129,8 +148,8 @@ struct Spec {
     args: Vec<String>,
     /// The network namespace that it is in, if it has one of its own.
     net: Option<String>,
-    /// The value of `DFS_TEST_TIMERS`.
-    timers: Option<String>,
+    env: Vec<(String, String)>,
+    program: PathBuf,
     log: PathBuf,
     /// What it says when it is started.
     line: &'static str,
@@ -146,7 +165,7 @@ impl Spec {
     fn standby(&self) -> Child {
         let script = "read go && exec \"$0\" \"$@\" </dev/null >>\"$DFS_OUT\" 2>>\"$DFS_LOG\"";
         let mut command = inside(self.net.as_deref(), Path::new("sh"), &["-c", script]);
-        command.arg(programs::ours("dfs-server"));
+        command.arg(&self.program);
         command.arg("--data").arg(&self.data).args(["--listen", &self.address.to_string()]);
         command.args(["--metrics-listen", &self.metrics.to_string()]).args(&self.args);
         command.args(logs::filter().map(|filter| format!("--log={filter}")));
@@ -154,7 +173,7 @@ impl Spec {
         let threads = std::env::var("DFS_E2E_THREADS").ok();
         let says = self.args.iter().any(|arg| arg.starts_with("--threads"));
         command.args(threads.filter(|_| !says).map(|threads| format!("--threads={threads}")));
-        command.envs(self.timers.iter().map(|timers| ("DFS_TEST_TIMERS", timers)));
+        command.envs(self.env.iter().cloned());
         command.env("DFS_OUT", self.stdout()).env("DFS_LOG", &self.log);
         command.stdin(Stdio::piped()).spawn().expect("cannot start a shell")
     }
@@ -204,6 +223,11 @@ impl Server {
     /// Its data folder.
     pub fn data(&self) -> &Path {
         &self.spec.data
+    }
+
+    /// The directory of its program.
+    pub fn programs(&self) -> &Path {
+        self.spec.program.parent().expect("a program is in a directory")
     }
 
     /// The running process.

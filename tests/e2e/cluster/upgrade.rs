@@ -1,0 +1,203 @@
+//! Upgrades from the previous release, whose programs are in `$DFS_PREVIOUS_RELEASE`.
+//! `scripts/test upgrade` builds them if that is not set.
+
+use super::services::{STEP, content, write_synced};
+use super::{Engines, objects};
+use dfs_tests::mount::Mount;
+use dfs_tests::secured::administer;
+use dfs_tests::server::{Server, ServerBuilder};
+use dfs_tests::world::{self, World};
+use dfs_tests::{programs, shell, wait};
+use std::fs;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_secs(900);
+/// Garbage waits 9 s, and so does each audit.
+const TIMERS: (&str, &str) = ("DFS_TEST_TIMERS", "collection=300ms,repair=3s");
+
+fn previous_release() -> PathBuf {
+    let directory = std::env::var_os("DFS_PREVIOUS_RELEASE");
+    dfs_fixtures::require(directory.is_some(), "the previous release in DFS_PREVIOUS_RELEASE");
+    directory.unwrap_or_default().into()
+}
+
+fn current_release() -> PathBuf {
+    programs::ours("dfs-server").parent().unwrap().to_owned()
+}
+
+/// Runs a program of a release and requires success.
+fn run(w: &World, program: &Path, arguments: &str) -> String {
+    let mut command = Command::new(program);
+    command.args(arguments.split(' ')).current_dir(w.dir());
+    command.env("DFS_IDENTITIES", w.dir().join("identities-old"));
+    let output = shell::output_within(STEP, command);
+    assert!(output.status.success(), "{arguments}: {}", shell::describe(&output));
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+/// The files that were written so far, by the seed of their content.
+#[derive(Default)]
+struct Files(Vec<u8>);
+
+impl Files {
+    /// Adds a large file, a clone of it and a small file, and deletes the last large original.
+    /// The clone's objects then survive only if the reference counts are right.
+    fn change(&mut self, mount: &Mount) {
+        let seed = self.0.len() as u8;
+        write_synced(&mount.at(format!("large{seed}")), seed).unwrap();
+        shell::script(STEP, mount.path(), &format!("cp large{seed} clone{seed}; sync clone{seed}"));
+        fs::write(mount.at(format!("small{seed}")), [seed; 100]).unwrap();
+        fs::File::open(mount.at(format!("small{seed}"))).unwrap().sync_all().unwrap();
+        if let Some(last) = self.0.last() {
+            fs::remove_file(mount.at(format!("large{last}"))).unwrap();
+        }
+        self.0.push(seed);
+    }
+
+    fn check(&self, mut mount: Mount) {
+        for &seed in &self.0 {
+            assert!(fs::read(mount.at(format!("clone{seed}"))).unwrap() == content(seed), "{seed}");
+            assert_eq!(fs::read(mount.at(format!("small{seed}"))).unwrap(), [seed; 100]);
+        }
+        mount.unmount();
+    }
+}
+
+/// A cluster under a mount of the previous release, which stays mounted throughout.
+struct Cluster<'w> {
+    w: &'w World,
+    engines: Engines,
+    /// The leader, then the standby.
+    names: [Server; 2],
+    mount: Mount,
+    files: Files,
+}
+
+fn name_server<'w>(w: &'w World, engines: &Engines, name: &str, from: &Path) -> ServerBuilder<'w> {
+    engines.name_server(w, name).programs(from).env(TIMERS)
+}
+
+fn mount(w: &World, engines: &Engines, server: &Server, name: &str, from: &Path) -> Mount {
+    let builder = w.mount_builder(server, name).source(format!("{}:/", engines.zookeeper.address));
+    builder.option("oracle=zookeeper/dfs").programs(from).start()
+}
+
+impl Cluster<'_> {
+    /// Writes through the old mount, and reads everything through a new one with an empty cache.
+    fn verify(&mut self, stage: &str) {
+        self.files.change(&self.mount);
+        let name = format!("cold{}", self.files.0.len());
+        self.files.check(mount(self.w, &self.engines, &self.names[0], &name, &current_release()));
+        self.w.say(stage);
+    }
+
+    /// Kills the leader and starts it again as the standby.
+    fn fail_over(&mut self, stage: &str) {
+        self.names[0].kill();
+        self.names.swap(0, 1);
+        wait::until_true(STEP, "a leader", || TcpStream::connect(self.names[0].address()).is_ok());
+        self.restart_standby(None);
+        self.verify(stage);
+    }
+
+    /// Starts the stopped standby, from another release if one is given.
+    fn restart_standby(&mut self, release: Option<&Path>) {
+        let old = &self.names[1];
+        let name = old.data().file_name().unwrap().to_str().unwrap();
+        let builder = name_server(self.w, &self.engines, name, release.unwrap_or(old.programs()));
+        self.names[1] = builder.at(old.address()).stand_by();
+    }
+
+    fn upgrade_standby(&mut self) {
+        self.names[1].stop();
+        self.restart_standby(Some(&current_release()));
+    }
+}
+
+#[test]
+#[ignore = "long: run by `scripts/test upgrade`"]
+fn upgrade_of_a_cluster_one_process_at_a_time_loses_nothing() {
+    world::run(LIMIT, |w| {
+        let (old, new, engines) = (previous_release(), current_release(), Engines::start());
+        let first = name_server(w, &engines, "first", &old).start();
+        let names = [first, name_server(w, &engines, "second", &old).stand_by()];
+        let oracle = engines.oracle();
+        let store = |n: usize, from: &Path| {
+            let builder = w.server_builder().data(&w.dir().join(format!("store{n}")));
+            builder.arg("--role=store").arg(&oracle).programs(from).env(TIMERS)
+        };
+        let mut stores = [0, 1, 2].map(|n| store(n, &old).start());
+        let old_mount = mount(w, &engines, &names[0], "old", &old);
+        let mut cluster = Cluster { w, engines, names, mount: old_mount, files: Files::default() };
+        cluster.verify("previous release");
+        for (n, running) in stores.iter_mut().enumerate() {
+            running.stop();
+            *running = store(n, &new).at(running.address()).start();
+            cluster.verify("a store is upgraded");
+            if n == 0 {
+                cluster.fail_over("failover with old and new stores");
+            }
+        }
+        cluster.fail_over("failover with new stores");
+        cluster.upgrade_standby();
+        cluster.fail_over("failover to the new release");
+        cluster.fail_over("failover back to the previous release");
+        cluster.fail_over("failover to the new release again");
+        cluster.upgrade_standby();
+        cluster.fail_over("failover within the new release");
+
+        write_synced(&cluster.mount.at("garbage"), 0).unwrap();
+        let inode =
+            std::os::unix::fs::MetadataExt::ino(&cluster.mount.at("garbage").metadata().unwrap());
+        fs::remove_file(cluster.mount.at("garbage")).unwrap();
+        let find = format!("find store*/objects -name '{inode}.*'");
+        wait::until_true(STEP * 3, "garbage collection", || {
+            shell::try_script(STEP, w.dir(), &find).stdout.is_empty()
+        });
+        assert!(stores.iter().all(|store| objects(store) > 0));
+        cluster.verify("garbage was collected");
+        cluster.files.check(mount(w, &cluster.engines, &cluster.names[0], "cold-old", &old));
+        for command in ["fsck", "health"] {
+            run(w, &new.join("dfs"), &format!("--server {} {command}", cluster.names[0].source()));
+        }
+    });
+}
+
+#[test]
+#[ignore = "long: run by `scripts/test upgrade`"]
+fn upgrade_keeps_a_secured_directory_closed_and_its_backup_usable() {
+    world::run(LIMIT, |w| {
+        let (old, new, mut files) = (previous_release(), current_release(), Files::default());
+        run(w, &old.join("dfs-server"), "secure --data data");
+        let server = w.server_builder().programs(&old).start();
+        let line = run(w, &old.join("dfs-server"), "invite old --root --admin --data data");
+        let builder = w.mount_builder(&server, "old").programs(&old);
+        let mounted = builder.option(format!("invite={line}")).start();
+        files.change(&mounted);
+        let backup = format!("--server {} backup backup", server.source());
+        run(w, &old.join("dfs"), &backup);
+        let restore = |files: &Files, name: &str| {
+            run(w, &new.join("dfs-server"), &format!("--restore backup --data {name}"));
+            let restored = w.server_builder().data(&w.dir().join(name)).start();
+            let mut builder = w.mount_builder(&restored, name);
+            if restored.data().join("security").exists() {
+                let line = administer(restored.data(), &format!("invite {name} --root"));
+                builder = builder.option(format!("invite={line}"));
+            }
+            files.check(builder.start());
+        };
+        restore(&files, "from-old-backup");
+
+        server.kill();
+        let server = w.server_builder().at(server.address()).start();
+        assert!(!w.mount_builder(&server, "uninvited").attempt().1.status.success());
+        files.change(&mounted);
+        let line = administer(server.data(), "invite new --root");
+        files.check(w.mount_builder(&server, "new").option(format!("invite={line}")).start());
+        run(w, &new.join("dfs"), &backup);
+        restore(&files, "from-updated-backup");
+    });
+}
