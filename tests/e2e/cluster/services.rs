@@ -130,7 +130,9 @@ fn restart_with_tls(w: &World, engines: &mut Engines) -> (Running, SocketAddr) {
     );
     fs::write(&config, fs::read_to_string(&config).unwrap() + &tls).unwrap();
     let mut java = Command::new("java");
-    java.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", "/usr/share/java/zookeeper.jar"]);
+    // The manifest of Debian's zookeeper.jar lacks a library that TLS needs.
+    let jars = "/usr/share/java/zookeeper.jar:/usr/share/java/netty-codec.jar";
+    java.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", jars]);
     java.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(config);
     (Running::start(java), secure)
 }
@@ -168,9 +170,11 @@ fn zookeeper_with_tls_and_a_password_admits_only_name_servers_that_know_it() {
     });
 }
 
-fn dd(arguments: &[String]) -> Command {
+/// A command that copies a file and syncs the copy.
+fn dd(from: &Path, to: &Path) -> Command {
     let mut command = Command::new("dd");
-    command.args(arguments).args(["bs=2M", "status=none"]);
+    command.args([format!("if={}", from.display()), format!("of={}", to.display())]);
+    command.args(["bs=2M", "conv=fsync", "status=none"]);
     command
 }
 
@@ -192,29 +196,28 @@ fn regression_hard_mount_waits_for_an_absent_store_but_not_for_lost_data() {
         store.kill();
         until_metric(&names, "dfs_stores 0");
 
-        let (kept, new) = (hard.at("kept"), writer.at("new"));
-        let read = wait::start("read", move || fs::read(kept).map(|bytes| bytes == content(1)));
-        let write = wait::start("fsync", move || write_synced(&new, 2));
-        let reading = |path: &Path| dd(&[format!("if={}", path.display()), "of=/dev/null".into()]);
-        let target = format!("of={}", writer.at("interrupted").display());
-        let writing =
-            dd(&["if=/dev/urandom".into(), target, "count=1".into(), "conv=fsync".into()]);
-        let mut blocked = [reading(&hard.at("lost")), writing].map(Running::start);
+        // Separate processes: while this one has a file open on a waiting mount, it can start none.
+        let (source, copy) = (w.dir().join("source"), w.dir().join("copy"));
+        fs::write(&source, content(2)).unwrap();
+        let reading = |path: &Path| dd(path, &w.dir().join("discarded"));
+        let mut waiting =
+            [dd(&hard.at("kept"), &copy), dd(&source, &writer.at("new"))].map(Running::start);
+        let mut interrupted =
+            [reading(&hard.at("lost")), dd(&source, &writer.at("other"))].map(Running::start);
         let timed_out = shell::output_within(STEP, reading(&soft.at("kept")));
         assert!(is_io_error(&timed_out), "{}", shell::describe(&timed_out));
-        for process in &mut blocked {
+        for process in &mut interrupted {
             assert!(process.is_running());
             process.signal(Signal::SIGTERM);
             process.end_within(STEP);
         }
-        assert!(read.ends_within(Duration::ZERO).is_none(), "the read waits");
-        assert!(write.ends_within(Duration::ZERO).is_none(), "fsync waits");
+        assert!(waiting.iter_mut().all(Running::is_running));
 
         let lost = std::os::unix::fs::MetadataExt::ino(&fs::metadata(hard.at("lost")).unwrap());
         shell::script(STEP, store.data(), &format!("find objects -name '{lost}.*' -delete"));
         store.start();
-        assert!(read.within(STEP).unwrap());
-        write.within(STEP).unwrap();
+        assert!(waiting.iter_mut().all(|process| process.end_within(STEP).success()));
+        assert!(fs::read(copy).unwrap() == content(1));
         assert!(fs::read(hard.at("new")).unwrap() == content(2));
         let failed = shell::output_within(STEP, reading(&hard.at("lost")));
         assert!(is_io_error(&failed), "{}", shell::describe(&failed));
