@@ -28,6 +28,7 @@ Usage: dfs-server --data DIR [OPTIONS]
        dfs-server --verify BACKUP                       Check every byte of a backup
        dfs-server metadata --data DIR --to URL          Move all names to PostgreSQL
        dfs-server metadata --data NEW_DIR --from URL    and back
+       dfs-server metadata --reactivate DIR|URL         Serve the source of a move again
        dfs-server rebuild --from-stores HOST:PORT,... --data NEW_DIR
                                        Rebuild metadata from the file stores; one names the others
                   [--security DIR]     The lost name server's 'security' directory, if it had one
@@ -158,6 +159,8 @@ pub enum Command {
     },
     /// Rebuild lost metadata from the file stores.
     Rebuild(crate::cluster::rebuild::Request),
+    /// Let servers use the source of a move again: a data directory or a connection string.
+    Reactivate(String),
     /// Move the metadata of a data folder to PostgreSQL, or back.
     Move {
         /// The data folder.

@@ -1,6 +1,6 @@
 //! `dfs-server`: serves one directory to many machines.
 
-use dfs_server::care::moving::{from_database, to_database};
+use dfs_server::care::moving::{from_database, reactivate, to_database};
 use dfs_server::care::restore;
 use dfs_server::cli::{self, Command};
 use dfs_server::cluster::rebuild;
@@ -18,12 +18,14 @@ fn main() -> ExitCode {
         Ok(Command::Rebuild(request)) => return print(rebuild::run(&request)),
         Ok(Command::Move { data, url, back: false }) => return print(to_database(&data, &url)),
         Ok(Command::Move { data, url, back: true }) => return print(from_database(&url, &data)),
+        Ok(Command::Reactivate(source)) => return print(reactivate(&source)),
         Ok(Command::Print(text)) => {
             print!("{text}");
             return ExitCode::SUCCESS;
         }
         Err(error) => {
-            eprintln!("dfs-server: {error}");
+            // The error may quote a connection string.
+            eprintln!("dfs-server: {}", dfs_server::metastore::redact(&error.to_string()));
             return ExitCode::from(2);
         }
     };

@@ -5,6 +5,7 @@ mod admission;
 mod advertise;
 mod ballast;
 mod connections;
+mod database;
 mod roles;
 mod signals;
 mod standby;
@@ -17,14 +18,15 @@ use connections::{Crew, bind};
 use signals::Signals;
 use standby::Standby;
 
-use crate::cli::{Listen, Options, Role};
+use crate::care::moving;
+use crate::cli::{Cluster, Listen, Options, Role};
 use crate::clock::SystemClock;
 use crate::collect::Collector;
 use crate::datadir::DataDir;
 use crate::filestore::{self, ObjectStore, Objects};
 use crate::http::{self, Encrypted, Http};
 use crate::import;
-use crate::metastore::{self, Durability, MetaStore, PostgresStore, Recent};
+use crate::metastore::{self, Durability, MetaStore, Recent};
 use crate::metrics::Metrics;
 use crate::nameserver::{NameServer, Settings};
 use crate::rpc::{Services, Sharing};
@@ -58,14 +60,14 @@ struct Started {
 
 /// Serves until a signal says stop.
 pub fn run(options: &Options) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (runtime, threads) = database::runtime(options)?;
     let mut signals = runtime.block_on(async { Signals::install() })?;
     roles::check(options)?;
     ballast::make_room_to_start(&options.data);
     let data = Arc::new(DataDir::open(&options.data)?);
     let (objects, reserve) = open_objects(&data)?;
     runtime.spawn(ballast::keep_adjusting(options.data.clone()));
-    let crew = Crew::start(runtime.handle(), options.threads)?;
+    let crew = Crew::start(runtime.handle(), threads)?;
     if options.cluster.role == Role::Store {
         runtime.block_on(roles::store(options, &crew, &data, objects, &mut signals))?;
         crew.end();
@@ -105,6 +107,7 @@ async fn start(
     reserve: u64,
 ) -> Result<Started> {
     let standby = Standby::start(options).await?;
+    database::wait_until_available(options).await?;
     let leading = roles::lead(options, data, &standby).await?;
     let settings = Settings {
         durability: options.durability,
@@ -120,11 +123,12 @@ async fn start(
     let admission = Admission::begin(options, data, &objects, &replicas).await?;
     let replicated = replicas.is_shared().then(|| replicas.clone() as _);
     let objects = Objects::new(objects, replicated, settings.threads);
-    let (url, dir) = (options.cluster.metadata.clone(), data.clone());
+    let (cluster, dir) = (options.cluster.clone(), data.clone());
     let checks = admission.clone();
     // This can take long, and the ZooKeeper session ends unless the runtime keeps running.
-    let opened = tokio::task::spawn_blocking(move || open(url, &dir, &checks, objects, settings));
-    let server = opened.await??;
+    let opened =
+        tokio::task::spawn_blocking(move || open(&cluster, &dir, &checks, objects, settings));
+    let server = extend_start(opened).await??;
     tokio::spawn(server.clone().keep_time());
     admission.apply(&server).await?;
     take_in(options, &server, data).await?;
@@ -137,18 +141,19 @@ async fn start(
     Ok(Started { server, security, sharing, collector })
 }
 
-/// Opens the metadata, in PostgreSQL if there is a `url`, and starts the name server on it.
+/// Opens the metadata, in PostgreSQL or in the data directory, and starts the name server on it.
 fn open(
-    url: Option<String>,
+    cluster: &Cluster,
     data: &DataDir,
     admission: &Admission,
     objects: Objects,
     settings: Settings,
 ) -> Result<Arc<NameServer>> {
-    let store: Arc<dyn MetaStore> = match &url {
+    let store: Arc<dyn MetaStore> = match &cluster.metadata {
         None => Arc::new(metastore::open(&data.meta_db())?),
-        Some(url) => Arc::new(Recent::new(PostgresStore::open(url)?)),
+        Some(url) => Arc::new(Recent::new(database::open(url, cluster.oracle.is_some())?)),
     };
+    moving::check_not_moved(&*store)?;
     admission.verify(&*store, &objects)?;
     let server = NameServer::start_with(store, objects, Arc::new(SystemClock), settings)?;
     server.remember_delegations(&data.delegations())?;
@@ -168,10 +173,15 @@ fn open_objects(data: &DataDir) -> Result<(ObjectStore, u64)> {
 
 /// Brings in the files of `--import`, before anybody is served.
 async fn take_in(options: &Options, server: &Arc<NameServer>, data: &DataDir) -> Result<()> {
-    let mut import = pin!(import::run(server, data, options.import.as_deref()));
+    Ok(extend_start(import::run(server, data, options.import.as_deref())).await?)
+}
+
+/// Awaits a step of the start that can take longer than a service manager would wait.
+async fn extend_start<T>(step: impl Future<Output = T>) -> T {
+    let mut step = pin!(step);
     loop {
-        match tokio::time::timeout(START_TERM / 2, import.as_mut()).await {
-            Ok(done) => return Ok(done?),
+        match tokio::time::timeout(START_TERM / 2, step.as_mut()).await {
+            Ok(done) => return done,
             // A service manager would take it for hung. One that does not listen is not told.
             Err(_) => {
                 let term = START_TERM.as_micros() as u32;

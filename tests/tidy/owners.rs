@@ -64,6 +64,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/datadir.rs",
             "dfs-server/src/disk/mod.rs",
             "dfs-server/src/main.rs",
+            "dfs-server/src/metastore/postgres/password.rs",
             "dfs-server/src/security/machine.rs",
             "dfs-server/src/security/news.rs",
             "dfs-client/src/cache/",
@@ -103,7 +104,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "rand",
         &[
-            "dfs-server/src/metastore/postgres/mod.rs",
+            "dfs-server/src/metastore/postgres/write.rs",
             "dfs-server/src/metastore/sqlite/open.rs",
             "dfs-server/src/paths/locks.rs",
             "dfs-server/src/security/mod.rs",
@@ -127,7 +128,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-cli/src/sync/journal.rs",
         ],
     ),
-    ("rustls", &["dfs-tls/", "dfs-server/src/security/"]),
+    ("rustls", &["dfs-tls/", "dfs-server/src/metastore/postgres/tls/", "dfs-server/src/security/"]),
     ("sd_notify", &["dfs-server/src/server.rs", "dfs-fuse/src/daemon.rs"]),
     (
         "siphasher",
@@ -161,9 +162,17 @@ const OWNERS: &[(&str, &[&str])] = &[
             "sim/src/server.rs",
         ],
     ),
+    ("tokio_postgres", &["dfs-server/src/metastore/postgres/"]),
     ("turmoil", &["sim/src/"]),
     ("zookeeper_client", &["dfs-oracle/"]),
-    ("x509_parser", &["dfs-server/src/security/authority.rs", "dfs-tls/src/identity.rs"]),
+    (
+        "x509_parser",
+        &[
+            "dfs-server/src/metastore/postgres/tls/",
+            "dfs-server/src/security/authority.rs",
+            "dfs-tls/src/identity.rs",
+        ],
+    ),
 ];
 
 /// Where errno constants may stand outside `dfs-core/src/errno.rs`: what the program's own system

@@ -42,6 +42,10 @@ pub async fn run(
     monitor: &Arc<Monitor>,
     collector: &Collector,
 ) -> Vec<HealthCheck> {
+    // The other checks would wait for the database.
+    if let Err(error) = server.store.check_available() {
+        return vec![failed("metadata", error.message, "check PostgreSQL and the server's log")];
+    }
     let scan = monitor.scan(server, cluster, SCAN_WAIT).await;
     let context = Context { server, cluster, collector, scan };
     CHECKS.iter().filter_map(|check| check(&context)).collect()

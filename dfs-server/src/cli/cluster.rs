@@ -135,6 +135,7 @@ pub fn command(args: &[OsString]) -> Option<Result<Command, String>> {
     let mut take = |name: &str| values.remove(name).and_then(|value| value.into_string().ok());
     let data = take("--data").map(PathBuf::from);
     let command = match (what, data) {
+        ("metadata", None) => take("--reactivate").map(Command::Reactivate),
         ("metadata", Some(data)) => match (take("--to"), take("--from")) {
             (Some(url), None) => Some(Command::Move { data, url, back: false }),
             (None, Some(url)) => Some(Command::Move { data, url, back: true }),

@@ -19,7 +19,7 @@ pub(crate) mod suite;
 pub use batch::{Batch, Overlay};
 pub use logged::Logged;
 pub use memory::MemoryStore;
-pub use postgres::PostgresStore;
+pub use postgres::{Divergence, PostgresControl, PostgresStore, redact};
 pub use recent::Recent;
 pub use rows::{
     COOKIES_PER_HASH, Dentry, Inode, LostRow, Reference, Row, SessionRow, Stripe, cookie_base,
@@ -38,6 +38,9 @@ pub fn open(path: &Path) -> Result<Recent<Logged<SqliteStore>>> {
     Ok(Recent::new(Logged::open(SqliteStore::open(path)?, path, logged::APPLY_BYTES)?))
 }
 
+/// The number that is 1 in metadata that `dfs-server metadata` has moved elsewhere.
+pub const MOVED: &str = "moved";
+
 /// When a commit may be answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
@@ -51,6 +54,10 @@ pub enum Durability {
 pub trait Read {
     /// An inode, also one without names that is still held open.
     fn inode(&self, ino: Ino) -> Result<Option<Inode>>;
+    /// These inodes, in the same order. A remote store reads them in one round trip.
+    fn inode_batch(&self, inos: &[Ino]) -> Result<Vec<Option<Inode>>> {
+        inos.iter().map(|ino| self.inode(*ino)).collect()
+    }
     /// The entries of `dir` with a cookie in `first..=last`, by cookie, at most `limit`.
     fn dentries(&self, dir: Ino, first: u64, last: u64, limit: usize) -> Result<Vec<Dentry>>;
     /// The entries that lead to an inode, in no particular order. Slow in a large store until
@@ -81,8 +88,13 @@ pub struct Recovered {
     pub inodes: u64,
 }
 
-/// A store of metadata. Every method may block on the disk for a moment, none waits for a peer.
+/// A store of metadata. Every method may block: on the disk for a moment, on a database server for
+/// as long as that is unreachable.
 pub trait MetaStore: Read + Send + Sync {
+    /// Fails with `Retry` while other calls would wait for a database server. Never blocks.
+    fn check_available(&self) -> Result<()> {
+        Ok(())
+    }
     /// The present leader epoch.
     fn epoch(&self) -> Result<u16>;
     /// Raises the leader epoch durably and returns the new one; every later commit with an older
@@ -110,23 +122,15 @@ pub trait MetaStore: Read + Send + Sync {
     /// Calls `each` for every object that a stripe refers to, as of one moment.
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()>;
     /// The reference counts of these objects, in the same order.
-    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
-        Ok(vec![None; names.len()])
-    }
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>>;
     /// At most `limit` objects with a count of zero that sort after `after`, in order.
     fn garbage(
         &self,
         after: Option<ObjectName>,
         limit: usize,
-    ) -> Result<Vec<(ObjectName, RefCount)>> {
-        let _ = (after, limit);
-        Ok(Vec::new())
-    }
+    ) -> Result<Vec<(ObjectName, RefCount)>>;
     /// Calls `each` for every extent in an object and every reference count, in one read snapshot.
-    fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
-        let _ = each;
-        Err(FsError::new(Code::NotSupported, "this metadata store keeps no reference counts"))
-    }
+    fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()>;
     /// Calls `each` for every name of every directory, as of one moment.
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()>;
     /// Calls `each` for every row of the tree, as of one moment: inodes, then names, then stripes. One

@@ -174,6 +174,25 @@ impl<S: MetaStore> Read for Recent<S> {
         self.get(|rows| &mut rows.inodes, ino, || self.store.inode(ino), |_| true)
     }
 
+    fn inode_batch(&self, inos: &[Ino]) -> Result<Vec<Option<Inode>>> {
+        let (kept, begun) = {
+            let mut rows = self.rows();
+            let kept: Vec<_> = inos.iter().map(|ino| rows.inodes.get(ino).cloned()).collect();
+            (kept, (rows.begun == rows.ended).then_some(rows.begun))
+        };
+        let missing = inos.iter().zip(&kept).filter(|(_, row)| row.is_none());
+        let missing: Vec<Ino> = missing.map(|(ino, _)| *ino).collect();
+        let read = self.store.inode_batch(&missing)?;
+        let mut rows = self.rows();
+        if begun == Some(rows.begun) {
+            for (ino, row) in missing.iter().zip(&read) {
+                rows.inodes.put(*ino, row.clone());
+            }
+        }
+        let mut read = read.into_iter();
+        Ok(kept.into_iter().map(|row| row.or_else(|| read.next()).flatten()).collect())
+    }
+
     fn dentries(&self, dir: Ino, first: u64, last: u64, limit: usize) -> Result<Vec<Dentry>> {
         if self.rows().is_empty(dir) {
             return Ok(Vec::new());
@@ -218,6 +237,10 @@ impl<S: MetaStore> Read for Recent<S> {
 }
 
 impl<S: MetaStore> MetaStore for Recent<S> {
+    fn check_available(&self) -> Result<()> {
+        self.store.check_available()
+    }
+
     fn epoch(&self) -> Result<u16> {
         self.store.epoch()
     }
@@ -346,6 +369,19 @@ mod tests {
         }
         fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
             self.0.each_object(each)
+        }
+        fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
+            self.0.counts(names)
+        }
+        fn garbage(
+            &self,
+            after: Option<ObjectName>,
+            limit: usize,
+        ) -> Result<Vec<(ObjectName, RefCount)>> {
+            self.0.garbage(after, limit)
+        }
+        fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
+            self.0.each_reference(each)
         }
         fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
             self.0.each_name(each)

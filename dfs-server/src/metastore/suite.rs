@@ -132,6 +132,8 @@ pub(super) fn batch() -> impl Strategy<Value = Batch> {
 
 /// Fails unless every read of `a` and `b` answers the same.
 fn assert_reads_equal(a: &dyn Read, b: &dyn Read) {
+    let singly: Result<Vec<_>, _> = NUMBERS.iter().map(|x| b.inode(Ino(*x))).collect();
+    assert_eq!(a.inode_batch(&NUMBERS.map(Ino)), singly, "a batch of inodes");
     for x in NUMBERS {
         assert_eq!(a.inode(Ino(x)), b.inode(Ino(x)), "inode {x}");
         assert_eq!(a.xattrs(Ino(x)), b.xattrs(Ino(x)), "xattrs of {x}");

@@ -14,7 +14,7 @@ use std::hash::Hasher;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// 1 while deletion is suspended.
-const SUSPENDED: &str = "deletion_suspended";
+pub(crate) const SUSPENDED: &str = "deletion_suspended";
 /// The start at which an administrator last accepted the history.
 const ACCEPTED: &str = "history_accepted";
 

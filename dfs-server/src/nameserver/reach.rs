@@ -31,8 +31,9 @@ impl NameServer {
         Err(FsError::new(Code::Stale, format!("inode {ino} does not exist below inode {root}")))
     }
 
-    /// Refuses a caller who changes nothing.
+    /// Refuses a read-only caller, and asks any caller to retry while the database is unavailable.
     pub(super) fn may_change(&self, caller: &Caller) -> Result<()> {
+        self.store.check_available()?;
         match caller.who.reach.read_only {
             true => Err(FsError::new(Code::ReadOnly, "this client may only read")),
             false => Ok(()),

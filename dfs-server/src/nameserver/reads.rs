@@ -58,8 +58,10 @@ impl NameServer {
         transaction.written(&self.context(caller), &*self.store)
     }
 
-    /// Refuses a caller whose session may not read.
+    /// Refuses a caller whose session may not read. While the database is unavailable, the caller
+    /// must retry: cached rows may be those of commits that the database has lost.
     pub(super) fn may_read(&self, caller: &Caller) -> Result<()> {
+        self.store.check_available()?;
         self.lock().sessions.check_read(caller.sid, caller.epoch, self.clock.now())
     }
 
@@ -245,13 +247,15 @@ impl NameServer {
         let cx = self.context(caller);
         let mut page = resolve::list(&cx, &*self.store, dir, cookie, limit, want_attrs)?;
         if want_attrs {
-            for (entry, row) in &mut page.entries {
-                // Promise first, then state: so each is read again under its promise.
+            for (entry, _) in &page.entries {
                 let child = self.promise_attr(caller, entry.ino);
                 promised = promised.and(Promised { attr: promised.attr & child.attr, ..child });
-                if row.is_some() {
-                    *row = self.store.inode(entry.ino)?.map(|inode| inode.attr);
-                }
+            }
+            // Promise first, then state: so each is read again under its promise.
+            let shown: Vec<_> = page.entries.iter_mut().filter(|(_, row)| row.is_some()).collect();
+            let inos: Vec<Ino> = shown.iter().map(|(entry, _)| entry.ino).collect();
+            for ((_, row), inode) in shown.into_iter().zip(self.store.inode_batch(&inos)?) {
+                *row = inode.map(|inode| inode.attr);
             }
         }
         Ok((page, promised))

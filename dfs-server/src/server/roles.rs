@@ -205,6 +205,11 @@ async fn follow(zookeeper: &ZooKeeper, own: &str, following: Option<&Following>)
 /// Restarts this process as a standby. Requests in flight get no reply.
 fn step_down() {
     tracing::error!("this name server lost the leadership and restarts as a standby");
+    restart();
+}
+
+/// Replaces this process with a new one that has the same arguments.
+pub fn restart() -> ! {
     let program = std::env::current_exe().unwrap_or_else(|_| "dfs-server".into());
     // Linux adds this to the path of a program that an upgrade has replaced.
     let replaced = program.to_str().and_then(|path| path.strip_suffix(" (deleted)"));

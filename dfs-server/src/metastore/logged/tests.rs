@@ -216,6 +216,19 @@ impl MetaStore for Full {
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
         self.0.each_object(each)
     }
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<dfs_core::refcount::RefCount>>> {
+        self.0.counts(names)
+    }
+    fn garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, dfs_core::refcount::RefCount)>> {
+        self.0.garbage(after, limit)
+    }
+    fn each_reference(&self, each: &mut dyn FnMut(crate::metastore::Reference)) -> Result<()> {
+        self.0.each_reference(each)
+    }
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
         self.0.each_name(each)
     }

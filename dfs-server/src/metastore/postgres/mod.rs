@@ -1,123 +1,276 @@
-//! The metadata in PostgreSQL, for a name server that another one can follow (`--metadata postgresql://...`).
+//! The metadata in PostgreSQL, where a standby name server can take it over (`docs/POSTGRESQL.md`).
 //!
-//! The rows are those of the SQLite store, in a schema of their own; an inode's attributes are one value
-//! (`codec/attr.rs`). A commit is one message with all of its statements. Its first one changes the row that has
-//! the leader epoch, and fails if that is not the one of the commit: so a new leader waits for a commit that is under
-//! way, and nothing of an old one follows it.
+//! The rows are those of the SQLite store; the attributes of an inode are one value
+//! (`codec/attr.rs`). Invariants:
+//!
+//! * Every statement of a leader checks the [position](position) of the database. After a mismatch
+//!   the store never serves again: its owner must discard all cached state and start over.
+//! * A call waits while the database is unreachable. It never fails with an unknown outcome, except
+//!   with `StaleLeader` or while the process stops.
+//! * All sockets belong to one thread of the store. A caller on a multi-threaded runtime hands its
+//!   other tasks to another thread while it waits.
 
+mod address;
+mod changes;
+mod connection;
+mod database;
+mod locate;
+mod monitor;
+mod password;
+mod position;
 mod read;
-mod walk;
-mod workers;
+mod schema;
+mod snapshot;
+mod table;
+mod tls;
+mod transfer;
 mod write;
 
-use super::damaged;
-use dfs_core::{Code, FsError, Result};
-use postgres::{Client, Config};
-use rand::TryRng;
-use std::str::FromStr;
+pub use address::redact;
+pub use database::Divergence;
+
+use super::codec::stripe;
+use super::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row};
+use address::Address;
+use connection::{Failure, Query};
+use database::{Database, Primary, State};
+use dfs_core::extent::ObjectName;
+use dfs_core::refcount::RefCount;
+use dfs_core::{Result, Seq};
+use locate::{Found, SEARCH_PAUSE, WaitLog};
+use schema::Contents;
+use snapshot::Snapshot;
+use std::path::Path;
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
-use workers::Workers;
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
-/// Connections that read at the same time.
-const READERS: usize = 3;
-/// A host that is there takes a connection sooner.
-const CONNECT: Duration = Duration::from_secs(1);
-/// A host that acknowledges nothing for so long is gone.
-const SILENT: Duration = Duration::from_secs(4);
-
-const TABLES: &str = "
-CREATE TABLE config (name TEXT PRIMARY KEY, value BYTEA NOT NULL);
-CREATE TABLE leader (
-  id INT PRIMARY KEY CHECK (id = 0), epoch BIGINT NOT NULL, seq BIGINT NOT NULL, inodes BIGINT NOT NULL
-);
-INSERT INTO leader VALUES (0, 0, 0, 0);
-CREATE TABLE number (name TEXT PRIMARY KEY, value BIGINT NOT NULL);
-CREATE TABLE inode (ino BIGINT PRIMARY KEY, nlink BIGINT NOT NULL, unit BIGINT NOT NULL, attr BYTEA NOT NULL);
-CREATE INDEX orphan ON inode (ino) WHERE nlink = 0;
-CREATE TABLE dentry (
-  dir BIGINT, cookie BIGINT, name BYTEA NOT NULL, ino BIGINT NOT NULL, kind BIGINT NOT NULL, PRIMARY KEY (dir, cookie)
-);
-CREATE TABLE xattr (ino BIGINT, name BYTEA, value BYTEA NOT NULL, PRIMARY KEY (ino, name));
-CREATE TABLE stripe (
-  ino BIGINT, idx BIGINT, objects BIGINT NOT NULL, extents BYTEA NOT NULL, PRIMARY KEY (ino, idx)
-);
-CREATE TABLE session (
-  sid BIGINT PRIMARY KEY, epoch BIGINT NOT NULL, uuid BYTEA NOT NULL, verifier BYTEA NOT NULL,
-  description TEXT NOT NULL, floor BIGINT NOT NULL, absent BOOLEAN NOT NULL
-);
-CREATE TABLE lost (sid BIGINT, ino BIGINT, locks BOOLEAN, fence BIGINT, PRIMARY KEY (sid, ino, locks, fence));
-CREATE TABLE answer (sid BIGINT, op BIGINT, answer BYTEA NOT NULL, PRIMARY KEY (sid, op));
-";
-/// The format of these tables, as `config` has it.
-const FORMAT: &[u8] = b"1";
-
-/// See the module.
+/// A metadata store in a PostgreSQL database.
 pub struct PostgresStore {
-    config: Config,
-    writer: Workers,
-    readers: Workers,
+    database: Arc<Database>,
+    /// Unset while the database has no tables.
+    cookie_key: OnceLock<[u8; 16]>,
+    thread: IoThread,
 }
 
-fn failed(attempt: &str, error: &postgres::Error) -> FsError {
-    let code = match error.code() {
-        Some(code) if code.code().starts_with("53") => Code::NoSpace,
-        _ => Code::Io,
-    };
-    let why = error.as_db_error().map_or_else(|| error.to_string(), |e| e.message().to_owned());
-    FsError::new(code, format!("cannot {attempt}: PostgreSQL: {why}"))
+/// Controls a [`PostgresStore`] after a name server has taken ownership of it.
+#[derive(Clone)]
+pub struct PostgresControl {
+    database: Arc<Database>,
+    runtime: Handle,
 }
 
 impl PostgresStore {
-    /// Connects to `postgresql://USER@HOST/DATABASE?options=...` and makes the tables if there are none. Several hosts
-    /// may be named; the one that can be written to is used. Fails with `Invalid` for what is no such address.
+    /// Connects to the writable server of a libpq connection string. Tables are created only by
+    /// [`MetaStore::raise_epoch`]. Fails with `Invalid` (a bad string), `Unavailable`,
+    /// `NotSupported` (a newer format) or `Io` (a rejected login).
     pub fn open(url: &str) -> Result<PostgresStore> {
-        let mut config = Config::from_str(url)
-            .map_err(|e| FsError::new(Code::Invalid, format!("'{url}': {e}")))?;
-        config.application_name("dfs-server");
-        config.target_session_attrs(postgres::config::TargetSessionAttrs::ReadWrite);
-        // A host that is silent is given up soon: another one may lead by now.
-        if config.get_connect_timeout().is_none() {
-            config.connect_timeout(CONNECT).tcp_user_timeout(SILENT);
-            config.keepalives_idle(SILENT).keepalives_interval(CONNECT).keepalives_retries(2);
-        }
-        let writer = Workers::start(&config, 1)?;
-        writer.run(make)?;
-        let readers = Workers::start(&config, READERS)?;
-        Ok(PostgresStore { config, writer, readers })
+        PostgresStore::connect(url, false)
     }
 
-    /// Takes over the key behind the cookies of another store, whose names are to be kept here.
-    pub fn set_cookie_key(&self, key: [u8; 16]) -> Result<()> {
-        self.writer.run(move |client| {
-            let write = "UPDATE config SET value = $1 WHERE name = 'cookie_key'";
-            client.execute(write, &[&&key[..]]).map(drop).map_err(|e| failed("set the key", &e))
-        })
+    /// As [`open`](PostgresStore::open), but waits for as long as the database is unavailable.
+    pub fn open_when_available(url: &str) -> Result<PostgresStore> {
+        PostgresStore::connect(url, true)
+    }
+
+    fn connect(url: &str, waits: bool) -> Result<PostgresStore> {
+        let address = Address::parse(url, |name| std::env::var(name).ok())?;
+        tls::Mode::of(&address)?;
+        let thread = IoThread::start()?;
+        let (address, found) = thread.wait(async move {
+            let found = first_contact(&address, waits).await;
+            Ok((address, found.map_err(|failure| failure.into_error("open the metadata"))?))
+        })?;
+        let primary = Primary { endpoint: found.endpoint, generation: 0 };
+        let database = Arc::new(Database::new(address, primary));
+        thread.handle.spawn(monitor::run(database.clone(), found.connection));
+        let cookie_key = match found.contents {
+            Contents::Ready { cookie_key, .. } => cookie_key.into(),
+            _ => OnceLock::new(),
+        };
+        Ok(PostgresStore { database, cookie_key, thread })
+    }
+
+    /// The handle for the process that owns this store.
+    pub fn control(&self) -> PostgresControl {
+        PostgresControl { database: self.database.clone(), runtime: self.thread.handle.clone() }
+    }
+
+    fn cookie_key(&self) -> Option<[u8; 16]> {
+        self.cookie_key.get().copied()
+    }
+
+    /// Runs `work` on the thread of the store and waits for it.
+    fn run<T, F>(&self, work: impl FnOnce(Arc<Database>) -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        self.thread.wait(work(self.database.clone()))
     }
 }
 
-/// Makes the tables, or looks whether they are ours.
-fn make(client: &mut Client) -> Result<()> {
-    let fail = |e: postgres::Error| failed("make the tables", &e);
-    let there = client
-        .query_one("SELECT to_regclass('config') IS NOT NULL", &[])
-        .map_err(fail)?
-        .get::<_, bool>(0);
-    if !there {
-        let mut key = [0u8; 16];
-        let random = rand::rngs::SysRng.try_fill_bytes(&mut key);
-        random.map_err(|e| FsError::new(Code::Io, format!("no randomness: {e}")))?;
-        let mut change = client.transaction().map_err(fail)?;
-        change.batch_execute(TABLES).map_err(fail)?;
-        let write = "INSERT INTO config VALUES ('format', $1), ('cookie_key', $2)";
-        change.execute(write, &[&FORMAT, &&key[..]]).map_err(fail)?;
-        return change.commit().map_err(fail);
+async fn first_contact(address: &Address, waits: bool) -> Result<Found, Failure> {
+    let mut log = WaitLog::default();
+    loop {
+        let failure = match locate::locate(address, |_| false).await {
+            Ok(found) if matches!(found.contents, Contents::Incomplete(_)) => {
+                locate::incomplete(&found.contents)
+            }
+            Ok(found) => return Ok(found),
+            Err(failure) => failure,
+        };
+        if !waits || matches!(failure, Failure::Permanent(_)) {
+            return Err(failure);
+        }
+        log.waiting(&failure);
+        tokio::time::sleep(SEARCH_PAUSE).await;
     }
-    let read = "SELECT value FROM config WHERE name = 'format'";
-    let format: Vec<u8> = client.query_one(read, &[]).map_err(fail)?.get(0);
-    match format == FORMAT {
-        true => Ok(()),
-        false => Err(damaged("the table config, or it is that of a newer dfs-server")),
+}
+
+impl PostgresControl {
+    /// Returns when the store has stopped serving and the database is ready for the next leader.
+    pub async fn diverged(&self) -> Divergence {
+        let mut state = self.database.state.subscribe();
+        loop {
+            if let State::Ended(divergence) = *state.borrow_and_update() {
+                return divergence;
+            }
+            // Cannot fail: `self` owns the sender.
+            let _ = state.changed().await;
+        }
     }
+
+    /// Makes all calls fail after `delay`, so that an outage cannot keep the process from stopping.
+    pub fn close_after(&self, delay: Duration) {
+        let database = self.database.clone();
+        self.runtime.spawn(async move {
+            tokio::time::sleep(delay).await;
+            database.enter(State::Closed);
+        });
+    }
+}
+
+/// The thread that drives the connections of a store.
+struct IoThread {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl IoThread {
+    fn start() -> Result<IoThread> {
+        let mut builder = Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name("postgresql").enable_all().build();
+        let runtime = runtime.map_err(|e| crate::disk::failed("start a thread", &e))?;
+        Ok(IoThread { handle: runtime.handle().clone(), runtime: Some(runtime) })
+    }
+
+    fn wait<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (sender, result) = mpsc::sync_channel(1);
+        self.handle.spawn(async move { drop(sender.send(work.await)) });
+        let wait = || result.recv().unwrap_or_else(|_| Err(database::stopping()));
+        match Handle::try_current().map(|caller| caller.runtime_flavor()) {
+            Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(wait),
+            _ => wait(),
+        }
+    }
+}
+
+impl Drop for IoThread {
+    fn drop(&mut self) {
+        // An ordinary drop blocks, which panics inside another runtime.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl MetaStore for PostgresStore {
+    fn check_available(&self) -> Result<()> {
+        self.database.check_available()
+    }
+
+    fn epoch(&self) -> Result<u16> {
+        Ok(self.position()?.map_or(0, |position| position.epoch))
+    }
+
+    fn raise_epoch(&self) -> Result<u16> {
+        self.take_lead()
+    }
+
+    fn recover(&self) -> Result<Recovered> {
+        self.recovered()
+    }
+
+    fn inodes(&self) -> Result<u64> {
+        Ok(self.position()?.map_or(0, |position| position.inodes))
+    }
+
+    fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, durability: Durability) -> Result<()> {
+        self.commit_batch(epoch, seq, batch, durability)
+    }
+
+    fn flush(&self) -> Result<()> {
+        self.flush_commits()
+    }
+
+    fn index_names(&self) -> Result<()> {
+        self.run(|database| async move {
+            let index = Query::new("CREATE INDEX IF NOT EXISTS named ON dentry (ino)");
+            let _writer = database.writer.lock().await;
+            let created = database.query(&index).await;
+            created.map(drop).map_err(|failure| database.failed("index the names", failure))
+        })
+    }
+
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
+        self.read_counts(names)
+    }
+
+    fn garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, RefCount)>> {
+        self.read_garbage(after, limit)
+    }
+
+    fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
+        let snapshot = self.snapshot()?;
+        objects_in(&snapshot, &mut |name| each(Reference::Extent(name)))?;
+        snapshot.rows(&table::OBJECT, "", |row| {
+            table::count_of(row?).map(|(name, count)| each(Reference::Count(name, count)))
+        })
+    }
+
+    fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+        objects_in(&self.snapshot()?, each)
+    }
+
+    fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
+        self.snapshot()?.rows(&table::DENTRY, "", |row| table::dentry_of(row?).map(&mut *each))
+    }
+
+    fn each_row(&self, each: &mut dyn FnMut(Result<Row>)) -> Result<()> {
+        self.snapshot()?.tree(&mut |row| {
+            each(row);
+            Ok(())
+        })
+    }
+
+    fn copy_to(&self, path: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+        self.export(path, each)
+    }
+}
+
+fn objects_in(snapshot: &Snapshot, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+    snapshot.rows(&table::STRIPE, "WHERE objects <> 0", |row| {
+        stripe::objects(&table::stripe_of(row?)?.2).for_each(&mut *each);
+        Ok(())
+    })
 }
 
 /// A server of its own for tests, if PostgreSQL is installed.
@@ -126,27 +279,4 @@ fn make(client: &mut Client) -> Result<()> {
 pub(crate) mod server;
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::metastore::suite;
-
-    #[test]
-    fn postgres_store_passes_the_suite() {
-        let server = server::Server::start();
-        // Each read asks another process.
-        suite::run_with(2, || (Box::new(PostgresStore::open(&server.database()).unwrap()), ()));
-    }
-
-    #[test]
-    fn commit_waits_for_no_connection_that_was_lost() {
-        use crate::metastore::{Batch, Durability, MetaStore, Read};
-        let server = server::Server::start();
-        let store = PostgresStore::open(&server.database()).unwrap();
-        let epoch = store.raise_epoch().unwrap();
-        server.cut_connections();
-        let mut batch = Batch::default();
-        batch.numbers.insert("a".into(), 7);
-        store.commit(epoch, dfs_core::Seq(1), &batch, Durability::Strict).unwrap();
-        assert_eq!(store.number("a"), Ok(Some(7)));
-    }
-}
+mod tests;

@@ -1,176 +1,195 @@
-//! Reads of single rows and short runs of them.
+//! Reads of single rows and short runs of them: one statement each, which also checks the position.
 
-use super::{PostgresStore, failed};
-use crate::metastore::codec::{attr, stripe};
-use crate::metastore::sqlite::schema::{kind_of, runs, stored};
-use crate::metastore::{Dentry, Inode, LostRow, Read, Recovered, SessionRow, Stripe, damaged};
-use dfs_core::name::Name;
-use dfs_core::{Fence, Ino, OpId, Result, SessionId};
-use postgres::Row;
-use postgres::types::ToSql;
-use prost::Message;
+use super::PostgresStore;
+use super::connection::{Failure, Query};
+use super::position::{self, Position};
+use super::table::{self, Table};
+use crate::metastore::rows::object_key;
+use crate::metastore::sqlite::schema::{runs, stored};
+use crate::metastore::{Dentry, Inode, Read, Recovered, Stripe};
+use dfs_core::extent::ObjectName;
+use dfs_core::refcount::RefCount;
+use dfs_core::{Ino, OpId, Result, SessionId};
+use std::collections::BTreeMap;
+use tokio_postgres::Row;
 
-/// Columns: ino, unit, attr.
-pub(super) fn inode_of(row: &Row) -> Result<Inode> {
-    let bad = || damaged(format_args!("inode {}", row.get::<_, i64>(0)));
-    let attr = attr::StoredAttr::decode(row.get::<_, &[u8]>(2)).map_err(|_| bad())?;
-    let attr = attr::load(attr).ok_or_else(bad)?;
-    Ok(Inode { attr, unit: row.get::<_, i64>(1).cast_unsigned() })
+/// Keys that one statement looks up.
+const KEYS_MAX: usize = 16 * 1024;
+
+/// A query for the rows of `table` that `rest` selects, each followed by the position. If there is
+/// no such row, the result is one row of nulls with the position.
+fn select(table: &Table, rest: &str) -> Query {
+    Query::new(format!(
+        "SELECT found.*, {} FROM leader LEFT JOIN ({}) AS found ON true WHERE leader.id = 0",
+        position::COLUMNS,
+        table.select(rest)
+    ))
 }
 
-/// Columns: dir, cookie, name, ino, kind.
-pub(super) fn dentry_of(row: &Row) -> Result<Dentry> {
-    let number = |column| row.get::<_, i64>(column).cast_unsigned();
-    let (dir, cookie) = (Ino(number(0)), number(1));
-    let bad = || damaged(format_args!("entry {cookie} of directory {dir}"));
-    let name = Name::new(row.get::<_, &[u8]>(2)).map_err(|_| bad())?;
-    let kind = kind_of(row.get(4)).ok_or_else(bad)?;
-    Ok(Dentry { dir, cookie, name, ino: Ino(number(3)), kind })
+fn is_null(table: &Table, row: &Row) -> bool {
+    match table.columns[0].1 {
+        table::Kind::Int => row.get::<_, Option<i64>>(0).is_none(),
+        table::Kind::Bool => row.get::<_, Option<bool>>(0).is_none(),
+        table::Kind::Bytes => row.get::<_, Option<&[u8]>>(0).is_none(),
+        table::Kind::Text => row.get::<_, Option<&str>>(0).is_none(),
+    }
 }
 
-/// Columns: ino, idx, extents.
-pub(super) fn stripe_of(row: &Row) -> Result<(Ino, u64, Stripe)> {
-    let number = |column| row.get::<_, i64>(column).cast_unsigned();
-    let (ino, index) = (Ino(number(0)), number(1));
-    Ok((ino, index, stripe::decode(ino, index, row.get(2))?))
+fn sql_limit(limit: usize) -> i64 {
+    i64::try_from(limit).unwrap_or(i64::MAX)
 }
 
 impl PostgresStore {
-    fn all(
-        &self,
-        sql: &'static str,
-        values: Vec<Box<dyn ToSql + Sync + Send>>,
-    ) -> Result<Vec<Row>> {
-        self.readers.run(move |client| {
-            let values: Vec<&(dyn ToSql + Sync)> =
-                values.iter().map(|value| &**value as &(dyn ToSql + Sync)).collect();
-            client.query(sql, &values).map_err(|e| failed("read", &e))
+    /// Runs a query whose rows end with the position, and checks that position.
+    fn read(&self, query: Query) -> Result<(Position, Vec<Row>)> {
+        self.run(|database| async move {
+            let before = *database.expected();
+            let failed = |failure| database.failed("read the metadata", failure);
+            let rows = database.read(&query).await.map_err(failed)?;
+            let empty = || failed(Failure::Mismatch("the table leader is empty".into()));
+            let position = Position::of(rows.first().ok_or_else(empty)?)?;
+            database.verify(before, &position)?;
+            Ok((position, rows))
         })
     }
 
-    fn one(
-        &self,
-        sql: &'static str,
-        values: Vec<Box<dyn ToSql + Sync + Send>>,
-    ) -> Result<Option<Row>> {
-        Ok(self.all(sql, values)?.pop())
+    /// The verified rows of a [`select`], in no particular order.
+    fn rows(&self, table: &Table, query: Query) -> Result<Vec<Row>> {
+        if self.cookie_key().is_none() {
+            return Ok(Vec::new());
+        }
+        let (position, mut rows) = self.read(query)?;
+        rows.retain(|row| !is_null(table, row));
+        if position.has_checksums {
+            rows.iter().try_for_each(|row| table.verify(row))?;
+        }
+        Ok(rows)
     }
-}
 
-fn number(number: u64) -> Box<dyn ToSql + Sync + Send> {
-    Box::new(stored(number))
+    fn all(&self, table: &Table, rest: &str) -> Result<Vec<Row>> {
+        self.rows(table, select(table, rest))
+    }
+
+    /// The position; `None` if there are no tables yet. A leader knows it without a query.
+    pub(super) fn position(&self) -> Result<Option<Position>> {
+        let known = self.database.expected().map(|expected| expected.confirmed);
+        if known.is_some() || self.cookie_key().is_none() {
+            return Ok(known);
+        }
+        let query = Query::new(format!("SELECT {} FROM leader", position::COLUMNS));
+        Ok(Some(self.read(query)?.0))
+    }
+
+    /// See [`MetaStore::recover`](crate::metastore::MetaStore::recover).
+    pub(super) fn recovered(&self) -> Result<Recovered> {
+        let orphans = self.all(&table::INODE, "WHERE nlink = 0")?;
+        let orphans = orphans.iter().map(|row| Ok(table::inode_of(row)?.0));
+        let sessions = self.all(&table::SESSION, "")?;
+        let mut recovered = Recovered {
+            sessions: sessions.iter().map(table::session_of).collect::<Result<_>>()?,
+            lost: self.all(&table::LOST, "")?.iter().map(table::lost_of).collect(),
+            orphans: orphans.collect::<Result<_>>()?,
+            cookie_key: self.cookie_key().unwrap_or_default(),
+            inodes: self.position()?.map_or(0, |position| position.inodes),
+        };
+        recovered.sessions.sort_by_key(|row| row.sid);
+        recovered.lost.sort();
+        recovered.orphans.sort();
+        Ok(recovered)
+    }
+
+    /// See [`MetaStore::counts`](crate::metastore::MetaStore::counts).
+    pub(super) fn read_counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
+        let mut found = BTreeMap::new();
+        for names in names.chunks(KEYS_MAX) {
+            let keys: Vec<_> = names.iter().copied().map(object_key).collect();
+            let query = select(&table::OBJECT, "WHERE name = ANY($1)").with(keys);
+            for row in self.rows(&table::OBJECT, query)? {
+                found.extend([table::count_of(&row)?]);
+            }
+        }
+        Ok(names.iter().map(|name| found.get(name).copied()).collect())
+    }
+
+    /// See [`MetaStore::garbage`](crate::metastore::MetaStore::garbage).
+    pub(super) fn read_garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, RefCount)>> {
+        let query = select(&table::OBJECT, "WHERE refs = 0 AND name > $1 ORDER BY name LIMIT $2");
+        let query = query.with(after.map(object_key).unwrap_or_default()).with(sql_limit(limit));
+        let rows = self.rows(&table::OBJECT, query)?;
+        let found = rows.iter().map(table::count_of).collect::<Result<BTreeMap<_, _>>>()?;
+        Ok(found.into_iter().collect())
+    }
 }
 
 impl Read for PostgresStore {
     fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
-        let row = self.one("SELECT ino, unit, attr FROM inode WHERE ino = $1", vec![number(ino.0)]);
-        row?.as_ref().map(inode_of).transpose()
+        let query = select(&table::INODE, "WHERE ino = $1").with(stored(ino.0));
+        self.rows(&table::INODE, query)?.first().map(|row| Ok(table::inode_of(row)?.1)).transpose()
+    }
+
+    fn inode_batch(&self, inos: &[Ino]) -> Result<Vec<Option<Inode>>> {
+        let mut found = BTreeMap::new();
+        for inos in inos.chunks(KEYS_MAX) {
+            let keys: Vec<_> = inos.iter().map(|ino| stored(ino.0)).collect();
+            let query = select(&table::INODE, "WHERE ino = ANY($1)").with(keys);
+            for row in self.rows(&table::INODE, query)? {
+                found.extend([table::inode_of(&row)?]);
+            }
+        }
+        Ok(inos.iter().map(|ino| found.get(ino).cloned()).collect())
     }
 
     fn dentries(&self, dir: Ino, first: u64, last: u64, limit: usize) -> Result<Vec<Dentry>> {
-        const READ: &str = "SELECT dir, cookie, name, ino, kind FROM dentry \
-                            WHERE dir = $1 AND cookie BETWEEN $2 AND $3 ORDER BY cookie LIMIT $4";
+        const RUN: &str = "WHERE dir = $1 AND cookie BETWEEN $2 AND $3 ORDER BY cookie LIMIT $4";
         let mut found = Vec::new();
         for (first, last) in runs(first, last) {
-            let left = i64::try_from(limit - found.len()).unwrap_or(i64::MAX);
-            let values: Vec<Box<dyn ToSql + Sync + Send>> =
-                vec![number(dir.0), Box::new(first), Box::new(last), Box::new(left)];
-            for row in self.all(READ, values)? {
-                found.push(dentry_of(&row)?);
+            let query = select(&table::DENTRY, RUN).with(stored(dir.0)).with(first).with(last);
+            for row in self.rows(&table::DENTRY, query.with(sql_limit(limit - found.len())))? {
+                found.push(table::dentry_of(&row)?);
             }
         }
+        found.sort_by_key(|entry| entry.cookie);
         Ok(found)
     }
 
     fn names_of(&self, ino: Ino) -> Result<Vec<Dentry>> {
-        let read = "SELECT dir, cookie, name, ino, kind FROM dentry WHERE ino = $1";
-        self.all(read, vec![number(ino.0)])?.iter().map(dentry_of).collect()
+        let query = select(&table::DENTRY, "WHERE ino = $1").with(stored(ino.0));
+        self.rows(&table::DENTRY, query)?.iter().map(table::dentry_of).collect()
     }
 
     fn xattrs(&self, ino: Ino) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let read = "SELECT name, value FROM xattr WHERE ino = $1 ORDER BY name";
-        let rows = self.all(read, vec![number(ino.0)])?;
-        Ok(rows.iter().map(|row| (row.get(0), row.get(1))).collect())
+        let query = select(&table::XATTR, "WHERE ino = $1").with(stored(ino.0));
+        let rows = self.rows(&table::XATTR, query)?;
+        let found = rows.iter().map(table::xattr_of).map(|(_, name, value)| (name, value));
+        Ok(found.collect::<BTreeMap<_, _>>().into_iter().collect())
     }
 
     fn stripes(&self, ino: Ino, first: u64, last: u64) -> Result<Vec<(u64, Stripe)>> {
-        const READ: &str = "SELECT ino, idx, extents FROM stripe \
-                            WHERE ino = $1 AND idx BETWEEN $2 AND $3 ORDER BY idx";
         let mut found = Vec::new();
         for (first, last) in runs(first, last) {
-            for row in self.all(READ, vec![number(ino.0), Box::new(first), Box::new(last)])? {
-                let (_, index, stripe) = stripe_of(&row)?;
+            let query = select(&table::STRIPE, "WHERE ino = $1 AND idx BETWEEN $2 AND $3");
+            let query = query.with(stored(ino.0)).with(first).with(last);
+            for row in self.rows(&table::STRIPE, query)? {
+                let (_, index, stripe) = table::stripe_of(&row)?;
                 found.push((index, stripe));
             }
         }
+        found.sort_by_key(|(index, _)| *index);
         Ok(found)
     }
 
     fn answer(&self, sid: SessionId, op: OpId) -> Result<Option<Vec<u8>>> {
-        let read = "SELECT answer FROM answer WHERE sid = $1 AND op = $2";
-        let row = self.one(read, vec![number(sid.0), number(op.0)])?;
-        Ok(row.map(|row| row.get(0)))
+        let query = select(&table::ANSWER, "WHERE sid = $1 AND op = $2");
+        let rows = self.rows(&table::ANSWER, query.with(stored(sid.0)).with(stored(op.0)))?;
+        Ok(rows.first().map(|row| row.get(2)))
     }
 
     fn number(&self, name: &str) -> Result<Option<u64>> {
-        let read = "SELECT value FROM number WHERE name = $1";
-        let row = self.one(read, vec![Box::new(name.to_owned())])?;
-        Ok(row.map(|row| row.get::<_, i64>(0).cast_unsigned()))
-    }
-}
-
-impl PostgresStore {
-    /// See [`MetaStore::recover`](crate::metastore::MetaStore::recover).
-    pub(super) fn recovered(&self) -> Result<Recovered> {
-        let unsigned = |row: &Row, column| row.get::<_, i64>(column).cast_unsigned();
-        let bytes = |row: &Row, column| {
-            let found = row.get::<_, &[u8]>(column).try_into();
-            found.map_err(|_| damaged("the table session or config"))
-        };
-        let session = |row: &Row| {
-            Ok(SessionRow {
-                sid: SessionId(unsigned(row, 0)),
-                epoch: unsigned(row, 1),
-                uuid: bytes(row, 2)?,
-                verifier: bytes(row, 3)?,
-                description: row.get(4),
-                floor: unsigned(row, 5),
-                absent: row.get(6),
-            })
-        };
-        let lost = |row: &Row| LostRow {
-            sid: SessionId(unsigned(row, 0)),
-            ino: Ino(unsigned(row, 1)),
-            fence: (!row.get::<_, bool>(2)).then(|| Fence(unsigned(row, 3))),
-        };
-        let sessions = "SELECT sid, epoch, uuid, verifier, description, floor, absent FROM session";
-        let sessions = self.all(sessions, Vec::new())?;
-        let mut sessions = sessions.iter().map(session).collect::<Result<Vec<_>>>()?;
-        let losses = self.all("SELECT sid, ino, locks, fence FROM lost", Vec::new())?;
-        let mut losses: Vec<LostRow> = losses.iter().map(lost).collect();
-        let orphans = self.all("SELECT ino FROM inode WHERE nlink = 0", Vec::new())?;
-        let mut orphans: Vec<Ino> = orphans.iter().map(|row| Ino(unsigned(row, 0))).collect();
-        let key = self.one("SELECT value FROM config WHERE name = 'cookie_key'", Vec::new())?;
-        let key = key.ok_or_else(|| damaged("the table config"))?;
-        sessions.sort_by_key(|row| row.sid);
-        losses.sort();
-        orphans.sort();
-        let (cookie_key, inodes) = (bytes(&key, 0)?, self.count()?);
-        Ok(Recovered { sessions, lost: losses, orphans, cookie_key, inodes })
-    }
-
-    /// A number of the row of the leader.
-    fn leader(&self, sql: &'static str) -> Result<u64> {
-        let row = self.one(sql, Vec::new())?.ok_or_else(|| damaged("the table leader"))?;
-        Ok(row.get::<_, i64>(0).cast_unsigned())
-    }
-
-    pub(super) fn count(&self) -> Result<u64> {
-        self.leader("SELECT inodes FROM leader")
-    }
-
-    pub(super) fn stored_epoch(&self) -> Result<u16> {
-        let epoch = self.leader("SELECT epoch FROM leader")?;
-        epoch.try_into().map_err(|_| damaged("the table leader"))
+        let query = select(&table::NUMBER, "WHERE name = $1").with(name.to_owned());
+        Ok(self.rows(&table::NUMBER, query)?.first().map(|row| table::number_of(row).1))
     }
 }

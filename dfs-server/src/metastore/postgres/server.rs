@@ -1,4 +1,4 @@
-//! A real PostgreSQL for tests, with all its files in a temporary folder and on no port but a socket there.
+//! A real PostgreSQL for tests, with its files and its socket in a temporary directory.
 //!
 //! Other tests of the workspace take it in by its path and need `postgres` and `tempfile`.
 
@@ -14,11 +14,14 @@ use std::time::{Duration, Instant};
 /// Where Debian has the programs.
 const FOLDER: &str = "/usr/lib/postgresql";
 const USER: &str = "postgres";
+const PORT: u16 = 5432;
 
 /// A running server.
 pub struct Server {
     folder: tempfile::TempDir,
     host: Option<Host>,
+    /// The port at 127.0.0.1, if it listens there.
+    loopback: Option<u16>,
     server: Child,
     databases: AtomicU32,
 }
@@ -80,6 +83,16 @@ impl Server {
 
     /// The same on a host of its own.
     pub fn start_on(host: Option<Host>) -> Server {
+        Server::create(host, None)
+    }
+
+    /// As [`start`](Server::start), but also at a free [port](Server::port) of 127.0.0.1.
+    pub fn start_on_loopback() -> Server {
+        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        Server::create(None, Some(free.port()))
+    }
+
+    fn create(host: Option<Host>, loopback: Option<u16>) -> Server {
         require();
         let (folder, user) = (folder(), format!("--username={USER}"));
         let data = folder.path().join("data");
@@ -90,12 +103,12 @@ impl Server {
         // Only who is in the same network gets there.
         let anybody = b"host all all all trust\nhost replication all all trust\n";
         access.unwrap().write_all(anybody).unwrap();
-        Server::serve(folder, host)
+        Server::serve(folder, host, loopback)
     }
 
-    fn serve(folder: tempfile::TempDir, host: Option<Host>) -> Server {
-        let server = spawn(folder.path(), host.as_ref());
-        let server = Server { folder, host, server, databases: AtomicU32::new(0) };
+    fn serve(folder: tempfile::TempDir, host: Option<Host>, loopback: Option<u16>) -> Server {
+        let server = spawn(folder.path(), host.as_ref(), loopback);
+        let server = Server { folder, host, loopback, server, databases: AtomicU32::new(0) };
         server.until_it_answers();
         server
     }
@@ -115,7 +128,7 @@ impl Server {
 
     /// Starts a killed server with its data and address.
     pub fn restart(&mut self) {
-        self.server = spawn(self.folder.path(), self.host.as_ref());
+        self.server = spawn(self.folder.path(), self.host.as_ref(), self.loopback);
         self.until_it_answers();
     }
 
@@ -132,7 +145,7 @@ impl Server {
             .arg(folder.path().join("data"))
             .status();
         assert!(copied.unwrap().success());
-        let standby = Server::serve(folder, Some(host));
+        let standby = Server::serve(folder, Some(host), None);
         let mut client = postgres::Client::connect(&self.local("postgres"), NoTls).unwrap();
         client.batch_execute("ALTER SYSTEM SET synchronous_standby_names = '*'").unwrap();
         client.batch_execute("SELECT pg_reload_conf()").unwrap();
@@ -151,7 +164,36 @@ impl Server {
 
     /// The address of a database for who is on this machine.
     fn local(&self, database: &str) -> String {
-        format!("host={} user={USER} dbname={database}", self.folder.path().display())
+        let (directory, port) = (self.directory().display(), self.port());
+        format!("host={directory} port={port} user={USER} dbname={database}")
+    }
+
+    /// The directory with its socket and with `data`.
+    pub fn directory(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Its port.
+    pub fn port(&self) -> u16 {
+        self.loopback.unwrap_or(PORT)
+    }
+
+    /// Starts PgBouncer in transaction mode for a database, and returns the address through it.
+    pub fn pooler(&self, database: &str) -> (Pooler, String) {
+        let program = Path::new("/usr/sbin/pgbouncer");
+        dfs_fixtures::require(program.exists(), "PgBouncer (Debian: pgbouncer)");
+        let (directory, file) = (self.directory().display(), self.directory().join("pooler.ini"));
+        let user = if is_root() { USER } else { "" };
+        let settings = format!(
+            "[databases]\npooled = {database}\n[pgbouncer]\nunix_socket_dir = {directory}\n\
+             listen_port = 6432\nauth_type = any\npool_mode = transaction\n\
+             server_round_robin = 1\nuser = {user}\n"
+        );
+        std::fs::write(&file, settings).unwrap();
+        let pooler = Pooler(Command::new(program).arg("-q").arg(file).spawn().unwrap());
+        let url = format!("host={directory} port=6432 user={USER} dbname=pooled");
+        until("PgBouncer starts", || postgres::Client::connect(&url, NoTls).is_ok());
+        (pooler, url)
     }
 
     /// The address of a new database.
@@ -178,9 +220,49 @@ impl Drop for Server {
     }
 }
 
-fn spawn(folder: &Path, host: Option<&Host>) -> Child {
-    let listen = host.map_or("", |host| &host.ip);
+/// A running PgBouncer.
+pub struct Pooler(Child);
+
+impl Drop for Pooler {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Runs statements, and returns the first column of the first row, or "" if there is none.
+pub fn sql(database: &str, statements: &str) -> String {
+    let messages = postgres::Client::connect(database, NoTls).unwrap().simple_query(statements);
+    let first = messages.unwrap().into_iter().find_map(|message| match message {
+        postgres::SimpleQueryMessage::Row(row) => row.get(0).map(String::from),
+        _ => None,
+    });
+    first.unwrap_or_default()
+}
+
+/// A dump that replaces the tables of the database into which it is loaded.
+pub fn dump(database: &str) -> Vec<u8> {
+    let mut command = as_user("pg_dump", None);
+    let output = command.args(["--clean", "--if-exists", database]).stdout(Stdio::piped()).output();
+    let output = output.unwrap();
+    assert!(output.status.success());
+    output.stdout
+}
+
+/// Loads a dump one statement at a time.
+pub fn load(database: &str, dump: &[u8]) {
+    let mut command = as_user("psql", None);
+    command.args(["-X", "-v", "ON_ERROR_STOP=1", database]).stderr(Stdio::inherit());
+    let mut psql = command.current_dir("/").stdin(Stdio::piped()).spawn().unwrap();
+    psql.stdin.take().unwrap().write_all(dump).unwrap();
+    assert!(psql.wait().unwrap().success());
+}
+
+fn spawn(folder: &Path, host: Option<&Host>, loopback: Option<u16>) -> Child {
+    let listen = host.map_or(loopback.map_or("", |_| "127.0.0.1"), |host| &host.ip);
     as_user("postgres", host)
+        .args(["-p", &loopback.unwrap_or(PORT).to_string()])
         .arg("-D")
         .arg(folder.join("data"))
         .args(["-c", &format!("listen_addresses={listen}"), "-c", "fsync=off", "-k"])
@@ -189,7 +271,8 @@ fn spawn(folder: &Path, host: Option<&Host>) -> Child {
         .unwrap()
 }
 
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+/// Waits for a condition, for at most 30 s.
+pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_so() {
         assert!(begun.elapsed() < Duration::from_secs(30), "{what}");

@@ -37,6 +37,7 @@ mod read;
 pub(super) mod schema;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod write;
 
 use dfs_core::{Code, FsError, Result};

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 
 /// The write connection and the durability it is set to.
 pub(super) struct Writer {
-    conn: Connection,
+    pub(super) conn: Connection,
     durability: Durability,
 }
 

@@ -98,6 +98,19 @@ impl MetaStore for Disk {
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
         self.store.each_object(each)
     }
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<dfs_core::refcount::RefCount>>> {
+        self.store.counts(names)
+    }
+    fn garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, dfs_core::refcount::RefCount)>> {
+        self.store.garbage(after, limit)
+    }
+    fn each_reference(&self, each: &mut dyn FnMut(crate::metastore::Reference)) -> Result<()> {
+        self.store.each_reference(each)
+    }
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
         self.store.each_name(each)
     }

@@ -41,9 +41,11 @@ pub fn list(
     found.truncate(limit);
 
     let want_attrs = want_attrs && permits(cx, view, &dir_attr, EXEC)?;
+    let inos: Vec<Ino> = found.iter().filter(|_| want_attrs).map(|dentry| dentry.ino).collect();
+    let mut inodes = view.inode_batch(&inos)?.into_iter();
     let with_attr = |dentry: Dentry| -> Result<(Dentry, Option<Attr>)> {
-        let attr = if want_attrs { Some(super::attr(view, dentry.ino)?) } else { None };
-        Ok((dentry, attr))
+        let inode = inodes.next().map(|row| row.ok_or_else(|| super::stale(dentry.ino)));
+        Ok((dentry, inode.transpose()?.map(|inode| inode.attr)))
     };
     let entries = found.into_iter().map(with_attr).collect::<Result<_>>()?;
     Ok(Page { dir: dir_attr, entries, end })

@@ -37,8 +37,11 @@ pub type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// A row that must exist. `Stale` if it does not: the caller knows a number that was freed.
 pub fn inode(view: &dyn Read, ino: Ino) -> Result<Inode> {
-    view.inode(ino)?
-        .ok_or_else(|| FsError::new(Code::Stale, format!("inode {ino} does not exist any more")))
+    view.inode(ino)?.ok_or_else(|| stale(ino))
+}
+
+fn stale(ino: Ino) -> FsError {
+    FsError::new(Code::Stale, format!("inode {ino} does not exist any more"))
 }
 
 /// Attributes of an inode. Needs no permission (POSIX stat() needs search on the path only).

@@ -1,0 +1,225 @@
+//! The pool of connections to the primary server, and the state of that link.
+//!
+//! A statement waits while the server is unreachable and is sent again when its connection breaks,
+//! so every statement must be idempotent. Only the [monitor](super::monitor) chooses the server.
+
+use super::address::Address;
+use super::connection::{Connection, Failure, Query};
+use super::position::{Expected, Position};
+use dfs_core::{Code, FsError, Result};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::sleep;
+use tokio_postgres::Row;
+
+/// Reads that run concurrently. Commits, the monitor and each snapshot add one connection.
+const READERS: usize = 6;
+/// Pause before a statement is sent again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// One of so many failed attempts of a statement is logged as a warning.
+const WARN_EVERY: u64 = 100;
+/// Clients repeat a request after this time while the database is unavailable.
+const CLIENT_PAUSE: Duration = Duration::from_millis(250);
+
+/// The server that statements go to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Primary {
+    /// Index into the endpoints of the address.
+    pub endpoint: usize,
+    /// Counts reconnections. Connections of an earlier generation are not used again.
+    pub generation: u64,
+}
+
+/// Why a store stopped serving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Divergence {
+    /// Another name server has raised the leader epoch.
+    Superseded,
+    /// The database lost commits or was replaced. A name server can start from its present state.
+    RolledBack,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Connected(Primary),
+    /// With the cause.
+    Unreachable(String),
+    /// The database is not at the expected position; the monitor is finding out why.
+    Diverged,
+    Ended(Divergence),
+    /// The process is stopping and waits no longer.
+    Closed,
+}
+
+/// The state that the store shares with its tasks.
+pub(super) struct Database {
+    pub address: Address,
+    pub state: watch::Sender<State>,
+    /// Wakes the monitor.
+    pub probe_now: Notify,
+    /// Held while a statement changes the position.
+    pub writer: tokio::sync::Mutex<()>,
+    readers: Semaphore,
+    /// `None` until this store has raised the leader epoch.
+    expected: Mutex<Option<Expected>>,
+    idle: Mutex<Vec<(Primary, Connection)>>,
+}
+
+impl Database {
+    pub(super) fn new(address: Address, primary: Primary) -> Database {
+        Database {
+            address,
+            state: watch::Sender::new(State::Connected(primary)),
+            probe_now: Notify::new(),
+            writer: tokio::sync::Mutex::default(),
+            readers: Semaphore::new(READERS),
+            expected: Mutex::default(),
+            idle: Mutex::default(),
+        }
+    }
+
+    pub(super) fn expected(&self) -> MutexGuard<'_, Option<Expected>> {
+        self.expected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the state, unless the store has stopped serving. Returns whether it did.
+    pub(super) fn enter(&self, next: State) -> bool {
+        self.state.send_if_modified(|state| {
+            let is_serving = matches!(state, State::Connected(_) | State::Unreachable(_));
+            if is_serving {
+                *state = next;
+            }
+            is_serving
+        })
+    }
+
+    /// Stops serving for good, because the database is not where it should be.
+    pub(super) fn diverge(&self, cause: &str) -> FsError {
+        if self.enter(State::Diverged) {
+            tracing::warn!(cause, "PostgreSQL is not at the expected position; requests must wait");
+            self.probe_now.notify_one();
+        }
+        diverged()
+    }
+
+    /// Checks the position that a statement saw. `before` is from before it was sent.
+    pub(super) fn verify(&self, before: Option<Expected>, found: &Position) -> Result<()> {
+        let Some((before, now)) = before.zip(*self.expected()) else { return Ok(()) };
+        if before.confirmed.epoch != now.confirmed.epoch || now.admits(before.confirmed.seq, found)
+        {
+            return Ok(());
+        }
+        Err(self.diverge(&format!("expected {}, found {found}", now.confirmed)))
+    }
+
+    /// The error of a failed statement. A leader stops serving if its tables are gone.
+    pub(super) fn failed(&self, operation: &str, failure: Failure) -> FsError {
+        let is_leader = self.expected().is_some();
+        match failure {
+            Failure::Mismatch(cause) if is_leader => self.diverge(&cause),
+            other => other.into_error(operation),
+        }
+    }
+
+    /// Fails with `Retry` unless a statement would be sent now.
+    pub(super) fn check_available(&self) -> Result<()> {
+        let text = match &*self.state.borrow() {
+            State::Connected(_) => return Ok(()),
+            State::Unreachable(cause) => format!("PostgreSQL is unreachable: {cause}"),
+            State::Diverged | State::Ended(_) => diverged().message,
+            State::Closed => stopping().message,
+        };
+        Err(FsError::new(Code::Retry(CLIENT_PAUSE), text))
+    }
+
+    /// Waits until there is a primary. Fails if the store has stopped serving.
+    async fn primary(&self) -> Result<Primary> {
+        let mut state = self.state.subscribe();
+        match state.wait_for(|state| !matches!(state, State::Unreachable(_))).await.as_deref() {
+            Ok(State::Connected(primary)) => Ok(*primary),
+            Ok(State::Diverged | State::Ended(_)) => Err(diverged()),
+            _ => Err(stopping()),
+        }
+    }
+
+    /// Runs `work`, and cancels it if the monitor gives up on this server.
+    pub(super) async fn on<T>(
+        &self,
+        primary: Primary,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let mut state = self.state.subscribe();
+        tokio::select! {
+            biased;
+            done = work => done,
+            _ = state.wait_for(|state| *state != State::Connected(primary)) => {
+                Err(Failure::Transient("the connection was lost".into()))
+            }
+        }
+    }
+
+    /// Repeats `attempt` until it has a result that is not transient.
+    pub(super) async fn retry<T, F>(&self, attempt: impl Fn(Primary) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let mut failures = 0;
+        loop {
+            let primary = self.primary().await?;
+            let cause = match self.on(primary, Box::pin(attempt(primary))).await {
+                Err(Failure::Transient(cause)) => cause,
+                done => return done,
+            };
+            failures += 1;
+            match failures % WARN_EVERY {
+                0 => tracing::warn!(cause, failures, "a PostgreSQL statement keeps failing"),
+                _ => tracing::debug!(cause, "sending a PostgreSQL statement again"),
+            }
+            self.probe_now.notify_one();
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Opens a connection. A rejected login is transient here: the same login has succeeded before,
+    /// so an administrator is probably changing a password or certificate.
+    pub(super) async fn connect(&self, primary: Primary) -> Result<Connection, Failure> {
+        let opened = Connection::open(&self.address, &self.address.endpoints[primary.endpoint]);
+        opened.await.map_err(|failure| Failure::Transient(failure.cause().into()))
+    }
+
+    /// Runs a statement on a connection of the pool.
+    pub(super) async fn query(&self, query: &Query) -> Result<Vec<Row>, Failure> {
+        self.retry(|primary| async move {
+            let mut connection = match self.take_idle(primary) {
+                Some(connection) => connection,
+                None => self.connect(primary).await?,
+            };
+            let rows = connection.query(query).await?;
+            self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((primary, connection));
+            Ok(rows)
+        })
+        .await
+    }
+
+    /// As [`query`](Database::query), within the limit of concurrent reads.
+    pub(super) async fn read(&self, query: &Query) -> Result<Vec<Row>, Failure> {
+        let _permit = self.readers.acquire().await;
+        self.query(query).await
+    }
+
+    fn take_idle(&self, primary: Primary) -> Option<Connection> {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.retain(|(server, _)| *server == primary);
+        idle.pop().map(|(_, connection)| connection)
+    }
+}
+
+fn diverged() -> FsError {
+    let text = "the metadata in PostgreSQL was rolled back, or another name server has taken over";
+    FsError::new(Code::StaleLeader, text)
+}
+
+pub(super) fn stopping() -> FsError {
+    FsError::new(Code::Unavailable, "the server is stopping")
+}
