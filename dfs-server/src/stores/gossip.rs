@@ -107,7 +107,10 @@ impl Keeper {
 
     /// What the first reply of a full listing says about this store and its cluster.
     pub fn describe(&self) -> Result<ListCopiesRep> {
-        let cluster = Some(self.circle.lock().info.clone());
+        let mut cluster = self.circle.lock().info.clone();
+        // The object directory still names the file system if the replica index was lost.
+        cluster.id = self.identity().map_or(cluster.id, |identity| identity.id.0);
+        let cluster = Some(cluster);
         let (address, highest) = (self.address.clone(), self.copies.highest()?);
         Ok(ListCopiesRep { cluster, address, highest, ..ListCopiesRep::default() })
     }

@@ -61,7 +61,12 @@ fn regression_rebuild_finds_all_stores_or_names_the_missing_ones() {
             error.contains(&stores[2].source()) && error.contains("--allow-partial"),
             "{error}"
         );
+        for index in ["copies.db", "copies.db-wal"] {
+            fs::remove_file(stores[2].data().join(index)).unwrap();
+        }
         stores[2].start();
+        let error = rebuild(&[&stores[2]], &new, &[]).unwrap_err();
+        assert!(error.contains("a list of the others"), "{error}");
 
         let other = name_server(w, "other", 1).start();
         let foreign = store(w, &other, "foreign");

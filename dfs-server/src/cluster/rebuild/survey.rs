@@ -190,7 +190,11 @@ impl Survey {
             let why = self.failures.get(address).map(String::as_str);
             format!("file store {address} {}", why.unwrap_or("does not name its file system"))
         };
-        missing.map(line).collect()
+        let mut lines: Vec<_> = missing.map(line).collect();
+        if lines.is_empty() && self.members.1.is_empty() {
+            lines.push("none of the given file stores has a list of the others".into());
+        }
+        lines
     }
 
     /// The inode groups that have records, the most recently written last: if two records claim
