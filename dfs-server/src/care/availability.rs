@@ -20,8 +20,8 @@ use tokio::time::timeout;
 
 /// Most paths that are listed for each kind of problem.
 pub const PATHS_MAX: usize = 10;
-/// A scan that is faster than this is repeated for every request.
-const CHEAP: Duration = Duration::from_millis(500);
+/// A scan is repeated for a request that can wait for this multiple of its duration.
+const WAIT_FACTOR: u32 = 4;
 /// A slower scan is reused for this multiple of its duration.
 const REUSE_FACTOR: u32 = 20;
 
@@ -92,7 +92,8 @@ impl Monitor {
     ) -> Option<Arc<Scan>> {
         let requested = Instant::now();
         let is_current = |scan: &Arc<Scan>| {
-            let is_reusable = scan.took >= CHEAP && scan.began.elapsed() < scan.took * REUSE_FACTOR;
+            let is_slow = scan.took * WAIT_FACTOR >= wait;
+            let is_reusable = is_slow && scan.began.elapsed() < scan.took * REUSE_FACTOR;
             scan.began >= requested || is_reusable && scan.report.is_ok()
         };
         let refresh = async {
@@ -179,8 +180,17 @@ fn references(
     lacking: &BTreeMap<ObjectName, usize>,
 ) -> Result<[References; 2]> {
     let mut found = <[References; 2]>::default();
+    // A removed file keeps its rows for a while. Inodes come before stripes.
+    let mut removed = BTreeSet::new();
     store.each_row(&mut |row| {
-        let Ok(Row::Stripe(ino, _, extents)) = row else { return };
+        let (ino, extents) = match row {
+            Ok(Row::Stripe(ino, _, extents)) if !removed.contains(&ino) => (ino, extents),
+            Ok(Row::Inode(row)) if row.attr.nlink == 0 => {
+                removed.insert(row.attr.ino);
+                return;
+            }
+            _ => return,
+        };
         for extent in extents {
             if let Source::Object(object, _) = extent.source
                 && let Some(count) = lacking.get(&object)
