@@ -1,5 +1,6 @@
 //! A mount of many file stores, of which some go.
 
+mod backup;
 mod database;
 mod faults;
 mod rebuild;

@@ -2,7 +2,9 @@
 
 mod attributes;
 mod backup;
+mod backup_safety;
 mod certificates;
+mod cluster;
 mod files;
 mod insight;
 mod login;

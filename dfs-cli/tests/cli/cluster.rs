@@ -1,0 +1,129 @@
+//! Backups, checks and health of a cluster with separate file stores.
+
+use crate::backup_safety::flip_bit;
+use crate::login::administer;
+use crate::world::{Folder, World, run, serve_at, until};
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+
+/// A name server, which the command reaches through its socket, and its file stores.
+struct Cluster {
+    names: World,
+    stores: Vec<World>,
+    metrics: String,
+}
+
+fn free_address() -> String {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+}
+
+impl Cluster {
+    /// Starts a cluster of three stores; with the role `all`, the name server has one of them.
+    fn start(Folder { folder }: Folder, role: &str, secured: bool) -> Cluster {
+        let (address, metrics) = (free_address(), free_address());
+        if secured {
+            administer(&folder, "secure");
+        }
+        let options = format!(
+            "--listen {address} --metrics-listen {metrics} --role {role} --num-file-servers 3"
+        );
+        let server = serve_at(&folder, &format!("unix:{}/s", folder.display()), &options);
+        let names = World { folder, server };
+        let store = |number| {
+            let folder = World::without_server().folder;
+            if secured {
+                let line = administer(&names.folder, &format!("invite store{number} --store"));
+                administer(&folder, &format!("join {line}"));
+            }
+            let options = format!("--role store --name-server {address}");
+            World { server: serve_at(&folder, &free_address(), &options), folder }
+        };
+        let stores = (usize::from(role == "all")..3).map(store).collect();
+        until("the cluster is healthy", || run(&mut names.dfs("health")).code == 0);
+        Cluster { names, stores, metrics }
+    }
+
+    /// Runs a command that must find a problem, and returns its output.
+    fn finds(&self, line: &str) -> String {
+        let said = run(&mut self.names.dfs(line));
+        assert_eq!((said.code, said.stderr.as_str()), (1, ""), "dfs {line}: {said:?}");
+        said.stdout
+    }
+
+    fn kill_store(&mut self, number: usize) {
+        self.stores[number].server.kill().unwrap();
+        self.stores[number].server.wait().unwrap();
+    }
+
+    fn metrics(&self) -> String {
+        let (mut stream, mut text) = (TcpStream::connect(&self.metrics).unwrap(), String::new());
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+        stream.read_to_string(&mut text).unwrap();
+        text
+    }
+}
+
+#[test]
+fn backup_of_a_secured_cluster_restores_into_a_new_cluster() {
+    let mut cluster = Cluster::start(World::without_server(), "name", true);
+    cluster.names.put_large("/file", b'a');
+    cluster.names.ok("fsck");
+    cluster.names.ok("scrub");
+    // One intact replica is enough.
+    cluster.kill_store(0);
+    flip_bit(&cluster.stores[1].object("data", b'a'));
+    cluster.names.ok("backup bk");
+    let folder = World::without_server();
+    cluster.names.ok(&format!("restore bk {}/data", folder.folder.display()));
+    drop(cluster);
+    let restored = Cluster::start(folder, "all", true);
+    assert!(restored.names.has_large("/file", b'a'));
+    for store in &restored.stores {
+        store.object("data", b'a');
+    }
+    restored.names.ok("scrub");
+}
+
+#[test]
+fn scrub_checks_every_replica_and_repairs_from_an_intact_one() {
+    let cluster = Cluster::start(World::without_server(), "name", false);
+    cluster.names.put_large("/file", b'a');
+    let replicas = Vec::from_iter(cluster.stores.iter().map(|store| store.object("data", b'a')));
+    let intact = fs::read(&replicas[0]).unwrap();
+    flip_bit(&replicas[0]);
+    fs::remove_file(&replicas[1]).unwrap();
+    assert!(cluster.finds("health").contains("1 missing, 1 objects of 1 files are under-rep"));
+    assert!(cluster.finds("fsck").contains("is missing\n") && !replicas[1].exists());
+    let said = cluster.finds("scrub");
+    assert_eq!(said.matches("(rewritten from ").count(), 2, "{said}");
+    assert!(replicas.iter().all(|replica| fs::read(replica).unwrap() == intact));
+    cluster.names.ok("scrub");
+    replicas.iter().for_each(|replica| flip_bit(replica));
+    assert!(cluster.finds("scrub").contains("/file: bytes 65536 to 131072 are lost"));
+    assert!(cluster.finds("health").contains("1 objects of 1 files are lost"));
+    assert!(cluster.names.fails("backup bk").contains("the backup has no intact copy"));
+}
+
+#[test]
+fn dead_stores_fail_health_and_cost_neither_files_nor_the_backup() {
+    let mut cluster = Cluster::start(World::without_server(), "name", false);
+    cluster.names.put_large("/file", b'a');
+    cluster.names.ok("backup bk");
+    let before = cluster.names.ok("stat --json /file");
+    cluster.kill_store(0);
+    cluster.kill_store(1);
+    let said = cluster.finds("health");
+    assert!(said.contains("1 of 3 up") && said.contains("2 missing"), "{said}");
+    assert!(said.contains("/file"), "{said}");
+    cluster.kill_store(2);
+    assert!(cluster.finds("health").contains("1 objects of 1 files are unavailable"));
+    until("the metrics count it", || {
+        cluster.metrics().contains("\ndfs_objects{state=\"unavailable\"} 1\n")
+    });
+    let said = cluster.finds("fsck --repair");
+    assert!(said.contains("are unavailable") && !said.contains("lost"), "{said}");
+    assert_eq!(cluster.names.ok("stat --json /file"), before);
+    assert!(cluster.names.fails("backup bk").contains("the backup keeps its intact copy"));
+    assert!(cluster.names.restored("bk").has_large("/file", b'a'));
+}
