@@ -17,6 +17,7 @@ mod kills;
 mod leases;
 mod libraries;
 mod locks;
+mod mistakes;
 mod names;
 mod options;
 mod permissions;

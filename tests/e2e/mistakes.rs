@@ -1,0 +1,115 @@
+//! Operator mistakes and outages, generated as a matrix and run against real processes.
+//!
+//! Each cell stores files, makes one mistake, runs past two collection cycles and undoes the
+//! mistake. It then requires that every acknowledged file reads back, that no wrong byte was served
+//! meanwhile, and that dfs either coped or reported the problem.
+//!
+//! `DFS_CELLS=TEXT,TEXT` restricts the whole matrix to the cells whose names contain a `TEXT`.
+
+mod backups;
+mod cells;
+mod database;
+mod deployment;
+mod files;
+mod ledger;
+mod outages;
+mod states;
+
+use cells::Cell;
+use dfs_tests::world::{self, World};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+/// Cells that run concurrently. A cell mostly waits for timers.
+const WORKERS: usize = 2;
+const CELL_LIMIT: Duration = Duration::from_secs(300);
+
+/// The cells of every run: each mistake, outage and dependency appears at least once.
+const SAMPLE: [&str; 16] = [
+    "Failover/Database/Older",
+    "Failover/ZooKeeperTree/Missing",
+    "Failover/PostgreSql/DownAtStart",
+    "Failover/ZooKeeper/DownForLong",
+    "Stores/FileStore/Restarted",
+    "Stores/NameServer/Slow",
+    "Stores/DataDirectory/Foreign",
+    "Stores/ReplicaIndex/Missing",
+    "Stores/StoreDirectory/Cloned",
+    "Replicated/StoreObjects/ReadOnly",
+    "Single/DataDirectory/DiskFull",
+    "Single/MetadataAndLog/Empty",
+    "Single/MetadataFile/Missing",
+    "Single/Log/Foreign",
+    "Single/Objects/BitFlip",
+    "Single/Backup/Unflushed",
+];
+
+#[test]
+fn sample_of_the_matrix_loses_nothing() {
+    let cells: Vec<Cell> = cells::all().filter(|c| SAMPLE.contains(&&*c.to_string())).collect();
+    assert_eq!(cells.len(), SAMPLE.len(), "the sample names a cell that does not exist");
+    run(cells);
+}
+
+#[test]
+#[ignore = "takes about half an hour: scripts/test mistakes"]
+fn whole_matrix_loses_nothing() {
+    let wanted = std::env::var("DFS_CELLS").unwrap_or_default();
+    let is_wanted = |cell: &Cell| wanted.split(',').any(|text| cell.to_string().contains(text));
+    run(cells::all().filter(is_wanted).collect());
+}
+
+fn run(cells: Vec<Cell>) {
+    assert!(!cells.is_empty(), "no cell matches DFS_CELLS");
+    world::run(CELL_LIMIT * cells.len().div_ceil(WORKERS) as u32, move |w| {
+        // Checked here, because a skip inside a cell would be counted once per cell.
+        for program in ["mkfs.ext4", "xfs_io", "losetup"] {
+            dfs_fixtures::require_program(program);
+        }
+        dfs_fixtures::require(std::path::Path::new("/dev/loop-control").exists(), "loop devices");
+        dfs_tests::zookeeper::require();
+        dfs_tests::postgresql::require();
+        let (queue, failed) = (Mutex::new(cells.iter()), Mutex::new(Vec::new()));
+        let next = || queue.lock().unwrap().next();
+        std::thread::scope(|scope| {
+            for _ in 0..WORKERS {
+                scope.spawn(|| {
+                    while let Some(cell) = next() {
+                        if !passes(w, *cell) {
+                            failed.lock().unwrap().push(cell.to_string());
+                        }
+                    }
+                });
+            }
+        });
+        let failed = failed.into_inner().unwrap();
+        assert!(
+            failed.is_empty(),
+            "{} of {} cells failed; replay: DFS_SEED={} DFS_CELLS={} scripts/test mistakes",
+            failed.len(),
+            cells.len(),
+            w.seed(),
+            failed.join(",")
+        );
+    });
+}
+
+fn passes(w: &World, cell: Cell) -> bool {
+    let (dir, started) = (w.folder(&cell.to_string().replace('/', "-")), Instant::now());
+    let result = catch_unwind(AssertUnwindSafe(|| match cell {
+        Cell::Mistake(layout, cells::State::Backup, mistake) => {
+            backups::run(w, &dir, layout, mistake)
+        }
+        Cell::Mistake(layout, state, mistake) => states::run(w, &dir, layout, state, mistake),
+        Cell::Outage(layout, dependency, outage) => {
+            outages::run(w, &dir, layout, dependency, outage)
+        }
+    }));
+    let outcome = result.as_deref().unwrap_or("FAILED");
+    w.say(format_args!("cell {cell}: {outcome} ({:.0?})", started.elapsed()));
+    if result.is_ok() {
+        std::fs::remove_dir_all(&dir).expect("cannot remove the cell's directory");
+    }
+    result.is_ok()
+}
