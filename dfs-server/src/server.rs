@@ -107,7 +107,7 @@ async fn start(
     reserve: u64,
 ) -> Result<Started> {
     let standby = Standby::start(options).await?;
-    database::wait_until_available(options).await?;
+    database::wait_until_available(options, &objects).await?;
     let leading = roles::lead(options, data, &standby).await?;
     let settings = Settings {
         durability: options.durability,

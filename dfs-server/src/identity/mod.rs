@@ -93,7 +93,7 @@ impl Recorded {
         store: &dyn MetaStore,
         abandon: Option<Abandon>,
     ) -> Result<Option<String>> {
-        let id = if store.inodes()? == 0 { None } else { history::stored_id(store)? };
+        let id = history::stored_id(store)?;
         let found = match id {
             Some(id) => format!("the metadata is of file system {id}"),
             None => "the metadata is empty".to_owned(),

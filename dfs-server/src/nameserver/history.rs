@@ -32,8 +32,10 @@ pub fn id_of(cookie_key: &[u8; 16]) -> FileSystemId {
 
 /// The ID of the file system in a metadata store; `None` if the store has never been served.
 pub fn stored_id(store: &dyn MetaStore) -> Result<Option<FileSystemId>> {
-    let recovered = store.recover()?;
-    Ok((recovered.inodes > 0).then(|| id_of(&recovered.cookie_key)))
+    match store.inodes()? {
+        0 => Ok(None),
+        _ => Ok(Some(id_of(&store.recover()?.cookie_key))),
+    }
 }
 
 /// Compares a recorded identity with the metadata of file system `id`.

@@ -3,8 +3,12 @@
 use super::{DRAIN, extend_start, roles};
 use crate::care::moving;
 use crate::cli::Options;
+use crate::filestore::ObjectStore;
+use crate::identity::{Recorded, Witnesses};
 use crate::metastore::{Divergence, PostgresControl, PostgresStore};
+use crate::oracle::Oracle;
 use anyhow::Result;
+use std::sync::Arc;
 use tokio::runtime::{Builder, Runtime};
 
 /// Threads that may wait for the database. Only calls that began before an outage was noticed do.
@@ -23,12 +27,27 @@ pub fn runtime(options: &Options) -> Result<(Runtime, usize)> {
     Ok((builder.enable_all().build()?, 1))
 }
 
-/// Waits until the database accepts this server. A standby thus reports a wrong password now rather
-/// than at a failover, and a server that cannot reach the database does not take the lead.
-pub async fn wait_until_available(options: &Options) -> Result<()> {
+/// Waits until the database accepts this server. A standby thus reports a wrong password or
+/// database now rather than at a failover, and a server that cannot reach the database does not
+/// take the lead.
+pub async fn wait_until_available(options: &Options, objects: &ObjectStore) -> Result<()> {
     let Some(url) = options.cluster.metadata.clone() else { return Ok(()) };
-    let open = move || moving::check_not_moved(&PostgresStore::open_when_available(&url)?);
+    // Before the database: a leader records an identity only after it has created the tables.
+    let (recorded, abandon) = (recorded(options, objects).await, options.abandon);
+    let open = move || {
+        let store = PostgresStore::open_when_available(&url)?;
+        moving::check_not_moved(&store)?;
+        recorded.verify(&store, abandon).map(drop)
+    };
     Ok(extend_start(tokio::task::spawn_blocking(open)).await??)
+}
+
+/// What the witnesses of a standby have recorded. A failure only postpones the check until this
+/// server leads.
+async fn recorded(options: &Options, objects: &ObjectStore) -> Recorded {
+    let Some(cluster) = &options.cluster.oracle else { return Recorded::default() };
+    let oracle = Oracle::Shared(Arc::new(roles::zookeeper(cluster).await));
+    Box::pin(Witnesses::new(objects.clone(), oracle).read()).await.unwrap_or_default()
 }
 
 /// Opens the database, and restarts or ends the process if the database ever diverges from it.

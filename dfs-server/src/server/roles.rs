@@ -60,6 +60,7 @@ fn keeper(
     let store = StoreInfo { address: address.clone(), group, ..StoreInfo::default() };
     let reporter = Reporter::new(leaders, store, peers);
     let keeper = Keeper::new(address, objects, copies, reporter, Threads::Many);
+    keeper.allow_abandon(options.abandon);
     if options.cluster.role == Role::Store || options.cluster.plan.is_shared {
         keeper.take_stock()?;
     }
@@ -128,7 +129,7 @@ async fn keep_certified(joined: Arc<Joined>, keeper: Arc<Keeper>) {
 }
 
 /// Opens a session as soon as ZooKeeper is available.
-async fn zookeeper(cluster: &str) -> ZooKeeper {
+pub async fn zookeeper(cluster: &str) -> ZooKeeper {
     let mut last = None;
     loop {
         match Box::pin(ZooKeeper::connect(cluster)).await {
