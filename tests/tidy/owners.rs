@@ -109,6 +109,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/paths/locks.rs",
             "dfs-server/src/security/mod.rs",
             "dfs-server/src/server/connections.rs",
+            "dfs-server/src/stores/reporter.rs",
             "dfs-server/src/stores/gossip.rs",
             "dfs-client/src/cache/folder.rs",
             "dfs-client/src/transport/mod.rs",
@@ -134,6 +135,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         "siphasher",
         &[
             "dfs-server/src/metastore/rows.rs",
+            "dfs-server/src/nameserver/history.rs",
             "dfs-server/src/stores/names.rs",
             "dfs-fuse/src/place.rs",
             "dfs-cli/src/backup/history.rs",
