@@ -6,6 +6,7 @@ mod over;
 mod pages;
 mod passthrough;
 mod racing;
+mod space;
 
 use dfs_tests::{sizes, sys, tree, world};
 use nix::unistd;

@@ -3,7 +3,7 @@
 use super::Content;
 use crate::client::Restated;
 use crate::content::file::File;
-use dfs_core::extent::Source;
+use dfs_core::extent::compaction;
 use dfs_core::inode_state::Held;
 use dfs_core::range::Range;
 use dfs_proto::{convert, v1};
@@ -34,11 +34,8 @@ impl Content {
             let ver = view.working.version();
             let version = v1::Version { ino: view.working.ino().0, ver };
             let sources = view.manifest().sources(Range::new(0, view.working.size()));
-            let objects = sources.iter().filter_map(|extent| match extent.source {
-                Source::Object(name, _) => Some(convert::object_to(name)),
-                _ => None,
-            });
-            let objects = objects.collect();
+            let objects =
+                compaction::objects(&sources).into_iter().map(convert::object_to).collect();
             all.pins.push(v1::ReclaimPin { version: Some(version), objects });
         }
         all

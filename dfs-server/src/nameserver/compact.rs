@@ -163,11 +163,20 @@ impl NameServer {
 
     /// Describes the objects of a stripe.
     fn usage(&self, stripe: &[Extent]) -> Result<BTreeMap<ObjectName, ObjectUsage>> {
-        let describe = |name| {
+        let mut own: BTreeMap<ObjectName, i64> = BTreeMap::new();
+        for extent in stripe {
+            if let Source::Object(name, _) = extent.source {
+                *own.entry(name).or_default() += 1;
+            }
+        }
+        let counts = self.store.counts(&Vec::from_iter(own.keys().copied()))?;
+        let mut usage = BTreeMap::new();
+        for ((name, own), count) in own.into_iter().zip(counts) {
             let len = self.objects.stored_len(name)?.unwrap_or(0);
-            Ok((name, ObjectUsage { len, shared: false }))
-        };
-        compaction::objects(stripe).into_iter().map(describe).collect()
+            let shared = count.is_some_and(|count| count.refs > own);
+            usage.insert(name, ObjectUsage { len, shared });
+        }
+        Ok(usage)
     }
 
     async fn compact(self: &Arc<Self>, key: StripeKey, compaction: Compaction) -> Result<()> {
