@@ -26,6 +26,7 @@ Serve one directory to many machines
 Usage: dfs-server --data DIR [OPTIONS]
        dfs-server --restore BACKUP --data NEW_DIR
        dfs-server --verify BACKUP                       Check every byte of a backup
+       dfs-server salvage --data DIR                    Give up corrupt metadata, keep the rest
        dfs-server metadata --data DIR --to URL          Move all names to PostgreSQL
        dfs-server metadata --data NEW_DIR --from URL    and back
        dfs-server metadata --reactivate DIR|URL         Serve the source of a move again
@@ -172,6 +173,8 @@ pub enum Command {
     },
     /// Change or show whom the server lets in.
     Security(command::Command),
+    /// Give up the corrupt metadata in a data directory.
+    Salvage(PathBuf),
     /// Print a text and end well.
     Print(String),
 }

@@ -14,6 +14,7 @@ fn main() -> ExitCode {
         Ok(Command::Serve(options)) => options,
         Ok(Command::Restore { from, to }) => return checked(restore::run(&from, &to)),
         Ok(Command::Verify(backup)) => return checked(restore::run_verify(&backup)),
+        Ok(Command::Salvage(data)) => return print(dfs_server::care::salvage::run(&data)),
         Ok(Command::Security(command)) => return print(command.run()),
         Ok(Command::Rebuild(request)) => return print(rebuild::run(&request)),
         Ok(Command::Move { data, url, back: false }) => return print(to_database(&data, &url)),

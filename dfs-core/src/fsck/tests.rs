@@ -156,3 +156,13 @@ fn damaged_bytes_of_an_object_are_those_of_the_files_that_use_them() {
     assert_eq!(hurt(0, 110), Some(Range::new(1000, 1010)));
     assert_eq!(hurt(120, 500), Some(Range::new(1020, 1050)));
 }
+
+#[test]
+fn fsck_finds_a_file_that_has_lost_a_stripe() {
+    assert_eq!(damages(|rows| rows.inodes[2].blocks = 1), []);
+    let lost = damages(|rows| {
+        rows.inodes[2].blocks = 1;
+        rows.stripes.clear();
+    });
+    assert!(matches!(lost[..], [Damage::Extents { ino: FILE, .. }]), "{lost:?}");
+}

@@ -8,4 +8,5 @@ pub mod health;
 pub mod moving;
 pub mod repair;
 pub mod restore;
+pub mod salvage;
 pub mod storage;

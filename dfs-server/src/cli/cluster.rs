@@ -120,9 +120,10 @@ impl Cluster {
     }
 }
 
-/// `metadata` and `rebuild`; none: it is something else.
+/// `metadata`, `rebuild` and `salvage`; none: it is something else.
 pub fn command(args: &[OsString]) -> Option<Result<Command, String>> {
-    let what = args.first()?.to_str().filter(|what| ["metadata", "rebuild"].contains(what))?;
+    let what =
+        args.first()?.to_str().filter(|what| ["metadata", "rebuild", "salvage"].contains(what))?;
     let mut values = BTreeMap::new();
     let is_partial = |arg: &&OsString| what == "rebuild" && *arg == "--allow-partial";
     let (partial, pairs): (Vec<_>, Vec<_>) = args[1..].iter().partition(is_partial);
@@ -141,6 +142,7 @@ pub fn command(args: &[OsString]) -> Option<Result<Command, String>> {
             (None, Some(url)) => Some(Command::Move { data, url, back: true }),
             _ => None,
         },
+        ("salvage", Some(data)) => Some(Command::Salvage(data)),
         ("rebuild", Some(to)) => match take("--from-stores").map(|list| stores(&list)) {
             Some(Ok(stores)) => {
                 let security = take("--security").map(PathBuf::from);

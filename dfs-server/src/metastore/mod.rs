@@ -12,6 +12,7 @@ mod memory;
 pub(crate) mod postgres;
 mod recent;
 mod rows;
+mod salvage;
 mod sqlite;
 #[cfg(test)]
 pub(crate) mod suite;
@@ -24,12 +25,17 @@ pub use recent::Recent;
 pub use rows::{
     COOKIES_PER_HASH, Dentry, Inode, LostRow, Reference, Row, SessionRow, Stripe, cookie_base,
 };
+pub use salvage::salvage;
 pub use sqlite::SqliteStore;
 
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use std::path::Path;
+
+/// What an administrator can do about corrupt metadata in a data directory.
+const WAY_OUT: &str =
+    "restore a backup, or run `dfs-server salvage --data DIR` to give up what cannot be read";
 
 /// The store of a server: a log, the database at `path` behind it, and what was used lately in
 /// memory. The caller holds the lock of the folder. Errors: those of [`SqliteStore::open`]; `Io` for a

@@ -9,7 +9,7 @@ use dfs_core::{Code, Ino, Seq};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::care_client::CareClient;
 use dfs_proto::v1::*;
-use dfs_server::metastore::{Batch, Durability, Inode};
+use dfs_server::metastore::{Batch, Durability, Inode, MetaStore, Read, SqliteStore};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -90,9 +90,15 @@ fn hurt(data: &Path, inos: &BTreeMap<&str, u64>) {
     fs::remove_file(open("missing").1).unwrap();
     open("short").0.set_len(150_000).unwrap();
     open("flipped").0.write_all_at(&[8], CHECKSUM_BLOCK + 5).unwrap();
+    // Through the store, so that the row has a valid checksum.
+    let store = SqliteStore::open(&data.join("meta.db")).unwrap();
+    let mut row = store.inode(Ino(inos["links"])).unwrap().unwrap();
+    row.attr.nlink = 5;
+    let batch = Batch { inodes: [(row.attr.ino, Some(row))].into(), ..Batch::default() };
+    store.commit(store.epoch().unwrap(), Seq(0), &batch, Durability::Strict).unwrap();
+    drop(store);
     let meta = rusqlite::Connection::open(data.join("meta.db")).unwrap();
     for (sql, name) in [
-        ("UPDATE inode SET nlink = 5 WHERE ino = ?1", "links"),
         ("DELETE FROM inode WHERE ino = ?1", "nowhere"),
         ("DELETE FROM stripe WHERE ino = ?1", "nowhere"),
         ("DELETE FROM dentry WHERE ino = ?1", "unnamed"),

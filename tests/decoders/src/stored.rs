@@ -9,7 +9,8 @@ use dfs_core::{Fence, FsError, Ino, OpId, Result as Checked, Seq, SessionId};
 use dfs_proto::convert;
 use dfs_server::filestore::{self, ObjectStore};
 use dfs_server::metastore::{
-    Batch, Dentry, Durability, Inode, Logged, LostRow, MemoryStore, MetaStore, Row, SessionRow,
+    Batch, Dentry, Durability, Inode, Logged, LostRow, MemoryStore, MetaStore, Read, Row,
+    SessionRow,
 };
 use dfs_server::nameserver::op::Outcome;
 use std::path::Path;
@@ -36,9 +37,26 @@ pub const ANSWER: Decoder = Decoder {
 
 /// The present file of the log of a new store, after one commit.
 const LOG_FILE: &str = "meta.log-a";
+const OTHER_FILE: &str = "meta.log-b";
 
 fn open_log(folder: &Path) -> Checked<Logged<MemoryStore>> {
     Logged::open(MemoryStore::new(), &folder.join("meta"), 0)
+}
+
+/// Opens a store that was killed in its first generation, with `log` as the file of that generation.
+fn replay(log: &[u8]) -> Checked<Batch> {
+    let folder = folder();
+    let (first, killed) = (open_log(folder.path())?, MemoryStore::new());
+    first.raise_epoch()?;
+    let mut position = Batch::default();
+    for name in ["log.next", "log.open"] {
+        position.numbers.extend(first.number(name)?.map(|number| (name.into(), number)));
+    }
+    killed.commit(killed.epoch()?, Seq(0), &position, Durability::Strict)?;
+    let copy = crate::folder();
+    let previous = std::fs::copy(folder.path().join(OTHER_FILE), copy.path().join(OTHER_FILE));
+    previous.and_then(|_| std::fs::write(copy.path().join(LOG_FILE), log)).expect("there is room");
+    rows(&Logged::open(killed, &copy.path().join("meta"), 0)?)
 }
 
 /// The log of a store that got these commits.
@@ -115,12 +133,7 @@ pub const LOG: Decoder = Decoder {
         let logs = [vec![batch(300), batch(310)], vec![Batch::default(), batch(5)]];
         logs.map(|batches| log_of(&batches).expect("a new store takes them")).to_vec()
     },
-    read: |input| {
-        let folder = folder();
-        std::fs::write(folder.path().join(LOG_FILE), input).expect("there is room");
-        let rows = open_log(folder.path()).and_then(|store| rows(&store));
-        rows.and_then(|rows| log_of(&[rows])).map_err(said)
-    },
+    read: |input| replay(input).and_then(|rows| log_of(&[rows])).map_err(said),
     seal: |log| {
         let Some((header, mut rest)) = log.split_at_mut_checked(20) else { return };
         let (generation, sum) = (header[8..16].to_vec(), crc32c::crc32c(&header[..16]));

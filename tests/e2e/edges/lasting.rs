@@ -3,6 +3,7 @@
 
 use super::many::list;
 use super::one_mount;
+use dfs_server::metastore::{Batch, Durability, MetaStore, SqliteStore};
 use dfs_tests::mount::Mount;
 use dfs_tests::server::Server;
 use dfs_tests::unwrapped::{FileHandle, name_to_handle, open_by_handle};
@@ -59,11 +60,11 @@ const LARGE: u64 = (1 << 52) + 77;
 
 /// Lets a server give out numbers from `first` on, as after so many files.
 fn count_from(server: &Server, first: u64) {
-    dfs_fixtures::require_program("sqlite3");
     server.stop();
-    let sql = format!("update number set value = {first} where name = 'ino_limit' returning value");
-    let set = shell::script(LIMIT, server.data(), &format!("sqlite3 meta.db \"{sql}\""));
-    assert_eq!(set.trim(), first.to_string());
+    let store = SqliteStore::open(&server.data().join("meta.db")).unwrap();
+    let batch = Batch { numbers: [("ino_limit".into(), first)].into(), ..Batch::default() };
+    store.commit(store.epoch().unwrap(), dfs_core::Seq(0), &batch, Durability::Strict).unwrap();
+    drop(store);
     server.start();
 }
 

@@ -8,11 +8,16 @@
 //!   survives the death of the process.
 //! * The store gets rows only after their records are synced: it never has what the log may lose.
 //! * A file of the log is begun anew only after the store has synced what the file held.
+//! * The store records whether the log is in use and which generations it holds (`recovery.rs`).
 //! * Rows are put or deleted whole, or say what is in a part of them, so bringing records into the store
 //!   twice, in their order, does no harm.
 //!
 //! Lock order: `applying`, `log`, `state`.
 
+#[cfg(test)]
+mod corruption_tests;
+mod format;
+mod recovery;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -22,7 +27,10 @@ use super::{Dentry, Inode, Reference, Row, Stripe};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
+use recovery::Position;
+pub(super) use recovery::{IS_OPEN, POSITION, loss, salvage};
 use segment::Log;
+pub(super) use segment::paths;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{
@@ -102,31 +110,8 @@ impl<S: MetaStore + 'static> Logged<S> {
     /// Opens the log beside `base` in front of the store, and brings what it holds into the store. A new
     /// log has `room` bytes, twice, which it can fill without growing.
     pub fn open(store: S, base: &Path, room: u64) -> Result<Logged<S>> {
-        let (mut log, found) = Log::open(base, room)?;
+        let log = Log::open(base, room, recovery::recover(&store, base)?)?;
         let epoch = store.epoch()?;
-        let (mut last, mut rows) = (Seq(0), Batch::default());
-        for record in &found {
-            let codec::Record { seq, mut batch, patches } = codec::decode(record)?;
-            if !rows.takes(&batch) {
-                store.commit(epoch, last, &std::mem::take(&mut rows), Durability::Relaxed)?;
-            }
-            for ((ino, index), patch) in patches {
-                let of_last = Overlay { store: &store, batch: &rows }.stripes(ino, index, index)?;
-                let old = of_last.into_iter().next().map(|(_, stripe)| stripe).unwrap_or_default();
-                let new = patch.apply(&old);
-                batch.stripes.insert((ino, index), (!new.is_empty()).then_some(new));
-            }
-            rows.append(batch);
-            last = seq;
-        }
-        if !rows.is_empty() {
-            store.commit(epoch, last, &rows, Durability::Relaxed)?;
-        }
-        store.flush()?;
-        log.restart()?;
-        if !found.is_empty() {
-            tracing::info!(commits = found.len(), "metadata of the log is in the store");
-        }
         let state = State { epoch, under_way: None, fresh: Batch::default(), last: Seq(0) };
         let shared = Arc::new(Shared {
             store,
@@ -190,6 +175,20 @@ impl<S: MetaStore> Shared<S> {
         log.sync().inspect_err(|_| self.broken.store(true, Ordering::Release))
     }
 
+    /// Takes the log into use. Until then its files are unchanged, so a start that is refused for
+    /// another reason destroys nothing.
+    fn open_log(&self, log: &mut Log) -> Result<()> {
+        if log.is_open {
+            return Ok(());
+        }
+        let after = recovery::resume_after(&self.store, log.generation())?;
+        log.restart(after).map_err(|error| self.broken_by(error))?;
+        let saved = position(log).save(&self.store, self.seen().epoch);
+        saved.map_err(|error| self.broken_by(error))?;
+        log.is_open = true;
+        Ok(())
+    }
+
     /// Reads the store with what is laid over it.
     fn read<T>(&self, read: impl FnOnce(&dyn Read) -> Result<T>) -> Result<T> {
         let state = self.seen();
@@ -218,6 +217,7 @@ impl<S: MetaStore> Shared<S> {
             let text = format!("commit {seq} of leader epoch {epoch}, now it is {now}");
             return Err(FsError::new(Code::StaleLeader, text));
         }
+        self.open_log(&mut log)?;
         let strict = durability == Durability::Strict;
         log.append(&record, strict).map_err(|error| self.broken_by(error))?;
         if strict {
@@ -262,7 +262,8 @@ impl<S: MetaStore> Shared<S> {
             self.sync(&mut log)?;
             log.turn().map_err(|error| self.broken_by(error))?;
             let mut state = self.state();
-            let rows = std::mem::take(&mut state.fresh);
+            let mut rows = std::mem::take(&mut state.fresh);
+            position(&log).add_to(&mut rows);
             state.under_way = Some(Arc::new((state.last, rows)));
         }
         self.finish()
@@ -272,11 +273,16 @@ impl<S: MetaStore> Shared<S> {
     fn empty(&self) -> Result<()> {
         self.apply()?;
         let mut log = self.log();
-        match self.state().fresh.is_empty() {
-            true => log.restart().map_err(|error| self.broken_by(error)),
-            // Somebody still commits.
-            false => self.sync(&mut log),
+        let state = self.seen();
+        if !log.is_open || !state.fresh.is_empty() || state.under_way.is_some() {
+            // Nothing was ever logged, or commits are still arriving.
+            return self.sync(&mut log);
         }
+        let last = log.generation();
+        let closed = Position::closed(last + 1).save(&self.store, state.epoch);
+        closed.map_err(|error| self.broken_by(error))?;
+        log.is_open = false;
+        log.restart(last).map_err(|error| self.broken_by(error))
     }
 
     /// Brings the rows that are under way into the store, by the holder of `applying`.
@@ -341,6 +347,11 @@ impl<S: MetaStore> Shared<S> {
     }
 }
 
+/// The position of a store that holds everything before the present file of the log.
+fn position(log: &Log) -> Position {
+    Position { next: log.generation(), is_open: true, file_len: log.file_len() }
+}
+
 impl<S: MetaStore + 'static> Read for Logged<S> {
     fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
         self.shared.read(|view| view.inode(ino))
@@ -378,6 +389,7 @@ impl<S: MetaStore + 'static> MetaStore for Logged<S> {
 
     fn raise_epoch(&self) -> Result<u16> {
         self.shared.apply()?;
+        self.shared.open_log(&mut self.shared.log())?;
         let mut state = self.shared.state();
         state.epoch = self.shared.store.raise_epoch()?;
         Ok(state.epoch)

@@ -1,29 +1,18 @@
-//! The log: two files, written by turns. A file holds the commits of one generation; it is begun anew
-//! when all that it held is durable in the store.
-//!
-//! ```text
-//! file    header record*
-//! header  "dfs log\1" generation:u64 crc32c(the 16 bytes before):u32
-//! record  length:u32 crc32c(generation, payload):u32 payload
-//! ```
-//!
-//! Numbers are little-endian; no payload is empty. Files are not cut when they are begun anew: what an
-//! earlier generation left behind the last record does not fit the checksum, which covers the
-//! generation.
+//! Writes the log: two files, used by turns. A file holds the commits of one generation
+//! (`format.rs`); it is reused when all that it held is durable in the store.
 //!
 //! Whole blocks are written, zeros behind the last record. A record that is to be durable at once goes
 //! past the page cache, which is one step instead of two (`docs/design/durability.md`).
 
+use super::format::{self, DURABLE, HEAD, HEADER};
 use crate::disk::{self, Aligned, BLOCK};
+use crate::metastore::salvage::{directory_of, with_suffix};
 use dfs_core::{Code, FsError, Result};
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-const MAGIC: [u8; 8] = *b"dfs log\x01";
-const HEADER: usize = 20;
-const RECORD: usize = 8;
 /// Memory for a record that is kept for the next one.
 const TAIL_MAX: usize = 1 << 20;
 
@@ -43,20 +32,22 @@ pub(super) struct Log {
     tail: Aligned,
     /// Something was written that may not have reached the disk.
     unsynced: bool,
+    /// The length that the next record reports as durable.
+    durable: u64,
+    /// The store knows that the log is in use.
+    pub(super) is_open: bool,
 }
 
-/// What the log held when it was opened, oldest first: payloads.
-pub(super) type Found = Vec<Vec<u8>>;
+/// The files of the log of the database at `base`.
+pub(in crate::metastore) fn paths(base: &Path) -> [PathBuf; 2] {
+    [".log-a", ".log-b"].map(|suffix| with_suffix(base, suffix))
+}
 
 impl Log {
-    /// Opens the log beside `base`, makes it if it is missing. Nothing is written before
-    /// [`restart`](Log::restart), which must come first. Each file has so much `room` from the start.
-    pub(super) fn open(base: &Path, room: u64) -> Result<(Log, Found)> {
-        let paths = [".log-a", ".log-b"].map(|suffix| {
-            let mut path = base.as_os_str().to_owned();
-            path.push(suffix);
-            PathBuf::from(path)
-        });
+    /// Opens or creates the files, with at least `room` bytes each; `generation` is the newest in
+    /// them. Their content stays until [`restart`](Log::restart), which must precede any append.
+    pub(super) fn open(base: &Path, room: u64, generation: u64) -> Result<Log> {
+        let paths = paths(base);
         let open = |path: &PathBuf| {
             let mut options = OpenOptions::new();
             options.read(true).write(true).create(true).truncate(false);
@@ -70,71 +61,74 @@ impl Log {
             make_room(&files[n], room).map_err(failed)
         };
         let rooms = [make(0)?, make(1)?];
-        let folder = base.parent().filter(|p| *p != Path::new("")).unwrap_or(Path::new("."));
-        disk::sync_folder(folder)?;
-        let read = |file: &File| {
-            read(file).map_err(|e| disk::failed("read the log of the metadata store", &e))
-        };
-        let (a, b) = (read(&files[0])?, read(&files[1])?);
-        let present = usize::from(b.0 > a.0);
-        let (old, new) = if present == 1 { (a, b) } else { (b, a) };
-        let generation = new.0;
-        let records = [old.1, new.1].concat();
-        let direct = [0, 1].map(|n: usize| disk::open_durable(&paths[n]).ok());
-        let tail = Aligned::new(BLOCK);
-        let (end, unsynced) = (0, false);
-        let log = Log { paths, files, direct, rooms, present, end, generation, tail, unsynced };
-        Ok((log, records))
+        disk::sync_folder(directory_of(base))?;
+        Ok(Log {
+            direct: [0, 1].map(|n: usize| disk::open_durable(&paths[n]).ok()),
+            paths,
+            files,
+            rooms,
+            present: 0,
+            end: 0,
+            generation,
+            tail: Aligned::new(BLOCK),
+            unsynced: false,
+            durable: 0,
+            is_open: false,
+        })
     }
 
-    /// Forgets what was found: both files are begun anew, the older one first: what an interrupted
-    /// restart leaves may be brought into the store once more.
-    pub(super) fn restart(&mut self) -> Result<()> {
+    /// Empties both files, which get the two generations that follow `after`.
+    pub(super) fn restart(&mut self, after: u64) -> Result<()> {
+        self.generation = after;
         for _ in 0..2 {
             self.turn()?;
-            self.sync()?;
         }
         Ok(())
     }
 
-    /// Goes on in the other file, whose commits are durable in the store. The present one is synced.
+    /// Goes on in the other file, whose commits are durable in the store. Both are synced.
     pub(super) fn turn(&mut self) -> Result<()> {
         self.sync()?;
         let last =
             || FsError::new(Code::Io, "metadata store: the log is damaged: it has the last number");
         let generation = self.generation.checked_add(1).ok_or_else(last)?;
         let mut begin = Aligned::new(BLOCK);
-        begin[..8].copy_from_slice(&MAGIC);
-        begin[8..16].copy_from_slice(&generation.to_le_bytes());
-        let sum = crc32c::crc32c(&begin[..16]);
-        begin[16..HEADER].copy_from_slice(&sum.to_le_bytes());
+        begin[..HEADER].copy_from_slice(&format::header(generation));
         let other = 1 - self.present;
         let begun = self.files[other].write_all_at(&begin, 0);
         begun.map_err(|e| self.failed("begin", other, &e))?;
+        self.durable = self.end;
         (self.present, self.end, self.tail) = (other, HEADER as u64, begin);
         (self.generation, self.unsynced) = (generation, true);
-        Ok(())
+        // Recovery expects this header as soon as the store has the previous generation.
+        self.sync()
     }
 
     /// Appends a record. After a failure it is not there. `durable`: it will be [synced](Log::sync) at
     /// once, which then may have nothing left to do.
     pub(super) fn append(&mut self, payload: &[u8], durable: bool) -> Result<()> {
         let too_long = |_| FsError::new(Code::Invalid, "a commit of more than 4 GiB");
-        let len = u32::try_from(payload.len()).map_err(too_long)?;
-        let sum = checksum(self.generation, payload);
+        let len = u32::try_from(DURABLE + payload.len()).map_err(too_long)?;
+        if !self.unsynced && self.end > HEADER as u64 {
+            self.durable = self.end;
+        }
         let old = (self.end % BLOCK as u64) as usize;
-        let new = old + RECORD + payload.len();
-        let whole = new.next_multiple_of(BLOCK);
+        let new = old + HEAD + DURABLE + payload.len();
+        // A head of zeros always follows, so that no old bytes are taken for a corrupt record.
+        let whole = (new + HEAD).next_multiple_of(BLOCK);
         if whole > self.tail.len() {
             self.tail = Aligned::beginning_with(&self.tail[..old], whole);
         }
-        let record = &mut self.tail[old..whole];
-        record[..4].copy_from_slice(&len.to_le_bytes());
-        record[4..RECORD].copy_from_slice(&sum.to_le_bytes());
-        record[RECORD..new - old].copy_from_slice(payload);
-        record[new - old..].fill(0);
-        // A part of it that is whole by its checksum cannot be: its length says so.
+        let (head, body) = self.tail[old..new].split_at_mut(HEAD);
+        body[..DURABLE].copy_from_slice(&self.durable.to_le_bytes());
+        body[DURABLE..].copy_from_slice(payload);
+        head[..4].copy_from_slice(&len.to_le_bytes());
+        head[4..].copy_from_slice(&format::checksum(self.generation, body).to_le_bytes());
+        self.tail[new..whole].fill(0);
         self.write(whole, durable)?;
+        if self.end == HEADER as u64 {
+            self.durable = self.end;
+        }
         let last = new - new % BLOCK;
         self.tail.copy_within(last..new, 0);
         if self.tail.len() > TAIL_MAX {
@@ -180,6 +174,16 @@ impl Log {
         Ok(())
     }
 
+    /// The generation of the present file.
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// The length that both files have at least.
+    pub(super) fn file_len(&self) -> u64 {
+        self.rooms[0].min(self.rooms[1])
+    }
+
     /// Bytes in the present file.
     pub(super) fn len(&self) -> u64 {
         self.end
@@ -215,59 +219,31 @@ fn make_room(file: &File, room: u64) -> io::Result<u64> {
     Ok(at)
 }
 
-fn checksum(generation: u64, payload: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&generation.to_le_bytes()), payload)
-}
-
-/// The generation of a file (0: it has none) and its records, as far as they are whole.
-fn read(file: &File) -> io::Result<(u64, Found)> {
-    let mut header = [0; HEADER];
-    match file.read_exact_at(&mut header, 0) {
-        Err(e) if e.kind() == ErrorKind::UnexpectedEof => return Ok((0, Found::new())),
-        other => other?,
-    }
-    let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte));
-    if header[..8] != MAGIC || number(&header[16..]) != u64::from(crc32c::crc32c(&header[..16])) {
-        return Ok((0, Found::new()));
-    }
-    let generation = number(&header[8..16]);
-    let (mut records, mut at, end) = (Found::new(), HEADER as u64, file.metadata()?.len());
-    loop {
-        let mut head = [0; RECORD];
-        if at + RECORD as u64 > end {
-            break;
-        }
-        file.read_exact_at(&mut head, at)?;
-        let (len, sum) = (number(&head[..4]), number(&head[4..]));
-        at += RECORD as u64;
-        if len == 0 || at + len > end {
-            break;
-        }
-        let mut payload = vec![0; len as usize];
-        file.read_exact_at(&mut payload, at)?;
-        if u64::from(checksum(generation, &payload)) != sum {
-            break;
-        }
-        records.push(payload);
-        at += len;
-    }
-    Ok((generation, records))
-}
-
 #[cfg(test)]
 mod tests {
+    use super::format::Segment;
     use super::*;
 
+    type Found = Vec<Vec<u8>>;
+
+    fn started(dir: &Path, room: u64) -> Log {
+        let mut log = Log::open(&dir.join("m"), room, 0).unwrap();
+        log.restart(0).unwrap();
+        log
+    }
+
+    /// The payloads in both files, oldest first.
     fn reopened(dir: &Path) -> Found {
-        Log::open(&dir.join("m"), 100).unwrap().1
+        let files = paths(&dir.join("m")).map(|path| std::fs::read(path).unwrap());
+        let mut segments: Vec<_> = files.iter().filter_map(|file| Segment::parse(file)).collect();
+        segments.sort_by_key(|segment| segment.generation);
+        segments.iter().flat_map(|s| s.records().payloads).map(<[u8]>::to_vec).collect()
     }
 
     #[test]
     fn log_files_are_written_by_turns_and_read_in_order() {
         let temp = tempfile::tempdir().unwrap();
-        let (mut log, found) = Log::open(&temp.path().join("m"), 100).unwrap();
-        assert!(found.is_empty());
-        log.restart().unwrap();
+        let mut log = started(temp.path(), 100);
         log.append(b"one", false).unwrap();
         log.append(b"two", false).unwrap();
         log.turn().unwrap();
@@ -278,25 +254,23 @@ mod tests {
         assert_eq!(reopened(temp.path()), [b"three"], "the first file is begun anew");
         log.append(b"4", false).unwrap();
         assert_eq!(reopened(temp.path()), [&b"three"[..], b"4"], "behind it lies `one`");
-        log.restart().unwrap();
+        log.restart(log.generation).unwrap();
         assert!(reopened(temp.path()).is_empty());
     }
 
     #[test]
     fn log_past_the_page_cache_is_the_same() {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let open = |dir: &Path| Log::open(&dir.join("m"), 1 << 18).unwrap().0;
+        let open = |dir: &Path| started(dir, 1 << 18);
         let (mut log, mut through) = (open(one.path()), open(two.path()));
         through.direct = [None, None];
         let can = |log: &Log| log.direct.iter().flatten().count();
         let could = can(&log);
         let mut expected = Found::new();
-        for log in [&mut log, &mut through] {
-            log.restart().unwrap();
-        }
         // From records of some bytes to some that are longer than what is kept for them, and than the room.
         for n in 0..200u32 {
-            let len = [30, 700, 4096 - RECORD, 13_000, TAIL_MAX + 5][(n % 41).min(4) as usize]
+            let len = [30, 700, 4096 - HEAD - DURABLE, 13_000, TAIL_MAX + 5]
+                [(n % 41).min(4) as usize]
                 + n as usize;
             let payload: Vec<u8> = (0..len).map(|at| (at as u32 * 31 + n) as u8).collect();
             for log in [&mut log, &mut through] {
@@ -316,8 +290,7 @@ mod tests {
     #[test]
     fn log_that_cannot_go_past_the_page_cache_goes_through_it() {
         let temp = tempfile::tempdir().unwrap();
-        let (mut log, _) = Log::open(&temp.path().join("m"), 1 << 18).unwrap();
-        log.restart().unwrap();
+        let mut log = started(temp.path(), 1 << 18);
         // Refuses every write.
         log.direct = [0, 1].map(|n: usize| Some(File::open(&log.paths[n]).unwrap()));
         log.append(b"one", true).unwrap();
@@ -330,37 +303,60 @@ mod tests {
     #[test]
     fn regression_log_with_the_last_number_is_refused() {
         let temp = tempfile::tempdir().unwrap();
-        let (mut log, _) = Log::open(&temp.path().join("m"), 100).unwrap();
-        log.generation = u64::MAX - 1;
-        log.turn().unwrap();
-        let (mut log, _) = Log::open(&temp.path().join("m"), 100).unwrap();
-        assert_eq!(log.restart().unwrap_err().code, Code::Io);
+        assert_eq!(started(temp.path(), 100).restart(u64::MAX - 1).unwrap_err().code, Code::Io);
+    }
+
+    /// A file with five records, and the offsets at which they end, after that of the header.
+    fn five_records(are_synced: bool) -> (Vec<u8>, Vec<usize>) {
+        let temp = tempfile::tempdir().unwrap();
+        let mut log = started(temp.path(), 100);
+        let mut ends = vec![log.len() as usize];
+        for n in 0..5u8 {
+            log.append(&vec![0x77 + n * 0x10; 1 + usize::from(n) * 3], false).unwrap();
+            if are_synced {
+                log.sync().unwrap();
+            }
+            ends.push(log.len() as usize);
+        }
+        (std::fs::read(&log.paths[log.present]).unwrap(), ends)
+    }
+
+    /// The number of valid records, and whether what follows them is corrupt.
+    fn verdict(bytes: &[u8]) -> (usize, bool) {
+        let segment = Segment::parse(bytes).unwrap();
+        let records = segment.records();
+        (records.payloads.len(), segment.is_corrupt_at(records.end))
     }
 
     #[test]
     fn log_torn_at_every_byte_keeps_what_came_before() {
-        let temp = tempfile::tempdir().unwrap();
-        let (mut log, _) = Log::open(&temp.path().join("m"), 100).unwrap();
-        log.restart().unwrap();
-        let mut ends = vec![log.len()];
-        for n in 0..5u8 {
-            log.append(&vec![n + 1; 1 + usize::from(n) * 3], n % 2 == 0).unwrap();
-            ends.push(log.len());
+        let (bytes, ends) = five_records(true);
+        for cut in HEADER..=ends[5] + HEAD {
+            let whole = ends.iter().filter(|end| **end <= cut).count() - 1;
+            assert_eq!(verdict(&bytes[..cut]), (whole, false), "cut at {cut}");
+            let mut zeroed = bytes.clone();
+            zeroed[cut..].fill(0);
+            assert_eq!(verdict(&zeroed), (whole, false), "zeros from {cut}");
         }
-        let path = log.paths[log.present].clone();
-        let bytes = std::fs::read(&path).unwrap();
-        assert!(bytes.len() as u64 >= log.len());
-        for cut in 0..=bytes.len() {
-            std::fs::write(&path, &bytes[..cut]).unwrap();
-            let whole = ends.iter().filter(|end| **end <= cut as u64).count().saturating_sub(1);
-            assert_eq!(reopened(temp.path()).len(), whole, "cut at {cut}");
-            if cut < bytes.len() {
-                let mut wrong = bytes.clone();
-                wrong[cut] ^= 1;
-                std::fs::write(&path, &wrong).unwrap();
-                let past = cut as u64 >= log.len();
-                assert!(past || reopened(temp.path()).len() <= whole, "wrong at {cut}");
-            }
+    }
+
+    #[test]
+    fn regression_flipped_bit_in_any_record_is_not_the_end_of_the_log() {
+        let (mut bytes, ends) = five_records(false);
+        for bit in HEADER * 8..ends[5] * 8 {
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            let whole = ends.iter().filter(|end| **end <= bit / 8).count() - 1;
+            assert_eq!(verdict(&bytes), (whole, true), "bit {bit}");
+            bytes[bit / 8] ^= 1 << (bit % 8);
+        }
+    }
+
+    #[test]
+    fn gap_in_the_log_is_corruption_only_if_it_was_synced() {
+        for are_synced in [false, true] {
+            let (mut bytes, ends) = five_records(are_synced);
+            bytes[ends[1]..ends[3]].fill(0);
+            assert_eq!(verdict(&bytes), (1, are_synced));
         }
     }
 }

@@ -10,13 +10,13 @@ use std::fs;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-fn open(dir: &Path) -> Logged<SqliteStore> {
+pub(super) fn open(dir: &Path) -> Logged<SqliteStore> {
     let path = dir.join("meta.db");
     Logged::open(SqliteStore::open(&path).unwrap(), &path, 0).unwrap()
 }
 
 /// The files a killed process would leave: without the index of SQLite's log, as after a reboot.
-fn copy_of(dir: &Path) -> TempDir {
+pub(super) fn copy_of(dir: &Path) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     for name in ["meta.db", "meta.db-wal", "meta.db.log-a", "meta.db.log-b"] {
         fs::copy(dir.join(name), copy.path().join(name)).unwrap();
@@ -24,7 +24,7 @@ fn copy_of(dir: &Path) -> TempDir {
     copy
 }
 
-fn one_inode(ino: u64) -> Batch {
+pub(super) fn one_inode(ino: u64) -> Batch {
     let mut batch = Batch::default();
     batch.inodes.insert(Ino(ino), Some(suite::inode(Ino(ino), ino)));
     batch
@@ -142,13 +142,14 @@ fn logged_store_with_a_torn_log_holds_a_prefix() {
     // The one that is written now is the shorter one, or the longer: by what it holds.
     let present: PathBuf = {
         let (_copy, names) = copies();
-        let generation = |path: &PathBuf| fs::read(path).unwrap()[8];
+        let generation =
+            |path: &PathBuf| format::Segment::parse(&fs::read(path).unwrap()).unwrap().generation;
         let newer = names.into_iter().max_by_key(generation).unwrap();
         PathBuf::from(newer.file_name().unwrap())
     };
     let whole = fs::metadata(temp.path().join(&present)).unwrap().len();
     let mut counts = Vec::new();
-    for cut in (0..=whole).rev().step_by(61) {
+    for cut in (format::HEADER as u64..=whole).rev().step_by(61) {
         let (copy, _) = copies();
         let log = fs::File::options().write(true).open(copy.path().join(&present)).unwrap();
         log.set_len(cut).unwrap();

@@ -12,7 +12,7 @@ const READER_CACHE_KIB: i64 = 16 * 1024;
 /// transaction, which costs more system calls than the reads.
 const VFS: &str = "unix-excl";
 /// Prepared statements a connection keeps: all there are.
-const STATEMENTS: usize = 48;
+const STATEMENTS: usize = 64;
 
 /// A connection that cannot write.
 pub(super) fn connect_reader(path: &Path) -> Result<Connection> {

@@ -30,16 +30,21 @@
 //! again.
 
 mod connect;
+#[cfg(test)]
+mod corruption_tests;
 mod counts;
 mod moment;
 mod open;
 mod read;
+pub(super) mod salvage;
 pub(super) mod schema;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod transfer;
 mod write;
 
+use super::WAY_OUT;
 use dfs_core::{Code, FsError, Result};
 use rusqlite::{Connection, ErrorCode, ffi};
 use std::fs::File;
@@ -83,7 +88,42 @@ fn failed(attempt: &str, err: &rusqlite::Error) -> FsError {
         _ => false,
     };
     let code = if full { Code::NoSpace } else { Code::Io };
-    FsError::new(code, format!("metadata store: cannot {attempt}: {err}"))
+    let mut text = format!("metadata store: cannot {attempt}: {err}");
+    if err.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) {
+        text = format!("{text}; {WAY_OUT}");
+    }
+    FsError::new(code, text)
+}
+
+/// A transaction, rolled back if it is dropped. That of rusqlite parses its statements each time,
+/// which is a tenth of a small commit.
+struct Transaction<'a> {
+    conn: &'a Connection,
+}
+
+impl<'a> Transaction<'a> {
+    /// `begin` is the statement that starts it.
+    fn begin(conn: &'a Connection, begin: &str) -> rusqlite::Result<Transaction<'a>> {
+        conn.prepare_cached(begin)?.execute(())?;
+        Ok(Transaction { conn })
+    }
+
+    fn commit(self) -> rusqlite::Result<()> {
+        self.conn.prepare_cached("COMMIT")?.execute(()).map(drop)
+    }
+}
+
+impl Drop for Transaction<'_> {
+    fn drop(&mut self) {
+        // Committed, or rolled back by SQLite itself.
+        if self.conn.is_autocommit() {
+            return;
+        }
+        let rolled_back = self.conn.prepare_cached("ROLLBACK").and_then(|mut s| s.execute(()));
+        if let Err(error) = rolled_back {
+            tracing::error!(%error, "a transaction of the metadata store cannot be rolled back");
+        }
+    }
 }
 
 /// The read connections, lent to one caller each; further callers wait.

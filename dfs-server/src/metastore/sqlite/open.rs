@@ -1,11 +1,11 @@
 //! Opening and making the database file.
 
 use super::connect::{connect, connect_reader, not_ours, open_failed};
-use super::{Readers, SqliteStore, failed, schema, write::Writer};
+use super::{Readers, SqliteStore, counts, failed, schema, tables, write::Writer};
 use crate::disk;
 use dfs_core::{Code, FsError, Result};
 use rand::TryRng;
-use rusqlite::Connection;
+use rusqlite::{Connection, params};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -45,7 +45,8 @@ impl SqliteStore {
     /// Takes over the key behind the cookies of another store, whose names are to be kept here.
     pub fn set_cookie_key(&self, key: [u8; 16]) -> Result<()> {
         let conn = connect(&self.path, 0)?;
-        let set = conn.execute("UPDATE config SET value = ?1 WHERE name = 'cookie_key'", [key]);
+        let put = conn.prepare("REPLACE INTO config VALUES (?1, ?2, ?3)");
+        let set = put.and_then(|mut put| tables::CONFIG.put(&mut put, params!["cookie_key", key]));
         set.map(drop).map_err(|e| failed("set the key of cookies", &e))
     }
 }
@@ -60,24 +61,36 @@ fn open_log(path: &Path) -> Result<File> {
 fn set_up_writer(conn: &Connection) -> rusqlite::Result<()> {
     conn.pragma_update(None, "wal_autocheckpoint", 1000)?;
     conn.pragma_update(None, "synchronous", "FULL")?;
-    conn.execute_batch(super::counts::TABLE)?;
+    // A corrupt cell pointer must not lead to an old version of a row, whose checksum is valid.
+    conn.pragma_update_and_check(None, "secure_delete", "FAST", |_| Ok(()))?;
     // Opens the log, which `open_log` expects.
     conn.query_row("SELECT epoch FROM leader", (), |_| Ok(()))
 }
 
-fn check_or_make(conn: &Connection, path: &Path) -> Result<()> {
+pub(super) fn check_or_make(conn: &Connection, path: &Path) -> Result<()> {
     let pragma = |name| conn.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
     let tables = conn.query_row("SELECT count(*) FROM sqlite_schema", (), |r| r.get::<_, i64>(0));
-    if tables.map_err(|e| open_failed(path, &e))? == 0 {
+    let tables = tables.map_err(|e| open_failed(path, &e))?;
+    let read = |e: rusqlite::Error| failed("read the format number", &e);
+    let id = pragma("application_id").map_err(read)?;
+    if tables == 0 && id == 0 {
         return make(conn, path);
     }
-    let read = |e: rusqlite::Error| failed("read the format number", &e);
-    if pragma("application_id").map_err(read)? != schema::APPLICATION_ID {
+    if id != schema::APPLICATION_ID {
         return Err(not_ours(path));
     }
     let format = pragma("user_version").map_err(read)?;
-    if format == schema::FORMAT_BEFORE {
-        return raise_format(conn).map_err(|e| failed("raise the format number", &e));
+    if (1..schema::FORMAT).contains(&format) {
+        tracing::info!(from = format, to = schema::FORMAT, "adding checksums to the metadata");
+        let run = || {
+            let txn = conn.unchecked_transaction()?;
+            migrate(&txn)?;
+            txn.commit()?;
+            // The write-ahead log has grown to the size of the database.
+            conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |_| Ok(()))
+        };
+        let attempt = format!("migrate {} to format {}", path.display(), schema::FORMAT);
+        return run().map_err(|e| failed(&attempt, &e));
     }
     if format != schema::FORMAT {
         let text = format!(
@@ -90,11 +103,13 @@ fn check_or_make(conn: &Connection, path: &Path) -> Result<()> {
     Ok(())
 }
 
-fn raise_format(conn: &Connection) -> rusqlite::Result<()> {
-    let txn = conn.unchecked_transaction()?;
-    txn.execute("UPDATE config SET value = ?1 WHERE name = 'format'", [schema::FORMAT])?;
-    txn.pragma_update(None, "user_version", schema::FORMAT)?;
-    txn.commit()
+/// Turns the tables of formats 1 and 2 into the current ones. The caller's transaction makes that
+/// atomic: after a crash or on a full disk the old format is intact.
+fn migrate(txn: &Connection) -> rusqlite::Result<()> {
+    txn.execute_batch(counts::TABLE)?;
+    txn.execute("REPLACE INTO config (name, value) VALUES ('format', ?1)", [schema::FORMAT])?;
+    tables::ALL.iter().try_for_each(|table| table.migrate(txn))?;
+    txn.pragma_update(None, "user_version", schema::FORMAT)
 }
 
 fn make(conn: &Connection, path: &Path) -> Result<()> {
@@ -114,11 +129,10 @@ fn make(conn: &Connection, path: &Path) -> Result<()> {
         conn.pragma_update(None, "synchronous", "FULL")?;
         let txn = conn.unchecked_transaction()?;
         txn.execute_batch(schema::TABLES)?;
-        txn.execute("INSERT INTO config VALUES ('format', ?1)", [schema::FORMAT])?;
         txn.execute("INSERT INTO config VALUES ('cookie_key', ?1)", [&cookie_key])?;
         txn.execute("INSERT INTO leader VALUES (0, 0, 0, 0)", ())?;
         txn.pragma_update(None, "application_id", schema::APPLICATION_ID)?;
-        txn.pragma_update(None, "user_version", schema::FORMAT)?;
+        migrate(&txn)?;
         txn.commit()
     };
     run().map_err(|e| failed("make the tables", &e))

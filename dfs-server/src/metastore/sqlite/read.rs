@@ -1,179 +1,161 @@
-//! Reads: each in a transaction of its own on one of the read connections.
+//! Reads: each in a transaction of its own on one of the read connections. Every row is verified.
 
-use super::schema::{self, loaded, runs, stored};
-use super::{SqliteStore, failed};
-use crate::metastore::Read;
+use super::connect::connect_reader;
+use super::schema::{self, Leader, loaded, runs, stored};
+use super::tables::{self, Lookup};
+use super::{SqliteStore, Transaction, counts, failed};
 use crate::metastore::codec::stripe;
-use crate::metastore::damaged;
-use crate::metastore::rows::{Dentry, Inode, LostRow, SessionRow, Stripe};
-use dfs_core::{FsError, Ino, OpId, Result, SessionId};
-use rusqlite::{Connection, OptionalExtension, Params, Row};
+use crate::metastore::rows::{Dentry, Inode, Stripe};
+use crate::metastore::{Read, Recovered, damaged};
+use dfs_core::extent::ObjectName;
+use dfs_core::{Ino, OpId, Result, SessionId};
+use rusqlite::Connection;
 
-const DENTRIES: &str = "SELECT cookie, name, ino, kind FROM dentry
-    WHERE dir = ?1 AND cookie BETWEEN ?2 AND ?3 ORDER BY cookie LIMIT ?4";
-const NAMES_OF: &str = "SELECT cookie, name, ino, kind, dir FROM dentry WHERE ino = ?1";
-const XATTRS: &str = "SELECT name, value FROM xattr WHERE ino = ?1 ORDER BY name";
-const STRIPES: &str =
-    "SELECT idx, extents FROM stripe WHERE ino = ?1 AND idx BETWEEN ?2 AND ?3 ORDER BY idx";
-const ANSWER: &str = "SELECT answer FROM answer WHERE sid = ?1 AND op = ?2";
-const NUMBER: &str = "SELECT value FROM number WHERE name = ?1";
-const SESSIONS: &str = "SELECT sid, epoch, uuid, verifier, description, floor, absent FROM session";
-const LOST: &str = "SELECT sid, ino, locks, fence FROM lost";
-const ORPHANS: &str = "SELECT ino FROM inode WHERE nlink = 0";
-const INODES: &str = "SELECT inodes FROM leader";
-const COOKIE_KEY: &str = "SELECT value FROM config WHERE name = 'cookie_key'";
+const INODE: Lookup = Lookup {
+    table: &tables::INODE,
+    rows: "SELECT * FROM inode NOT INDEXED WHERE ino = ?1",
+    keys: "SELECT ino FROM inode INDEXED BY inode_key WHERE ino = ?1",
+    is_unique: true,
+};
+const DENTRIES: Lookup = Lookup {
+    table: &tables::DENTRY,
+    rows: "SELECT * FROM dentry INDEXED BY sqlite_autoindex_dentry_1
+        WHERE dir = ?1 AND cookie BETWEEN ?2 AND ?3 ORDER BY cookie LIMIT ?4",
+    keys: "SELECT dir, cookie FROM dentry INDEXED BY dentry_key
+        WHERE dir = ?1 AND cookie BETWEEN ?2 AND ?3 ORDER BY cookie LIMIT ?4",
+    is_unique: false,
+};
+const XATTRS: Lookup = Lookup {
+    table: &tables::XATTR,
+    rows: "SELECT * FROM xattr INDEXED BY sqlite_autoindex_xattr_1 WHERE ino = ?1 ORDER BY name",
+    keys: "SELECT ino, name FROM xattr INDEXED BY xattr_key WHERE ino = ?1 ORDER BY name",
+    is_unique: false,
+};
+const STRIPES: Lookup = Lookup {
+    table: &tables::STRIPE,
+    rows: "SELECT * FROM stripe INDEXED BY sqlite_autoindex_stripe_1
+        WHERE ino = ?1 AND idx BETWEEN ?2 AND ?3 ORDER BY idx",
+    keys: "SELECT ino, idx FROM stripe INDEXED BY stripe_key
+        WHERE ino = ?1 AND idx BETWEEN ?2 AND ?3 ORDER BY idx",
+    is_unique: false,
+};
+const NUMBER: Lookup = Lookup {
+    table: &tables::NUMBER,
+    rows: "SELECT * FROM number INDEXED BY sqlite_autoindex_number_1 WHERE name = ?1",
+    keys: "SELECT name FROM number INDEXED BY number_key WHERE name = ?1",
+    is_unique: true,
+};
+/// All lookups, which together use every key column and key index.
+pub(super) const LOOKUPS: [Lookup; 6] = [INODE, DENTRIES, XATTRS, STRIPES, NUMBER, counts::ONE];
+const NAMES_OF: &str = "SELECT * FROM dentry WHERE ino = ?1";
+const ANSWER: &str = "SELECT * FROM answer WHERE sid = ?1 AND op = ?2";
+const ORPHANS: &str = "SELECT * FROM inode WHERE nlink = 0";
+const COOKIE_KEY: &str = "SELECT * FROM config WHERE name = 'cookie_key'";
+
+impl SqliteStore {
+    /// Runs `read` in one snapshot.
+    pub(super) fn snapshot<T>(&self, read: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
+        let conn = self.readers.lend();
+        let txn = Transaction::begin(&conn, "BEGIN");
+        read(txn.map_err(|e| failed("start a transaction", &e))?.conn)
+    }
+}
 
 impl Read for SqliteStore {
     fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
-        let conn = self.readers.lend();
-        let row = one(&conn, "read an inode", schema::INODE_GET, [stored(ino.0)], |row| {
-            schema::inode_of(row)
-        })?;
-        row.transpose()
+        self.snapshot(|txn| Ok(INODE.run(txn, [stored(ino.0)], schema::inode_of)?.pop()))
     }
 
     fn dentries(&self, dir: Ino, first: u64, last: u64, limit: usize) -> Result<Vec<Dentry>> {
-        let conn = self.readers.lend();
-        let mut rows = Vec::new();
-        for (first, last) in runs(first, last) {
-            let left = i64::try_from(limit - rows.len()).unwrap_or(i64::MAX);
-            let params = (stored(dir.0), first, last, left);
-            let found = all(&conn, "read a directory", DENTRIES, params, |row| {
-                schema::dentry_of(dir, row)
-            })?;
-            for dentry in found {
-                rows.push(dentry?);
+        self.snapshot(|txn| {
+            let mut rows = Vec::new();
+            for (first, last) in runs(first, last) {
+                let left = i64::try_from(limit - rows.len()).unwrap_or(i64::MAX);
+                let params = (stored(dir.0), first, last, left);
+                rows.extend(DENTRIES.run(txn, params, schema::dentry_of)?);
             }
-        }
-        Ok(rows)
+            Ok(rows)
+        })
     }
 
     fn names_of(&self, ino: Ino) -> Result<Vec<Dentry>> {
-        let conn = self.readers.lend();
-        let found = all(&conn, "find the names of an inode", NAMES_OF, [stored(ino.0)], |row| {
-            schema::dentry_of(Ino(loaded(row, 4)?), row)
-        })?;
-        found.into_iter().collect()
+        tables::DENTRY.all(&self.readers.lend(), NAMES_OF, [stored(ino.0)], schema::dentry_of)
     }
 
     fn xattrs(&self, ino: Ino) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let conn = self.readers.lend();
-        all(&conn, "read xattrs", XATTRS, [stored(ino.0)], |row| Ok((row.get(0)?, row.get(1)?)))
+        self.snapshot(|txn| {
+            XATTRS.run(txn, [stored(ino.0)], |row| Ok(Ok((row.get(1)?, row.get(2)?))))
+        })
     }
 
     fn stripes(&self, ino: Ino, first: u64, last: u64) -> Result<Vec<(u64, Stripe)>> {
-        let conn = self.readers.lend();
-        let mut rows = Vec::new();
-        for (first, last) in runs(first, last) {
-            let params = (stored(ino.0), first, last);
-            let found = all(&conn, "read stripes", STRIPES, params, |row| {
-                let index = loaded(row, 0)?;
-                Ok((index, stripe::decode(ino, index, row.get_ref(1)?.as_blob()?)))
-            })?;
-            for (index, stripe) in found {
-                rows.push((index, stripe?));
+        self.snapshot(|txn| {
+            let mut rows = Vec::new();
+            for (first, last) in runs(first, last) {
+                let found = STRIPES.run(txn, (stored(ino.0), first, last), schema::stripe_of)?;
+                rows.extend(found.into_iter().map(|(_, index, stripe)| (index, stripe)));
             }
-        }
-        Ok(rows)
+            Ok(rows)
+        })
     }
 
     fn answer(&self, sid: SessionId, op: OpId) -> Result<Option<Vec<u8>>> {
-        let conn = self.readers.lend();
-        one(&conn, "read an answer", ANSWER, [stored(sid.0), stored(op.0)], |row| row.get(0))
+        let (conn, key) = (self.readers.lend(), [stored(sid.0), stored(op.0)]);
+        Ok(tables::ANSWER.all(&conn, ANSWER, key, |row| row.get(2).map(Ok))?.pop())
     }
 
     fn number(&self, name: &str) -> Result<Option<u64>> {
-        let conn = self.readers.lend();
-        one(&conn, "read a number", NUMBER, [name], |row| loaded(row, 0))
+        self.snapshot(|txn| Ok(NUMBER.run(txn, [name], |row| loaded(row, 1).map(Ok))?.pop()))
     }
 }
 
-/// The row of `sql`, if there is one.
-fn one<T>(
-    conn: &Connection,
-    attempt: &str,
-    sql: &str,
-    params: impl Params,
-    row: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
-) -> Result<Option<T>> {
-    let found = conn.prepare_cached(sql).and_then(|mut s| s.query_row(params, row).optional());
-    found.map_err(|e| failed(attempt, &e))
-}
-
-/// All rows of `sql`.
-fn all<T>(
-    conn: &Connection,
-    attempt: &str,
-    sql: &str,
-    params: impl Params,
-    row: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
-) -> Result<Vec<T>> {
-    let found = conn.prepare_cached(sql).and_then(|mut s| s.query_map(params, row)?.collect());
-    found.map_err(|e| failed(attempt, &e))
-}
-
 /// See [`MetaStore::recover`](crate::metastore::MetaStore::recover).
-pub(super) fn recover(store: &SqliteStore) -> Result<crate::metastore::Recovered> {
-    const ATTEMPT: &str = "read the state of the last leader";
-    let conn = store.readers.lend();
-    let txn = conn.unchecked_transaction().map_err(|e| failed(ATTEMPT, &e))?;
-    let mut sessions: Vec<SessionRow> = all(&txn, ATTEMPT, SESSIONS, (), schema::session_of)?;
-    let mut lost: Vec<LostRow> = all(&txn, ATTEMPT, LOST, (), schema::lost_of)?;
-    let mut orphans = all(&txn, ATTEMPT, ORPHANS, (), |row| loaded(row, 0).map(Ino))?;
+pub(super) fn recover(txn: &Connection) -> Result<Recovered> {
+    let mut sessions = tables::SESSION.all(txn, "SELECT * FROM session", (), schema::session_of)?;
+    let mut lost = tables::LOST.all(txn, "SELECT * FROM lost", (), schema::lost_of)?;
+    let mut orphans = Vec::new();
+    tables::INODE.scan(txn, ORPHANS, (), |row| {
+        match tables::INODE.parse(row, schema::inode_of) {
+            Ok(inode) => orphans.extend((inode.attr.nlink == 0).then_some(inode.attr.ino)),
+            // It may not be an orphan at all, and it need not keep the server from starting.
+            Err(error) => tracing::error!(%error, "an unlinked inode is not freed"),
+        }
+        Ok(())
+    })?;
     // The stored order is that of signed numbers.
     sessions.sort_by_key(|row| row.sid);
     lost.sort();
     orphans.sort();
-    let cookie_key = one(&txn, ATTEMPT, COOKIE_KEY, (), |row| row.get(0))?
-        .ok_or_else(|| damaged("the table config"))?;
-    let inodes = inode_count(&txn)?;
-    Ok(crate::metastore::Recovered { sessions, lost, orphans, cookie_key, inodes })
+    let (cookie_key, inodes) = (cookie_key(txn)?, Leader::read(txn)?.inodes);
+    Ok(Recovered { sessions, lost, orphans, cookie_key, inodes })
 }
 
-/// Number of inodes, kept by every commit.
-pub(super) fn inode_count(conn: &Connection) -> Result<u64> {
-    one(conn, "count inodes", INODES, (), |row| loaded(row, 0))?
-        .ok_or_else(|| damaged("the table leader"))
+/// The key of the hash behind directory cookies.
+pub(super) fn cookie_key(conn: &Connection) -> Result<[u8; 16]> {
+    let mut found = tables::CONFIG.all(conn, COOKIE_KEY, (), |row| row.get(1).map(Ok))?;
+    found.pop().ok_or_else(|| damaged("the table config"))
 }
 
 /// Calls `each` for every object in one long read on a connection of its own. The log cannot start
 /// over meanwhile: it grows with what is written during the walk.
-pub(super) fn each_object(
-    store: &SqliteStore,
-    each: &mut dyn FnMut(dfs_core::extent::ObjectName),
-) -> Result<()> {
-    objects_in(&super::connect::connect_reader(&store.path)?, each)
+pub(super) fn each_object(store: &SqliteStore, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+    objects_in(&connect_reader(&store.path)?, each)
 }
 
 /// See [`each_object`].
-pub(super) fn objects_in(
-    conn: &Connection,
-    each: &mut dyn FnMut(dfs_core::extent::ObjectName),
-) -> Result<()> {
-    let fail = |e: rusqlite::Error| failed("list objects", &e);
-    let sql = "SELECT ino, idx, extents FROM stripe WHERE objects > 0";
-    let mut statement = conn.prepare(sql).map_err(fail)?;
-    let mut rows = statement.query(()).map_err(fail)?;
-    while let Some(row) = rows.next().map_err(fail)? {
-        let ino = Ino(loaded(row, 0).map_err(fail)?);
-        let index = loaded(row, 1).map_err(fail)?;
-        let blob = row.get_ref(2).and_then(|v| v.as_blob().map_err(Into::into)).map_err(fail)?;
-        let stripe: Result<Stripe, FsError> = stripe::decode(ino, index, blob);
-        stripe::objects(&stripe?).for_each(&mut *each);
-    }
-    Ok(())
+pub(super) fn objects_in(conn: &Connection, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+    tables::STRIPE.scan(conn, "SELECT * FROM stripe WHERE objects != 0", (), |row| {
+        let (_, _, extents) = tables::STRIPE.parse(row, schema::stripe_of)?;
+        stripe::objects(&extents).for_each(&mut *each);
+        Ok(())
+    })
 }
 
-/// Calls `each` for every name, in the way of [`each_object`].
+/// Calls `each` for every intact name, in the way of [`each_object`]. Reports of corruption use it
+/// to find paths, so it skips corrupt rows; `each_row` reports those.
 pub(super) fn each_name(store: &SqliteStore, each: &mut dyn FnMut(Dentry)) -> Result<()> {
-    let conn = super::connect::connect_reader(&store.path)?;
-    let fail = |e: rusqlite::Error| failed("list names", &e);
-    let sql = "SELECT cookie, name, ino, kind, dir FROM dentry";
-    let mut statement = conn.prepare(sql).map_err(fail)?;
-    let mut rows = statement.query(()).map_err(fail)?;
-    while let Some(row) = rows.next().map_err(fail)? {
-        let dir = Ino(loaded(row, 4).map_err(fail)?);
-        each(schema::dentry_of(dir, row).map_err(fail)??);
-    }
-    Ok(())
+    tables::DENTRY.scan(&connect_reader(&store.path)?, "SELECT * FROM dentry", (), |row| {
+        tables::DENTRY.parse(row, schema::dentry_of).into_iter().for_each(&mut *each);
+        Ok(())
+    })
 }

@@ -9,23 +9,23 @@
 //! (`_ns`). Names, link targets and xattrs are bytes, in no encoding. `stripe.extents` is described
 //! in `stripe.rs`.
 
+use super::tables::{self, Parsed};
+use crate::metastore::codec::stripe;
 use crate::metastore::damaged;
-use crate::metastore::rows::{Dentry, Inode, LostRow, SessionRow};
+use crate::metastore::rows::{Dentry, Inode, LostRow, SessionRow, Stripe};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Fence, Ino, Result, SessionId};
-use rusqlite::Row;
+use rusqlite::{Connection, Row, params};
 
-/// Format this program writes and reads. Since 2 a log stands before the database, without which it
-/// is incomplete; the tables are those of 1.
-pub(super) const FORMAT: i64 = 2;
-/// Format that is raised to [`FORMAT`] when the database is opened.
-pub(super) const FORMAT_BEFORE: i64 = 1;
+/// Format this program writes and reads. Format 2 has a log in front of the database; format 3 adds
+/// row checksums and key indexes (`tables.rs`). Older formats are migrated when they are opened.
+pub(super) const FORMAT: i64 = 3;
 /// "dfs1".
 pub(super) const APPLICATION_ID: i64 = 0x6466_7331;
 
-/// Tables of a new database.
+/// The tables of formats 1 and 2. A new database starts with them and is migrated like an old one.
 pub(super) const TABLES: &str = "
 -- Facts fixed when the store was made: 'format', and 'cookie_key' (16 bytes).
 CREATE TABLE config (name TEXT NOT NULL PRIMARY KEY, value ANY NOT NULL) STRICT, WITHOUT ROWID;
@@ -139,24 +139,17 @@ pub(in crate::metastore) fn kind_of(number: i64) -> Option<Kind> {
     })
 }
 
-/// Columns of an inode in the order of [`inode_of`]; `ino` is the first.
-pub(super) const INODE_GET: &str = "
-SELECT ino, kind, mode, uid, gid, nlink, rdev, size, blocks, atime_s, atime_ns, mtime_s, mtime_ns,
-       ctime_s, ctime_ns, btime_s, btime_ns, attr_ver, content_ver, has_xattrs, link_target,
-       dir_ver, parent, unit
-FROM inode WHERE ino = ?1";
-
-/// Adds an inode; parameters as in [`INODE_GET`].
+/// Adds an inode; the parameters are the columns.
 pub(super) const INODE_ADD: &str = "
 INSERT INTO inode VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16,
-                          ?17, ?18, ?19, ?20, ?21, ?22, ?23, ?24)";
+                          ?17, ?18, ?19, ?20, ?21, ?22, ?23, ?24, ?25)";
 
-/// Changes an inode if it exists; parameters as in [`INODE_GET`].
+/// Changes an inode if it exists; the parameters are the columns.
 pub(super) const INODE_SET: &str = "
 UPDATE inode SET kind = ?2, mode = ?3, uid = ?4, gid = ?5, nlink = ?6, rdev = ?7, size = ?8,
        blocks = ?9, atime_s = ?10, atime_ns = ?11, mtime_s = ?12, mtime_ns = ?13, ctime_s = ?14,
        ctime_ns = ?15, btime_s = ?16, btime_ns = ?17, attr_ver = ?18, content_ver = ?19,
-       has_xattrs = ?20, link_target = ?21, dir_ver = ?22, parent = ?23, unit = ?24
+       has_xattrs = ?20, link_target = ?21, dir_ver = ?22, parent = ?23, unit = ?24, sum = ?25
 WHERE ino = ?1";
 
 /// Runs [`INODE_ADD`] or [`INODE_SET`]; returns the number of rows changed.
@@ -166,36 +159,39 @@ pub(super) fn put_inode(
     inode: &Inode,
 ) -> rusqlite::Result<usize> {
     let a = &inode.attr;
-    statement.execute(rusqlite::params![
-        stored(ino.0),
-        kind_number(a.kind),
-        a.mode,
-        a.uid,
-        a.gid,
-        a.nlink,
-        a.rdev,
-        stored(a.size),
-        stored(a.blocks),
-        a.atime.seconds,
-        a.atime.nanos,
-        a.mtime.seconds,
-        a.mtime.nanos,
-        a.ctime.seconds,
-        a.ctime.nanos,
-        a.btime.seconds,
-        a.btime.nanos,
-        stored(a.attr_ver),
-        stored(a.content_ver),
-        a.has_xattrs,
-        a.link_target,
-        stored(a.dir_ver),
-        stored(a.parent.0),
-        stored(inode.unit),
-    ])
+    tables::INODE.put(
+        statement,
+        params![
+            stored(ino.0),
+            kind_number(a.kind),
+            a.mode,
+            a.uid,
+            a.gid,
+            a.nlink,
+            a.rdev,
+            stored(a.size),
+            stored(a.blocks),
+            a.atime.seconds,
+            a.atime.nanos,
+            a.mtime.seconds,
+            a.mtime.nanos,
+            a.ctime.seconds,
+            a.ctime.nanos,
+            a.btime.seconds,
+            a.btime.nanos,
+            stored(a.attr_ver),
+            stored(a.content_ver),
+            a.has_xattrs,
+            a.link_target,
+            stored(a.dir_ver),
+            stored(a.parent.0),
+            stored(inode.unit),
+        ],
+    )
 }
 
-/// A row of [`INODE_GET`]. The inner result is about the kind.
-pub(super) fn inode_of(row: &Row<'_>) -> rusqlite::Result<Result<Inode>> {
+/// A row of the table `inode`.
+pub(super) fn inode_of(row: &Row<'_>) -> Parsed<Inode> {
     let ino = Ino(loaded(row, 0)?);
     let time = |column| -> rusqlite::Result<Timestamp> {
         Ok(Timestamp { seconds: row.get(column)?, nanos: row.get(column + 1)? })
@@ -227,19 +223,25 @@ pub(super) fn inode_of(row: &Row<'_>) -> rusqlite::Result<Result<Inode>> {
     Ok(Ok(Inode { attr, unit: loaded(row, 23)? }))
 }
 
-/// Columns: cookie, name, ino, kind. The inner result is about name and kind.
-pub(super) fn dentry_of(dir: Ino, row: &Row<'_>) -> rusqlite::Result<Result<Dentry>> {
-    let cookie = loaded(row, 0)?;
-    let name = Name::new(row.get_ref(1)?.as_bytes()?).ok();
-    let (Some(name), Some(kind)) = (name, kind_of(row.get(3)?)) else {
+/// A row of the table `dentry`.
+pub(super) fn dentry_of(row: &Row<'_>) -> Parsed<Dentry> {
+    let (dir, cookie) = (Ino(loaded(row, 0)?), loaded(row, 1)?);
+    let name = Name::new(row.get_ref(2)?.as_bytes()?).ok();
+    let (Some(name), Some(kind)) = (name, kind_of(row.get(4)?)) else {
         return Ok(Err(damaged(format_args!("entry {cookie} of directory {dir}"))));
     };
-    Ok(Ok(Dentry { dir, cookie, name, ino: Ino(loaded(row, 2)?), kind }))
+    Ok(Ok(Dentry { dir, cookie, name, ino: Ino(loaded(row, 3)?), kind }))
 }
 
-/// Columns: sid, epoch, uuid, verifier, description, floor, absent.
-pub(super) fn session_of(row: &Row<'_>) -> rusqlite::Result<SessionRow> {
-    Ok(SessionRow {
+/// A row of the table `stripe`: inode, index and extents.
+pub(super) fn stripe_of(row: &Row<'_>) -> Parsed<(Ino, u64, Stripe)> {
+    let (ino, index) = (Ino(loaded(row, 0)?), loaded(row, 1)?);
+    Ok(stripe::decode(ino, index, row.get_ref(3)?.as_blob()?).map(|extents| (ino, index, extents)))
+}
+
+/// A row of the table `session`.
+pub(super) fn session_of(row: &Row<'_>) -> Parsed<SessionRow> {
+    Ok(Ok(SessionRow {
         sid: SessionId(loaded(row, 0)?),
         epoch: loaded(row, 1)?,
         uuid: row.get(2)?,
@@ -247,18 +249,42 @@ pub(super) fn session_of(row: &Row<'_>) -> rusqlite::Result<SessionRow> {
         description: row.get(4)?,
         floor: loaded(row, 5)?,
         absent: row.get(6)?,
-    })
+    }))
 }
 
-/// Columns: sid, ino, locks, fence.
-pub(super) fn lost_of(row: &Row<'_>) -> rusqlite::Result<LostRow> {
+/// A row of the table `lost`.
+pub(super) fn lost_of(row: &Row<'_>) -> Parsed<LostRow> {
     let fence = Fence(loaded(row, 3)?);
     let locks: bool = row.get(2)?;
-    Ok(LostRow {
+    Ok(Ok(LostRow {
         sid: SessionId(loaded(row, 0)?),
         ino: Ino(loaded(row, 1)?),
         fence: (!locks).then_some(fence),
-    })
+    }))
+}
+
+/// The one row of the table `leader`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Leader {
+    pub(super) epoch: u16,
+    /// The highest sequence number of a commit.
+    pub(super) seq: u64,
+    pub(super) inodes: u64,
+}
+
+impl Leader {
+    pub(super) fn read(conn: &Connection) -> Result<Leader> {
+        let mut found = tables::LEADER.all(conn, "SELECT * FROM leader", (), |row| {
+            Ok(Ok(Leader { epoch: row.get(1)?, seq: loaded(row, 2)?, inodes: loaded(row, 3)? }))
+        })?;
+        found.pop().ok_or_else(|| damaged("the table leader"))
+    }
+
+    pub(super) fn write(self, txn: &Connection) -> rusqlite::Result<()> {
+        let mut put = txn.prepare_cached("REPLACE INTO leader VALUES (?1, ?2, ?3, ?4, ?5)")?;
+        let columns = params![0, self.epoch, stored(self.seq), stored(self.inodes)];
+        tables::LEADER.put(&mut put, columns).map(drop)
+    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
 //! Commits, on the one write connection.
 
-use super::schema::{self, kind_number, loaded, runs, stored};
-use super::{SqliteStore, counts, failed, moment, read};
+use super::schema::{self, Leader, kind_number, runs, stored};
+use super::{SqliteStore, Transaction, counts, failed, moment, read, tables};
 use crate::disk;
 use crate::metastore::codec::stripe;
-use crate::metastore::damaged;
 use crate::metastore::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
@@ -42,37 +41,40 @@ impl Writer {
 
 impl MetaStore for SqliteStore {
     fn epoch(&self) -> Result<u16> {
-        stored_epoch(&self.readers.lend())
+        Ok(Leader::read(&self.readers.lend())?.epoch)
     }
 
     fn raise_epoch(&self) -> Result<u16> {
         self.write(Durability::Strict, |txn| {
             let fail = |e| failed("raise the leader epoch", &e);
-            let epoch = stored_epoch(txn)?.checked_add(1).ok_or_else(|| {
+            let leader = Leader::read(txn)?;
+            let epoch = leader.epoch.checked_add(1).ok_or_else(|| {
                 FsError::new(Code::Overflow, "metadata store: leader epoch 65535 was the last")
             })?;
-            txn.execute("UPDATE leader SET epoch = ?1", [epoch]).map_err(fail)?;
+            Leader { epoch, ..leader }.write(txn).map_err(fail)?;
             Ok(epoch)
         })
     }
 
     fn recover(&self) -> Result<Recovered> {
-        read::recover(self)
+        self.snapshot(read::recover)
     }
 
     fn inodes(&self) -> Result<u64> {
-        read::inode_count(&self.readers.lend())
+        Ok(Leader::read(&self.readers.lend())?.inodes)
     }
 
     fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, durability: Durability) -> Result<()> {
         batch.check()?;
         self.write(durability, |txn| {
-            let now = stored_epoch(txn)?;
+            let leader = Leader::read(txn)?;
+            let now = leader.epoch;
             if now != epoch {
                 let text = format!("commit {seq} of leader epoch {epoch}, now it is {now}");
                 return Err(FsError::new(Code::StaleLeader, text));
             }
-            apply(txn, seq, batch).map_err(|e| failed(&format!("commit {seq}"), &e))
+            let leader = Leader { seq: leader.seq.max(seq.0), ..leader };
+            apply(txn, leader, batch).map_err(|e| failed(&format!("commit {seq}"), &e))
         })
     }
 
@@ -162,8 +164,8 @@ impl SqliteStore {
         change: impl FnOnce(&Connection) -> Result<T>,
     ) -> Result<T> {
         writer.set_durability(durability).map_err(|e| failed("set the durability", &e))?;
-        let txn =
-            Transaction::begin(&writer.conn).map_err(|e| failed("start a transaction", &e))?;
+        let txn = Transaction::begin(&writer.conn, "BEGIN IMMEDIATE")
+            .map_err(|e| failed("start a transaction", &e))?;
         let result = change(txn.conn)?;
         txn.commit().map_err(|e| {
             if is_failed_sync(&e) {
@@ -185,51 +187,13 @@ fn last_errno(conn: &Connection) -> i32 {
     unsafe { ffi::sqlite3_system_errno(conn.handle()) }
 }
 
-/// A transaction, rolled back if it is dropped. One of rusqlite parses its statements anew each time:
-/// a tenth of a small commit.
-struct Transaction<'a> {
-    conn: &'a Connection,
-}
-
-impl<'a> Transaction<'a> {
-    fn begin(conn: &'a Connection) -> rusqlite::Result<Transaction<'a>> {
-        conn.prepare_cached("BEGIN IMMEDIATE")?.execute(())?;
-        Ok(Transaction { conn })
-    }
-
-    fn commit(self) -> rusqlite::Result<()> {
-        self.conn.prepare_cached("COMMIT")?.execute(()).map(drop)
-    }
-}
-
-impl Drop for Transaction<'_> {
-    fn drop(&mut self) {
-        // Committed, or rolled back by SQLite itself.
-        if self.conn.is_autocommit() {
-            return;
-        }
-        let rolled_back = self.conn.prepare_cached("ROLLBACK").and_then(|mut s| s.execute(()));
-        if let Err(error) = rolled_back {
-            tracing::error!(%error, "a failed change of the metadata store could not be undone");
-        }
-    }
-}
-
 fn is_failed_sync(err: &rusqlite::Error) -> bool {
     let rusqlite::Error::SqliteFailure(e, _) = err else { return false };
     matches!(e.extended_code, ffi::SQLITE_IOERR_FSYNC | ffi::SQLITE_IOERR_DIR_FSYNC)
 }
 
-fn stored_epoch(conn: &Connection) -> Result<u16> {
-    conn.prepare_cached("SELECT epoch FROM leader")
-        .and_then(|mut s| s.query_row((), |row| loaded(row, 0)))
-        .map_err(|e| failed("read the leader epoch", &e))?
-        .try_into()
-        .map_err(|_| damaged("the table leader"))
-}
-
 /// Puts rows first, then forgets sessions and answers: what a batch forgets stays forgotten.
-fn apply(txn: &Connection, seq: Seq, batch: &Batch) -> rusqlite::Result<()> {
+fn apply(txn: &Connection, leader: Leader, batch: &Batch) -> rusqlite::Result<()> {
     let more_inodes = put_inodes(txn, batch)?;
     put_dentries(txn, batch)?;
     put_xattrs(txn, batch)?;
@@ -239,9 +203,7 @@ fn apply(txn: &Connection, seq: Seq, batch: &Batch) -> rusqlite::Result<()> {
     put_answers(txn, batch)?;
     forget(txn, batch)?;
     put_numbers(txn, batch)?;
-    txn.prepare_cached("UPDATE leader SET seq = ?1, inodes = inodes + ?2")?
-        .execute((stored(seq.0), more_inodes))?;
-    Ok(())
+    Leader { inodes: leader.inodes.saturating_add_signed(more_inodes), ..leader }.write(txn)
 }
 
 /// Returns by how much the number of inodes grows.
@@ -269,18 +231,15 @@ fn put_dentries(txn: &Connection, batch: &Batch) -> rusqlite::Result<()> {
     if batch.dentries.is_empty() {
         return Ok(());
     }
-    let mut put = txn.prepare_cached("REPLACE INTO dentry VALUES (?1, ?2, ?3, ?4, ?5)")?;
+    let mut put = txn.prepare_cached("REPLACE INTO dentry VALUES (?1, ?2, ?3, ?4, ?5, ?6)")?;
     let mut delete = txn.prepare_cached("DELETE FROM dentry WHERE dir = ?1 AND cookie = ?2")?;
     for ((dir, cookie), row) in &batch.dentries {
         let (dir, cookie) = (stored(dir.0), stored(*cookie));
         match row {
-            Some(d) => put.execute(params![
-                dir,
-                cookie,
-                d.name.as_bytes(),
-                stored(d.ino.0),
-                kind_number(d.kind)
-            ])?,
+            Some(d) => tables::DENTRY.put(
+                &mut put,
+                params![dir, cookie, d.name.as_bytes(), stored(d.ino.0), kind_number(d.kind)],
+            )?,
             None => delete.execute((dir, cookie))?,
         };
     }
@@ -291,11 +250,11 @@ fn put_xattrs(txn: &Connection, batch: &Batch) -> rusqlite::Result<()> {
     if batch.xattrs.is_empty() {
         return Ok(());
     }
-    let mut put = txn.prepare_cached("REPLACE INTO xattr VALUES (?1, ?2, ?3)")?;
+    let mut put = txn.prepare_cached("REPLACE INTO xattr VALUES (?1, ?2, ?3, ?4)")?;
     let mut delete = txn.prepare_cached("DELETE FROM xattr WHERE ino = ?1 AND name = ?2")?;
     for ((ino, name), value) in &batch.xattrs {
         match value {
-            Some(value) => put.execute((stored(ino.0), name, value))?,
+            Some(value) => tables::XATTR.put(&mut put, params![stored(ino.0), name, value])?,
             None => delete.execute((stored(ino.0), name))?,
         };
     }
@@ -307,8 +266,8 @@ fn put_stripes(txn: &Connection, batch: &Batch) -> rusqlite::Result<()> {
         return Ok(());
     }
     let mut put = txn.prepare_cached(
-        "INSERT INTO stripe (ino, idx, objects, extents) VALUES (?1, ?2, ?3, ?4)
-         ON CONFLICT (ino, idx) DO UPDATE SET objects = excluded.objects, extents = excluded.extents",
+        "INSERT INTO stripe VALUES (?1, ?2, ?3, ?4, ?5)
+         ON CONFLICT (ino, idx) DO UPDATE SET objects = ?3, extents = ?4, sum = ?5",
     )?;
     let mut delete = txn.prepare_cached("DELETE FROM stripe WHERE ino = ?1 AND idx = ?2")?;
     for ((ino, index), row) in &batch.stripes {
@@ -316,7 +275,7 @@ fn put_stripes(txn: &Connection, batch: &Batch) -> rusqlite::Result<()> {
         match row {
             Some(row) => {
                 let objects = stripe::objects(row).count() as i64;
-                put.execute((ino, index, objects, stripe::encode(row)))?
+                tables::STRIPE.put(&mut put, params![ino, index, objects, stripe::encode(row)])?
             }
             None => delete.execute((ino, index))?,
         };
@@ -328,7 +287,8 @@ fn put_sessions(txn: &Connection, batch: &Batch) -> rusqlite::Result<()> {
     if batch.sessions.is_empty() && batch.lost.is_empty() {
         return Ok(());
     }
-    let mut put = txn.prepare_cached("REPLACE INTO session VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)")?;
+    let mut put =
+        txn.prepare_cached("REPLACE INTO session VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)")?;
     let mut delete = txn.prepare_cached("DELETE FROM session WHERE sid = ?1")?;
     for (sid, row) in &batch.sessions {
         let sid = stored(sid.0);
@@ -336,23 +296,25 @@ fn put_sessions(txn: &Connection, batch: &Batch) -> rusqlite::Result<()> {
             Some(s) => {
                 let (epoch, floor) = (stored(s.epoch), stored(s.floor));
                 let (uuid, verifier, text) = (&s.uuid, &s.verifier, &s.description);
-                put.execute(params![sid, epoch, uuid, verifier, text, floor, s.absent])?
+                tables::SESSION
+                    .put(&mut put, params![sid, epoch, uuid, verifier, text, floor, s.absent])?
             }
             None => delete.execute([sid])?,
         };
     }
-    let mut lose = txn.prepare_cached("REPLACE INTO lost VALUES (?1, ?2, ?3, ?4)")?;
+    let mut lose = txn.prepare_cached("REPLACE INTO lost VALUES (?1, ?2, ?3, ?4, ?5)")?;
     for row in &batch.lost {
         let (locks, fence) = (row.fence.is_none(), row.fence.unwrap_or_default());
-        lose.execute((stored(row.sid.0), stored(row.ino.0), locks, stored(fence.0)))?;
+        let columns = params![stored(row.sid.0), stored(row.ino.0), locks, stored(fence.0)];
+        tables::LOST.put(&mut lose, columns)?;
     }
     Ok(())
 }
 
 fn put_answers(txn: &Connection, batch: &Batch) -> rusqlite::Result<()> {
-    let mut put = txn.prepare_cached("REPLACE INTO answer VALUES (?1, ?2, ?3)")?;
+    let mut put = txn.prepare_cached("REPLACE INTO answer VALUES (?1, ?2, ?3, ?4)")?;
     for ((sid, op), answer) in &batch.answers {
-        put.execute((stored(sid.0), stored(op.0), answer))?;
+        tables::ANSWER.put(&mut put, params![stored(sid.0), stored(op.0), answer])?;
     }
     Ok(())
 }
@@ -382,9 +344,9 @@ fn put_numbers(txn: &Connection, batch: &Batch) -> rusqlite::Result<()> {
     if batch.numbers.is_empty() {
         return Ok(());
     }
-    let mut put = txn.prepare_cached("REPLACE INTO number VALUES (?1, ?2)")?;
+    let mut put = txn.prepare_cached("REPLACE INTO number VALUES (?1, ?2, ?3)")?;
     for (name, number) in &batch.numbers {
-        put.execute((name, stored(*number)))?;
+        tables::NUMBER.put(&mut put, params![name, stored(*number)])?;
     }
     Ok(())
 }

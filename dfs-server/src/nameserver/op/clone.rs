@@ -73,6 +73,9 @@ pub(super) fn shared(
     }
     let (first, last) = (range.start / src.unit, (range.end - 1) / src.unit);
     let stripes = view.stripes(src.attr.ino, first, last)?;
+    if range == Range::new(0, src.attr.size) {
+        resolve::demand_all_stripes(view, &src.attr, resolve::blocks_of(&stripes))?;
+    }
     let stored: Vec<Extent> = stripes.into_iter().flat_map(|(_, stripe)| stripe).collect();
     Ok(extent::share(&stored, range, to, unit))
 }

@@ -49,6 +49,10 @@ impl NewContent {
         for changes in self.changes.chunk_by(|one, next| is_one_step(one, next, row.unit)) {
             stripes.overlay(txn, changes)?;
         }
+        if self.min_size == 0 {
+            // Nothing old remains, so a file that has lost a stripe can be overwritten.
+            row.attr.blocks = stripes.touched.values().map(|touched| touched.old_blocks).sum();
+        }
         for (index, touched) in stripes.touched {
             row.attr.blocks += extent::blocks(&touched.stripe);
             row.attr.blocks -= touched.old_blocks;

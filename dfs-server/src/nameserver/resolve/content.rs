@@ -4,7 +4,7 @@ use super::Context;
 use super::demand_content;
 use crate::metastore::{Read, Stripe};
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::extent::Extent;
+use dfs_core::extent::{self, Extent};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -41,19 +41,46 @@ pub fn content(
     let row = super::inode(view, ino)?;
     demand_file(&row.attr)?;
     demand_content(cx, view, &row.attr, opened)?;
-    let range = range.intersect(Range::new(0, row.attr.size));
+    let all = Range::new(0, row.attr.size);
+    let range = range.intersect(all);
     let mut out = Content { attr: row.attr, unit: row.unit, extents: Vec::new(), more: false };
     if range.is_empty() {
         return Ok(out);
     }
     let (mut index, last) = (range.start / out.unit, (range.end - 1) / out.unit);
     let (mut step, mut inline) = (STRIPES_FIRST, 0);
+    let mut blocks = 0;
     while index <= last && !out.more {
         let until = last.min(index.saturating_add(step - 1));
-        out.more = add(&mut out.extents, &mut inline, view.stripes(ino, index, until)?, range);
+        let stripes = view.stripes(ino, index, until)?;
+        blocks += blocks_of(&stripes);
+        out.more = add(&mut out.extents, &mut inline, stripes, range);
         (index, step) = (until + 1, step.saturating_mul(2));
     }
+    if range == all && !out.more {
+        demand_all_stripes(view, &out.attr, blocks)?;
+    }
     Ok(out)
+}
+
+/// The blocks that these stripes contribute to the count in their inode.
+pub(in crate::nameserver) fn blocks_of(stripes: &[(u64, Stripe)]) -> u64 {
+    stripes.iter().map(|(_, stripe)| extent::blocks(stripe)).sum()
+}
+
+/// Fails with `Io` if all stripes of a file have fewer blocks than its inode counts: a lost stripe
+/// must not read as a hole. `attr` was read before the stripes.
+pub(in crate::nameserver) fn demand_all_stripes(
+    view: &dyn Read,
+    attr: &Attr,
+    blocks: u64,
+) -> Result<()> {
+    // After a commit between the two reads the caller starts again.
+    if blocks >= attr.blocks || super::attr(view, attr.ino)?.content_ver != attr.content_ver {
+        return Ok(());
+    }
+    let text = format!("metadata store: a stripe of inode {} is missing", attr.ino);
+    Err(FsError::new(Code::Io, text))
 }
 
 /// `IsDirectory` or `Invalid` for what has no content.

@@ -10,8 +10,8 @@ mod place;
 #[cfg(test)]
 mod tests;
 
-pub(super) use content::demand_file;
 pub use content::{Content, content};
+pub(super) use content::{blocks_of, demand_all_stripes, demand_file};
 pub use entry::{entry, free_cookie};
 pub use list::{Page, list};
 pub use place::{Place, no_directory};

@@ -165,6 +165,27 @@ fn compaction_leaves_alone_what_was_written_meanwhile() {
 }
 
 #[test]
+fn regression_lost_stripe_is_an_error_until_the_file_is_overwritten() {
+    use crate::metastore::{Batch, Durability, MetaStore};
+    use crate::nameserver::resolve;
+    let mut w = World::new();
+    let f = file(&mut w, "f");
+    let op = commit(&w, f, 0, 9, vec![inline(0, b"abc")]);
+    w.must(&op);
+    let lost = Batch { stripes: [((f, 0), None)].into(), ..Batch::default() };
+    let epoch = w.store.epoch().unwrap();
+    w.store.commit(epoch, dfs_core::Seq(0), &lost, Durability::Strict).unwrap();
+    let read = |w: &World| {
+        let cx = resolve::Context { who: &Credentials::root(), cookie_key: &[0; 16] };
+        resolve::content(&cx, &w.store, f, Range::ALL, true).map(|content| content.extents)
+    };
+    assert_eq!(read(&w).unwrap_err().code, Code::Io);
+    let op = commit(&w, f, 0, 3, vec![inline(0, b"new")]);
+    w.must(&op);
+    assert_eq!(read(&w), Ok(vec![inline(0, b"new")]));
+}
+
+#[test]
 fn punching_an_endless_hole_visits_stored_stripes_only() {
     let mut w = World::new();
     let f = file(&mut w, "f");
