@@ -17,6 +17,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-client/src/transport/connector.rs",
             "dfs-server/src/http/serving.rs",
             "dfs-server/src/security/channel.rs",
+            "sim/src/network.rs",
         ],
     ),
     (
@@ -161,7 +162,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-client/src/session/",
             "dfs-client/src/transport/",
             "dfs-cli/src/client/",
-            "sim/src/server.rs",
+            "sim/src/network.rs",
         ],
     ),
     ("tokio_postgres", &["dfs-server/src/metastore/postgres/"]),
