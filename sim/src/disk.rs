@@ -150,6 +150,26 @@ extern "C" fn fdatasync(fd: c_int) -> c_int {
     sync(fd, SYS_fdatasync)
 }
 
+/// See statvfs(3). A simulated disk always has the same free space: that of this machine changes,
+/// and would change where replicas are placed.
+///
+/// # Safety
+///
+/// As that of the C library: `stat` may be written.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn statvfs(_path: *const c_char, stat: *mut libc::statvfs) -> c_int {
+    const BLOCKS: u64 = 1 << 24;
+    // SAFETY: the structure has only integers, and the caller allows writing it.
+    let stat = unsafe {
+        stat.write_bytes(0, 1);
+        &mut *stat
+    };
+    (stat.f_bsize, stat.f_frsize) = (PAGE as u64, PAGE as u64);
+    (stat.f_blocks, stat.f_bfree, stat.f_bavail) = (BLOCKS, BLOCKS, BLOCKS);
+    (stat.f_files, stat.f_ffree, stat.f_favail) = (BLOCKS, BLOCKS, BLOCKS);
+    0
+}
+
 /// See open(2); `mode` is anything if no file is to be made.
 ///
 /// # Safety

@@ -1,9 +1,10 @@
-//! What goes wrong, and when: decided before anything runs.
+//! The outages of a single server and its clients: at random times, or during certain calls.
 
 use crate::server::SERVER;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 use turmoil::Sim;
 
@@ -179,7 +180,7 @@ pub fn plan(seed: u64, random: &mut StdRng, clients: &[String]) -> Vec<(Duration
         // Most are short; some outlast leases and sessions.
         let long = random.random_bool(0.3);
         let lasts = random.random_range(1..if long { 60_000 } else { 3_000 });
-        let (begins, ends) = outage(random.random_range(0..kinds(&machine)), machine);
+        let (begins, ends) = OUTAGES[random.random_range(0..kinds(&machine))].of(machine);
         all.push((Duration::from_millis(at), begins));
         all.push((Duration::from_millis(at + lasts), ends));
     }
@@ -194,7 +195,7 @@ fn shakes(random: &mut StdRng, machine: &str) -> Vec<(Duration, Fault)> {
     let longest = [20, 300, 3_000, 20_000][random.random_range(0..4)];
     let (mut all, mut at) = (Vec::new(), 0);
     for _ in 0..random.random_range(2..=SHAKES_MAX) {
-        let (begins, ends) = outage(kind, machine.to_owned());
+        let (begins, ends) = OUTAGES[kind].of(machine.to_owned());
         at += random.random_range(1..BUSY_MS / 4);
         all.push((Duration::from_millis(at), begins));
         at += random.random_range(1..longest);
@@ -205,17 +206,73 @@ fn shakes(random: &mut StdRng, machine: &str) -> Vec<(Duration, Fault)> {
 
 /// How many kinds of outage a machine can have.
 fn kinds(machine: &str) -> usize {
-    if machine == SERVER { 2 } else { 6 }
+    if machine == SERVER { 2 } else { OUTAGES.len() }
 }
 
-/// How it begins and ends.
-fn outage(kind: usize, machine: String) -> (Fault, Fault) {
-    match kind {
-        0 => (Fault::PowerLost(machine.clone()), Fault::Started(machine)),
-        1 => (Fault::Killed(machine.clone()), Fault::Started(machine)),
-        2 => (Fault::Held(machine.clone()), Fault::Released(machine)),
-        3 => (Fault::Cut(machine.clone()), Fault::Mended(machine)),
-        4 => (Fault::Muted(machine.clone()), Fault::Mended(machine)),
-        _ => (Fault::Deafened(machine.clone()), Fault::Mended(machine)),
+/// A kind of outage.
+#[derive(Clone, Copy, Debug)]
+pub enum Outage {
+    PowerLoss,
+    Kill,
+    Hold,
+    Cut,
+    Mute,
+    Deafen,
+}
+
+/// The first two can also hit the server.
+const OUTAGES: [Outage; 6] =
+    [Outage::PowerLoss, Outage::Kill, Outage::Hold, Outage::Cut, Outage::Mute, Outage::Deafen];
+
+impl Outage {
+    /// How it begins and ends on a machine.
+    fn of(self, machine: String) -> (Fault, Fault) {
+        match self {
+            Outage::PowerLoss => (Fault::PowerLost(machine.clone()), Fault::Started(machine)),
+            Outage::Kill => (Fault::Killed(machine.clone()), Fault::Started(machine)),
+            Outage::Hold => (Fault::Held(machine.clone()), Fault::Released(machine)),
+            Outage::Cut => (Fault::Cut(machine.clone()), Fault::Mended(machine)),
+            Outage::Mute => (Fault::Muted(machine.clone()), Fault::Mended(machine)),
+            Outage::Deafen => (Fault::Deafened(machine.clone()), Fault::Mended(machine)),
+        }
+    }
+}
+
+/// Outages that begin while a certain call is in flight.
+#[derive(Debug)]
+pub struct Ambush {
+    /// The first words of the calls.
+    pub calls: &'static [&'static str],
+    /// What happens to the machine that makes the call.
+    pub caller: Option<Outage>,
+    /// What happens to the server, which is always back soon.
+    pub server: Option<Outage>,
+    /// The server's outage begins so much later than the caller's.
+    pub server_after_ms: u64,
+    /// Duration of the caller's outage.
+    pub lasts_ms: Range<u64>,
+    /// How often in one simulation.
+    pub times: usize,
+}
+
+impl Ambush {
+    /// The faults, in order, for a call that `caller` has begun `now`.
+    pub fn plan(&self, caller: &str, now: Duration, random: &mut StdRng) -> Vec<(Duration, Fault)> {
+        let at = now + Duration::from_millis(random.random_range(0..LATENCY_MAX_MS));
+        let later = at + Duration::from_millis(self.server_after_ms);
+        let victims = [
+            (self.caller, caller, at, self.lasts_ms.clone()),
+            (self.server, SERVER, later, 20..300),
+        ];
+        let mut all = Vec::new();
+        for (outage, machine, at, lasts_ms) in victims {
+            let Some((begins, ends)) = outage.map(|outage| outage.of(machine.into())) else {
+                continue;
+            };
+            let lasts = Duration::from_millis(random.random_range(lasts_ms));
+            all.extend([(at, begins), (at + lasts, ends)]);
+        }
+        all.sort_by_key(|(at, _)| *at);
+        all
     }
 }

@@ -5,6 +5,7 @@
 //! One more file is only ever appended to: who reads it finds each line once, and none missing. Others are
 //! counted up under a lock.
 
+mod calls;
 mod lines;
 mod races;
 mod register;
@@ -64,7 +65,7 @@ struct Past {
     written: BTreeMap<(String, Ino), (Moment, u64)>,
     log: Vec<String>,
     /// Calls that have not returned, by their begin.
-    running: BTreeMap<Moment, String>,
+    running: BTreeMap<Moment, calls::Call>,
     /// What was seen that can never be true, and a word that is in the lines that tell of it.
     wrong: Option<(String, String)>,
 }
@@ -98,35 +99,6 @@ impl History {
     /// That of the last event.
     pub fn last(&self) -> Moment {
         self.0.borrow().last
-    }
-
-    /// A program begins a call.
-    pub fn begin(&self, machine: &str, call: String) -> Moment {
-        let now = self.now();
-        self.0.borrow_mut().running.insert(now, format!("{machine:8} {now:4} {call}"));
-        now
-    }
-
-    /// A call has returned; answers its line of the log.
-    pub fn end(&self, from: Moment, result: impl fmt::Debug) -> usize {
-        let call = self.0.borrow_mut().running.remove(&from).expect("a call that runs");
-        self.note(format_args!("{call}: {result:?}"))
-    }
-
-    /// The first call of one of these machines that has failed with an error of the disk.
-    pub fn failed(&self, machines: &[String]) -> Option<String> {
-        let past = self.0.borrow();
-        let is_failed = |line: &&String| {
-            let mut words = line.split_whitespace();
-            let by = words.nth(1).is_some_and(|by| machines.iter().any(|machine| machine == by));
-            by && line.split(|c: char| !c.is_alphanumeric()).any(|word| word == "Io")
-        };
-        past.log.iter().find(is_failed).cloned()
-    }
-
-    /// Calls that have not returned, or that died with their machine.
-    pub fn running(&self) -> Vec<String> {
-        self.0.borrow().running.values().cloned().collect()
     }
 
     /// Notes an event for people.

@@ -1,19 +1,23 @@
 //! Runs server and clients of dfs on simulated machines, as a seed decides, and says what went wrong.
 
 mod cli;
+mod cluster;
 mod disk;
 mod fault;
 mod history;
 mod invariants;
 mod kernel;
 mod machine;
+mod network;
 mod program;
+mod scenario;
 mod seeds;
 mod server;
+mod single;
+mod storage;
 mod world;
 
 use cli::Options;
-use seeds::Seeds;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use tracing_subscriber::filter::Targets;
@@ -46,10 +50,8 @@ fn main() -> ExitCode {
             planted.into_iter().for_each(dfs_core::planted::plant);
             run(seed, events)
         }
-        Ok(Options::Many { first, count, time, planted }) => {
-            seeds::run(Seeds { first, count, time, planted })
-        }
-        Ok(Options::FindAll { first, time }) => seeds::find_all(first, time),
+        Ok(Options::Many(seeds)) => seeds::run(seeds),
+        Ok(Options::FindAll { time, jobs }) => seeds::find_all(time, jobs),
         Err(error) => {
             eprintln!("dfs-sim: {error}\n{}", cli::HELP);
             ExitCode::from(2)

@@ -6,20 +6,21 @@ mod dirs;
 mod log;
 mod mix;
 mod names;
+mod pair;
 
-pub use mix::Mix;
+pub use mix::{Mix, Verb};
 
 use crate::history::{History, Moment, Register, Value, Write};
 use crate::kernel::{Kernel, Outcome};
+use crate::scenario::Scenario;
+use dfs_client::config::Dialer;
 use dfs_core::name::Name;
 use dfs_core::{Code, Ino};
 use dirs::{DIR, Dir};
-use mix::Verb;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// Is given to files that have a name already. Nobody renames it: with two names of one file that does nothing.
@@ -39,6 +40,9 @@ pub struct Program {
     /// How often a program looks into another one than its own.
     pub visits: f64,
     pub mix: Mix,
+    pub scenario: &'static Scenario,
+    /// Reaches the server without the mount.
+    pub server: Dialer,
     /// Bytes of every content: of one that was replaced nothing is left.
     pub size: usize,
 }
@@ -74,13 +78,14 @@ fn name(name: &str) -> Name {
 impl Program {
     /// Makes a call.
     pub async fn call(&mut self) {
-        let pause = Duration::from_micros(self.random.random_range(0..20_000));
-        tokio::time::sleep(pause).await;
+        self.linger(self.scenario.pause).await;
         let verb = self.mix.any(&mut self.random);
         match verb {
             Verb::Append => return self.append().await,
             Verb::ReadLog => return self.read_log().await,
             Verb::Count => return self.count().await,
+            Verb::Transact => return self.transact().await,
+            Verb::ReadPair => return self.read_pair().await,
             Verb::Shrink => {
                 self.history.note(format_args!("{}: memory is short", self.machine));
                 return self.kernel.shrink();
@@ -178,6 +183,7 @@ impl Program {
             }
         }
         self.read_log().await;
+        self.read_pair().await;
     }
 
     fn begin(&self, call: String) -> Moment {

@@ -1,6 +1,8 @@
 //! Many simulations, each in a process of its own: what one has used up of chance, the next one would miss.
 
+use crate::scenario::Scenario;
 use dfs_core::planted::Fault;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
@@ -8,6 +10,8 @@ use std::process::{Child, Command, ExitCode};
 use std::thread;
 use std::time::{Duration, Instant};
 
+const REGRESSIONS: &str = include_str!("../regressions.txt");
+const PLANTED: &str = include_str!("../planted.txt");
 /// A simulation that takes longer goes round in circles.
 const STUCK: Duration = Duration::from_secs(120);
 /// Failures shown; more of them say nothing new.
@@ -23,15 +27,19 @@ struct Running {
 }
 
 /// Which simulations are run.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seeds {
     pub first: u64,
-    /// At most so many.
-    pub count: u64,
+    /// So many must run; `None`: as many as there is time for.
+    pub count: Option<u64>,
     /// None begins later than that.
     pub time: Option<Duration>,
+    /// Seeds of other scenarios are passed over.
+    pub scenario: Option<&'static str>,
     /// The fault that their programs have.
     pub planted: Option<Fault>,
+    /// Simulations at a time.
+    pub jobs: usize,
 }
 
 /// What became of them.
@@ -41,31 +49,40 @@ struct Outcome {
     failed: Vec<u64>,
 }
 
-/// Runs simulations, those first that failed the last time, and shows those that fail.
+/// Runs simulations, starting with those that failed before, and shows those that fail.
 pub fn run(seeds: Seeds) -> ExitCode {
     match try_run(seeds) {
-        Ok(Outcome { done, failed }) => {
-            let (first, failed) = (seeds.first, failed.len());
-            println!("{done} simulations from seed {first} on, {failed} failed");
-            if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        Ok(outcome) => {
+            let (first, failed) = (seeds.first, outcome.failed.len());
+            println!("{} simulations from seed {first} on, {failed} failed", outcome.done);
+            if let Some(count) = seeds.count.filter(|count| outcome.done < *count) {
+                println!("{count} simulations were requested");
+            }
+            if outcome.is_success(seeds.count) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => cannot(&error),
+    }
+}
+
+impl Outcome {
+    fn is_success(&self, requested: Option<u64>) -> bool {
+        self.failed.is_empty() && self.done >= requested.unwrap_or(1)
     }
 }
 
 fn try_run(seeds: Seeds) -> io::Result<Outcome> {
     let show = |failure: &str| println!("{failure}");
     if seeds.planted.is_some() {
-        return seeds.run(SHOWN, show);
+        return seeds.run(seeds.all(), SHOWN, show);
     }
     let kept = std::env::current_exe()?.with_extension("failed");
-    let before = std::fs::read_to_string(&kept).unwrap_or_default();
-    let mut again = Vec::new();
-    for first in before.lines().filter_map(|line| line.parse().ok()) {
-        again.extend(Seeds { first, count: 1, ..seeds }.run(1, show)?.failed);
-    }
-    let mut outcome = seeds.run(SHOWN, show)?;
-    outcome.failed.extend(again);
+    let previous = std::fs::read_to_string(&kept).unwrap_or_default();
+    let earlier: BTreeSet<_> =
+        listed(REGRESSIONS).chain(listed(&previous)).map(|(seed, _)| seed).collect();
+    let earlier = earlier.into_iter().filter(|seed| seeds.includes(*seed));
+    let again = Seeds { time: None, ..seeds }.run(earlier, usize::MAX, show)?;
+    let mut outcome = seeds.run(seeds.all(), SHOWN, show)?;
+    outcome.failed.extend(again.failed);
     outcome.failed.sort_unstable();
     outcome.failed.dedup();
     let failed = outcome.failed.iter().map(|seed| format!("{seed}\n"));
@@ -73,13 +90,24 @@ fn try_run(seeds: Seeds) -> io::Result<Outcome> {
     Ok(outcome)
 }
 
+/// The lines of a list that begin with a seed, and the rest of each line.
+fn listed(list: &str) -> impl Iterator<Item = (u64, &str)> {
+    let lines = list.lines().map(|line| line.split_once(' ').unwrap_or((line, "")));
+    lines.filter_map(|(seed, rest)| Some((seed.parse().ok()?, rest)))
+}
+
+/// The seed that found a planted fault when the list was last updated.
+fn recorded(fault: Fault) -> Option<u64> {
+    listed(PLANTED).find(|(_, name)| *name == format!("{fault:?}")).map(|(seed, _)| seed)
+}
+
 /// Plants every known fault in its turn, and looks for a simulation that finds it.
-pub fn find_all(first: u64, time: Duration) -> ExitCode {
+pub fn find_all(time: Duration, jobs: usize) -> ExitCode {
     let mut missed = 0;
     for fault in Fault::ALL {
         let since = Instant::now();
-        let found = match find(*fault, first, time) {
-            Ok(Some(seed)) => format!("found by seed {seed}"),
+        let found = match find(*fault, time, jobs) {
+            Ok(Some(seed)) => format!("found by seed {seed} ({})", Scenario::of(seed).name),
             Ok(None) => {
                 missed += 1;
                 "not found".to_owned()
@@ -92,14 +120,17 @@ pub fn find_all(first: u64, time: Duration) -> ExitCode {
     if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// A simulation that fails with the fault, and not without it.
-fn find(fault: Fault, first: u64, time: Duration) -> io::Result<Option<u64>> {
-    let (since, mut first) = (Instant::now(), first);
+/// A simulation that fails with the fault, and not without it. A change of the code can change
+/// what the recorded seed does, so the search continues in its scenario.
+fn find(fault: Fault, time: Duration, jobs: usize) -> io::Result<Option<u64>> {
+    let (since, mut first) = (Instant::now(), recorded(fault).unwrap_or(1));
+    let scenario = recorded(fault).map(|seed| Scenario::of(seed).name);
     while let Some(left) = time.checked_sub(since.elapsed()) {
-        let seeds = Seeds { first, count: u64::MAX, time: Some(left), planted: Some(fault) };
-        for seed in seeds.run(1, |_| {})?.failed {
-            let alone = Seeds { first: seed, count: 1, time: None, planted: None };
-            if alone.run(1, |_| {})?.failed.is_empty() {
+        let seeds =
+            Seeds { first, count: None, time: Some(left), scenario, planted: Some(fault), jobs };
+        for seed in seeds.run(seeds.all(), 1, |_| {})?.failed {
+            let unplanted = Seeds { time: None, planted: None, ..seeds };
+            if unplanted.run([seed].into_iter(), 1, |_| {})?.failed.is_empty() {
                 return Ok(Some(seed));
             }
             first = first.max(seed + 1);
@@ -114,19 +145,30 @@ fn cannot(error: &io::Error) -> ExitCode {
 }
 
 impl Seeds {
-    /// Runs them until `most` have failed, of which `show` is told.
-    fn run(self, most: usize, show: impl Fn(&str)) -> io::Result<Outcome> {
+    fn includes(self, seed: u64) -> bool {
+        self.scenario.is_none_or(|name| Scenario::of(seed).name == name)
+    }
+
+    fn all(self) -> impl Iterator<Item = u64> {
+        let count = self.count.map_or(usize::MAX, |count| count as usize);
+        (self.first..=u64::MAX).filter(move |seed| self.includes(*seed)).take(count)
+    }
+
+    /// Runs `seeds` until `most` have failed, and passes each failure to `show`.
+    fn run(
+        self,
+        mut seeds: impl Iterator<Item = u64>,
+        most: usize,
+        show: impl Fn(&str),
+    ) -> io::Result<Outcome> {
         let (started, program) = (Instant::now(), std::env::current_exe()?);
-        let at_once = thread::available_parallelism().map_or(1, usize::from);
-        let last = self.first.saturating_add(self.count);
-        let (mut next, mut running) = (self.first, Vec::new());
+        let mut running = Vec::new();
         let mut result = Outcome { done: 0, failed: Vec::new() };
         loop {
             let in_time = self.time.is_none_or(|time| started.elapsed() < time);
-            let goes_on = next < last && result.failed.len() < most && in_time;
-            if goes_on && running.len() < at_once {
-                running.push(self.start(&program, next)?);
-                next += 1;
+            let goes_on = result.failed.len() < most && in_time && running.len() < self.jobs;
+            if goes_on && let Some(seed) = seeds.next() {
+                running.push(self.start(&program, seed)?);
                 continue;
             }
             if running.is_empty() {
@@ -176,5 +218,26 @@ impl Running {
             said = format!("seed {}: {status}", self.seed);
         }
         Ok(Some((!status.success()).then_some(said)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn run_fails_if_fewer_seeds_ran_than_requested() {
+        let outcome = |done| Outcome { done, failed: Vec::new() };
+        assert!(outcome(5).is_success(Some(5)) && outcome(1).is_success(None));
+        assert!(!outcome(4).is_success(Some(5)) && !outcome(0).is_success(None));
+        assert!(!Outcome { done: 5, failed: vec![3] }.is_success(Some(5)));
+    }
+
+    #[test]
+    fn lists_have_only_seeds_and_comments() {
+        for list in [REGRESSIONS, PLANTED] {
+            let entries = list.lines().filter(|line| !line.starts_with('#'));
+            assert_eq!(entries.count(), listed(list).count());
+        }
     }
 }

@@ -1,16 +1,16 @@
-//! One simulation: a server and some clients on machines that fail, and programs that go on all the same.
+//! What every simulation has: clients with programs that go on while machines fail, and the verdict.
 
+use crate::cluster::{self, Coordinator};
 use crate::history::History;
 use crate::invariants::Running;
 use crate::kernel::{Kernel, Notified};
-use crate::program::{Mix, Program};
-use crate::server::{self, Disk, SERVER};
-use crate::{Failure, disk, fault, machine};
-use dfs_client::config::{Address, Config, Dialer, Patience, RdwrLease, Reads, Wire};
+use crate::program::{Mix, Program, Verb};
+use crate::scenario::{Faults, Homes, LARGE, Scenario};
+use crate::server::SERVER;
+use crate::{Failure, disk, machine, network, single};
+use dfs_client::config::{Address, Config, Dialer, Patience, RdwrLease, Reads, StoreDialer};
 use dfs_client::vfs::Vfs;
 use dfs_fuse::notifier::Notifier;
-use dfs_server::metastore::MemoryStore;
-
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::cell::{Cell, RefCell};
@@ -20,108 +20,89 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use turmoil::net::TcpStream;
+use turmoil::Sim;
 
-/// Programs at a time on one machine, and calls of each.
+/// Programs at a time on one machine.
 const PROGRAMS: usize = 2;
-const CALLS: usize = 25;
 /// Everything that can wait has ended so long after the last fault: a lease, a session, what follows.
-const ENDED: Duration = Duration::from_secs(180);
+pub const ENDED: Duration = Duration::from_secs(180);
 /// Between two looks at something that another machine decides.
 const LOOK: Duration = Duration::from_millis(50);
 
+/// Longest pause of a program after a call during an ambush.
+const AMBUSH_PAUSE: Duration = Duration::from_secs(12);
 /// Last events shown of a simulation that went on for too long.
 const SHOWN: usize = 40;
 
 /// What all machines of a simulation share.
-struct World {
-    seed: u64,
-    clients: Vec<String>,
+pub struct World {
+    pub seed: u64,
+    pub scenario: &'static Scenario,
+    pub clients: Vec<String>,
+    /// Reaches the name server.
+    pub server: Dialer,
     /// See [`Program`].
+    homes: Vec<String>,
     visits: f64,
     size: usize,
     /// Readers take a lease, too.
     rwlock: bool,
-    history: History,
-    running: Rc<Running>,
-    folder: PathBuf,
+    pub history: History,
+    pub running: Rc<Running>,
+    pub folder: PathBuf,
     /// Calls that programs have made, by machine and number.
     calls: RefCell<BTreeMap<(String, usize), usize>>,
+    /// An ambush holds the messages of a client.
+    pub is_ambushed: Cell<bool>,
     /// Nothing fails any more.
     healed: Cell<bool>,
+    /// The line of the log at which the final reading of all files begins.
+    final_line: Cell<Option<usize>>,
     /// Machines whose programs have ended, and those that have looked at the result.
     worked: RefCell<BTreeSet<String>>,
     looked: RefCell<BTreeSet<String>>,
 }
 
-/// Runs the simulation of a seed. Answers all that happened.
+/// Runs the simulation of a seed. Returns all that happened.
 pub fn run(seed: u64) -> Result<Vec<String>, Failure> {
     // Before chance is that of the seed, which a name that is taken would use up.
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let folder = folder.expect("a folder for the disks");
     machine::simulate(seed);
-    let mut random = StdRng::seed_from_u64(seed);
-    let world = Rc::new(World::new(seed, &mut random, folder.path()));
-    let mut sim = turmoil::Builder::new()
-        .rng_seed(seed)
-        .simulation_duration(10 * ENDED)
-        .min_message_latency(Duration::from_millis(1))
-        .max_message_latency(Duration::from_millis(random.random_range(2..fault::LATENCY_MAX_MS)))
-        .tcp_capacity(4096)
-        .build();
-    let metadata = Arc::new(MemoryStore::new());
-    let hurry = random.random_range(-server::HURRY_MAX..=server::HURRY_MAX);
-    let disk = Arc::new(Disk { metadata, folder: world.folder.join(SERVER), hurry });
-    let (of_server, running) = (disk.clone(), world.running.clone());
-    sim.host(SERVER, move || server::run(of_server.clone(), running.clone()));
-    for name in &world.clients {
-        let (world, name) = (world.clone(), name.clone());
-        sim.host(name.clone(), move || client(name.clone(), world.clone()));
-    }
-    let plan = fault::plan(seed, &mut random, &world.clients);
-    let (unheard, unflushed) = (fault::unheard(&plan), fault::unflushed(&plan));
-    let healthy = fault::healthy(&plan, &world.clients);
-    let mut lose_power = |machine: &str| {
-        world.history.power_lost();
-        if machine == SERVER {
-            disk.metadata.lose_power(random.random());
-        }
-        disk::lose_power(&world.folder.join(machine), &mut random)
+    let (scenario, coordinator) = (Scenario::of(seed), Coordinator::default());
+    scenario.flaws.install();
+    let server = match scenario.faults {
+        Faults::Cluster(_) => cluster::dialer(&coordinator),
+        _ => Dialer(Arc::new(|| network::dial(&network::address(SERVER)))),
     };
-    let mut faults = plan.into_iter().peekable();
-    let fail = |text: String| world.failure(text);
-    let mut healed_at = Duration::ZERO;
-    while world.looked.borrow().len() < world.clients.len() {
-        machine::set_time(sim.elapsed());
-        while let Some((_, fault)) = faults.next_if(|(at, _)| *at <= sim.elapsed()) {
-            world.history.note(&fault);
-            let happened = fault.happen(&mut sim, &mut lose_power);
-            happened.map_err(|error| fail(format!("a disk in memory: {error}")))?;
-            healed_at = sim.elapsed();
-        }
-        world.healed.set(faults.peek().is_none());
-        sim.step().map_err(|error| fail(error.to_string()))?;
-        let broken = || world.running.broken(sim.elapsed(), world.history.last());
-        if let Some(wrong) = crate::panicked().or_else(broken) {
-            return Err(fail(wrong));
-        }
-        if sim.elapsed() > healed_at + ENDED && world.healed.get() {
-            let running = world.history.running().join("\n    ");
-            return Err(fail(format!("these calls never return:\n    {running}")));
-        }
-    }
-    drop(sim);
-    unheard.iter().for_each(|(machine, when)| world.history.doubt(machine, *when));
-    if let Some(when) = unflushed {
-        world.clients.iter().for_each(|machine| world.history.doubt_names(machine, when));
-    }
-    if let Some(failed) = world.history.failed(&healthy) {
-        return Err(fail(format!("an error without a cause: {failed}")));
+    let mut random = StdRng::seed_from_u64(seed);
+    let world = Rc::new(World::new(seed, &mut random, folder.path(), server));
+    world.history.note(format_args!("scenario {}", scenario.name));
+    let healthy = match scenario.faults {
+        Faults::Cluster(trouble) => cluster::run(&world, coordinator, trouble, random),
+        _ => single::run(&world, random),
+    };
+    let healthy = healthy.map_err(|text| world.failure(text))?;
+    let at_the_end = || world.history.failed(&world.clients, world.final_line.get()?);
+    if let Some(failed) = world.history.failed(&healthy, 0).or_else(at_the_end) {
+        return Err(world.failure(format!("an error without a cause: {failed}")));
     }
     match world.history.lie() {
         Some(lie) => Err(Failure { text: lie.text, events: lie.lines, all: world.history.log() }),
         None => Ok(world.history.log()),
     }
+}
+
+/// The network of a seed, on which no message takes longer than `latency`.
+pub fn network(seed: u64, latency: Duration) -> turmoil::Builder {
+    let mut builder = turmoil::Builder::new();
+    builder
+        .rng_seed(seed)
+        .simulation_duration(10 * ENDED)
+        .min_message_latency(Duration::from_millis(1))
+        .max_message_latency(latency)
+        .tcp_capacity(4096);
+    builder
 }
 
 /// A machine with a mount and programs. Killed, it begins anew with what its disk holds.
@@ -149,9 +130,17 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
             history: world.history.clone(),
             random: StdRng::seed_from_u64(seed),
             root,
-            homes: world.clients.clone(),
+            homes: world.homes.clone(),
             visits: world.visits,
-            mix: Mix::of(world.seed),
+            mix: match world.scenario.mix {
+                _ if world.scenario.homes == Homes::Watched && name != world.homes[0] => {
+                    Mix::weighted(&[(Verb::Stat, 3), (Verb::List, 1)])
+                }
+                [] => Mix::of(world.seed),
+                weights => Mix::weighted(weights),
+            },
+            scenario: world.scenario,
+            server: world.server.clone(),
             size: world.size,
         }
     };
@@ -160,6 +149,7 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
         tokio::task::spawn_local(async move {
             while world.may_call(&key) {
                 program.call().await;
+                world.wait_out_ambush().await;
             }
         })
     };
@@ -167,30 +157,86 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
         program.await?;
     }
     world.worked.borrow_mut().insert(name.clone());
-    while !world.healed.get() || world.worked.borrow().len() < world.clients.len() {
+    while !world.healed.get() || !world.has_worked() {
         tokio::time::sleep(LOOK).await;
     }
+    let line = world.history.note(format_args!("{name}: reads all files"));
+    world.final_line.set(world.final_line.get().or(Some(line)));
     program(PROGRAMS).look().await;
     world.looked.borrow_mut().insert(name);
     std::future::pending().await
 }
 
 impl World {
-    fn new(seed: u64, random: &mut StdRng, folder: &Path) -> World {
+    fn new(seed: u64, random: &mut StdRng, folder: &Path, server: Dialer) -> World {
+        let scenario = Scenario::of(seed);
+        let count = scenario.clients.unwrap_or(random.random_range(2..=4));
+        let clients: Vec<_> = (1..=count).map(|n| format!("client{n}")).collect();
+        let size = scenario.size.unwrap_or([16, 16, 4_800, LARGE][random.random_range(0..4)]);
+        let rwlock = scenario.rwlock.unwrap_or(random.random_bool(0.2));
+        let usual = [0.02, 0.1, 0.5, 1.0][random.random_range(0..4)];
+        let (homes, visits) = match scenario.homes {
+            Homes::Own(visits) => (clients.clone(), visits.unwrap_or(usual)),
+            Homes::Shared | Homes::Watched => (clients[..1].to_vec(), 1.0),
+        };
         World {
             seed,
-            clients: (1..=random.random_range(2..=4)).map(|n| format!("client{n}")).collect(),
-            size: [16, 16, 4_800, 96_000][random.random_range(0..4)],
-            rwlock: random.random_bool(0.2),
-            visits: [0.02, 0.1, 0.5, 1.0][random.random_range(0..4)],
+            scenario,
+            clients,
+            server,
+            homes,
+            visits,
+            size,
+            rwlock,
             history: History::default(),
             running: Rc::default(),
             folder: folder.to_owned(),
             calls: RefCell::default(),
+            is_ambushed: Cell::new(false),
             healed: Cell::new(false),
+            final_line: Cell::new(None),
             worked: RefCell::default(),
             looked: RefCell::default(),
         }
+    }
+
+    /// A world with one more client that works in the same directories, and whose history is not
+    /// checked.
+    pub fn visited_by(&self, visitor: &str) -> World {
+        let mut random = StdRng::seed_from_u64(self.seed);
+        let world = World::new(self.seed, &mut random, &self.folder, self.server.clone());
+        World { clients: vec![visitor.to_owned()], ..world }
+    }
+
+    pub fn start_clients(self: &Rc<Self>, sim: &mut Sim<'_>) {
+        for name in &self.clients {
+            let (world, name) = (self.clone(), name.clone());
+            sim.host(name.clone(), move || client(name.clone(), world.clone()));
+        }
+    }
+
+    /// Lets one tick pass. Fails with a description of the invariant that is broken then.
+    pub fn step(&self, sim: &mut Sim<'_>) -> Result<(), String> {
+        sim.step().map_err(|error| error.to_string())?;
+        let broken = || self.running.broken(sim.elapsed(), self.history.last());
+        let slow = || {
+            let call = self.history.overdue(self.scenario.slowest?)?;
+            Some(format!("a call is stuck although nothing has failed: {call}"))
+        };
+        crate::panicked().or_else(broken).or_else(slow).map_or(Ok(()), Err)
+    }
+
+    /// No more faults come. When their programs have ended, the clients read all files.
+    pub fn heal(&self) {
+        self.healed.set(true);
+    }
+
+    pub fn has_worked(&self) -> bool {
+        self.worked.borrow().len() == self.clients.len()
+    }
+
+    pub fn has_looked(&self) -> bool {
+        self.looked.borrow().len() == self.clients.len()
     }
 
     /// Something went wrong just now.
@@ -199,22 +245,26 @@ impl World {
         Failure { text, events: all[all.len().saturating_sub(SHOWN)..].to_vec(), all }
     }
 
+    /// Slows a program down during an outage, so that it has calls left for the time after it.
+    async fn wait_out_ambush(&self) {
+        let end = machine::time() + AMBUSH_PAUSE;
+        while self.is_ambushed.get() && machine::time() < end {
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
     /// Whether a program has still a call to make.
     fn may_call(&self, program: &(String, usize)) -> bool {
         let mut calls = self.calls.borrow_mut();
         let made = calls.entry(program.clone()).or_default();
         *made += 1;
-        *made <= CALLS
+        *made <= self.scenario.calls
     }
 }
 
 fn config(name: &str, world: &World) -> Config {
-    let dial = || async {
-        let stream = TcpStream::connect((SERVER, server::PORT)).await?;
-        Ok(Box::new(stream) as Box<dyn Wire>)
-    };
     Config {
-        server: Address::Through(Dialer(Arc::new(move || Box::pin(dial())))),
+        server: Address::Network(world.server.clone(), StoreDialer(network::dial)),
         subtree: Vec::new(),
         cache_dir: world.folder.join(name).join("cache"),
         cache_bytes: 64 << 20,

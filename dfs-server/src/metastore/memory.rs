@@ -45,6 +45,12 @@ impl MemoryStore {
         self.synced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// An independent store with the present rows, like a dump of a database.
+    pub fn dump(&self) -> MemoryStore {
+        let tables = self.tables().clone();
+        MemoryStore { tables: Mutex::new(tables.clone()), synced: Mutex::new((tables, Vec::new())) }
+    }
+
     /// Loses the power, and with it the last batches that were not flushed: all but a share between 0
     /// and 1 of them.
     pub fn lose_power(&self, keep: f64) {

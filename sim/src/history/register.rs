@@ -13,6 +13,8 @@ pub enum Register {
     Mode(Ino),
     /// What is in the file that a call empties which has not said yet which one that is.
     SomeContent,
+    /// The content of both files that transactions replace together.
+    Pair,
 }
 
 /// A value.

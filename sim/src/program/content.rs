@@ -13,8 +13,6 @@ use std::time::Duration;
 const DIGITS: usize = 16;
 /// How often a program syncs what it has written.
 const SYNCED: f64 = 0.25;
-/// How often it does something else while it has a file open.
-const LINGERS: f64 = 0.05;
 
 impl Program {
     pub(super) async fn read(&mut self, at: Place<'_>) {
@@ -32,7 +30,7 @@ impl Program {
         };
         let line = self.look_into(&open, from, from).await;
         self.saw(at, from, Some(open.ino), line);
-        if self.random.random_bool(LINGERS) {
+        if self.random.random_bool(self.scenario.lingers) {
             // The file may be removed and replaced meanwhile: who has it open goes on with it.
             self.linger(Duration::from_secs(1)).await;
             let call = self.begin(format!("read {at} again"));
@@ -56,8 +54,9 @@ impl Program {
 
     /// Does something else for a while.
     pub(super) async fn linger(&mut self, longest: Duration) {
-        let pause = longest.mul_f64(self.random.random());
-        tokio::time::sleep(pause).await;
+        if !longest.is_zero() {
+            tokio::time::sleep(longest.mul_f64(self.random.random())).await;
+        }
     }
 
     /// Replaces the content of a file, or makes one.
@@ -80,7 +79,7 @@ impl Program {
         let made = (self.history.now(), crate::machine::time());
         // Others see what was there before until the file is closed.
         self.history.write(&self.machine, Register::Content(ino), Value::Nothing).passed(line);
-        let lingers = self.random.random_bool(LINGERS);
+        let lingers = self.random.random_bool(self.scenario.lingers);
         if lingers {
             // Longer than anybody may keep others from writing.
             self.linger(2 * LEASE_HOLD_MIN).await;
@@ -88,7 +87,7 @@ impl Program {
         let tag = self.history.now();
         let writing =
             self.history.write(&self.machine, Register::Content(ino), Value::Written(tag));
-        let bytes = format!("{tag:0width$}", width = DIGITS).repeat(self.size / DIGITS);
+        let bytes = content(tag, self.size);
         let syncs = self.random.random_bool(SYNCED);
         let how = if syncs { ", synced" } else { "" };
         let from = self.begin(format!("write {tag} to {ino}{how}"));
@@ -98,6 +97,7 @@ impl Program {
             if lingers {
                 self.linger(Duration::from_secs(1)).await;
             }
+            self.linger(self.scenario.unsaved).await;
         }
         let syncing = self.history.now();
         let (saved, open) = match syncs {
@@ -141,10 +141,19 @@ impl Program {
     }
 }
 
+/// The `size` bytes of the write with this number.
+pub(super) fn content(tag: u64, size: usize) -> String {
+    format!("{tag:0DIGITS$}").repeat(size / DIGITS)
+}
+
 /// What there is in a file: the numbers of its writes.
-fn values(bytes: &[u8]) -> Vec<Value> {
+pub(super) fn values(bytes: &[u8]) -> Vec<Value> {
     let mut values = Vec::new();
+    let mut previous: &[u8] = &[];
     for piece in bytes.chunks(DIGITS) {
+        if std::mem::replace(&mut previous, piece) == piece {
+            continue;
+        }
         let number = std::str::from_utf8(piece).ok().and_then(|text| text.parse().ok());
         let value = match number.filter(|_| piece.len() == DIGITS) {
             Some(number) => Value::Written(number),

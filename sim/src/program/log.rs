@@ -10,7 +10,7 @@ const LOG: &str = "log";
 const DIGITS: usize = 16;
 
 impl Program {
-    pub(super) async fn append(&self) {
+    pub(super) async fn append(&mut self) {
         let line = self.history.append();
         let from = self.begin(format!("append {line}"));
         let flags = OpenFlags { write: true, append: true, ..OpenFlags::default() };
@@ -18,7 +18,11 @@ impl Program {
             Ok(open) => {
                 let bytes = format!("{line:0width$}\n", width = DIGITS);
                 let written = self.kernel.write(&open, bytes.as_bytes()).await;
-                written.and(self.kernel.close(open).await)
+                let closing = self.begin(format!("close after append {line}"));
+                self.linger(self.scenario.unsaved).await;
+                let closed = self.kernel.close(open).await;
+                self.history.end(closing, closed);
+                written.and(closed)
             }
             Err(code) => Err(code),
         };

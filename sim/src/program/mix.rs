@@ -5,7 +5,7 @@ use rand::{RngExt, SeedableRng};
 
 /// What a program may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verb {
+pub enum Verb {
     Stat,
     Read,
     Replace,
@@ -24,6 +24,9 @@ pub(super) enum Verb {
     Append,
     ReadLog,
     Count,
+    /// Replace two files in one transaction.
+    Transact,
+    ReadPair,
     /// Memory is short on the machine.
     Shrink,
 }
@@ -65,6 +68,11 @@ impl Mix {
         let verbs: Vec<Verb> = USUAL.into_iter().flat_map(&mut often).collect();
         // Something has to be there.
         Mix([vec![Verb::Replace], verbs].concat())
+    }
+
+    /// Each call with its weight.
+    pub fn weighted(weights: &[(Verb, usize)]) -> Mix {
+        Mix(weights.iter().flat_map(|(verb, weight)| vec![*verb; *weight]).collect())
     }
 
     pub(super) fn any(&self, random: &mut StdRng) -> Verb {

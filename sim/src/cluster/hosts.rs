@@ -1,0 +1,119 @@
+//! The processes of a cluster, assembled as `dfs-server` does for `--role name` and `--role store`.
+
+use super::Orders;
+use super::election::{Coordinator, Term};
+use crate::invariants::Running;
+use crate::network::{self, Endpoint, address};
+use crate::{machine, server};
+use dfs_client::config::Dialer;
+use dfs_core::Code;
+use dfs_proto::call::answer;
+use dfs_proto::v1::name_server_client::NameServerClient;
+use dfs_proto::v1::{DrainReq, StoreInfo};
+use dfs_server::clock::{Clock, SystemClock};
+use dfs_server::cluster::{Cluster, Plan, Replicas};
+use dfs_server::filestore::Objects;
+use dfs_server::metastore::MemoryStore;
+use dfs_server::nameserver::{NameServer, Settings};
+use dfs_server::oracle::{Lead, Oracle};
+use dfs_server::rpc::{Sharing, StoreService};
+use dfs_server::stores::{Copies, Keeper, Leaders, Peers, Reporter};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const NAME_SERVERS: [&str; 2] = ["name1", "name2"];
+/// Interval between the attempts of a standby to take over.
+const CAMPAIGN: Duration = Duration::from_millis(200);
+
+/// The operator repeats a command that has no reply after this time.
+const REPLY: Duration = Duration::from_secs(2);
+
+/// What the processes share, and what outlives them.
+pub struct Site {
+    /// Has one directory per machine.
+    pub folder: PathBuf,
+    pub plan: Plan,
+    pub coordinator: Coordinator,
+    pub database: RefCell<Arc<MemoryStore>>,
+    pub running: Rc<Running>,
+    /// Name servers that lost the leadership, and restart as standbys.
+    pub deposed: RefCell<BTreeSet<String>>,
+}
+
+fn peers() -> Peers {
+    Peers::over(|endpoint, address| {
+        let address = address.to_owned();
+        network::channel(endpoint, move || network::dial(&address))
+    })
+}
+
+/// A name server: a standby until it wins the election.
+pub async fn name_server(site: Rc<Site>, name: String) -> turmoil::Result {
+    let term = loop {
+        match site.coordinator.campaign(&name) {
+            Some(term) => break term,
+            None => tokio::time::sleep(CAMPAIGN).await,
+        }
+    };
+    lead(site, name, term).await
+}
+
+async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
+    let clock = Arc::new(SystemClock);
+    let leads = move || Box::pin(std::future::ready(term.renew())) as _;
+    let lead = Arc::new(Lead::checked_by(Box::new(leads), clock.clone(), clock.now()));
+    let oracle = site.folder.join("coordinator");
+    std::fs::create_dir_all(&oracle)?;
+    let replicas = Replicas::open(site.plan, false, Oracle::Alone(oracle), clock.clone()).await?;
+    let local = server::open_objects(&site.folder.join(&name))?;
+    let objects = Objects::new(local, Some(replicas.clone()), machine::THREADS);
+    let settings = Settings { followed: true, ..server::settings() };
+    let database = site.database.borrow().clone();
+    let server = NameServer::start_with(database, objects, clock, settings)?;
+    site.running.serves(&server);
+    server.remember_delegations(&site.folder.join(&name).join("data/delegations"))?;
+    let cluster = Cluster::lead(server.clone(), replicas, address(&name), peers()).await?;
+    tokio::spawn(cluster.clone().keep());
+    tokio::spawn(cluster.clone().keep_records());
+    let sharing = Sharing { cluster, keeper: None, lead: Some(lead.clone()) };
+    tokio::task::spawn_local(async move {
+        lead.lost().await;
+        site.deposed.borrow_mut().insert(name);
+    });
+    server::serve(server, Some(sharing)).await
+}
+
+/// A file store.
+pub async fn file_store(site: Rc<Site>, name: String) -> turmoil::Result {
+    let disk = site.folder.join(&name);
+    let objects = server::open_objects(&disk)?;
+    let copies = Copies::open(&disk.join("data/copies.db"))?;
+    let leaders = Leaders::Listed(NAME_SERVERS.map(address).into());
+    let info = StoreInfo { address: address(&name), ..StoreInfo::default() };
+    let reporter = Reporter::new(leaders, info, peers());
+    let keeper = Keeper::new(address(&name), objects, copies, reporter, machine::THREADS);
+    keeper.take_stock()?;
+    tokio::spawn(keeper.clone().keep_reporting());
+    network::serve(StoreService(keeper).routes()).await
+}
+
+/// Sends each order until a leader accepts or refuses it.
+pub async fn operator(leader: Dialer, orders: Orders) -> turmoil::Result {
+    loop {
+        tokio::time::sleep(CAMPAIGN).await;
+        let Some((store, undo)) = orders.borrow().front().cloned() else { continue };
+        let leader = leader.clone();
+        let channel = network::channel(Endpoint::from_static("http://dfs"), move || (leader.0)());
+        let reply =
+            answer(REPLY, NameServerClient::new(channel).drain(DrainReq { store, undo })).await;
+        let is_transient =
+            |code| matches!(code, Code::Unavailable | Code::StaleLeader | Code::Grace(_));
+        if !reply.is_err_and(|error| is_transient(error.code)) {
+            orders.borrow_mut().pop_front();
+        }
+    }
+}

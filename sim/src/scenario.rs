@@ -1,0 +1,364 @@
+//! The workload and faults of a seed.
+//!
+//! Most seeds draw everything at random. That rarely reaches a race that needs three or four
+//! conditions at once, so the other seeds each concentrate on one part of the protocol. Seeds that
+//! are [`PERIOD`] apart have the same scenario.
+
+use crate::fault::{Ambush, Outage};
+use crate::network::Flaws;
+use crate::program::Verb::{self, *};
+use std::time::Duration;
+
+pub const PERIOD: u64 = 64;
+/// The remainder of the seeds of the first focused scenario.
+const FIRST_FOCUSED: u64 = 8;
+/// A file of this size is stored as an object, not inline.
+pub const LARGE: usize = 96_000;
+
+/// A setting that is `None` or empty is drawn from the seed.
+#[derive(Debug)]
+pub struct Scenario {
+    pub name: &'static str,
+    /// The calls of programs, with their weights.
+    pub mix: &'static [(Verb, usize)],
+    pub clients: Option<usize>,
+    pub homes: Homes,
+    /// Bytes in every file.
+    pub size: Option<usize>,
+    /// Whether readers take leases.
+    pub rwlock: Option<bool>,
+    /// Probability that a program pauses while it has a file open.
+    pub lingers: f64,
+    /// Longest time between a write and its close, in which the data is unsaved.
+    pub unsaved: Duration,
+    /// Calls of each program.
+    pub calls: usize,
+    /// Longest pause between two calls.
+    pub pause: Duration,
+    pub faults: Faults,
+    pub flaws: Flaws,
+    /// No call may take longer. Only for scenarios without outages.
+    pub slowest: Option<Duration>,
+}
+
+/// Where programs work.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Homes {
+    /// Each machine has a directory, and visits the others with this probability.
+    Own(Option<f64>),
+    /// All machines share one directory.
+    Shared,
+    /// One machine works in its directory, and the others only look into it.
+    Watched,
+}
+
+/// Which machines fail, and when.
+#[derive(Debug)]
+pub enum Faults {
+    None,
+    /// At random times.
+    Random,
+    /// During certain calls.
+    Ambush(Ambush),
+    /// The machines are those of a cluster.
+    Cluster(Trouble),
+}
+
+/// What a cluster goes through.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trouble {
+    /// Name servers and file stores fail; disks are replaced or corrupt a replica.
+    Failures,
+    /// Stores are drained, also too many of them and while others fail.
+    Drain,
+    /// An older dump of the database is loaded and used, and then the right one.
+    Rollback,
+}
+
+const GENERAL: Scenario = Scenario {
+    name: "general",
+    mix: &[],
+    clients: None,
+    homes: Homes::Own(None),
+    size: None,
+    rwlock: None,
+    lingers: 0.05,
+    unsaved: Duration::ZERO,
+    calls: 25,
+    pause: Duration::from_millis(20),
+    faults: Faults::Random,
+    flaws: Flaws::NONE,
+    slowest: None,
+};
+
+const CONTENDED: Scenario = Scenario {
+    clients: Some(3),
+    homes: Homes::Shared,
+    size: Some(16),
+    rwlock: Some(false),
+    lingers: 0.0,
+    faults: Faults::None,
+    ..GENERAL
+};
+
+const CLUSTER: Scenario = Scenario {
+    mix: &[
+        (Replace, 6),
+        (Read, 4),
+        (Unlink, 1),
+        (Rename, 1),
+        (Truncate, 1),
+        (Transact, 2),
+        (ReadPair, 2),
+    ],
+    clients: Some(2),
+    homes: Homes::Own(Some(0.5)),
+    size: Some(LARGE),
+    lingers: 0.0,
+    calls: 15,
+    pause: Duration::from_secs(2),
+    ..CONTENDED
+};
+
+const DELAYS: Flaws = Flaws { delays: 0.1, ..Flaws::NONE };
+/// Outages in milliseconds: within a session term, and beyond it.
+const BRIEF: std::ops::Range<u64> = 20..300;
+const LONG: std::ops::Range<u64> = 16_000..32_000;
+
+const NO_AMBUSH: Ambush = Ambush {
+    calls: &[],
+    caller: None,
+    server: None,
+    server_after_ms: 0,
+    lasts_ms: BRIEF,
+    times: 0,
+};
+const UNSAVED: Duration = Duration::from_millis(30);
+
+const FOCUSED: &[Scenario] = &[
+    Scenario { name: "failover", faults: Faults::Cluster(Trouble::Failures), ..CLUSTER },
+    Scenario { name: "drain", faults: Faults::Cluster(Trouble::Drain), ..CLUSTER },
+    Scenario { name: "rollback", faults: Faults::Cluster(Trouble::Rollback), ..CLUSTER },
+    Scenario {
+        name: "transactions",
+        mix: &[(Transact, 2), (ReadPair, 3), (Shrink, 1)],
+        calls: 12,
+        ..GENERAL
+    },
+    // Changes of one directory hold kernel locks that the invalidations of the others need.
+    Scenario {
+        name: "directory-locks",
+        mix: &[(Mkdir, 3), (Rmdir, 3), (Rename, 3), (Unlink, 2), (Stat, 4), (List, 1)],
+        slowest: Some(Duration::from_secs(8)),
+        ..CONTENDED
+    },
+    // Invalidations meet inodes on their way into the kernel.
+    Scenario {
+        name: "attributes",
+        mix: &[(Replace, 1), (Chmod, 4), (Stat, 12), (Shrink, 5)],
+        calls: 150,
+        pause: Duration::from_millis(4),
+        ..CONTENDED
+    },
+    // Several clients recall one delegation while its holder changes names.
+    Scenario {
+        name: "delegations",
+        mix: &[(Replace, 3), (Unlink, 3), (Mkdir, 1), (Rmdir, 1), (Race, 1)],
+        clients: Some(4),
+        homes: Homes::Watched,
+        calls: 40,
+        flaws: DELAYS,
+        ..CONTENDED
+    },
+    // Early answers in a delegated directory depend on each other.
+    Scenario {
+        name: "early-answers",
+        mix: &[(Replace, 2), (Rename, 12), (Unlink, 5), (Link, 1)],
+        calls: 120,
+        pause: Duration::from_millis(3),
+        clients: Some(2),
+        homes: Homes::Own(Some(0.0)),
+        size: Some(LARGE),
+        slowest: Some(Duration::from_secs(8)),
+        ..CONTENDED
+    },
+    // A recall overtakes the reply that brings the lease of a new file.
+    Scenario { name: "new-files", mix: &[(Replace, 3), (Unlink, 2)], flaws: DELAYS, ..CONTENDED },
+    // Readers, writers and the server on their behalf share the leases of one client.
+    Scenario {
+        name: "appends",
+        mix: &[(Append, 1), (ReadLog, 1)],
+        rwlock: None,
+        flaws: DELAYS,
+        ..CONTENDED
+    },
+    Scenario {
+        name: "read-leases",
+        mix: &[(Replace, 2), (Read, 3), (Append, 1), (ReadLog, 1)],
+        rwlock: Some(true),
+        lingers: 0.05,
+        ..CONTENDED
+    },
+    // Requests arrive after their retransmission was answered.
+    Scenario {
+        name: "stragglers",
+        mix: &[(Replace, 3), (Unlink, 2), (Rename, 3), (Chmod, 4), (Stat, 4)],
+        calls: 60,
+        flaws: Flaws { resets: 0.03, ..Flaws::NONE },
+        ..CONTENDED
+    },
+    // The server executes a call, and restarts before the caller has the reply.
+    Scenario {
+        name: "lost-replies",
+        mix: &[(Replace, 3), (Unlink, 2), (Rename, 2), (Stat, 1)],
+        faults: Faults::Ambush(Ambush {
+            calls: &["open", "rename"],
+            caller: Some(Outage::Deafen),
+            server: Some(Outage::Kill),
+            server_after_ms: 60,
+            times: 4,
+            ..NO_AMBUSH
+        }),
+        ..CONTENDED
+    },
+    Scenario {
+        name: "lost-delegations",
+        mix: &[(Replace, 3), (Unlink, 2), (Race, 2), (Stat, 3), (List, 2)],
+        homes: Homes::Own(Some(0.3)),
+        faults: Faults::Ambush(Ambush {
+            calls: &["write", "make"],
+            server: Some(Outage::Kill),
+            times: 6,
+            ..NO_AMBUSH
+        }),
+        ..CONTENDED
+    },
+    // A removal is announced, and neither the server nor the caller lives to finish it.
+    Scenario {
+        name: "abandoned-removals",
+        mix: &[(Replace, 5), (Read, 8), (Unlink, 2)],
+        clients: Some(4),
+        flaws: DELAYS,
+        calls: 50,
+        faults: Faults::Ambush(Ambush {
+            calls: &["unlink"],
+            caller: Some(Outage::Kill),
+            server: Some(Outage::Kill),
+            server_after_ms: 10,
+            times: 8,
+            ..NO_AMBUSH
+        }),
+        ..CONTENDED
+    },
+    Scenario {
+        name: "killed-writers",
+        mix: &[(Replace, 2), (Read, 5), (Append, 1), (ReadLog, 1)],
+        homes: Homes::Own(Some(0.1)),
+        unsaved: UNSAVED,
+        faults: Faults::Ambush(Ambush {
+            calls: &["write", "close"],
+            caller: Some(Outage::Kill),
+            times: 6,
+            ..NO_AMBUSH
+        }),
+        ..CONTENDED
+    },
+    // A lease is revoked while its holder has unsaved data, or waits for the reply to a commit.
+    Scenario {
+        name: "revoked-leases",
+        mix: &[(Append, 4), (ReadLog, 1)],
+        clients: Some(2),
+        unsaved: Duration::from_millis(10),
+        flaws: Flaws { delays: 0.05, ..Flaws::NONE },
+        faults: Faults::Ambush(Ambush {
+            calls: &["close"],
+            caller: Some(Outage::Hold),
+            lasts_ms: LONG,
+            times: 4,
+            ..NO_AMBUSH
+        }),
+        ..CONTENDED
+    },
+    // The holder of a lock misses the grace period of a restarted server.
+    Scenario {
+        name: "missed-grace",
+        mix: &[(Count, 1)],
+        calls: 12,
+        faults: Faults::Ambush(Ambush {
+            calls: &["count"],
+            caller: Some(Outage::Cut),
+            server: Some(Outage::Kill),
+            lasts_ms: LONG,
+            times: 2,
+            ..NO_AMBUSH
+        }),
+        ..CONTENDED
+    },
+    Scenario {
+        name: "power-loss",
+        mix: &[(Replace, 3), (Read, 3), (Sync, 1)],
+        homes: Homes::Own(Some(0.5)),
+        size: Some(LARGE),
+        calls: 12,
+        faults: Faults::Ambush(Ambush {
+            calls: &["write"],
+            server: Some(Outage::PowerLoss),
+            server_after_ms: 200,
+            times: 1,
+            ..NO_AMBUSH
+        }),
+        ..CONTENDED
+    },
+    // A commit arrives while the next holder of the lease has not saved anything yet.
+    Scenario {
+        name: "late-commits",
+        mix: &[(Replace, 1)],
+        clients: Some(2),
+        lingers: 0.6,
+        unsaved: UNSAVED,
+        calls: 10,
+        faults: Faults::Ambush(Ambush {
+            calls: &["write"],
+            caller: Some(Outage::Hold),
+            lasts_ms: 10_000..20_000,
+            times: 2,
+            ..NO_AMBUSH
+        }),
+        ..CONTENDED
+    },
+    // A killed client returns with unsaved data for a file that others have changed and released.
+    Scenario {
+        name: "stale-rescues",
+        mix: &[(Append, 4), (ReadLog, 1)],
+        clients: Some(2),
+        unsaved: UNSAVED,
+        calls: 10,
+        faults: Faults::Ambush(Ambush {
+            calls: &["close"],
+            caller: Some(Outage::Kill),
+            lasts_ms: 28_000..32_000,
+            times: 1,
+            ..NO_AMBUSH
+        }),
+        ..CONTENDED
+    },
+];
+
+impl Scenario {
+    pub fn of(seed: u64) -> &'static Scenario {
+        let index = (seed % PERIOD).checked_sub(FIRST_FOCUSED);
+        index.and_then(|index| FOCUSED.get(index as usize)).unwrap_or(&GENERAL)
+    }
+
+    /// The names of all scenarios.
+    pub fn names() -> impl Iterator<Item = &'static str> {
+        [&GENERAL].into_iter().chain(FOCUSED).map(|scenario| scenario.name)
+    }
+}
+
+#[test]
+fn every_scenario_has_seeds() {
+    for name in Scenario::names() {
+        assert!((0..PERIOD).any(|seed| Scenario::of(seed).name == name), "{name}");
+    }
+}
