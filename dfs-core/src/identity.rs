@@ -6,6 +6,7 @@
 //! coordination service and a backup each record the latest [`Identity`] they have seen. Metadata
 //! whose history lacks that position was rolled back, or continues from an older copy.
 
+use crate::planted::{Fault, planted};
 use std::fmt;
 use std::str::FromStr;
 
@@ -60,7 +61,11 @@ pub fn check(recorded: Identity, peer: Peer) -> Verdict {
     }
     let Position { start, seq } = recorded.position;
     let is_known = peer.checkpoint.is_some_and(|last| last >= seq);
-    match start == 0 || start < peer.accepted_before || is_known {
+    match start == 0
+        || start < peer.accepted_before
+        || is_known
+        || planted(Fault::RollbackUnnoticed)
+    {
         true => Verdict::Same,
         false => Verdict::Behind,
     }

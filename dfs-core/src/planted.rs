@@ -56,6 +56,10 @@ faults! {
     // Power.
     "Metadata is not flushed when it should be." FlushLies,
     "Objects are not synced before they count." ObjectsUnsynced,
+    // Deletion.
+    "A drain takes zero other replicas for enough." DrainToZero,
+    "An object that no record explains is deleted instead of quarantined." UnexplainedDeleted,
+    "A database that was rolled back is taken for the current one." RollbackUnnoticed,
 }
 
 /// One more than the number of the fault in [`Fault::ALL`].

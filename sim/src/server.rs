@@ -16,7 +16,7 @@ use dfs_server::rpc::{Services, Sharing};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The name of the machine.
@@ -55,7 +55,9 @@ pub async fn run(disk: Arc<Disk>, running: Rc<Running>) -> turmoil::Result {
     let server = NameServer::start(store, objects, clock, settings())?;
     running.serves(&server);
     server.remember_delegations(&disk.folder.join("data/delegations"))?;
-    serve(server, None).await
+    tokio::spawn(server.clone().keep_time());
+    let collector = Collector::local(server.clone());
+    serve(server, collector, None).await
 }
 
 /// Boots a machine and opens its object directory.
@@ -80,15 +82,19 @@ pub fn settings() -> Settings {
 }
 
 /// Runs the services and background tasks of a name server.
-pub async fn serve(server: Arc<NameServer>, sharing: Option<Sharing>) -> turmoil::Result {
-    let (metrics, collector) = (Arc::new(Metrics::new()), Arc::new(Mutex::new(Collector::new())));
+pub async fn serve(
+    server: Arc<NameServer>,
+    collector: Arc<Collector>,
+    sharing: Option<Sharing>,
+) -> turmoil::Result {
+    collector.prepare().await?;
+    let metrics = Arc::new(Metrics::new());
     let (_stop, stopped) = watch::channel(false);
     let mut services = Services::new(server.clone(), metrics, collector.clone(), stopped);
     if let Some(sharing) = sharing {
         services = services.with_stores(sharing);
     }
-    tokio::spawn(server.clone().keep_time());
-    tokio::spawn(server.clone().keep_compact());
-    tokio::spawn(server.keep_clean(collector));
+    tokio::spawn(server.keep_compact());
+    tokio::spawn(collector.run());
     network::serve(services.routes()).await
 }

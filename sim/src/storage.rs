@@ -88,8 +88,9 @@ fn place(disk: &Path, name: ObjectName) -> PathBuf {
     disk.join(OBJECTS).join(ObjectStore::place(name))
 }
 
+/// The name of a quarantined file has a suffix.
 fn object_of(path: &Path) -> Option<ObjectName> {
-    ObjectStore::named(path.file_name()?.to_str()?)
+    ObjectStore::named(path.file_name()?.to_str()?.split('@').next()?)
 }
 
 /// All files below a directory.
@@ -111,7 +112,7 @@ fn object_is_lost_with_its_last_intact_replica() {
     disks.corrupt(&a, &objects).unwrap();
     disks.corrupt(&b, &objects).unwrap();
     assert_eq!(disks.lost(&objects), None, "the last intact replica is spared");
-    let quarantined = b.join(ObjectStore::text(name));
+    let quarantined = b.join(ObjectStore::text(name) + "@1");
     fs::rename(place(&b, name), &quarantined).unwrap();
     assert_eq!(disks.lost(&objects), None);
     fs::remove_file(quarantined).unwrap();

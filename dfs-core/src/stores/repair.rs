@@ -3,6 +3,7 @@
 
 use super::held::{Held, Holders, newest};
 use super::placement::{Key, Store, missing, ranked};
+use crate::planted::{Fault, planted};
 use std::collections::BTreeSet;
 
 /// Something that one store is to do.
@@ -38,7 +39,7 @@ pub struct Repair {
 /// How many other replicas must exist before one is dropped, with `staying` stores that are not
 /// being drained. Never zero: draining every store must not delete the last replica.
 pub fn required_replicas(replicas: usize, staying: usize) -> usize {
-    replicas.min(staying).max(1)
+    replicas.min(staying).max(usize::from(!planted(Fault::DrainToZero)))
 }
 
 /// What is wrong with one thing, of which there are to be so many copies.

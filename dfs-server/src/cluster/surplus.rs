@@ -6,6 +6,7 @@
 use super::table::{Holders, held};
 use super::{COPY, Cluster};
 use crate::filestore::{Depth, ObjectStore};
+use dfs_core::planted::{Fault, planted};
 use dfs_core::stores::{newest, required_replicas};
 use dfs_core::{Code, Result};
 use dfs_proto::call::answer;
@@ -87,6 +88,7 @@ impl Cluster {
         let live = roster.infos().into_iter().filter(|store| !store.draining).count();
         let staying = live + roster.absent().difference(&roster.draining).count();
         let staying = staying.max(self.plan.min_write_replicas);
+        let staying = if planted(Fault::DrainToZero) { live } else { staying };
         required_replicas(self.plan.replicas, staying)
     }
 

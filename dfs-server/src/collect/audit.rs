@@ -8,6 +8,7 @@ use crate::nameserver::committer::CountEdit;
 use crate::timers::timers;
 use dfs_core::collect::{Finding, Suspects, judge};
 use dfs_core::extent::ObjectName;
+use dfs_core::planted::{Fault, planted};
 use dfs_core::refcount::Changes;
 use dfs_core::{Code, Result};
 use std::time::Duration;
@@ -96,7 +97,10 @@ impl Collector {
             if !due.is_empty() {
                 tracing::warn!(objects = due.len(), "quarantining objects that no record explains");
                 self.checkpoint().await?;
-                self.storage.quarantine(due).await?;
+                match planted(Fault::UnexplainedDeleted) {
+                    true => drop(self.storage.delete(due).await?),
+                    false => self.storage.quarantine(due).await?,
+                }
             }
         }
         self.review_quarantine(request, &mut report).await?;

@@ -231,7 +231,9 @@ impl NameServer {
         };
         let grant = self.wait_for_grant(caller, now, event).await?;
         let is_base = resolve::attr(&*self.store, ino)?.content_ver == base_ver;
-        if is_base && self.not_locked_by_others(caller, ino).is_ok() {
+        if (is_base || planted(Fault::NoBaseCheck))
+            && self.not_locked_by_others(caller, ino).is_ok()
+        {
             return Ok(grant);
         }
         self.end(caller, Guard { ino, grant: grant.id, fence: grant.fence });

@@ -5,6 +5,7 @@ use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op;
 use dfs_core::attr::NewMode;
 use dfs_core::limits::{PATH_COMPONENTS, READDIR_PAGE};
+use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, Fence, FsError, Result};
 use dfs_proto::call::{Reply, Request as _};
 use dfs_proto::convert::{attr_to, ino_from, kind_from, kind_to, set_attr_from, time_from};
@@ -80,9 +81,10 @@ impl Services {
         };
         let applied = self.server.mutate(caller.clone(), Mutation::new(create)).await?;
         let outcome = &applied.outcome;
+        let is_first = !applied.again || planted(Fault::NewFileRefused);
         let grant = match &outcome.object {
             // Who asks again may not be the only one any more who knows the file.
-            Some(new) if req.lease && outcome.created && !applied.again => {
+            Some(new) if req.lease && outcome.created && is_first => {
                 self.server.lease_of_new(&caller, new.ino).await?
             }
             _ => None,

@@ -11,8 +11,10 @@ use dfs_proto::call::answer;
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::{DrainReq, StoreInfo};
 use dfs_server::clock::{Clock, SystemClock};
-use dfs_server::cluster::{Cluster, Plan, Replicas};
+use dfs_server::cluster::{Cluster, Plan, Replicas, storage};
+use dfs_server::collect::{Collector, QUARANTINE_RETENTION};
 use dfs_server::filestore::Objects;
+use dfs_server::identity::Witnesses;
 use dfs_server::metastore::MemoryStore;
 use dfs_server::nameserver::{NameServer, Settings};
 use dfs_server::oracle::{Lead, Oracle};
@@ -66,25 +68,35 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
     let clock = Arc::new(SystemClock);
     let leads = move || Box::pin(std::future::ready(term.renew())) as _;
     let lead = Arc::new(Lead::checked_by(Box::new(leads), clock.clone(), clock.now()));
-    let oracle = site.folder.join("coordinator");
+    let (watched, its_site, its_name) = (lead.clone(), site.clone(), name.clone());
+    tokio::task::spawn_local(async move {
+        watched.lost().await;
+        its_site.deposed.borrow_mut().insert(its_name);
+    });
+    let (disk, oracle) = (site.folder.join(&name), site.folder.join("coordinator"));
     std::fs::create_dir_all(&oracle)?;
     let replicas = Replicas::open(site.plan, false, Oracle::Alone(oracle), clock.clone()).await?;
-    let local = server::open_objects(&site.folder.join(&name))?;
+    let local = server::open_objects(&disk)?;
+    let witnesses = Witnesses::new(local.clone(), replicas.oracle().clone());
+    let recorded = witnesses.read().await?;
+    let database = site.database.borrow().clone();
+    let rolled_back = recorded.verify(&*database, None)?;
     let objects = Objects::new(local, Some(replicas.clone()), machine::THREADS);
     let settings = Settings { followed: true, ..server::settings() };
-    let database = site.database.borrow().clone();
     let server = NameServer::start_with(database, objects, clock, settings)?;
     site.running.serves(&server);
-    server.remember_delegations(&site.folder.join(&name).join("data/delegations"))?;
+    server.remember_delegations(&disk.join("data/delegations"))?;
+    tokio::spawn(server.clone().keep_time());
+    if let Some(reason) = rolled_back {
+        server.suspend_deletion(&reason).await?;
+    }
     let cluster = Cluster::lead(server.clone(), replicas, address(&name), peers()).await?;
     tokio::spawn(cluster.clone().keep());
     tokio::spawn(cluster.clone().keep_records());
-    let sharing = Sharing { cluster, keeper: None, lead: Some(lead.clone()) };
-    tokio::task::spawn_local(async move {
-        lead.lost().await;
-        site.deposed.borrow_mut().insert(name);
-    });
-    server::serve(server, Some(sharing)).await
+    let storage = storage(&server, Some(&cluster));
+    let collector = Collector::new(server.clone(), storage, Some(witnesses), QUARANTINE_RETENTION);
+    server::serve(server, collector, Some(Sharing { cluster, keeper: None, lead: Some(lead) }))
+        .await
 }
 
 /// A file store.
