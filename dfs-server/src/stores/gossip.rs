@@ -112,7 +112,9 @@ impl Keeper {
         cluster.id = self.identity().map_or(cluster.id, |identity| identity.id.0);
         let cluster = Some(cluster);
         let (address, highest) = (self.address.clone(), self.copies.highest()?);
-        Ok(ListCopiesRep { cluster, address, highest, ..ListCopiesRep::default() })
+        let seq = self.identity().map_or(0, |identity| identity.position.seq);
+        let epoch = dfs_core::Seq(seq).epoch().into();
+        Ok(ListCopiesRep { cluster, address, highest, epoch, ..ListCopiesRep::default() })
     }
 
     /// Speaks with the other stores until the process ends.

@@ -286,6 +286,7 @@ async fn list(peers: &Peers, address: &str) -> Result<Listing> {
         page.copies.iter().for_each(|copy| listing.add(copy));
         if let Some(cluster) = page.cluster {
             listing.highest.replica_version = listing.highest.replica_version.max(page.highest);
+            listing.highest.epoch = u16::try_from(page.epoch).unwrap_or(0);
             (listing.cluster, listing.announced) = (Some(cluster), page.address);
         }
     }
