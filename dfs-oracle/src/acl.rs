@@ -3,18 +3,21 @@
 //! ZooKeeper does not inherit ACLs, so name servers copy the ACL of the base path to each node. An
 //! ACL that an administrator has set is never changed; only an open one is.
 
+use crate::LEADER;
 use crate::session::request;
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use dfs_core::{Code, FsError, Result};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 /// Creates the base path if it is missing and returns the ACL for nodes below it.
-pub(crate) async fn prepare(client: &Client, path: &str, has_password: bool) -> Result<Vec<Acl>> {
-    let default = match has_password {
-        true => vec![
-            Acl::new(Permission::ALL, AuthId::authed()),
+pub(crate) async fn prepare(client: &Client, path: &str, auth: Option<&str>) -> Result<Vec<Acl>> {
+    let default = match auth {
+        Some(auth) => vec![
+            Acl::new(Permission::ALL, digest_id(auth)),
             Acl::new(Permission::READ, AuthId::anyone()),
         ],
-        false => Acls::anyone_all().to_vec(),
+        None => Acls::anyone_all().to_vec(),
     };
     // Checked first: the permission to create it is not needed if it exists.
     if request("read the base path", client.check_stat(path)).await?.flatten().is_none() {
@@ -36,6 +39,12 @@ pub(crate) async fn restrict(client: &Client, path: &str, acl: &[Acl]) -> Result
         tracing::warn!("the ACL of the ZooKeeper root is left as it is: give --oracle a path");
         return Ok(());
     }
+    // A probe: an ACL that this session cannot administer might lock it out.
+    let leader = format!("{path}{LEADER}");
+    if let Err(error) = request("administer an ACL", client.set_acl(&leader, acl, None)).await {
+        tracing::warn!(%error, "open ZooKeeper nodes are left as they are");
+        return Ok(());
+    }
     let children = request("list the base path", client.list_children(path)).await?;
     let children = children.into_iter().flatten().map(|name| format!("{path}/{name}"));
     for node in children.chain([path.to_owned()]) {
@@ -49,6 +58,14 @@ pub(crate) async fn restrict(client: &Client, path: &str, acl: &[Acl]) -> Result
         }
     }
     Ok(())
+}
+
+/// The ID of `USER:PASSWORD` in an ACL. The `auth` scheme would also grant access to the client
+/// certificate of the session, which file stores and mounts may share.
+fn digest_id(auth: &str) -> AuthId {
+    let user = auth.split(':').next().unwrap_or_default();
+    let hash = BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, auth.as_bytes()));
+    AuthId::new("digest", &format!("{user}:{hash}"))
 }
 
 fn is_open(acl: &[Acl]) -> bool {

@@ -21,11 +21,11 @@ impl ZooKeeper {
     pub async fn connect(cluster: &str) -> Result<ZooKeeper> {
         let (hosts, path) = split(cluster);
         let settings = Settings::from_environment(Access::Write)?;
-        let has_password = settings.auth.is_some();
+        let auth = settings.auth.clone();
         let root = Box::pin(connect(hosts, settings)).await?;
         // Rejects an invalid path before anything is created.
         let client = chroot(root.clone(), &path)?;
-        let acl = acl::prepare(&root, &path, has_password).await?;
+        let acl = acl::prepare(&root, &path, auth.as_deref()).await?;
         Ok(ZooKeeper { client, acl, root: (root, path) })
     }
 
