@@ -45,9 +45,10 @@ async fn found(server: &Running, request: CheckReq) -> Vec<[String; 3]> {
 }
 
 fn object_of(data: &Path, ino: u64) -> PathBuf {
-    let leaves = fs::read_dir(data.join("objects")).unwrap().flat_map(|dir| {
-        fs::read_dir(dir.unwrap().path()).unwrap().map(|leaf| leaf.unwrap().path())
-    });
+    let dirs = fs::read_dir(data.join("objects")).unwrap().map(|dir| dir.unwrap().path());
+    let leaves = dirs
+        .filter(|dir| dir.is_dir())
+        .flat_map(|dir| fs::read_dir(dir).unwrap().map(|leaf| leaf.unwrap().path()));
     let mut files = leaves.filter(|leaf| leaf.is_dir()).flat_map(|leaf| {
         fs::read_dir(leaf).unwrap().map(|file| file.unwrap().path()).collect::<Vec<_>>()
     });

@@ -1,7 +1,6 @@
 //! Backups of a cluster whose metadata is in PostgreSQL.
 
 use super::{LIMIT, check, store, write};
-use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::{postgresql, programs, shell, wait, world};
 use std::path::Path;
@@ -38,7 +37,10 @@ fn backup_with_postgresql_restores_into_a_new_database_and_continues() {
             succeeds(&old, line);
         }
         let database = postgresql.database();
-        administer(&w.dir().join("restored"), &format!("metadata --to {database}"));
+        let mut transfer = Command::new(programs::ours("dfs-server"));
+        transfer.args(["metadata", "--data", "restored", "--to", &database]).current_dir(w.dir());
+        let output = shell::output_within(LIMIT, transfer);
+        assert!(output.status.success(), "{}", shell::describe(&output));
         let new = name_server("new", &database);
         let _new_store = store(w, &new, "restored");
         await_health(&new);

@@ -88,6 +88,7 @@ async fn lost_copies_are_made_again_and_names_outlive_the_name_server() {
 /// The files of a store's objects.
 fn object_files(folder: &Path) -> Vec<PathBuf> {
     let below = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let below = below.filter(|path| !path.ends_with("identity"));
     below.flat_map(|path| if path.is_dir() { object_files(&path) } else { vec![path] }).collect()
 }
 
