@@ -9,6 +9,7 @@ pub mod checksum;
 pub(crate) mod codec;
 mod logged;
 mod memory;
+pub mod number_names;
 pub(crate) mod postgres;
 mod recent;
 mod rows;
@@ -43,9 +44,6 @@ const WAY_OUT: &str =
 pub fn open(path: &Path) -> Result<Recent<Logged<SqliteStore>>> {
     Ok(Recent::new(Logged::open(SqliteStore::open(path)?, path, logged::APPLY_BYTES)?))
 }
-
-/// The number that is 1 in metadata that `dfs-server metadata` has moved elsewhere.
-pub const MOVED: &str = "moved";
 
 /// When a commit may be answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

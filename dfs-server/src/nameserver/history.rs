@@ -5,6 +5,7 @@
 
 use super::NameServer;
 use super::committer::Work;
+pub(crate) use crate::metastore::number_names::SUSPENDED;
 use crate::metastore::{Batch, MetaStore, Read};
 use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
 use dfs_core::{Result, Seq};
@@ -13,8 +14,6 @@ use std::borrow::Cow;
 use std::hash::Hasher;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// 1 while deletion is suspended.
-pub(crate) const SUSPENDED: &str = "deletion_suspended";
 /// The start at which an administrator last accepted the history.
 const ACCEPTED: &str = "history_accepted";
 

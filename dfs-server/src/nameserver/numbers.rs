@@ -6,14 +6,13 @@
 //! leave one that is older than the start of the server for the one that it names.
 
 use super::op::Allocate;
+use crate::metastore::number_names::{INO_LIMIT, VER_LIMIT};
 use crate::metastore::{Batch, Read};
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
 /// Numbers recorded at a time.
 const BLOCK: u64 = 4096;
-const INO_LIMIT: &str = "ino_limit";
-const VER_LIMIT: &str = "maxver";
 
 /// The two counters.
 #[derive(Debug)]

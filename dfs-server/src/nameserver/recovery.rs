@@ -10,6 +10,7 @@ use super::standing::Pool;
 use super::{NameServer, RootDir, Settings};
 use crate::clock::Clock;
 use crate::filestore::{ObjectStore, Objects};
+pub use crate::metastore::number_names::COUNTED_EPOCH;
 use crate::metastore::{Batch, Durability, MetaStore, Recovered};
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, OpenSession};
@@ -17,9 +18,6 @@ use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result, Seq, hub};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
-
-/// The number that names the last leader epoch whose reference counts were complete.
-pub const COUNTED_EPOCH: &str = "counted_epoch";
 
 impl NameServer {
     /// As [`start_with`](NameServer::start_with), with all objects on the local disk.

@@ -5,9 +5,8 @@
 
 use crate::datadir::{self, DataDir};
 use crate::disk;
-use crate::metastore::{
-    self, Batch, Durability, MOVED, MetaStore, PostgresStore, Read, SqliteStore,
-};
+use crate::metastore::number_names::MOVED;
+use crate::metastore::{self, Batch, Durability, MetaStore, PostgresStore, Read, SqliteStore};
 use crate::nameserver::history::id_of;
 use dfs_core::data_folder::{LOCK, LOST_FOUND};
 use dfs_core::{Code, FsError, Result, Seq};
@@ -98,9 +97,8 @@ pub fn check_not_moved(store: &dyn Read) -> Result<()> {
     if !is_moved(store)? {
         return Ok(());
     }
-    let text = "this metadata is out of date: `dfs-server metadata` has moved it elsewhere\n\
-                hint: serve the new copy, or undo the move with `dfs-server metadata --reactivate \
-                DIR|URL`";
+    let text = "this metadata is out of date: `dfs-server metadata` has moved it elsewhere; serve \
+                the new copy, or undo the move with `dfs-server metadata --reactivate DIR|URL`";
     Err(FsError::new(Code::Invalid, text))
 }
 

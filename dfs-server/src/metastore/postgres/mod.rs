@@ -274,8 +274,8 @@ fn objects_in(snapshot: &Snapshot, each: &mut dyn FnMut(ObjectName)) -> Result<(
 }
 
 /// A server of its own for tests, if PostgreSQL is installed.
-#[cfg(test)]
 #[allow(dead_code, reason = "the end-to-end tests use all of it")]
+#[cfg(test)]
 pub(crate) mod server;
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use super::locate::{self, Found, IS_READ_ONLY, SEARCH_PAUSE, WaitLog, in_time, l
 use super::position::{self, Expected, LIMITS, Position};
 use super::schema::Contents;
 use super::table;
+use crate::metastore::number_names::SUSPENDED;
 use crate::metastore::{Batch, Durability};
-use crate::nameserver::history::SUSPENDED;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -5,6 +5,7 @@
 //! if no connection broke (a dump was loaded, or a proxy switched servers).
 
 use crate::metastore::damaged;
+use crate::metastore::number_names::{INO_LIMIT, VER_LIMIT};
 use dfs_core::{Result, Seq};
 use std::fmt;
 use tokio_postgres::Row;
@@ -14,7 +15,7 @@ pub(super) const COLUMNS: &str = "leader.tableoid::bigint, leader.epoch, leader.
     leader.inodes, coalesce(leader.checksum_epoch = leader.epoch, false)";
 
 /// Numbers that must never decrease: clients still use the inode and version numbers below them.
-pub(super) const LIMITS: [&str; 2] = ["ino_limit", "maxver"];
+pub(super) const LIMITS: [&str; 2] = [INO_LIMIT, VER_LIMIT];
 
 /// The one row of the table `leader`.
 #[derive(Clone, Copy, Debug)]

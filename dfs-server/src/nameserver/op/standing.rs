@@ -3,6 +3,7 @@
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict};
+pub use crate::metastore::number_names::EVER_STOOD;
 use crate::metastore::{Read, codec};
 use crate::nameserver::resolve::{self, STANDING};
 use dfs_core::access::{READ, WRITE};
@@ -20,9 +21,6 @@ pub struct Stand {
     /// To write, or to read; none: it is given back.
     pub write: Option<bool>,
 }
-
-/// The name of the number that is there as soon as a lock was ever taken.
-pub const EVER_STOOD: &str = "standing";
 
 /// Who has locked a file.
 pub fn holders(view: &dyn Read, ino: Ino) -> Result<Holders> {

@@ -2,9 +2,9 @@
 
 use super::relay::{Loss, MARK, Relay};
 use super::{commit, inodes, leader};
+use crate::metastore::number_names::SUSPENDED;
 use crate::metastore::postgres::server::{Server, dump, load, sql, until};
 use crate::metastore::{Divergence, Durability, MetaStore, PostgresStore, Read};
-use crate::nameserver::history::SUSPENDED;
 use dfs_core::{Code, Ino, Seq};
 use std::thread::scope;
 use std::time::Duration;
