@@ -179,15 +179,14 @@ fn upgrade_keeps_a_secured_directory_closed_and_its_backup_usable() {
         files.change(&mounted);
         let backup = format!("--server {} backup backup", server.source());
         run(w, &old.join("dfs"), &backup);
+        // No backup holds the keys, so the restored server gets a new CA.
         let restore = |files: &Files, name: &str| {
             run(w, &new.join("dfs-server"), &format!("--restore backup --data {name}"));
-            let restored = w.server_builder().data(&w.dir().join(name)).start();
-            let mut builder = w.mount_builder(&restored, name);
-            if restored.data().join("security").exists() {
-                let line = administer(restored.data(), &format!("invite {name} --root"));
-                builder = builder.option(format!("invite={line}"));
-            }
-            files.check(builder.start());
+            let data = w.dir().join(name);
+            administer(&data, "secure");
+            let restored = w.server_builder().data(&data).start();
+            let line = administer(&data, &format!("invite {name} --root"));
+            files.check(w.mount_builder(&restored, name).option(format!("invite={line}")).start());
         };
         restore(&files, "from-old-backup");
 
