@@ -5,7 +5,6 @@ use crate::datadir::{self, DataDir, FORMAT_FILE, META, OBJECTS};
 use crate::disk::{failed, sync_folder};
 use dfs_core::data_folder::LOCK;
 use dfs_core::{Code, FsError, Result};
-use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -26,8 +25,7 @@ impl Target {
             && !path.join(FORMAT_FILE).exists()
         {
             let busy = format!("{} is in use by another process", path.display());
-            let lock = Flock::lock(lock, FlockArg::LockExclusiveNonblock);
-            let _lock = lock.map_err(|_| FsError::new(Code::Busy, busy))?;
+            lock.try_lock().map_err(|_| FsError::new(Code::Busy, busy))?;
             remove_leftovers(path).map_err(|e| failed(format!("clean {}", path.display()), &e))?;
         }
         let data = DataDir::begin(path)?;
