@@ -140,7 +140,7 @@ fn value(field: &FieldDescriptor, nth: u32) -> Value {
         Kind::Uint32 => Value::U32(70_000 + number),
         Kind::Uint64 => Value::U64((1 << 40) + u64::from(number)),
         Kind::Int32 => Value::I32(-(number as i32)),
-        Kind::Sint64 => Value::I64(-i64::from(number) - (1 << 33)),
+        Kind::Int64 | Kind::Sint64 => Value::I64(-i64::from(number) - (1 << 33)),
         Kind::String => Value::String(format!("{} {nth}", field.name())),
         Kind::Bytes => Value::Bytes(vec![number as u8, 0, 0xff].into()),
         Kind::Enum(an_enum) => {
