@@ -176,6 +176,11 @@ impl Holds {
         settled.collect()
     }
 
+    /// Whether an orphan still waits for the sessions to report that they have it open.
+    pub fn has_unsettled_orphans(&self, now: BootTime) -> bool {
+        self.orphans.values().any(|free_at| *free_at > now)
+    }
+
     /// Whether there are orphans.
     pub fn has_orphans(&self) -> bool {
         !self.orphans.is_empty()

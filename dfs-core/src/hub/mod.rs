@@ -148,6 +148,11 @@ impl Hub {
         out
     }
 
+    /// Whether an inode without links will be freed soon unless a session reports it open.
+    pub fn has_unsettled_orphans(&self, now: BootTime) -> bool {
+        self.holds.has_unsettled_orphans(now)
+    }
+
     /// Whether inodes without links wait to be freed.
     pub fn has_orphans(&self) -> bool {
         self.holds.has_orphans()

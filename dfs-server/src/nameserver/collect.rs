@@ -13,11 +13,16 @@ use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// Most objects in one commit or one query of the metadata.
 pub const COUNTS_MAX: usize = 2048;
 /// A write collects garbage first if it would leave less space than this.
 const HEADROOM: u64 = 1 << 20;
+/// Longest time that a write on a full disk waits for removed files to be freed.
+const ORPHAN_WAIT: Duration = Duration::from_secs(8);
+/// The interval between collections meanwhile.
+const ORPHAN_POLL: Duration = Duration::from_millis(250);
 
 /// What holds an object.
 #[derive(Clone, Copy, Debug)]
@@ -119,8 +124,25 @@ impl NameServer {
 
     /// Collects garbage first if the local disk is too full for `bytes` more.
     pub async fn make_room(&self, bytes: u64) {
-        if self.objects.local().room().is_ok_and(|room| room < bytes.saturating_add(HEADROOM)) {
-            self.activity.reclaim_space().await;
+        let needed = bytes.saturating_add(HEADROOM);
+        self.reclaim_until(|| self.objects.local().room().map_or(true, |room| room >= needed))
+            .await;
+    }
+
+    /// Collects garbage until `has_room`. Waits a few seconds at most for files that were just
+    /// removed, which are freed only after every client has renewed its session.
+    pub async fn reclaim_until(&self, has_room: impl Fn() -> bool) {
+        let began = Instant::now();
+        while !has_room() {
+            let is_more_coming = self.lock().hub.has_unsettled_orphans(self.clock.now());
+            // Orphans that were settled before are in the committer's queue.
+            if self.flush().await.is_ok() {
+                self.activity.reclaim_space().await;
+            }
+            if has_room() || !is_more_coming || began.elapsed() >= ORPHAN_WAIT {
+                return;
+            }
+            sleep(ORPHAN_POLL).await;
         }
     }
 

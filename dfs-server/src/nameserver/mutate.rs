@@ -137,7 +137,7 @@ impl NameServer {
             Verdict::Change(items) => items,
         };
         if self.check_room(&*mutation.op).is_err() {
-            self.activity.reclaim_space().await;
+            Box::pin(self.reclaim_until(|| self.check_room(&*mutation.op).is_ok())).await;
             self.check_room(&*mutation.op)?;
         }
         self.lock().holds(caller, &mutation.guards)?;

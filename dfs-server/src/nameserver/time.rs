@@ -3,21 +3,31 @@
 use super::NameServer;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How often time passes for machines at work: all their deadlines are longer by far.
 const TICK: Duration = Duration::from_millis(20);
 /// Longest rest: the machine may have been asleep, which the clock of timers does not count.
 const REST_MAX: Duration = Duration::from_secs(10);
+/// The interval between checks whether removed files can be freed, while there are any.
+const ORPHAN_CHECK: Duration = Duration::from_secs(1);
 
 impl NameServer {
     /// Lets time pass until the server is dropped.
     pub async fn keep_time(self: Arc<Self>) {
         let (me, rest) = (Arc::downgrade(&self), self.rest.clone());
         drop(self);
+        let mut checked = Instant::now();
         loop {
             sleep(TICK).await;
-            let Some(pause) = me.upgrade().map(|server| server.pass_time()) else { return };
+            let Some(server) = me.upgrade() else { return };
+            if checked.elapsed() >= ORPHAN_CHECK {
+                // Renewals do the same, but a server without mounts receives none.
+                checked = Instant::now();
+                server.lock().heard(server.clock.now());
+            }
+            let pause = server.pass_time();
+            drop(server);
             if timeout(pause, rest.over()).await.is_err() {
                 rest.give_up();
             }
@@ -27,15 +37,16 @@ impl NameServer {
     /// Does what is due; how long nothing else will be, unless the machines work.
     fn pass_time(&self) -> Duration {
         self.tick();
-        let next = {
+        let now = self.clock.now();
+        let (next, longest) = {
             let machines = self.machines.lock().expect("no panic under this lock");
             self.rest.begin();
-            machines.next_deadline()
+            let is_settling = machines.hub.has_unsettled_orphans(now);
+            (machines.next_deadline(), if is_settling { ORPHAN_CHECK } else { REST_MAX })
         };
         if self.pending().is_waiting() {
             return Duration::ZERO;
         }
-        let now = self.clock.now();
-        next.map_or(REST_MAX, |at| at.since(now)).min(REST_MAX)
+        next.map_or(longest, |at| at.since(now)).min(longest)
     }
 }

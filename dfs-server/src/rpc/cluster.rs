@@ -146,7 +146,8 @@ impl NameServer for Services {
             let HeartBeatReq { store, needs_space } = req.into_inner();
             let rep = self.cluster()?.cluster.beat(store_of(store)?);
             if needs_space && rep.registered {
-                self.server.activity.reclaim_space().await;
+                // The store checks its own disk afterwards.
+                self.server.reclaim_until(|| false).await;
             }
             Ok(HeartBeatRep { trust: self.trust(), ..rep })
         };

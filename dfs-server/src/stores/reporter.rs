@@ -24,6 +24,8 @@ const BEAT: Duration = Duration::from_secs(2);
 const ANSWER: Duration = Duration::from_secs(5);
 /// The same when it is told all that is here.
 const REGISTER: Duration = Duration::from_secs(600);
+/// The same when it first collects garbage.
+const RECLAIM: Duration = Duration::from_secs(15);
 /// Before it is asked again.
 const PAUSE: Duration = Duration::from_millis(300);
 /// News that may wait; more, and all is told anew.
@@ -303,7 +305,7 @@ impl Reporter {
     /// Fails with `Invalid` if the name server is of another file system.
     async fn heartbeat(&self, keeper: &Arc<Keeper>, needs_space: bool) -> Result<v1::HeartBeatRep> {
         let request = v1::HeartBeatReq { store: Some(self.beat(keeper).await?), needs_space };
-        let rep = self.ask(ANSWER, |mut names| {
+        let rep = self.ask(if needs_space { RECLAIM } else { ANSWER }, |mut names| {
             let request = request.clone();
             async move { names.heart_beat(request).await }
         });
