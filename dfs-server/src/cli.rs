@@ -221,7 +221,6 @@ where
     I: IntoIterator,
     I::Item: Into<std::ffi::OsString>,
 {
-    use lexopt::prelude::*;
     let args: Vec<_> = args.into_iter().map(Into::into).collect();
     if args.iter().any(|arg| arg == "--help" || arg == "-h") {
         return Ok(Command::Print(format!("{HELP}\n{}", command::HELP)));
@@ -237,6 +236,12 @@ where
     {
         return Ok(Command::Verify(backup.into()));
     }
+    parse_options(args)
+}
+
+/// Reads the options of a server, or of `--restore`.
+fn parse_options(args: Vec<std::ffi::OsString>) -> Result<Command, String> {
+    use lexopt::prelude::*;
     let mut parser = lexopt::Parser::from_args(args);
     let (mut data, mut backup, mut certificate, mut key) = (None, None, None, None);
     let mut options = Options::new();

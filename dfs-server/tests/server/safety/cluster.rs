@@ -116,7 +116,7 @@ async fn drain_drops_a_replica_only_after_another_was_verified() {
     let dir = tempfile::tempdir().unwrap();
     let (names, [one, two]) = cluster(dir.path()).await;
     // The table still lists these replicas.
-    let corrupt = r#"for f in "$1"/objects/*/*/*; do printf X | dd of="$f" bs=1 seek=9 conv=notrunc 2>&-; done"#;
+    let corrupt = r#"for f in "$1"/objects/*/*/*; do printf X | dd of="$f" bs=1 seek=9 conv=notrunc status=none; done"#;
     assert!(
         Command::new("sh").args(["-c", corrupt, "sh"]).arg(&two.folder).status().unwrap().success()
     );
