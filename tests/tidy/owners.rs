@@ -95,6 +95,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "proto/src/mount.rs",
             "dfs-client/src/pending/creates/journal.rs",
             "dfs-client/src/rpc/transaction.rs",
+            "dfs-client/src/transport/verbs.rs",
             "dfs-server/src/metastore/codec/",
             "dfs-server/src/metastore/postgres/",
             "dfs-server/src/nameserver/op/outcome.rs",
@@ -134,6 +135,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("sd_notify", &["dfs-server/src/server.rs", "dfs-fuse/src/daemon.rs"]),
     (
         "siphasher",
+            "dfs-server/src/metastore/logged/recovery.rs",
         &[
             "dfs-server/src/metastore/rows.rs",
             "dfs-server/src/nameserver/history.rs",

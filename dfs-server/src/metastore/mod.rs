@@ -7,6 +7,7 @@
 mod batch;
 pub mod checksum;
 pub(crate) mod codec;
+mod files;
 mod logged;
 mod memory;
 pub mod number_names;

@@ -2,6 +2,7 @@
 //!
 //! Nothing is deleted: the files as they were are kept in a directory `corrupt.N` next to them.
 
+use super::files::{directory_of, with_suffix};
 use super::sqlite::salvage::{check, copy_intact};
 use super::{Batch, Durability, MetaStore, SqliteStore, logged};
 use crate::disk;
@@ -76,16 +77,4 @@ fn remove(paths: &[PathBuf]) -> Result<()> {
         fs::remove_file(path)
             .map_err(|e| disk::failed(format_args!("remove {}", path.display()), &e))
     })
-}
-
-/// The directory that holds a file.
-pub(super) fn directory_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
-}
-
-/// The path of a file that belongs to the database at `path`.
-pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }

@@ -6,7 +6,7 @@
 
 use super::format::{self, DURABLE, HEAD, HEADER};
 use crate::disk::{self, Aligned, BLOCK};
-use crate::metastore::salvage::{directory_of, with_suffix};
+use crate::metastore::files::{directory_of, with_suffix};
 use dfs_core::{Code, FsError, Result};
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};

@@ -1,7 +1,7 @@
 //! The table `object`: reference counts, of which the rows at zero are the garbage queue.
 
 use super::connect::connect_reader;
-use super::tables::{Lookup, OBJECT, Parsed};
+use super::tables::{OBJECT, Parsed};
 use super::{SqliteStore, failed, read};
 use crate::metastore::rows::{object_key, object_of_key};
 use crate::metastore::{Batch, Reference};
@@ -17,12 +17,6 @@ CREATE TABLE IF NOT EXISTS object (
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS garbage ON object (name) WHERE refs = 0;
 ";
-pub(super) const ONE: Lookup = Lookup {
-    table: &OBJECT,
-    rows: "SELECT * FROM object INDEXED BY sqlite_autoindex_object_1 WHERE name = ?1",
-    keys: "SELECT name FROM object INDEXED BY object_key WHERE name = ?1",
-    is_unique: true,
-};
 const GARBAGE: &str = "SELECT * FROM object INDEXED BY garbage
     WHERE refs = 0 AND name > ?1 ORDER BY name LIMIT ?2";
 
@@ -46,7 +40,7 @@ pub(super) fn put(txn: &Connection, batch: &Batch) -> rusqlite::Result<()> {
 pub(super) fn get(store: &SqliteStore, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
     store.snapshot(|txn| {
         let one = |name: &ObjectName| {
-            let found = ONE.run(txn, [object_key(*name).as_slice()], count_of)?.pop();
+            let found = read::COUNT.run(txn, [object_key(*name).as_slice()], count_of)?.pop();
             Ok(found.map(|(_, count)| count))
         };
         names.iter().map(one).collect()

@@ -3,7 +3,7 @@
 use super::connect::connect_reader;
 use super::schema::{self, Leader, loaded, runs, stored};
 use super::tables::{self, Lookup};
-use super::{SqliteStore, Transaction, counts, failed};
+use super::{SqliteStore, Transaction, failed};
 use crate::metastore::codec::stripe;
 use crate::metastore::rows::{Dentry, Inode, Stripe};
 use crate::metastore::{Read, Recovered, damaged};
@@ -45,8 +45,14 @@ const NUMBER: Lookup = Lookup {
     keys: "SELECT name FROM number INDEXED BY number_key WHERE name = ?1",
     is_unique: true,
 };
+pub(super) const COUNT: Lookup = Lookup {
+    table: &tables::OBJECT,
+    rows: "SELECT * FROM object INDEXED BY sqlite_autoindex_object_1 WHERE name = ?1",
+    keys: "SELECT name FROM object INDEXED BY object_key WHERE name = ?1",
+    is_unique: true,
+};
 /// All lookups, which together use every key column and key index.
-pub(super) const LOOKUPS: [Lookup; 6] = [INODE, DENTRIES, XATTRS, STRIPES, NUMBER, counts::ONE];
+pub(super) const LOOKUPS: [Lookup; 6] = [INODE, DENTRIES, XATTRS, STRIPES, NUMBER, COUNT];
 const NAMES_OF: &str = "SELECT * FROM dentry WHERE ino = ?1";
 const ANSWER: &str = "SELECT * FROM answer WHERE sid = ?1 AND op = ?2";
 const ORPHANS: &str = "SELECT * FROM inode WHERE nlink = 0";
