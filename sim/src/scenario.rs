@@ -268,12 +268,13 @@ const FOCUSED: &[Scenario] = &[
         name: "revoked-leases",
         mix: &[(Append, 4), (ReadLog, 1)],
         clients: Some(2),
-        unsaved: Duration::from_millis(10),
-        flaws: Flaws { delays: 0.05, ..Flaws::NONE },
+        calls: 30,
+        pause: Duration::from_millis(150),
+        flaws: Flaws { delays: 0.25, ..Flaws::NONE },
         faults: Faults::Ambush(Ambush {
             calls: &["close"],
             caller: Some(Outage::Hold),
-            lasts_ms: LONG,
+            lasts_ms: 10_500..17_000,
             times: 4,
             ..NO_AMBUSH
         }),
