@@ -135,8 +135,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("sd_notify", &["dfs-server/src/server.rs", "dfs-fuse/src/daemon.rs"]),
     (
         "siphasher",
-            "dfs-server/src/metastore/logged/recovery.rs",
         &[
+            "dfs-server/src/metastore/logged/recovery.rs",
             "dfs-server/src/metastore/rows.rs",
             "dfs-server/src/nameserver/history.rs",
             "dfs-server/src/stores/names.rs",
