@@ -17,9 +17,12 @@ use tokio_postgres::{Client, Config, NoTls, Row, Socket, Statement};
 const PREPARED_MAX: usize = 256;
 /// A pooler logs in by itself and passes the application name on with `SET`.
 const IS_DIRECT: &str = "SELECT source = 'client' FROM pg_settings WHERE name = 'application_name'";
-/// Time limits that an administrator set for interactive users would fail file operations.
-const NO_TIME_LIMITS: &str =
-    "SET statement_timeout = 0; SET lock_timeout = 0; SET idle_in_transaction_session_timeout = 0";
+/// Time limits that an administrator set for interactive users would fail file operations. A
+/// plan that was cached while a table was small would scan all of it after it has grown.
+const SESSION_SETTINGS: &str = "
+SET statement_timeout = 0; SET lock_timeout = 0; SET idle_in_transaction_session_timeout = 0;
+SELECT set_config(name, 'force_custom_plan', false)
+FROM pg_settings WHERE name = 'plan_cache_mode'";
 
 /// Why a statement or a connection attempt failed.
 #[derive(Debug)]
@@ -154,7 +157,7 @@ impl Connection {
             let mut connection = Connection::log_in(address, endpoint).await?;
             let rows = connection.query_once(&Query::new(IS_DIRECT)).await?;
             if rows.first().is_some_and(|row| row.get(0)) {
-                connection.execute(NO_TIME_LIMITS).await?;
+                connection.execute(SESSION_SETTINGS).await?;
                 connection.prepared = Some(HashMap::new());
             }
             Ok(connection)
