@@ -9,6 +9,7 @@ mod names;
 mod pair;
 
 pub use mix::{Mix, Verb};
+pub use pair::PATH_API;
 
 use crate::history::{History, Moment, Register, Value, Write};
 use crate::kernel::{Kernel, Outcome};

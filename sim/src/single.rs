@@ -1,6 +1,7 @@
 //! One simulation of a single server and its clients.
 
 use crate::fault::{self, Ambush, Fault};
+use crate::program::PATH_API;
 use crate::scenario::Faults;
 use crate::server::{self, Disk, SERVER};
 use crate::storage::{self, Disks};
@@ -73,7 +74,9 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
     drop(sim);
     excuse(world, &plan);
     check_storage(&disk, &mut disks)?;
-    Ok(fault::healthy(&plan, &world.clients))
+    let mut healthy = fault::healthy(&plan, &world.clients);
+    healthy.extend(plan.is_empty().then(|| PATH_API.to_owned()));
+    Ok(healthy)
 }
 
 fn check_storage(disk: &Disk, disks: &mut Disks) -> Result<(), String> {

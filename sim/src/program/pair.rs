@@ -11,6 +11,8 @@ use dfs_proto::v1::{NewContent, Place, User, place::At};
 use std::time::Duration;
 use tokio::time::timeout;
 
+/// The caller of transactions in the history. Unlike a hard mount, it does not wait out an outage.
+pub const PATH_API: &str = "path-api";
 const PAIR: [&str; 2] = ["left", "right"];
 /// A transaction without a reply after this time may or may not be committed.
 const REPLY: Duration = Duration::from_secs(20);
@@ -19,8 +21,8 @@ impl Program {
     /// Replaces both files through the path API.
     pub(super) async fn transact(&self) {
         let tag = self.history.now();
-        let from = self.begin(format!("transact {tag}"));
-        let writing = self.history.write("path API", Register::Pair, Value::Written(tag));
+        let from = self.history.begin(PATH_API, format!("transact {tag}"));
+        let writing = self.history.write(PATH_API, Register::Pair, Value::Written(tag));
         let mut transaction = Transaction::default();
         for file in PAIR {
             let place = Place { at: Some(At::Path(file.into())) };
