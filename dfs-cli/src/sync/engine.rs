@@ -191,13 +191,7 @@ impl Engine {
         }
         self.done(&path);
         let tries = self.tries.remove(&path).unwrap_or_default();
-        let growing = |first: u64, max: Duration| {
-            Duration::from_millis(first << tries.saturating_sub(3).min(16)).min(max)
-        };
-        // A directory that waits for its entries must release them, or each waits for the other.
-        if let Ok(Settled::InStep | Settled::Again { .. } | Settled::Copied(_))
-        | Err(Trouble::NotEmpty) = settled
-        {
+        if releases_entries(&settled) {
             self.unblock(&path);
         }
         let (pause, last) = match settled {
@@ -222,14 +216,14 @@ impl Engine {
                 return Ok(());
             }
             Ok(Settled::Again { last }) if tries < 3 => (Duration::ZERO, last),
-            Ok(Settled::Again { last }) => (growing(20, CHANGING_MAX), last),
+            Ok(Settled::Again { last }) => (backoff(tries, 20, CHANGING_MAX), last),
             Err(Trouble::Blocked) if path.contains(&b'/') => {
                 self.look_at(split(&path).0, now);
                 self.blocked.insert(path);
                 return Ok(());
             }
             // A top-level path has no ancestor whose decision would unblock it.
-            Err(Trouble::Changed | Trouble::Blocked) => (growing(20, CHANGING_MAX), false),
+            Err(Trouble::Changed | Trouble::Blocked) => (backoff(tries, 20, CHANGING_MAX), false),
             Err(Trouble::NotEmpty) => (EMPTYING, false),
             Err(Trouble::Wait(pause)) => (pause, false),
             Err(Trouble::Away) => {
@@ -239,7 +233,7 @@ impl Engine {
                 return Ok(());
             }
             Err(Trouble::Refused(why)) => {
-                return self.refused(path, why, tries, growing(5000, REFUSED_MAX));
+                return self.refused(path, why, tries, backoff(tries, 5000, REFUSED_MAX));
             }
             Err(Trouble::Fatal(failure)) => return Err(failure),
         };
@@ -457,6 +451,20 @@ impl Engine {
         };
         is_same && kept == record.stored.state.kept
     }
+}
+
+/// Whether the blocked paths below a path are tried again. A directory that waits to become empty
+/// must release them, or each would wait for the other.
+fn releases_entries(settled: &std::result::Result<Settled, Trouble>) -> bool {
+    matches!(
+        settled,
+        Ok(Settled::InStep | Settled::Again { .. } | Settled::Copied(_)) | Err(Trouble::NotEmpty)
+    )
+}
+
+/// The delay after `tries` attempts: `first_ms` for the first four, then doubling up to `max`.
+fn backoff(tries: u32, first_ms: u64, max: Duration) -> Duration {
+    Duration::from_millis(first_ms << tries.saturating_sub(3).min(16)).min(max)
 }
 
 fn complain(failure: &Failure) {
