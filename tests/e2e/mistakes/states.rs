@@ -10,7 +10,10 @@ use dfs_tests::wait;
 use dfs_tests::world::World;
 use nix::sys::signal::Signal::{SIGKILL, SIGTERM};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
+/// How long an impaired server gets to start, so that a slow start does not pass for a refusal.
+const START: Duration = Duration::from_secs(20);
 const METADATA: [&str; 5] =
     ["meta.db", "meta.db-wal", "meta.db-shm", "meta.db.log-a", "meta.db.log-b"];
 
@@ -235,10 +238,11 @@ impl Scenario<'_> {
     /// Uses the impaired deployment, and requires that it copes or reports the problem.
     fn observe(&mut self) -> String {
         let Scenario { deployment, ledger, layout, state, mistake } = self;
-        wait::until_true(DEADLINE, "an answer or a refusal", || {
-            pause(CYCLES / 4);
-            deployment.answers() || deployment.reported_problem().is_some()
-        });
+        // A server that waits for a dependency neither answers nor exits.
+        let started = Instant::now();
+        while !deployment.answers() && deployment.refusal().is_none() && started.elapsed() < START {
+            pause(CYCLES / 8);
+        }
         // Undoing the other mistakes replaces state, and with it whatever was written there.
         let must_last = matches!(mistake, Mistake::DiskFull | Mistake::ReadOnly);
         ledger.try_write(deployment, "meanwhile", must_last);
