@@ -5,7 +5,7 @@ use crate::login::administer;
 use crate::world::{Folder, World, run, serve_at, until};
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 
 /// A name server, which the command reaches through its socket, and its file stores.
 struct Cluster {
@@ -15,7 +15,7 @@ struct Cluster {
 }
 
 fn free_address() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+    dfs_fixtures::free_address().to_string()
 }
 
 impl Cluster {

@@ -2,7 +2,6 @@
 
 use crate::world::{Said, World, run, serve_at, server, until};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
-use std::net::TcpListener;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -30,7 +29,7 @@ impl Secured {
     /// With options that may name files in the folder.
     pub fn with(folder: PathBuf, options: &str) -> Secured {
         administer(&folder, "secure");
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let address = dfs_fixtures::free_address().to_string();
         let server = serve_at(&folder, &address, options);
         Secured { world: World { folder, server }, address }
     }
@@ -142,7 +141,7 @@ fn login_that_fails_says_why_in_one_line() {
     let (server, other) = (Secured::new(), Secured::new());
     let user = server.user("somebody");
     let line = server.invite("somebody");
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let free = dfs_fixtures::free_address().to_string();
     for (line, why) in [
         (line[..line.len() - 1].to_owned(), "some characters are missing or changed"),
         ("hello".to_owned(), "it begins with dfs-invite:"),

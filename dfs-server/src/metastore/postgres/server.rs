@@ -88,7 +88,7 @@ impl Server {
 
     /// As [`start`](Server::start), but also at a free [port](Server::port) of 127.0.0.1.
     pub fn start_on_loopback() -> Server {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let free = dfs_fixtures::free_address();
         Server::create(None, Some(free.port()))
     }
 
