@@ -6,11 +6,12 @@
 use crate::machine;
 use dfs_client::config::{Dialing, Wire};
 use dfs_server::lasting::Lasting;
+use dfs_server::security::Peer;
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::net::Ipv4Addr;
 use std::pin::Pin;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -119,9 +120,12 @@ impl Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = ();
+    type ConnectInfo = Arc<Peer>;
 
-    fn connect_info(&self) {}
+    /// As without authentication. A file store refuses a connection that has no peer.
+    fn connect_info(&self) -> Arc<Peer> {
+        Arc::new(Peer::anybody())
+    }
 }
 
 impl AsyncRead for Connection {

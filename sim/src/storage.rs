@@ -49,6 +49,11 @@ impl Disks {
         Some(format!("no intact replica of referenced object {} is left", ObjectStore::text(*name)))
     }
 
+    /// Whether any object was ever found; a check of none proves nothing.
+    pub fn has_seen_objects(&self) -> bool {
+        !self.checksums.is_empty()
+    }
+
     /// Whether a disk other than `except` has an intact replica.
     fn has_intact(&mut self, name: ObjectName, except: Option<&Path>) -> bool {
         let disks = self.disks.iter().filter(|disk| Some(disk.as_path()) != except);

@@ -96,6 +96,9 @@ pub fn run(
     world.heal();
     run.until("the files cannot be read", |run| run.world.has_looked())?;
     run.check_storage()?;
+    if !run.disks.has_seen_objects() {
+        return Err("no file data ever reached a file store".into());
+    }
     Ok(if run.leader_was_isolated { Vec::new() } else { world.clients.clone() })
 }
 

@@ -37,14 +37,14 @@ impl History {
     }
 
     /// The first call of one of these machines, from this line of the log on, that failed with an
-    /// I/O error.
+    /// I/O error or was refused.
     pub fn failed(&self, machines: &[String], from_line: usize) -> Option<String> {
         let past = self.0.borrow();
         let is_failed = |line: &&String| {
             let mut words = line.split_whitespace();
             let by = words.nth(1).is_some_and(|by| machines.iter().any(|machine| machine == by));
             let mut words = line.split(|c: char| !c.is_alphanumeric());
-            by && words.any(|word| ["Io", "BadChecksum"].contains(&word))
+            by && words.any(|word| ["Io", "BadChecksum", "NotPermitted"].contains(&word))
         };
         past.log[from_line..].iter().find(is_failed).cloned()
     }
