@@ -148,7 +148,9 @@ impl Scenario<'_> {
         if has_backup {
             self.deployment.dfs(ATTEMPT * 2, &["backup", "backup"]);
         }
-        self.deployment.end(SIGKILL);
+        // After a crash, replacing only the database or only its log would be a second mistake.
+        let is_half = matches!(self.state, State::MetadataFile | State::Log);
+        self.deployment.end(if is_half { SIGTERM } else { SIGKILL });
         self.offline(|_, _| undo());
         if self.state == State::Database {
             database::point_at(&mut self.deployment.nodes[0].args, &self.deployment.database);
