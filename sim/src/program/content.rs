@@ -71,6 +71,10 @@ impl Program {
             Ok(open) => open,
             Err(code) => {
                 let line = self.history.end(from, code);
+                if code == Code::WouldBlock {
+                    let text = format!("a blocking open of {at} failed with EAGAIN");
+                    self.history.wrong(text, &at.to_string());
+                }
                 return ended(making, &Err(code), Value::Some, line);
             }
         };
