@@ -28,8 +28,9 @@ pub enum Said {
 
 /// All calls of all services.
 pub fn methods() -> Vec<MethodDescriptor> {
-    let pool = DescriptorPool::decode(dfs_proto::v1::DESCRIPTORS).unwrap();
-    let services: Vec<_> = pool.services().collect();
+    static POOL: std::sync::LazyLock<DescriptorPool> =
+        std::sync::LazyLock::new(|| DescriptorPool::decode(dfs_proto::v1::DESCRIPTORS).unwrap());
+    let services: Vec<_> = POOL.services().collect();
     let remote = services.iter().filter(|service| service.name() != "Mount");
     remote.flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
 }
