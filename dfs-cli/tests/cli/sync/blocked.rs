@@ -50,7 +50,7 @@ fn regression_download_resumes_when_the_blocking_local_file_is_removed() {
 }
 
 #[test]
-fn regression_rename_into_a_directory_that_became_a_file_on_the_server() {
+fn rename_into_a_directory_that_became_a_file_on_the_server_keeps_the_file() {
     let world = World::new();
     let local = Dir::new(&world, "a");
     fs::write(world.folder.join("new"), "new").unwrap();
