@@ -20,6 +20,8 @@ const GUEST: [u8; 8] = [0; 8];
 /// Longest time that a call is tried again while the server cannot carry it out yet: longer than it waits
 /// for its clients after a start.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// Between the end of the grace period and the next tick, the suggested pause is zero.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Whether a session with this identity is a guest's.
 pub(super) fn is_guest(uuid: &[u8; 16]) -> bool {
@@ -82,7 +84,7 @@ impl Guest {
             };
             match error.code {
                 Code::Grace(pause) | Code::Retry(pause) if Instant::now() + pause < until => {
-                    sleep(pause).await;
+                    sleep(pause.max(PAUSE_MIN)).await;
                 }
                 _ => return Err(error),
             }
