@@ -8,11 +8,13 @@ mod history;
 mod invariants;
 mod kernel;
 mod machine;
+mod mix;
 mod network;
 mod program;
 mod scenario;
 mod seeds;
 mod server;
+mod simulation;
 mod single;
 mod storage;
 mod world;
@@ -74,7 +76,7 @@ fn run(seed: u64, events: bool) -> ExitCode {
     std::panic::set_hook(Box::new(|panic| {
         PANIC.lock().expect("no panic under this lock").get_or_insert(panic.to_string());
     }));
-    match world::run(seed) {
+    match simulation::run(seed) {
         Ok(log) => {
             if events {
                 log.iter().for_each(|event| println!("{event}"));

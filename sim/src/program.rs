@@ -4,15 +4,14 @@ mod content;
 mod count;
 mod dirs;
 mod log;
-mod mix;
 mod names;
 mod pair;
 
-pub use mix::{Mix, Verb};
 pub use pair::PATH_API;
 
 use crate::history::{History, Moment, Register, Value, Write};
 use crate::kernel::{Kernel, Outcome};
+use crate::mix::{Mix, Verb};
 use crate::scenario::Scenario;
 use dfs_client::config::Dialer;
 use dfs_core::name::Name;

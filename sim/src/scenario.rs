@@ -5,8 +5,8 @@
 //! are [`PERIOD`] apart have the same scenario.
 
 use crate::fault::{Ambush, Outage};
+use crate::mix::Verb::{self, *};
 use crate::network::Flaws;
-use crate::program::Verb::{self, *};
 use std::time::Duration;
 
 pub const PERIOD: u64 = 64;

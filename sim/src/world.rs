@@ -1,13 +1,12 @@
-//! What every simulation has: clients with programs that go on while machines fail, and the verdict.
+//! What every simulation has: clients with programs that go on while machines fail.
 
-use crate::cluster::{self, Coordinator};
 use crate::history::History;
 use crate::invariants::Running;
 use crate::kernel::{Kernel, Notified};
-use crate::program::{Mix, Program, Verb};
-use crate::scenario::{Faults, Homes, LARGE, Scenario};
-use crate::server::SERVER;
-use crate::{Failure, disk, machine, network, single};
+use crate::mix::{Mix, Verb};
+use crate::program::Program;
+use crate::scenario::{Homes, LARGE, Scenario};
+use crate::{Failure, disk, machine, network};
 use dfs_client::config::{Address, Config, Dialer, Patience, RdwrLease, Reads, StoreDialer};
 use dfs_client::vfs::Vfs;
 use dfs_fuse::notifier::Notifier;
@@ -57,40 +56,10 @@ pub struct World {
     /// Nothing fails any more.
     healed: Cell<bool>,
     /// The line of the log at which the final reading of all files begins.
-    final_line: Cell<Option<usize>>,
+    pub final_line: Cell<Option<usize>>,
     /// Machines whose programs have ended, and those that have looked at the result.
     worked: RefCell<BTreeSet<String>>,
     looked: RefCell<BTreeSet<String>>,
-}
-
-/// Runs the simulation of a seed. Returns all that happened.
-pub fn run(seed: u64) -> Result<Vec<String>, Failure> {
-    // Before chance is that of the seed, which a name that is taken would use up.
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    let folder = folder.expect("a folder for the disks");
-    machine::simulate(seed);
-    let (scenario, coordinator) = (Scenario::of(seed), Coordinator::default());
-    scenario.flaws.install();
-    let server = match scenario.faults {
-        Faults::Cluster(_) => cluster::dialer(&coordinator),
-        _ => Dialer(Arc::new(|| network::dial(&network::address(SERVER)))),
-    };
-    let mut random = StdRng::seed_from_u64(seed);
-    let world = Rc::new(World::new(seed, &mut random, folder.path(), server));
-    world.history.note(format_args!("scenario {}", scenario.name));
-    let healthy = match scenario.faults {
-        Faults::Cluster(trouble) => cluster::run(&world, coordinator, trouble, random),
-        _ => single::run(&world, random),
-    };
-    let healthy = healthy.map_err(|text| world.failure(text))?;
-    let at_the_end = || world.history.failed(&world.clients, world.final_line.get()?);
-    if let Some(failed) = world.history.failed(&healthy, 0).or_else(at_the_end) {
-        return Err(world.failure(format!("an error without a cause: {failed}")));
-    }
-    match world.history.lie() {
-        Some(lie) => Err(Failure { text: lie.text, events: lie.lines, all: world.history.log() }),
-        None => Ok(world.history.log()),
-    }
 }
 
 /// The network of a seed, on which no message takes longer than `latency`.
@@ -168,7 +137,7 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
 }
 
 impl World {
-    fn new(seed: u64, random: &mut StdRng, folder: &Path, server: Dialer) -> World {
+    pub fn new(seed: u64, random: &mut StdRng, folder: &Path, server: Dialer) -> World {
         let scenario = Scenario::of(seed);
         let count = scenario.clients.unwrap_or(random.random_range(2..=4));
         let clients: Vec<_> = (1..=count).map(|n| format!("client{n}")).collect();
@@ -240,7 +209,7 @@ impl World {
     }
 
     /// Something went wrong just now.
-    fn failure(&self, text: String) -> Failure {
+    pub fn failure(&self, text: String) -> Failure {
         let all = self.history.log();
         Failure { text, events: all[all.len().saturating_sub(SHOWN)..].to_vec(), all }
     }

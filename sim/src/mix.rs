@@ -75,7 +75,7 @@ impl Mix {
         Mix(weights.iter().flat_map(|(verb, weight)| vec![*verb; *weight]).collect())
     }
 
-    pub(super) fn any(&self, random: &mut StdRng) -> Verb {
+    pub fn any(&self, random: &mut StdRng) -> Verb {
         self.0[random.random_range(0..self.0.len())]
     }
 }

@@ -1,0 +1,42 @@
+//! One simulation from its seed to the verdict.
+
+use crate::cluster::{self, Coordinator};
+use crate::scenario::{Faults, Scenario};
+use crate::server::SERVER;
+use crate::world::World;
+use crate::{Failure, machine, network, single};
+use dfs_client::config::Dialer;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Runs the simulation of a seed. Returns all that happened.
+pub fn run(seed: u64) -> Result<Vec<String>, Failure> {
+    // Before chance is that of the seed, which a name that is taken would use up.
+    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let folder = folder.expect("a folder for the disks");
+    machine::simulate(seed);
+    let (scenario, coordinator) = (Scenario::of(seed), Coordinator::default());
+    scenario.flaws.install();
+    let server = match scenario.faults {
+        Faults::Cluster(_) => cluster::dialer(&coordinator),
+        _ => Dialer(Arc::new(|| network::dial(&network::address(SERVER)))),
+    };
+    let mut random = StdRng::seed_from_u64(seed);
+    let world = Rc::new(World::new(seed, &mut random, folder.path(), server));
+    world.history.note(format_args!("scenario {}", scenario.name));
+    let healthy = match scenario.faults {
+        Faults::Cluster(trouble) => cluster::run(&world, coordinator, trouble, random),
+        _ => single::run(&world, random),
+    };
+    let healthy = healthy.map_err(|text| world.failure(text))?;
+    let at_the_end = || world.history.failed(&world.clients, world.final_line.get()?);
+    if let Some(failed) = world.history.failed(&healthy, 0).or_else(at_the_end) {
+        return Err(world.failure(format!("an error without a cause: {failed}")));
+    }
+    match world.history.lie() {
+        Some(lie) => Err(Failure { text: lie.text, events: lie.lines, all: world.history.log() }),
+        None => Ok(world.history.log()),
+    }
+}
