@@ -49,7 +49,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(path, bytes).unwrap();
 }
 
-fn flip_in_the_middle(bytes: &mut Vec<u8>) {
+fn flip_in_the_middle(bytes: &mut [u8]) {
     let end = format::Segment::parse(bytes).unwrap().records().end;
     bytes[end / 2] ^= 1;
 }
@@ -69,7 +69,7 @@ fn assert_refused(dir: &Path, why: &str) {
 #[test]
 fn regression_corrupt_log_does_not_roll_back_the_database() {
     let dir = killed(10, 12);
-    edit(&logs(dir.path())[0], flip_in_the_middle);
+    edit(&logs(dir.path())[0], |bytes| flip_in_the_middle(bytes));
     assert_eq!(count(dir.path()), 12);
 }
 
@@ -85,7 +85,7 @@ fn corrupt_header_loses_nothing() {
 #[test]
 fn regression_corrupt_unapplied_commit_is_refused_until_it_is_salvaged() {
     let dir = killed(3, 8);
-    edit(&logs(dir.path())[1], flip_in_the_middle);
+    edit(&logs(dir.path())[1], |bytes| flip_in_the_middle(bytes));
     assert_refused(dir.path(), "is corrupt");
     let report = metastore::salvage(&dir.path().join("meta.db"), &[("salvaged", 1)]).unwrap();
     assert!(report.contains("commits may be lost"), "{report}");
@@ -167,7 +167,7 @@ fn log_of_an_earlier_release_is_replayed_unless_it_is_corrupt() {
     let [a, b] = paths(&dir.path().join("meta.db"));
     fs::write(&a, legacy_file(8, 4..7)).unwrap();
     fs::write(&b, legacy_file(7, 1..4)).unwrap();
-    edit(&a, flip_in_the_middle);
+    edit(&a, |bytes| flip_in_the_middle(bytes));
     assert_refused(dir.path(), "is corrupt");
     fs::write(&a, legacy_file(8, 4..7)).unwrap();
     assert_eq!((count(dir.path()), open(dir.path()).inodes()), (6, Ok(6)));

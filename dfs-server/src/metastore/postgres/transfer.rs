@@ -88,12 +88,7 @@ impl PostgresStore {
                 let text = format!("no space for a copy of the metadata in {}", path.display());
                 return Err(FsError::new(Code::NoSpace, text));
             }
-            batch
-                .stripes
-                .values()
-                .flatten()
-                .flat_map(|row| stripe::objects(row))
-                .for_each(&mut *each);
+            batch.stripes.values().flatten().flat_map(stripe::objects).for_each(&mut *each);
             copy.commit(epoch, seq, batch, Durability::Relaxed)
         };
         let mut rows = Batcher::new(&mut write);

@@ -86,7 +86,7 @@ fn regression_flipped_bit_in_inline_data_is_reported_and_can_be_salvaged() {
     let error = store.stripes(Ino(42), 0, 0).unwrap_err();
     assert!(error.message.contains("stripe row with ino 42, idx 0 is corrupt"), "{error}");
     assert_eq!(reads(&store).iter().filter(|read| read.is_none()).count(), 1);
-    assert_eq!(errors(&store), [error.message.clone()]);
+    assert_eq!(errors(&store), std::slice::from_ref(&error.message));
     assert_eq!(store.copy_to(&temp.path().join("copy"), &mut |_| {}), Err(error));
     drop(store);
     let report = metastore::salvage(&path, &[]).unwrap();
