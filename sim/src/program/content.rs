@@ -71,10 +71,7 @@ impl Program {
             Ok(open) => open,
             Err(code) => {
                 let line = self.history.end(from, code);
-                if code == Code::WouldBlock {
-                    let text = format!("a blocking open of {at} failed with EAGAIN");
-                    self.history.wrong(text, &at.to_string());
-                }
+                self.check_blocking(at, code);
                 return ended(making, &Err(code), Value::Some, line);
             }
         };
@@ -128,6 +125,14 @@ impl Program {
                 self.history.synced(&self.machine, syncing, |at| *at == content);
             }
             let _ = self.kernel.close(open).await;
+        }
+    }
+
+    /// An open without `O_NONBLOCK` waits for the lease.
+    fn check_blocking(&self, at: Place<'_>, code: Code) {
+        if code == Code::WouldBlock {
+            let text = format!("a blocking open of {at} failed with EAGAIN");
+            self.history.wrong(text, &at.to_string());
         }
     }
 
