@@ -78,7 +78,11 @@ impl<'a> Segment<'a> {
         let (found, expected) = (bytes.get(..HEADER)?, header(generation));
         let fields = [0..8, 8..16, 16..HEADER].into_iter();
         let equal = fields.filter(|field| found[field.clone()] == expected[field.clone()]).count();
-        (equal >= 2).then_some(Segment { bytes, generation, is_legacy: false })
+        // One flipped bit can turn the generation of the other file into this one. Its checksum tells.
+        let is_other_file = [-2, -1, 1, 2]
+            .iter()
+            .any(|&offset| found[16..] == header(generation.wrapping_add_signed(offset))[16..]);
+        (equal >= 2 && !is_other_file).then_some(Segment { bytes, generation, is_legacy: false })
     }
 
     pub(super) fn records(&self) -> Records<'a> {
@@ -165,4 +169,21 @@ impl<'a> Segment<'a> {
 
 fn durable(body: &[u8]) -> Option<u64> {
     body.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flipped_bit_in_a_header_does_not_change_its_generation() {
+        for (generation, bit) in (8..16).flat_map(|g| (0..HEADER * 8).map(move |bit| (g, bit))) {
+            let mut bytes = header(generation);
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            let accepted: Vec<u64> = (generation - 2..=generation + 2)
+                .filter(|&candidate| Segment::of_generation(&bytes, candidate).is_some())
+                .collect();
+            assert_eq!(accepted, [generation], "bit {bit}");
+        }
+    }
 }
