@@ -75,7 +75,8 @@ fn objects(store: &Server) -> usize {
         let below = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
         below.map(|entry| if entry.path().is_dir() { count(&entry.path()) } else { 1 }).sum()
     }
-    count(&store.data().join("objects"))
+    let objects = store.data().join("objects");
+    count(&objects) - usize::from(objects.join("identity").exists())
 }
 
 fn write(mount: &Mount, folder: &str, seed: u8) {
