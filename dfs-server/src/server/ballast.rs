@@ -16,6 +16,9 @@ const RELEASE_BELOW: u64 = SIZE / 4;
 /// The file is created when this many bytes are available.
 const CREATE_FROM: u64 = SIZE * 4;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// With this many available bytes the disk is checked rarely, so that an idle server stays asleep.
+const AMPLE: u64 = 4 << 30;
+const AMPLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Releases the file if a start needs the space.
 pub fn make_room_to_start(data: &Path) {
@@ -36,7 +39,8 @@ pub fn adjust(data: &Path) {
 /// Calls [`adjust`] until the process ends.
 pub async fn keep_adjusting(data: PathBuf) {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        let is_ample = available(&data).is_some_and(|bytes| bytes >= AMPLE);
+        tokio::time::sleep(if is_ample { AMPLE_CHECK_INTERVAL } else { CHECK_INTERVAL }).await;
         adjust(&data);
     }
 }
