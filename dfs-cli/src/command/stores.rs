@@ -6,6 +6,7 @@ use crate::output::{Align, Output, Table};
 use crate::{row, text};
 use clap::{Args, Subcommand};
 use dfs_proto::json;
+use dfs_proto::v1::StoresRep;
 
 /// `dfs stores`
 #[derive(Debug, Args)]
@@ -31,7 +32,11 @@ enum Action {
 /// Lists them, or changes one.
 pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     if let Some(Action::Drain { store, undo }) = &args.action {
-        return client.drain(store, *undo).await;
+        client.drain(store, *undo).await?;
+        if let Some(warning) = client.stores().await.ok().as_ref().and_then(shortage) {
+            eprintln!("dfs: warning: {warning}");
+        }
+        return Ok(());
     }
     let stores = client.stores().await?;
     let mut out = Output::new();
@@ -55,9 +60,36 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     match (stores.stores.is_empty(), stores.missing) {
         (true, _) => out.line("the server has all files itself")?,
         (_, 0) => {}
-        (_, missing) => {
-            out.line(&format!("{missing} things have fewer than {} copies", stores.replicas))?
-        }
+        (_, missing) => out.line(&format!(
+            "{missing} objects or metadata records have fewer than {} replicas",
+            stores.replicas
+        ))?,
     }
     out.flush()
+}
+
+/// A warning if drains leave fewer stores than replicas.
+fn shortage(stores: &StoresRep) -> Option<String> {
+    let remaining = stores.stores.iter().filter(|store| !store.draining).count();
+    let effect =
+        if remaining == 0 { "large files cannot be written" } else { "data has fewer replicas" };
+    (remaining < stores.stores.len() && remaining < stores.replicas as usize).then(|| {
+        format!(
+            "stores in service: {remaining}, replicas configured: {}; {effect} until you add a \
+             store or run `dfs stores drain --undo STORE`",
+            stores.replicas
+        )
+    })
+}
+
+#[test]
+fn drain_warns_only_if_too_few_stores_remain() {
+    let warning = |draining: &[bool]| {
+        let store = |&draining| dfs_proto::v1::StoreInfo { draining, ..Default::default() };
+        let stores = draining.iter().map(store).collect();
+        shortage(&StoresRep { stores, replicas: 2, ..StoresRep::default() })
+    };
+    assert_eq!((warning(&[true, false, false]), warning(&[false])), (None, None));
+    assert!(warning(&[true, false]).unwrap().contains("fewer replicas"));
+    assert!(warning(&[true, true]).unwrap().contains("cannot be written"));
 }
