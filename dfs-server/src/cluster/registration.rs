@@ -110,7 +110,8 @@ impl Registration {
         if !self.is_member && self.highest_born.is_some() {
             let text = format!(
                 "file store {store} has no recorded file system ID, and file system {} refers to \
-                 none of its objects. To give up its data, start it with `{}`",
+                 none of its objects. Check that the name server uses the right metadata. To give \
+                 up the data of this store instead, start it with `{}`",
                 cluster.server.identity().id,
                 Abandon(None)
             );

@@ -141,7 +141,8 @@ impl Collector {
     /// Why nothing may be deleted until an administrator acts, with the remedy.
     pub fn obstacle(&self) -> Option<(String, &'static str)> {
         if self.server.is_deletion_suspended() {
-            let remedy = "put the newer metadata back, or run `dfs gc --accept-history`";
+            let remedy =
+                "put the right metadata in place if it is not, then run `dfs gc --accept-history`";
             return Some(("the metadata was rolled back or replaced".into(), remedy));
         }
         match self.counts() {

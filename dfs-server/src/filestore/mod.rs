@@ -113,6 +113,13 @@ impl ObjectStore {
     /// Opens the store in `dir`, which must exist and be locked by the caller, and removes what an
     /// earlier process left half-written. Fails with `NoSpace` or `Io`.
     pub fn open(dir: &Path, options: Options) -> Result<(ObjectStore, Repair)> {
+        if matches!(dir.try_exists(), Ok(false)) {
+            let text = format!(
+                "{} is missing: mount it or move it back. If its data is lost, create it empty",
+                dir.display()
+            );
+            return Err(dfs_core::FsError::new(dfs_core::Code::Io, text));
+        }
         let temp = dir.join(TEMP);
         make_folder(&temp)?;
         let repair = remove_temps(&temp)?;
