@@ -313,7 +313,7 @@ impl Client {
         let reply = self.names.clone().drain(request).await.map_err(admin_failure)?;
         let done = reply.into_inner().into_result();
         done.map(drop).map_err(|error| match error.code {
-            dfs_core::Code::NotFound => Failure::new(store, "no file store has this address")
+            Code::NotFound => Failure::new(store, "no file store has this address")
                 .hint("`dfs stores` lists the addresses"),
             _ => Failure::of_server(store, &error),
         })

@@ -118,7 +118,7 @@ impl ObjectStore {
                 "{} is missing: mount it or move it back. If its data is lost, create it empty",
                 dir.display()
             );
-            return Err(dfs_core::FsError::new(dfs_core::Code::Io, text));
+            return Err(FsError::new(Code::Io, text));
         }
         let temp = dir.join(TEMP);
         make_folder(&temp)?;
