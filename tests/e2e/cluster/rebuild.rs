@@ -25,7 +25,8 @@ fn rebuild(stores: &[&Server], to: &Path, flags: &[&str]) -> Result<u64, String>
     }
 }
 
-/// Waits until the records in the stores hold so many inodes.
+/// Waits until the records in the stores hold so many inodes. A file can be recorded before its
+/// content, so tests create a directory after their last write.
 fn until_recorded(w: &World, store: &Server, inodes: u64, flags: &[&str]) {
     let probe = w.dir().join("probe");
     wait::until_true(STEP, "all metadata is in the stores", || {
@@ -49,9 +50,10 @@ fn regression_rebuild_finds_all_stores_or_names_the_missing_ones() {
         let mut a = w.mount(&names, "a");
         (0..400).for_each(|n| fs::write(a.at(n.to_string()), n.to_string()).unwrap());
         write_synced(&a.at("large"), 1).unwrap();
+        fs::create_dir(a.at("last")).unwrap();
         let (before, last) = (tree::describe(a.path()), fs::metadata(a.at("large")).unwrap().ino());
         a.unmount();
-        stores.iter().for_each(|store| until_recorded(w, store, 402, &[]));
+        stores.iter().for_each(|store| until_recorded(w, store, 403, &[]));
         names.kill();
 
         let new = w.dir().join("new");
@@ -76,9 +78,9 @@ fn regression_rebuild_finds_all_stores_or_names_the_missing_ones() {
         foreign.kill();
         let partial = w.dir().join("partial");
         rebuild(&[&stores[0], &foreign], &partial, &[]).unwrap_err();
-        assert_eq!(rebuild(&[&stores[0], &foreign], &partial, &["--allow-partial"]), Ok(402));
+        assert_eq!(rebuild(&[&stores[0], &foreign], &partial, &["--allow-partial"]), Ok(403));
 
-        assert_eq!(rebuild(&[&stores[1]], &new, &[]), Ok(402));
+        assert_eq!(rebuild(&[&stores[1]], &new, &[]), Ok(403));
         assert!(rebuild(&[&stores[1]], &new, &[]).unwrap_err().contains("name a new folder"));
         let again = name_server(w, "new", 3).at(names.address()).start();
         let b = w.mount(&again, "b");
@@ -100,8 +102,9 @@ fn regression_older_metadata_does_not_replace_the_records() {
         names.start();
         let mut a = w.mount(&names, "a");
         write_synced(&a.at("newer"), 1).unwrap();
+        fs::create_dir(a.at("last")).unwrap();
         a.unmount();
-        until_recorded(w, &store, 2, &[]);
+        until_recorded(w, &store, 3, &[]);
         names.kill();
 
         let older = name_server(w, "older", 1).at(names.address()).start();
@@ -116,7 +119,7 @@ fn regression_older_metadata_does_not_replace_the_records() {
         let first: u64 = beats(older.metrics());
         wait::until_true(STEP, "three heartbeats", || beats(older.metrics()) >= first + 3);
         older.kill();
-        assert_eq!(rebuild(&[&store], &w.dir().join("new"), &[]), Ok(2));
+        assert_eq!(rebuild(&[&store], &w.dir().join("new"), &[]), Ok(3));
         let again = name_server(w, "new", 1).at(names.address()).start();
         assert!(fs::read(w.mount(&again, "d").at("newer")).unwrap() == content(1));
     });
