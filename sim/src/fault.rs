@@ -128,9 +128,9 @@ pub fn unheard(plan: &[(Duration, Fault)]) -> Vec<(String, (Duration, Duration))
             // What it has sent arrives, unless the server dies as well (SEMANTICS P21).
             Fault::Killed(_) => !server_dies,
             // Who wants to know waits for it (P27).
-            Fault::Held(_) | Fault::Cut(_) | Fault::Muted(_) | Fault::Deafened(_) => {
-                back < *at + WAITED_FOR
-            }
+            Fault::Held(_) => back < *at + WAITED_FOR,
+            // Simulated TCP does not retransmit, so even a brief loss can stall the connections until
+            // their ping timeout, which is as long as a session term.
             _ => false,
         };
         if is_heard {

@@ -354,11 +354,6 @@ impl Write {
         self.change(|access, to| (access.from, access.to, access.line) = (from, to, line));
     }
 
-    /// The value was there and will not last: whoever looks may miss it.
-    pub fn passed(self, line: usize) {
-        self.change(|access, to| (access.to, access.line) = (to, line));
-    }
-
     /// Nobody knows whether it has happened, or will.
     pub fn doubtful(self, line: usize) {
         self.change(|access, _| access.line = line);

@@ -62,6 +62,7 @@ impl Program {
     /// Replaces the content of a file, or makes one.
     pub(super) async fn replace(&mut self, at: Place<'_>) {
         let from = self.begin(format!("open {at} to write"));
+        let begun = self.history.now();
         let making = self.history.write(&self.machine, at.register(), Value::Some);
         let flags = OpenFlags { write: true, truncate: true, ..OpenFlags::default() };
         let emptying = self.history.write(&self.machine, Register::SomeContent, Value::Nothing);
@@ -72,6 +73,10 @@ impl Program {
             Err(code) => {
                 let line = self.history.end(from, code);
                 self.check_blocking(at, code);
+                if code == Code::Stale {
+                    // It may have created the file, which another client removed before the reply.
+                    return making.doubtful(line);
+                }
                 return ended(making, &Err(code), Value::Some, line);
             }
         };
@@ -79,7 +84,9 @@ impl Program {
         let line = self.history.end(from, ino);
         let made = (self.history.now(), crate::machine::time());
         // Others see what was there before until the file is closed.
-        self.history.write(&self.machine, Register::Content(ino), Value::Nothing).passed(line);
+        self.history
+            .write(&self.machine, Register::Content(ino), Value::Nothing)
+            .since(begun, line);
         let lingers = self.random.random_bool(self.scenario.lingers);
         if lingers {
             // Longer than anybody may keep others from writing.
