@@ -283,6 +283,8 @@ impl Cache {
         if self.nodes.peek(&ino).and_then(|node| node.attr.as_ref()).is_some_and(newer) {
             return;
         }
+        // The promise in the reply to a change covers only inodes that have a name.
+        let promised = promised && attr.nlink > 0;
         if self.keeps(asked, Promised(promised.then_some(as_of)), &key, &key) {
             let node = self.nodes.get_or_insert_mut(ino, Node::default);
             node.xattrs = None;
