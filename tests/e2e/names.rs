@@ -107,7 +107,8 @@ fn names_made_ahead_are_seen_by_whoever_looks() {
 /// What `tar -x` does to directories in the end, and `rm -r` (`docs/design/delegated-directories.md`).
 #[test]
 fn names_of_ones_own_tree_go_without_waiting_for_the_server() {
-    world::run(Duration::from_secs(60), |w| {
+    // Alone, because a change that cannot be sent within 20 ms waits for its reply.
+    world::run_alone(Duration::from_secs(60), |w| {
         let (server, a, b) = w.two_mounts();
         let (old, limit) = (SystemTime::UNIX_EPOCH, Duration::from_secs(20));
         let plant = |tree: &Path| {
