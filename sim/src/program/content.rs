@@ -1,7 +1,7 @@
 //! What is in files.
 
 use super::{Place, Program, ended};
-use crate::history::{Moment, Register, Value};
+use crate::history::{Moment, Register, Value, Write};
 use crate::kernel::Open;
 use dfs_client::vfs::OpenFlags;
 use dfs_core::Code;
@@ -70,15 +70,7 @@ impl Program {
         emptying.refused();
         let open = match created {
             Ok(open) => open,
-            Err(code) => {
-                let line = self.history.end(from, code);
-                self.check_blocking(at, code);
-                if code == Code::Stale {
-                    // It may have created the file, which another client removed before the reply.
-                    return making.doubtful(line);
-                }
-                return ended(making, &Err(code), Value::Some, line);
-            }
+            Err(code) => return self.open_failed(at, from, making, code),
         };
         let ino = open.ino;
         let line = self.history.end(from, ino);
@@ -135,11 +127,18 @@ impl Program {
         }
     }
 
-    /// An open without `O_NONBLOCK` waits for the lease.
-    fn check_blocking(&self, at: Place<'_>, code: Code) {
+    /// Records an open for writing that failed.
+    fn open_failed(&self, at: Place<'_>, from: Moment, making: Write, code: Code) {
+        let line = self.history.end(from, code);
+        // An open without `O_NONBLOCK` waits for the lease.
         if code == Code::WouldBlock {
             let text = format!("a blocking open of {at} failed with EAGAIN");
             self.history.wrong(text, &at.to_string());
+        }
+        match code {
+            // It may have created the file, which another client removed before the reply.
+            Code::Stale => making.doubtful(line),
+            _ => ended(making, &Err(code), Value::Some, line),
         }
     }
 
