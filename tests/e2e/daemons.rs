@@ -91,8 +91,9 @@ fn daemons_sleep_while_nothing_happens() {
                 return None;
             }
             last = (Instant::now(), both.map(Process::sleeps));
-            let rate = |n: usize| (last.1[n] - before[n]) as f64 / seconds;
-            let rates = [rate(0), rate(1)];
+            // A thread that exits takes its count along, which invalidates this interval.
+            let rate = |n: usize| Some(last.1[n].checked_sub(before[n])? as f64 / seconds);
+            let rates = [rate(0)?, rate(1)?];
             rates.iter().all(|rate| *rate < WAKES_MAX).then_some(rates)
         });
         w.say(format!("wakes in a second: server {:.1}, mount {:.1}", rates[0], rates[1]));
