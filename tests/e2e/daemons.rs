@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// The limit on wake-ups per second of an idle program. Session timers cause about two.
-const WAKES_MAX: f64 = 3.0;
+/// The limit on wake-ups per second of an idle program.
+const WAKES_MAX: f64 = 2.0;
 
 #[test]
 fn daemons_open_their_logs_anew_after_sighup() {
@@ -84,7 +84,7 @@ fn daemons_sleep_while_nothing_happens() {
         let both = [server.process(), a.daemon()];
         // Leases go back and the index is written first.
         let mut last = (Instant::now(), both.map(Process::sleeps));
-        let rates = wait::until(LIMIT, "fewer than 3 wake-ups per second", || {
+        let rates = wait::until(LIMIT, "fewer than 2 wake-ups per second", || {
             let (since, before) = last;
             let seconds = since.elapsed().as_secs_f64();
             if seconds < 10.0 {
