@@ -92,7 +92,7 @@ pub fn run(options: &Options) -> Result<()> {
     runtime.block_on(serve(options, &crew, started, &mut signals))?;
     crew.end();
     runtime.shutdown_timeout(DRAIN);
-    // Whoever still holds the server ends with the runtime; the last batch is flushed here.
+    // Tasks that hold the server end with the runtime; the last batch is flushed here.
     server.finish();
     drop(data);
     tracing::info!("stopped");

@@ -274,7 +274,7 @@ fn revoked_member_is_cut_off() {
         site.revoke("laptop");
         let started = std::time::Instant::now();
         while matches!(reads().await, Said::Done(_)) {
-            assert!(started.elapsed() < crate::harness::DEADLINE, "he still reads");
+            assert!(started.elapsed() < crate::harness::DEADLINE, "reads succeed");
             // A pause between two looks.
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }

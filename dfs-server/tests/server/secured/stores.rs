@@ -146,7 +146,7 @@ fn store_serves_only_for_whom_the_name_server_has_signed() {
         site.revoke("laptop");
         let begun = Instant::now();
         while let Said::Done(_) = operator.reads(object, &for_all).await {
-            assert!(begun.elapsed() < DEADLINE.min(CAPABILITY_TERM / 2), "he still reads");
+            assert!(begun.elapsed() < DEADLINE.min(CAPABILITY_TERM / 2), "reads succeed");
             // A pause between two looks.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
