@@ -7,12 +7,23 @@
 //! whose history lacks that position was rolled back, or continues from an older copy.
 
 use crate::planted::{Fault, planted};
+use siphasher::sip::SipHasher13;
 use std::fmt;
+use std::hash::Hasher;
 use std::str::FromStr;
 
 /// The random ID of a file system, shown as 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileSystemId(pub u64);
+
+impl FileSystemId {
+    /// The ID of the file system with this cookie key. Data of every release has such a key.
+    pub fn of_key(cookie_key: &[u8; 16]) -> FileSystemId {
+        let mut hasher = SipHasher13::new_with_key(cookie_key);
+        hasher.write(b"cluster");
+        FileSystemId(hasher.finish().max(1))
+    }
+}
 
 /// A point in the history of a file system. The default is the beginning of every history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -8,10 +8,8 @@ use crate::failure::{Failure, Result};
 use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
 use dfs_proto::backup::{self as layout, Manifest};
 use rusqlite::{Connection, OpenFlags};
-use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::hash::Hasher;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -56,17 +54,22 @@ pub fn compare(
     let checkpoint = new.checkpoints.get(&recorded.position.start).copied();
     // Accepting a history at the server does not give up the data in a backup.
     let peer = Peer { id: Some(new.id), checkpoint, accepted_before: 0 };
+    let rolled_back = || {
+        let id = new.id;
+        format!("the server lacks changes that the backup has: file system {id} was rolled back")
+    };
     let objection = match identity::check(recorded, peer) {
         Verdict::Foreign => Some(format!(
             "is a backup of file system {}, but the server has file system {}",
             recorded.id, new.id
         )),
-        // A query that fails has hit corruption in the backup, which the update repairs.
-        Verdict::Same if !is_readable || !new.has_older_inode(&path).unwrap_or(false) => None,
-        Verdict::Same | Verdict::Behind => Some(format!(
-            "the server lacks changes that the backup has: file system {} was rolled back",
-            new.id
-        )),
+        // The update repairs a backup whose metadata fails its checksum.
+        Verdict::Same if !is_readable => None,
+        Verdict::Same => match new.has_older_inode(&path) {
+            Ok(is_older) => is_older.then(rolled_back),
+            Err(error) => Some(format!("cannot compare it with the server's metadata: {error}")),
+        },
+        Verdict::Behind => Some(rolled_back()),
     };
     Ok((new.identity(), objection))
 }
@@ -82,8 +85,7 @@ impl Metadata {
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
         let connection = Connection::open_with_flags(uri(path), flags)?;
         let key = "SELECT value FROM config WHERE name = 'cookie_key'";
-        let mut hasher = SipHasher13::new_with_key(&connection.query_row(key, (), |r| r.get(0))?);
-        hasher.write(b"cluster");
+        let id = FileSystemId::of_key(&connection.query_row(key, (), |row| row.get(0))?);
         let checkpoints = connection
             .prepare(CHECKPOINTS)?
             .query_map((), |row| {
@@ -91,7 +93,7 @@ impl Metadata {
                 Ok((start, row.get::<_, i64>(1)?.cast_unsigned()))
             })?
             .collect::<rusqlite::Result<_>>()?;
-        Ok(Metadata { connection, id: FileSystemId(hasher.finish().max(1)), checkpoints })
+        Ok(Metadata { connection, id, checkpoints })
     }
 
     fn identity(&self) -> Identity {
@@ -111,4 +113,20 @@ fn uri(path: &Path) -> String {
     let escaped: String =
         path.as_os_str().as_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
     format!("file:{escaped}?immutable=1")
+}
+
+#[test]
+fn backup_that_cannot_be_compared_is_not_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = Directory::open(&dir.path().join("backup")).unwrap();
+    let create = |path: &Path, more: &str| {
+        let tables = "CREATE TABLE number (name, value); CREATE TABLE config (name, value);
+                      INSERT INTO config VALUES ('cookie_key', zeroblob(16));";
+        Connection::open(path).unwrap().execute_batch(&format!("{tables}{more}")).unwrap();
+    };
+    let new = dir.path().join("new.db");
+    create(&new, "");
+    create(&backup.at(layout::METADATA), "CREATE TABLE inode (ino, attr_ver, dir_ver);");
+    let (_, objection) = compare(&backup, None, &new).unwrap();
+    assert!(objection.unwrap().starts_with("cannot compare it"));
 }

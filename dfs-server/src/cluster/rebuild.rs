@@ -9,10 +9,10 @@ mod target;
 
 use super::records::{EPOCH, GROUP};
 use crate::metastore::{self, Batch, Durability, MetaStore, SqliteStore};
-use crate::nameserver::history::id_of;
 use crate::oracle::{Key, Oracle};
 use crate::security::encrypted;
 use crate::stores::Peers;
+use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, FsError, Ino, Result, Seq, extent};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -133,10 +133,10 @@ async fn newest_rows(
     // An incomplete record is one whose name server stopped while writing it.
     for record in survey.complete_records(group) {
         let why = match survey.read(record).await {
-            Ok((key, rows)) if Some(id_of(&key)) == survey.id => {
+            Ok((key, rows)) if Some(FileSystemId::of_key(&key)) == survey.id => {
                 return Some((key, rows));
             }
-            Ok((key, _)) => format!("belongs to file system {}", id_of(&key)),
+            Ok((key, _)) => format!("belongs to file system {}", FileSystemId::of_key(&key)),
             Err(error) => format!("cannot be read: {}", error.message),
         };
         problems.push(format!("a record of {} {why}", inodes_of(group)));

@@ -9,9 +9,7 @@ pub(crate) use crate::metastore::number_names::SUSPENDED;
 use crate::metastore::{Batch, MetaStore, Read};
 use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
 use dfs_core::{Result, Seq};
-use siphasher::sip::SipHasher13;
 use std::borrow::Cow;
-use std::hash::Hasher;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The start at which an administrator last accepted the history.
@@ -22,18 +20,11 @@ fn checkpoint_name(start: u64) -> String {
     format!("history.{start}")
 }
 
-/// The ID of the file system with this cookie key. Data of every release has such a key.
-pub fn id_of(cookie_key: &[u8; 16]) -> FileSystemId {
-    let mut hasher = SipHasher13::new_with_key(cookie_key);
-    hasher.write(b"cluster");
-    FileSystemId(hasher.finish().max(1))
-}
-
 /// The ID of the file system in a metadata store; `None` if the store has never been served.
 pub fn stored_id(store: &dyn MetaStore) -> Result<Option<FileSystemId>> {
     match store.inodes()? {
         0 => Ok(None),
-        _ => Ok(Some(id_of(&store.recover()?.cookie_key))),
+        _ => Ok(Some(FileSystemId::of_key(&store.recover()?.cookie_key))),
     }
 }
 
@@ -73,7 +64,7 @@ impl NameServer {
     pub fn identity(&self) -> Identity {
         let seq = self.history.seq.load(Ordering::Acquire);
         Identity {
-            id: id_of(&self.cookie_key),
+            id: FileSystemId::of_key(&self.cookie_key),
             position: Position { start: self.history.start, seq },
         }
     }

@@ -55,7 +55,7 @@ impl fmt::Display for Name {
 
 /// What stores call their cluster, by the key that its name servers keep.
 pub fn cluster_of(key: &[u8; 16]) -> u64 {
-    crate::nameserver::history::id_of(key).0
+    dfs_core::identity::FileSystemId::of_key(key).0
 }
 
 /// The objects of a file that was written by its path under a number, and the bytes that each has.

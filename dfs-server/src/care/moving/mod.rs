@@ -7,8 +7,8 @@ use crate::datadir::{self, DataDir};
 use crate::disk;
 use crate::metastore::number_names::MOVED;
 use crate::metastore::{self, Batch, Durability, MetaStore, PostgresStore, Read, SqliteStore};
-use crate::nameserver::history::id_of;
 use dfs_core::data_folder::{LOCK, LOST_FOUND};
+use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, FsError, Result, Seq};
 use std::fs;
 use std::path::Path;
@@ -43,8 +43,8 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
         let text = format!(
             "cannot move file system {}: the database already holds file system {}; nothing was \
              changed\nhint: name an empty database",
-            id_of(&found.cookie_key),
-            id_of(&there.cookie_key)
+            FileSystemId::of_key(&found.cookie_key),
+            FileSystemId::of_key(&there.cookie_key)
         );
         return Err(FsError::new(Code::NotEmpty, text));
     }

@@ -3,7 +3,6 @@
 use crate::cluster::records::{RECORDS, place_of};
 use crate::filestore::ObjectStore;
 use crate::metastore::{self, Batch};
-use crate::nameserver::history::id_of;
 use crate::stores::{Peers, part_of};
 use dfs_core::extent::ObjectName;
 use dfs_core::identity::FileSystemId;
@@ -152,7 +151,7 @@ impl Survey {
         merge(&mut own, address, &listing.parts);
         for record in own.values().flat_map(BTreeMap::values).filter(|r| r.is_complete()) {
             if let Ok((key, _)) = self.read(record).await {
-                id = Some(id_of(&key).0);
+                id = Some(FileSystemId::of_key(&key).0);
                 break;
             }
         }
