@@ -62,11 +62,11 @@ impl Content {
                 true => file.lease_queue.try_lock().map_err(|_| would_block(file))?,
                 false => interrupt::wait(file.lease_queue.lock()).await?,
             };
-            if file.lock().machine.in_transit() {
+            if file.lock().in_transit() {
                 if ask.nonblock {
                     return Err(would_block(file));
                 }
-                interrupt::wait(file.wait_until(|state| !state.machine.in_transit())).await?;
+                interrupt::wait(file.wait_until(|state| !state.in_transit())).await?;
             }
             self.request(file, ask).await?;
         }

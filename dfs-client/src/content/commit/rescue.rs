@@ -82,7 +82,10 @@ impl Content {
     /// area is full they stay in the cache, and their handles fail all the same.
     pub(crate) async fn save_aside(&self, file: &Arc<File>) {
         loop {
-            match self.try_save_aside(file).await {
+            let saved = self.try_save_aside(file).await;
+            file.lock().saving_aside = false;
+            file.changed.notify_waiters();
+            match saved {
                 Ok(()) => break,
                 Err(error) => {
                     tracing::error!(path = self.client.metadata.named(file.ino), %error, "cannot put unsaved work aside");

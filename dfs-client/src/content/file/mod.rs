@@ -96,6 +96,9 @@ pub(crate) struct State {
     pub(crate) told_full: bool,
     /// How often unsaved bytes had to be put aside; handles opened before fail.
     pub(crate) losses: u64,
+    /// The lost bytes are still in the working file, and the first attempt to move them to the
+    /// recovery area has not ended.
+    pub(crate) saving_aside: bool,
     /// Why the last unsaved bytes were lost, for people.
     pub(crate) loss_reason: &'static str,
     /// How often the record locks were lost; handles opened before fail.
@@ -159,6 +162,7 @@ impl File {
                 unsure: false,
                 told_full: false,
                 losses: 0,
+                saving_aside: false,
                 loss_reason: "the write lease was lost, and the file was changed by others",
                 lock_losses: 0,
                 failures: 0,
@@ -218,9 +222,16 @@ impl State {
     /// The unsaved bytes are about to be put aside: handles opened before fail from now on.
     pub(crate) fn lose(&mut self) {
         self.losses += 1;
+        self.saving_aside = true;
         self.staged = SetAttr::default();
         self.written_at = None;
         self.pages = Pages::Mixed;
+    }
+
+    /// Whether the lease is being released, or unsaved bytes are being rescued or moved to the
+    /// recovery area. The file can neither get a lease nor follow a newer version until that ends.
+    pub(crate) fn in_transit(&self) -> bool {
+        self.machine.in_transit() || self.saving_aside
     }
 
     /// Whether a commit has anything to do.

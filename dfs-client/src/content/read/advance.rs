@@ -69,12 +69,13 @@ impl Content {
             let update = self.get_content(who, ino, wanted).await?;
             appended = false;
             let file = self.file(ino, update.attr.content_ver, update.attr.size)?;
-            let returning = file.lock().machine.is_returning();
-            if self.adopt(&file, update).await? || !returning {
+            let in_transit = file.lock().in_transit();
+            if self.adopt(&file, update).await? || !(in_transit || file.lock().in_transit()) {
                 return Ok(file);
             }
-            // The server has the lease, and the next holder may have committed: the answer is due.
-            interrupt::wait(file.wait_until(|state| !state.machine.is_returning())).await?;
+            // Another client has committed since this one had the lease, so the bytes here are
+            // outdated. The reply to the release or rescue lets the file move on.
+            interrupt::wait(file.wait_until(|state| !state.in_transit())).await?;
         }
     }
 
@@ -122,7 +123,7 @@ impl Content {
     /// Whether the file may leave its version: not while the lease is held or work is unsaved.
     fn may_move(&self, file: &Arc<File>) -> bool {
         let state = file.lock();
-        state.machine.committable().is_none() && !state.machine.is_dirty()
+        state.machine.committable().is_none() && !state.machine.is_dirty() && !state.saving_aside
     }
 
     /// Puts the file on the version of `manifest`. Called with the gate closed.

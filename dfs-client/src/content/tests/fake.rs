@@ -46,7 +46,7 @@ pub(super) struct Store {
     /// What every commit said.
     pub(super) commits: Vec<CommitReq>,
     pub(super) releases: usize,
-    /// Releases are not answered yet.
+    /// Releases and rescues are not answered yet.
     pub(super) slow_releases: bool,
     /// Commits are carried out, and not answered yet.
     pub(super) slow_commits: bool,
@@ -318,6 +318,9 @@ impl Coherence for Fake {
         })
     }
     async fn rescue(&self, r: Request<RescueReq>) -> Answer<AcquireRep> {
+        while self.lock().slow_releases {
+            tokio::task::yield_now().await;
+        }
         self.answer(|s| s.rescue(r.get_ref()))
     }
     async fn new_upload(&self, r: Request<NewUploadReq>) -> Answer<NewUploadRep> {

@@ -176,3 +176,25 @@ fn regression_extents_unknown_while_a_lease_goes_back_are_asked_for_after_the_an
         assert_eq!(read.await.unwrap(), [2, 2]);
     });
 }
+
+#[test]
+fn regression_open_during_a_rescue_reads_the_newer_version() {
+    run(async {
+        let (rig, _writer) = Rig::written().await;
+        {
+            let mut store = rig.fake.lock();
+            store.slow_releases = true;
+            store.files.get_mut(&7).unwrap().held = None;
+            store.put(7, NEWER);
+        }
+        ContentHooks::session_replaced(&*rig.content);
+        rig.promise(7);
+        let content = Arc::clone(&rig.content);
+        let read = async move {
+            let opened = content.open(&root(), Ino(7), flags("r")).await.unwrap();
+            content.read(opened.fh, 0, 100).await.unwrap()
+        };
+        assert_eq!(rig.answer_during(read).await, NEWER);
+        assert!(rig.content.conflict_of(Ino(7)).is_some(), "the unsaved bytes are kept");
+    });
+}
