@@ -117,8 +117,11 @@ impl DataDir {
         for entry in fs::read_dir(path).map_err(|e| refused(path, "list it", &e))? {
             let name = entry.map_err(|e| refused(path, "list it", &e))?.file_name();
             if name != LOST_FOUND {
-                let text =
-                    format!("{} holds '{}': name a new folder", path.display(), name.display());
+                let text = format!(
+                    "{} is not empty (it holds '{}'): name a new folder",
+                    path.display(),
+                    name.display()
+                );
                 return Err(FsError::new(Code::NotEmpty, text));
             }
         }

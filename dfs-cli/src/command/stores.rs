@@ -58,6 +58,7 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     use Align::{Left, Right};
     out.table(&[Left, Right, Right, Right, Left, Left], &rows)?;
     match (stores.stores.is_empty(), stores.missing) {
+        (true, _) if stores.planned > 0 => out.line("no file store is registered")?,
         (true, _) => out.line("the server has all files itself")?,
         (_, 0) => {}
         (_, missing) => out.line(&format!(
