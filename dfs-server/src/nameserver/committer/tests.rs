@@ -340,40 +340,37 @@ fn relaxed_commit_waits_for_the_disk_only_if_somebody_syncs() {
 }
 
 #[test]
-fn strict_change_without_content_is_flushed_by_what_follows() {
+fn strict_change_of_names_is_flushed_before_it_is_answered() {
     let name = |name: &str| dfs_core::name::Name::new(name.as_bytes()).unwrap();
     let mode = dfs_core::attr::NewMode { mode: 0o644, umask: 0 };
     let dir = Ino::ROOT;
-    let create = |leased| {
-        let name = name(&format!("f{leased}"));
-        Arc::new(op::Create { dir, name, mode, exclusive: true, leased }) as Arc<dyn Op>
-    };
-    let setting = start(Durability::Strict);
-    let run = |op| {
+    let run = |setting: &Setting, op| {
         let who = Credentials::root();
         setting.run(Work::Op { op, who, answer: None }).unwrap()
     };
-    let mut root = Batch::default();
-    root.inodes.insert(dir, Some(op::root(Default::default(), SystemClock.wall())));
-    setting.run(Work::Rows(root)).unwrap();
-    // With the first number that an inode gets, a block of them is recorded.
-    assert_eq!(run(create(false)), Some(Asked::Commit(Durability::Strict)));
-    let later: [Arc<dyn Op>; 4] = [
-        create(true),
+    let with_root = |durability| {
+        let (setting, mut root) = (start(durability), Batch::default());
+        root.inodes.insert(dir, Some(op::root(Default::default(), SystemClock.wall())));
+        setting.run(Work::Rows(root)).unwrap();
+        setting
+    };
+    let setting = with_root(Durability::Strict);
+    let changes: [Arc<dyn Op>; 5] = [
+        Arc::new(op::Create { dir, name: name("first"), mode, exclusive: true }),
+        Arc::new(op::Create { dir, name: name("f"), mode, exclusive: true }),
         Arc::new(op::Mkdir { dir, name: name("d"), mode, made: None }),
-        Arc::new(op::Unlink { dir, name: name("ftrue"), at: None }),
+        Arc::new(op::Unlink { dir, name: name("f"), at: None }),
         Arc::new(op::Rmdir { dir, name: name("d"), at: None }),
     ];
-    for op in later {
+    for op in changes {
         let verb = op.verb();
-        assert_eq!(run(op), Some(Asked::Commit(Durability::Relaxed)), "{verb}");
-        // The flush within 10 ms may have come already.
-        setting.run(Work::Flush).unwrap();
-        assert_eq!(setting.disk.last(), Some(Asked::Flush), "{verb}");
-    } // A number flushes nothing but its own record. The flush within 10 ms may come before it each time.
+        assert_eq!(run(&setting, op), Some(Asked::Commit(Durability::Strict)), "{verb}");
+    }
+    // A number flushes nothing but its own record. The flush within 10 ms may come before it.
+    let setting = with_root(Durability::Relaxed);
     setting.run(Work::Version).unwrap();
     let alone = (0..100).any(|n| {
-        run(Arc::new(op::Mkdir { dir, name: name(&n.to_string()), mode, made: None }));
+        run(&setting, Arc::new(op::Mkdir { dir, name: name(&n.to_string()), mode, made: None }));
         setting.run(Work::Version).unwrap() == Some(Asked::Commit(Durability::Relaxed))
     });
     assert!(alone, "a number waited for a flush");

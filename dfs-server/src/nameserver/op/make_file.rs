@@ -49,9 +49,8 @@ impl Op for MakeFile {
         "make"
     }
 
-    /// Without content another commit follows, or its name is flushed.
     fn flush(&self) -> Flush {
-        if self.commit.attrs_only { Flush::Later } else { self.commit.flush() }
+        if self.commit.attrs_only { Flush::AsSet } else { self.commit.flush() }
     }
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {

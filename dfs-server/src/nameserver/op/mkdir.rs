@@ -4,7 +4,7 @@
 use super::commit::near;
 use super::intents::Intents;
 use super::node::NewNode;
-use super::{Context, Flush, Op, Outcome, Txn, Verdict, rules};
+use super::{Context, Op, Outcome, Txn, Verdict, rules};
 use crate::metastore::Read;
 use dfs_core::attr::{Kind, MKDIR_MODE, NewMode};
 use dfs_core::hub::{Hold, IntentKey};
@@ -28,10 +28,6 @@ pub struct Mkdir {
 impl Op for Mkdir {
     fn verb(&self) -> &'static str {
         "mkdir"
-    }
-
-    fn flush(&self) -> Flush {
-        Flush::Later
     }
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {

@@ -113,8 +113,8 @@ pub enum Flush {
     Always,
     /// If the server runs `--durability strict`.
     AsSet,
-    /// In no mode: no content goes with it. The next change that is flushed brings it, or the `Flush`
-    /// of who wants to know, or 10 ms (`docs/design/durability.md`).
+    /// In no mode. It is durable after the next flush, within 10 ms. Not for changes of names: a
+    /// client cannot repeat one that a power loss has undone (`docs/design/durability.md`).
     Later,
 }
 

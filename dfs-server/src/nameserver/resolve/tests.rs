@@ -19,8 +19,7 @@ fn mkdir(w: &mut World, dir: Ino, text: &str, mode: u32) -> Ino {
 }
 
 fn create(w: &mut World, dir: Ino, text: &str) -> Ino {
-    w.must(&Create { dir, name: name(text), mode: 0o640.into(), exclusive: true, leased: false })
-        .ino
+    w.must(&Create { dir, name: name(text), mode: 0o640.into(), exclusive: true }).ino
 }
 
 #[test]

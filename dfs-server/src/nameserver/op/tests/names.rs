@@ -105,7 +105,7 @@ impl Pair {
                     model.open_or_make(who, dir, text, mode)
                 };
                 let mode = mode.into();
-                (wanted, Box::new(Create { dir: dir_ino, name, mode, exclusive, leased: false }))
+                (wanted, Box::new(Create { dir: dir_ino, name, mode, exclusive }))
             }
             3..6 => (
                 model.make(who, dir, text, Kind::Directory, mode),

@@ -105,7 +105,7 @@ impl Change {
                 Some(attr) => Box::new(content.commit(cx, &attr, false)),
                 None => {
                     let ((dir, name, _), mode) = (place.entry(cx, view)?, plain(*mode));
-                    Box::new(Create { dir, name, mode, exclusive: true, leased: true })
+                    Box::new(Create { dir, name, mode, exclusive: true })
                 }
             },
             Change::MakeDir { place, mode } => {

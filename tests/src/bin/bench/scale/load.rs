@@ -121,7 +121,7 @@ impl Loader<'_> {
             made.push(dir);
             for file in 0..PER_DIR {
                 let (name, mode) = (Name::new(file_name(file).as_bytes())?, NewMode::from(0o644));
-                let create = Create { dir, name, mode, exclusive: true, leased: false };
+                let create = Create { dir, name, mode, exclusive: true };
                 self.carry_out(&mut batch, &create)?;
             }
         }
