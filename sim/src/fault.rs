@@ -20,8 +20,6 @@ const SHAKES_MAX: usize = 10;
 const UNHEARD: Duration = Duration::from_millis(200);
 /// The longest way of a message.
 pub const LATENCY_MAX_MS: u64 = 20;
-/// So long after its answer a change of names is on the server's disk, its way there included.
-const UNFLUSHED: Duration = Duration::from_millis(80);
 /// A machine that is back before has its session still: 15 s from when it renewed that last.
 const WAITED_FOR: Duration = Duration::from_secs(10);
 
@@ -41,11 +39,11 @@ pub enum Fault {
     /// What is sent between them is lost, and connections break.
     Cut(String),
     /// So is only what the machine sends.
-    Muted(String),
+    OutboundCut(String),
     /// So is only what is sent to it.
-    Deafened(String),
+    InboundCut(String),
     /// Nothing is lost any more.
-    Mended(String),
+    Reconnected(String),
 }
 
 impl Fault {
@@ -57,9 +55,9 @@ impl Fault {
         | Fault::Held(machine)
         | Fault::Released(machine)
         | Fault::Cut(machine)
-        | Fault::Muted(machine)
-        | Fault::Deafened(machine)
-        | Fault::Mended(machine)) = self;
+        | Fault::OutboundCut(machine)
+        | Fault::InboundCut(machine)
+        | Fault::Reconnected(machine)) = self;
         machine
     }
 
@@ -79,9 +77,9 @@ impl Fault {
             Fault::Held(machine) => sim.hold(machine.as_str(), SERVER),
             Fault::Released(machine) => sim.release(machine.as_str(), SERVER),
             Fault::Cut(machine) => sim.partition(machine.as_str(), SERVER),
-            Fault::Muted(machine) => sim.partition_oneway(machine.as_str(), SERVER),
-            Fault::Deafened(machine) => sim.partition_oneway(SERVER, machine.as_str()),
-            Fault::Mended(machine) => sim.repair(machine.as_str(), SERVER),
+            Fault::OutboundCut(machine) => sim.partition_oneway(machine.as_str(), SERVER),
+            Fault::InboundCut(machine) => sim.partition_oneway(SERVER, machine.as_str()),
+            Fault::Reconnected(machine) => sim.repair(machine.as_str(), SERVER),
         }
         Ok(())
     }
@@ -113,12 +111,12 @@ pub fn unheard(plan: &[(Duration, Fault)]) -> Vec<(String, (Duration, Duration))
             | Fault::PowerLost(machine)
             | Fault::Held(machine)
             | Fault::Cut(machine)
-            | Fault::Muted(machine)
-            | Fault::Deafened(machine) => machine,
-            Fault::Started(_) | Fault::Released(_) | Fault::Mended(_) => continue,
+            | Fault::OutboundCut(machine)
+            | Fault::InboundCut(machine) => machine,
+            Fault::Started(_) | Fault::Released(_) | Fault::Reconnected(_) => continue,
         };
         let is_back = |(_, fault): &&(Duration, Fault)| match fault {
-            Fault::Started(other) | Fault::Released(other) | Fault::Mended(other) => {
+            Fault::Started(other) | Fault::Released(other) | Fault::Reconnected(other) => {
                 other == machine
             }
             _ => false,
@@ -140,14 +138,6 @@ pub fn unheard(plan: &[(Duration, Fault)]) -> Vec<(String, (Duration, Duration))
         unheard.push((machine.clone(), (from, back)));
     }
     unheard
-}
-
-/// When changes of names may have been answered that a power loss of the server undoes (SEMANTICS P21).
-pub fn unflushed(plan: &[(Duration, Fault)]) -> Option<(Duration, Duration)> {
-    let lost = |fault: &Fault| matches!(fault, Fault::PowerLost(machine) if machine == SERVER);
-    let (at, _) = plan.iter().find(|(_, fault)| lost(fault))?;
-    // An answer may have been on its way.
-    Some((at.saturating_sub(UNFLUSHED), *at + Duration::from_millis(LATENCY_MAX_MS)))
 }
 
 /// The machines that nothing goes wrong with: there, no call may fail with an error of the disk.
@@ -216,13 +206,19 @@ pub enum Outage {
     Kill,
     Hold,
     Cut,
-    Mute,
-    Deafen,
+    CutOutbound,
+    CutInbound,
 }
 
 /// The first two can also hit the server.
-const OUTAGES: [Outage; 6] =
-    [Outage::PowerLoss, Outage::Kill, Outage::Hold, Outage::Cut, Outage::Mute, Outage::Deafen];
+const OUTAGES: [Outage; 6] = [
+    Outage::PowerLoss,
+    Outage::Kill,
+    Outage::Hold,
+    Outage::Cut,
+    Outage::CutOutbound,
+    Outage::CutInbound,
+];
 
 impl Outage {
     /// How it begins and ends on a machine.
@@ -231,9 +227,11 @@ impl Outage {
             Outage::PowerLoss => (Fault::PowerLost(machine.clone()), Fault::Started(machine)),
             Outage::Kill => (Fault::Killed(machine.clone()), Fault::Started(machine)),
             Outage::Hold => (Fault::Held(machine.clone()), Fault::Released(machine)),
-            Outage::Cut => (Fault::Cut(machine.clone()), Fault::Mended(machine)),
-            Outage::Mute => (Fault::Muted(machine.clone()), Fault::Mended(machine)),
-            Outage::Deafen => (Fault::Deafened(machine.clone()), Fault::Mended(machine)),
+            Outage::Cut => (Fault::Cut(machine.clone()), Fault::Reconnected(machine)),
+            Outage::CutOutbound => {
+                (Fault::OutboundCut(machine.clone()), Fault::Reconnected(machine))
+            }
+            Outage::CutInbound => (Fault::InboundCut(machine.clone()), Fault::Reconnected(machine)),
         }
     }
 }

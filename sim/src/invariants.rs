@@ -44,7 +44,8 @@ impl Running {
         let server = self.server.borrow().upgrade()?;
         self.mounts.borrow().iter().find_map(|(machine, vfs)| {
             let vfs = vfs.upgrade()?;
-            let why = relies_without_reason(&server, &vfs)?;
+            let stranded = |ino| format!("has unsaved bytes of inode {ino} without a lease (I9)");
+            let why = relies_without_reason(&server, &vfs).or(vfs.stranded().map(stranded))?;
             Some(format!("{machine} {why}"))
         })
     }

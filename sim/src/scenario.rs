@@ -213,7 +213,7 @@ const FOCUSED: &[Scenario] = &[
         mix: &[(Replace, 3), (Unlink, 2), (Rename, 2), (Stat, 1)],
         faults: Faults::Ambush(Ambush {
             calls: &["open", "rename"],
-            caller: Some(Outage::Deafen),
+            caller: Some(Outage::CutInbound),
             server: Some(Outage::Kill),
             server_after_ms: 60,
             times: 4,

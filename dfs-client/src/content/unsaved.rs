@@ -32,6 +32,15 @@ impl Content {
         unsaved
     }
 
+    /// A file whose unsaved bytes have no lease and no rescue in progress, so that nothing would
+    /// ever save them.
+    pub(crate) fn stranded(&self) -> Option<Ino> {
+        let is_stranded = |state: &State| {
+            state.has_work() && state.machine.committable().is_none() && !state.machine.in_transit()
+        };
+        self.all().iter().find(|file| is_stranded(&file.lock())).map(|file| file.ino)
+    }
+
     fn about(&self, ino: Ino, since: Duration) -> UnsavedFile {
         let path = self.client.metadata.last_path(ino);
         let path = if path.starts_with(b"/") { path } else { Vec::new() };

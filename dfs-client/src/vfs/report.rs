@@ -42,6 +42,11 @@ impl Vfs {
         Some(self.client.metadata.last_path(ino)).filter(|path| path.starts_with(b"/"))
     }
 
+    /// A file that violates invariant I9 of the protocol: nothing would save its unsaved bytes.
+    pub fn stranded(&self) -> Option<Ino> {
+        self.content.stranded()
+    }
+
     /// What is here only, one line for each file, and why if that is known.
     pub fn unsaved(&self) -> Vec<String> {
         let line = |file: UnsavedFile| {
