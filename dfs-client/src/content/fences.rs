@@ -18,6 +18,11 @@ impl Content {
         }
     }
 
+    /// How often the record locks of an open file were lost.
+    pub(crate) fn lock_losses(&self, ino: Ino) -> u64 {
+        self.find(ino).map_or(0, |file| file.lock().lock_losses)
+    }
+
     /// A record lock was given back: whoever wrote under it has finished.
     pub(crate) fn rest(&self, ino: Ino) {
         if let Some(file) = self.find(ino) {

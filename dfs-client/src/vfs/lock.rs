@@ -8,7 +8,7 @@
 use super::{RecordLock, Vfs};
 use dfs_core::access::Credentials;
 use dfs_core::lock::Kind;
-use dfs_core::{Code, Ino, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 
 /// The byte of `NAME-shm` that is locked by all who map it (`UNIX_SHM_DMS` in SQLite's `os_unix.c`).
@@ -89,7 +89,7 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        let asked = self.client.metadata.asked();
+        let (asked, losses) = (self.client.metadata.asked(), self.content.lock_losses(ino));
         let reply = match self.client.call(who, request).await {
             Ok(reply) => reply,
             Err(e) => {
@@ -109,7 +109,11 @@ impl Vfs {
         if one_client {
             self.take_over(who, ino, lock).await?;
         }
-        Ok(())
+        // The reply, and fetching the newest version, can take longer than the session lease.
+        match self.content.lock_losses(ino) == losses {
+            true => Ok(()),
+            false => Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost"))),
+        }
     }
 
     /// The log and the database beside an index may be open here since before another machine wrote
