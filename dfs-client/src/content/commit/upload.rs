@@ -157,7 +157,9 @@ impl Content {
             tick.tick().await;
             loop {
                 tick.tick().await;
-                client.progress(grant.0, sent.load(Ordering::Relaxed));
+                // One object can take minutes on a slow link or in an outage of the file stores. The
+                // upload is alive meanwhile, and the server's hard limit still ends the recall.
+                client.progress(grant.0, sent.fetch_add(1, Ordering::Relaxed) + 1);
             }
         };
         self.client.runtime.spawn(report).abort_handle()
