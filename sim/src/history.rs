@@ -241,7 +241,7 @@ impl History {
             writes.iter().any(|write| write.from != NEVER && is_later(write))
         };
         let replaced = later(Register::Content(ino), &|write| write.to > at && write.value != ours)
-            || later(Register::SomeContent, &|write| write.from > at);
+            || later(Register::SomeContent, &|write| write.to > at);
         if !replaced && !values.contains(&ours) {
             let text = format!("{written} was written here before: {}", past.log[line]);
             past.wrong.get_or_insert((text, ino.to_string()));
