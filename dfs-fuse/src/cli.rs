@@ -61,6 +61,8 @@ pub struct UnmountArgs {
     pub read_only: bool,
     /// Say what happens.
     pub verbose: bool,
+    /// The mount namespace of the mount point, if it is not the caller's: a process ID or a path.
+    pub namespace: Option<OsString>,
 }
 
 /// Reads the arguments; the first is the name the program was called by.
@@ -152,7 +154,8 @@ fn unmount(mut parser: lexopt::Parser) -> Result<Invocation> {
             Short('r') => args.read_only = true,
             Short('v') => args.verbose = true,
             Short('n') => {}
-            Short('t' | 'N' | 'o') => drop(parser.value().map_err(misuse)?),
+            Short('N') => args.namespace = Some(parser.value().map_err(misuse)?),
+            Short('t' | 'o') => drop(parser.value().map_err(misuse)?),
             Value(value) => places.push(value),
             other => return Err(misuse(other.unexpected())),
         }
@@ -214,8 +217,9 @@ mod tests {
             lazy: true,
             read_only: true,
             verbose: true,
+            namespace: Some("/proc/7/fd/4".into()),
         };
-        let line = "/sbin/umount.fuse.dfs /mnt -n -l -f -v -r -t fuse.dfs";
+        let line = "/sbin/umount.fuse.dfs /mnt -N /proc/7/fd/4 -n -l -f -v -r -t fuse.dfs";
         assert_eq!(run(line), Ok(Invocation::Unmount(args)));
     }
 

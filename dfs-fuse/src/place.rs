@@ -78,7 +78,15 @@ pub fn record(mountpoint: &Path) -> PathBuf {
 
 /// Makes a folder and those above it, open to its owner only.
 pub fn make_private(folder: &Path) -> std::io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)
+    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| {
+        // The failure concerns the deepest directory that exists, or the file in its place.
+        match folder.ancestors().find(|path| path.symlink_metadata().is_ok()) {
+            Some(path) if path != folder => {
+                std::io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+            }
+            _ => error,
+        }
+    })
 }
 
 fn path_bytes(path: &Path) -> &[u8] {

@@ -30,7 +30,7 @@ impl CacheLock {
     pub fn take(cache: &Path, wait: Duration) -> Result<CacheLock> {
         let path = cache.join(FILE);
         let fail = |e: std::io::Error| {
-            Failure::system(format!("cannot lock cache folder {}: {e}", cache.display()))
+            Failure::system(format!("cannot lock cache folder: {}: {e}", path.display()))
         };
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);

@@ -7,7 +7,10 @@ use crate::registry::{self, End, Found};
 use crate::{mountinfo, mounting, remount};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
-use std::path::Path;
+use nix::sched::{CloneFlags, setns};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// When the user is told that we wait.
@@ -24,6 +27,7 @@ const WAIT_MAX: Duration = Duration::from_secs(660);
 /// Unmounts as told. Fails with exit code 32 if the mount is in use, or if the daemon cannot save
 /// everything.
 pub fn run(args: &UnmountArgs) -> Result<()> {
+    args.namespace.as_deref().map_or(Ok(()), enter_namespace)?;
     // A dead mount has no canonical path; it has no daemon to wait for either.
     let mountpoint = args.mountpoint.canonicalize().unwrap_or_else(|_| args.mountpoint.clone());
     let daemon = registry::find(&mountpoint);
@@ -52,6 +56,18 @@ pub fn run(args: &UnmountArgs) -> Result<()> {
         Some(daemon) if !args.lazy => wait(&daemon, &mountpoint),
         _ => Ok(()),
     }
+}
+
+/// Moves this process into the mount namespace of a process ID or a path.
+fn enter_namespace(namespace: &OsStr) -> Result<()> {
+    let path = match namespace.to_str().and_then(|pid| pid.parse::<u32>().ok()) {
+        Some(pid) => PathBuf::from(format!("/proc/{pid}/ns/mnt")),
+        None => PathBuf::from(namespace),
+    };
+    let entered = File::open(&path).and_then(|file| Ok(setns(file, CloneFlags::CLONE_NEWNS)?));
+    entered.map_err(|error| {
+        Failure::mount(format!("cannot enter mount namespace {}: {error}", path.display()))
+    })
 }
 
 fn end_as_user(mountpoint: &Path, lazy: bool) -> Result<()> {
