@@ -14,6 +14,11 @@ pub trait Clock: Send + Sync {
     fn now(&self) -> BootTime;
     /// Wall time, for file times only.
     fn wall(&self) -> Timestamp;
+    /// Nanoseconds of a clock that a step of the wall clock does not affect. The estimate of the
+    /// server's clock advances with it.
+    fn steady_nanos(&self) -> i128 {
+        self.now().0.as_nanos() as i128
+    }
 }
 
 /// The machine's clocks.
@@ -54,8 +59,7 @@ impl Pauses {
 
 impl Clock for SystemClock {
     fn now(&self) -> BootTime {
-        let now = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has a boot-time clock");
-        let now = Duration::from(now);
+        let now = since_boot();
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         BootTime(now + PAUSES.until(now, wall))
     }
@@ -64,6 +68,14 @@ impl Clock for SystemClock {
         // A clock set before 1970 is a broken machine; file times then start at 1970.
         Timestamp::from_unix(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
     }
+
+    fn steady_nanos(&self) -> i128 {
+        since_boot().as_nanos() as i128
+    }
+}
+
+fn since_boot() -> Duration {
+    clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has a boot-time clock").into()
 }
 
 /// A clock that stands still until it is moved.

@@ -56,6 +56,9 @@ pub const CALLS_PER_CONNECTION: u32 = 256;
 pub const STREAM_WINDOW: u32 = 1 << 20;
 /// The same of all calls of a connection.
 pub const CONNECTION_WINDOW: u32 = 2 << 20;
+/// The same towards a server. It covers every call, because an upload that waits for a lock keeps
+/// its whole window.
+pub const SERVER_CONNECTION_WINDOW: u32 = CALLS_PER_CONNECTION * STREAM_WINDOW;
 /// Grants of one session.
 pub const GRANTS_PER_SESSION: usize = 262_144;
 /// Files that one session may have made without saying so, and numbers drawn for more of them; the
@@ -135,6 +138,8 @@ pub const REPLY_DATA_MAX: u32 = 1024 * 1024;
 pub const CONTENTS_MAX: usize = 64;
 /// Entries on one page of a listing.
 pub const READDIR_PAGE: usize = 1000;
+/// A page of a listing ends when its paths have this many bytes.
+pub const PAGE_PATH_BYTES: usize = 512 * 1024;
 /// Piece of a content stream, in bytes.
 pub const CHUNK: usize = 256 * 1024;
 /// Objects of at least so many bytes are written, and read the first time, past the server's page

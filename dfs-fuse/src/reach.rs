@@ -3,20 +3,23 @@
 
 use crate::exit::{Failure, Result};
 use dfs_client::config::Address;
-use dfs_client::transport::{reach, reason, secured};
+use dfs_client::transport::{reach, reason, resolve, secured};
 use std::time::Duration;
 use tokio::net::UnixStream;
 
-/// Time to find the host and to connect.
+/// Time to connect, once the address is known.
 const CONNECT_MAX: Duration = Duration::from_secs(4);
 
 /// Pause before the next attempt to reach a server that is waited for: first and longest.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Connects, as a mount would, and hangs up. Fails with a line that names the server and the reason within
-/// [`CONNECT_MAX`].
+/// Connects, as a mount would, and hangs up. Fails with a line that names the server and the reason.
 pub async fn server(address: &Address) -> Result<()> {
+    let failure = |why: String| Failure::mount(format!("cannot reach server {address}: {why}"));
+    if let Address::Tcp(hosts) = address {
+        resolve(hosts).await.map_err(|error| failure(reason(&error)))?;
+    }
     let attempt = async {
         match address {
             Address::Tcp(host) => match reach(host).await {
@@ -32,7 +35,7 @@ pub async fn server(address: &Address) -> Result<()> {
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no answer within {} s", CONNECT_MAX.as_secs()),
     };
-    Err(Failure::mount(format!("cannot reach server {address}: {why}")))
+    Err(failure(why))
 }
 
 /// As [`server`], again and again until it is there; `failed` hears of the first failure.

@@ -11,6 +11,7 @@ pub mod call;
 pub mod convert;
 pub mod fail;
 pub mod json;
+pub mod link;
 pub mod mount;
 pub mod object_file;
 pub mod objects;

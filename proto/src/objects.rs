@@ -3,6 +3,7 @@
 use crate::bulk::{Keeping, Sending, WithBody};
 use crate::call::Reply;
 use crate::convert::object_to;
+use crate::link::{Link, Route};
 use crate::status;
 use crate::v1::file_store_client::FileStoreClient;
 use crate::v1::{CopyHeader, CreateObjectReq, ObjectHeader, ReadObjectRep, ReadObjectReq};
@@ -11,27 +12,27 @@ use dfs_core::extent::ObjectName;
 use dfs_core::limits::{CHUNK, MESSAGE_MAX};
 use dfs_core::{Code, FsError, Result};
 use std::time::Duration;
-use tokio::time::timeout;
 use tonic::codegen::tokio_stream::{self as stream, Stream};
 use tonic::transport::Channel;
 
-/// An object of one stripe that takes longer to write than this is written anew.
+/// The write of an object is repeated after this time without progress.
 const WRITE: Duration = Duration::from_secs(60);
-/// The next piece of an object comes within this time.
+/// A read fails after this time without progress.
 const PIECE: Duration = Duration::from_secs(10);
 
 /// Writes an object once. Errors: `Unavailable` if nobody answers, those of the store.
-pub async fn create(store: Channel, header: ObjectHeader, bytes: Bytes) -> Result<()> {
+pub async fn create(store: impl Into<Route>, header: ObjectHeader, bytes: Bytes) -> Result<()> {
+    let Route { channel, link } = store.into();
     let header = ObjectHeader { len: bytes.len() as u64, ..header };
     let late = |_| FsError::new(Code::Unavailable, "no answer to an object in time");
-    let sent = Box::pin(send(store, stream::iter(messages(header, bytes))));
-    timeout(WRITE, sent).await.map_err(late)?
+    let sent = Box::pin(send(channel, stream::iter(messages(header, bytes))));
+    link.timeout(WRITE, sent).await.map_err(late)?
 }
 
 /// The same to the first of some stores, which passes it on along the rest.
 /// Fails with `NoCopy` if one of them cannot keep it.
 pub async fn create_along(
-    first: Channel,
+    first: impl Into<Route>,
     rest: &[String],
     header: ObjectHeader,
     bytes: Bytes,
@@ -60,7 +61,11 @@ pub async fn send(
 
 /// Reads once what is asked for, and adds it to `pieces` as it comes. Errors: `Unavailable` if nobody answers,
 /// those of the store, `BadChecksum`.
-pub async fn read(store: Channel, request: ReadObjectReq, pieces: &mut Vec<Bytes>) -> Result<()> {
+pub async fn read(
+    store: impl Into<Route>,
+    request: ReadObjectReq,
+    pieces: &mut Vec<Bytes>,
+) -> Result<()> {
     let mut wanted = request.len;
     let mut reading = Reading::start(store, request).await?;
     while wanted > 0 {
@@ -79,26 +84,29 @@ pub async fn read(store: Channel, request: ReadObjectReq, pieces: &mut Vec<Bytes
 /// Something that is being read.
 pub struct Reading {
     pieces: crate::bulk::Receiving<ReadObjectRep>,
+    /// The link over which it comes.
+    pub link: Link,
     /// What it is, if it was asked for by name and its first piece has come.
     pub header: Option<CopyHeader>,
 }
 
 impl Reading {
     /// Asks for it.
-    pub async fn start(store: Channel, request: ReadObjectReq) -> Result<Reading> {
+    pub async fn start(store: impl Into<Route>, request: ReadObjectReq) -> Result<Reading> {
         let late = |_| FsError::new(Code::Unavailable, "no piece of an object in time");
-        let (channel, body) = Keeping::new(store);
+        let Route { channel, link } = store.into();
+        let (channel, body) = Keeping::new(channel);
         let mut store = FileStoreClient::new(channel);
-        let accepted = timeout(PIECE, store.read(request)).await.map_err(late)?;
+        let accepted = link.timeout(PIECE, Box::pin(store.read(request))).await.map_err(late)?;
         accepted.map_err(|s| status::to_error(&s))?;
-        Ok(Reading { pieces: body.received(MESSAGE_MAX), header: None })
+        Ok(Reading { pieces: body.received(MESSAGE_MAX), link, header: None })
     }
 
     /// The next piece; none: that was all.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         let late = |_| FsError::new(Code::Unavailable, "no piece of an object in time");
         loop {
-            let piece = timeout(PIECE, self.pieces.message()).await.map_err(late)?;
+            let piece = self.link.timeout(PIECE, self.pieces.message()).await.map_err(late)?;
             let piece = piece.map_err(|s| status::to_error(&s))?;
             let Some(piece) = piece.map(Reply::into_result).transpose()? else { return Ok(None) };
             if piece.header.is_some() {

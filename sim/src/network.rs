@@ -5,7 +5,9 @@
 
 use crate::machine;
 use dfs_client::config::{Dialing, Wire};
+use dfs_proto::link::{Link, Watched};
 use dfs_server::lasting::Lasting;
+use dfs_server::security::KEEPALIVE;
 use dfs_server::security::Peer;
 use hyper_util::rt::TokioIo;
 use std::io;
@@ -91,6 +93,7 @@ pub async fn serve(routes: Routes) -> turmoil::Result {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let connection = Lasting::new(Connection::new(stream, 0.0));
+            let connection = Watched::server(connection, None, &Link::default(), KEEPALIVE);
             if accepted.send(Ok::<_, io::Error>(connection)).await.is_err() {
                 return;
             }

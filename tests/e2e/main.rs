@@ -12,6 +12,7 @@ mod edges;
 mod exercise;
 mod garbage;
 mod gone;
+mod hosts;
 mod install;
 mod kills;
 mod leases;

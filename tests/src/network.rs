@@ -82,6 +82,11 @@ impl Host {
         SocketAddr::new(self.ip().parse().expect("an address"), PORT)
     }
 
+    /// A command that runs on it.
+    pub fn command(&self, program: &Path, args: &[&str]) -> Command {
+        inside(Some(&self.net()), program, args)
+    }
+
     /// The path of its network namespace.
     pub fn net(&self) -> String {
         self.net.path()
@@ -120,6 +125,24 @@ impl Network {
     /// Lets it through again.
     pub fn heal(&self, from: &Host, to: &Host) {
         self.rule("delete", from, to);
+    }
+
+    /// Limits the traffic towards a host, at the router. `queue` is the size of its buffer in time.
+    pub fn throttle(&self, to: &Host, rate: &str, queue: &str) {
+        let number = to.number;
+        let tc =
+            format!("tc qdisc add dev host{number} root tbf rate {rate} burst 8k latency {queue}");
+        dfs_fixtures::require(self.0.run(&tc), "tc(8) and a kernel with tbf");
+    }
+
+    /// The bytes that have passed the [throttle](Network::throttle) of a host.
+    pub fn throttled_bytes(&self, to: &Host) -> usize {
+        let device = format!("host{}", to.number);
+        let mut tc =
+            inside(Some(&self.0.path()), "tc".as_ref(), &["-s", "qdisc", "show", "dev", &device]);
+        let shown = String::from_utf8(tc.output().expect("tc(8)").stdout).expect("text");
+        let sent = shown.split_whitespace().skip_while(|word| *word != "Sent").nth(1);
+        sent.and_then(|bytes| bytes.parse().ok()).expect("tc shows the bytes sent")
     }
 
     fn rule(&self, change: &str, from: &Host, to: &Host) {

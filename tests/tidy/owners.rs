@@ -14,6 +14,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "hyper_util",
         &[
+            "dfs-client/src/transport/channel.rs",
             "dfs-client/src/transport/connector.rs",
             "dfs-server/src/http/serving.rs",
             "dfs-server/src/security/channel.rs",
@@ -36,6 +37,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-client/src/cache/alone.rs",
             "dfs-fuse/src/driver/",
             "dfs-fuse/src/notifier/sink.rs",
+            "proto/src/link/socket.rs",
             "sim/src/disk.rs",
             "sim/src/machine.rs",
         ],
@@ -95,7 +97,10 @@ const OWNERS: &[(&str, &[&str])] = &[
             "proto/src/mount.rs",
             "dfs-client/src/pending/creates/journal.rs",
             "dfs-client/src/rpc/transaction.rs",
+            "dfs-client/src/session/reclaim.rs",
             "dfs-client/src/transport/verbs.rs",
+            "dfs-server/src/nameserver/outbox.rs",
+            "dfs-server/src/rpc/paths.rs",
             "dfs-server/src/metastore/codec/",
             "dfs-server/src/metastore/postgres/",
             "dfs-server/src/nameserver/op/outcome.rs",
@@ -138,10 +143,9 @@ const OWNERS: &[(&str, &[&str])] = &[
         &[
             "dfs-server/src/metastore/logged/recovery.rs",
             "dfs-server/src/metastore/rows.rs",
-            "dfs-server/src/nameserver/history.rs",
+            "dfs-core/src/identity.rs",
             "dfs-server/src/stores/names.rs",
             "dfs-fuse/src/place.rs",
-            "dfs-cli/src/backup/history.rs",
             "dfs-cli/src/sync/content.rs",
             "dfs-cli/src/sync/start.rs",
             "dfs-cli/src/xattrs.rs",

@@ -30,13 +30,13 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 
-/// Time to find the host and to connect.
+/// Time to connect, once the address is known.
 const CONNECT_MAX: Duration = Duration::from_secs(4);
 /// Time to get a new certificate, about once a month.
 const RENEW_MAX: Duration = Duration::from_secs(2);
 /// A server that is silent for so long is asked whether it is there.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Then it has so long to answer: on a slow line the question stands behind what is being sent.
+/// It is given up after this time without a reply or progress.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Bytes that may be under way of one file, and of all.
 const WINDOW_OF_ONE: u32 = 4 * 1024 * 1024;
@@ -105,20 +105,18 @@ impl Client {
                 .hint("is dfs-server running there? Name another with --server HOST:PORT")
         };
         let is_local = server.starts_with("unix:");
-        // The connector knows the way to others.
-        let uri = if is_local { server.to_owned() } else { "http://dfs".to_owned() };
-        let endpoint = Endpoint::from_shared(uri).map_err(|error| failure(&reason(&error)))?;
-        let endpoint = endpoint
+        let address = match server.strip_prefix("unix:") {
+            Some(path) => Address::Unix(path.strip_prefix("//").unwrap_or(path).into()),
+            None => {
+                transport::resolve(server).await.map_err(|error| failure(&reason(&error)))?;
+                Address::Tcp(server.to_owned())
+            }
+        };
+        let endpoint = Endpoint::from_static("http://dfs")
             .http2_keep_alive_interval(SILENCE_MAX)
-            .keep_alive_timeout(ANSWER_MAX)
             .initial_stream_window_size(WINDOW_OF_ONE)
             .initial_connection_window_size(WINDOW_OF_ALL);
-        let connecting = async {
-            if is_local {
-                return endpoint.connect().await;
-            }
-            endpoint.connect_with_connector(transport::tcp(server)).await
-        };
+        let connecting = Box::pin(transport::connect_now(endpoint, address, ANSWER_MAX));
         let channel = match timeout(CONNECT_MAX, connecting).await {
             Ok(connected) => connected.map_err(|error| failure(&reason(&error)))?,
             Err(_) => return Err(failure(&format!("no answer within {CONNECT_MAX:?}"))),

@@ -182,6 +182,14 @@ impl Cache {
         self.shared.folder.uuid()
     }
 
+    /// Makes the next mount choose a new number. There is no session left to take over, and copies
+    /// of this directory must not share one.
+    pub fn retire_uuid(&self) {
+        if let Err(error) = disk::remove(&self.shared.folder.root().join("uuid")) {
+            tracing::warn!(%error, "the next mount keeps the client ID");
+        }
+    }
+
     /// This daemon's number (`EstablishReq.verifier`), new with every start; journals name it.
     pub fn verifier(&self) -> [u8; 16] {
         self.shared.folder.verifier()

@@ -224,10 +224,15 @@ impl Client {
     /// Waits for a task that saves something. A signal ends that only while the server does not answer: what
     /// a program has written is there for everybody when it is over, also if it was killed.
     pub(crate) async fn followed<T>(&self, mut task: impl Future<Output = T> + Unpin) -> Result<T> {
+        let interrupted = match interrupt::wait(&mut task).await {
+            Ok(output) => return Ok(output),
+            Err(interrupted) => interrupted,
+        };
         tokio::select! {
             biased;
             output = &mut task => Ok(output),
-            () = self.rpc.silence() => interrupt::wait(task).await,
+            () = self.rpc.silence() => Err(interrupted),
+            () = self.rpc.stall() => Err(interrupted),
         }
     }
 

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-/// A read without answer for so long is sent again.
+/// A read is sent again after this time without a reply or progress.
 const READ: Duration = Duration::from_secs(10);
 /// The same for a change, which may have to wait for other clients to forget old state, the slowest
 /// of them until its session lapses (PROTOCOL I11).
@@ -91,6 +91,7 @@ impl Rpc {
                 op = Some(interrupt::wait(self.session.ops.begin()).await?);
             }
             request.set_caller(self.caller(identity, op.as_ref(), who));
+            self.stamp(&mut request);
             check_size(&request)?;
             self.metrics.sent(Q::VERB);
             let begun = Instant::now();
@@ -136,6 +137,14 @@ impl Rpc {
                     attempts.again(identity.sid, failure).await?;
                 }
             }
+        }
+    }
+
+    /// Renews the time in a commit that has one, so that an outage does not look like a clock step.
+    fn stamp<Q: Call>(&self, request: &mut Q) {
+        let request: &mut dyn Any = request;
+        if let Some(v1::CommitReq { sent_at: Some(at), .. }) = request.downcast_mut() {
+            *at = convert::time_to(self.session.server_time());
         }
     }
 
@@ -203,7 +212,9 @@ impl Rpc {
             let answered = async {
                 match limit {
                     None => Some(send.await),
-                    Some(limit) => timeout(limit.saturating_sub(patient), send).await.ok(),
+                    Some(limit) => {
+                        self.channels.link().timeout(limit.saturating_sub(patient), send).await.ok()
+                    }
                 }
             };
             tokio::select! {

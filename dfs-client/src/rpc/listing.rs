@@ -9,7 +9,6 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::{status, v1};
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// A page that does not come for so long is asked for again.
 const PAGE: Duration = Duration::from_secs(10);
@@ -70,6 +69,7 @@ impl Pages {
 
     async fn page(&mut self) -> Result<Result<v1::ReadDirRep, FsError>> {
         let late = || FsError::new(Code::Unavailable, "no page of a listing in time");
+        let link = self.rpc.channels.link().clone();
         if self.stream.is_none() {
             let identity = self.rpc.session.identity();
             let request = v1::ReadDirReq {
@@ -80,14 +80,14 @@ impl Pages {
             };
             self.rpc.metrics.sent(Verb::ReadDir);
             let mut meta = self.rpc.channels.meta();
-            match interrupt::wait(timeout(PAGE, Box::pin(meta.read_dir(request)))).await? {
+            match interrupt::wait(link.timeout(PAGE, Box::pin(meta.read_dir(request)))).await? {
                 Err(_) => return Ok(Err(late())),
                 Ok(Err(s)) => return Ok(Err(status::to_error(&s))),
                 Ok(Ok(stream)) => self.stream = Some(stream.into_inner()),
             }
         }
         let stream = self.stream.as_mut().expect("it was just opened");
-        Ok(match interrupt::wait(timeout(PAGE, stream.message())).await? {
+        Ok(match interrupt::wait(link.timeout(PAGE, stream.message())).await? {
             Err(_) => Err(late()),
             Ok(Err(s)) => Err(status::to_error(&s)),
             Ok(Ok(Some(page))) => page.into_result(),

@@ -22,11 +22,17 @@ use crate::session::Session;
 use crate::transport::Channels;
 use crate::transport::direct::Direct;
 use dfs_core::Result;
+use dfs_proto::link::Link;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::transport::Channel;
+
+/// A server that has been silent for this long does not delay a signal any further.
+const STALLED: Duration = Duration::from_secs(2);
+const STALL_CHECK: Duration = Duration::from_millis(50);
 
 /// Sends calls. Cheap to clone.
 #[derive(Clone)]
@@ -80,6 +86,23 @@ impl Rpc {
     pub(crate) async fn silence(&self) {
         // Fails only if the sender is gone, which is ours.
         let _ = self.answering.subscribe().wait_for(|answering| !*answering).await;
+    }
+
+    /// Ends when a link drops packets, or when no link has carried data for [`STALLED`]. This polls.
+    pub(crate) async fn stall(&self) {
+        let (mut transferred, mut since) = (0, Instant::now());
+        loop {
+            let mut links = self.stores.links();
+            links.extend([self.channels.link().clone(), self.channels.data().link]);
+            let now = links.iter().map(Link::transferred).sum();
+            if std::mem::replace(&mut transferred, now) != now || !links.iter().any(Link::is_tcp) {
+                since = Instant::now();
+            }
+            if links.iter().any(Link::is_retransmitting) || since.elapsed() >= STALLED {
+                return;
+            }
+            tokio::time::sleep(STALL_CHECK).await;
+        }
     }
 
     /// What leads to the server, for calls of programs.

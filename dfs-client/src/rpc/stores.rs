@@ -12,6 +12,7 @@ use dfs_core::stores::{Right, Store, Stripes, key_of, ranked};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::convert::{object_to, store_from};
+use dfs_proto::link::{Link, Route};
 use dfs_proto::objects::{self, Reading};
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::{self, ObjectHeader};
@@ -46,7 +47,7 @@ struct Known {
     stores: Vec<Store>,
     rep: v1::StoresRep,
     asked: Option<Instant>,
-    channels: HashMap<String, Channel>,
+    channels: HashMap<String, Route>,
     avoided: HashMap<String, Instant>,
 }
 
@@ -146,7 +147,7 @@ impl Stores {
         Ok(self.lock().rep.clone())
     }
 
-    fn channel(&self, store: &str) -> Result<Channel> {
+    fn channel(&self, store: &str) -> Result<Route> {
         let mut known = self.lock();
         if let Some(channel) = known.channels.get(store) {
             return Ok(channel.clone());
@@ -154,6 +155,11 @@ impl Stores {
         let channel = data_channel(store, &self.server)?;
         known.channels.insert(store.to_owned(), channel.clone());
         Ok(channel)
+    }
+
+    /// The links to the stores that were used.
+    pub(super) fn links(&self) -> Vec<Link> {
+        self.lock().channels.values().map(|route| route.link.clone()).collect()
     }
 
     fn avoid<'a>(&self, stores: impl IntoIterator<Item = &'a String>) {
@@ -245,7 +251,9 @@ impl Stores {
                 if have >= len {
                     return Ok(());
                 }
-                next = match timeout(stall, reading.next()).await {
+                // If several stores were slow, the slow link is this machine's.
+                let link = if stall < STALL * 4 { Link::default() } else { reading.link.clone() };
+                next = match link.timeout(stall, reading.next()).await {
                     Ok(Ok(piece)) => piece,
                     Ok(Err(_)) | Err(_) => None,
                 };
@@ -280,8 +288,12 @@ impl Stores {
             } else if running.is_empty() {
                 return Err(last);
             }
-            let patience = if left.is_empty() { ANSWER } else { hedge };
-            match timeout(patience, running.join_next()).await {
+            // Each read ends by itself when its link makes no progress.
+            let joined = match left.is_empty() {
+                true => Ok(running.join_next().await),
+                false => timeout(hedge, running.join_next()).await,
+            };
+            match joined {
                 Ok(Some(Ok((Ok((reading, first)), from)))) => {
                     return Ok(Begun { reading, first, from });
                 }
@@ -297,9 +309,6 @@ impl Stores {
                     };
                 }
                 Ok(_) => {}
-                Err(_) if left.is_empty() => {
-                    return Err(FsError::new(Code::Unavailable, "no file store answers"));
-                }
                 Err(_) => hedge *= 2,
             }
         }

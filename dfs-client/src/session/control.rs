@@ -197,7 +197,7 @@ struct Stream<'a> {
     session: &'a Session,
     client: SessionClient<Channel>,
     attached: bool,
-    /// Renewals sent and not answered: when (boot time, wall time).
+    /// Renewals sent and not answered: when (boot time, steady time).
     renewals: VecDeque<(BootTime, i128)>,
     next_renewal: BootTime,
 }
@@ -290,15 +290,18 @@ impl<'a> Stream<'a> {
     async fn reclaim(&mut self, request: v1::ReclaimReq) -> Result<()> {
         let no_answer = |_| FsError::new(Code::Unavailable, "no answer to reclaim");
         let leader_epoch = request.leader_epoch;
-        self.session.metrics.sent(Verb::Reclaim);
-        let reply = timeout(ANSWER, self.client.reclaim(request)).await.map_err(no_answer)?;
-        let reply = reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()?;
+        let mut lost = Vec::new();
+        for part in super::reclaim::split(&request) {
+            self.session.metrics.sent(Verb::Reclaim);
+            let reply = timeout(ANSWER, self.client.reclaim(part)).await.map_err(no_answer)?;
+            lost.extend(reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()?.lost);
+        }
         self.session.state().restated_to = leader_epoch;
         self.session.metrics.sent(Verb::ReclaimDone);
         let done = v1::ReclaimDoneReq { caller: Some(caller(self.session)), leader_epoch };
         let answer = timeout(ANSWER, self.client.reclaim_done(done)).await.map_err(no_answer)?;
         answer.map_err(|s| status::to_error(&s))?.into_inner().into_result()?;
-        report(self.session, reply.lost);
+        report(self.session, lost);
         Ok(())
     }
 
@@ -350,7 +353,7 @@ impl<'a> Stream<'a> {
             return Ok(());
         }
         self.next_renewal = now + third;
-        self.renewals.push_back((now, self.session.clock.wall().as_nanos()));
+        self.renewals.push_back((now, self.session.clock.steady_nanos()));
         self.session.outbox.renewal_sent();
         let renew = v1::Renew { send_time_ms: now.0.as_millis() as u64 };
         waiting.push_back(v1::FromClient { kind: Some(Say::Renew(renew)) });
@@ -408,7 +411,7 @@ impl<'a> Stream<'a> {
             self.next_renewal = self.session.clock.now() + self.session.beat_period();
             return Ok(());
         }
-        let now = self.session.clock.wall().as_nanos();
+        let now = self.session.clock.steady_nanos();
         let known = self.session.wall_offset();
         let offset = offset(Some(known), ack.server_time, wall, now)?;
         self.session.state().wall_offset_nanos = offset;

@@ -4,7 +4,7 @@ use super::Identity;
 use super::mount_id::MountId;
 use crate::clock::Clock;
 use crate::config::Address;
-use crate::transport::session_client;
+use crate::transport::{self, session_client};
 use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::limits::{PROTOCOL_MAX, PROTOCOL_MIN};
@@ -45,6 +45,10 @@ pub(super) async fn first(
     clock: &dyn Clock,
 ) -> Result<Granted> {
     let mut client = session_client(server)?;
+    if let Address::Tcp(hosts) = server {
+        // A failure is found again, and reported, by the attempts below.
+        let _ = transport::resolve(hosts).await;
+    }
     let mut last = None;
     let attempts = async {
         loop {
@@ -90,7 +94,7 @@ pub(super) async fn once(
         description: description.to_string(),
         required: REQUIRED.iter().map(|name| name.to_string()).collect(),
     };
-    let asked = clock.wall().as_nanos();
+    let asked = clock.steady_nanos();
     let reply = timeout(ANSWER, client.establish(request)).await;
     let reply = reply.map_err(|_| FsError::new(Code::Unavailable, "no answer to establish"))?;
     let reply = reply.map_err(|s| status::to_error(&s))?.into_inner();
@@ -99,7 +103,7 @@ pub(super) async fn once(
     negotiate::protocol(rep.protocol, rep.protocol).map_err(too_old)?;
     // An older server does not know that it was asked for them.
     negotiate::demand(REQUIRED, &rep.features).map_err(too_old)?;
-    let wall_offset_nanos = offset(None, rep.server_time, asked, clock.wall().as_nanos())?;
+    let wall_offset_nanos = offset(None, rep.server_time, asked, clock.steady_nanos())?;
     Ok(Granted {
         identity: Identity { sid: rep.sid, epoch: rep.epoch },
         root: Ino(rep.root),

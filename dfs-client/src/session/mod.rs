@@ -10,6 +10,7 @@ mod establish;
 mod mount_id;
 pub(crate) mod ops;
 pub mod outbox;
+mod reclaim;
 
 use crate::clock::Clock;
 use crate::config::{Address, Config, Patience};
@@ -251,14 +252,14 @@ impl Session {
         self.state().calls_in_turn
     }
 
-    /// The server's wall clock minus ours, in nanoseconds.
+    /// The server's wall clock minus our steady clock, in nanoseconds.
     pub fn wall_offset(&self) -> i64 {
         self.state().wall_offset_nanos
     }
 
     /// The server's wall clock now, as well as it is known.
     pub fn server_time(&self) -> Timestamp {
-        let nanos = self.clock.wall().as_nanos() + i128::from(self.wall_offset());
+        let nanos = self.clock.steady_nanos() + i128::from(self.wall_offset());
         let (seconds, nanos) = (nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000));
         Timestamp { seconds: seconds as i64, nanos: nanos as u32 }
     }

@@ -200,6 +200,7 @@ pub(super) struct Opened {
 
 pub(super) async fn open(server: &str, connector: Connector) -> Result<Opened> {
     let away = |why: String| FsError::new(Code::Unavailable, format!("server {server}: {why}"));
+    super::resolve(server).await.map_err(|error| away(reason(&error)))?;
     let connected = timeout(ANSWER, async {
         let (reached, stream) = reach_one(server).await?;
         io::Result::Ok((reached, connector.connect(stream).await?))

@@ -1,26 +1,32 @@
 //! Connections to the server: three, so that bulk data delays neither metadata nor renewals; and that of
 //! [`Direct`](super::direct::Direct).
 
-use super::connector::{CONNECT_TIMEOUT, counted, dialed, store, tcp, unix};
+use super::connector::{Opened, open, open_store};
 use super::stream::CallStream;
-use super::written::Written;
+use super::written::{Counted, Written};
 use crate::config::Address;
 use dfs_core::limits::{CONNECTION_WINDOW, MESSAGE_MAX, STREAM_WINDOW};
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::link::{Link, PING_TIMEOUT_DISABLED, Route, Watched};
 use dfs_proto::v1::calls_client::CallsClient;
 use dfs_proto::v1::coherence_client::CoherenceClient;
 use dfs_proto::v1::meta_client::MetaClient;
 use dfs_proto::v1::session_client::SessionClient;
+use hyper_util::rt::TokioIo;
+use std::io;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Channel, Endpoint, Uri};
+use tower::service_fn;
 
 /// Largest HTTP/2 frame; decides the speed of bulk data.
 const DATA_FRAME: u32 = 256 << 10;
 /// How often a peer is asked for a sign of life on connections that are open all the time.
 const PING_EVERY: Duration = Duration::from_secs(10);
-/// A peer that does not answer a ping for this long is gone.
+/// A peer that neither answers a ping nor transfers data for this long is gone.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest time to open a connection, including the TLS handshake behind the queue of a slow link.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +44,8 @@ pub enum Purpose {
 /// The connections requests go over. Opened when first used, and again after they broke.
 #[derive(Clone, Debug)]
 pub struct Channels {
-    metadata: Channel,
-    data: Channel,
+    metadata: Route,
+    data: Route,
     calls: CallStream,
 }
 
@@ -47,7 +53,7 @@ impl Channels {
     /// Connections to `server`. Must be called inside the runtime that shall drive them.
     pub fn new(server: &Address) -> Result<Channels> {
         let metadata = connect(server, Purpose::Metadata)?;
-        let calls = call_stream(metadata.clone(), Handle::current());
+        let calls = call_stream(metadata.channel.clone(), Handle::current());
         Ok(Channels { metadata, data: connect(server, Purpose::Data)?, calls })
     }
 
@@ -58,38 +64,64 @@ impl Channels {
 
     /// The namespace service.
     pub fn meta(&self) -> MetaClient<Channel> {
-        MetaClient::new(self.metadata.clone())
+        MetaClient::new(self.metadata.channel.clone())
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX)
     }
 
     /// The service of leases, commits and locks.
     pub fn coherence(&self) -> CoherenceClient<Channel> {
-        CoherenceClient::new(self.metadata.clone())
+        CoherenceClient::new(self.metadata.channel.clone())
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX)
     }
 
     /// What leads to the name server, for questions about file stores.
     pub fn names(&self) -> &Channel {
-        &self.metadata
+        &self.metadata.channel
+    }
+
+    /// The link below the calls to the name server.
+    pub fn link(&self) -> &Link {
+        &self.metadata.link
     }
 
     /// What leads to the objects that the server itself has.
-    pub fn data(&self) -> Channel {
+    pub fn data(&self) -> Route {
         self.data.clone()
     }
 }
 
 /// A connection for objects to the file store at `host:port`, opened when first used. `server`: whose store it is.
-pub fn data_channel(address: &str, server: &Address) -> Result<Channel> {
+pub fn data_channel(address: &str, server: &Address) -> Result<Route> {
     let endpoint = endpoint(&Address::Tcp(address.to_owned()), Purpose::Data)?;
-    Ok(endpoint.connect_with_connector_lazy(store(address, server)))
+    let (address, server) = (address.to_owned(), server.clone());
+    Ok(watched(&endpoint, move || {
+        let (address, server) = (address.clone(), server.clone());
+        async move { open_store(&address, &server).await }
+    }))
+}
+
+/// Opens the connection of a program that has no session, with these settings. The connection fails
+/// after a ping has been unanswered for `timeout` without progress.
+pub async fn connect_now(
+    endpoint: Endpoint,
+    server: Address,
+    timeout: Duration,
+) -> Result<Channel, tonic::transport::Error> {
+    let connector = service_fn(move |_: Uri| {
+        let server = server.clone();
+        async move {
+            let (wire, socket) = open(&server).await?;
+            io::Result::Ok(TokioIo::new(Watched::client(wire, socket, &Link::default(), timeout)))
+        }
+    });
+    endpoint.keep_alive_timeout(PING_TIMEOUT_DISABLED).connect_with_connector(connector).await
 }
 
 /// The session service on a connection of its own, opened when first used.
 pub fn session_client(server: &Address) -> Result<SessionClient<Channel>> {
-    Ok(SessionClient::new(connect(server, Purpose::Control)?)
+    Ok(SessionClient::new(connect(server, Purpose::Control)?.channel)
         .max_decoding_message_size(MESSAGE_MAX)
         .max_encoding_message_size(MESSAGE_MAX))
 }
@@ -102,34 +134,44 @@ pub(super) fn call_stream(channel: Channel, runtime: Handle) -> CallStream {
     CallStream::new(client, runtime)
 }
 
-fn connect(server: &Address, purpose: Purpose) -> Result<Channel> {
-    let endpoint = endpoint(server, purpose)?;
-    Ok(match server {
-        Address::Tcp(server) => endpoint.connect_with_connector_lazy(tcp(server)),
-        Address::Unix(path) => endpoint.connect_with_connector_lazy(unix(path.clone())),
-        Address::Through(dialer) | Address::Network(dialer, _) => {
-            endpoint.connect_with_connector_lazy(dialed(dialer.clone()))
+fn connect(server: &Address, purpose: Purpose) -> Result<Route> {
+    let (endpoint, server) = (endpoint(server, purpose)?, server.clone());
+    Ok(watched(&endpoint, move || {
+        let server = server.clone();
+        async move { open(&server).await }
+    }))
+}
+
+/// A channel whose connections come from `open` when they are needed.
+fn watched<F>(endpoint: &Endpoint, open: impl Fn() -> F + Send + 'static) -> Route
+where
+    F: Future<Output = io::Result<Opened>> + Send + 'static,
+{
+    let link = Link::default();
+    let shared = link.clone();
+    let channel = endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
+        let (opening, link) = (open(), shared.clone());
+        async move {
+            let (wire, socket) = opening.await?;
+            io::Result::Ok(TokioIo::new(Watched::client(wire, socket, &link, PING_TIMEOUT)))
         }
-    })
+    }));
+    Route { channel, link }
 }
 
 /// Calls over a connection for [`Purpose::Direct`], driven by `runtime`.
 pub(super) fn direct_calls(server: &Address, runtime: Handle) -> Result<CallStream> {
-    Ok(call_stream(connect(server, Purpose::Direct)?, runtime))
+    Ok(call_stream(connect(server, Purpose::Direct)?.channel, runtime))
 }
 
 /// A connection for [`Purpose::Direct`] that counts what it writes.
 pub(super) fn connect_direct(server: &Address, written: &Written) -> Result<Channel> {
     let endpoint = endpoint(server, Purpose::Direct)?;
-    Ok(match server {
-        Address::Tcp(server) => endpoint.connect_with_connector_lazy(counted(tcp(server), written)),
-        Address::Unix(path) => {
-            endpoint.connect_with_connector_lazy(counted(unix(path.clone()), written))
-        }
-        Address::Through(dialer) | Address::Network(dialer, _) => {
-            endpoint.connect_with_connector_lazy(counted(dialed(dialer.clone()), written))
-        }
-    })
+    let (server, written) = (server.clone(), written.clone());
+    Ok(endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
+        let (server, written) = (server.clone(), written.clone());
+        async move { io::Result::Ok(TokioIo::new(Counted::new(open(&server).await?.0, written))) }
+    })))
 }
 
 fn endpoint(server: &Address, purpose: Purpose) -> Result<Endpoint> {
@@ -152,10 +194,10 @@ fn endpoint(server: &Address, purpose: Purpose) -> Result<Endpoint> {
 fn settings(endpoint: Endpoint, purpose: Purpose) -> Endpoint {
     let endpoint = endpoint
         .tcp_nodelay(true)
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(OPEN_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .keep_alive_timeout(PING_TIMEOUT);
+        .keep_alive_timeout(PING_TIMEOUT_DISABLED);
     match purpose {
         Purpose::Control => {
             endpoint.http2_keep_alive_interval(PING_EVERY).keep_alive_while_idle(true)

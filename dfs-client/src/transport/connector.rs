@@ -1,52 +1,48 @@
 //! How an address is reached.
 
-use super::written::{Counted, Written};
-use crate::config::{Address, Dialer, Wire};
-use dfs_core::source::ZOOKEEPER;
+use super::lookup::{addresses, candidates};
+use crate::config::{Address, Wire};
 use dfs_tls::{Connector, Identities, Identity};
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
 use std::error::Error;
 use std::io;
-use std::path::PathBuf;
+use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tower::{Service, ServiceExt, service_fn};
+use tower::{ServiceExt, service_fn};
 
-/// Longest time to open a connection.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest time to open a TCP connection to a known address.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connects to a Unix socket, whatever the URI says.
-pub(super) fn unix(
-    path: PathBuf,
-) -> impl Service<Uri, Response = TokioIo<UnixStream>, Error = io::Error, Future: Send> + Send {
-    service_fn(move |_: Uri| {
-        let path = path.clone();
-        async move { Ok(TokioIo::new(UnixStream::connect(path).await?)) }
-    })
-}
+/// An open connection, and its TCP socket if it has one.
+pub(super) type Opened = (Box<dyn Wire>, Option<RawFd>);
 
-/// Connects through somebody else, whatever the URI says.
-pub(super) fn dialed(
-    dialer: Dialer,
-) -> impl Service<Uri, Response = TokioIo<Box<dyn Wire>>, Error = io::Error, Future: Send> + Send {
-    service_fn(move |_: Uri| {
-        let dialing = (dialer.0)();
-        async move { Ok(TokioIo::new(dialing.await?)) }
-    })
-}
-
-/// All who may be the server now.
-async fn candidates(server: &str) -> io::Result<Vec<String>> {
-    match server.strip_prefix(ZOOKEEPER) {
-        Some(cluster) => {
-            let leader = dfs_oracle::leader_of(cluster).await;
-            Ok(vec![leader.map_err(|error| io::Error::other(error.message))?])
+/// Opens a connection to a name server.
+pub(super) async fn open(server: &Address) -> io::Result<Opened> {
+    Ok(match server {
+        Address::Tcp(server) => {
+            let stream = reach(server).await?;
+            let socket = stream.as_raw_fd();
+            (secured(server, stream).await?, Some(socket))
         }
-        None => Ok(server.split(',').map(str::to_owned).collect()),
+        Address::Unix(path) => (Box::new(UnixStream::connect(path).await?), None),
+        Address::Through(dialer) | Address::Network(dialer, _) => ((dialer.0)().await?, None),
+    })
+}
+
+/// Opens a connection to a file store of `server`, with the certificate for that server.
+pub(super) async fn open_store(address: &str, server: &Address) -> io::Result<Opened> {
+    if let Address::Network(_, dialer) = server {
+        return Ok(((dialer.0)(address).await?, None));
     }
+    let stream = reach(address).await?;
+    let socket = Some(stream.as_raw_fd());
+    let Address::Tcp(server) = server else { return Ok((Box::new(stream), socket)) };
+    Ok((encrypted(server, Connector::to_store, stream).await?, socket))
 }
 
 /// Connects to whichever name server answers first: only the one that leads listens.
@@ -56,7 +52,9 @@ pub async fn reach(server: &str) -> io::Result<TcpStream> {
 
 /// The same, with `HOST:PORT` of the one that has answered.
 pub(super) async fn reach_one(server: &str) -> io::Result<(String, TcpStream)> {
-    let mut tcp = HttpConnector::new();
+    let resolver =
+        service_fn(|name: Name| async move { addresses(name.as_str()).await.map(Vec::into_iter) });
+    let mut tcp = HttpConnector::new_with_resolver(resolver);
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -74,46 +72,6 @@ pub(super) async fn reach_one(server: &str) -> io::Result<(String, TcpStream)> {
         }
     }
     Err(last)
-}
-
-/// Connects to `server`, whatever the URI says.
-pub fn tcp(
-    server: &str,
-) -> impl Service<Uri, Response = TokioIo<Box<dyn Wire>>, Error = io::Error, Future: Send> + Send + use<>
-{
-    let server = server.to_owned();
-    service_fn(move |_: Uri| {
-        let server = server.clone();
-        async move {
-            let stream = reach(&server).await?;
-            Ok(TokioIo::new(secured(&server, stream).await?))
-        }
-    })
-}
-
-/// Connects to a file store of `server`, with the certificate that there is for that one.
-pub(super) fn store(
-    address: &str,
-    server: &Address,
-) -> impl Service<Uri, Response = TokioIo<Box<dyn Wire>>, Error = io::Error, Future: Send> + Send + use<>
-{
-    let address = address.to_owned();
-    let (server, dialer) = match server {
-        Address::Tcp(server) => (Some(server.clone()), None),
-        Address::Unix(_) | Address::Through(_) => (None, None),
-        Address::Network(_, dialer) => (None, Some(*dialer)),
-    };
-    service_fn(move |_: Uri| {
-        let (address, server) = (address.clone(), server.clone());
-        async move {
-            if let Some(dialer) = dialer {
-                return Ok(TokioIo::new((dialer.0)(&address).await?));
-            }
-            let stream = reach(&address).await?;
-            let Some(server) = server else { return Ok(TokioIo::new(Box::new(stream) as Box<_>)) };
-            Ok(TokioIo::new(encrypted(&server, Connector::to_store, stream).await?))
-        }
-    })
 }
 
 /// Encrypts a new connection if the server is known to want that. What is known is looked up each time: so a
@@ -158,19 +116,4 @@ pub fn reason(error: &dyn Error) -> String {
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut letters = text.chars();
     letters.next().map_or_else(String::new, |first| first.to_lowercase().chain(letters).collect())
-}
-
-/// The same connections, which count what they write.
-pub(super) fn counted<C, S>(
-    connector: S,
-    written: &Written,
-) -> impl Service<Uri, Response = TokioIo<Counted<C>>, Error = io::Error, Future: Send> + Send + use<C, S>
-where
-    C: Send + 'static,
-    S: Service<Uri, Response = TokioIo<C>, Error = io::Error, Future: Send> + Send,
-{
-    let written = written.clone();
-    connector.map_response(move |io: TokioIo<C>| {
-        TokioIo::new(Counted::new(io.into_inner(), written.clone()))
-    })
 }

@@ -6,17 +6,19 @@ mod channel;
 mod connector;
 pub(crate) mod direct;
 mod introducer;
+mod lookup;
 mod stream;
 mod verbs;
 mod written;
 
 pub(crate) use certificates::beside;
 pub use certificates::{join, keep, present, renew, ticket};
-pub use channel::Channels;
+pub use channel::{Channels, connect_now};
 pub(crate) use channel::{data_channel, session_client};
-pub use connector::{reach, reason, secured, tcp};
+pub use connector::{reach, reason, secured};
 pub(crate) use direct::Sent;
 pub use introducer::Introducer;
+pub use lookup::resolve;
 pub use verbs::{Call, Verb};
 
 use rand::TryRng;

@@ -112,6 +112,9 @@ impl Vfs {
     /// Saves everything and ends the session.
     pub async fn shutdown(&self) {
         self.client.shutdown().await;
+        if !self.is_away() && self.content.unsaved().is_empty() {
+            self.content.cache.retire_uuid();
+        }
     }
 
     /// Whether the server does not answer, as far as is known.

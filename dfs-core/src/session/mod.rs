@@ -183,6 +183,11 @@ impl SessionTable {
         })
     }
 
+    /// The session of a client ID, and the verifier of its daemon.
+    pub fn of_client(&self, uuid: [u8; 16]) -> Option<(SessionId, [u8; 16])> {
+        self.by_uuid.get(&uuid).map(|sid| (*sid, self.sessions[sid].verifier))
+    }
+
     /// What a client said of itself.
     pub fn description(&self, sid: SessionId) -> Option<&str> {
         self.sessions.get(&sid).map(|session| session.description.as_str())

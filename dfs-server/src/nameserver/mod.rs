@@ -11,6 +11,7 @@ pub mod committer;
 mod compact;
 pub mod content;
 mod delegations;
+mod duplicate;
 pub mod guests;
 pub mod history;
 pub mod holders;

@@ -6,11 +6,13 @@
 
 use bytes::Bytes;
 use dfs_core::hub::{Item, Push};
+use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::{Fence, GrantId, Ino, Seq, SessionId, negotiate};
 use dfs_proto::v1::{self, from_server, inval_item};
+use prost::Message as _;
 use std::collections::HashMap;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// Messages that may wait for one stream.
 pub const QUEUE: usize = 4096;
@@ -23,6 +25,8 @@ pub type Message = v1::FromServer;
 pub struct Outboxes {
     open: HashMap<SessionId, Outbox>,
     streams: u64,
+    /// Sessions that were asked to reconnect.
+    probes: HashMap<SessionId, watch::Sender<()>>,
 }
 
 struct Outbox {
@@ -42,9 +46,22 @@ impl Outboxes {
         features: Vec<&'static str>,
     ) -> (u64, mpsc::Receiver<Message>) {
         let (queue, rx) = mpsc::channel(QUEUE);
+        if let Some(probe) = self.probes.remove(&sid) {
+            probe.send_replace(());
+        }
         self.streams += 1;
         self.open.insert(sid, Outbox { stream: self.streams, features, queue });
         (self.streams, rx)
+    }
+
+    /// Asks the client of a session to open a new stream, which every release does when the server
+    /// says that it stops. The receiver sees a change when it has. `None`: the session has no stream.
+    pub fn probe(&mut self, sid: SessionId) -> Option<watch::Receiver<()>> {
+        if self.open.contains_key(&sid) && !self.probes.contains_key(&sid) {
+            self.send(sid, from_server::Kind::Shutdown(v1::Shutdown {}));
+            self.probes.insert(sid, watch::Sender::new(()));
+        }
+        self.probes.get(&sid).map(watch::Sender::subscribe)
     }
 
     /// Whether a session has a stream, to a client with this feature.
@@ -61,6 +78,7 @@ impl Outboxes {
 
     /// The session has no stream any more.
     pub fn close(&mut self, sid: SessionId) {
+        self.probes.remove(&sid);
         self.open.remove(&sid);
     }
 
@@ -86,16 +104,19 @@ impl Outboxes {
         }
     }
 
-    /// Sends a push; one that the client does not understand asks it to forget everything instead,
-    /// whatever was promised up to `as_of`. `as_of` is the last sequence number given out.
+    /// Sends a push; one that is too large or unknown to the client asks it to forget everything
+    /// instead, whatever was promised up to `as_of`. `as_of` is the last sequence number given out.
     pub fn push(&mut self, sid: SessionId, push: Push, as_of: Seq) {
         let Some(outbox) = self.open.get(&sid) else { return };
         let number = push.number();
         let kind = match push {
-            Push::Inval { seq, items, .. } => from_server::Kind::Inval(v1::Inval {
-                seq: seq.0,
-                items: items.iter().map(item_to).collect(),
-            }),
+            Push::Inval { seq, items, .. } => {
+                let inval = v1::Inval { seq: seq.0, items: items.iter().map(item_to).collect() };
+                match inval.encoded_len() <= MESSAGE_MAX / 2 {
+                    true => from_server::Kind::Inval(inval),
+                    false => from_server::Kind::DropAll(v1::DropAll { seq: seq.0 }),
+                }
+            }
             Push::DropAll { seq, .. } => from_server::Kind::DropAll(v1::DropAll { seq: seq.0 }),
             Push::Trim { count, .. } if outbox.features.contains(&negotiate::TRIM) => {
                 from_server::Kind::Trim(v1::Trim { count: count as u32 })

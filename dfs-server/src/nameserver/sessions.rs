@@ -55,6 +55,7 @@ impl NameServer {
         let (uuid, verifier) = (identity(&req.uuid, "uuid")?, identity(&req.verifier, "verifier")?);
         let description: String = req.description.chars().take(256).collect();
         tracing::info!(client = %description, protocol, "client asks for a session");
+        let uuid = self.client_id(uuid, verifier).await;
         let event = Event::Establish { uuid, verifier, description };
         let answer = self.lock().session(self.clock.now(), event);
         self.journal_settled().await?;

@@ -4,7 +4,7 @@ use super::{Paths, Place, User};
 use crate::metastore::Dentry;
 use crate::nameserver::guests::Guest;
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::limits::{GLOB_MAX, READDIR_PAGE};
+use dfs_core::limits::{GLOB_MAX, PAGE_PATH_BYTES, READDIR_PAGE};
 use dfs_core::{Code, FsError, Ino, Result};
 use globset::{GlobBuilder, GlobMatcher};
 use std::collections::VecDeque;
@@ -97,9 +97,9 @@ impl Paths {
             let dir = self.find(&guest, place).await?.ino;
             way.push(Level::new(Step { dir, name: Vec::new(), cookie: 0 }));
         }
-        let (mut page, mut seen) = (Page::default(), 0);
+        let (mut page, mut seen, mut bytes) = (Page::default(), 0, 0);
         // What matches nothing costs time as well.
-        while seen < READDIR_PAGE && page.found.len() < limit {
+        while seen < READDIR_PAGE && page.found.len() < limit && bytes < PAGE_PATH_BYTES {
             let depth = way.len();
             let Some(level) = way.last_mut() else { return Ok(page) };
             if level.entries.is_empty() && !level.end {
@@ -124,6 +124,7 @@ impl Paths {
             };
             (seen, level.step.cookie) = (seen + 1, entry.cookie);
             let path = path_of(&way, Some(entry.name.as_bytes()));
+            bytes += path.len();
             if filter.recursive && entry.kind == Kind::Directory {
                 let name = entry.name.as_bytes().to_vec();
                 way.push(Level::new(Step { dir: entry.ino, name, cookie: 0 }));

@@ -16,9 +16,9 @@ use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, GrantId, Ino, Result};
+use dfs_proto::link::Link;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
 /// A sender that stops for so long has left; others wait for the file.
 pub(super) const STALLED: Duration = Duration::from_secs(30);
@@ -46,6 +46,11 @@ pub struct Storing {
 pub trait Source: Send {
     /// The next ones; `None`: that was all. An error leaves the file as it is.
     fn next(&mut self) -> impl Future<Output = Result<Option<Piece>>> + Send;
+
+    /// The link over which they come. A sender has not stalled while it carries data.
+    fn link(&self) -> Link {
+        Link::default()
+    }
 }
 
 /// The file that is going to have them.
@@ -73,9 +78,10 @@ impl Paths {
         let guest = guest.ok_or_else(|| FsError::new(Code::Io, "nobody stores"))?;
         let target = self.target((guest, user), place, how).await?;
         let mut upload = Upload::new(self, guest, target.guard.ino);
+        let link = source.link();
         loop {
             let stalled = |_| FsError::new(Code::Unavailable, "the sender has stopped");
-            let Some(piece) = timeout(STALLED, source.next()).await.map_err(stalled)?? else {
+            let Some(piece) = link.timeout(STALLED, source.next()).await.map_err(stalled)?? else {
                 break;
             };
             upload.take(piece).await?;

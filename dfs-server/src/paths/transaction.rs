@@ -10,10 +10,10 @@ use dfs_core::extent::{self, Extent, Source};
 use dfs_core::limits::{INLINE_MAX, STRIPE_UNIT, TXN_INLINE_MAX, TXN_PARTS};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::link::Link;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use tokio::time::timeout;
 
 /// Times that other files may take the names of those that are written.
 const TRIES: usize = 8;
@@ -33,6 +33,11 @@ pub enum Part {
 pub trait Parts: Send {
     /// The next one; `None`: that was all. After an error nothing is changed.
     fn next(&mut self) -> impl Future<Output = Result<Option<Part>>> + Send;
+
+    /// The link over which they come. A sender has not stalled while it carries data.
+    fn link(&self) -> Link {
+        Link::default()
+    }
 }
 
 impl Parts for VecDeque<Part> {
@@ -49,9 +54,10 @@ impl Paths {
     pub async fn transact(&self, user: &User, parts: &mut impl Parts) -> Result<u64> {
         let guest = self.guest(user)?;
         let mut gathered = Gathered::new(self, &guest).await?;
+        let link = parts.link();
         loop {
             let stalled = |_| FsError::new(Code::Unavailable, "the sender has stopped");
-            match timeout(STALLED, parts.next()).await.map_err(stalled)?? {
+            match link.timeout(STALLED, parts.next()).await.map_err(stalled)?? {
                 None => break,
                 Some(part) => gathered.take(part).await?,
             }

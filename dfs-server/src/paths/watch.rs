@@ -9,7 +9,7 @@ use crate::nameserver::changes::Told as Changed;
 use crate::nameserver::guests::Guest;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::hub::Item;
-use dfs_core::limits::READDIR_PAGE;
+use dfs_core::limits::{PAGE_PATH_BYTES, READDIR_PAGE};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::BTreeSet;
@@ -54,8 +54,8 @@ impl Paths {
         tokio::spawn(async move {
             let (table, told) = (Table::new(root.ino), Told::default());
             let (guest, send) = (&guest, &send);
-            let mut watch =
-                Watch { paths: &paths, guest, send, root: root.ino, recursive, table, told };
+            let (paths, root) = (&paths, root.ino);
+            let mut watch = Watch { paths, guest, send, root, recursive, table, told, bytes: 0 };
             if let Err(error) = watch.run().await {
                 // Who has left does not need it.
                 let _ = send.send(Err(error)).await;
@@ -74,6 +74,8 @@ struct Watch<'a> {
     /// What was told, and what is to be told next.
     table: Table,
     told: Told,
+    /// Length of the paths in `told`.
+    bytes: usize,
 }
 
 impl Watch<'_> {
@@ -100,6 +102,7 @@ impl Watch<'_> {
 
     async fn tell(&mut self) -> Result<()> {
         let told = std::mem::take(&mut self.told);
+        self.bytes = 0;
         if told == Told::default() {
             return Ok(());
         }
@@ -174,12 +177,20 @@ impl Watch<'_> {
         let to = attr.as_ref().map(|attr| (attr.ino, attr.kind == Kind::Directory));
         let placed = self.table.set(dir, name, to, &mut gone);
         let found = self.told.found.len();
-        if found >= READDIR_PAGE || (found > 0 && !gone.is_empty()) {
+        if found >= READDIR_PAGE || self.bytes >= PAGE_PATH_BYTES || (found > 0 && !gone.is_empty())
+        {
             self.tell().await?;
         }
-        self.told.gone.extend(gone);
+        for path in gone {
+            if self.bytes >= PAGE_PATH_BYTES {
+                self.tell().await?;
+            }
+            self.bytes += path.len();
+            self.told.gone.push(path);
+        }
         let (Some(Placed { path, is_new }), Some(attr)) = (placed, attr) else { return Ok(None) };
         let new = (is_new && self.recursive).then_some(attr.ino);
+        self.bytes += path.len();
         self.told.found.push((path, attr));
         Ok(new)
     }

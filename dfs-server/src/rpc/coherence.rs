@@ -7,6 +7,7 @@ use crate::nameserver::locks::{self, held_to};
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op;
 use dfs_core::attr::NewMode;
+use dfs_core::attr::SetTime;
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::grant::Mode;
 use dfs_core::lock::{Owner, RecordLock, range_of};
@@ -131,13 +132,18 @@ impl Services {
             let answered = self.server.answered(&caller)?;
             return answered.map(|applied| commit_rep(&applied, false)).ok_or(error);
         }
+        let mut set = set_attr_from(req.set)?;
+        if let (Some(SetTime::To(written)), Some(sent)) = (&mut set.mtime, req.sent_at) {
+            *written =
+                op::after_clock_step(*written, time_from(Some(sent))?, self.server.clock.wall());
+        }
         let commit = op::Commit {
             ino: guard.ino,
             base_ver: req.base_ver,
             min_size: req.min_size,
             size: req.size,
             extents: extents.clone(),
-            set: set_attr_from(req.set)?,
+            set,
             attrs_only: req.attrs_only,
             later: req.later,
             trusted: false,

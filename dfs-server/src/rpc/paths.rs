@@ -3,6 +3,7 @@
 use super::{NOBODY, Services, attr_of};
 use crate::nameserver::traffic::Counts;
 use crate::paths::{self, DIR_MODE, FILE_MODE, Fetched, Filter, Piece};
+use crate::security::Peer;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::file_lock::Token;
@@ -10,6 +11,7 @@ use dfs_core::limits::READDIR_PAGE;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::convert::{ino_from, range_from, set_attr_from, time_from};
+use dfs_proto::link::Link;
 use dfs_proto::v1::paths_server::Paths;
 use dfs_proto::v1::*;
 use futures_util::StreamExt;
@@ -82,11 +84,16 @@ fn table_rep(told: paths::Told) -> TableRep {
 struct Incoming {
     counts: Arc<Counts>,
     stream: Streaming<StoreReq>,
+    link: Link,
     first: Option<StoreReq>,
     end: bool,
 }
 
 impl paths::Source for Incoming {
+    fn link(&self) -> Link {
+        self.link.clone()
+    }
+
     async fn next(&mut self) -> Result<Option<Piece>> {
         while !self.end {
             let request = match self.first.take() {
@@ -178,7 +185,9 @@ impl Services {
         Ok(())
     }
 
-    async fn stored(&self, mut stream: Streaming<StoreReq>) -> Result<NodeRep> {
+    async fn stored(&self, req: Request<Streaming<StoreReq>>) -> Result<NodeRep> {
+        let link = Peer::of(req.extensions()).link.clone();
+        let mut stream = req.into_inner();
         let mut first = received(&mut stream).await?;
         let missing = || FsError::new(Code::Invalid, "the first message has no header");
         let header = first.header.take().ok_or_else(missing)?;
@@ -191,7 +200,7 @@ impl Services {
             set: Default::default(),
         };
         let counts = self.server.traffic.program(&user.client);
-        let mut source = Incoming { counts, stream, first: Some(first), end: false };
+        let mut source = Incoming { counts, stream, link, first: Some(first), end: false };
         let attr = self.paths.store(&user, &place, how, &mut source).await?;
         Ok(node_rep(&place, attr))
     }
@@ -235,7 +244,7 @@ impl Paths for Services {
     }
 
     async fn store(&self, req: Request<Streaming<StoreReq>>) -> Answer<NodeRep> {
-        let stored = Box::pin(self.stored(req.into_inner()));
+        let stored = Box::pin(self.stored(req));
         self.answer("paths.store", NOBODY, stored).await
     }
 
@@ -317,7 +326,13 @@ impl Paths for Services {
             let inos = req.file_ids.into_iter().map(ino_from).collect();
             let found = self.paths.names(&self.user(req.user), inos).await?;
             let node = |(place, attr): (paths::Place, Attr)| node(&place.path(), &Some(attr));
-            Ok(NamesRep { fail: None, nodes: found.into_iter().map(node).collect() })
+            // Files with many long names could exceed the size of a message.
+            let mut bytes = 0;
+            let nodes = found.into_iter().map(node).take_while(|node| {
+                bytes += prost::Message::encoded_len(node);
+                bytes <= dfs_core::limits::MESSAGE_MAX / 2
+            });
+            Ok(NamesRep { fail: None, nodes: nodes.collect() })
         })
         .await
     }

@@ -4,8 +4,10 @@ use super::paths::place_from;
 use super::{NOBODY, Services};
 use crate::nameserver::op::{self, Expected};
 use crate::paths::{self, FILE_MODE, Part};
+use crate::security::Peer;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::set_attr_from;
+use dfs_proto::link::Link;
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::transactions_server::Transactions;
 use dfs_proto::v1::*;
@@ -61,6 +63,7 @@ fn change_from(change: Change) -> Result<op::Change> {
 /// A stream of requests that bring a transaction.
 struct Incoming {
     stream: Streaming<TransactReq>,
+    link: Link,
     parts: VecDeque<Part>,
     end: bool,
 }
@@ -87,6 +90,10 @@ impl Incoming {
 }
 
 impl paths::Parts for Incoming {
+    fn link(&self) -> Link {
+        self.link.clone()
+    }
+
     async fn next(&mut self) -> Result<Option<Part>> {
         while self.parts.is_empty() && !self.end {
             self.read().await?;
@@ -102,8 +109,9 @@ impl Transactions for Services {
         req: Request<Streaming<TransactReq>>,
     ) -> Result<Response<TransactRep>, Status> {
         let done = Box::pin(async {
+            let link = Peer::of(req.extensions()).link.clone();
             let (stream, parts) = (req.into_inner(), VecDeque::new());
-            let mut incoming = Incoming { stream, parts, end: false };
+            let mut incoming = Incoming { stream, link, parts, end: false };
             let user = self.user(incoming.read().await?);
             let version = self.paths.transact(&user, &mut incoming).await?;
             Ok(TransactRep { fail: None, version })

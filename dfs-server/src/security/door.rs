@@ -5,15 +5,18 @@ use crate::lasting::Lasting;
 use dfs_core::access::Credentials;
 use dfs_core::limits::{HANDSHAKE_MAX, STRANGER_MAX, STRANGERS_PER_ADDRESS};
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::link::Watched;
 use dfs_tls::BINDING;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
@@ -22,6 +25,8 @@ use tonic::transport::server::Connected;
 
 /// How the first message of TLS begins; HTTP/2 begins with a letter.
 const TLS: u8 = 0x16;
+/// A silent client is pinged after this time, and dropped after the same time without progress.
+pub const KEEPALIVE: Duration = Duration::from_secs(20);
 
 /// Who knows whom a server lets in.
 pub trait Porter: Send + Sync {
@@ -44,7 +49,7 @@ pub struct Door {
 
 /// A connection, and who is at its other end.
 pub struct Guest {
-    stream: Lasting<Box<dyn Wire>>,
+    stream: Watched<Lasting<Box<dyn Wire>>>,
     peer: Arc<Peer>,
     /// Ends when he has left; none: he may always stay.
     leave: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -84,21 +89,22 @@ impl Door {
     /// Who a process of this machine is; none: it has gone already.
     pub async fn meet_local(&self, stream: UnixStream) -> Option<Guest> {
         if self.porter.is_none() {
-            return Some(Guest::new(Box::new(stream), Peer::anybody().into(), None));
+            return Some(Guest::new(Box::new(stream), None, Peer::anybody().into(), None));
         }
         let uid = stream.peer_cred().ok()?.uid();
         let who =
             tokio::task::spawn_blocking(move || machine::user(&uid.to_string())).await.ok()?;
         let who = who.unwrap_or_else(|_| Credentials::new(uid, uid, Vec::new()));
-        Some(Guest::new(Box::new(stream), Peer::local(who).into(), None))
+        Some(Guest::new(Box::new(stream), None, Peer::local(who).into(), None))
     }
 
     /// Who it is at the other end of a network; none: he said nothing that could be understood.
     pub async fn meet(&self, stream: TcpStream, address: IpAddr) -> Option<Guest> {
         // Without it a small answer waits 40 ms for the peer's delayed ACK. It fails if the peer has gone.
         stream.set_nodelay(true).ok()?;
+        let socket = Some(stream.as_raw_fd());
         let Some(porter) = &self.porter else {
-            return Some(Guest::new(Box::new(stream), Peer::anybody().into(), None));
+            return Some(Guest::new(Box::new(stream), socket, Peer::anybody().into(), None));
         };
         let audit = porter.audit();
         let Some(stranger) = self.stranger(address) else {
@@ -108,7 +114,7 @@ impl Door {
         match timeout(HANDSHAKE_MAX, self.greet(porter, stream, address)).await {
             Ok(Ok((stream, peer))) => {
                 let stranger = peer.is_known().is_err().then_some(stranger);
-                Some(Guest::new(stream, peer, stranger))
+                Some(Guest::new(stream, socket, peer, stranger))
             }
             Ok(Err(error)) => {
                 audit.note("refused", &address.to_string(), &error.message);
@@ -168,7 +174,12 @@ impl Door {
 }
 
 impl Guest {
-    fn new(stream: Box<dyn Wire>, peer: Arc<Peer>, stranger: Option<Stranger>) -> Guest {
+    fn new(
+        stream: Box<dyn Wire>,
+        socket: Option<RawFd>,
+        peer: Arc<Peer>,
+        stranger: Option<Stranger>,
+    ) -> Guest {
         let stays = stranger.is_none() && peer.admitted().is_none();
         let his = peer.clone();
         let leave = async move {
@@ -178,7 +189,8 @@ impl Guest {
             his.ended().await;
         };
         let leave = (!stays).then(|| Box::pin(leave) as Pin<Box<_>>);
-        Guest { stream: Lasting::new(stream), peer, leave }
+        let stream = Watched::server(Lasting::new(stream), socket, &peer.link, KEEPALIVE);
+        Guest { stream, peer, leave }
     }
 }
 

@@ -26,7 +26,7 @@ mod trust;
 
 pub use audit::Audit;
 pub use channel::{Encrypted, open as open_channel};
-pub use door::{Door, Guest, Porter};
+pub use door::{Door, Guest, KEEPALIVE, Porter};
 pub use following::{Following, encrypted};
 pub use given::Given;
 pub use joined::Joined;

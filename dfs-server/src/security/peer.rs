@@ -95,6 +95,8 @@ pub struct Peer {
     refused: AtomicBool,
     /// The services as he sees them, made at his first call.
     routes: OnceLock<Routes>,
+    /// Shows the progress of the connection.
+    pub link: dfs_proto::link::Link,
 }
 
 /// Somebody with a certificate, and what follows from that.
@@ -164,8 +166,21 @@ impl Peer {
         let named = !matches!(who, Who::Anybody);
         let tag =
             named.then(|| digest(who.name().as_bytes())).and_then(|tag| tag.first_chunk().copied());
-        let (binding, is_ours) = (None, false);
-        Peer { who, speaker, reach, tag, session, binding, is_ours, over, ended, refused, routes }
+        let (binding, is_ours, link) = Default::default();
+        Peer {
+            who,
+            speaker,
+            reach,
+            tag,
+            session,
+            binding,
+            is_ours,
+            over,
+            ended,
+            refused,
+            routes,
+            link,
+        }
     }
 
     /// Who has sent a request. Whoever came in another way than by the door is nobody.

@@ -4,9 +4,10 @@
 //! that come over it. What calls share is behind locks, whichever thread they are on.
 
 use crate::cli::Listen;
-use crate::security::{Door, Guest};
+use crate::security::{Door, Guest, KEEPALIVE};
 use anyhow::{Context as _, Result};
-use dfs_core::limits::{CALLS_PER_CONNECTION, CONNECTION_WINDOW, STREAM_WINDOW};
+use dfs_core::limits::{CALLS_PER_CONNECTION, SERVER_CONNECTION_WINDOW, STREAM_WINDOW};
+use dfs_proto::link::PING_TIMEOUT_DISABLED;
 use dfs_threads::{Service, Threads};
 use rand::seq::SliceRandom;
 use std::fs::Permissions;
@@ -30,22 +31,20 @@ use tonic::transport::Server;
 
 /// HTTP/2 frames: bulk data at full speed, small calls beside it.
 const FRAME: u32 = 256 << 10;
-/// Clients that do not answer a ping for this long are gone.
-const KEEPALIVE: Duration = Duration::from_secs(20);
 /// Connections that wait to be served.
 const QUEUE: usize = 16;
 /// Before another connection is taken, when there was no room for the last one.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The server of HTTP/2 below all services.
+/// The HTTP/2 server below all services. Its connections must be `Watched`.
 pub fn grpc() -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_connection_window_size(SERVER_CONNECTION_WINDOW)
         .max_frame_size(FRAME)
         .max_concurrent_streams(CALLS_PER_CONNECTION)
         .http2_keepalive_interval(Some(KEEPALIVE))
-        .http2_keepalive_timeout(Some(KEEPALIVE))
+        .http2_keepalive_timeout(Some(PING_TIMEOUT_DISABLED))
 }
 
 /// The threads that serve connections.

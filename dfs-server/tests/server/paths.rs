@@ -365,3 +365,63 @@ fn path_that_is_none_is_refused() {
         assert_eq!(a.stat("//f/.").await.unwrap().size, 1);
     });
 }
+
+#[test]
+fn uploads_that_wait_for_a_writer_do_not_stall_their_connection() {
+    run(async {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Running::start(dir.path()).await;
+        let (mut holder, mut a) = (Program::new(&server).await, Program::new(&server).await);
+        a.put("held", b"old").await;
+        let (writer, requests) = mpsc::channel(1);
+        let first = StoreReq { header: Some(header("held")), ..StoreReq::default() };
+        writer.send(first).await.unwrap();
+        tokio::spawn(async move { holder.paths.store(ReceiverStream::new(requests)).await });
+        while a.admin.grants(GrantsReq {}).await.unwrap().into_inner().grants.is_empty() {}
+        let mut waiting = tokio::task::JoinSet::new();
+        for _ in 0..8 {
+            let (mut paths, upload) =
+                (a.paths.clone(), pieces(header("held"), &vec![1; 4 * MIB], 0));
+            waiting.spawn(async move { paths.store(tokio_stream::iter(upload)).await });
+        }
+        for n in 0..20 {
+            a.put(&format!("other{n}"), &vec![2; MIB / 2]).await;
+        }
+        assert!(waiting.try_join_next().is_none(), "the other files waited for these uploads");
+    });
+}
+
+#[test]
+fn listings_and_watch_events_of_long_paths_are_bounded_in_bytes() {
+    use dfs_core::limits::PAGE_PATH_BYTES;
+    use prost::Message;
+    const FILES: usize = 600;
+    run(async {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Running::start(dir.path()).await;
+        let mut a = Program::new(&server).await;
+        let deep = vec!["d".repeat(250); 15].join("/");
+        for n in 0..FILES {
+            a.make_dir(&format!("t/{deep}/{n}")).await;
+        }
+        let is_small = |len: usize| len < 3 * PAGE_PATH_BYTES;
+        let mut list =
+            ListReq { user: root(), place: at("t"), recursive: true, ..Default::default() };
+        let mut listed = 0;
+        while listed == 0 || !list.after.is_empty() {
+            let page =
+                a.paths.list(list.clone()).await.unwrap().into_inner().into_result().unwrap();
+            assert!(is_small(page.encoded_len()), "a page of {} bytes", page.encoded_len());
+            (list.after, listed) = (page.next, listed + page.nodes.len());
+        }
+        let watch = WatchTableReq { user: root(), place: at("t"), ..WatchTableReq::default() };
+        let mut table = a.paths.watch_table(watch).await.unwrap().into_inner();
+        let (mut watched, mut is_complete) = (0, false);
+        while !is_complete {
+            let event = table.message().await.unwrap().unwrap();
+            assert!(is_small(event.encoded_len()), "an event of {} bytes", event.encoded_len());
+            (watched, is_complete) = (watched + event.nodes.len(), event.complete);
+        }
+        assert_eq!((listed, watched), (FILES + 15, FILES + 15));
+    });
+}

@@ -275,6 +275,8 @@ impl Content {
             release: matches!(aim, Aim::Return),
             later: !matches!(aim, Aim::Sync),
             create: None,
+            // The RPC layer replaces the value at each attempt.
+            sent_at: job.written_at.filter(|_| job.staged.mtime.is_none()).map(convert::time_to),
         };
         let first = self.send_commit(file, request.clone(), aim).await;
         let reply = match first {

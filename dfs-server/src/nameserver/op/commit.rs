@@ -136,6 +136,15 @@ pub(super) fn written_at(
     near(time, now)
 }
 
+/// The time of a write, corrected if the client took the server's clock for `sent` when it was `now`.
+pub fn after_clock_step(written: Timestamp, sent: Timestamp, now: Timestamp) -> Timestamp {
+    if near(sent, now) == sent {
+        return written;
+    }
+    let step = now.seconds.saturating_sub(sent.seconds);
+    Timestamp { seconds: written.seconds.saturating_add(step), ..written }.min(now)
+}
+
 /// A client's time, held near the server's own.
 pub(super) fn near(time: Timestamp, now: Timestamp) -> Timestamp {
     let shifted = |by: i64| Timestamp { seconds: now.seconds.saturating_add(by), ..now };
@@ -177,4 +186,12 @@ impl Op for Commit {
         let object = txn.put_changed(row);
         Ok(Outcome { object: Some(object), ..Outcome::default() })
     }
+}
+
+#[test]
+fn time_of_a_write_follows_a_step_of_the_clock_but_not_a_delay_of_the_commit() {
+    let at = |seconds| Timestamp { seconds, nanos: 5 };
+    assert_eq!(after_clock_step(at(100), at(160), at(161)), at(100));
+    assert_eq!(after_clock_step(at(100), at(104), at(3704)), at(3700));
+    assert_eq!(after_clock_step(at(100), at(104), at(4)), at(0));
 }

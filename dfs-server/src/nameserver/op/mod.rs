@@ -40,7 +40,7 @@ mod write;
 mod xattr;
 
 pub use clone::CloneRange;
-pub use commit::Commit;
+pub use commit::{Commit, after_clock_step};
 pub use compact::Compact;
 pub use copy_file::{CopyFile, CopyTo};
 pub use create::Create;

@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::Streaming;
-use tonic::transport::{Channel, Server};
+use tonic::transport::Channel;
 
 /// Everything ends within this time or has failed.
 pub const DEADLINE: Duration = Duration::from_secs(20);
@@ -78,7 +78,11 @@ impl Running {
         let incoming = TcpListenerStream::new(listener);
         let routes = services.routes();
         let serve = tokio::spawn(async move {
-            Server::builder().add_routes(routes).serve_with_incoming(incoming).await.unwrap();
+            dfs_server::server::grpc()
+                .add_routes(routes)
+                .serve_with_incoming(incoming)
+                .await
+                .unwrap();
         });
         let tasks = vec![serve, tokio::spawn(server.clone().keep_time())];
         Running {
