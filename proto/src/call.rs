@@ -161,6 +161,7 @@ replies!(
     BackupRep,
     CleanRep,
     UserXattrsRep,
+    HistoryRep,
     WhoAmIRep,
     CertificateRep,
     TicketRep,

@@ -5,12 +5,14 @@
 //! side has, and the other has not had, is never replaced or removed.
 
 mod bulk;
+mod history;
 mod queue;
 mod rename;
 #[cfg(test)]
 mod tests;
 
 pub use bulk::{Bulk, FEW};
+pub use history::{Comparison, Continuity, Watermark, distrusted};
 pub use queue::{Queue, above, below, is_below};
 pub use rename::{Follow, Inodes, follow};
 
@@ -195,11 +197,8 @@ fn is_same_kind(a: &Thing, b: &Thing) -> bool {
     )
 }
 
-/// Files up to this size are compared byte by byte: two that were written in one moment may have the same size.
-const COMPARED: u64 = 64 * 1024;
-
-/// Whether two things have the same content; `None` if only a comparison can tell. Larger files of the same size
-/// and time are the same, if the time was not cut to whole seconds: then many have the same.
+/// Whether two things have the same content; `None` if only a comparison can tell. Equal sizes and
+/// times prove nothing: encrypted containers and tag editors preserve both.
 fn are_equal(here: &State, there: &State) -> Option<bool> {
     let (Thing::File { size, checksum }, Thing::File { size: size_there, checksum: sum_there }) =
         (&here.thing, &there.thing)
@@ -212,6 +211,5 @@ fn are_equal(here: &State, there: &State) -> Option<bool> {
     if checksum.is_some() && sum_there.is_some() {
         return Some(checksum == sum_there);
     }
-    let same_time = here.kept.mtime == there.kept.mtime && here.kept.mtime.nanos != 0;
-    (*size == 0 || (same_time && *size > COMPARED)).then_some(true)
+    (*size == 0).then_some(true)
 }

@@ -22,8 +22,7 @@ fn told(state: &State, version: u64) -> Stored {
     Stored { state, version, ino: 0 }
 }
 
-/// Size and time tell whether two such files are the same.
-const LARGE: u64 = COMPARED + 1;
+const LARGE: u64 = 1 << 20;
 
 /// One letter for each state: the agreed file A, changed ones, a directory, links.
 fn state(letter: char) -> Option<State> {
@@ -32,12 +31,14 @@ fn state(letter: char) -> Option<State> {
         'A' => file(LARGE, 1, OLD),
         // Another content of the same size.
         'B' => file(LARGE, 2, NEW),
+        // Another content of the same size and time.
+        'T' => file(LARGE, 7, OLD),
         // Another size.
         'C' => file(LARGE + 1, 3, NEW),
         // Of the same size, and the time says nothing.
         'R' => file(LARGE, 4, ROUND),
         'S' => file(LARGE, 5, ROUND),
-        // So small that it is compared.
+        // A small file.
         'E' => file(3, 6, OLD),
         'D' => other(Thing::Directory),
         'L' => other(Thing::Link(b"l".into())),
@@ -66,7 +67,7 @@ fn steps_of_files_are_those_of_the_table() {
         ("---", Nothing),
         ("-A-", Store),
         ("--A", Fetch),
-        ("-AA", Agree),
+        ("-AA", Compare),
         ("-EE", Compare),
         ("-AC", Conflict),
         ("-RR", Compare),
@@ -80,7 +81,8 @@ fn steps_of_files_are_those_of_the_table() {
         ("ABA", Store),
         ("AAC", Fetch),
         ("ABC", Conflict),
-        ("ACC", Agree),
+        ("ACC", Compare),
+        ("AAT", Compare),
         ("ARS", Compare),
     ] {
         assert_eq!(step(line), expected, "{line}");
@@ -115,7 +117,7 @@ fn steps_of_other_things_are_those_of_the_table() {
 /// Whatever the three states are, what one side alone has is neither replaced nor removed.
 #[test]
 fn no_step_loses_what_was_not_agreed() {
-    let letters = "-ABCRSDLM";
+    let letters = "-ABCRSTDLM";
     let all = letters.chars().flat_map(|a| letters.chars().map(move |b| (a, b)));
     for (line, here, there, agreed) in all.flat_map(|(agreed, here)| {
         letters.chars().map(move |there| (format!("{agreed}{here}{there}"), here, there, agreed))

@@ -85,6 +85,11 @@ impl NameServer {
         check(&*self.store, Some(self.identity().id), recorded)
     }
 
+    /// The last checkpoint of a start, if the history includes that start. Reads the metadata store.
+    pub fn last_checkpoint(&self, start: u64) -> Result<Option<u64>> {
+        self.store.number(&checkpoint_name(start))
+    }
+
     /// Whether the metadata was found to be rolled back or replaced. Nothing stored may then be
     /// deleted or overwritten until [`accept_history`](NameServer::accept_history).
     pub fn is_deletion_suspended(&self) -> bool {

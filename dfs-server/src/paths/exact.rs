@@ -5,6 +5,7 @@ use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{self, Exactly, XattrMode};
 use dfs_core::access::READ;
 use dfs_core::attr::{Attr, Kind};
+use dfs_core::identity::Identity;
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// What the caller has seen under a name. `None`: whatever it is.
@@ -40,6 +41,16 @@ impl Paths {
         let op = op::Unlink { dir, name: name.clone(), at: None };
         let removal = Mutation::new(Exactly { op, dir, name, ino, version });
         self.unlink(&guest, &found, removal).await
+    }
+
+    /// The identity of the file system, after a new checkpoint if one is requested, and the last
+    /// checkpoint of an earlier or the current `start`.
+    pub async fn history(&self, start: u64, checkpoint: bool) -> Result<(Identity, Option<u64>)> {
+        let identity = match checkpoint {
+            true => self.server.checkpoint().await?,
+            false => self.server.identity(),
+        };
+        Ok((identity, self.server.blocking(move |server| server.last_checkpoint(start)).await?))
     }
 
     /// The attributes `user.*` of a file or a directory, by name. Errors: `NotFound`, `AccessDenied`.

@@ -9,7 +9,7 @@ use dfs_core::file_lock::Token;
 use dfs_core::limits::READDIR_PAGE;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
-use dfs_proto::convert::{ino_from, range_from, set_attr_from, time_from};
+use dfs_proto::convert::{identity_to, ino_from, range_from, set_attr_from, time_from};
 use dfs_proto::v1::paths_server::Paths;
 use dfs_proto::v1::*;
 use futures_util::StreamExt;
@@ -370,6 +370,16 @@ impl Paths for Services {
                 value: value.into(),
             };
             Ok(UserXattrsRep { fail: None, xattrs: found.map(xattr).collect() })
+        })
+        .await
+    }
+
+    async fn history(&self, req: Request<HistoryReq>) -> Answer<HistoryRep> {
+        self.answer("paths.history", NOBODY, async {
+            let HistoryReq { start, checkpoint } = req.into_inner();
+            let (identity, last) = self.paths.history(start, checkpoint).await?;
+            let identity = Some(identity_to(identity));
+            Ok(HistoryRep { fail: None, identity, last_seq: last.unwrap_or(0) })
         })
         .await
     }

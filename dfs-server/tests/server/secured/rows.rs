@@ -245,6 +245,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         "Paths.Fetch" => ask!(readers, FetchReq { user, place: file }),
         "Paths.UserXattrs" => ask!(readers, UserXattrsReq { user, place: file }),
         "Paths.WatchTable" => ask!(readers, WatchTableReq { user, place: place("mine") }),
+        "Paths.History" => ask!(no, HistoryReq { start: 1 }),
         // Those that he may see.
         "Paths.Names" => ask!(no, NamesReq { user, file_ids: vec![ino] }),
         "Paths.Store" => {
