@@ -9,7 +9,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("anyhow", &["dfs-server/src/server.rs", "dfs-server/src/server/"]),
     ("axum", &["dfs-server/src/http/", "dfs-server/src/rpc/gate.rs"]),
     ("fuser", &["dfs-fuse/src/"]),
-    ("globset", &["dfs-server/src/paths/list.rs", "dfs-cli/src/sync/ignore.rs"]),
+    ("globset", &["dfs-server/src/paths/list.rs"]),
     ("http_body", &["proto/src/bulk/receiving.rs", "proto/src/bulk/sending.rs"]),
     (
         "hyper_util",
@@ -75,6 +75,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-cli/src/txn/private.rs",
             "dfs-cli/src/sync/eyes.rs",
             "dfs-cli/src/sync/place.rs",
+            "dfs-cli/src/sync/submounts.rs",
             "dfs-krb5/src/main.rs",
             "dfs-library/src/client.rs",
             "dfs-pfs/src/lib.rs",

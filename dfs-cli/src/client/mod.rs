@@ -3,6 +3,7 @@
 mod care;
 mod content;
 mod exact;
+mod sync;
 
 pub use care::Snapshot;
 pub use content::{Content, Header, Piece};

@@ -2,11 +2,11 @@
 
 use super::content;
 use super::journal::Record;
-use super::leaving::ARRIVING;
-use super::place::Stamp;
-use super::settle::Settled;
+use super::place::{Spot, Stamp};
+use super::settle::{FILLABLE, Settled};
 use super::sides::{Local, Sides, stored};
 use super::trouble::Trouble;
+use super::workdir::TEMPORARY;
 use crate::client::{Entry, Header, Piece};
 use crate::transfer::{PIECES_AHEAD, joined};
 use crate::xattrs;
@@ -38,15 +38,13 @@ impl Sides {
         there: Stored,
         known: Option<&Record>,
     ) -> Result<Settled, Trouble> {
-        let (spot, expected) = match here {
-            Some(here) => (Some(here.spot), Some((here.stamp, here.state.kept))),
-            None => (self.root.spot(path)?, None),
-        };
-        let Some(spot) = spot else {
+        let expected = here.map(|here| (here.stamp, here.state.kept));
+        let Some(spot) = self.root.spot(path)? else {
             self.make_above_here(path).await?;
             return Err(Trouble::Changed);
         };
-        let arriving = Arriving(self.root.own(&format!("{ARRIVING}{}", self.number())));
+        spot.check_writable()?;
+        let arriving = self.arriving();
         let stamp = expected.as_ref().map(|(stamp, _)| stamp);
         let (Stored { state, version, ino }, has_xattrs) = match there.state.thing {
             Thing::Directory => {
@@ -67,6 +65,9 @@ impl Sides {
                 self.receive(path, &arriving.0, kept).await?
             }
         };
+        // The directory may have been moved out of the tree during the download.
+        let spot = self.root.spot(path)?.ok_or(Trouble::Changed)?;
+        self.guard_local()?;
         let is_file = matches!(state.thing, Thing::File { .. });
         // Those that it has here stay until both sides are compared.
         let xattrs = match expected {
@@ -82,6 +83,7 @@ impl Sides {
         // Its new name has changed its ctime; if anything else has changed, too, it is read again.
         let placed = spot.meta()?.map(|meta| Stamp::of(&meta));
         let mut stamp = placed.filter(|placed| placed.is_same_content(&new)).unwrap_or(new);
+        sync(spot).await?;
         let before = known.map(|known| known.stored.state.kept);
         let mode = before.map_or(state.kept.mode, |before| before.mode);
         // What is new here has none yet.
@@ -95,6 +97,21 @@ impl Sides {
         let record = Record { stored: Stored { state, version, ino }, stamp };
         self.journal().set(path, Some(record))?;
         Ok(if again { Settled::Again { last: false } } else { Settled::InStep })
+    }
+
+    fn arriving(&self) -> Arriving {
+        Arriving(self.root.own(&format!("{TEMPORARY}{}", self.number())))
+    }
+
+    /// Adds the server's version of a file to the kept files.
+    async fn keep_remote_version(&self, path: &[u8]) -> Result<(), Trouble> {
+        let arriving = self.arriving();
+        self.receive(path, &arriving.0, |kept| kept.mode).await?;
+        let stamp = Stamp::of(&arriving.0.symlink_metadata()?);
+        let id = self.retention().add(&arriving.0, path, "overwritten", stamp)?;
+        self.log
+            .event(path, &format!("the server's version is newer than the upload; kept as @{id}"));
+        Ok(())
     }
 
     /// Writes a file of the server to `to`. What it is, with the attributes at the server, and whether there
@@ -145,9 +162,17 @@ impl Sides {
     ) -> Result<Settled, Trouble> {
         let place = self.place(path);
         let made = match &here.state.thing {
-            Thing::Directory if self.has_only_ignored(path)? => return Ok(Settled::InStep),
-            Thing::Directory => self.client.make_one(&place, here.state.kept.mode).await,
+            // An unreadable subdirectory is reported under its own name.
+            Thing::Directory if self.has_only_ignored(path).unwrap_or(false) => {
+                return Ok(Settled::InStep);
+            }
+            Thing::Directory => {
+                here.spot.sync()?;
+                // It gets its own mode after its entries.
+                self.client.make_one(&place, here.state.kept.mode | FILLABLE).await
+            }
             Thing::Link(target) => {
+                here.spot.sync()?;
                 if let Some(there) = there {
                     self.client.remove(&place, &there).await?;
                 }
@@ -159,7 +184,8 @@ impl Sides {
             Ok(made) => {
                 let made = stored(&made)?;
                 self.agree(path, &here, &made, made.state.kept)?;
-                Ok(Settled::InStep)
+                let is_done = made.state.kept == here.state.kept;
+                Ok(if is_done { Settled::InStep } else { Settled::Again { last: true } })
             }
             Err(error) => self.not_made(path, error).await,
         }
@@ -173,6 +199,10 @@ impl Sides {
         known: Option<&Record>,
     ) -> Result<Settled, Trouble> {
         let Local { spot, state, stamp } = here;
+        // An older time suggests a file from a backup, and the server may have the only newer copy.
+        if there.as_ref().is_some_and(|there| state.kept.mtime < there.state.kept.mtime) {
+            self.keep_remote_version(path).await?;
+        }
         let (version, is_new) = (there.as_ref().map_or(0, |there| there.version), there.is_none());
         let empty = there.filter(|there| there.version == 0).map(|there| there.ino);
         let kept = state.kept;
@@ -233,4 +263,10 @@ impl Sides {
             _ => Err(error.into()),
         }
     }
+}
+
+/// Makes a new name durable. If the journal recorded it first, a power loss would look like a
+/// deletion or an edit by the user.
+async fn sync(spot: Spot) -> std::io::Result<()> {
+    joined(tokio::task::spawn_blocking(move || spot.sync()).await)
 }

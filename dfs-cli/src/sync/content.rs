@@ -101,6 +101,7 @@ fn opened(spot: &Spot, stamp: &Stamp) -> Result<File, Trouble> {
     let file = spot.open()?;
     check(&file, stamp)?;
     file.sync_all()?;
+    spot.sync()?;
     check(&file, stamp)?;
     Ok(file)
 }

@@ -1,29 +1,25 @@
 //! Hears of changes on both sides, and has one path after the other decided, several at a time.
 
-use super::eyes::{Below, Eyes, Seen};
+mod changes;
+
+use super::eyes::{Below, Eyes};
 use super::judge::Judge;
-use super::place::{Stamp, kind};
 use super::report::Report;
 use super::settle::{Settled, Turn, settle};
-use super::sides::{Sides, stored};
+use super::sides::Sides;
 use super::trouble::{Trouble, Why};
-use crate::client::{Entry, Told};
 use crate::failure::{Failure, Result};
 use crate::path::split;
 use crate::transfer::joined;
 use dfs_core::BootTime;
-use dfs_core::sync::{Follow, Inodes, Kept, Queue, Thing, below, is_below};
+use dfs_core::sync::{Follow, Queue, below};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// Paths under way at a time.
 const AT_ONCE: usize = 8;
-/// A file is looked at when no change of it was seen for so long.
-const CALM: Duration = Duration::from_millis(300);
 /// Until a rename is tried again because something is under way in either place.
 const SOON: Duration = Duration::from_millis(20);
 /// Removals wait for paths that are due so soon: a file that was renamed just now has to be quiet first, and its
@@ -36,8 +32,22 @@ const EMPTYING: Duration = Duration::from_millis(500);
 /// Longest pause before a path is tried again that changes all the time, and that is refused.
 const CHANGING_MAX: Duration = Duration::from_secs(10);
 const REFUSED_MAX: Duration = Duration::from_secs(300);
-/// Times a path may change under our hands before a run that ends gives it up.
-const TRIES_MAX: u32 = 60;
+/// `--once` gives up a path after this many steps and this much time without success.
+const STEPS_MAX: u32 = 30;
+const STRUGGLE_MAX: Duration = Duration::from_secs(20);
+/// `--once` follows new changes for this long after the first scans and after each of their renames.
+/// Without a bound, a busy directory would keep it running.
+const FOLLOWED: Duration = Duration::from_secs(5);
+
+/// The history of a path that is not synchronized yet.
+#[derive(Clone, Copy)]
+struct Attempts {
+    /// The number of steps, and the time of the first.
+    steps: u32,
+    since: BootTime,
+    /// The steps that count for the backoff.
+    tries: u32,
+}
 
 /// What is known of both sides, and what is to be done.
 pub struct Engine {
@@ -53,8 +63,19 @@ pub struct Engine {
     renaming: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Paths that wait until something above them is decided.
     blocked: BTreeSet<Vec<u8>>,
-    tries: BTreeMap<Vec<u8>, u32>,
+    attempts: BTreeMap<Vec<u8>, Attempts>,
     problems: BTreeMap<Vec<u8>, Why>,
+    /// Refused paths by the time of their next attempt. In the queue they would block others.
+    retries: BTreeSet<(BootTime, Vec<u8>)>,
+    /// Local directories that cannot be read.
+    unreadable: BTreeMap<Vec<u8>, Why>,
+    /// The paths that differed at the start and are not synchronized yet.
+    initial: HashSet<Vec<u8>>,
+    /// The deletions among them were confirmed.
+    confirmed: bool,
+    /// Until when `--once` follows new changes; `None` before both sides were read completely.
+    follow_until: Option<BootTime>,
+    is_watching: bool,
     /// Conflict copies that were told of.
     copies: BTreeSet<Vec<u8>>,
     /// Paths that the server has told of since the table began.
@@ -68,7 +89,7 @@ pub struct Engine {
 
 impl Engine {
     /// Begins with a look at all that is here.
-    pub fn new(sides: Arc<Sides>, eyes: Arc<Eyes>, judge: Judge) -> Engine {
+    pub fn new(sides: Arc<Sides>, eyes: Arc<Eyes>, judge: Judge, confirmed: bool) -> Engine {
         let copies = sides.journal().copies().clone();
         let mut engine = Engine {
             sides,
@@ -80,7 +101,13 @@ impl Engine {
             judge,
             renaming: BTreeMap::new(),
             blocked: BTreeSet::new(),
-            tries: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            retries: BTreeSet::new(),
+            unreadable: BTreeMap::new(),
+            initial: HashSet::new(),
+            confirmed,
+            follow_until: None,
+            is_watching: false,
             problems: BTreeMap::new(),
             told: HashSet::new(),
             scanned: false,
@@ -89,7 +116,10 @@ impl Engine {
             paused_until: BootTime::default(),
             started: Instant::now(),
         };
-        engine.scan(Vec::new());
+        if let Some(failure) = engine.sides.ignore.error.as_ref().filter(|_| !engine.judge.once) {
+            engine.sides.log.warn(failure);
+        }
+        engine.rescan();
         engine
     }
 
@@ -115,7 +145,24 @@ impl Engine {
 
     /// What cannot be synced.
     pub fn problems(&self) -> impl Iterator<Item = Failure> {
-        self.problems.iter().map(|(path, why)| why.about(path))
+        let unreadable =
+            self.unreadable.iter().filter(|(dir, _)| !self.problems.contains_key(*dir));
+        let paths = self.problems.iter().chain(unreadable).map(|(path, why)| why.about(path));
+        self.sides.ignore.error.clone().into_iter().chain(paths)
+    }
+
+    /// The paths that still wait for a parent directory.
+    pub fn blocked(&self) -> impl Iterator<Item = Failure> {
+        let why = Why::Rule("the other side has a file in place of its directory");
+        self.blocked.iter().map(move |path| why.about(path))
+    }
+
+    /// Lets the steps in flight finish, and cancels those that take longer than `limit`.
+    pub async fn stop(&mut self, limit: Duration) {
+        let drained = async { while self.tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(limit, drained).await.is_err() {
+            self.tasks.shutdown().await;
+        }
     }
 
     /// How it stands.
@@ -136,6 +183,14 @@ impl Engine {
     /// Begins what is due.
     pub fn begin(&mut self) -> Result<()> {
         let now = self.now();
+        if self.is_known() {
+            self.follow_until.get_or_insert(now + FOLLOWED);
+        }
+        while self.retries.first().is_some_and(|(due, _)| *due <= now) {
+            let retry =
+                self.retries.pop_first().filter(|(_, path)| self.problems.contains_key(path));
+            retry.into_iter().for_each(|(_, path)| self.queue.add(&path, now, false));
+        }
         if self.is_known() && self.away_since.is_none() {
             let calm = self.tasks.is_empty()
                 && self.scans.is_empty()
@@ -159,10 +214,12 @@ impl Engine {
     }
 
     /// Waits until a path or a look is done, or one is due.
-    pub async fn next(&mut self) -> Result<()> {
+    pub async fn next(&mut self) -> Result<(), Trouble> {
         let due = self.queue.next_deadline().filter(|_| self.tasks.len() < AT_ONCE);
         let due = due.map(|due| due.max(self.paused_until).since(self.now()));
-        let pause = due.into_iter().chain([self.judge.pause()]).min().unwrap_or_default();
+        let retry = self.retries.first().map(|(due, _)| due.since(self.now()));
+        let pause =
+            due.into_iter().chain(retry).chain([self.judge.pause()]).min().unwrap_or_default();
         tokio::select! {
             Some(ended) = self.tasks.join_next() => {
                 let (path, settled) = joined(ended);
@@ -177,11 +234,7 @@ impl Engine {
         }
     }
 
-    fn settled(
-        &mut self,
-        path: Vec<u8>,
-        settled: std::result::Result<Settled, Trouble>,
-    ) -> Result<()> {
+    fn settled(&mut self, path: Vec<u8>, settled: Result<Settled, Trouble>) -> Result<(), Trouble> {
         let now = self.now();
         if let Ok(Settled::Renamed(from, follow)) = &settled
             && self.queue.take(&path, from)
@@ -189,61 +242,96 @@ impl Engine {
             self.rename(path, from.clone(), *follow);
             return Ok(());
         }
-        self.done(&path);
-        let tries = self.tries.remove(&path).unwrap_or_default();
+        let was_refused = self.done(&path);
         if releases_entries(&settled) {
             self.unblock(&path);
         }
-        let (pause, last) = match settled {
-            Ok(Settled::InStep) => return Ok(()),
-            Ok(Settled::Remove { here, file }) => {
-                self.judge.add(path, Some(here), file, now);
+        if settled.is_ok() && self.is_watching {
+            self.away_since = None;
+        }
+        let first = Attempts { steps: 0, since: now, tries: 0 };
+        let mut attempts = self.attempts.remove(&path).unwrap_or(first);
+        let has_problem_below = |all: &BTreeMap<_, _>| all.range(below(&path)).next().is_some();
+        let is_hopeless = self.judge.once
+            && attempts.steps >= STEPS_MAX
+            && now.since(attempts.since) >= STRUGGLE_MAX;
+        let why = match settled {
+            Ok(Settled::InStep) => {
+                self.initial.remove(&path);
                 return Ok(());
-            }
-            Ok(Settled::ComesBack) => {
-                self.judge.add(path, None, true, now);
-                return Ok(());
-            }
-            Ok(Settled::Copied(copy)) => {
-                self.queue_records(&path);
-                self.queue.add(&copy, now, false);
-                self.scan(copy);
-                (Duration::ZERO, false)
             }
             // Something is under way there; nothing is removed meanwhile.
             Ok(Settled::Renamed(..)) => {
                 self.queue.add(&path, now + SOON, false);
+                self.attempts.insert(path, attempts);
                 return Ok(());
             }
-            Ok(Settled::Again { last }) if tries < 3 => (Duration::ZERO, last),
-            Ok(Settled::Again { last }) => (backoff(tries, 20, CHANGING_MAX), last),
-            Err(Trouble::Blocked) if path.contains(&b'/') => {
-                self.look_at(split(&path).0, now);
-                self.blocked.insert(path);
+            Err(trouble @ (Trouble::Fatal(_) | Trouble::Restart(_))) => return Err(trouble),
+            Err(Trouble::Refused(why)) => why,
+            Err(Trouble::NotEmpty) if is_hopeless || has_problem_below(&self.problems) => {
+                Why::Rule("cannot be deleted: it has entries that cannot be synced")
+            }
+            Err(Trouble::Away) if is_hopeless => Why::Rule("the server does not answer"),
+            _ if is_hopeless => Why::Rule("it keeps changing"),
+            unfinished => {
+                attempts.steps += 1;
+                attempts.tries += u32::from(self.reschedule(&path, unfinished, attempts.tries));
+                self.attempts.insert(path, attempts);
                 return Ok(());
+            }
+        };
+        if !self.judge.once {
+            if !was_refused {
+                self.sides.log.warn(&why.about(&path));
+            }
+            self.retries.insert((now + backoff(attempts.tries, 5000, REFUSED_MAX), path.clone()));
+            self.attempts.insert(path.clone(), Attempts { tries: attempts.tries + 1, ..attempts });
+        }
+        self.problems.insert(path, why);
+        Ok(())
+    }
+
+    /// Arranges the next step of a path. Returns whether the last one counts for the backoff.
+    fn reschedule(&mut self, path: &[u8], settled: Result<Settled, Trouble>, tries: u32) -> bool {
+        let now = self.now();
+        let changing = backoff(tries, 20, if self.judge.once { EMPTYING } else { CHANGING_MAX });
+        let (pause, last) = match settled {
+            Ok(Settled::Remove { here, file }) => {
+                let confirmed = self.confirmed && (self.judge.once || self.initial.contains(path));
+                self.judge.add(path.to_vec(), Some(here), file, confirmed, now);
+                return false;
+            }
+            Ok(Settled::ComesBack) => {
+                self.judge.add(path.to_vec(), None, true, false, now);
+                return false;
+            }
+            Ok(Settled::Copied(copy)) => {
+                self.queue_records(path);
+                self.queue.add(&copy, now, false);
+                self.scan(copy);
+                (Duration::ZERO, false)
+            }
+            Ok(Settled::Again { last }) => {
+                (if tries < 3 { Duration::ZERO } else { changing }, last)
             }
             // A top-level path has no ancestor whose decision would unblock it.
-            Err(Trouble::Changed | Trouble::Blocked) => (backoff(tries, 20, CHANGING_MAX), false),
+            Err(Trouble::Blocked) if path.contains(&b'/') => {
+                self.look_at(split(path).0, now);
+                self.blocked.insert(path.to_vec());
+                return false;
+            }
             Err(Trouble::NotEmpty) => (EMPTYING, false),
             Err(Trouble::Wait(pause)) => (pause, false),
             Err(Trouble::Away) => {
                 self.away_since.get_or_insert_with(Instant::now);
                 self.paused_until = now + AWAY;
-                self.queue.add(&path, now, false);
-                return Ok(());
+                self.queue.add(path, now, false);
+                return false;
             }
-            Err(Trouble::Refused(why)) => {
-                return self.refused(path, why, tries, backoff(tries, 5000, REFUSED_MAX));
-            }
-            Err(Trouble::Fatal(failure)) => return Err(failure),
+            _ => (changing, false),
         };
-        if tries >= TRIES_MAX && self.judge.once {
-            self.problems.insert(path, Why::Rule("it keeps changing"));
-            return Ok(());
-        }
-        self.queue.add(&path, now + pause, last);
-        self.tries.insert(path, tries + 1);
-        Ok(())
+        self.queue.add(path, now + pause, last);
+        true
     }
 
     /// Names a conflict copy when it is new, whichever machine has made it.
@@ -251,12 +339,12 @@ impl Engine {
         let is_copy = self.sides.journal().copies().contains(path);
         if is_copy && self.copies.insert(path.to_vec()) && !self.judge.once {
             let text = "a conflict copy: compare it with the file, and remove or rename it";
-            complain(&Failure::new(crate::text::safe(path), text));
+            self.sides.log.warn(&Failure::new(crate::text::safe(path), text));
         }
     }
 
-    /// A path is not under way any more.
-    fn done(&mut self, path: &[u8]) {
+    /// Ends the step of a path. Returns whether its previous step was refused.
+    fn done(&mut self, path: &[u8]) -> bool {
         self.queue.done(path);
         self.blocked.remove(path);
         self.judge.forget(path);
@@ -266,9 +354,13 @@ impl Engine {
             self.unblock(&from);
             self.queue_records(path);
             self.look_at(&from, self.now());
+            // Entries that were new under the old name are reported under the new one.
+            if self.initial.contains(path) && self.follow_until.is_some() {
+                self.follow_until = Some(self.now() + FOLLOWED);
+            }
         }
-        self.problems.remove(path);
         self.tell_of_copy(path);
+        self.problems.remove(path).is_some()
     }
 
     /// Something was decided: has those looked at that waited for it.
@@ -285,148 +377,19 @@ impl Engine {
         self.renaming.insert(path.clone(), from.clone());
         let sides = self.sides.clone();
         self.tasks.spawn(async move {
-            let renamed = Box::pin(sides.rename(&from, &path, follow)).await;
+            let renamed =
+                sides.with_access(&[&from, &path], || sides.rename(&from, &path, follow)).await;
             (path, renamed.map(|()| Settled::Again { last: false }))
         });
     }
 
-    fn refused(&mut self, path: Vec<u8>, why: Why, tries: u32, pause: Duration) -> Result<()> {
-        if !self.judge.once {
-            if tries == 0 {
-                complain(&why.about(&path));
-            }
-            self.queue.add(&path, self.now() + pause, false);
-            self.tries.insert(path.clone(), tries + 1);
-        }
-        self.problems.insert(path, why);
-        Ok(())
-    }
-
-    /// Looks at all below a directory here.
-    fn scan(&mut self, from: Vec<u8>) {
-        let (sides, eyes) = (self.sides.clone(), self.eyes.clone());
-        self.scans.spawn_blocking(move || {
-            let below = eyes.scan(&sides.root, &from, |path| sides.ignore.has(path));
-            (from, below)
-        });
-    }
-
-    /// Has all decided that is not as agreed.
-    fn scanned(&mut self, from: &[u8], below: Below) {
-        let now = self.now();
-        let mut changed: Vec<Vec<u8>> = Vec::new();
-        {
-            let journal = self.sides.journal();
-            let found: HashSet<&[u8]> = below.found.iter().map(|(path, _)| &path[..]).collect();
-            let is_closed = |path: &[u8]| {
-                below.closed.iter().any(|(dir, _)| dir.is_empty() || is_below(path, dir))
-            };
-            let gone = journal.below(from).map(|(path, _)| path);
-            let gone = gone.filter(|path| !found.contains(&path[..]) && !is_closed(path));
-            changed.extend(gone.cloned());
-        }
-        let news = below.found.into_iter().filter(|(path, meta)| !self.is_known_here(path, meta));
-        changed.extend(news.map(|(path, _)| path));
-        for path in changed {
-            self.look_at(&path, now);
-        }
-        for (path, error) in below.closed {
-            self.problems.insert(path, Why::System(error));
-        }
-        self.scanned |= from.is_empty();
-    }
-
-    /// A change here.
-    pub fn seen(&mut self, seen: Seen) -> Result<()> {
-        let calm = self.now() + CALM;
-        match seen {
-            Seen::Missed => self.scan(Vec::new()),
-            Seen::Tree(path) if !self.sides.ignore.has(&path) => {
-                self.look_at(&path, calm);
-                self.scan(path);
-            }
-            // A directory that could not be read may be open now.
-            Seen::Path(path) if self.problems.contains_key(&path) => self.seen(Seen::Tree(path))?,
-            Seen::Path(path) if !self.sides.ignore.has(&path) => {
-                // Mostly our own changes are as agreed.
-                let spot = self.sides.root.spot(&path).ok().flatten();
-                let meta = spot.and_then(|spot| spot.meta().ok().flatten());
-                if !meta.as_ref().is_some_and(|meta| self.is_known_here(&path, meta)) {
-                    self.look_at(&path, calm);
-                    // The kernel tells only the name by which a file was written.
-                    let linked = meta.filter(|meta| meta.nlink() > 1 && meta.is_file());
-                    let linked = linked.map(|meta| Inodes { here: Some(meta.ino()), there: None });
-                    let names = linked.map(|inodes| self.sides.journal().paths_of(inodes));
-                    for path in names.transpose()?.unwrap_or_default() {
-                        self.look_at(&path, calm);
-                    }
-                }
-            }
-            Seen::Tree(_) | Seen::Path(_) => {}
-        }
-        Ok(())
-    }
-
-    /// What the server says. Fails if it will not tell, as the directory has gone, for instance.
-    pub fn told(&mut self, told: dfs_core::Result<Told>) -> Result<()> {
-        let now = self.now();
-        let told = match told {
-            Ok(told) => told,
-            Err(error) => {
-                self.away_since.get_or_insert_with(Instant::now);
-                let failure = Failure::of_server(&self.sides.remote, &error);
-                let is_away = matches!(Trouble::from(error), Trouble::Away | Trouble::Wait(_));
-                return if is_away { Ok(()) } else { Err(failure) };
-            }
-        };
-        if told.begins {
-            self.told.clear();
-            self.complete = false;
-            self.away_since = None;
-            self.paused_until = now;
-        }
-        for path in told.gone {
-            self.look_at(&path, now);
-            self.queue_records(&path);
-        }
-        for entry in told.found {
-            if !self.is_known_there(&entry) {
-                self.look_at(&entry.path, now);
-            }
-            if !self.complete {
-                self.told.insert(entry.path);
-            }
-        }
-        if told.complete {
-            let told = std::mem::take(&mut self.told);
-            let gone: Vec<Vec<u8>> = {
-                let journal = self.sides.journal();
-                let all = journal.below(b"").map(|(path, _)| path);
-                all.filter(|path| !told.contains(&path[..])).cloned().collect()
-            };
-            gone.iter().for_each(|path| self.look_at(path, now));
-            self.complete = true;
-        }
-        Ok(())
-    }
-
-    /// Whether something at the server is as both sides agreed.
-    fn is_known_there(&self, entry: &Entry) -> bool {
-        let journal = self.sides.journal();
-        let (Some(record), Ok(there)) = (journal.get(&entry.path), stored(entry)) else {
-            return false;
-        };
-        let noted = &record.stored;
-        (noted.version, noted.ino) == (there.version, there.ino)
-            && !entry.attr.has_xattrs
-            && noted.state.kept == there.state.kept
-            && is_like(&noted.state.thing, &there.state.thing)
-    }
-
     /// Has a path decided, unless it is left alone.
     pub fn look_at(&mut self, path: &[u8], due: BootTime) {
-        if !path.is_empty() && !self.sides.ignore.has(path) {
+        if !path.is_empty() && !self.sides.ignore.has_any_kind(path) {
             self.queue.add(path, due, false);
+            if self.follow_until.is_none() {
+                self.initial.insert(path.to_vec());
+            }
         }
     }
 
@@ -435,21 +398,6 @@ impl Engine {
         let below: Vec<Vec<u8>> =
             self.sides.journal().below(above).map(|(path, _)| path.clone()).collect();
         below.iter().for_each(|path| self.look_at(path, now));
-    }
-
-    /// Whether a local file is as both sides agreed.
-    fn is_known_here(&self, path: &[u8], meta: &Metadata) -> bool {
-        let stamp = Stamp::of(meta);
-        let (journal, Some(kind)) = (self.sides.journal(), kind(meta)) else { return false };
-        let Some(record) = journal.get(path) else { return false };
-        // Others would have changed its ctime.
-        let xattrs = record.stored.state.kept.xattrs;
-        let kept = Kept::of(kind, meta.mode(), stamp.mtime, xattrs);
-        let is_same = match record.stored.state.thing {
-            Thing::Directory => meta.is_dir(),
-            _ => record.stamp == stamp,
-        };
-        is_same && kept == record.stored.state.kept
     }
 }
 
@@ -465,14 +413,4 @@ fn releases_entries(settled: &std::result::Result<Settled, Trouble>) -> bool {
 /// The delay after `tries` attempts: `first_ms` for the first four, then doubling up to `max`.
 fn backoff(tries: u32, first_ms: u64, max: Duration) -> Duration {
     Duration::from_millis(first_ms << tries.saturating_sub(3).min(16)).min(max)
-}
-
-fn complain(failure: &Failure) {
-    // Nobody may read it.
-    let _ = std::io::Write::write_all(&mut std::io::stderr(), failure.text().as_bytes());
-}
-
-/// Whether two things are of one kind; links are compared.
-fn is_like(one: &Thing, other: &Thing) -> bool {
-    matches!((one, other), (Thing::File { .. }, Thing::File { .. })) || one == other
 }

@@ -1,15 +1,15 @@
 //! Looking at the local directory: once at all of it, and then at what the kernel says has changed.
 
-use super::place::{FOLDER, Root};
+use super::ignore::Ignore;
+use super::place::{Root, is_absent, reached};
 use crate::failure::{Failure, Result};
 use crate::path::join;
+use dfs_core::sync::is_below;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use std::collections::HashMap;
-use std::fs::Metadata;
+use std::fs::{File, Metadata};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
@@ -89,10 +89,18 @@ impl Eyes {
             | AddWatchFlags::IN_MOVED_FROM
             | AddWatchFlags::IN_MOVED_TO;
         let is_tree = event.mask.contains(AddWatchFlags::IN_ISDIR) && event.mask.intersects(whole);
+        if is_tree && event.mask.contains(AddWatchFlags::IN_MOVED_FROM) {
+            // If the directory is still in the tree, the scan of its new path watches it again.
+            for (watch, _) in dirs.extract_if(|_, dir| *dir == path || is_below(dir, &path)) {
+                // It fails only if the directory was deleted meanwhile.
+                let _ = self.inotify.rm_watch(watch);
+            }
+        }
         Some(if is_tree { Seen::Tree(path) } else { Seen::Path(path) })
     }
 
-    fn watch(&self, path: &[u8], dir: &PathBuf) {
+    /// Opens a directory and watches it.
+    pub fn watch(&self, root: &Root, path: &[u8]) -> io::Result<File> {
         let mask = AddWatchFlags::IN_MODIFY
             | AddWatchFlags::IN_CLOSE_WRITE
             | AddWatchFlags::IN_ATTRIB
@@ -101,53 +109,45 @@ impl Eyes {
             | AddWatchFlags::IN_MOVED_FROM
             | AddWatchFlags::IN_MOVED_TO
             | AddWatchFlags::IN_ONLYDIR;
-        // Held over the call: an event that comes at once finds the path.
+        // Held over both calls, so that an immediate event or rename finds the path.
         let mut dirs = self.dirs.lock().unwrap_or_else(PoisonError::into_inner);
-        match self.inotify.add_watch(dir, mask) {
-            Ok(watch) => drop(dirs.insert(watch, path.to_vec())),
-            // It has gone again, or there is no room for more watches.
-            Err(_) => drop(self.blind.fetch_or(dir.exists(), Ordering::Relaxed)),
-        }
-    }
-
-    /// Reads all below a directory, and watches it. `is_ignored` things are left out.
-    pub fn scan(&self, root: &Root, from: &[u8], is_ignored: impl Fn(&[u8]) -> bool) -> Below {
-        let mut below = Below::default();
-        let mut left = vec![from.to_vec()];
-        while let Some(path) = left.pop() {
-            let read = self.read(root, &path, &mut |path, meta| {
-                if !path.starts_with(FOLDER.as_bytes()) && !is_ignored(&path) {
-                    if meta.is_dir() {
-                        left.push(path.clone());
-                    }
-                    below.found.push((path, meta));
-                }
-            });
-            match read {
-                Err(error) if !super::place::is_absent(&error) => below.closed.push((path, error)),
-                _ => {}
-            }
-        }
-        below
-    }
-
-    fn read(
-        &self,
-        root: &Root,
-        path: &[u8],
-        add: &mut impl FnMut(Vec<u8>, Metadata),
-    ) -> io::Result<()> {
         let dir = root.dir(path)?;
-        let own = PathBuf::from(format!("/proc/self/fd/{}/.", dir.as_raw_fd()));
-        self.watch(path, &own);
-        for entry in own.read_dir()? {
-            let entry = entry?;
-            match entry.metadata() {
-                Ok(meta) => add(join(path, entry.file_name().as_bytes()), meta),
-                Err(error) if super::place::is_absent(&error) => {}
-                Err(error) => return Err(error),
-            }
+        match self.inotify.add_watch(&reached(&dir, ".".as_ref()), mask).map_err(io::Error::from) {
+            Ok(watch) => drop(dirs.insert(watch, path.to_vec())),
+            Err(error) if is_absent(&error) || error.kind() == io::ErrorKind::PermissionDenied => {}
+            // The kernel has no room for more watches.
+            Err(_) => self.blind.store(true, Ordering::Relaxed),
         }
-        Ok(())
+        Ok(dir)
     }
+}
+
+/// Reads everything below a directory that is not ignored. With `eyes`, it also sets watches.
+pub fn scan(root: &Root, from: &[u8], ignore: &Ignore, eyes: Option<&Eyes>) -> Below {
+    let mut below = Below::default();
+    let mut left = vec![from.to_vec()];
+    while let Some(path) = left.pop() {
+        let dir = eyes.map_or_else(|| root.dir(&path), |eyes| eyes.watch(root, &path));
+        let read = dir.and_then(|dir| {
+            for entry in reached(&dir, ".".as_ref()).read_dir()? {
+                let entry = entry?;
+                let path = join(&path, entry.file_name().as_bytes());
+                match entry.metadata() {
+                    Ok(meta) if ignore.has(&path, meta.is_dir()) => {}
+                    Ok(meta) => {
+                        left.extend(meta.is_dir().then(|| path.clone()));
+                        below.found.push((path, meta));
+                    }
+                    Err(error) if is_absent(&error) || ignore.has_any_kind(&path) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(())
+        });
+        match read {
+            Err(error) if !is_absent(&error) => below.closed.push((path, error)),
+            _ => {}
+        }
+    }
+    below
 }

@@ -4,7 +4,7 @@
 
 use super::place::Stamp;
 use crate::failure::{Failure, Result};
-use dfs_core::sync::{Inodes, Kept, State, Stored, Thing, below};
+use dfs_core::sync::{Inodes, Kept, State, Stored, Thing, Watermark, below};
 use dfs_core::time::Timestamp;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,11 @@ const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS held (name TEXT PRIMARY KEY, path BLOB NOT NULL, ino INTEGER NOT NULL,
         size INTEGER NOT NULL, seconds INTEGER NOT NULL, nanos INTEGER NOT NULL,
         new_ino INTEGER, new_size INTEGER, new_seconds INTEGER, new_nanos INTEGER);
-    CREATE TABLE IF NOT EXISTS aside (name BLOB PRIMARY KEY, path BLOB NOT NULL);";
+    CREATE TABLE IF NOT EXISTS aside (name BLOB PRIMARY KEY, path BLOB NOT NULL);
+    CREATE TABLE IF NOT EXISTS parked AS SELECT * FROM agreed WHERE 0;
+    CREATE UNIQUE INDEX IF NOT EXISTS parked_path ON parked (path);
+    CREATE TABLE IF NOT EXISTS modes (path BLOB NOT NULL, here INTEGER NOT NULL,
+        ino INTEGER NOT NULL, mode INTEGER NOT NULL, PRIMARY KEY (path, here));";
 
 /// What earlier journals lack, of format 1 and without a number: the inode numbers at the server are learned,
 /// and nothing had extended attributes.
@@ -50,7 +54,7 @@ pub struct Record {
     pub stamp: Stamp,
 }
 
-/// A local file that was replaced or removed and is looked at once more.
+/// A local file on its way from the tree to the kept files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
     /// Its name in the folder that is not synced.
@@ -63,6 +67,19 @@ pub struct Held {
     pub new: Option<Stamp>,
 }
 
+/// A write permission that was added temporarily.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ModeChange {
+    /// The path.
+    pub path: Vec<u8>,
+    /// Whether the local entry is meant, or the server's.
+    pub here: bool,
+    /// Its inode number.
+    pub ino: u64,
+    /// The mode to restore.
+    pub mode: u32,
+}
+
 /// The journal of one directory and one server.
 #[derive(Debug)]
 pub struct Journal {
@@ -73,7 +90,9 @@ pub struct Journal {
     files: usize,
     /// Those of conflict copies.
     copies: BTreeSet<Vec<u8>>,
-    holding: usize,
+    watermark: Watermark,
+    /// The records have changed since the last checkpoint began.
+    pub needs_checkpoint: bool,
 }
 
 /// Whether something is a conflict copy.
@@ -119,9 +138,24 @@ impl Journal {
         let files = records.values().filter(|record| is_file(record)).count();
         let copies = records.iter().filter(|(path, record)| is_copy(path, record));
         let copies = copies.map(|(path, _)| path.clone()).collect();
-        let mut journal = Journal { file, db, records, files, copies, holding: 0 };
-        journal.holding = journal.held()?.len();
-        Ok(journal)
+        let watermark = watermark(&records);
+        Ok(Journal { file, db, records, files, copies, watermark, needs_checkpoint: true })
+    }
+
+    /// Copies the journal of one state directory, if it has one, into another.
+    pub fn copy(from: &Path, to: &Path) -> Result<()> {
+        let file = from.join("journal.db");
+        if !file.exists() {
+            return Ok(());
+        }
+        let copy = to.join("journal.db").to_string_lossy().into_owned();
+        let copied = Connection::open(&file).and_then(|db| db.execute("VACUUM INTO ?1", [copy]));
+        copied.map(drop).map_err(|error| failure(&file, &error))
+    }
+
+    /// A watermark that covers all records.
+    pub fn watermark(&self) -> Watermark {
+        self.watermark
     }
 
     /// What was agreed on a path.
@@ -154,6 +188,8 @@ impl Journal {
                 .and_then(|mut statement| statement.execute(params![path])),
         };
         written.map_err(|error| failure(&self.file, &error))?;
+        self.needs_checkpoint = true;
+        self.watermark = record.iter().fold(self.watermark, |mark, new| mark.with(&new.stored));
         match record.as_ref().is_some_and(|record| is_copy(path, record)) {
             true => self.copies.insert(path.to_vec()),
             false => self.copies.remove(path),
@@ -203,7 +239,70 @@ impl Journal {
         self.records.clear();
         self.files = 0;
         self.copies.clear();
-        Ok(())
+        self.watermark = Watermark::default();
+        self.forget_parked()
+    }
+
+    /// Drops the records of these paths atomically.
+    pub fn forget_paths(&mut self, paths: &[Vec<u8>]) -> Result<()> {
+        self.run("BEGIN", params![])?;
+        paths.iter().try_for_each(|path| self.set(path, None))?;
+        self.watermark = watermark(&self.records);
+        self.run("COMMIT", params![])
+    }
+
+    /// Sets the records of ignored paths aside.
+    pub fn park(&mut self, paths: &[Vec<u8>]) -> Result<()> {
+        self.run("BEGIN", params![])?;
+        for path in paths {
+            let sql = "INSERT OR REPLACE INTO parked SELECT * FROM agreed WHERE path = ?1";
+            self.run(sql, params![path])?;
+            self.set(path, None)?;
+        }
+        self.run("COMMIT", params![])
+    }
+
+    /// The records that were set aside.
+    pub fn parked(&self) -> Result<Vec<(Vec<u8>, Record)>> {
+        self.list("SELECT * FROM parked", |row| Ok((row.get(0)?, record(row)?)))
+    }
+
+    /// Removes parked records. Those that are given become valid again.
+    pub fn unpark(&mut self, records: Vec<(Vec<u8>, Option<Record>)>) -> Result<()> {
+        self.run("BEGIN", params![])?;
+        for (path, record) in records {
+            self.run("DELETE FROM parked WHERE path = ?1", params![path])?;
+            if record.is_some() && self.get(&path).is_none() {
+                self.set(&path, record)?;
+            }
+        }
+        self.run("COMMIT", params![])
+    }
+
+    /// Drops all parked records.
+    pub fn forget_parked(&self) -> Result<()> {
+        self.run("DELETE FROM parked", params![])
+    }
+
+    /// Records a mode change before it is made.
+    pub fn add_mode_change(&self, change: &ModeChange) -> Result<()> {
+        let ModeChange { path, here, ino, mode } = change;
+        let sql = "INSERT OR REPLACE INTO modes VALUES (?1, ?2, ?3, ?4)";
+        self.run(sql, params![path, here, *ino as i64, mode])
+    }
+
+    /// The mode changes that are not undone yet.
+    pub fn mode_changes(&self) -> Result<Vec<ModeChange>> {
+        self.list("SELECT * FROM modes", |row| {
+            let ino = row.get::<_, i64>(2)? as u64;
+            Ok(ModeChange { path: row.get(0)?, here: row.get(1)?, ino, mode: row.get(3)? })
+        })
+    }
+
+    /// Drops a mode change that was undone.
+    pub fn remove_mode_change(&self, change: &ModeChange) -> Result<()> {
+        let sql = "DELETE FROM modes WHERE path = ?1 AND here = ?2";
+        self.run(sql, params![change.path, change.here])
     }
 
     /// Something that is noted under a name.
@@ -218,11 +317,23 @@ impl Journal {
         self.run("INSERT OR REPLACE INTO about VALUES (?1, ?2)", params![key, value])
     }
 
+    /// Removes a value.
+    pub fn remove_about(&self, key: &str) -> Result<()> {
+        self.run("DELETE FROM about WHERE key = ?1", params![key])
+    }
+
+    /// Sets values atomically, and flushes them together with all earlier changes.
+    pub fn set_durably(&self, values: &[(&str, &[u8])]) -> Result<()> {
+        let batch = |sql| self.db.execute_batch(sql).map_err(|error| failure(&self.file, &error));
+        batch("PRAGMA synchronous = FULL; BEGIN")?;
+        values.iter().try_for_each(|(key, value)| self.set_about(key, value))?;
+        batch("COMMIT; PRAGMA synchronous = NORMAL")
+    }
+
     /// A local file is about to be replaced or removed.
     pub fn hold(&mut self, held: &Held) -> Result<()> {
         let Stamp { ino, size, mtime, .. } = held.stamp;
         let new = held.new.as_ref();
-        self.holding += 1;
         self.run(
             "INSERT OR REPLACE INTO held VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
             params![
@@ -242,13 +353,7 @@ impl Journal {
 
     /// It is gone, or has a name again.
     pub fn let_go(&mut self, name: &str) -> Result<()> {
-        self.holding = self.holding.saturating_sub(1);
         self.run("DELETE FROM held WHERE name = ?1", params![name])
-    }
-
-    /// Whether there are such files.
-    pub fn is_holding(&self) -> bool {
-        self.holding > 0
     }
 
     /// Files that were replaced or removed, and not yet looked at again.
@@ -292,9 +397,13 @@ impl Journal {
     }
 }
 
+fn watermark(records: &BTreeMap<Vec<u8>, Record>) -> Watermark {
+    records.values().fold(Watermark::default(), |mark, record| mark.with(&record.stored))
+}
+
 fn failure(file: &Path, error: &rusqlite::Error) -> Failure {
     let failure = Failure::new(crate::text::shown(file), error).final_for_all();
-    failure.hint("without its journal nothing can be synced; is the disk full?")
+    failure.hint("is the disk full? A corrupt journal can be removed: the next run deletes nothing")
 }
 
 fn insert(db: &Connection, path: &[u8], record: &Record) -> rusqlite::Result<usize> {
@@ -356,107 +465,4 @@ fn record(row: &Row<'_>) -> rusqlite::Result<Record> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn journal_is_the_same_after_it_was_opened_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path();
-        let mtime = Timestamp { seconds: -5, nanos: 9 };
-        let stamp = Stamp { ino: u64::MAX, size: 3, mtime, ctime: mtime };
-        let record = |thing| {
-            let state = State { thing, kept: Kept { mode: 0o640, mtime, xattrs: 5 } };
-            Record { stored: Stored { state, version: 7, ino: 8 }, stamp }
-        };
-        let file = record(Thing::File { size: 3, checksum: Some(u128::MAX - 1) });
-        let link = record(Thing::Link(b"\xff".into()));
-        let held = Held { name: "a".into(), path: b"d/\xff".into(), stamp, new: Some(stamp) };
-        let mut journal = Journal::open(folder).unwrap();
-        journal.set(b"d/\xff", Some(file.clone())).unwrap();
-        journal.set(b"d/b.conflict-x", Some(link.clone())).unwrap();
-        journal.set(b"e", Some(link.clone())).unwrap();
-        journal.set(b"e", None).unwrap();
-        journal.hold(&held).unwrap();
-        journal.run("INSERT INTO aside VALUES (?1, ?2)", params![b"x", b"y"]).unwrap();
-        drop(journal);
-        let journal = Journal::open(folder).unwrap();
-        assert_eq!(journal.get(b"d/\xff"), Some(&file));
-        assert_eq!(journal.below(b"d").count(), 2);
-        assert_eq!((journal.get(b"d/b.conflict-x"), journal.get(b"e")), (Some(&link), None));
-        assert_eq!((journal.files(), journal.copies().len()), (2, 1));
-        let ctime = Timestamp::default();
-        let stamp = Stamp { ctime, ..stamp };
-        assert_eq!(journal.held().unwrap(), [Held { stamp, new: Some(stamp), ..held }]);
-        assert_eq!(journal.aside().unwrap(), [(b"x".to_vec(), b"y".to_vec())]);
-        journal.run("PRAGMA user_version = 3", &[]).unwrap();
-        drop(journal);
-        let failure = Journal::open(folder).unwrap_err();
-        assert!(failure.text().contains("has format 3"), "{failure:?}");
-    }
-
-    #[test]
-    fn journal_has_what_was_renamed_under_its_new_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut journal = Journal::open(folder.path()).unwrap();
-        let record = |ino| {
-            let state = State { thing: Thing::Directory, kept: Kept::default() };
-            let stamp = Stamp { ino, ..Stamp::default() };
-            Record { stored: Stored { state, version: 0, ino: ino + 10 }, stamp }
-        };
-        for (path, ino) in [("a", 1), ("a/x", 2), ("a-b", 3), ("c/x", 4), ("c/y", 5)] {
-            journal.set(path.as_bytes(), Some(record(ino))).unwrap();
-        }
-        journal.rename(b"a", b"c").unwrap();
-        let expected = [("a-b", 3), ("c", 1), ("c/x", 2)];
-        let check = |journal: &Journal| {
-            let all = journal.below(b"").map(|(path, record)| (path.clone(), record.clone()));
-            let expected = expected.map(|(path, ino)| (path.as_bytes().to_vec(), record(ino)));
-            assert_eq!(all.collect::<Vec<_>>(), expected);
-        };
-        check(&journal);
-        drop(journal);
-        let journal = Journal::open(folder.path()).unwrap();
-        check(&journal);
-        let paths = |here, there| journal.paths_of(Inodes { here, there }).unwrap();
-        assert_eq!(paths(Some(2), None), [b"c/x"]);
-        assert_eq!(paths(Some(2), Some(13)), [&b"a-b"[..], b"c/x"]);
-        assert!(paths(Some(4), None).is_empty() && paths(None, None).is_empty());
-    }
-
-    /// As the first versions wrote it, with and without a number.
-    #[test]
-    fn journals_before_format_2_open_whole() {
-        (0..2).for_each(opens_whole);
-    }
-
-    fn opens_whole(format: u32) {
-        let folder = tempfile::tempdir().unwrap();
-        let db = Connection::open(folder.path().join("journal.db")).unwrap();
-        db.execute_batch(&format!(
-            "PRAGMA user_version = {format};
-            CREATE TABLE about (key TEXT PRIMARY KEY, value BLOB NOT NULL);
-            CREATE TABLE agreed (path BLOB PRIMARY KEY, kind INTEGER NOT NULL,
-                size INTEGER NOT NULL, content BLOB NOT NULL, mode INTEGER NOT NULL,
-                seconds INTEGER NOT NULL, nanos INTEGER NOT NULL, version INTEGER NOT NULL,
-                ino INTEGER NOT NULL, changed INTEGER NOT NULL, changed_nanos INTEGER NOT NULL,
-                own_seconds INTEGER NOT NULL, own_nanos INTEGER NOT NULL) WITHOUT ROWID;
-            CREATE TABLE aside (name BLOB PRIMARY KEY, path BLOB NOT NULL);
-            INSERT INTO agreed VALUES (x'61', 0, 3, x'000000000000000000000000000000ff', 420,
-                1, 2, 7, 8, 3, 4, 5, 6);
-            INSERT INTO aside VALUES (x'62', x'61');"
-        ))
-        .unwrap();
-        drop(db);
-        let time = |seconds, nanos| Timestamp { seconds, nanos };
-        let kept = Kept { mode: 0o644, mtime: time(1, 2), xattrs: 0 };
-        let state = State { thing: Thing::File { size: 3, checksum: Some(255) }, kept };
-        let stamp = Stamp { ino: 8, size: 3, mtime: time(5, 6), ctime: time(3, 4) };
-        let record = Record { stored: Stored { state, version: 7, ino: 0 }, stamp };
-        for _ in 0..2 {
-            let journal = Journal::open(folder.path()).unwrap();
-            assert_eq!(journal.get(b"a"), Some(&record));
-            assert_eq!(journal.aside().unwrap(), [(b"b".to_vec(), b"a".to_vec())]);
-        }
-    }
-}
+mod tests;

@@ -22,6 +22,8 @@ struct Doomed {
     /// Where it is to be removed; `None`: it comes back.
     here: Option<bool>,
     file: bool,
+    /// `--confirm` at the start of the process covers it.
+    confirmed: bool,
     since: BootTime,
 }
 
@@ -30,8 +32,6 @@ pub struct Judge {
     folder: PathBuf,
     /// Whether the program ends when all is in step.
     pub once: bool,
-    /// Whoever started the program has confirmed everything.
-    confirmed: bool,
     /// Why nothing is removed.
     pub stopped: Option<String>,
     doomed: BTreeMap<Vec<u8>, Doomed>,
@@ -44,12 +44,11 @@ pub struct Judge {
 
 impl Judge {
     /// Nothing is to be removed yet.
-    pub fn new(folder: PathBuf, once: bool, confirmed: bool) -> Judge {
+    pub fn new(folder: PathBuf, once: bool) -> Judge {
         Judge {
             asked: report::asked(&folder),
             folder,
             once,
-            confirmed,
             stopped: None,
             doomed: BTreeMap::new(),
             allowed: BTreeSet::new(),
@@ -73,8 +72,15 @@ impl Judge {
     }
 
     /// A path is to be removed on one side, or to come back.
-    pub fn add(&mut self, path: Vec<u8>, here: Option<bool>, file: bool, now: BootTime) {
-        self.doomed.insert(path, Doomed { here, file, since: now });
+    pub fn add(
+        &mut self,
+        path: Vec<u8>,
+        here: Option<bool>,
+        file: bool,
+        confirmed: bool,
+        now: BootTime,
+    ) {
+        self.doomed.insert(path, Doomed { here, file, confirmed, since: now });
     }
 
     /// A path was decided anew.
@@ -122,21 +128,19 @@ impl Judge {
         if (!calm || more_may_come) && now.since(first) < WAIT_MAX {
             return Ok(Vec::new());
         }
-        if !sides.root.is_there() {
-            let path = crate::text::shown(&sides.root.path).into_owned();
-            let failure = Failure::new(path, "the directory has gone or was replaced");
-            return Err(failure.hint("nothing was removed; is its disk mounted?"));
-        }
-        let confirmed =
-            self.confirmed || (self.stopped.is_some() && report::is_confirmed(&self.folder));
+        sides.root.check_is_there()?;
+        // A confirmation that arrived before the question is discarded.
+        let confirmed = report::is_confirmed(&self.folder) && self.stopped.is_some();
         let files = sides.journal().files();
         self.stopped = None;
-        let back = self.doomed.iter().filter(|(_, doomed)| doomed.here.is_none());
-        let mut free: Vec<_> = back.map(|(path, _)| (path.clone(), false)).collect();
+        let is_free = |doomed: &Doomed| doomed.here.is_none() || doomed.confirmed;
+        let free = self.doomed.iter().filter(|(_, doomed)| is_free(doomed));
+        let mut free: Vec<_> = free.map(|(path, doomed)| (path.clone(), !doomed.file)).collect();
         let mut asked = self.asked;
         for ((here, bulk), asked) in [true, false].into_iter().zip(&mut self.bulks).zip(&mut asked)
         {
-            let all = self.doomed.iter().filter(|(_, doomed)| doomed.here == Some(here));
+            let all =
+                self.doomed.iter().filter(|(_, one)| one.here == Some(here) && !one.confirmed);
             let more = all.clone().filter(|(_, doomed)| doomed.file).count();
             let left = if *asked > 0 { files.min(*asked) } else { files }.saturating_sub(more);
             // Nothing at all is left: more likely a disk or a server was exchanged.

@@ -1,20 +1,20 @@
-//! What is replaced or removed leaves in two steps: it gets a name of its own in one moment, and goes only if
-//! it is still what was decided on. The journal knows the name before, so that a kill in between loses
-//! nothing.
+//! A local file that is replaced or deleted leaves in two steps. It first gets a private name
+//! atomically. It then joins the kept files if it is unchanged, and becomes a conflict copy if not.
+//! The journal records the private name beforehand, so a crash in between loses nothing.
 
 use super::journal::Held;
 use super::place::{Spot, Stamp, exchange, rename_new};
+use super::retention::Limits;
 use super::sides::Sides;
 use super::trouble::Trouble;
+use super::workdir::{self, TEMPORARY};
 use crate::failure::Result as Done;
 use crate::path::split;
 use dfs_core::Code;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-/// Names in our folder: files that arrive, and files that leave.
-pub const ARRIVING: &str = "part-";
+/// The prefix of the private names.
 const LEAVING: &str = "left-";
 /// The path for what nobody knows any more.
 const LOST: &[u8] = b"recovered";
@@ -36,30 +36,30 @@ impl Sides {
         }
         let held = self.holding(path, expected, Some(Stamp::of(&new.symlink_metadata()?)))?;
         let own = self.root.own(&held.name);
-        rename_new(new, &own)?;
-        exchange(&own, &spot.at())?;
-        if self.is_as_held(&held)? {
-            return Ok(());
+        let exchanged = rename_new(new, &own).and_then(|()| exchange(&own, &spot.at()));
+        let is_replaced = exchanged.is_ok() && self.is_as_held(&held)?;
+        if exchanged.is_ok() && !is_replaced {
+            // A program changed the file just before the exchange, so it gets its name back.
+            exchange(&own, &spot.at())?;
         }
-        // Somebody was quicker: his file gets its name back.
-        exchange(&own, &spot.at())?;
-        self.look_again(&held)?;
-        Err(Trouble::Changed)
+        self.release(&held)?;
+        exchanged?;
+        if is_replaced { Ok(()) } else { Err(Trouble::Changed) }
     }
 
     /// Takes a file or a link away. `Changed` if it is not as expected.
     pub fn take_out(&self, spot: &Spot, path: &[u8], expected: &Stamp) -> Result<(), Trouble> {
         let held = self.holding(path, expected, None)?;
         let own = self.root.own(&held.name);
-        rename_new(&spot.at(), &own)?;
-        if self.is_as_held(&held)? {
-            return Ok(());
+        let moved = rename_new(&spot.at(), &own);
+        let is_deleted = moved.is_ok() && self.is_as_held(&held)?;
+        if moved.is_ok() && !is_deleted {
+            // If the name is taken by now, the file becomes a conflict copy.
+            let _ = rename_new(&own, &spot.at());
         }
-        match rename_new(&own, &spot.at()) {
-            Ok(()) => self.journal().let_go(&held.name)?,
-            Err(_) => drop(self.look_again(&held)?),
-        }
-        Err(Trouble::Changed)
+        self.release(&held)?;
+        moved?;
+        if is_deleted { Ok(()) } else { Err(Trouble::Changed) }
     }
 
     fn holding(&self, path: &[u8], stamp: &Stamp, new: Option<Stamp>) -> Done<Held> {
@@ -74,26 +74,51 @@ impl Sides {
         Ok(now.is_same_content(&held.stamp))
     }
 
-    /// Removes what has left, if nobody has written to it since. Else it becomes a conflict copy, whose path
-    /// is returned: a program that had the file open has lost nothing.
-    pub fn look_again(&self, held: &Held) -> Result<Option<Vec<u8>>, Trouble> {
+    /// Disposes of the file that has the private name.
+    fn release(&self, held: &Held) -> Result<(), Trouble> {
         let own = self.root.own(&held.name);
-        let copy = match own.symlink_metadata() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        match own.symlink_metadata().map(|meta| Stamp::of(&meta)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
-            Ok(meta) => {
-                let now = Stamp::of(&meta);
-                let mut known = [Some(held.stamp), held.new].into_iter().flatten();
-                if known.any(|known| now.is_same_content(&known)) {
-                    std::fs::remove_file(&own)?;
-                    None
-                } else {
-                    Some(self.rename_to_copy(&own, &held.path)?)
-                }
+            Ok(now) if now.is_same_content(&held.stamp) => {
+                let reason = if held.new.is_some() { "replaced" } else { "deleted" };
+                let id = self.retention().add(&own, &held.path, reason, held.stamp)?;
+                self.log.event(&held.path, &format!("{reason} locally; kept as @{id}"));
             }
-        };
-        self.journal().let_go(&held.name)?;
-        Ok(copy)
+            // The download that was meant to replace it.
+            Ok(now) if held.new.is_some_and(|new| now.is_same_content(&new)) => {
+                std::fs::remove_file(&own)?;
+            }
+            Ok(_) => drop(self.copy_from_work_directory(&own, &held.path)?),
+        }
+        Ok(self.journal().let_go(&held.name)?)
+    }
+
+    /// Turns a kept file into a conflict copy if a program has written to it. Returns its path.
+    pub fn rescue_late_write(&self, id: u64) -> Result<Option<Vec<u8>>, Trouble> {
+        let mut retention = self.retention();
+        if !retention.was_written(id) {
+            return Ok(None);
+        }
+        let copy = self.copy_from_work_directory(&retention.at(id), &retention.files[&id].path)?;
+        retention.forget(id);
+        Ok(Some(copy))
+    }
+
+    /// Removes the kept files that exceed the limits.
+    pub fn expire(&self, limits: Limits) {
+        let expired = self.retention().expire(limits);
+        match expired {
+            Ok(early) => early.iter().for_each(|file| {
+                self.log.event(&file.path, "kept version removed to stay within --keep-size");
+            }),
+            Err(error) => self.log.warn(&workdir::failure(&self.root, &error)),
+        }
+    }
+
+    /// Uses the top directory if the former one is read-only or otherwise unusable.
+    fn copy_from_work_directory(&self, from: &Path, path: &[u8]) -> Result<Vec<u8>, Trouble> {
+        self.rename_to_copy(from, path).or_else(|_| self.rename_to_copy(from, split(path).1))
     }
 
     /// Gives something here the name of a conflict copy of `path`, and returns that.
@@ -118,15 +143,14 @@ impl Sides {
 
     /// After a start: removes what did not arrive, and finds a name for what left and nobody knows of.
     pub fn clean(&self) -> Result<(), Trouble> {
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(self.root.own(""))?;
         let held = self.journal().held()?;
         for held in &held {
-            self.look_again(held)?;
+            self.release(held)?;
         }
         for entry in self.root.own("").read_dir()? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name.starts_with(ARRIVING) {
+            if name.starts_with(TEMPORARY) {
                 std::fs::remove_file(entry.path())?;
             } else if name.starts_with(LEAVING) {
                 self.rename_to_copy(&entry.path(), LOST)?;

@@ -1,43 +1,50 @@
-//! `dfs sync`: a local directory and one of the server are kept in step, both ways, without a mount.
+//! `dfs sync`: two-way synchronization of a local directory with one on the server.
 //!
-//! What to do with a path is decided by `dfs_core::sync`. Here are the two sides: `place`, `eyes` and
-//! `content` know the local directory, `table` hears the server, `journal` what was agreed; `settle`, `carry`
-//! and `leaving` bring one path in step; `engine` has them do it, and `judge` holds back removals. The promise
-//! is that no byte is lost: whatever a program wrote or the server had is current, was replaced by a later
-//! content or removed on purpose, or is in a conflict copy.
+//! `dfs_core::sync` decides what to do with a path. `place`, `eyes` and `content` access the local
+//! directory, `table` follows the server, and `journal` records the last common state. `settle`,
+//! `carry` and `leaving` synchronize one path; `engine` schedules them, and `judge` holds back mass
+//! deletions. `reconcile` validates the journal before each run, and `guard` ends a run whose
+//! assumptions no longer hold. No data is lost: each version is current, was replaced or deleted
+//! on purpose, or is in a conflict copy. `retention` keeps the replaced and deleted local files.
 
+mod access;
 mod carry;
 mod content;
 mod engine;
+mod examine;
 mod eyes;
+mod guard;
 mod ignore;
 mod journal;
 mod judge;
 mod leaving;
+mod log;
 mod place;
+mod preview;
+mod reconcile;
 mod rename;
 mod report;
+mod restore;
+mod retention;
+mod run;
+mod server_state;
 mod settle;
 mod sides;
 mod start;
+mod submounts;
 mod table;
 mod trouble;
+mod workdir;
 
-use crate::client::Told;
 use crate::failure::{Failure, Result};
 use crate::source::Source;
 use clap::Args;
-use engine::Engine;
-use eyes::{Eyes, Seen};
-use judge::Judge;
-use report::Report;
+use journal::Journal;
 use start::{Home, Start};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
 
 /// `dfs sync`
 #[derive(Debug, Args)]
@@ -47,176 +54,77 @@ pub struct Sync {
     /// The directory on the server; unless given, the one that relative paths begin in
     #[arg(long, value_name = "PATH")]
     pub remote: Option<OsString>,
-    /// End when both are in step
+    /// Exit when both sides are synchronized
     #[arg(long)]
     pub once: bool,
-    /// Show what the `dfs sync` that runs for DIR does
+    /// Show the state of the `dfs sync` that runs for DIR
     #[arg(long, conflicts_with_all = ["once", "confirm"])]
     pub status: bool,
-    /// Let it remove what it has stopped at
+    /// Allow the pending deletions, or accept a replaced directory or server
     #[arg(long)]
     pub confirm: bool,
+    /// Print what would be done, and change nothing
+    #[arg(long, conflicts_with = "status")]
+    pub dry_run: bool,
+    /// List the deleted and replaced files that are kept
+    #[arg(long, conflicts_with_all = ["once", "status", "confirm", "dry_run"])]
+    pub kept: bool,
+    /// Print that list as JSON
+    #[arg(long, requires = "kept")]
+    pub json: bool,
+    /// Copy a kept file back: a path in DIR, or an ID such as @12
+    #[arg(long, value_name = "PATH")]
+    #[arg(conflicts_with_all = ["once", "status", "confirm", "dry_run", "kept"])]
+    pub restore: Option<OsString>,
+    /// Days to keep deleted and replaced files
+    #[arg(long, value_name = "DAYS", default_value_t = 30)]
+    pub keep_days: u32,
+    /// Disk space for them, such as 5G [default: a tenth of the file system]
+    #[arg(long, value_name = "SIZE", value_parser = crate::text::bytes)]
+    pub keep_size: Option<u64>,
 }
 
-/// Reports are written no more often.
-const REPORTED: Duration = Duration::from_millis(200);
-/// Until files that were replaced or removed are looked at again: whoever had one open has written by then.
-const HELD: Duration = Duration::from_secs(5);
-/// All is looked at again so often if the kernel has no room for watches, and so often because it does not
-/// tell of changes through mappings.
-const BLIND: Duration = Duration::from_secs(60);
-const UNTOLD: Duration = Duration::from_secs(3600);
-/// A run that ends waits no longer for a server that does not answer.
-const AWAY_MAX: Duration = Duration::from_secs(30);
-
-/// How a run has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    /// Both sides are in step.
-    InStep,
-    /// The list of what is left alone has changed.
-    Anew,
-}
-
-/// Keeps a directory in step, or says how another process does.
+/// Synchronizes a directory, or executes one of the other modes.
 pub async fn run(source: &Source, args: &Sync) -> Result<()> {
+    if args.remote.as_ref().is_some_and(|remote| remote.is_empty()) {
+        return Err(Failure::usage("--remote is empty").hint("write / for the root directory"));
+    }
+    if args.kept {
+        return restore::list(&args.dir, args.json);
+    }
+    if let Some(wanted) = &args.restore {
+        return restore::restore(&args.dir, wanted);
+    }
     let home = Home::of(source, &args.dir)?;
     if args.status {
         return home.status();
     }
-    if args.confirm && !args.once && home.is_running() {
+    let is_daemon = !args.once && !args.dry_run;
+    if args.confirm && is_daemon && home.is_running() {
         return home.confirm();
     }
     let ended = |kind| signal(kind).map_err(|error| Failure::of_system("signals", &error));
     let mut interrupt = ended(SignalKind::interrupt())?;
     let mut terminate = ended(SignalKind::terminate())?;
-    let interrupted = if args.once { Err(Failure::Interrupted) } else { Ok(()) };
+    let interrupted = if is_daemon { Ok(()) } else { Err(Failure::Interrupted) };
+    let work = async {
+        match args.dry_run {
+            true => Box::pin(dry_run(&home, source, args)).await,
+            false => Box::pin(run::synchronize(&home, source, args)).await,
+        }
+    };
     tokio::select! {
-        result = Box::pin(keep_in_step(&home, source, args)) => result,
+        result = work => result,
         _ = interrupt.recv() => interrupted,
         _ = terminate.recv() => interrupted,
     }
 }
 
-async fn keep_in_step(home: &Home, source: &Source, args: &Sync) -> Result<()> {
-    let start = Start::new(home, args)?;
-    let (eyes, mut seen) = Eyes::open()?;
-    loop {
-        let sides = Arc::new(start.sides(source, args).await?);
-        let told = table::listen(sides.client.clone(), sides.remote.clone());
-        let judge = Judge::new(home.folder.clone(), args.once, args.confirm);
-        let mut run = Run {
-            home,
-            engine: Engine::new(sides, eyes.clone(), judge),
-            told,
-            reported: (Report::default(), Instant::now()),
-            held: (Vec::new(), Instant::now()),
-            looked: Instant::now(),
-            late: false,
-        };
-        run.report(true)?;
-        let ended = Box::pin(run.run(&eyes, &mut seen)).await;
-        run.report(true)?;
-        if ended? == End::InStep {
-            return run.end();
-        }
-    }
-}
-
-struct Run<'a> {
-    home: &'a Home,
-    engine: Engine,
-    told: mpsc::Receiver<dfs_core::Result<Told>>,
-    reported: (Report, Instant),
-    /// Files that have left, as they were at the last look, and when that was.
-    held: (Vec<String>, Instant),
-    /// When all was looked at.
-    looked: Instant,
-    /// A report is due that would have come too soon after the last one.
-    late: bool,
-}
-
-impl Run<'_> {
-    async fn run(&mut self, eyes: &Eyes, seen: &mut mpsc::Receiver<Vec<Seen>>) -> Result<End> {
-        let once = self.engine.judge.once;
-        loop {
-            self.engine.begin()?;
-            self.look_at_held(false)?;
-            self.report(false)?;
-            if once && self.engine.is_done() {
-                self.look_at_held(true)?;
-                if self.engine.is_done() {
-                    return Ok(End::InStep);
-                }
-            }
-            if once && self.engine.away().is_some_and(|away| away > AWAY_MAX) {
-                return Err(Failure::line("the server does not answer"));
-            }
-            if self.looked.elapsed() > if eyes.is_blind() { BLIND } else { UNTOLD } {
-                self.looked = Instant::now();
-                self.engine.seen(Seen::Missed)?;
-            }
-            let is_soon = once || self.late || self.engine.sides.journal().is_holding();
-            let tick = if is_soon { REPORTED } else { BLIND };
-            tokio::select! {
-                done = self.engine.next() => done?,
-                Some(told) = self.told.recv() => self.engine.told(told)?,
-                Some(all) = seen.recv() => all.into_iter().try_for_each(|seen| self.engine.seen(seen))?,
-                () = tokio::time::sleep(tick) => {}
-            }
-            if self.engine.is_done() && start::has_new_rules(&self.engine.sides) {
-                return Ok(End::Anew);
-            }
-        }
-    }
-
-    /// Lets go of files that have left and were not written to since. `all`: also those that left just now.
-    fn look_at_held(&mut self, all: bool) -> Result<()> {
-        if !all && self.held.1.elapsed() < HELD {
-            return Ok(());
-        }
-        let sides = self.engine.sides.clone();
-        let held = sides.journal().held()?;
-        let mut kept = Vec::new();
-        for held in held {
-            if !all && !self.held.0.contains(&held.name) {
-                kept.push(held.name);
-                continue;
-            }
-            // One that is in our way now is looked at the next time.
-            if let Ok(Some(copy)) = sides.look_again(&held) {
-                let now = self.engine.now();
-                self.engine.look_at(&copy, now);
-            }
-        }
-        self.held = (kept, Instant::now());
-        Ok(())
-    }
-
-    fn report(&mut self, now: bool) -> Result<()> {
-        self.late = !now && self.reported.1.elapsed() < REPORTED;
-        if self.late {
-            return Ok(());
-        }
-        let report = self.engine.report();
-        if now || report != self.reported.0 {
-            report.write(&self.home.folder)?;
-        }
-        if report != self.reported.0 {
-            self.reported = (report, Instant::now());
-        }
-        Ok(())
-    }
-
-    /// What a run that ends has to say.
-    fn end(&self) -> Result<()> {
-        let mut complaints = crate::failure::Complaints::new();
-        for problem in self.engine.problems() {
-            complaints.add(problem)?;
-        }
-        if let Some(why) = &self.engine.judge.stopped {
-            complaints.add(Failure::new(crate::text::shown(&self.home.dir), why))?;
-        }
-        complaints.end()
-    }
+/// Works on a temporary copy of the journal, so it needs no lock.
+async fn dry_run(home: &Home, source: &Source, args: &Sync) -> Result<()> {
+    let copy = tempfile::tempdir();
+    let copy = copy.map_err(|error| Failure::of_local(&std::env::temp_dir(), &error))?;
+    Journal::copy(&home.folder, copy.path())?;
+    let sides = Start::new(home, copy.path(), source, args)?.sides(args.confirm).await?;
+    preview::run(&Arc::new(sides), args.confirm).await
 }

@@ -1,6 +1,7 @@
 //! The local directory, and what is at a path below it. No symbolic link is ever followed and no other file
 //! system entered: each directory on the way is opened by itself.
 
+use crate::failure::Failure;
 use crate::xattrs::Xattrs;
 use dfs_core::attr::Kind;
 use dfs_core::sync::Kept;
@@ -15,9 +16,14 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// The folder in the directory that is not synced: what is on its way in or out, the lock and the mark.
 pub const FOLDER: &str = ".dfs-sync";
+/// Longest name of a file on Linux.
+const NAME_MAX: usize = 255;
+/// The inode flag of a case-insensitive directory (`FS_CASEFOLD_FL`).
+const CASEFOLD: u32 = 0x4000_0000;
 
 /// The directory that is synced.
 #[derive(Debug)]
@@ -79,7 +85,45 @@ impl Root {
     pub fn is_there(&self) -> bool {
         let found = self.path.metadata();
         found.is_ok_and(|meta| (meta.dev(), meta.ino()) == (self.dev, self.ino))
-            && self.own("").is_dir()
+    }
+
+    /// Fails unless [`Root::is_there`].
+    pub fn check_is_there(&self) -> Result<(), Failure> {
+        if self.is_there() {
+            return Ok(());
+        }
+        let path = crate::text::shown(&self.path);
+        let failure = Failure::new(path, "the directory has gone or was replaced");
+        Err(failure.hint("nothing was removed; is its disk mounted?"))
+    }
+
+    /// Identifies the directory across reboots, which can change its device number.
+    pub fn identity(&self) -> Vec<u8> {
+        match self.dir.metadata().ok().as_ref().and_then(birth) {
+            Some(birth) => format!("{} born {}", self.ino, birth.as_nanos()).into_bytes(),
+            None => format!("{} on {}", self.ino, self.dev).into_bytes(),
+        }
+    }
+
+    /// The size of its file system, if that has one.
+    pub fn disk_bytes(&self) -> io::Result<Option<u64>> {
+        let disk = rustix::fs::fstatvfs(&self.dir)?;
+        Ok(Some(disk.f_blocks * disk.f_frsize).filter(|bytes| *bytes > 0))
+    }
+
+    /// Makes its own entries durable.
+    pub fn sync(&self) -> io::Result<()> {
+        sync_dir(&self.dir)
+    }
+
+    /// The location of one of its own entries.
+    pub fn at(&self, name: &OsStr) -> PathBuf {
+        reached(&self.dir, name)
+    }
+
+    /// The entry at a path, if there is one.
+    pub fn meta(&self, path: &[u8]) -> io::Result<Option<Metadata>> {
+        Ok(self.spot(path)?.map(|spot| spot.meta()).transpose()?.flatten())
     }
 
     /// A path in the folder that is not synced.
@@ -95,6 +139,10 @@ impl Root {
             dir = open_dir(&reached(&dir, OsStr::from_bytes(name)))?;
             if dir.metadata()?.dev() != self.dev {
                 return Err(io::ErrorKind::CrossesDevices.into());
+            }
+            // On ext4, F2FS and tmpfs this is a property of each directory.
+            if rustix::fs::ioctl_getflags(&dir).is_ok_and(|flags| flags.bits() & CASEFOLD != 0) {
+                return Err(io::Error::other("skipped: the directory is case-insensitive"));
             }
         }
         Ok(dir)
@@ -126,6 +174,17 @@ impl Spot {
         }
     }
 
+    /// Makes the entries of its directory durable.
+    pub fn sync(&self) -> io::Result<()> {
+        sync_dir(&self.dir)
+    }
+
+    /// Fails if its directory cannot be changed.
+    pub fn check_writable(&self) -> io::Result<()> {
+        let dir = reached(&self.dir, OsStr::new("."));
+        Ok(rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)?)
+    }
+
     /// Opens a file for reading; it neither follows a link nor waits for a pipe.
     pub fn open(&self) -> io::Result<File> {
         let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
@@ -150,11 +209,45 @@ impl Spot {
         if !meta.is_dir() && expected.mtime != kept.mtime {
             set_mtime(&path, kept.mtime)?;
         }
+        // A mode that denies reading prevents the flush. Only that change is then at risk.
+        if let Ok(file) = File::open(&path) {
+            file.sync_all()?;
+        }
         Ok(true)
     }
 }
 
-fn set_mtime(path: &Path, time: Timestamp) -> io::Result<()> {
+/// The current time.
+pub fn now() -> Timestamp {
+    Timestamp::from_unix(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+}
+
+/// The creation time of a file, if its file system records one.
+pub fn birth(meta: &Metadata) -> Option<Timestamp> {
+    meta.created().ok()?.duration_since(SystemTime::UNIX_EPOCH).ok().map(Timestamp::from_unix)
+}
+
+/// Appends a suffix to the last name of a path. A name that would be too long is cut between two
+/// characters.
+pub fn with_suffix(path: &[u8], suffix: &[u8]) -> Vec<u8> {
+    let (dir, name) = crate::path::split(path);
+    let room = NAME_MAX.saturating_sub(suffix.len()).min(name.len());
+    let is_boundary = |at: &usize| name.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
+    let end = (room.saturating_sub(3)..=room).rev().find(is_boundary).unwrap_or(room);
+    crate::path::join(dir, &[&name[..end], suffix].concat())
+}
+
+fn sync_dir(dir: &File) -> io::Result<()> {
+    if rustix::fs::fcntl_getfl(dir)?.contains(rustix::fs::OFlags::PATH) {
+        // The descriptor of an unreadable directory cannot be flushed by itself.
+        rustix::fs::sync();
+        return Ok(());
+    }
+    dir.sync_all()
+}
+
+/// Sets the modification time.
+pub fn set_mtime(path: &Path, time: Timestamp) -> io::Result<()> {
     let time = TimeSpec::new(time.seconds, i64::from(time.nanos));
     let follow = UtimensatFlags::FollowSymlink;
     Ok(utimensat(AT_FDCWD, path, &TimeSpec::UTIME_OMIT, &time, follow)?)
@@ -182,13 +275,20 @@ pub fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-fn reached(dir: &File, name: &OsStr) -> PathBuf {
+/// A path that leads to a name in an open directory.
+pub fn reached(dir: &File, name: &OsStr) -> PathBuf {
     Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()).join(name)
 }
 
 fn open_dir(path: &Path) -> io::Result<File> {
-    let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
-    OpenOptions::new().read(true).custom_flags(flags.bits()).open(path)
+    let open = |more: OFlag| {
+        let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | more;
+        OpenOptions::new().read(true).custom_flags(flags.bits()).open(path)
+    };
+    match open(OFlag::empty()) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => open(OFlag::O_PATH),
+        opened => opened,
+    }
 }
 
 #[cfg(test)]

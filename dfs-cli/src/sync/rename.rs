@@ -42,8 +42,7 @@ impl Sides {
     }
 
     fn ino_here(&self, path: &[u8]) -> Result<Option<u64>, Trouble> {
-        let meta = self.root.spot(path)?.map(|spot| spot.meta()).transpose()?.flatten();
-        Ok(meta.map(|meta| meta.ino()))
+        Ok(self.root.meta(path)?.map(|meta| meta.ino()))
     }
 
     /// Whether what has an inode number here is what had it before, as numbers are used again: a file has the
@@ -70,6 +69,7 @@ impl Sides {
 
     /// Has the other side follow a rename, and notes it. Nothing else is under way in either place.
     pub async fn rename(&self, from: &[u8], to: &[u8], follow: Follow) -> Result<(), Trouble> {
+        self.guard_local()?;
         match follow {
             Follow::There => {
                 let renamed = self.client.move_aside(&self.place(from), &self.place(to)).await;
@@ -84,6 +84,7 @@ impl Sides {
                 renamed?;
             }
             Follow::Here => {
+                self.guard_server().await?;
                 let Some(new) = self.root.spot(to)? else {
                     self.make_above_here(to).await?;
                     return Err(Trouble::Changed);
@@ -92,6 +93,9 @@ impl Sides {
                 rename_new(&old.at(), &new.at())?;
             }
             Follow::Neither => {}
+        }
+        for path in [from, to] {
+            self.root.spot(path)?.map(|spot| spot.sync()).transpose()?;
         }
         Ok(self.journal().rename(from, to)?)
     }

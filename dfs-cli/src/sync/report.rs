@@ -44,22 +44,24 @@ impl Report {
     pub fn write(&self, folder: &Path) -> Result<()> {
         let problems: Vec<_> = self.problems.iter().take(LISTED).collect();
         let copies: Vec<_> = self.copies.iter().take(LISTED).collect();
-        let text =
-            json!({ "line": self.line(), "problems": problems, "copies": copies }).to_string();
+        let failed = self.stopped.is_some() || !self.problems.is_empty();
+        let text = json!({ "line": self.line(), "problems": problems, "copies": copies, "failed": failed });
+        let text = text.to_string();
         let (new, file) = (folder.join("status.new"), folder.join("status"));
         let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &file));
         written.map_err(|error| Failure::of_local(&file, &error).final_for_all())
     }
 
-    /// The line that a daemon wrote last, and one for each problem and conflict copy.
-    pub fn read(folder: &Path) -> Option<(String, Vec<String>)> {
+    /// The line that a daemon wrote last, one for each problem and conflict copy, and whether
+    /// something could not be synced.
+    pub fn read(folder: &Path) -> Option<(String, Vec<String>, bool)> {
         let text = std::fs::read_to_string(folder.join("status")).ok()?;
         let value: Value = serde_json::from_str(&text).ok()?;
         let listed =
             |key: &str| value[key].as_array().into_iter().flatten().filter_map(Value::as_str);
         let copies = listed("copies").map(|copy| format!("{copy}: a conflict copy"));
         let details = listed("problems").map(str::to_owned).chain(copies).collect();
-        Some((value["line"].as_str()?.to_owned(), details))
+        Some((value["line"].as_str()?.to_owned(), details, value["failed"] == true))
     }
 }
 

@@ -1,21 +1,21 @@
 //! One path: looks at both sides, decides, and carries the step out.
 
+use super::examine::Examination;
 use super::journal::Record;
 use super::place::{Spot, Stamp, is_absent};
-use super::sides::{Local, Sides, stored};
+use super::sides::{Local, Sides};
 use super::trouble::{Trouble, Why};
-use crate::client::Piece;
 use crate::path::{TreePath, split};
 use crate::xattrs::{self, Xattrs};
 use dfs_core::attr::Kind;
-use dfs_core::sync::{Follow, Kept, State, Step, Stored, Thing, above, decide};
+use dfs_core::sync::{Follow, Kept, State, Step, Stored, Thing, above};
 use dfs_core::time::Timestamp;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
 /// What whoever wants to fill or empty a directory needs.
-const FILLABLE: u32 = 0o700;
+pub const FILLABLE: u32 = 0o700;
 
 /// How far a path is.
 #[derive(Debug, PartialEq, Eq)]
@@ -54,27 +54,50 @@ pub struct Turn {
 
 /// Brings one path a step further.
 pub async fn settle(sides: &Arc<Sides>, path: &[u8], turn: Turn) -> Result<Settled, Trouble> {
-    let mut there = sides.there(path).await?;
-    let here = sides.here(path, there.as_ref()).await?;
-    let known = sides.journal().get(path).cloned();
-    if known.is_none()
-        && let Some((from, follow)) = sides.origin(path, here.as_ref(), there.as_ref()).await?
-    {
+    sides.with_access(&[path], || advance(sides, path, turn)).await
+}
+
+/// Runs the checks that a decision needs before it is executed.
+async fn guard(sides: &Sides, found: &Examination, turn: Turn) -> Result<(), Trouble> {
+    if found.step != Step::Nothing {
+        sides.guard_local()?;
+    }
+    let follows_server = match found.step {
+        Step::DeleteHere => turn.remove,
+        Step::Fetch | Step::Keep(_) => found.known.is_some(),
+        _ => false,
+    };
+    if follows_server {
+        sides.guard_server().await?;
+    }
+    if follows_server && found.step == Step::DeleteHere {
+        sides.guard_remote_rules().await?;
+    }
+    Ok(())
+}
+
+async fn advance(sides: &Arc<Sides>, path: &[u8], turn: Turn) -> Result<Settled, Trouble> {
+    let found = sides.examine(path).await?;
+    guard(sides, &found, turn).await?;
+    let Examination { here, there, known, origin, step, was_compared } = found;
+    if let Some((from, follow)) = origin {
         return Ok(Settled::Renamed(from, follow));
     }
-    let agreed = known.as_ref().map(|known| &known.stored);
-    let state = here.as_ref().map(|here| &here.state);
-    let mut step = decide(agreed, state, there.as_ref());
-    if step == Step::Compare {
-        let mut compared = sides.compared(path).await?;
-        compared.state.kept.xattrs = there.map_or(0, |there| there.state.kept.xattrs);
-        step = decide(agreed, state, Some(&compared));
-        if let (Step::DeleteThere, Some(known)) = (step, &known) {
-            // Only its time has changed. That is noted, so that the removal finds what was agreed.
-            sides.journal().set(path, Some(Record { stored: compared, stamp: known.stamp }))?;
-            return Ok(Settled::Again { last: false });
-        }
-        there = Some(compared);
+    if let (true, Step::DeleteThere, Some(known), Some(there)) =
+        (was_compared, step, &known, &there)
+    {
+        // Only its time has changed. That is noted, so that the removal finds what was agreed.
+        sides.journal().set(path, Some(Record { stored: there.clone(), stamp: known.stamp }))?;
+        return Ok(Settled::Again { last: false });
+    }
+    let is_dir = here.as_ref().is_some_and(|here| here.state.thing == Thing::Directory);
+    // The mode of a directory is only reliable while no step below it is in flight.
+    let changes_mode = matches!(step, Step::Keep(_)) || (step == Step::Agree && known.is_some());
+    if is_dir && changes_mode && !turn.last {
+        return Ok(Settled::Again { last: true });
+    }
+    if is_dir && matches!(step, Step::Nothing | Step::Agree) {
+        sides.check_listable(path).await?;
     }
     let is_gone = here.is_none() || there.is_none();
     if known.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !turn.remove {
@@ -96,13 +119,12 @@ pub async fn settle(sides: &Arc<Sides>, path: &[u8], turn: Turn) -> Result<Settl
             sides.journal().set(path, None)?;
             Ok(Settled::InStep)
         }
-        (Step::Keep(_), Some(here), _) if here.state.thing == Thing::Directory && !turn.last => {
-            Ok(Settled::Again { last: true })
-        }
         (Step::Keep(kept), Some(here), Some(there)) => {
             sides.keep(path, here, there, known.as_ref(), kept).await
         }
         (Step::Fetch, here, Some(there)) => sides.fetch(path, here, there, known.as_ref()).await,
+        // Other machines would stop at the invalid line, too.
+        (Step::Store, ..) if sides.ignore.is_invalid_here => Ok(Settled::InStep),
         (Step::Store, Some(here), there) => sides.store(path, here, there, known.as_ref()).await,
         (Step::DeleteHere, Some(here), there) if turn.remove => {
             sides.delete_here(path, here, there.is_some()).await
@@ -137,19 +159,13 @@ impl Sides {
         Ok(self.journal().set(path, Some(record))?)
     }
 
-    /// What is at the server, with the checksum of its content.
-    async fn compared(&self, path: &[u8]) -> Result<Stored, Trouble> {
-        let mut content = self.client.content(&self.place(path)).await?;
-        let mut there = stored(&content.entry)?;
-        let mut sum = super::content::Sum::default();
-        loop {
-            match content.piece().await? {
-                Piece::End => break,
-                piece => sum.add(&piece),
-            }
+    /// The server omits the entries of a directory that this user cannot list.
+    async fn check_listable(&self, path: &[u8]) -> Result<(), Trouble> {
+        let has_records = self.journal().below(path).next().is_some();
+        match has_records || self.client.can_list(&self.place(path)).await? {
+            true => Ok(()),
+            false => Err(Trouble::Refused(Why::Rule("no permission to list it on the server"))),
         }
-        there.state.thing = Thing::File { size: sum.size, checksum: Some(sum.end()) };
-        Ok(there)
     }
 
     /// Gives both sides the same attributes. Their content is the same.
@@ -232,7 +248,10 @@ impl Sides {
                 true => Err(Trouble::NotEmpty),
                 false => Err(error.into()),
             };
+        } else {
+            self.log.event(path, "directory deleted locally");
         }
+        here.spot.sync()?;
         self.journal().set(path, None)?;
         Ok(Settled::Again { last: false })
     }
@@ -247,6 +266,7 @@ impl Sides {
         if !self.root.is_there() {
             return Err(Trouble::Changed);
         }
+        self.guard_deletion(path)?;
         if there.state.thing == Thing::Directory {
             let place = self.place(path);
             let entry = self.client.look(&place).await?.ok_or(Trouble::Changed)?;
@@ -255,6 +275,7 @@ impl Sides {
             }
         }
         self.client.remove(&self.place(path), &there).await?;
+        self.log.event(path, "deleted on the server");
         self.journal().set(path, None)?;
         Ok(Settled::Again { last: false })
     }
@@ -265,8 +286,11 @@ impl Sides {
         let filter = crate::client::Filter::default();
         let mut pages = self.client.pages(&self.place(path), filter);
         while let Some(page) = pages.next().await.map_err(|_| Trouble::NotEmpty)? {
-            let is_synced = |name: &[u8]| !self.ignore.has(&crate::path::join(path, name));
-            if page.entries.iter().any(|entry| is_synced(&entry.path)) {
+            let is_synced = |entry: &crate::client::Entry| {
+                let path = crate::path::join(path, &entry.path);
+                !self.ignore.has(&path, entry.attr.kind == Kind::Directory)
+            };
+            if page.entries.iter().any(is_synced) {
                 return match here {
                     Some(here) => self.conflict(path, &here),
                     None if self.is_blocked_here(path)? => Err(Trouble::Blocked),
@@ -281,7 +305,7 @@ impl Sides {
     /// Whether a path cannot be here because something above it is no directory.
     fn is_blocked_here(&self, path: &[u8]) -> Result<bool, Trouble> {
         for above in above(path) {
-            let meta = self.root.spot(above)?.map(|spot| spot.meta()).transpose()?.flatten();
+            let meta = self.root.meta(above)?;
             if !meta.as_ref().is_some_and(std::fs::Metadata::is_dir) {
                 return Ok(meta.is_some());
             }
@@ -306,23 +330,28 @@ impl Sides {
         Ok(Settled::Copied(copy))
     }
 
-    /// Whether a directory here has something in it, and all of that is left alone.
+    /// Whether a local directory has entries, and each is ignored, special, or such a directory.
     pub fn has_only_ignored(&self, path: &[u8]) -> Result<bool, Trouble> {
         use std::os::unix::ffi::OsStrExt;
-        let dir = self.root.dir(path)?;
-        let own = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&dir));
-        let mut any = false;
-        for entry in std::fs::read_dir(own)? {
-            let entry = entry?;
-            any = true;
-            let path = crate::path::join(path, entry.file_name().as_bytes());
-            let kind = entry.file_type()?;
-            let is_special = !kind.is_file() && !kind.is_dir() && !kind.is_symlink();
-            if !is_special && !self.ignore.has(&path) {
+        let mut left = vec![path.to_vec()];
+        while let Some(path) = left.pop() {
+            let (dir, mut is_empty) = (self.root.dir(&path)?, true);
+            for entry in super::place::reached(&dir, ".".as_ref()).read_dir()? {
+                let entry = entry?;
+                is_empty = false;
+                let path = crate::path::join(&path, entry.file_name().as_bytes());
+                match entry.file_type()? {
+                    kind if self.ignore.has(&path, kind.is_dir()) => {}
+                    kind if kind.is_dir() => left.push(path),
+                    kind if kind.is_file() || kind.is_symlink() => return Ok(false),
+                    _ => {}
+                }
+            }
+            if is_empty {
                 return Ok(false);
             }
         }
-        Ok(any)
+        Ok(true)
     }
 
     /// Makes the directories above a path here, as they are at the server.
@@ -347,8 +376,10 @@ impl Sides {
         let kept = Kept { mode: there.state.kept.mode | FILLABLE, ..Kept::default() };
         let state = State { thing: Thing::Directory, kept };
         let stored = Stored { state, ..*there };
-        self.journal().set(path, Some(Record { stored, stamp: Stamp::default() }))?;
-        Ok(std::fs::set_permissions(spot.at(), Permissions::from_mode(kept.mode))?)
+        std::fs::set_permissions(spot.at(), Permissions::from_mode(kept.mode))?;
+        spot.open()?.sync_all()?;
+        spot.sync()?;
+        Ok(self.journal().set(path, Some(Record { stored, stamp: Stamp::default() }))?)
     }
 
     /// Makes the directories above a path at the server, as they are here. `Changed` if there were none to make.

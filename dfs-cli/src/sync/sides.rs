@@ -3,26 +3,27 @@
 use super::content;
 use super::ignore::Ignore;
 use super::journal::{CONFLICT, Journal, Record};
-use super::place::{Root, Spot, Stamp, kind};
+use super::log::Log;
+use super::place::{Root, Spot, Stamp, kind, now, with_suffix};
+use super::retention::Retention;
+use super::server_state::ServerState;
+use super::submounts::Submounts;
 use super::trouble::{Trouble, Why};
 use crate::client::{Client, Entry};
-use crate::path::{TreePath, join, split};
+use crate::path::TreePath;
 use crate::transfer::joined;
 use crate::xattrs;
 use dfs_core::attr::Kind;
 use dfs_core::sync::{Kept, State, Stored, Thing};
-use dfs_core::time::Timestamp;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 /// A file that was written so lately may be written on. Longer than the steps in which a file system counts
 /// time, so that a later change always shows in it.
 pub const QUIET: Duration = Duration::from_millis(200);
-/// Longest name of a file on Linux.
-const NAME_MAX: usize = 255;
 
 /// The two sides, and what they agreed on.
 pub struct Sides {
@@ -38,8 +39,34 @@ pub struct Sides {
     pub ignore: Ignore,
     /// The name of this machine.
     pub host: String,
+    /// The log of deletions.
+    pub log: Log,
+    /// Held while modes are temporarily changed.
+    pub mode_changes: tokio::sync::Mutex<()>,
     journal: Mutex<Journal>,
+    retention: Mutex<Retention>,
+    baseline: Mutex<Baseline>,
     number: AtomicU64,
+}
+
+/// The directory on the server.
+pub struct Remote {
+    /// The connection.
+    pub client: Client,
+    /// Its path.
+    pub path: TreePath,
+    /// Its inode number; 0 in a dry run if it does not exist.
+    pub ino: u64,
+}
+
+/// The state of both sides against which the journal was validated.
+pub struct Baseline {
+    /// The generation in the work directory.
+    pub generation: u64,
+    /// The mount points inside the directory.
+    pub mounts: Submounts,
+    /// The server at the last checkpoint.
+    pub server: ServerState,
 }
 
 /// What is at a local path.
@@ -56,8 +83,10 @@ pub struct Local {
 impl Sides {
     /// Puts them together.
     pub fn new(
-        (root, journal, ignore): (Arc<Root>, Journal, Ignore),
-        (client, remote, remote_ino): (Client, TreePath, u64),
+        (root, journal, retention): (Arc<Root>, Journal, Retention),
+        Remote { client, path: remote, ino: remote_ino }: Remote,
+        (ignore, baseline): (Ignore, Baseline),
+        log: Log,
     ) -> Sides {
         // What an earlier run left has lower numbers, even if the clock went back a little.
         let first = now().as_nanos() as u64;
@@ -68,7 +97,11 @@ impl Sides {
             remote_ino,
             ignore,
             host: crate::local::host(),
+            log,
+            mode_changes: tokio::sync::Mutex::default(),
             journal: Mutex::new(journal),
+            retention: Mutex::new(retention),
+            baseline: Mutex::new(baseline),
             number: AtomicU64::new(first),
         }
     }
@@ -77,6 +110,16 @@ impl Sides {
     pub fn journal(&self) -> MutexGuard<'_, Journal> {
         // A panic while it was held ends the program.
         self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the index of the kept files.
+    pub fn retention(&self) -> MutexGuard<'_, Retention> {
+        self.retention.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the baseline.
+    pub fn baseline(&self) -> MutexGuard<'_, Baseline> {
+        self.baseline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A number that was never used before.
@@ -91,15 +134,13 @@ impl Sides {
 
     /// The name of a conflict copy, beside the path.
     pub fn copy_of(&self, path: &[u8], attempt: usize) -> Vec<u8> {
-        let (dir, name) = split(path);
         let time = now().to_string();
         let time: String = time.chars().take(19).filter(char::is_ascii_alphanumeric).collect();
         let mut end = [CONFLICT, self.host.as_bytes(), b"-", time.as_bytes()].concat();
         if attempt > 0 {
             end.extend(format!("-{}", attempt + 1).bytes());
         }
-        let room = NAME_MAX.saturating_sub(end.len()).min(name.len());
-        join(dir, &[&name[..room], &end].concat())
+        with_suffix(path, &end)
     }
 
     /// What is at the server.
@@ -199,9 +240,4 @@ pub fn stored(entry: &Entry) -> Result<Stored, Trouble> {
     let kept = Kept::of(attr.kind, attr.mode, attr.mtime, 0);
     let version = if attr.kind == Kind::File { attr.content_ver } else { 0 };
     Ok(Stored { state: State { thing, kept }, version, ino: attr.ino.0 })
-}
-
-fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    Timestamp::from_unix(since.unwrap_or_default())
 }

@@ -1,18 +1,25 @@
-//! Where a sync keeps what it knows, and what has to be right before it begins.
+//! The state directory of a sync, and the preparation of each run.
 
-use super::ignore::Ignore;
+use super::guard::rule_version;
+use super::ignore::{self, Ignore};
 use super::journal::Journal;
+use super::log::Log;
 use super::place::{FOLDER, Root};
+use super::reconcile::{ROOT, Reconciler};
 use super::report::{self, Report};
-use super::sides::Sides;
-use crate::client::{Client, Entry};
+use super::retention::Retention;
+use super::server_state::ServerState;
+use super::sides::{Baseline, Remote, Sides};
+use super::submounts::Submounts;
+use super::trouble::Trouble;
+use super::workdir::{self, GENERATION, MARK};
+use crate::client::{Client, Piece};
 use crate::failure::{Failure, Result};
 use crate::output::Output;
 use crate::path::TreePath;
 use crate::source::Source;
 use crate::sync::Sync;
 use crate::text;
-use dfs_core::Code;
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::hash::Hasher;
@@ -21,28 +28,31 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// Pause before a server that is away is tried again.
+/// Delay before the next attempt to reach the server.
 const PAUSE: Duration = Duration::from_secs(1);
 const LOCK: &str = "lock";
-/// A file in the directory that says that it is the one, and its name in the journal.
-const MARK: &str = "mark";
-const BEGIN_ANEW: &str = "with --confirm it begins anew, as the first time: nothing is removed";
+/// `--status` holds the lock for a moment, and so does a process that was just killed.
+const LOCK_WAIT: Duration = Duration::from_millis(500);
 
-/// The state folder of one directory and one server.
+/// The state directory of one directory and one server.
 pub struct Home {
-    /// The directory.
+    /// The synced directory.
     pub dir: PathBuf,
-    /// The folder.
+    /// The state directory.
     pub folder: PathBuf,
 }
 
-/// A directory that nobody else syncs.
-pub struct Start {
+/// An open directory that no other process syncs, unless this is a dry run.
+pub struct Start<'a> {
+    source: &'a Source,
+    args: &'a Sync,
     folder: PathBuf,
     root: Arc<Root>,
-    _locks: [File; 2],
+    log: Log,
+    /// The locks of the state directory and of the work directory.
+    locks: [Option<File>; 2],
 }
 
 impl Home {
@@ -53,7 +63,7 @@ impl Home {
         let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
         let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
         let state = state.filter(|path| path.is_absolute()).or_else(home);
-        let state = state.ok_or_else(|| {
+        let state = state.filter(|path| path.is_absolute()).ok_or_else(|| {
             Failure::line("there is no place to keep a journal").hint("set HOME or XDG_STATE_HOME")
         })?;
         let mut name = SipHasher13::new();
@@ -70,11 +80,11 @@ impl Home {
         lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
     }
 
-    /// Prints how it stands.
+    /// Prints the status. Fails if no process runs, or if something cannot be synced.
     pub fn status(&self) -> Result<()> {
-        // Asked first: a process that begins takes back what an earlier one said.
+        // Checked first: a new process replaces the report of an earlier one.
         let running = self.is_running();
-        let Some((line, details)) = Report::read(&self.folder) else {
+        let Some((line, details, has_failed)) = Report::read(&self.folder) else {
             return Err(Failure::new(text::shown(&self.dir), "was never synced with this server"));
         };
         let mut output = Output::new();
@@ -83,131 +93,204 @@ impl Home {
             output.line(&detail)?;
         }
         output.flush()?;
-        if running { Ok(()) } else { Err(Failure::Told) }
+        if running && !has_failed { Ok(()) } else { Err(Failure::Told) }
     }
 
-    /// Tells the process to go on.
+    /// Allows the running process to execute the deletions that it has stopped at.
     pub fn confirm(&self) -> Result<()> {
         report::confirm(&self.folder).map_err(|error| Failure::of_local(&self.folder, &error))
     }
 }
 
-impl Start {
-    /// Locks the directory and makes sure that it is the one that the journal is about.
-    pub fn new(home: &Home, args: &Sync) -> Result<Start> {
-        let failure = |error: io::Error| Failure::of_local(&home.dir, &error);
-        let root = Root::open(&home.dir).map_err(failure)?;
-        let outer = locked(home, &home.folder)?;
-        // What an earlier run said does not count any more.
-        Report { waiting: 1, ..Report::default() }.write(&home.folder)?;
-        // Said before this start.
-        report::is_confirmed(&home.folder);
-        let mut journal = Journal::open(&home.folder)?;
-        let noted = journal.about(MARK)?;
-        let there = std::fs::read(root.own(MARK)).ok();
-        if noted.is_some() && noted != there {
-            if !args.confirm {
-                let text = "this is not the directory that was synced: nothing was done";
-                let failure = Failure::new(text::shown(&home.dir), text);
-                return Err(failure.hint(format!("is its disk mounted? {BEGIN_ANEW}")));
-            }
-            journal.forget()?;
-        }
-        let inner = locked(home, &root.own(""))?;
-        if noted.is_none() || noted != there {
-            let new = std::fs::read("/proc/sys/kernel/random/uuid").map_err(failure)?;
-            let new = new.trim_ascii();
-            std::fs::write(root.own(MARK), new).map_err(failure)?;
-            journal.set_about(MARK, new)?;
-        }
-        Ok(Start { folder: home.folder.clone(), root: Arc::new(root), _locks: [outer, inner] })
+impl<'a> Start<'a> {
+    /// Opens the directory, and locks the state directory `folder`.
+    pub fn new(
+        home: &Home,
+        folder: &Path,
+        source: &'a Source,
+        args: &'a Sync,
+    ) -> Result<Start<'a>> {
+        let root = Root::open(&home.dir).map_err(|error| Failure::of_local(&home.dir, &error))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+        let lock = created.and_then(|()| open_lock(folder)).map_err(|error| {
+            let subject = format_args!("cannot create the journal in {}", text::shown(folder));
+            Failure::of_system(subject, &error)
+                .hint("set HOME or XDG_STATE_HOME to a writable place")
+        })?;
+        let locks = [Some(locked(&root, lock)?), None];
+        let (folder, log) = (folder.to_owned(), Log::new(folder));
+        Ok(Start { source, args, folder, root: Arc::new(root), log, locks })
     }
 
-    /// Both sides. Waits for a server that is away, unless it is to end.
-    pub async fn sides(&self, source: &Source, args: &Sync) -> Result<Sides> {
-        let written = args.remote.as_ref().map_or(&b"."[..], |remote| remote.as_bytes());
-        let remote = TreePath::new(&source.here, written);
-        let client = loop {
-            match Client::connect(&source.server, "sync").await {
-                Err(failure) if args.once => return Err(failure),
-                Err(_) => {
+    /// Prepares a run. A daemon waits for an unreachable server. `confirmed`: a side that was
+    /// replaced may be adopted.
+    pub async fn sides(&mut self, confirmed: bool) -> Result<Sides> {
+        // The report of an earlier run no longer applies.
+        Report { waiting: 1, ..Report::default() }.write(&self.folder)?;
+        let (root, log) = (self.root.clone(), self.log.clone());
+        root.check_is_there()?;
+        let mut journal = Journal::open(&self.folder)?;
+        let mounts = Submounts::read(&root.path);
+        let mounts = mounts.map_err(|error| Failure::of_system("the mount table", &error))?;
+        let mut reconciler =
+            Reconciler { root: &root, journal: &mut journal, log: &log, confirmed };
+        if !self.args.dry_run && root.own("").is_dir() {
+            self.lock_work_directory()?;
+        }
+        reconciler.local(&mounts)?;
+        let generation = if self.args.dry_run { 0 } else { self.claim(reconciler.journal)? };
+        let mut local_rules = None;
+        let (remote, ignore, server) = loop {
+            // A rule also counts if it is added and lifted while the server is unreachable.
+            if !local_rules.as_ref().is_some_and(Ignore::is_current) {
+                reconciler.park_ignored(local_rules.insert(Ignore::read(&root)))?;
+            }
+            match Box::pin(self.connect(&mut reconciler)).await {
+                Err(Trouble::Away | Trouble::Wait(_) | Trouble::Changed) if self.is_daemon() => {
                     Report { away: true, ..Report::default() }.write(&self.folder)?;
                     tokio::time::sleep(PAUSE).await;
                 }
-                Ok(client) => break client,
-            }
-        };
-        // Not opened anew: its path may lead to another one by now.
-        let root = self.root.clone();
-        let ignore = Ignore::read(&root)?;
-        let mut journal = Journal::open(&self.folder)?;
-        let found = loop {
-            match client.look(&remote).await {
-                Err(error) if error.code == Code::Unavailable && !args.once => {
-                    tokio::time::sleep(PAUSE).await;
+                connected => {
+                    break connected.map_err(|trouble| trouble.into_failure(self.remote()))?;
                 }
-                found => break found.map_err(|error| Failure::of_server(&remote, &error))?,
             }
         };
-        let ino = remote_of(&client, &remote, found, &mut journal, args.confirm).await?;
-        let sides = Sides::new((root, journal, ignore), (client, remote, ino));
-        let cleaned = match sides.clean() {
-            Ok(()) => sides.bring_back().await,
-            failed => failed,
-        };
-        cleaned.map_err(|trouble| match trouble {
-            super::trouble::Trouble::Refused(why) => why.about(FOLDER.as_bytes()),
-            _ => Failure::new(FOLDER, "something else changes what is in it"),
-        })?;
+        root.check_is_there()?;
+        let retention = Retention::open(root.clone());
+        let retention = retention.map_err(|error| workdir::failure(&root, &error))?;
+        let baseline = Baseline { generation, mounts, server };
+        let sides = Sides::new((root, journal, retention), remote, (ignore, baseline), log);
+        if !self.args.dry_run {
+            sides.clean().map_err(|trouble| trouble.into_failure(FOLDER))?;
+            sides.bring_back().await.map_err(|trouble| trouble.into_failure(self.remote()))?;
+            // If the server is unreachable again, a later checkpoint restores the modes.
+            if let Err(Trouble::Fatal(failure)) = Box::pin(sides.restore_modes()).await {
+                return Err(failure);
+            }
+        }
         Ok(sides)
     }
+
+    fn is_daemon(&self) -> bool {
+        !self.args.once && !self.args.dry_run
+    }
+
+    fn remote(&self) -> TreePath {
+        let written = self.args.remote.as_ref().map_or(&b"."[..], |remote| remote.as_bytes());
+        TreePath::new(&self.source.here, written)
+    }
+
+    /// Excludes a process that syncs the same directory with another journal.
+    fn lock_work_directory(&mut self) -> Result<()> {
+        // The file may have been replaced since the last run.
+        self.locks[1] = None;
+        let lock = open_lock(&self.root.own(""));
+        let lock = lock.map_err(|error| workdir::failure(&self.root, &error))?;
+        self.locks[1] = Some(locked(&self.root, lock)?);
+        Ok(())
+    }
+
+    /// Sets up the work directory and ties it to the journal. Returns its generation.
+    fn claim(&mut self, journal: &mut Journal) -> Result<u64> {
+        let root = self.root.clone();
+        let failure = |error: io::Error| workdir::failure(&root, &error);
+        workdir::create(&root).map_err(failure)?;
+        self.lock_work_directory()?;
+        workdir::probe(&root)?;
+        // The dropped records must be gone for good before the evidence of a rollback is.
+        journal.set_durably(&[(ROOT, &root.identity())])?;
+        let mark = match journal.about(MARK)? {
+            Some(noted) if workdir::mark(&root).as_ref() == Some(&noted) => noted,
+            _ => {
+                // After a crash, a journal without a mark starts over instead of refusing.
+                journal.remove_about(MARK)?;
+                workdir::write_mark(&root).map_err(failure)?
+            }
+        };
+        let noted = journal.about(GENERATION)?.unwrap_or_default();
+        let noted: Option<u64> = String::from_utf8_lossy(&noted).parse().ok();
+        let generation = noted.max(workdir::generation(&root)).unwrap_or_default() + 1;
+        workdir::write_generation(&root, generation).map_err(failure)?;
+        journal.set_durably(&[(MARK, &mark), (GENERATION, generation.to_string().as_bytes())])?;
+        Ok(generation)
+    }
+
+    /// Connects, reconciles the journal with the server, and reads the ignore rules.
+    async fn connect(
+        &self,
+        reconciler: &mut Reconciler<'_>,
+    ) -> Result<(Remote, Ignore, ServerState), Trouble> {
+        let client = match Client::connect(&self.source.server, "sync").await {
+            Err(_) if self.is_daemon() => return Err(Trouble::Away),
+            client => client?,
+        };
+        let path = self.remote();
+        let mut found = client.look(&path).await?;
+        let state = reconciler.server(&client, &path, found.as_ref()).await?;
+        if found.is_none() && !self.args.dry_run {
+            found = Some(client.make_dir(&path, None, true).await?);
+        }
+        let mut ignore = Ignore::read(&self.root);
+        if let Some(found) = &found {
+            reconciler.adopt(&path, found, &state)?;
+            if !ignore.is_private {
+                read_remote_rules(&client, &path, &mut ignore).await?;
+            }
+            reconciler.rules(&client, &path, &ignore).await?;
+        }
+        let ino = found.map_or(0, |found| found.attr.ino.0);
+        Ok((Remote { client, path, ino }, ignore, state))
+    }
 }
 
-/// The inode number of the directory at the server, which is made if it was never synced.
-async fn remote_of(
+async fn read_remote_rules(
     client: &Client,
     remote: &TreePath,
-    found: Option<Entry>,
-    journal: &mut Journal,
-    confirmed: bool,
-) -> Result<u64> {
-    let id = |ino: u64| [remote.absolute(), ino.to_string().into_bytes()].join(&b'\0');
-    let noted = journal.about("remote")?;
-    let is_noted = found.as_ref().is_some_and(|found| noted == Some(id(found.attr.ino.0)));
-    if journal.files() > 0 && !is_noted {
-        if !confirmed {
-            let text = "this is not the directory that was synced: nothing was done";
-            return Err(Failure::new(remote, text).hint(BEGIN_ANEW));
-        }
-        journal.forget()?;
+    rules: &mut Ignore,
+) -> Result<(), Trouble> {
+    let file = remote.below(ignore::FILE.as_bytes());
+    rules.remote = rule_version(client.look(&file).await?.as_ref());
+    if rules.remote.is_none() {
+        return Ok(());
     }
-    let found = match found {
-        Some(found) => found,
-        None => {
-            client.make_dir(remote, None, true).await?;
-            client.stat(remote).await?
+    let read = async {
+        let (mut content, mut bytes) = (client.content(&file).await?, Vec::new());
+        if content.entry.attr.size > ignore::BYTES_MAX {
+            return Ok(Err(Failure::new(ignore::REMOTE_FILE, "is larger than 1 MiB")));
+        }
+        loop {
+            match content.piece().await? {
+                Piece::Data(data) => bytes.extend_from_slice(&data),
+                Piece::Hole(len) => bytes.resize(bytes.len() + len as usize, 0),
+                Piece::End => return Ok(Ok(bytes)),
+            }
         }
     };
-    journal.set_about("remote", &id(found.attr.ino.0))?;
-    Ok(found.attr.ino.0)
+    match read.await {
+        Ok(bytes) => rules.add_remote(bytes),
+        Err(Trouble::Refused(why)) => {
+            rules.add_remote(Err(why.about(ignore::REMOTE_FILE.as_bytes())))
+        }
+        Err(trouble) => return Err(trouble),
+    }
+    Ok(())
 }
 
-/// Whether the list of what is left alone is another one by now.
-pub fn has_new_rules(sides: &Sides) -> bool {
-    Ignore::read(&sides.root).is_ok_and(|new| new.text != sides.ignore.text)
+fn open_lock(folder: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create(true).truncate(false).open(folder.join(LOCK))
 }
 
-fn locked(home: &Home, folder: &Path) -> Result<File> {
-    let failure = |error: io::Error| Failure::of_local(&home.dir, &error);
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failure)?;
-    let lock = OpenOptions::new().write(true).create(true).truncate(false).open(folder.join(LOCK));
-    let lock = lock.map_err(failure)?;
+fn locked(root: &Root, lock: File) -> Result<File> {
+    let began = Instant::now();
+    while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) && began.elapsed() < LOCK_WAIT {
+        std::thread::sleep(LOCK_WAIT / 20);
+    }
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => {
-            let failure = Failure::new(text::shown(&home.dir), "another `dfs sync` runs for it");
+            let failure = Failure::new(text::shown(&root.path), "another `dfs sync` runs for it");
             Err(failure.hint("`dfs sync DIR --status` says what it does"))
         }
-        Err(TryLockError::Error(error)) => Err(failure(error)),
+        Err(TryLockError::Error(error)) => Err(Failure::of_local(&root.path, &error)),
     }
 }

@@ -21,8 +21,35 @@ pub enum Trouble {
     Away,
     /// This path cannot be synced.
     Refused(Why),
+    /// The run must end, so that the next one validates the journal again.
+    Restart(Cause),
     /// Nothing can be.
     Fatal(Failure),
+}
+
+/// The change that ends a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// A rule file has changed.
+    Rules,
+    /// The work directory was deleted or replaced.
+    WorkDirectory,
+    /// Something was mounted or unmounted inside the directory.
+    Mounts,
+    /// The server was restarted.
+    Server,
+}
+
+impl Trouble {
+    /// The error for a caller that cannot try again.
+    pub fn into_failure(self, subject: impl std::fmt::Display) -> Failure {
+        match self {
+            Trouble::Fatal(failure) => failure,
+            Trouble::Refused(why) => why.about(subject.to_string().as_bytes()),
+            Trouble::Away | Trouble::Wait(_) => Failure::line("the server does not answer"),
+            _ => Failure::new(subject, "it was changed concurrently").hint("try again"),
+        }
+    }
 }
 
 /// Who refused.
@@ -39,9 +66,12 @@ pub enum Why {
 impl Why {
     /// For people.
     pub fn about(&self, path: &[u8]) -> Failure {
-        let path = crate::text::safe(path);
+        let path = crate::text::safe(if path.is_empty() { b"." } else { path });
         match self {
             Why::Server(error) => Failure::of_server(path, error),
+            Why::System(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                Failure::new(path, "skipped: it is on another mount")
+            }
             Why::System(error) => Failure::of_system(path, error),
             Why::Rule(why) => Failure::new(path, why),
         }
@@ -77,7 +107,7 @@ impl From<io::Error> for Trouble {
     }
 }
 
-/// Only the journal fails so.
+/// Errors of the journal and of the preparation end the process.
 impl From<Failure> for Trouble {
     fn from(failure: Failure) -> Trouble {
         Trouble::Fatal(failure)

@@ -52,7 +52,11 @@ impl<'w> Dir<'w> {
     }
 
     pub fn start(&mut self) {
-        let mut command = self.world.dfs(&format!("sync {}", self.name));
+        self.start_with("");
+    }
+
+    pub fn start_with(&mut self, options: &str) {
+        let mut command = self.world.dfs(&format!("sync {} {options}", self.name));
         command.env("XDG_STATE_HOME", self.world.folder.join("state"));
         let log = log(&self.world.folder, &self.name);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);

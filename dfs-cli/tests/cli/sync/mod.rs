@@ -1,6 +1,8 @@
 //! `dfs sync` against a real server.
 
 mod blocked;
+mod ignored;
+mod kept;
 mod local;
 mod renames;
 mod steps;

@@ -1,0 +1,117 @@
+//! `dfs sync --dry-run`: prints the first step for each path, and changes nothing.
+
+use super::eyes;
+use super::reconcile::{RemoteTree, remote_tree};
+use super::sides::Sides;
+use super::trouble::{Trouble, Why};
+use crate::failure::{Complaints, Failure, Result};
+use crate::output::Output;
+use crate::text;
+use dfs_core::BootTime;
+use dfs_core::sync::{Bulk, Follow, Step, Thing, above};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Attempts to examine a path that is being changed.
+const ATTEMPTS: usize = 10;
+
+enum Plan {
+    Step(Step),
+    Rename(Vec<u8>, Follow),
+}
+
+/// Prints what a run would do. `sides` has a copy of the journal.
+pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
+    let mut complaints = Complaints::new();
+    if let Some(failure) = &sides.ignore.error {
+        return Err(failure.clone());
+    }
+    let mut plans = Vec::new();
+    for path in paths(sides, &mut complaints).await? {
+        match plan(sides, &path).await {
+            Ok(plan) => plans.push((path, plan)),
+            Err(Trouble::Refused(why)) => complaints.add(why.about(&path))?,
+            Err(trouble) => return Err(trouble.into_failure(text::safe(&path))),
+        }
+    }
+    let mut renamed = BTreeSet::new();
+    for (path, plan) in &plans {
+        if let Plan::Rename(from, _) = plan {
+            renamed.extend([&path[..], from]);
+        }
+    }
+    let (mut output, mut deleted) = (Output::new(), [0; 2]);
+    for (path, plan) in &plans {
+        let is_renamed = matches!(plan, Plan::Step(_)) && renamed.contains(&path[..]);
+        if is_renamed || above(path).any(|dir| renamed.contains(dir)) {
+            continue;
+        }
+        if let Some(action) = action(plan) {
+            output.line(&format!("{}: would be {action}", text::safe(path)))?;
+        }
+        let journal = sides.journal();
+        let is_file = journal.get(path).is_some_and(|r| r.stored.state.thing != Thing::Directory);
+        if let Plan::Step(step @ (Step::DeleteHere | Step::DeleteThere)) = plan {
+            deleted[usize::from(*step == Step::DeleteHere)] += usize::from(is_file);
+        }
+    }
+    let files = sides.journal().files();
+    let stops = |more: usize| {
+        more > 0
+            && (more == files || !Bulk::default().allows(BootTime::default(), more, files - more))
+    };
+    if !confirmed && deleted.into_iter().any(stops) {
+        output.line("these deletions would wait for --confirm")?;
+    }
+    output.flush()?;
+    complaints.end()
+}
+
+/// The paths of both sides that are not ignored.
+async fn paths(sides: &Sides, complaints: &mut Complaints) -> Result<BTreeSet<Vec<u8>>> {
+    let there = match sides.remote_ino {
+        0 => Ok(RemoteTree::new()),
+        _ => remote_tree(&sides.client, &sides.remote).await,
+    };
+    let there = there.map_err(|error| Failure::of_server(&sides.remote, &error))?.into_iter();
+    let there =
+        there.filter(|(path, one)| !sides.ignore.has(path, one.state.thing == Thing::Directory));
+    let here = eyes::scan(&sides.root, b"", &sides.ignore, None);
+    for (path, error) in here.closed {
+        complaints.add(Why::System(error).about(&path))?;
+    }
+    Ok(here.found.into_iter().map(|(path, _)| path).chain(there.map(|(path, _)| path)).collect())
+}
+
+async fn plan(sides: &Arc<Sides>, path: &[u8]) -> Result<Plan, Trouble> {
+    for _ in 0..ATTEMPTS {
+        match Box::pin(sides.examine(path)).await {
+            Ok(found) => {
+                let rename = found.origin.map(|(from, follow)| Plan::Rename(from, follow));
+                return Ok(rename.unwrap_or(Plan::Step(found.step)));
+            }
+            Err(Trouble::Wait(pause)) => tokio::time::sleep(pause).await,
+            Err(Trouble::Changed) => {}
+            Err(trouble) => return Err(trouble),
+        }
+    }
+    Err(Trouble::Refused(Why::Rule("it keeps changing")))
+}
+
+fn action(plan: &Plan) -> Option<String> {
+    let action = match plan {
+        Plan::Rename(_, Follow::Neither) => return None,
+        Plan::Rename(from, follow) => {
+            let side = if *follow == Follow::Here { "locally" } else { "on the server" };
+            return Some(format!("renamed {side} from {}", text::safe(from)));
+        }
+        Plan::Step(Step::Nothing | Step::Agree | Step::Compare) => return None,
+        Plan::Step(Step::Keep(_)) => "given the same attributes on both sides",
+        Plan::Step(Step::Fetch) => "downloaded",
+        Plan::Step(Step::Store) => "uploaded",
+        Plan::Step(Step::DeleteHere) => "deleted locally",
+        Plan::Step(Step::DeleteThere) => "deleted on the server",
+        Plan::Step(Step::Conflict) => "downloaded, with the local version as a conflict copy",
+    };
+    Some(action.to_owned())
+}

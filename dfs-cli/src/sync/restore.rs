@@ -1,0 +1,124 @@
+//! `dfs sync --kept` and `--restore`. Both work without the server and while a sync runs.
+
+use super::place::{Root, rename_new, with_suffix};
+use super::retention::{KeptFile, Retention};
+use super::workdir::{self, TEMPORARY};
+use crate::failure::{Complaints, Failure, Result};
+use crate::output::{Align, Output};
+use crate::text;
+use dfs_core::sync::{above, is_below};
+use dfs_core::time::Timestamp;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+fn open(dir: &Path) -> Result<(Arc<Root>, Retention)> {
+    let root = Arc::new(Root::open(dir).map_err(|error| Failure::of_local(dir, &error))?);
+    let area = Retention::open(root.clone()).map_err(|error| workdir::failure(&root, &error))?;
+    Ok((root, area))
+}
+
+/// Prints the kept files, oldest first.
+pub fn list(dir: &Path, json: bool) -> Result<()> {
+    let (area, mut output) = (open(dir)?.1, Output::new());
+    let time = |file: &KeptFile| Timestamp { seconds: file.seconds, nanos: 0 };
+    if json {
+        let object = |(id, file): (&u64, &KeptFile)| {
+            json!({
+                "id": format!("@{id}"),
+                "time": time(file).to_string(),
+                "reason": file.reason,
+                "size": file.stamp.size,
+                "path": String::from_utf8_lossy(&file.path),
+            })
+        };
+        output.json(&area.files.iter().map(object).collect())?;
+    } else if !area.files.is_empty() {
+        let mut rows = vec![["ID", "TIME", "REASON", "SIZE", "PATH"].map(Vec::from).to_vec()];
+        for (id, file) in &area.files {
+            let (when, size) = (text::minute(time(file)), text::size(file.stamp.size));
+            let path = text::safe(&file.path).into_owned();
+            rows.push(
+                [format!("@{id}"), when, file.reason.clone(), size, path].map(Vec::from).into(),
+            );
+        }
+        output.table(&[Align::Left, Align::Left, Align::Left, Align::Right, Align::Left], &rows)?;
+    }
+    output.flush()
+}
+
+/// Copies kept files back into the directory. An existing file is never overwritten.
+pub fn restore(dir: &Path, wanted: &OsStr) -> Result<()> {
+    if wanted.is_empty() {
+        return Err(Failure::usage("--restore needs a path or an ID"));
+    }
+    let (root, area) = open(dir)?;
+    let chosen = choose(&root, &area, wanted);
+    if chosen.is_empty() {
+        let failure = Failure::new(text::safe(wanted.as_bytes()), "no kept file matches");
+        return Err(failure.hint("`dfs sync DIR --kept` lists the files"));
+    }
+    let (mut output, mut complaints) = (Output::new(), Complaints::new());
+    for id in chosen {
+        let path = &area.files[&id].path;
+        match copy_back(&root, &area.at(id), path, id) {
+            Ok(path) => output.line(&format!("{}: restored", text::safe(&path)))?,
+            Err(error) => complaints.add(Failure::of_system(text::safe(path), &error))?,
+        }
+    }
+    output.flush()?;
+    complaints.end()
+}
+
+/// The file with an ID, the newest version of a path, or that of each missing file of a directory.
+fn choose(root: &Root, area: &Retention, wanted: &OsStr) -> Vec<u64> {
+    if let Some(id) = wanted.to_str().and_then(|text| text.strip_prefix('@')?.parse().ok()) {
+        return area.files.contains_key(&id).then_some(id).into_iter().collect();
+    }
+    let wanted = Path::new(wanted).strip_prefix(&root.path).unwrap_or(Path::new(wanted));
+    let wanted: PathBuf = wanted.components().filter(|part| *part != Component::CurDir).collect();
+    let wanted = wanted.as_os_str().as_bytes();
+    let newest: BTreeMap<&[u8], u64> =
+        area.files.iter().map(|(id, file)| (&file.path[..], *id)).collect();
+    if let Some(id) = newest.get(wanted) {
+        return vec![*id];
+    }
+    let is_wanted = |path: &[u8]| {
+        (wanted.is_empty() || is_below(path, wanted)) && !matches!(root.meta(path), Ok(Some(_)))
+    };
+    newest.into_iter().filter(|(path, _)| is_wanted(path)).map(|(_, id)| id).collect()
+}
+
+/// Returns the path that the copy got.
+fn copy_back(root: &Root, kept: &Path, path: &[u8], id: u64) -> io::Result<Vec<u8>> {
+    let spot = |path: &[u8]| root.spot(path)?.ok_or(io::Error::from(io::ErrorKind::NotADirectory));
+    for dir in above(path) {
+        let spot = spot(dir)?;
+        if spot.meta()?.is_none() {
+            std::fs::create_dir(spot.at())?;
+        }
+    }
+    let path = match root.meta(path)? {
+        Some(_) => with_suffix(path, format!(".restored-{id}").as_bytes()),
+        None => path.to_vec(),
+    };
+    let (spot, meta) = (spot(&path)?, kept.symlink_metadata()?);
+    if meta.is_symlink() {
+        std::os::unix::fs::symlink(kept.read_link()?, spot.at())?;
+        return Ok(path);
+    }
+    let mut copy = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(root.own(""))?;
+    io::copy(&mut File::open(kept)?, copy.as_file_mut())?;
+    crate::xattrs::add(copy.path(), &crate::xattrs::read(kept)?)?;
+    copy.as_file().set_permissions(meta.permissions())?;
+    copy.as_file().set_modified(meta.modified()?)?;
+    copy.as_file().sync_all()?;
+    rename_new(copy.path(), &spot.at())?;
+    spot.sync()?;
+    Ok(path)
+}

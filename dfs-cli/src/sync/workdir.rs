@@ -1,0 +1,111 @@
+//! The work directory `.dfs-sync`, and the probe of the file system that holds it.
+//!
+//! Its `mark` identifies the synced directory. Its `generation` rises whenever the journal has
+//! changed, so a directory that was restored from a backup has a lower one than the journal.
+
+use super::place::{Root, exchange, set_mtime};
+use crate::failure::{Failure, Result};
+use dfs_core::time::Timestamp;
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
+
+/// The file that identifies the directory, and its key in the journal.
+pub const MARK: &str = "mark";
+/// The file with the generation, and its key in the journal.
+pub const GENERATION: &str = "generation";
+/// The subdirectory with deleted and replaced files.
+pub const KEPT: &str = "kept";
+/// The prefix of temporary files, which the next start removes.
+pub const TEMPORARY: &str = "part-";
+/// The coarsest timestamps that reveal every write after the quiet period.
+const GRANULARITY_MAX_NS: i64 = 100_000_000;
+
+/// Creates the parts that are missing.
+pub fn create(root: &Root) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(root.own(KEPT))?;
+    if std::fs::read(root.own(".gitignore")).is_ok_and(|text| text == b"*\n") {
+        return Ok(());
+    }
+    std::fs::write(root.own(".gitignore"), "*\n")
+}
+
+/// The mark, if there is one.
+pub fn mark(root: &Root) -> Option<Vec<u8>> {
+    std::fs::read(root.own(MARK)).ok().filter(|mark| !mark.is_empty())
+}
+
+/// Writes a new random mark durably.
+pub fn write_mark(root: &Root) -> io::Result<Vec<u8>> {
+    let mark = std::fs::read("/proc/sys/kernel/random/uuid")?.trim_ascii().to_vec();
+    overwrite(root, MARK, &mark)?;
+    Ok(mark)
+}
+
+/// The generation, if it can be read.
+pub fn generation(root: &Root) -> Option<u64> {
+    std::fs::read_to_string(root.own(GENERATION)).ok()?.split_whitespace().next()?.parse().ok()
+}
+
+/// Writes the generation durably.
+pub fn write_generation(root: &Root, generation: u64) -> io::Result<()> {
+    // Backup tools skip a file with the same size and the same second, so the size varies.
+    let width = 20 + (generation % 1000) as usize;
+    overwrite(root, GENERATION, format!("{generation:<width$}\n").as_bytes())
+}
+
+/// Writes in place, which needs no free space once the file exists.
+fn overwrite(root: &Root, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).create(true).truncate(false).open(root.own(name))?;
+    let old_len = file.metadata()?.len();
+    file.write_all_at(bytes, 0)?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_all()?;
+    if old_len == 0 {
+        File::open(root.own(""))?.sync_all()?;
+        root.sync()?;
+    }
+    Ok(())
+}
+
+/// Refuses a file system on which sync could miss changes or confuse two names.
+pub fn probe(root: &Root) -> Result<()> {
+    let path = |name: &str| root.own(&format!("{TEMPORARY}probe-{name}"));
+    let (one, other) = (path("a"), path("\u{e9}"));
+    let defect = || -> io::Result<Option<&str>> {
+        File::create(&one)?;
+        if path("A").try_exists()? {
+            return Ok(Some("it does not distinguish upper and lower case in names"));
+        }
+        File::create(&other)?;
+        if path("e\u{301}").try_exists()? {
+            return Ok(Some("it normalizes Unicode names"));
+        }
+        let time = Timestamp { seconds: 1_000_000_001, nanos: 987_654_321 };
+        set_mtime(&one, time)?;
+        let meta = one.metadata()?;
+        let error_ns = i64::from(time.nanos) - meta.mtime_nsec();
+        if meta.mtime() != time.seconds || error_ns.abs() >= GRANULARITY_MAX_NS {
+            return Ok(Some("its timestamps are too coarse to reveal every change"));
+        }
+        Ok(exchange(&one, &other).err().map(|_| "it cannot exchange two names atomically"))
+    };
+    let defect = defect();
+    for file in [one, other] {
+        // The next start removes a leftover.
+        let _ = std::fs::remove_file(file);
+    }
+    match defect.map_err(|error| failure(root, &error))? {
+        None => Ok(()),
+        Some(defect) => {
+            let text = format!("cannot sync on this file system: {defect}");
+            Err(Failure::new(crate::text::shown(&root.path), text)
+                .hint("use a directory on ext4, XFS, Btrfs or tmpfs with the default options"))
+        }
+    }
+}
+
+/// An error of an operation in the work directory.
+pub fn failure(root: &Root, error: &io::Error) -> Failure {
+    Failure::of_local(&root.path.join(super::place::FOLDER), error)
+}
