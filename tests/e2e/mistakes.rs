@@ -14,8 +14,9 @@ mod files;
 mod ledger;
 mod outages;
 mod states;
+mod sync;
 
-use cells::Cell;
+use cells::{Cell, State};
 use dfs_tests::world::{self, World};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -50,6 +51,11 @@ fn sample_of_the_matrix_loses_nothing() {
     let cells: Vec<Cell> = cells::all().filter(|c| SAMPLE.contains(&&*c.to_string())).collect();
     assert_eq!(cells.len(), SAMPLE.len(), "the sample names a cell that does not exist");
     run(cells);
+}
+
+#[test]
+fn sync_cells_lose_nothing() {
+    run(cells::all().filter(|cell| cell.to_string().contains("/Sync")).collect());
 }
 
 #[test]
@@ -98,8 +104,9 @@ fn run(cells: Vec<Cell>) {
 fn passes(w: &World, cell: Cell) -> bool {
     let (dir, started) = (w.folder(&cell.to_string().replace('/', "-")), Instant::now());
     let result = catch_unwind(AssertUnwindSafe(|| match cell {
-        Cell::Mistake(layout, cells::State::Backup, mistake) => {
-            backups::run(w, &dir, layout, mistake)
+        Cell::Mistake(layout, State::Backup, mistake) => backups::run(w, &dir, layout, mistake),
+        Cell::Mistake(layout, state @ (State::SyncJournal | State::SyncedDirectory), mistake) => {
+            sync::run(w, &dir, layout, state, mistake)
         }
         Cell::Mistake(layout, state, mistake) => states::run(w, &dir, layout, state, mistake),
         Cell::Outage(layout, dependency, outage) => {

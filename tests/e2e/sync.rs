@@ -2,7 +2,12 @@
 //! server and the line between them fail. At the end all are equal, and nothing is lost that was not replaced
 //! or removed by who had it.
 
+mod hosts;
 mod line;
+mod machine;
+mod rollback;
+mod rules;
+mod versions;
 mod writer;
 
 use dfs_tests::mount::Mount;
@@ -61,11 +66,6 @@ fn sync_converges_and_loses_nothing() {
         let changes = synced.change(&mut writer);
         let (tree, time) = synced.until_equal();
         w.say(format!("{changes} changes, {} paths left, equal after {time:.1?}", tree.len()));
-        // What was open while it left its place is looked at again, and may become a conflict copy.
-        for dir in 0..DIRS {
-            let left = synced.dir(dir).join(".dfs-sync").read_dir().unwrap();
-            writer.ended.extend(left.filter_map(|entry| std::fs::read(entry.unwrap().path()).ok()));
-        }
         check(&tree, &writer);
     });
 }

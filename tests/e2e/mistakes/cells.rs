@@ -34,6 +34,8 @@ pub enum State {
     /// The PostgreSQL database.
     Database,
     ZooKeeperTree,
+    SyncJournal,
+    SyncedDirectory,
     Backup,
 }
 
@@ -104,6 +106,9 @@ pub fn all() -> impl Iterator<Item = Cell> {
     ];
     const OUTAGES: [Outage; 4] = [DownAtStart, Restarted, DownForLong, Slow];
     let mut cells = Vec::new();
+    for state in [SyncJournal, SyncedDirectory] {
+        cells.extend(MISTAKES.map(|mistake| Cell::Mistake(Single, state, mistake)));
+    }
     for (layout, dependencies) in DEPENDENCIES {
         for dependency in dependencies {
             cells.extend(OUTAGES.map(|outage| Cell::Outage(layout, *dependency, outage)));

@@ -95,6 +95,7 @@ fn files(deployment: &Deployment<'_>, state: State) -> Files {
         State::Security => (data, &["security"]),
         State::ReplicaIndex => (data, &["copies.db", "copies.db-wal", "copies.db-shm"]),
         State::ZooKeeperTree => (deployment.zookeeper.as_ref().unwrap().directory(), &["data"]),
+        State::SyncJournal | State::SyncedDirectory => panic!("{state:?} is on a client"),
         State::Database | State::Backup => panic!("{state:?} is not in a node's files"),
     };
     Files { parent: parent.to_owned(), names }
