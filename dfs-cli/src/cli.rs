@@ -39,10 +39,10 @@ What is there with the same size and time is skipped, so a copy that was cut off
 next one. DIR/. stands for what is in DIR: it goes into a directory that is there.";
 
 const STEP: &str = "\
-It runs until it is stopped. A file that was changed on both sides is kept twice: the server's version
-keeps the name, and the local one becomes NAME.conflict-HOST-TIME. DIR/.dfsignore lists the paths to
-ignore, in the syntax of .gitignore. Deleting more than half of the files needs --confirm. Local files
-that sync deletes or replaces are kept for 30 days: see --kept and --restore.";
+It runs until it is stopped. A file that was changed on both sides is kept twice: the server's
+version keeps the name, and the local one becomes NAME.conflict-HOST-TIME. DIR/.dfsignore lists the
+paths to ignore, in the syntax of .gitignore. Deleting more than half of the files needs --confirm.
+Local files that sync deletes or replaces are kept for 30 days: see --kept and --restore.";
 
 const ANEW: &str = "\
 Running it again updates the backup; it exits with 1 if anything was skipped or is corrupt.

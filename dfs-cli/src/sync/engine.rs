@@ -35,7 +35,7 @@ const REFUSED_MAX: Duration = Duration::from_secs(300);
 /// `--once` gives up a path after this many steps and this much time without success.
 const STEPS_MAX: u32 = 30;
 const STRUGGLE_MAX: Duration = Duration::from_secs(20);
-/// `--once` follows new changes for this long after the first scans and after each of their renames.
+/// `--once` follows new changes for this long after the first scans and after their renames.
 /// Without a bound, a busy directory would keep it running.
 const FOLLOWED: Duration = Duration::from_secs(5);
 

@@ -29,8 +29,8 @@ impl Sides {
         if self.ignore.is_current() { Ok(()) } else { Err(Trouble::Restart(Cause::Rules)) }
     }
 
-    /// Checks the evidence that a missing local file was deleted: a deletion updates the time of its
-    /// directory, and a restore sets that time back. Otherwise the records of such files are dropped.
+    /// Checks that a missing local file was deleted. A deletion updates the time of its directory,
+    /// and a restore sets that time back. After a restore, the records of such files are dropped.
     pub fn guard_deletion(&self, path: &[u8]) -> Result<(), Trouble> {
         let Some(dir) = self.restored_parent(path) else {
             // A concurrent step may have dropped the record.

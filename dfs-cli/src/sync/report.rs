@@ -45,7 +45,9 @@ impl Report {
         let problems: Vec<_> = self.problems.iter().take(LISTED).collect();
         let copies: Vec<_> = self.copies.iter().take(LISTED).collect();
         let failed = self.stopped.is_some() || !self.problems.is_empty();
-        let text = json!({ "line": self.line(), "problems": problems, "copies": copies, "failed": failed });
+        let line = self.line();
+        let text =
+            json!({ "line": line, "problems": problems, "copies": copies, "failed": failed });
         let text = text.to_string();
         let (new, file) = (folder.join("status.new"), folder.join("status"));
         let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &file));

@@ -112,16 +112,19 @@ impl Run<'_> {
                 sides.journal().needs_checkpoint = true;
             }
             let is_soon = once || self.late || sides.journal().needs_checkpoint;
+            let tick = if is_soon { REPORTED } else { BLIND };
             tokio::select! {
                 done = self.engine.next() => done?,
                 Some(told) = self.told.recv() => self.engine.told(told)?,
-                Some(all) = seen.recv() => all.into_iter().try_for_each(|seen| self.engine.seen(seen))?,
+                Some(all) = seen.recv() => {
+                    all.into_iter().try_for_each(|seen| self.engine.seen(seen))?;
+                }
                 Some(done) = self.checkpoint.join_next() => match joined(done) {
                     Err(trouble @ (Trouble::Restart(_) | Trouble::Fatal(_))) => return Err(trouble),
                     // The next change or reconnection causes another attempt.
                     _ => self.late = true,
                 },
-                () = tokio::time::sleep(if is_soon { REPORTED } else { BLIND }) => sides.guard_local()?,
+                () = tokio::time::sleep(tick) => sides.guard_local()?,
             }
         }
     }

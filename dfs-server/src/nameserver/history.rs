@@ -85,7 +85,7 @@ impl NameServer {
         check(&*self.store, Some(self.identity().id), recorded)
     }
 
-    /// The last checkpoint of a start, if the history includes that start. Reads the metadata store.
+    /// The last checkpoint of a start, if the history includes it. Reads the metadata store.
     pub fn last_checkpoint(&self, start: u64) -> Result<Option<u64>> {
         self.store.number(&checkpoint_name(start))
     }
