@@ -7,10 +7,13 @@ use dfs_proto::status::to_error;
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::condition::Expected;
 use dfs_proto::v1::transactions_client::TransactionsClient;
-use dfs_proto::v1::{Change, Condition, NewContent, Place, TransactReq, User};
+use dfs_proto::v1::{
+    Change, Condition, NewContent, Place, Timestamp, TransactRep, TransactReq, User,
+};
 use prost::Message;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,7 +29,7 @@ const QUEUE: usize = 4;
 pub enum Content {
     /// Here.
     Bytes(Bytes),
-    /// So many of a file of this machine.
+    /// A local file of this size. The transaction fails if the file changes while it is sent.
     File(PathBuf, u64),
 }
 
@@ -50,7 +53,12 @@ pub struct Transaction {
 impl Transaction {
     /// Adds something that must hold. Conditions count from 0.
     pub fn demand(&mut self, place: Place, expected: Expected) {
-        self.conditions.push(Condition { place: Some(place), expected: Some(expected) });
+        self.demand_since(place, expected, None);
+    }
+
+    /// Adds a condition that must have held without interruption since [`TransactRep::time`].
+    pub fn demand_since(&mut self, place: Place, expected: Expected, since: Option<Timestamp>) {
+        self.conditions.push(Condition { place: Some(place), expected: Some(expected), since });
     }
 
     /// Adds a change behind those that are there. Files are [stored](Transaction::store).
@@ -73,6 +81,11 @@ impl Transaction {
     /// larger one than that. Errors: `TxnConflict` for a condition that does not hold; after `Unavailable` it may
     /// have happened or not.
     pub async fn commit(self, server: Channel, user: User) -> Result<u64> {
+        Ok(self.submit(server, user).await?.into_result()?.version)
+    }
+
+    /// Like [`commit`](Transaction::commit), but returns the whole reply, even if it is a refusal.
+    pub async fn submit(self, server: Channel, user: User) -> Result<TransactRep> {
         let (send, messages) = mpsc::channel(QUEUE);
         let sent = async move {
             let sent = self.send(user, &send).await;
@@ -84,7 +97,7 @@ impl Transaction {
         let (sent, answer) =
             tokio::join!(Box::pin(sent), server.transact(ReceiverStream::new(messages)));
         sent?;
-        Ok(answer.map_err(|status| to_error(&status))?.into_inner().into_result()?.version)
+        Ok(answer.map_err(|status| to_error(&status))?.into_inner())
     }
 
     async fn send(self, user: User, to: &mpsc::Sender<TransactReq>) -> Result<()> {
@@ -133,7 +146,8 @@ async fn pass(next: &mut TransactReq, len: &mut usize, to: &mpsc::Sender<Transac
 /// What is left of a content.
 enum Source {
     Bytes(Bytes),
-    File(File, PathBuf, u64),
+    /// With the number of bytes left, and its state when it was opened.
+    File(File, PathBuf, u64, Stamp),
 }
 
 impl Source {
@@ -142,7 +156,11 @@ impl Source {
             Content::Bytes(bytes) => Source::Bytes(bytes),
             Content::File(path, len) => {
                 let file = File::open(&path).map_err(|error| of_file(&path, &error))?;
-                Source::File(file, path, len)
+                let opened = file.metadata().map_err(|error| of_file(&path, &error))?;
+                if opened.len() != len {
+                    return Err(changed(&path));
+                }
+                Source::File(file, path, len, stamp(&opened))
             }
         })
     }
@@ -154,19 +172,30 @@ impl Source {
             Source::Bytes(bytes) => {
                 data.extend_from_slice(&bytes.split_to(room.min(bytes.len())));
             }
-            Source::File(file, path, left) => {
+            Source::File(file, path, left, opened) => {
                 let wanted = (*left).min(room as u64);
                 let read = file.take(wanted).read_to_end(data);
                 let read = read.map_err(|error| of_file(path, &error))? as u64;
-                if read < wanted {
-                    let text = format!("{} was cut while it was read", path.display());
-                    return Err(FsError::new(Code::Io, text));
+                let now = file.metadata().map_err(|error| of_file(path, &error))?;
+                if read < wanted || stamp(&now) != *opened {
+                    return Err(changed(path));
                 }
                 *left -= read;
             }
         }
         Ok(data.len() == PIECE)
     }
+}
+
+/// Size, `mtime` and `ctime`.
+type Stamp = (u64, [i64; 4]);
+
+fn stamp(file: &Metadata) -> Stamp {
+    (file.len(), [file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()])
+}
+
+fn changed(path: &std::path::Path) -> FsError {
+    FsError::new(Code::Io, format!("{} changed while it was read", path.display()))
 }
 
 fn of_file(path: &std::path::Path, error: &std::io::Error) -> FsError {
@@ -207,6 +236,17 @@ mod tests {
         }
         assert_eq!((lens, sizes), (vec![PIECE, PIECE, PIECE, 5], vec![PIECE + 5, 0, 2 * PIECE]));
         assert_eq!(all.iter().filter(|byte| **byte == 1).count(), PIECE + 5);
+    }
+
+    #[test]
+    fn regression_file_that_changes_while_it_is_sent_ends_the_transaction() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), vec![1; 2 * PIECE]).unwrap();
+        file.as_file().set_modified(std::time::UNIX_EPOCH).unwrap();
+        let mut source = Source::open(Content::File(file.path().into(), 2 * PIECE as u64)).unwrap();
+        assert!(source.fill(&mut Vec::new()).unwrap());
+        std::fs::write(file.path(), vec![2; 2 * PIECE]).unwrap();
+        assert_eq!(source.fill(&mut Vec::new()).unwrap_err().code, Code::Io);
     }
 
     #[tokio::test]

@@ -27,6 +27,7 @@ pub mod op;
 mod outbox;
 mod reach;
 pub mod reads;
+pub mod recent;
 mod reclaim;
 pub mod recovery;
 mod reliance;
@@ -137,6 +138,8 @@ pub struct NameServer {
     notes: compact::Notes,
     /// What has changed, for who watches a tree.
     pub changes: changes::Changes,
+    /// When names and attributes last changed.
+    pub recent: Arc<recent::RecentChanges>,
     watchers: holders::Watchers,
     /// What each client does.
     pub traffic: traffic::Traffic,

@@ -150,7 +150,10 @@ impl NameServer {
         self.pin(kept)?;
         let (turn, done) = self.submit(caller, mutation)?;
         turn.take().await;
-        let done = done.await.map_err(|_| stopping())??;
+        let done = done.await.map_err(|_| stopping())?;
+        // Also after an error, which can leave the outcome unknown.
+        self.recent.record(&told, self.clock.wall());
+        let done = done?;
         let applied = self.applied(running, done)?;
         self.watchers.forget(&told);
         self.changes.tell(told);

@@ -58,6 +58,11 @@ impl NameServer {
         transaction.written(&self.context(caller), &*self.store)
     }
 
+    /// See [`Transaction::failed_part`].
+    pub fn failed_part(&self, caller: &Caller, all: &Transaction, error: &FsError) -> Option<u32> {
+        all.failed_part(&self.context(caller), &*self.store, error)
+    }
+
     /// Refuses a caller whose session may not read. While the database is unavailable, the caller
     /// must retry: cached rows may be those of commits that the database has lost.
     pub(super) fn may_read(&self, caller: &Caller) -> Result<()> {

@@ -6,6 +6,7 @@ use super::committer::{Committer, Setup};
 use super::history::History;
 use super::machines::Machines;
 use super::numbers::Numbers;
+use super::recent::RecentChanges;
 use super::standing::Pool;
 use super::{NameServer, RootDir, Settings};
 use crate::clock::Clock;
@@ -77,6 +78,7 @@ impl NameServer {
             journal: Mutex::default(),
             notes: Default::default(),
             changes: Default::default(),
+            recent: Arc::new(RecentChanges::new(now)),
             watchers: Default::default(),
             traffic: Default::default(),
             delegations: Default::default(),

@@ -33,6 +33,9 @@ pub enum Part {
 pub trait Parts: Send {
     /// The next one; `None`: that was all. After an error nothing is changed.
     fn next(&mut self) -> impl Future<Output = Result<Option<Part>>> + Send;
+
+    /// Receives the index of the part that failed, in the conditions followed by the changes.
+    fn failed_at(&mut self, _part: u32) {}
 }
 
 impl Parts for VecDeque<Part> {
@@ -58,7 +61,7 @@ impl Paths {
         }
         gathered.store_uploaded().await?;
         let Gathered { conditions, changes, upload, .. } = gathered;
-        self.carry_out(&guest, conditions.into(), changes.into()).await?;
+        self.carry_out(&guest, conditions.into(), changes.into(), parts).await?;
         let last = self.server.reserve_version(guest.caller().sid, None).await?;
         for ver in upload.ver.into_iter().chain([last]) {
             self.server.upload_done(ver);
@@ -71,6 +74,7 @@ impl Paths {
         guest: &Guest,
         conditions: Arc<[Condition]>,
         changes: Arc<[Change]>,
+        parts: &mut impl Parts,
     ) -> Result<()> {
         if conditions.is_empty() && changes.is_empty() {
             return Ok(());
@@ -79,16 +83,25 @@ impl Paths {
         for _ in 0..TRIES {
             let leased = leases.keys().copied().collect();
             let (conditions, changes) = (conditions.clone(), changes.clone());
-            let transaction = Transaction { conditions, changes, leased };
+            let recent = self.server.recent.clone();
+            let transaction = Transaction { conditions, changes, leased, recent };
             let written = self.server.written_by(&guest.caller(), &transaction);
             if written.iter().all(|ino| leases.contains_key(ino)) {
                 let guards = leases.values().copied().collect();
-                let mutation = Mutation { guards, ..Mutation::new(transaction) };
+                let mutation = Mutation { guards, ..Mutation::new(transaction.clone()) };
                 let done = guest.ask(|caller| self.server.mutate(caller, mutation.clone())).await;
                 match done {
                     // Another file has the name by now, or a lease was taken by force.
                     Err(error) if error.code == Code::Fenced => leases.clear(),
-                    done => return done.map(drop),
+                    Err(error) => {
+                        if let Some(n) =
+                            self.server.failed_part(&guest.caller(), &transaction, &error)
+                        {
+                            parts.failed_at(n);
+                        }
+                        return Err(error);
+                    }
+                    Ok(_) => return Ok(()),
                 }
             }
             // In the order of their numbers, as all who take several.

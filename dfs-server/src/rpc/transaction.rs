@@ -5,7 +5,7 @@ use super::{NOBODY, Services};
 use crate::nameserver::op::{self, Expected};
 use crate::paths::{self, FILE_MODE, Part};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::convert::set_attr_from;
+use dfs_proto::convert::{set_attr_from, time_from, time_to};
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::transactions_server::Transactions;
 use dfs_proto::v1::*;
@@ -14,12 +14,18 @@ use tonic::{Request, Response, Status, Streaming};
 
 fn condition_from(condition: Condition) -> Result<op::Condition> {
     use condition::Expected as Wire;
-    let expected = match condition.expected {
-        Some(Wire::Exists(true)) => Expected::Present,
-        Some(Wire::Exists(false)) => Expected::Absent,
-        Some(Wire::Version(version)) => Expected::Version(version),
-        Some(Wire::NotAfter(version)) => Expected::NotAfter(version),
-        None => return Err(FsError::new(Code::Invalid, "a condition that demands nothing")),
+    let since = condition.since.map(|since| time_from(Some(since))).transpose()?;
+    let invalid = |text| Err(FsError::new(Code::Invalid, text));
+    let expected = match (condition.expected, since) {
+        (Some(Wire::Exists(true)), _) => since.map_or(Expected::Present, Expected::PresentSince),
+        (Some(Wire::Exists(false)), _) => since.map_or(Expected::Absent, Expected::AbsentSince),
+        (Some(Wire::Version(version)), None) => Expected::Version(version),
+        (Some(Wire::NotAfter(version)), None) => Expected::NotAfter(version),
+        (Some(Wire::NotAfter(version)), Some(since)) => Expected::UnchangedSince(version, since),
+        (Some(Wire::Version(_)), Some(_)) => {
+            return invalid("`since` needs `exists` or `not_after`");
+        }
+        (None, _) => return invalid("a condition that demands nothing"),
     };
     Ok(op::Condition { place: place_from(condition.place)?, expected })
 }
@@ -63,6 +69,7 @@ struct Incoming {
     stream: Streaming<TransactReq>,
     parts: VecDeque<Part>,
     end: bool,
+    failed_part: Option<u32>,
 }
 
 impl Incoming {
@@ -93,6 +100,10 @@ impl paths::Parts for Incoming {
         }
         Ok(self.parts.pop_front())
     }
+
+    fn failed_at(&mut self, part: u32) {
+        self.failed_part = Some(part);
+    }
 }
 
 #[tonic::async_trait]
@@ -101,13 +112,17 @@ impl Transactions for Services {
         &self,
         req: Request<Streaming<TransactReq>>,
     ) -> Result<Response<TransactRep>, Status> {
+        let (stream, parts) = (req.into_inner(), VecDeque::new());
+        let mut incoming = Incoming { stream, parts, end: false, failed_part: None };
         let done = Box::pin(async {
-            let (stream, parts) = (req.into_inner(), VecDeque::new());
-            let mut incoming = Incoming { stream, parts, end: false };
             let user = self.user(incoming.read().await?);
             let version = self.paths.transact(&user, &mut incoming).await?;
-            Ok(TransactRep { fail: None, version })
+            let server = self.paths.server();
+            let time = Some(time_to(server.recent.mark(server.clock.wall())));
+            Ok(TransactRep { fail: None, version, time, failed_part: None })
         });
-        self.answer("transactions.transact", NOBODY, done).await
+        let mut reply = self.answer("transactions.transact", NOBODY, done).await?;
+        reply.get_mut().failed_part = incoming.failed_part;
+        Ok(reply)
     }
 }

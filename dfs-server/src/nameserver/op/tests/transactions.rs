@@ -26,7 +26,8 @@ fn run(w: &mut World, conditions: &[Condition], changes: &[Change]) -> Result<()
     let root = Credentials::root();
     let cx = Context { who: &root, cookie_key: &KEY };
     let (conditions, changes) = (conditions.into(), changes.into());
-    let mut transaction = Transaction { conditions, changes, leased: Default::default() };
+    let mut transaction =
+        Transaction { conditions, changes, leased: Default::default(), recent: Default::default() };
     transaction.leased = transaction.written(&cx, &w.store);
     w.run(&root, &transaction).map(drop)
 }
@@ -143,7 +144,8 @@ fn file_is_not_written_without_its_lease() {
     run(&mut w, &[], &[store("a", "old")]).unwrap();
     let changes = [store("b", "new"), store("b", "newer"), store("a", "new")];
     let (conditions, changes) = ([].into(), changes.into());
-    let transaction = Transaction { conditions, changes, leased: Default::default() };
+    let transaction =
+        Transaction { conditions, changes, leased: Default::default(), recent: Default::default() };
     let root = Credentials::root();
     let cx = Context { who: &root, cookie_key: &KEY };
     let a = resolve::entry(&KEY, &w.store, Ino::ROOT, &name("a")).unwrap().unwrap().ino;

@@ -1,7 +1,10 @@
 //! What a transaction depends on.
 
 use crate::metastore::Read;
-use crate::nameserver::resolve::{Context, Place};
+use crate::nameserver::recent::{Key, RecentChanges};
+use crate::nameserver::resolve::{self, Context, Place};
+use dfs_core::attr::{Attr, Kind};
+use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};
 
 /// Something that must be so.
@@ -24,26 +27,78 @@ pub enum Expected {
     Version(u64),
     /// Something whose content is of this version or an older one.
     NotAfter(u64),
+    /// Nothing is there, and no name on the path has changed since this time.
+    AbsentSince(Timestamp),
+    /// Something is there, and no name on the path has changed since this time.
+    PresentSince(Timestamp),
+    /// Both `NotAfter` and `PresentSince` hold, and the inode has not changed since this time.
+    UnchangedSince(u64, Timestamp),
 }
 
 impl Condition {
     /// `TxnConflict` with its number unless it holds. Errors also: those of [`Place::find`].
-    pub(super) fn check(&self, cx: &Context<'_>, view: &dyn Read, number: u32) -> Result<()> {
-        let found = self.place.find(cx, view)?.map(|attr| attr.content_ver);
-        let holds = match (self.expected, found) {
-            (Expected::Absent, found) => found.is_none(),
-            (Expected::Present, found) => found.is_some(),
-            (Expected::Version(wanted), found) => found == Some(wanted),
-            (Expected::NotAfter(last), found) => found.is_some_and(|version| version <= last),
+    pub(super) fn check(
+        &self,
+        cx: &Context<'_>,
+        view: &dyn Read,
+        recent: &RecentChanges,
+        number: u32,
+    ) -> Result<()> {
+        let conflict = |state: &str| {
+            Err(FsError::new(Code::TxnConflict(number), format!("{} {state}", self.place)))
         };
-        if holds {
-            return Ok(());
+        if let Expected::AbsentSince(since)
+        | Expected::PresentSince(since)
+        | Expected::UnchangedSince(_, since) = self.expected
+            && self.path_changed(cx, view, recent, since)?
+        {
+            return conflict("was created, removed or renamed");
         }
-        let now = match found {
-            None => "does not exist".to_owned(),
-            Some(_) if self.expected == Expected::Absent => "exists".to_owned(),
-            Some(version) => format!("has changed: it is version {version}"),
+        let Some(attr) = self.place.find(cx, view)? else {
+            return match self.expected {
+                Expected::Absent | Expected::AbsentSince(_) => Ok(()),
+                _ => conflict("does not exist"),
+            };
         };
-        Err(FsError::new(Code::TxnConflict(number), format!("{} {now}", self.place)))
+        let holds = match self.expected {
+            Expected::Absent | Expected::AbsentSince(_) => return conflict("exists"),
+            Expected::Present | Expected::PresentSince(_) => true,
+            Expected::Version(wanted) => attr.content_ver == wanted,
+            Expected::NotAfter(last) => attr.content_ver <= last,
+            Expected::UnchangedSince(last, since) => {
+                let changed = recent.changed(Key::Inode(attr.ino), since);
+                attr.content_ver <= last && !changed.unwrap_or(attr.ctime > since)
+            }
+        };
+        match holds {
+            true => Ok(()),
+            false => conflict(&format!("has changed: it is version {}", attr.content_ver)),
+        }
+    }
+
+    /// Whether a name on the path has changed. Where `recent` does not know, a name counts as
+    /// changed unless its directory or its inode is unchanged: a rename sets the `ctime` of both.
+    fn path_changed(
+        &self,
+        cx: &Context<'_>,
+        view: &dyn Read,
+        recent: &RecentChanges,
+        since: Timestamp,
+    ) -> Result<bool> {
+        let Place::Path(names) = &self.place else { return Ok(false) };
+        let is_newer = |attr: &Attr| attr.ctime > since;
+        let mut dir = resolve::attr(view, cx.who.reach.root)?;
+        for name in names {
+            let found = resolve::lookup(cx, view, dir.ino, name)?;
+            let changed = recent.changed(Key::Name(dir.ino, name), since);
+            if changed.unwrap_or_else(|| is_newer(&dir) && found.as_ref().is_none_or(is_newer)) {
+                return Ok(true);
+            }
+            match found {
+                Some(found) if found.kind == Kind::Directory => dir = found,
+                _ => break,
+            }
+        }
+        Ok(false)
     }
 }

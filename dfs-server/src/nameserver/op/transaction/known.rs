@@ -20,6 +20,8 @@ pub(super) struct Known {
     pub written: BTreeSet<Ino>,
     /// Where directories were that have moved.
     pub moved_from: Vec<Ino>,
+    /// The number of changes that succeeded.
+    pub completed: usize,
 }
 
 fn is_new(ino: Ino) -> bool {

@@ -12,6 +12,7 @@ pub use condition::{Condition, Expected};
 
 use super::{Allocate, Context, Flush, FreeOrphan, Op, Outcome, Txn, Verdict};
 use crate::metastore::{Batch, Read};
+use crate::nameserver::recent::RecentChanges;
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -29,6 +30,8 @@ pub struct Transaction {
     /// Files whose write lease the caller has for it. If it writes another one that was there before, it fails
     /// with `Fenced`.
     pub leased: BTreeSet<Ino>,
+    /// For conditions that refer to an earlier time.
+    pub recent: Arc<RecentChanges>,
 }
 
 impl Transaction {
@@ -36,6 +39,17 @@ impl Transaction {
     pub fn written(&self, cx: &Context<'_>, view: &dyn Read) -> BTreeSet<Ino> {
         // What fails here fails again when it is carried out, or has become possible by then.
         self.rehearse(cx, view).0.written
+    }
+
+    /// The index of the part that fails with `error`, in the conditions followed by the changes.
+    pub fn failed_part(&self, cx: &Context<'_>, view: &dyn Read, error: &FsError) -> Option<u32> {
+        for (n, condition) in (0..).zip(&*self.conditions) {
+            if let Err(found) = condition.check(cx, view, &self.recent, n) {
+                return (found == *error).then_some(n);
+            }
+        }
+        let (known, played) = self.rehearse(cx, view);
+        (played.err()? == *error).then_some((self.conditions.len() + known.completed) as u32)
     }
 
     fn rehearse(&self, cx: &Context<'_>, view: &dyn Read) -> (Known, Result<()>) {
@@ -56,6 +70,7 @@ impl Transaction {
         for change in &*self.changes {
             let done = self.step(change, cx, txn, known, &mut made);
             done.map_err(|e| FsError::new(e.code, format!("{}: {}", change.name(), e.message)))?;
+            known.completed += 1;
         }
         // Nobody else has ever seen them.
         for ino in made {
@@ -129,7 +144,7 @@ impl Op for Transaction {
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         for (n, condition) in self.conditions.iter().enumerate() {
-            condition.check(cx, view, n as u32)?;
+            condition.check(cx, view, &self.recent, n as u32)?;
         }
         let (known, played) = self.rehearse(cx, view);
         played?;
