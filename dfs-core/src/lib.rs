@@ -42,6 +42,7 @@ pub mod source;
 pub mod standing;
 pub mod stores;
 pub mod sync;
+pub mod text;
 pub mod time;
 pub mod version;
 pub mod xattr;

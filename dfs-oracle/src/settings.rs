@@ -82,8 +82,8 @@ fn is_foreign(path: &Path) -> bool {
 
 /// The text of a file; `None` if it does not exist, or if `skip_denied` and it is not readable.
 fn read(path: &Path, skip_denied: bool) -> Result<Option<String>> {
-    match std::fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(Some(dfs_core::text::normalize_lossy(&bytes))),
         // A dangling link is a missing secret, not a decision to do without one.
         Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Ok(None),
         Err(error) if error.kind() == ErrorKind::PermissionDenied && skip_denied => Ok(None),
@@ -92,15 +92,15 @@ fn read(path: &Path, skip_denied: bool) -> Result<Option<String>> {
 }
 
 fn digest(text: &str, origin: &str) -> Result<String> {
-    let line = text.trim_end_matches(['\r', '\n']);
-    match line.split_once(':') {
-        Some((user, password))
-            if !user.is_empty() && !password.is_empty() && !line.contains('\n') =>
-        {
-            Ok(line.to_owned())
-        }
-        _ => Err(invalid(format!("{origin} must hold one line of the form USER:PASSWORD"))),
+    let malformed = |number: usize| {
+        invalid(format!("{origin} must hold one line of the form USER:PASSWORD (line {number})"))
+    };
+    let mut lines = (1..).zip(text.split(['\r', '\n'])).filter(|(_, line)| !line.trim().is_empty());
+    let (number, line) = lines.next().ok_or_else(|| malformed(1))?;
+    if line.split_once(':').is_none_or(|(user, password)| user.is_empty() || password.is_empty()) {
+        return Err(malformed(number));
     }
+    lines.next().map_or(Ok(line.to_owned()), |(number, _)| Err(malformed(number)))
 }
 
 fn tls(dir: &Path, access: Access) -> Result<Option<TlsOptions>> {
@@ -155,6 +155,8 @@ mod tests {
         assert_eq!(load(&[], None).unwrap().auth, None);
         assert_eq!(load(&file, None).unwrap().auth.as_deref(), Some("dfs:from:file"));
         assert_eq!(load(&file, Some("dfs:env")).unwrap().auth.as_deref(), Some("dfs:env"));
+        let saved = [("auth", "\u{feff}dfs:secret\r\n\r\n")];
+        assert_eq!(load(&saved, None).unwrap().auth.as_deref(), Some("dfs:secret"));
     }
 
     #[test]
@@ -162,7 +164,7 @@ mod tests {
         for (files, auth, wanted) in [
             (&[("auth", "hunter2\n")][..], None, "auth must hold one line"),
             (&[("auth", "")], None, "auth must hold one line"),
-            (&[("auth", "a:hunter2\nb:c")], None, "auth must hold one line"),
+            (&[("auth", "a:hunter2\nb:c")], None, "USER:PASSWORD (line 2)"),
             (&[], Some(""), "DFS_ZOOKEEPER_AUTH must hold"),
             (&[], Some(":hunter2"), "DFS_ZOOKEEPER_AUTH must hold"),
             (&[("key.pem", "hunter2")], None, "ca.pem is missing"),

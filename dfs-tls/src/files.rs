@@ -1,8 +1,7 @@
 //! Certificates that another authority gave to a client, as PEM files.
 
-use crate::{Identity, Key};
+use crate::{Identity, Key, pem_file};
 use dfs_core::{Code, FsError, Result};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -22,8 +21,8 @@ impl Files {
     /// Who one is with them to a server whose certificate has this name. Fails with `Invalid`.
     pub fn read(&self, name: &str) -> Result<Identity> {
         let certificate =
-            |path: &Path| CertificateDer::from_pem_file(path).map_err(|e| failed(path, e));
-        let key = PrivatePkcs8KeyDer::from_pem_file(&self.key).map_err(|error| {
+            |path: &Path| pem_file::read_first::<CertificateDer>(path).map_err(|e| failed(path, e));
+        let key = pem_file::read_first::<PrivatePkcs8KeyDer>(&self.key).map_err(|error| {
             let hint = "`openssl pkcs8 -topk8 -nodes -in KEY` makes the right kind of it";
             failed(&self.key, format_args!("{error}; {hint}"))
         })?;

@@ -47,7 +47,7 @@ impl FromStr for Invitation {
     /// Spaces around it come from copying. Fails with `Invalid`.
     fn from_str(text: &str) -> Result<Invitation> {
         let broken = |why: &str| FsError::new(Code::Invalid, format!("no invitation: {why}"));
-        let rest = text.trim().strip_prefix(SCHEME);
+        let rest = dfs_core::text::trim(text).strip_prefix(SCHEME);
         let rest = rest.ok_or_else(|| broken("it begins with dfs-invite:"))?;
         let (server, code) = rest.rsplit_once(':').ok_or_else(|| broken("its end is missing"))?;
         let port = server.rsplit_once(':').filter(|(host, _)| !host.is_empty());

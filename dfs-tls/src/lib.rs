@@ -8,6 +8,7 @@ mod files;
 mod identity;
 mod invitation;
 mod key;
+pub mod pem_file;
 mod pin;
 mod seal;
 mod ticket;

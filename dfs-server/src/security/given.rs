@@ -2,9 +2,8 @@
 //! and not the server's own, and those of clients. All files are PEM.
 
 use dfs_core::{Code, FsError, Result};
-use dfs_tls::provider;
+use dfs_tls::{pem_file, provider};
 use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -32,7 +31,7 @@ impl Given {
 /// Reads the certificate of the server.
 pub fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey> {
     let chain = certificates(certificate)?;
-    let read = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, error))?;
+    let read = pem_file::read_first::<PrivateKeyDer>(key).map_err(|error| failed(key, error))?;
     CertifiedKey::from_der(chain, read, &provider()).map_err(|error| failed(certificate, error))
 }
 
@@ -64,12 +63,7 @@ impl Vouchers {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let read = read.map_err(|error| failed(path, error))?;
-    match read.is_empty() {
-        true => Err(failed(path, "there is no certificate in it (PEM)")),
-        false => Ok(read),
-    }
+    pem_file::read_all(path).map_err(|error| failed(path, error))
 }
 
 fn failed(path: &Path, error: impl fmt::Display) -> FsError {

@@ -402,8 +402,14 @@ fn invite(
 /// What opens the page of a server; it is made when it is first asked for.
 fn token(folder: &Path) -> Result<String> {
     const TOKEN: &str = "token";
-    if let Ok(token) = std::fs::read_to_string(folder.join(TOKEN)) {
-        return Ok(token);
+    let path = folder.join(TOKEN);
+    if let Ok(file) = std::fs::read(&path) {
+        let text = dfs_core::text::normalize_lossy(&file);
+        if text.trim().lines().count() != 1 {
+            let text = format!("{} must hold one token on one line", path.display());
+            return Err(FsError::new(Code::Invalid, text));
+        }
+        return Ok(text.trim().to_owned());
     }
     let token = Pin(random()?).to_string();
     datadir::replace(folder, TOKEN, token.as_bytes())?;

@@ -31,11 +31,12 @@ pub(super) fn find(address: &Address, endpoint: &Endpoint) -> Result<Option<Stri
     let own_name = || Some(User::from_uid(geteuid()).ok()??.name);
     let user = address.get("user").map(String::from).or_else(own_name).unwrap_or_default();
     let database = address.get("dbname").unwrap_or(&user);
-    Ok(lookup(&String::from_utf8_lossy(&text), endpoint, database, &user))
+    Ok(lookup(&text, endpoint, database, &user))
 }
 
 /// The password of the first line `HOST:PORT:DATABASE:USER:PASSWORD` that matches.
-fn lookup(text: &str, endpoint: &Endpoint, database: &str, user: &str) -> Option<String> {
+fn lookup(file: &[u8], endpoint: &Endpoint, database: &str, user: &str) -> Option<String> {
+    let text = dfs_core::text::normalize_lossy(file);
     let (port, is_local) = (endpoint.port.to_string(), LOCAL_SOCKETS.contains(&&*endpoint.host));
     let matches = |field: &str, value: &str| field == "*" || field == value;
     text.lines().filter(|line| !line.starts_with('#')).find_map(|line| match &fields(line)[..] {
@@ -66,9 +67,10 @@ fn fields(line: &str) -> Vec<String> {
 
 #[test]
 fn password_comes_from_the_first_matching_line() {
-    let file = "#a:*:*:*:comment\nshort:line\na:1:*:u:one\r\n\\:\\:1:*:d:*:t\\:w\\\\o\n\
+    let file = "\u{feff}b:*:*:*:first\r#a:*:*:*:comment\nshort:line\na:1:*:u:one\r\n\\:\\:1:*:d:*:t\\:w\\\\o\n\
                 localhost:*:*:*:local\n*:*:*:u:last";
     for (host, port, user, password) in [
+        ("b", 1, "u", Some("first")),
         ("a", 1, "u", Some("one")),
         ("::1", 1, "v", Some("t:w\\o")),
         ("/run/postgresql", 1, "u", Some("local")),
@@ -76,6 +78,10 @@ fn password_comes_from_the_first_matching_line() {
         ("#a", 2, "v", None),
     ] {
         let endpoint = Endpoint { host: host.into(), ip: None, port };
-        assert_eq!(lookup(file, &endpoint, "d", user).as_deref(), password, "{endpoint}");
+        assert_eq!(
+            lookup(file.as_bytes(), &endpoint, "d", user).as_deref(),
+            password,
+            "{endpoint}"
+        );
     }
 }

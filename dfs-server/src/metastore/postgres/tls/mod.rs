@@ -103,10 +103,7 @@ fn unusable(key: &str, path: &Path, cause: impl Display) -> FsError {
 }
 
 fn read_all<T: PemObject>(key: &str, path: &Path) -> Result<Vec<T>> {
-    match T::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<T>, _>>) {
-        Ok(all) if all.is_empty() => Err(unusable(key, path, "it has no PEM section of this kind")),
-        all => all.map_err(|error| unusable(key, path, error)),
-    }
+    dfs_tls::pem_file::read_all(path).map_err(|error| unusable(key, path, error))
 }
 
 /// As in libpq, the issuer is verified in every mode if there is a file of root certificates.
@@ -142,9 +139,10 @@ fn client_identity(address: &Address, provider: &CryptoProvider) -> Result<Optio
     if status.mode() & if status.uid() == 0 { 0o037 } else { 0o077 } != 0 {
         return Err(unusable("sslkey", &path, "other users have access to it (use chmod 600)"));
     }
-    // The error of the parser can quote the file.
-    let key = PrivateKeyDer::from_pem_file(&path)
-        .map_err(|_| unusable("sslkey", &path, "it is not a readable, unencrypted PEM key"))?;
+    let key = dfs_tls::pem_file::read_first::<PrivateKeyDer>(&path).map_err(|cause| {
+        let cause = format!("it is not a readable, unencrypted PEM key: {cause}");
+        unusable("sslkey", &path, cause)
+    })?;
     let key = provider.key_provider.load_private_key(key);
     Ok(Some(CertifiedKey::new(chain, key.map_err(|error| unusable("sslkey", &path, error))?)))
 }
