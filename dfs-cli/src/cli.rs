@@ -29,8 +29,8 @@ use clap::{Parser, Subcommand};
 
 const ABOUT: &str = "\
 The server is that of --server, else of $DFS_SERVER, else that of the mount that the current
-directory is in, else 127.0.0.1:7440. Paths there begin at the root of its tree; in a mount those
-without a leading / begin in the current directory.
+directory is in, else 127.0.0.1:7440. Paths there begin at the root of its tree; in a mount of
+that server, those without a leading / begin in the current directory.
 
 `dfs SOURCE DIR -o OPTIONS` mounts, as mount(8) asks for it: see dfs-fuse --help.";
 

@@ -6,6 +6,7 @@ use dfs_core::{Code, FsError, errno};
 use std::fmt;
 use std::io;
 use std::path::Path;
+use tokio::task::JoinError;
 
 /// Exit code: something failed.
 pub const FAILED: u8 = 1;
@@ -195,6 +196,11 @@ fn explain(error: &FsError) -> String {
         true => errno::text(error.code).to_owned(),
         false => text::safe(error.to_string().as_bytes()).into_owned(),
     }
+}
+
+/// What a task came to; its panic is ours.
+pub fn joined<T>(ended: std::result::Result<T, JoinError>) -> T {
+    ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
 /// Failures of single things among many: they are said at once, and the command goes on.

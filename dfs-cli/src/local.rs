@@ -7,7 +7,10 @@ use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// The state of this process (proc(5)).
+const STATUS: &str = "/proc/self/status";
 
 /// Who runs this program, as requests have it. `command` is what the program is doing, for those who
 /// wait for it.
@@ -37,6 +40,20 @@ pub fn group() -> u32 {
 /// Whether this program may give files to others.
 pub fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
+}
+
+/// The permissions of a new directory under the umask of this process.
+pub fn directory_mode() -> u32 {
+    // The umask(2) call reads the mask only by changing it, which would affect other threads.
+    let status = std::fs::read(STATUS).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let mask = status.lines().find_map(|line| line.strip_prefix("Umask:"));
+    0o777 & !mask.and_then(|mask| u32::from_str_radix(mask.trim(), 8).ok()).unwrap_or(0o022)
+}
+
+/// The directory for large temporary files.
+pub fn temporary_dir() -> PathBuf {
+    std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty()).unwrap_or("/var/tmp".into()).into()
 }
 
 /// What has a name, whatever it is, to look at and to change its attributes: neither its content nor, for a link,

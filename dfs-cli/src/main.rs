@@ -11,6 +11,7 @@ mod mounts;
 mod output;
 mod path;
 mod progress;
+mod same_tree;
 mod source;
 mod sync;
 mod text;
@@ -27,7 +28,7 @@ use command::{
 };
 use failure::{Failure, Result};
 use source::{Hints, Source};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -67,10 +68,10 @@ fn run() -> Result<()> {
             return if error.use_stderr() { Err(Failure::Misused) } else { Ok(()) };
         }
     };
-    let (source, named) = source(&cli)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::of_system("runtime", &error))?;
     let result = runtime.block_on(async {
+        let (source, named) = Box::pin(source(&cli)).await?;
         let result = Box::pin(carry_out(&cli, &name, &source, named)).await;
         // Tasks that were cut off end in their next turn, and who writes files for them after that.
         tokio::task::yield_now().await;
@@ -86,18 +87,42 @@ const HELP: clap::error::ErrorKind =
 
 /// What the arguments say, and the name of the command.
 fn parse(definition: clap::Command, args: &[OsString]) -> clap::error::Result<(Cli, String)> {
-    let said = definition.try_get_matches_from(args)?;
+    let said = definition.clone().try_get_matches_from(args);
+    let said = said.or_else(|error| {
+        // In `FROM... TO`, clap takes a name that starts with `-` for an option even after `--`.
+        let options = args.iter().position(|arg| arg == "--").unwrap_or(args.len());
+        let escaped = args.iter().enumerate().map(|(n, arg)| {
+            let is_dashed = n > options && arg.as_encoded_bytes().starts_with(b"-");
+            OsString::from_iter([OsStr::new(if is_dashed { "./" } else { "" }), arg])
+        });
+        definition.try_get_matches_from(escaped).map_err(|_| error)
+    })?;
     let name = said.subcommand_name().unwrap_or_default().to_owned();
     Ok((Cli::from_arg_matches(&said)?, name))
 }
 
 /// The server that is meant, and whether the user names it.
-fn source(cli: &Cli) -> Result<(Source, bool)> {
+async fn source(cli: &Cli) -> Result<(Source, bool)> {
     let variable = std::env::var("DFS_SERVER").ok();
     let mounted = mounts::source_at(&mounts::table(), &mounts::current_dir());
     let hints = Hints { flag: cli.server.as_deref(), variable: variable.as_deref(), mounted };
-    let is_named = hints.named().is_some();
-    Ok((source::choose(hints)?, is_named))
+    let source = match (&cli.command, hints.named_source()?) {
+        // A named directory is the other side of the sync, wherever the command is started.
+        (Command::Sync(_), Some(named)) if !named.here.is_empty() => named,
+        // These must not wait for the server of a mount.
+        (
+            Command::Status(_)
+            | Command::Health(_)
+            | Command::Why(_)
+            | Command::Cache(_)
+            | Command::Recovered(_)
+            | Command::Login(_)
+            | Command::Txn(Txn { run: Some(_), .. }),
+            _,
+        ) => source::choose(&hints)?.0,
+        _ => same_tree::confirm(&hints).await?,
+    };
+    Ok((source, hints.named().is_some()))
 }
 
 /// `name`: of the command; `named`: the user says which server.

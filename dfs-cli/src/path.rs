@@ -43,6 +43,18 @@ impl TreePath {
         TreePath { written: join(&self.written, below), full: join(&self.full, below) }
     }
 
+    /// Another name in the same directory.
+    pub fn sibling(&self, name: &[u8]) -> TreePath {
+        let written = join(split(&self.written).0, name);
+        TreePath { written, full: join(split(&self.full).0, name) }
+    }
+
+    /// Whether `other` is this path or lies below it.
+    pub fn contains(&self, other: &TreePath) -> bool {
+        let rest = other.full.strip_prefix(self.full.as_slice());
+        self.full.is_empty() || rest.is_some_and(|rest| rest.first().is_none_or(is_slash))
+    }
+
     /// From the root of the tree, with a leading slash.
     pub fn absolute(&self) -> Vec<u8> {
         [b"/", self.full.as_slice()].concat()
@@ -97,6 +109,17 @@ pub fn last_name(written: &[u8]) -> Option<&[u8]> {
     let end = written.iter().rposition(|byte| *byte != b'/')? + 1;
     let name = written[..end].rsplit(is_slash).next()?;
     (name != b"." && name != b"..").then_some(name)
+}
+
+/// The parts of a path before each `..` and before a final `.`. They must be directories, although
+/// [`TreePath::new`] drops them.
+pub fn traversed_directories(written: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (1..written.len()).filter(|at| written[at - 1] == b'/').filter_map(|at| {
+        let (dir, rest) = written.split_at(at);
+        let mut names = rest.split(is_slash);
+        let name = names.next()?;
+        (name == b".." || name == b"." && names.all(<[u8]>::is_empty)).then_some(dir)
+    })
 }
 
 /// Where copies go.

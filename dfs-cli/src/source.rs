@@ -33,22 +33,37 @@ pub struct Hints<'a> {
 impl<'a> Hints<'a> {
     /// How the user names the server, and how it is called.
     pub fn named(&self) -> Option<(&'static str, &'a str)> {
-        let variable = self.variable.filter(|text| !text.is_empty());
+        let variable = self.variable.map(dfs_core::text::trim).filter(|text| !text.is_empty());
         let by_flag = self.flag.map(|flag| ("--server", flag));
         by_flag.or(variable.map(|text| ("$DFS_SERVER", text)))
+    }
+
+    /// The server and directory that the user names, whatever the current directory is.
+    pub fn named_source(&self) -> Result<Option<Source>> {
+        let Some((by, text)) = self.named() else { return Ok(None) };
+        parse(text).map(Some).map_err(|why| {
+            Failure::usage(format!("{by} '{text}' {why}"))
+                .hint("write HOST, HOST:PORT or unix:/path")
+        })
     }
 }
 
 /// The source that the hints lead to; this machine if there is none.
-pub fn choose(hints: Hints<'_>) -> Result<Source> {
-    if let Some((by, text)) = hints.named() {
-        return parse(text).map_err(|why| {
-            Failure::usage(format!("{by} '{text}' {why}"))
-                .hint("write HOST, HOST:PORT or unix:/path")
-        });
-    }
-    let this_machine = || Source { server: THIS_MACHINE.into(), here: Vec::new() };
-    Ok(hints.mounted.unwrap_or_else(this_machine))
+///
+/// In a mount, relative paths begin in the current directory, unless `--server` names a directory.
+/// The second result is the mount's server if it is not spelled like the named one: then the named
+/// server may have another tree, which `same_tree` finds out.
+pub fn choose(hints: &Hints<'_>) -> Result<(Source, Option<String>)> {
+    let Some(named) = hints.named_source()? else {
+        let this_machine = || Source { server: THIS_MACHINE.into(), here: Vec::new() };
+        return Ok((hints.mounted.clone().unwrap_or_else(this_machine), None));
+    };
+    let is_explicit = hints.flag.is_some() && !named.here.is_empty();
+    let Some(mounted) = hints.mounted.clone().filter(|_| !is_explicit) else {
+        return Ok((named, None));
+    };
+    let other = Some(mounted.server).filter(|server| *server != named.server);
+    Ok((Source { here: mounted.here, ..named }, other))
 }
 
 #[cfg(test)]
@@ -60,11 +75,13 @@ mod tests {
     const MOUNTS: &[u8] = b"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
         40 22 0:40 / /mnt/a\\040b rw shared:7 - fuse.dfs host:7441:/home rw,user_id=0\n\
         41 40 0:41 / /mnt/a\\040b/usb rw - vfat /dev/sdb rw\n\
-        42 22 0:40 /ann/x /srv rw - fuse.dfs host rw\ntorn";
+        42 22 0:40 /ann/x /srv rw - fuse.dfs host rw\n\
+        43 22 0:40 / /view rw - fuse.dfs host rw\n\
+        44 43 0:44 / /view rw - overlay dfs-txn rw\ntorn";
 
     fn chosen(flag: Option<&str>, variable: Option<&str>, cwd: &str) -> (String, String) {
         let mounted = mounts::source_at(MOUNTS, Path::new(cwd));
-        let source = choose(Hints { flag, variable, mounted }).unwrap();
+        let (source, _) = choose(&Hints { flag, variable, mounted }).unwrap();
         (source.server, String::from_utf8(source.here).unwrap())
     }
 
@@ -72,8 +89,11 @@ mod tests {
     fn source_is_the_first_that_is_said() {
         let source = |server: &str, here: &str| (server.to_owned(), here.to_owned());
         let inside = "/mnt/a b/c/d";
-        assert_eq!(chosen(Some("x"), Some("y"), inside), source("x:7440", ""));
-        assert_eq!(chosen(None, Some("y:1"), inside), source("y:1", ""));
+        assert_eq!(chosen(Some("x"), Some("y"), inside), source("x:7440", "home/c/d"));
+        assert_eq!(chosen(Some("x/a"), Some("y"), inside), source("x:7440", "a"));
+        assert_eq!(chosen(None, Some("host:7441"), inside), source("host:7441", "home/c/d"));
+        assert_eq!(chosen(None, Some("y:1/a\r"), "/home"), source("y:1", "a"));
+        assert_eq!(chosen(None, None, "/view/y"), source("host:7440", "y"));
         assert_eq!(chosen(None, Some(""), inside), source("host:7441", "home/c/d"));
         assert_eq!(chosen(None, None, "/srv/y"), source("host:7440", "ann/x/y"));
         assert_eq!(chosen(None, None, "/mnt/a b/usb"), source("127.0.0.1:7440", ""));

@@ -143,3 +143,205 @@ fn kills_of_the_server_leave_all_changes_of_a_command_or_none() {
         w.say(format!("{done} of {} commands were done before the kill", sizes::client_kills()));
     });
 }
+
+/// The tree that the following tests start from.
+const TREE: &str = "mkdir -p out/sub private spare/sub; chmod 755 private; ln -s page link; \
+    for f in page draft thesis out/a out/sub/b spare/a; do echo $f > $f; done; : > empty";
+/// Prints the names, permissions and data of a tree.
+const LISTING: &str = "find . -mindepth 1 -printf '%p %M %l\\n' | sort; grep -r . | sort";
+/// Runs a program as a user other than root.
+const USER: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
+
+/// Runs `command` in a transaction, as root or as [`USER`], in a new copy of [`TREE`]. Then `other`
+/// runs in `b`, before the transaction ends. Returns the result and the tree that `other` left.
+fn run_with_other(
+    w: &World,
+    (a, b): (&Mount, &Mount),
+    user: &str,
+    (command, other): (&str, &str),
+) -> (Output, String) {
+    let tools = w.folder("tools");
+    let (tools, there) = (tools.display(), b.at("t"));
+    let prepare = format!(
+        "cp -n '{}' '{tools}/dfs'; chmod 1777 '{tools}'; rm -rf t '{tools}/seen'; mkdir t; \
+         test -z '{user}' || chown 65534:65534 t; cd t; {user} sh -ec '{TREE}'",
+        programs::ours("dfs").display()
+    );
+    shell::script(STEP, a.path(), &prepare);
+    let script =
+        format!("{command}\ncd '{}'\n{other}\n({LISTING}) > '{tools}/seen'", there.display());
+    fs::write(w.dir().join("tools/script"), script).unwrap();
+    let line = format!(
+        "HOME='{tools}' TMPDIR='{tools}' {user} '{tools}/dfs' txn run sh -e '{tools}/script'"
+    );
+    let output = shell::try_script(STEP, &a.at("t"), &line);
+    let seen = fs::read_to_string(w.dir().join("tools/seen"));
+    (output.clone(), seen.unwrap_or_else(|_| panic!("{command}: {}", shell::describe(&output))))
+}
+
+/// The listing of [`TREE`] on a local disk after a script.
+fn on_local_disk(w: &World, script: &str) -> String {
+    let text = format!("rm -rf t; mkdir t; cd t; {TREE}\n{script}\n{LISTING}");
+    shell::script(STEP, &w.folder("local"), &text)
+}
+
+#[test]
+fn regression_renames_and_mode_changes_of_others_are_conflicts() {
+    changes_of_others_are_conflicts("");
+}
+
+#[test]
+fn regression_renames_and_mode_changes_are_conflicts_without_root() {
+    changes_of_others_are_conflicts(USER);
+}
+
+fn changes_of_others_are_conflicts(user: &'static str) {
+    world::run(LIMIT, move |w| {
+        let (_server, a, b) = w.two_mounts();
+        require_overlayfs(w);
+        let cases = [
+            ("rm -r out", "mv thesis out/thesis"),
+            ("rm -r out", "mv out/a a"),
+            ("rm -r out; mkdir out", ": > out/sub/new"),
+            ("sed -i s/p/q/ page", "mv draft page"),
+            ("sed -i s/p/q/ page", "mv page renamed"),
+            ("sed -i s/p/q/ page", "chmod 600 page"),
+            ("echo more >> page", "chmod 600 page"),
+            ("echo more >> page", "mv page renamed"),
+            ("mv page mine", "mv page theirs"),
+            ("rm link", "ln -sfn draft link"),
+            ("rm empty", "mv draft empty"),
+            ("echo 1 > new", "mv empty new"),
+            ("echo 1 > private/new", "chmod 700 private"),
+            ("echo 1 > private/new", "mv private renamed"),
+            ("rm out/a", "mv out old; mv spare out; : > out/new"),
+            ("mv out mine", "mv out theirs"),
+            ("mv out new", "mkdir new; : > new/theirs"),
+        ];
+        for case in cases {
+            let (output, seen) = run_with_other(w, (&a, &b), user, case);
+            let said = shell::describe(&output);
+            assert!(said.contains("has changed it meanwhile"), "{user} {case:?}: {said}");
+            assert_eq!(output.status.code(), Some(1), "{user} {case:?}: {said}");
+            assert_eq!(shell::script(STEP, &b.at("t"), LISTING), seen, "{user} {case:?}");
+        }
+    });
+}
+
+#[test]
+fn unrelated_changes_of_others_are_kept_and_no_conflict() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        require_overlayfs(w);
+        let command =
+            "sed -i s/p/q/ page; echo 1 > out/mine; rm out/a; chmod 700 private; mv thesis draft";
+        let other = "echo 2 > out/theirs; mv empty out/sub; rm link; chmod 700 spare";
+        let expected = on_local_disk(w, &format!("{command}; {other}"));
+        for user in ["", USER] {
+            let (output, _) = run_with_other(w, (&a, &b), user, (command, other));
+            assert!(output.status.success(), "{user}: {}", shell::describe(&output));
+            assert_eq!(shell::script(STEP, &b.at("t"), LISTING), expected, "{user}");
+        }
+    });
+}
+
+#[test]
+fn conflicts_are_found_across_a_restart_of_the_server() {
+    world::run(LIMIT, |w| {
+        let (server, a, b) = w.two_mounts();
+        require_overlayfs(w);
+        let a = Arc::new(a);
+        for (other, code) in [("echo 1 > spare/new", 0), ("mv page new", 1), ("chmod 600 page", 1)]
+        {
+            shell::script(STEP, a.path(), &format!("rm -rf ./*; {TREE}"));
+            let gate = w.folder(&format!("gate {other}").replace('/', " "));
+            let (at, runs) = (gate.display(), a.clone());
+            let script = format!(
+                "sed -i s/p/q/ page; cd \"{at}\"; : > ready; until test -e go; do sleep 0.05; done"
+            );
+            let command = wait::start("the command", move || run(&runs, &script));
+            wait::until(STEP, "the command's change", || gate.join("ready").exists().then_some(()));
+            shell::script(STEP, b.path(), &format!("{other}; sync ."));
+            server.kill_and_restart();
+            shell::script(STEP, b.path(), "mkdir spare/after; sync spare");
+            fs::write(gate.join("go"), "").unwrap();
+            let output = command.within(STEP);
+            let said = shell::describe(&output);
+            assert_eq!(output.status.code(), Some(code), "{other}: {said}");
+            assert_eq!(said.contains("has changed it meanwhile"), code == 1, "{other}: {said}");
+        }
+    });
+}
+
+#[test]
+fn regression_directories_are_renamed_in_a_transaction() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        require_overlayfs(w);
+        // Unlike mv(1), this does not fall back to copying.
+        let define = "rename() { perl -e 'rename $ARGV[0], $ARGV[1] or die $!' \"$@\"; }";
+        for command in [
+            "rename out new",
+            "rename out new; rename new out",
+            "rename out x; rename spare out; rename x spare; echo 1 >> spare/a; rm out/a",
+            "rename out/sub sub; rename out sub/out; chmod 700 sub/out",
+            "rename out/sub out/renamed; rename out private; mkdir out; : > out/a",
+            "rename out/sub sub; rm -r out; mkdir -p out/deep; rename sub out/deep/sub",
+            "rename out new; rename new/sub spare/sub; rm -r new",
+        ] {
+            let command = format!("{define}; {command}");
+            let (output, _) = run_with_other(w, (&a, &b), "", (&command, ""));
+            assert!(output.status.success(), "{command}: {}", shell::describe(&output));
+            for mount in [&a, &b] {
+                let found = shell::script(STEP, &mount.at("t"), LISTING);
+                assert_eq!(found, on_local_disk(w, &command), "{command}");
+            }
+        }
+        let (output, _) = run_with_other(w, (&a, &b), "", ("mv out new", "echo 1 > out/theirs"));
+        assert!(output.status.success(), "{}", shell::describe(&output));
+        assert_eq!(fs::read_to_string(b.at("t/new/theirs")).unwrap(), "1\n");
+    });
+}
+
+#[test]
+fn regression_relative_path_in_a_mount_never_means_the_root() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        require_overlayfs(w);
+        let dfs = programs::ours("dfs");
+        let named = shell::script(STEP, a.path(), "findmnt -no SOURCE .");
+        let (named, dfs) = (named.trim(), dfs.display());
+        let other_spelling = named.replace("127.0.0.1", "localhost");
+        for line in [
+            format!("DFS_SERVER='{named}' '{dfs}' rm -r build"),
+            format!("'{dfs}' rm -r build --server '{other_spelling}'"),
+            format!("TMPDIR='{}' '{dfs}' txn run '{dfs}' rm -r build", w.dir().display()),
+        ] {
+            shell::script(STEP, a.path(), &format!("mkdir -p build p/build; cd p; {line}"));
+            assert!(b.at("build").exists() && !b.at("p/build").exists(), "{line}");
+        }
+        let other_server = w.server_builder().data(&w.folder("other-data")).start();
+        let unrelated = w.mount(&other_server, "unrelated");
+        let line = format!("mkdir d; cd d; DFS_SERVER='{named}' '{dfs}' ls");
+        assert_eq!(shell::script(STEP, unrelated.path(), &line), "build\np\n");
+        let line = format!("mkdir p/sub; ! '{dfs}' put p p/sub; ls p/sub");
+        assert_eq!(shell::script(STEP, a.path(), &line), "", "a copy into itself is refused");
+    });
+}
+
+#[test]
+fn special_files_on_the_server_are_moved_but_not_copied_or_overwritten() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let a = w.mount(&server, "a");
+        let (dfs, local) = (programs::ours("dfs"), w.folder("local"));
+        let (dfs, local) = (dfs.display(), local.display());
+        shell::script(STEP, a.path(), "mkfifo pipe; echo data > f");
+        for line in ["cp pipe f", "cp f pipe", "put f pipe", &format!("get pipe '{local}'")] {
+            let output = shell::try_script(STEP, a.path(), &format!("'{dfs}' {line}"));
+            assert_eq!(output.status.code(), Some(1), "{line}: {}", shell::describe(&output));
+        }
+        let line = format!("'{dfs}' mv pipe new; test -p new; '{dfs}' rm new; ls; cat f");
+        assert_eq!(shell::script(STEP, a.path(), &line), "f\ndata\n");
+    });
+}

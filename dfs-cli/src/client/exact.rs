@@ -117,6 +117,11 @@ impl Client {
         added.map(drop)
     }
 
+    /// Changes the permissions.
+    pub async fn set_mode(&self, path: &TreePath, mode: u32) -> Result<()> {
+        self.set_at(path.place(), SetAttr { mode: Some(mode), ..SetAttr::default() }).await
+    }
+
     /// Gives it to a user and a group.
     pub async fn change_owner(&self, attr: &Attr, (uid, gid): (u32, u32)) -> Result<()> {
         let set = SetAttr { uid: Some(uid), gid: Some(gid), ..SetAttr::default() };

@@ -3,6 +3,7 @@
 mod care;
 mod content;
 mod exact;
+mod resolve;
 
 pub use care::Snapshot;
 pub use content::{Content, Header, Piece};
@@ -241,7 +242,7 @@ impl Client {
     }
 
     /// Makes `to` a copy of a file or a symbolic link, in place of a file that has the name.
-    pub async fn copy(&self, from: &TreePath, to: &TreePath) -> Result<()> {
+    pub async fn copy(&self, from: &TreePath, to: &TreePath) -> Result<Entry> {
         let request = CopyReq {
             user: Some(self.user.clone()),
             from: Some(from.place()),
@@ -253,12 +254,13 @@ impl Client {
             async move { paths.copy(request).await }
         });
         let subject = || format!("{from} to {to}");
-        reply.await.map(drop).map_err(|error| Failure::of_server(subject(), &error))
+        let copied = reply.await.and_then(|reply| entry_of(reply.node));
+        copied.map_err(|error| Failure::of_server(subject(), &error))
     }
 
-    /// Has all changes carried out at one moment: see [`Transaction::commit`].
-    pub async fn transact(&self, all: Transaction) -> dfs_core::Result<u64> {
-        Box::pin(all.commit(self.server.clone(), self.user.clone())).await
+    /// Executes all changes atomically: see [`Transaction::submit`].
+    pub async fn transact(&self, all: Transaction) -> dfs_core::Result<TransactRep> {
+        Box::pin(all.submit(self.server.clone(), self.user.clone())).await
     }
 
     /// How the server is.

@@ -8,7 +8,6 @@ use crate::transfer::{PIECES_AHEAD, joined, receive};
 use clap::Args;
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
-use std::os::unix::ffi::OsStrExt;
 use tokio::sync::mpsc;
 
 /// `dfs cat`
@@ -23,8 +22,8 @@ pub struct Cat {
 pub async fn run(client: &Client, here: &[u8], args: &Cat) -> Result<()> {
     let mut complaints = Complaints::new();
     for written in &args.paths {
-        let path = TreePath::new(here, written.as_bytes());
-        complaints.take(print(client, &path).await)?;
+        let printed = async { print(client, &client.resolve(here, written).await?).await };
+        complaints.take(printed.await)?;
     }
     complaints.end()
 }

@@ -3,7 +3,6 @@
 use crate::client::Client;
 use crate::failure::Result;
 use crate::output::{Align, Output, Table};
-use crate::path::TreePath;
 use crate::{row, text};
 use clap::Args;
 use dfs_core::Ino;
@@ -14,7 +13,6 @@ use dfs_proto::json::{self, access};
 use dfs_proto::v1::{GrantInfo, LockInfo};
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
 
 /// Files whose paths are asked for; further ones are shown by their numbers.
 const NAMED_MAX: usize = 500;
@@ -123,7 +121,7 @@ enum Wanted {
 impl Wanted {
     async fn of(client: &Client, here: &[u8], args: &Held) -> Result<Wanted> {
         let Some(path) = &args.path else { return Ok(Wanted::All) };
-        let path = TreePath::new(here, path.as_bytes());
+        let path = client.resolve(here, path).await?;
         let attr = client.stat(&path).await?.attr;
         Ok(match attr.kind {
             Kind::Directory => Wanted::Below(path.absolute()[1..].to_vec()),

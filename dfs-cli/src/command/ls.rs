@@ -47,7 +47,7 @@ pub struct Find {
 /// Prints what is in a directory, or what matches a pattern.
 pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
     let written = args.path.as_bytes();
-    let path = TreePath::new(here, written);
+    let path = client.resolve(here, &args.path).await?;
     // A name may hold the characters of patterns itself.
     let (dir, page) = match (client.find(&path).await?, path::split_glob(written)) {
         (Some(entry), _) if entry.attr.kind == Kind::Directory => {
@@ -87,7 +87,7 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
 
 /// Prints what matches below a directory, in the order in which the server finds it.
 pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
-    let dir = TreePath::new(here, args.path.as_bytes()).without_dot();
+    let dir = client.resolve(here, &args.path).await?.without_dot();
     let (mut out, mut complaints) = (Output::new(), Complaints::new());
     let mut documents = Vec::new();
     let mut pages = client.pages(&dir, Filter { recursive: true, glob: &args.glob });

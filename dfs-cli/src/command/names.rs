@@ -1,11 +1,13 @@
 //! `dfs mv`, `dfs rm` and `dfs mkdir`
 
-use crate::client::Client;
+use crate::client::{Client, Entry};
 use crate::failure::{Complaints, Failure, Result};
 use crate::path::{self, Landing, TreePath};
+use crate::transfer::targets::Targets;
+use crate::{local, transfer};
 use clap::Args;
 use dfs_core::attr::Kind;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 /// `dfs mv`
@@ -24,7 +26,7 @@ pub struct Rm {
     /// Remove directories with all that is in them
     #[arg(short)]
     pub recursive: bool,
-    /// Files on the server
+    /// Files and empty directories on the server
     #[arg(required = true, value_name = "PATH")]
     pub paths: Vec<OsString>,
 }
@@ -42,32 +44,70 @@ pub struct Mkdir {
 
 /// Gives things other names, or moves them into a directory.
 pub async fn mv(client: &Client, here: &[u8], args: &Mv) -> Result<()> {
-    let to = TreePath::new(here, args.to.as_bytes());
+    let to = client.resolve(here, &args.to).await?;
     let there = client.find(&to).await?;
-    let to_dir = there.is_some_and(|entry| entry.attr.kind == Kind::Directory);
-    // Whether a single thing is a directory the server finds out.
-    let Some(landing) = path::landing(args.from.len(), true, &to.written, to_dir) else {
-        let hint = format!("`dfs mkdir -p {to}` makes it");
-        return Err(Failure::new(to, "no such directory").hint(hint));
-    };
+    let mut moving =
+        Moving { client, to, there, sources: args.from.len(), targets: Targets::default() };
     let mut complaints = Complaints::new();
     for written in &args.from {
-        let from = TreePath::new(here, written.as_bytes());
-        let to = match landing {
-            Landing::Inside => to.below(from.name()),
-            Landing::There => to.clone(),
-        };
-        complaints.take(client.rename(&from, &to).await)?;
+        complaints.take(moving.one(here, written).await)?;
     }
     complaints.end()
+}
+
+struct Moving<'c> {
+    client: &'c Client,
+    to: TreePath,
+    there: Option<Entry>,
+    sources: usize,
+    targets: Targets,
+}
+
+impl Moving<'_> {
+    async fn one(&mut self, here: &[u8], written: &OsStr) -> Result<()> {
+        let from = self.client.resolve(here, written).await?;
+        let name = own_name(&from, "move")?;
+        let source = self.client.stat(&from).await?;
+        let is_dir = source.attr.kind == Kind::Directory;
+        let (to, there) =
+            match transfer::landing(self.sources, is_dir, &self.to, self.there.as_ref())? {
+                Landing::Inside => {
+                    (self.to.below(name), self.client.find(&self.to.below(name)).await?)
+                }
+                Landing::There => (self.to.clone(), self.there.clone()),
+            };
+        if let Some(there) = &there {
+            transfer::same_file::refuse(self.client, (&from, &source), (&to, there)).await?;
+        }
+        if is_dir && from.contains(&to) {
+            return Err(Failure::new(&from, format!("cannot be moved into itself, {to}")));
+        }
+        let file = (!is_dir).then_some((0, source.attr.ino.0));
+        self.targets.check(&from, Some(name), file)?;
+        self.client.rename(&from, &to).await?;
+        self.targets.take(Some(name), file);
+        Ok(())
+    }
+}
+
+/// The last name of an argument. Fails for `/`, `.` and `..`.
+fn own_name<'p>(path: &'p TreePath, verb: &str) -> Result<&'p [u8]> {
+    path::last_name(&path.written).ok_or_else(|| match path.name().is_empty() {
+        true => Failure::new(path, format!("the root directory cannot be {verb}d")),
+        false => Failure::new(path, format!("refusing to {verb} '.' or '..'")),
+    })
 }
 
 /// Removes files, and directories if that is asked for.
 pub async fn rm(client: &Client, here: &[u8], args: &Rm) -> Result<()> {
     let mut complaints = Complaints::new();
     for written in &args.paths {
-        let path = TreePath::new(here, written.as_bytes());
-        complaints.take(client.delete(&path, args.recursive).await)?;
+        let removed = async {
+            let path = client.resolve(here, written).await?;
+            own_name(&path, "remove")?;
+            client.delete(&path, args.recursive).await
+        };
+        complaints.take(removed.await)?;
     }
     complaints.end()
 }
@@ -75,9 +115,17 @@ pub async fn rm(client: &Client, here: &[u8], args: &Rm) -> Result<()> {
 /// Makes directories.
 pub async fn mkdir(client: &Client, here: &[u8], args: &Mkdir) -> Result<()> {
     let mut complaints = Complaints::new();
+    // As with mkdir(1), the owner can create entries in the directories on the way.
+    let mode = Some(local::directory_mode() | if args.parents { 0o300 } else { 0 });
     for written in &args.paths {
-        let path = TreePath::new(here, written.as_bytes());
-        complaints.take(client.make_dir(&path, None, args.parents).await.map(drop))?;
+        let made = async {
+            for dir in path::traversed_directories(written.as_bytes()).filter(|_| args.parents) {
+                client.make_dir(&TreePath::new(here, dir), mode, true).await?;
+            }
+            let path = client.resolve(here, written).await?;
+            client.make_dir(&path, mode, args.parents).await.map(drop)
+        };
+        complaints.take(made.await)?;
     }
     complaints.end()
 }

@@ -3,7 +3,6 @@
 use crate::client::{Client, Entry, Filter};
 use crate::failure::{Complaints, Failure, Result};
 use crate::output::{Align, Output, Table};
-use crate::path::TreePath;
 use crate::{row, text};
 use clap::Args;
 use dfs_core::attr::Kind;
@@ -12,7 +11,6 @@ use dfs_core::{Code, Ino};
 use serde_json::json;
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
 
 /// `dfs du`
 #[derive(Debug, Args)]
@@ -67,7 +65,7 @@ impl Usage {
 
 /// Shows what takes the space in a directory.
 pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
-    let path = TreePath::new(here, args.path.as_bytes()).without_dot();
+    let path = client.resolve(here, &args.path).await?.without_dot();
     let (mut usage, mut complaints) = (Usage::default(), Complaints::new());
     let entry = client.stat(&path).await?;
     if entry.attr.kind == Kind::Directory {

@@ -11,7 +11,6 @@ use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, S_ISVTX};
 use dfs_core::hex;
 use serde_json::{Value, json};
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
 
 /// `dfs stat`
 #[derive(Debug, Args)]
@@ -29,9 +28,12 @@ pub async fn run(client: &Client, here: &[u8], args: &Stat) -> Result<()> {
     let (mut out, mut names) = (Output::new(), Names::default());
     let (mut complaints, mut documents) = (Complaints::new(), Vec::new());
     for written in &args.paths {
-        let path = TreePath::new(here, written.as_bytes());
-        let entry = match client.stat(&path).await {
-            Ok(entry) => entry,
+        let found = async {
+            let path = client.resolve(here, written).await?;
+            client.stat(&path).await.map(|entry| (path, entry))
+        };
+        let (path, entry) = match found.await {
+            Ok(found) => found,
             Err(failure) => {
                 complaints.add(failure)?;
                 continue;

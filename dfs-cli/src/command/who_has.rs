@@ -3,13 +3,11 @@
 use crate::client::Client;
 use crate::failure::Result;
 use crate::output::{Align, Output, Table};
-use crate::path::TreePath;
 use crate::row;
 use clap::Args;
 use dfs_proto::v1::Holder;
 use serde_json::json;
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
 
 /// `dfs who-has`
 #[derive(Debug, Args)]
@@ -23,7 +21,7 @@ pub struct WhoHas {
 
 /// Lists who has a file.
 pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
-    let found = client.who_has(&TreePath::new(here, args.path.as_bytes())).await?;
+    let found = client.who_has(&client.resolve(here, &args.path).await?).await?;
     let state = |holder: &Holder| match holder {
         Holder { writes: true, .. } => "writes",
         Holder { ver, .. } if *ver == found.ver => "current",

@@ -79,7 +79,7 @@ pub async fn ask_all<Q: Question>(
         .collect();
     let mut answers = Vec::new();
     for answer in asked {
-        answers.push(crate::transfer::joined(answer.await));
+        answers.push(crate::failure::joined(answer.await));
     }
     answers
 }

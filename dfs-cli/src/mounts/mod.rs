@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 
 /// The table of mounts (proc(5)).
 const TABLE: &str = "/proc/self/mountinfo";
+/// The source of the overlay mount of `dfs txn run`.
+pub const TXN_VIEW: &str = "dfs-txn";
 
 /// A mount of ours.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,15 +71,21 @@ impl Mount {
     }
 }
 
-/// The directory of a server's tree that a path leads to, by its text, if it lies in one of ours.
+/// The directory of a server's tree that a path leads to, by its text, if it lies in one of ours or
+/// in the view that `dfs txn run` has put over one.
 pub fn source_at(table: &[u8], path: &Path) -> Option<Source> {
-    at(table, path)?.source_of(path)
+    let mounts = mountinfo::parse(table).filter(|mount| mount.source != TXN_VIEW);
+    innermost(mounts, path)?.source_of(path)
 }
 
 /// The mount that a path lies in, by its text, if that is one of ours.
 pub fn at(table: &[u8], path: &Path) -> Option<Mount> {
-    // The innermost mount counts, and of several on one directory the last.
-    let innermost = mountinfo::parse(table)
+    innermost(mountinfo::parse(table), path)
+}
+
+/// The innermost mount counts, and of several on one directory the last.
+fn innermost(mounts: impl Iterator<Item = Mounted>, path: &Path) -> Option<Mount> {
+    let innermost = mounts
         .filter(|mount| path.starts_with(&mount.mountpoint))
         .max_by_key(|mount| mount.mountpoint.as_os_str().len())?;
     Mount::of(innermost)
@@ -144,7 +152,8 @@ pub fn table() -> Vec<u8> {
 
 /// The current directory, as the kernel knows it: no file system is asked.
 pub fn current_dir() -> PathBuf {
-    std::env::current_dir().unwrap_or_default()
+    // The link also shows a directory that was removed, so its mount is still found.
+    std::env::current_dir().or_else(|_| std::fs::read_link("/proc/self/cwd")).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -81,9 +81,9 @@ pub fn write(
     Ok(())
 }
 
-/// Writes pieces into what is there, from its beginning.
+/// Writes pieces into a device, a pipe or a file descriptor. A redirection with `>>` keeps its data.
 pub fn pour(target: &Path, mut next: impl FnMut() -> Option<Piece>) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).truncate(true).open(target)?;
+    let mut file = OpenOptions::new().write(true).append(target.is_file()).open(target)?;
     while let Some(piece) = next() {
         match piece {
             Piece::Data(data) => file.write_all(&data)?,

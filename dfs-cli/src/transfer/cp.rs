@@ -1,14 +1,15 @@
 //! `dfs cp`: from one path of the server to another. No content comes here.
 
-use super::Crew;
+use super::replace::{self, NewNode, PERMISSIONS, Replacement};
+use super::targets::{Overlap, Targets};
+use super::{Crew, is_directory, landing, same_file};
 use crate::client::{Client, Entry, Filter};
 use crate::failure::{Complaints, Failure, Result};
 use crate::path::{self, Landing, TreePath};
 use clap::Args;
-use dfs_core::attr::Kind;
+use dfs_core::attr::{Attr, Kind};
 use std::collections::HashMap;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
+use std::ffi::{OsStr, OsString};
 
 /// `dfs cp`
 #[derive(Debug, Args)]
@@ -28,12 +29,12 @@ const FILLABLE: u32 = 0o700;
 
 /// Copies files and trees. Each file is there with all its content, or not at all.
 pub async fn run(client: &Client, here: &[u8], args: &Cp) -> Result<()> {
-    let to = TreePath::new(here, args.to.as_bytes());
+    let to = client.resolve(here, &args.to).await?;
     let there = client.find(&to).await?;
-    let mut copying = Copying { client, crew: Crew::new(Complaints::new()) };
+    let mut copying =
+        Copying { client, crew: Crew::new(Complaints::new()), targets: Targets::default() };
     for written in &args.from {
-        let from = TreePath::new(here, written.as_bytes());
-        let copied = copying.add(&from, (&to, there.as_ref()), args).await;
+        let copied = copying.add((here, written), (&to, there.as_ref()), args).await;
         copying.crew.complaints.take(copied)?;
     }
     copying.crew.end().await?.end()
@@ -42,16 +43,18 @@ pub async fn run(client: &Client, here: &[u8], args: &Cp) -> Result<()> {
 struct Copying<'c> {
     client: &'c Client,
     crew: Crew,
+    targets: Targets,
 }
 
 impl Copying<'_> {
     /// Copies one argument: a file, or a directory with all in it.
     async fn add(
         &mut self,
-        from: &TreePath,
+        (here, written): (&[u8], &OsStr),
         (to, there): (&TreePath, Option<&Entry>),
         args: &Cp,
     ) -> Result<()> {
+        let from = &self.client.resolve(here, written).await?;
         let source = self.client.stat(from).await?;
         let is_dir = source.attr.kind == Kind::Directory;
         if is_dir && !args.recursive {
@@ -59,23 +62,28 @@ impl Copying<'_> {
             return Err(Failure::new(from, "is a directory").hint(hint));
         }
         let sources = args.from.len();
-        let landing = path::landing(sources, is_dir, &to.written, is_directory(there));
-        let landing = landing.ok_or_else(|| {
-            let hint = format!("`dfs mkdir -p {to}` makes it");
-            Failure::new(to, "no such directory").final_for_all().hint(hint)
-        })?;
+        let landing = landing(sources, is_dir, to, there)?;
         let name = path::name_inside(&to.written, &from.written, is_dir && sources == 1);
-        let inside = name.filter(|_| landing == Landing::Inside).map(|name| to.below(name));
-        let found = match &inside {
-            Some(to) => self.client.find(to).await?,
-            None => there.cloned(),
-        };
-        let to = inside.unwrap_or_else(|| to.clone());
-        if is_dir {
-            self.tree(from, &source, &to, found).await
-        } else {
-            self.one(from, &source, to, found).await
+        let name = name.filter(|_| landing == Landing::Inside);
+        let file = (!is_dir).then_some((0, source.attr.ino.0));
+        match self.targets.check(from, name, file)? {
+            Overlap::Duplicate => return Ok(()),
+            Overlap::Merges => self.crew.wait().await?,
+            Overlap::None => {}
         }
+        let (to, found) = match name {
+            Some(name) => (to.below(name), self.client.find(&to.below(name)).await?),
+            None => (to.clone(), there.cloned()),
+        };
+        if name.is_none() && source.attr.kind != Kind::Symlink {
+            replace::refuse_link(&to, there)?;
+        }
+        match is_dir {
+            true => self.tree(from, &source, &to, found).await?,
+            false => self.one(from, &source, to, found).await?,
+        }
+        self.targets.take(name, file);
+        Ok(())
     }
 
     async fn tree(
@@ -85,12 +93,7 @@ impl Copying<'_> {
         to: &TreePath,
         there: Option<Entry>,
     ) -> Result<()> {
-        let with_slash = |path: &TreePath| {
-            let mut path = path.absolute();
-            path.extend((!path.ends_with(b"/")).then_some(b'/'));
-            path
-        };
-        if with_slash(to).starts_with(&with_slash(from)) {
+        if from.contains(to) {
             return Err(Failure::new(from, format!("cannot be copied into itself, {to}")));
         }
         let all = Filter { recursive: true, glob: "" };
@@ -103,17 +106,30 @@ impl Copying<'_> {
             false => self.make(to, source).await?,
         }
         // To the end before anything is made: it would be found, too, if it is made there.
-        let page = self.client.pages(from, all).rest().await?;
+        let mut page = self.client.pages(from, all).rest().await?;
         for closed in &page.closed {
             let failure = Failure::new(from.below(closed), "permission denied");
             self.crew.complaints.add(failure)?;
         }
+        // In `cp -r d/. .`, d/d/f replaces d/f, which must have been copied by then.
+        let overlaps = to.contains(from);
+        let depth = |entry: &Entry| entry.path.iter().filter(|byte| **byte == b'/').count();
+        if overlaps {
+            page.entries.sort_by_key(depth);
+        }
+        let (mut refused, mut level) = (Vec::<TreePath>::new(), 0);
         for entry in &page.entries {
+            if overlaps && std::mem::replace(&mut level, depth(entry)) < level {
+                self.crew.wait().await?;
+            }
             let (from, to) = (from.below(&entry.path), to.below(&entry.path));
+            if refused.iter().any(|dir| dir.contains(&to)) {
+                continue;
+            }
             let there = known.remove(&entry.path);
             let copied = match entry.attr.kind {
                 Kind::Directory if is_directory(there.as_ref()) => Ok(()),
-                Kind::Directory => self.make(&to, entry).await,
+                Kind::Directory => self.make(&to, entry).await.inspect_err(|_| refused.push(to)),
                 _ => self.one(&from, entry, to, there).await,
             };
             self.crew.complaints.take(copied)?;
@@ -137,20 +153,35 @@ impl Copying<'_> {
         if !matches!(source.attr.kind, Kind::File | Kind::Symlink) {
             return Err(Failure::new(from, "skipped: it is a special file"));
         }
-        let is_same = |there: Entry| {
-            let (old, new) = (there.attr, &source.attr);
-            let as_told =
-                (old.kind, old.size, &old.link_target) == (new.kind, new.size, &new.link_target);
-            as_told && old.ino != new.ino && (old.kind == Kind::Symlink || old.mtime == new.mtime)
-        };
-        if there.is_some_and(is_same) {
-            return Ok(());
+        if let Some(there) = &there {
+            same_file::refuse(self.client, (from, source), (&to, there)).await?;
         }
-        let (client, from) = (self.client.clone(), from.clone());
-        self.crew.begin(async move { client.copy(&from, &to).await }).await
+        let (client, from, new) = (self.client.clone(), from.clone(), source.attr.clone());
+        self.crew
+            .begin(Box::pin(copy(client, (from, new), to, there.map(|there| there.attr))))
+            .await
     }
 }
 
-fn is_directory(entry: Option<&Entry>) -> bool {
-    entry.is_some_and(|entry| entry.attr.kind == Kind::Directory)
+async fn copy(
+    client: Client,
+    (from, new): (TreePath, Attr),
+    to: TreePath,
+    mut old: Option<Attr>,
+) -> Result<()> {
+    let (is_link, mode) = (new.kind == Kind::Symlink, new.mode & PERMISSIONS);
+    let is_same = |old: &mut Attr| {
+        (old.kind, old.size, &old.link_target) == (new.kind, new.size, &new.link_target)
+            && (is_link || old.mtime == new.mtime)
+    };
+    match old.take_if(is_same) {
+        Some(_) if is_link => Ok(()),
+        Some(mut same) => replace::set_permissions(&client, &to, &mut same, mode).await,
+        None => {
+            let node = if is_link { NewNode::Link } else { NewNode::File(Some(mode)) };
+            let target = Replacement::begin(&client, &to, old.as_ref(), node).await?;
+            let copied = client.copy(&from, &target.path).await.map(|entry| entry.attr);
+            target.end(&client, copied).await.map(drop)
+        }
+    }
 }

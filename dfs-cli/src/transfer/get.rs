@@ -2,7 +2,9 @@
 
 use super::arriving::{self, keep};
 use super::attributes::{Attributes, owner};
-use super::{Crew, PIECES_AHEAD, joined, mtime, receive};
+use super::replace::{PERMISSIONS, temporary_name};
+use super::targets::{Overlap, Targets};
+use super::{Crew, PIECES_AHEAD, joined, mtime, reading, receive};
 use crate::client::{Client, Entry, Filter};
 use crate::failure::{Complaints, Failure, Result};
 use crate::local;
@@ -14,10 +16,10 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::sync::Kept;
 use std::ffi::OsStr;
 use std::ffi::OsString;
-use std::fs::{File, Metadata};
+use std::fs::{DirBuilder, File, Metadata, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -43,6 +45,7 @@ struct Plan {
     dirs: Vec<Original>,
     links: Vec<Original>,
     complaints: Complaints,
+    targets: Targets,
 }
 
 /// Something at the server, and where its copy is.
@@ -67,43 +70,48 @@ pub async fn run(client: &Client, here: &[u8], args: &Get) -> Result<()> {
 }
 
 async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
-    let (files, streams, known, dirs, links) = Default::default();
+    let (files, streams, known, dirs, links, targets) = Default::default();
     let complaints = Complaints::new();
-    let mut plan = Plan { files, streams, bytes: 0, known, dirs, links, complaints };
+    let mut plan = Plan { files, streams, bytes: 0, known, dirs, links, complaints, targets };
     for written in &args.remote {
-        let from = TreePath::new(here, written.as_bytes());
-        let planned = plan.add(client, from, args).await;
+        let planned = async { plan.add(client, client.resolve(here, written).await?, args).await };
+        let planned = Box::pin(planned).await;
         plan.complaints.take(planned)?;
     }
-    let progress = Progress::over(plan.bytes);
-    plan.complaints.beside(progress.clone());
-    let mut crew = Crew::new(plan.complaints);
-    for (from, to) in plan.files {
-        crew.begin(file(client.clone(), from, to, progress.clone())).await?;
-    }
-    for (from, to) in plan.streams {
-        crew.begin(stream(client.clone(), from, to, progress.clone())).await?;
-    }
-    for known in plan.known {
-        crew.begin(complete(client.clone(), known)).await?;
-    }
-    let mut complaints = crew.end().await?;
-    progress.end();
-    // Last, so that nothing is written through one of them.
-    for original in &plan.links {
-        let Original { from, to, attr } = original;
-        let (others, read) = Attributes::there(client, from, attr).await;
-        let made = link(to, attr, &others).map_err(|error| Failure::of_local(to, &error));
-        complaints.take(made.and(read))?;
-    }
+    plan.execute(client).await?;
     // Those within first: what is made in a directory changes its time.
     for original in plan.dirs.iter().rev() {
-        complaints.take(finish(client, original).await)?;
+        plan.complaints.take(finish(client, original).await)?;
     }
-    complaints.end()
+    plan.complaints.end()
 }
 
 impl Plan {
+    /// Copies the files and links that were added so far.
+    async fn execute(&mut self, client: &Client) -> Result<()> {
+        let progress = Progress::over(std::mem::take(&mut self.bytes));
+        self.complaints.beside(progress.clone());
+        let mut crew = Crew::new(std::mem::replace(&mut self.complaints, Complaints::new()));
+        for (from, to) in self.files.drain(..) {
+            crew.begin(file(client.clone(), from, to, progress.clone())).await?;
+        }
+        for (from, to) in self.streams.drain(..) {
+            crew.begin(stream(client.clone(), from, to, progress.clone())).await?;
+        }
+        for known in self.known.drain(..) {
+            crew.begin(complete(client.clone(), known)).await?;
+        }
+        self.complaints = crew.end().await?;
+        progress.end();
+        // Last, so that nothing is written through one of them.
+        for Original { from, to, attr } in self.links.drain(..) {
+            let (others, read) = Attributes::there(client, &from, &attr).await;
+            let made = link(&to, &attr, &others).map_err(|error| Failure::of_local(&to, &error));
+            self.complaints.take(made.and(read))?;
+        }
+        Ok(())
+    }
+
     /// Adds one argument: a file, or a directory with all in it.
     async fn add(&mut self, client: &Client, from: TreePath, args: &Get) -> Result<()> {
         let entry = client.stat(&from).await?;
@@ -115,35 +123,51 @@ impl Plan {
                 .final_for_all()
                 .hint("make it first")
         })?;
-        let only = is_dir && args.remote.len() == 1;
-        let name = path::name_inside(to, &from.written, only);
-        let to = match name.filter(|_| landing == Landing::Inside) {
-            Some(name) => args.local.join(OsStr::from_bytes(name)),
-            None => args.local.clone(),
-        };
-        if !is_dir {
-            // As cp(1) does: a link that the user names stays, and so do devices and pipes.
-            let named = (landing != Landing::Inside && entry.attr.kind == Kind::File)
-                .then(|| to.metadata());
-            match named {
-                Some(Ok(there)) if there.is_file() => {
-                    let to = to.canonicalize().unwrap_or(to);
-                    return self.file(from, to, &entry);
-                }
-                Some(Ok(_)) => {
-                    self.bytes += entry.attr.size;
-                    self.streams.push((from, to));
-                    return Ok(());
-                }
-                _ => {}
+        let name = path::name_inside(to, &from.written, is_dir && args.remote.len() == 1);
+        let name = name.filter(|_| landing == Landing::Inside);
+        let file = (!is_dir).then_some((0, entry.attr.ino.0));
+        match self.targets.check(&from, name, file)? {
+            Overlap::Duplicate => return Ok(()),
+            Overlap::Merges => self.execute(client).await?,
+            Overlap::None => {}
+        }
+        let to = name.map_or(args.local.clone(), |name| args.local.join(OsStr::from_bytes(name)));
+        if is_dir {
+            // A link to a directory that the user names is followed, those within are not.
+            if name.is_some() || !to.is_dir() {
+                self.dir(from.clone(), to.clone(), &entry)?;
             }
-            return self.file(from, to, &entry);
+            self.tree(client, &from, &to).await?;
+        } else if name.is_none() && entry.attr.kind == Kind::File {
+            self.named_file(from.clone(), to, &entry)?;
+        } else {
+            self.file(from.clone(), to, &entry)?;
         }
-        // A link to a directory that the user names is followed, those within are not.
-        if !to.is_dir() {
-            self.dir(from.clone(), to.clone(), &entry)?;
+        self.targets.take(name, file);
+        Ok(())
+    }
+
+    /// Adds a file whose target the user names. As with cp(1), a link, a device or a pipe stays.
+    fn named_file(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
+        match to.metadata() {
+            Ok(there) if there.is_file() && reading::descriptor(&to).is_none() => {
+                self.file(from, to.canonicalize().unwrap_or(to), entry)
+            }
+            Ok(_) => {
+                self.bytes += entry.attr.size;
+                self.streams.push((from, to));
+                Ok(())
+            }
+            Err(_) if to.is_symlink() => {
+                Err(Failure::new(text::shown(&to), "not writing through a dangling symbolic link"))
+            }
+            Err(_) => self.file(from, to, entry),
         }
-        let page = client.pages(&from, Filter { recursive: true, glob: "" }).rest().await?;
+    }
+
+    /// Adds all that is in a directory.
+    async fn tree(&mut self, client: &Client, from: &TreePath, to: &Path) -> Result<()> {
+        let page = client.pages(from, Filter { recursive: true, glob: "" }).rest().await?;
         for closed in &page.closed {
             self.complaints.add(Failure::new(from.below(closed), "permission denied"))?;
         }
@@ -170,19 +194,21 @@ impl Plan {
     /// Adds a file or a symbolic link, unless it is there.
     fn file(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
         let attr = &entry.attr;
-        match attr.kind {
-            Kind::File => {}
-            Kind::Symlink => {
-                self.links.push(Original { from, to, attr: attr.clone() });
-                return Ok(());
-            }
-            _ => return Err(Failure::new(from, "skipped: it is a special file")),
+        if !matches!(attr.kind, Kind::File | Kind::Symlink) {
+            return Err(Failure::new(from, "skipped: it is a special file"));
         }
         let there = to.symlink_metadata().ok();
         let stays = |there: &Metadata| !there.is_file() && !there.is_symlink() && !there.is_dir();
         if there.as_ref().is_some_and(stays) {
             let text = "a device, pipe or socket is there, which a file does not replace";
             return Err(Failure::new(text::shown(&to), text));
+        }
+        if there.as_ref().is_some_and(Metadata::is_dir) {
+            return Err(Failure::new(text::shown(&to), "is a directory"));
+        }
+        if attr.kind == Kind::Symlink {
+            self.links.push(Original { from, to, attr: attr.clone() });
+            return Ok(());
         }
         let there = there.filter(|there| there.is_file());
         match there.filter(|there| there.len() == attr.size && mtime(there) == attr.mtime) {
@@ -192,7 +218,8 @@ impl Plan {
             }
             Some(there) => {
                 let has_owner = owner(there.uid(), there.gid()) == owner(attr.uid, attr.gid);
-                if attr.has_xattrs || !has_owner {
+                let has_mode = there.mode() & PERMISSIONS == kept(attr).mode;
+                if attr.has_xattrs || !has_owner || !has_mode {
                     self.known.push(Original { from, to, attr: attr.clone() });
                 }
             }
@@ -202,7 +229,9 @@ impl Plan {
 
     /// Makes a directory, unless it is there.
     fn dir(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
-        match std::fs::create_dir(&to) {
+        // Other users never have more access than they will have at the end.
+        let mode = entry.attr.mode & PERMISSIONS | 0o700;
+        match DirBuilder::new().mode(mode).create(&to) {
             Err(_) if to.symlink_metadata().is_ok_and(|there| there.is_dir()) => {}
             Err(error) => return Err(Failure::of_local(&to, &error)),
             // One that was there keeps its attributes, as with cp(1).
@@ -216,11 +245,10 @@ impl Plan {
 fn link(to: &Path, attr: &Attr, others: &Attributes) -> io::Result<()> {
     let target = OsStr::from_bytes(&attr.link_target);
     if to.read_link().ok().is_none_or(|there| there != target) {
-        // Not a link, or none at all.
-        if to.symlink_metadata().is_ok() {
-            std::fs::remove_file(to)?;
-        }
-        std::os::unix::fs::symlink(target, to)?;
+        let temporary = to.with_file_name(OsStr::from_bytes(&temporary_name()));
+        std::os::unix::fs::symlink(target, &temporary)?;
+        // The first error is the one to report.
+        std::fs::rename(&temporary, to).inspect_err(|_| drop(std::fs::remove_file(&temporary)))?;
     }
     others.give(&local::reach(to)?)
 }
@@ -229,7 +257,12 @@ fn link(to: &Path, attr: &Attr, others: &Attributes) -> io::Result<()> {
 async fn complete(client: Client, Original { from, to, attr }: Original) -> Result<()> {
     let (others, read) = Attributes::there(&client, &from, &attr).await;
     let given = others.beyond(&to).and_then(|others| others.give(&local::reach(&to)?));
-    given.map_err(|error| Failure::of_local(&to, &error)).and(read)
+    let mode = kept(&attr).mode;
+    let permitted = to.metadata().and_then(|there| match there.mode() & PERMISSIONS == mode {
+        true => Ok(()),
+        false => std::fs::set_permissions(&to, Permissions::from_mode(mode)),
+    });
+    given.and(permitted).map_err(|error| Failure::of_local(&to, &error)).and(read)
 }
 
 /// Gives a directory, which is filled, all its attributes.

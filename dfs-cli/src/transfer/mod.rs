@@ -5,19 +5,29 @@ pub mod attributes;
 pub mod cp;
 pub mod get;
 pub mod put;
+mod reading;
+pub mod replace;
+pub mod same_file;
+pub mod targets;
 
-use crate::client::{Content, Piece};
-use crate::failure::{Complaints, Result};
+pub use crate::failure::joined;
+
+use crate::client::{Content, Entry, Piece};
+use crate::failure::{Complaints, Failure, Result};
+use crate::path::{self, Landing, TreePath};
 use crate::progress::Progress;
+use dfs_core::attr::Kind;
 use dfs_core::time::Timestamp;
 use std::fs::Metadata;
 use std::future::Future;
 use std::os::unix::fs::MetadataExt;
 use tokio::sync::mpsc;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinSet;
 
 /// Files that are copied at a time.
 const FILES_AT_ONCE: usize = 8;
+/// Most symbolic links on one path (Linux `MAXSYMLINKS`).
+const LINKS_MAX: usize = 40;
 /// Pieces of one file between network and disk.
 pub const PIECES_AHEAD: usize = 4;
 
@@ -45,10 +55,16 @@ impl Crew {
     }
 
     /// Waits for all.
-    async fn end(mut self) -> Result<Complaints> {
+    async fn wait(&mut self) -> Result<()> {
         while !self.copies.is_empty() {
             self.end_one().await?;
         }
+        Ok(())
+    }
+
+    /// Waits for all, and returns their failures.
+    async fn end(mut self) -> Result<Complaints> {
+        self.wait().await?;
         Ok(self.complaints)
     }
 
@@ -60,9 +76,26 @@ impl Crew {
     }
 }
 
-/// What a task came to; its panic is ours.
-pub fn joined<T>(ended: std::result::Result<T, JoinError>) -> T {
-    ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+/// [`path::landing`] for a target on the server, where `there` is. Fails if it is not the directory
+/// that is needed.
+pub fn landing(
+    sources: usize,
+    from_directory: bool,
+    to: &TreePath,
+    there: Option<&Entry>,
+) -> Result<Landing> {
+    let landing = path::landing(sources, from_directory, &to.written, is_directory(there));
+    landing.ok_or_else(|| match there {
+        Some(_) => Failure::new(to, "not a directory").final_for_all(),
+        None => {
+            let hint = format!("`dfs mkdir -p {to}` makes it");
+            Failure::new(to, "no such directory").final_for_all().hint(hint)
+        }
+    })
+}
+
+fn is_directory(entry: Option<&Entry>) -> bool {
+    entry.is_some_and(|entry| entry.attr.kind == Kind::Directory)
 }
 
 /// Hands all of a file to who writes it. If that one has gone, it says itself why.

@@ -1,13 +1,17 @@
 //! `dfs put`: from this machine to the server.
 
 use super::attributes::Attributes;
-use super::{Crew, PIECES_AHEAD, joined, length, mtime};
-use crate::client::{Client, Entry, Filter, Header, MAKE_PARENTS, Piece, patiently};
+pub use super::reading::read_all;
+
+use super::reading::Version;
+use super::replace::{self, NewNode, PERMISSIONS, Replacement};
+use super::targets::{Overlap, Targets};
+use super::{Crew, PIECES_AHEAD, joined, landing, length, mtime, reading};
+use crate::client::{Client, Entry, Filter, Header, MAKE_PARENTS, patiently};
 use crate::failure::{Complaints, Failure, Result};
-use crate::local;
 use crate::path::{self, Landing, TreePath};
 use crate::progress::Progress;
-use crate::text;
+use crate::{mounts, text};
 use clap::Args;
 use dfs_core::attr::{Attr, Kind};
 use std::collections::HashMap;
@@ -15,8 +19,9 @@ use std::ffi::OsString;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// `dfs put`
@@ -29,11 +34,10 @@ pub struct Put {
     pub remote: OsString,
 }
 
-/// Bytes that are read and sent at a time. Small enough that each of several files gets on in time on a
-/// slow line: the server gives up a file of which nothing comes.
-const PIECE: u64 = 64 * 1024;
 /// What the owner of a directory needs to fill it.
 const FILLABLE: u32 = 0o700;
+/// Attempts to read a file that is being changed.
+const READ_ATTEMPTS: usize = 3;
 
 /// What is to be copied. The directories are there already.
 struct Plan<'c> {
@@ -41,6 +45,7 @@ struct Plan<'c> {
     files: Vec<Offer>,
     bytes: u64,
     complaints: Complaints,
+    targets: Targets,
 }
 
 /// A local directory, and where it goes.
@@ -64,31 +69,38 @@ struct Offer {
     from: PathBuf,
     to: TreePath,
     local: Metadata,
-    /// What is there, if it has this content already.
-    known: Option<Attr>,
+    /// What is there.
+    old: Option<Attr>,
 }
 
 /// Copies files and trees. A file that is cut off leaves the old one, or none.
 pub async fn run(client: &Client, here: &[u8], args: &Put) -> Result<()> {
-    let to = TreePath::new(here, args.remote.as_bytes());
+    let to = client.resolve(here, &args.remote).await?;
     let there = client.find(&to).await?;
-    let mut plan = Plan { client, files: vec![], bytes: 0, complaints: Complaints::new() };
+    let (complaints, targets) = (Complaints::new(), Targets::default());
+    let mut plan = Plan { client, files: vec![], bytes: 0, complaints, targets };
     for from in &args.local {
-        let planned = plan.add(from, &to, there.as_ref(), args.local.len()).await;
+        let planned = Box::pin(plan.add(from, &to, there.as_ref(), args.local.len())).await;
         plan.complaints.take(planned)?;
     }
-    let progress = Progress::over(plan.bytes);
-    plan.complaints.beside(progress.clone());
-    let mut crew = Crew::new(plan.complaints);
-    for offer in plan.files {
-        crew.begin(file(client.clone(), offer, progress.clone())).await?;
-    }
-    let complaints = crew.end().await?;
-    progress.end();
-    complaints.end()
+    plan.execute().await?;
+    plan.complaints.end()
 }
 
 impl Plan<'_> {
+    /// Copies the files that were added so far.
+    async fn execute(&mut self) -> Result<()> {
+        let progress = Progress::over(std::mem::take(&mut self.bytes));
+        self.complaints.beside(progress.clone());
+        let mut crew = Crew::new(std::mem::replace(&mut self.complaints, Complaints::new()));
+        for offer in self.files.drain(..) {
+            crew.begin(Box::pin(file(self.client.clone(), offer, progress.clone()))).await?;
+        }
+        self.complaints = crew.end().await?;
+        progress.end();
+        Ok(())
+    }
+
     /// Adds one argument: a file, or a directory with all in it.
     async fn add(
         &mut self,
@@ -98,22 +110,51 @@ impl Plan<'_> {
         sources: usize,
     ) -> Result<()> {
         let local = from.symlink_metadata().map_err(|error| Failure::of_local(from, &error))?;
-        let to_dir = there.is_some_and(|entry| entry.attr.kind == Kind::Directory);
-        let landing = path::landing(sources, local.is_dir(), &to.written, to_dir);
-        let landing = landing.ok_or_else(|| {
-            let hint = format!("`dfs mkdir -p {to}` makes it");
-            Failure::new(to, "no such directory").final_for_all().hint(hint)
-        })?;
+        let landing = landing(sources, local.is_dir(), to, there)?;
         let written = from.as_os_str().as_bytes();
         let name = path::name_inside(&to.written, written, local.is_dir() && sources == 1);
-        match name.filter(|_| landing == Landing::Inside) {
-            None => self.one(from.into(), local, to.clone(), there).await,
-            Some(name) => {
-                let to = to.below(name);
-                let there = self.client.find(&to).await?;
-                self.one(from.into(), local, to, there.as_ref()).await
-            }
+        let name = name.filter(|_| landing == Landing::Inside);
+        let file = (!local.is_dir()).then(|| (local.dev(), local.ino()));
+        match self.targets.check(text::shown(from), name, file)? {
+            Overlap::Duplicate => return Ok(()),
+            Overlap::Merges => self.execute().await?,
+            Overlap::None => {}
         }
+        let is_stream = reading::is_stream(from, &local);
+        if name.is_none() && (is_stream || !local.is_symlink()) {
+            replace::refuse_link(to, there)?;
+        }
+        let (to, there) = match name {
+            Some(name) => (to.below(name), self.client.find(&to.below(name)).await?),
+            None => (to.clone(), there.cloned()),
+        };
+        if is_stream {
+            Box::pin(stream(self.client, from, &to, there.map(|there| there.attr))).await?;
+        } else {
+            self.refuse_own_source(from, &local, &to).await?;
+            self.one(from.into(), local, to, there.as_ref()).await?;
+        }
+        self.targets.take(name, file);
+        Ok(())
+    }
+
+    /// Fails if the source is in a mount of this server, and is a directory that contains `to` or
+    /// a link that points to it.
+    async fn refuse_own_source(&self, from: &Path, local: &Metadata, to: &TreePath) -> Result<()> {
+        let real = (!local.is_file()).then(|| from.canonicalize().ok()).flatten();
+        let Some(real) = real else { return Ok(()) };
+        let Some(mounted) = mounts::source_at(&mounts::table(), &real) else { return Ok(()) };
+        let source = TreePath::new(b"", &mounted.here);
+        let is_same = source.absolute() == to.absolute();
+        if !source.contains(to) || is_same == local.is_dir() {
+            return Ok(());
+        }
+        let times = (self.client.find(&source).await?, real.metadata());
+        if matches!(times, (Some(there), Ok(here)) if there.attr.mtime == mtime(&here)) {
+            let what = format!("cannot be copied into itself, {to}");
+            return Err(Failure::new(text::shown(from), what));
+        }
+        Ok(())
     }
 
     async fn one(
@@ -182,36 +223,39 @@ impl Plan<'_> {
         if !local.is_file() {
             return Err(Failure::new(text::shown(&from), "skipped: it is a special file"));
         }
-        let is_same = |attr: &&Attr| {
-            attr.kind == Kind::File && attr.size == local.len() && attr.mtime == mtime(&local)
-        };
-        let known = there.map(|there| &there.attr).filter(is_same).cloned();
-        match &known {
-            // An earlier copy may have been cut off behind the content.
-            Some(known) if !Attributes::here(&from, &local)?.may_lack(known) => return Ok(()),
+        let old = there.map(|there| there.attr.clone());
+        match old.as_ref().filter(|old| has_content(old, &local)) {
+            // An earlier copy may have been interrupted after the data.
+            Some(old)
+                if old.mode & PERMISSIONS == local.mode() & PERMISSIONS
+                    && !Attributes::here(&from, &local)?.may_lack(old) =>
+            {
+                return Ok(());
+            }
             Some(_) => {}
             None => self.bytes += local.len(),
         }
-        self.files.push(Offer { from, to, local, known });
+        self.files.push(Offer { from, to, local, old });
         Ok(())
     }
 
     /// Makes a symbolic link in place of what has its name, unless it is there.
     async fn link(&self, from: &Path, to: &TreePath, there: Option<&Entry>) -> Result<Attr> {
         let target = from.read_link().map_err(|error| Failure::of_local(from, &error))?;
-        let target = target.as_os_str().as_bytes();
-        if let Some(there) = there {
-            if there.attr.kind == Kind::Symlink && there.attr.link_target == target {
-                return Ok(there.attr.clone());
-            }
-            if there.attr.kind == Kind::Directory {
-                return Err(Failure::new(to, "is a directory"));
-            }
-            self.client.delete(to, false).await?;
+        let (target, old) = (target.as_os_str().as_bytes(), there.map(|there| &there.attr));
+        if let Some(old) = old.filter(|old| old.kind == Kind::Symlink && old.link_target == target)
+        {
+            return Ok(old.clone());
         }
-        let made = self.client.make_link(to, target).await;
-        made.map(|made| made.attr).map_err(|error| Failure::of_server(to, &error))
+        let replacement = Replacement::begin(self.client, to, old, NewNode::Link).await?;
+        let made = self.client.make_link(&replacement.path, target).await;
+        let made = made.map(|made| made.attr).map_err(|error| Failure::of_server(to, &error));
+        replacement.end(self.client, made).await
     }
+}
+
+fn has_content(there: &Attr, local: &Metadata) -> bool {
+    there.kind == Kind::File && there.size == local.len() && there.mtime == mtime(local)
 }
 
 /// Gives what is at the server the attributes that it lacks.
@@ -225,46 +269,83 @@ async fn attributes(
 }
 
 async fn file(client: Client, offer: Offer, progress: Progress) -> Result<()> {
-    let Offer { from, to, local, known } = offer;
-    let there = match known {
-        Some(known) => known,
-        None => Box::pin(content(&client, (&from, &local), &to, progress)).await?,
+    let Offer { from, to, local, mut old } = offer;
+    let unreadable = |error| Failure::of_local(&from, &error);
+    let there = match old.take_if(|old| has_content(old, &local)) {
+        Some(mut same) => {
+            replace::set_permissions(&client, &to, &mut same, local.mode() & PERMISSIONS).await?;
+            same
+        }
+        None => {
+            let file = Arc::new(reading::open(&from).map_err(unreadable)?);
+            let mode = file.metadata().map_err(unreadable)?.mode() & PERMISSIONS;
+            let new = NewNode::File(Some(mode));
+            let target = Replacement::begin(&client, &to, old.as_ref(), new).await?;
+            let stored = content(&client, (&from, &file), &target.path, &progress).await;
+            target.end(&client, stored).await?
+        }
     };
     attributes(&client, &from, &local, (&to, &there)).await
 }
 
-/// Stores the content of a file. What it is then.
+/// Stores the data of a file descriptor. As with cp(1), an existing file keeps its permissions.
+async fn stream(client: &Client, from: &Path, to: &TreePath, old: Option<Attr>) -> Result<()> {
+    let target = Replacement::begin(client, to, old.as_ref(), NewNode::File(None)).await?;
+    let path = from.to_owned();
+    let file = joined(tokio::task::spawn_blocking(move || reading::buffer(&path)).await);
+    let file = Arc::new(file.map_err(|error| Failure::of_local(from, &error))?);
+    let stored = content(client, (from, &file), &target.path, &Progress::none()).await;
+    target.end(client, stored).await.map(drop)
+}
+
+/// Stores one version of a file, and returns the attributes of the copy.
 async fn content(
     client: &Client,
-    (from, local): (&Path, &Metadata),
+    (from, file): (&Path, &Arc<File>),
+    to: &TreePath,
+    progress: &Progress,
+) -> Result<Attr> {
+    for _ in 0..READ_ATTEMPTS {
+        match patiently(|| upload(client, file.clone(), to, progress.clone())).await {
+            Ok(Ok(Some(stored))) => return Ok(stored),
+            Ok(Ok(None)) => {}
+            Ok(Err(error)) => return Err(Failure::of_local(from, &error)),
+            Err(error) if error.code == dfs_core::Code::NotFound => {
+                return Err(Failure::of_server(to, &error).hint(MAKE_PARENTS));
+            }
+            Err(error) => return Err(Failure::of_server(to, &error)),
+        }
+    }
+    Err(Failure::new(text::shown(from), "not copied: it changed while it was read"))
+}
+
+/// One attempt; the inner error is local. `None`: the file changed, and nothing was stored.
+async fn upload(
+    client: &Client,
+    file: Arc<File>,
     to: &TreePath,
     progress: Progress,
-) -> Result<Attr> {
-    let size = local.len();
-    let header =
-        Header { mode: local.mode() & 0o777, mtime: mtime(local), if_version: None, empty: None };
-    let stored = patiently(|| async {
-        let (pieces, read) = mpsc::channel(PIECES_AHEAD);
-        let (from, progress) = (from.to_owned(), progress.clone());
-        let reading = tokio::task::spawn_blocking(move || {
-            read_all(&File::open(&from)?, size, |piece| {
-                progress.add(length(&piece));
-                pieces.blocking_send(piece).is_ok()
-            })
-        });
-        let stored = client.store(to, header, read).await;
-        // What went wrong here is why the server did not get all.
-        match joined(reading.await) {
-            Err(error) => Ok(Err(error)),
-            Ok(()) => stored.map(|entry| Ok(entry.attr)),
-        }
+) -> dfs_core::Result<io::Result<Option<Attr>>> {
+    let same = file.clone();
+    let version = match joined(tokio::task::spawn_blocking(move || Version::of(&same)).await) {
+        Ok(version) => version,
+        Err(error) => return Ok(Err(error)),
+    };
+    let mode = version.status.mode() & PERMISSIONS;
+    let header = Header { mode, mtime: mtime(&version.status), if_version: None, empty: None };
+    let (pieces, read) = mpsc::channel(PIECES_AHEAD);
+    let reading = tokio::task::spawn_blocking(move || {
+        version.send(&file, |piece| {
+            progress.add(length(&piece));
+            pieces.blocking_send(piece).is_ok()
+        })
     });
-    match stored.await {
-        Ok(read) => read.map_err(|error| Failure::of_local(from, &error)),
-        Err(error) if error.code == dfs_core::Code::NotFound => {
-            Err(Failure::of_server(to, &error).hint(MAKE_PARENTS))
-        }
-        Err(error) => Err(Failure::of_server(to, &error)),
+    let stored = client.store(to, header, read).await;
+    // A local failure is the reason why the server did not get all.
+    match joined(reading.await) {
+        Err(error) => Ok(Err(error)),
+        Ok(false) => Ok(Ok(None)),
+        Ok(true) => stored.map(|entry| Ok(Some(entry.attr))),
     }
 }
 
@@ -281,67 +362,4 @@ fn inside(dir: &Path) -> io::Result<Vec<(OsString, Metadata)>> {
         }
     }
     Ok(found)
-}
-
-/// Reads the first `size` bytes of a file until nobody takes them any more. What is appended meanwhile is
-/// left for the next time.
-pub fn read_all(file: &File, size: u64, mut take: impl FnMut(Piece) -> bool) -> io::Result<()> {
-    let mut at = 0;
-    while at < size {
-        let (start, end) = local::next_data(file, at)?.unwrap_or((size, size));
-        let (start, end) = (start.min(size), end.min(size));
-        if start > at && !take(Piece::Hole(start - at)) {
-            return Ok(());
-        }
-        at = start;
-        while at < end {
-            let mut data = vec![0; PIECE.min(end - at) as usize];
-            file.read_exact_at(&mut data, at).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => cut(),
-                _ => error,
-            })?;
-            at += data.len() as u64;
-            if !take(Piece::Data(data.into())) {
-                return Ok(());
-            }
-        }
-    }
-    // Behind the end of a file there is nothing but a hole, too.
-    if file.metadata()?.len() < size {
-        return Err(cut());
-    }
-    take(Piece::End);
-    Ok(())
-}
-
-fn cut() -> io::Error {
-    io::Error::other("it became shorter while it was read")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn file_is_read_with_its_holes_up_to_the_size_it_had() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("f");
-        let file = File::create(&path).unwrap();
-        file.write_all_at(b"ab", 0).unwrap();
-        file.write_all_at(b"cdef", 1 << 20).unwrap();
-        file.set_len(3 << 20).unwrap();
-        let mut pieces = Vec::new();
-        let mut read = |size| {
-            pieces.clear();
-            read_all(&File::open(&path).unwrap(), size, |piece| {
-                pieces.push(piece);
-                true
-            })
-            .map(|()| pieces.iter().map(length).sum::<u64>())
-        };
-        assert_eq!(read((1 << 20) + 2).unwrap(), (1 << 20) + 2);
-        assert_eq!(read(3 << 20).unwrap(), 3 << 20);
-        read(4 << 20).unwrap_err();
-        assert_ne!(pieces.last(), Some(&Piece::End), "what is cut is not whole");
-    }
 }

@@ -1,45 +1,74 @@
-//! What a command has changed in its view, as a transaction.
+//! Turns what a command has changed in its overlay into a transaction.
 //!
-//! The kernel keeps it as a tree of its own, whose marks `overlayfs.rst` of its documentation describes: a character
-//! device 0/0 stands for what is removed, and extended attributes say what hides all below it, and what was copied.
+//! The overlay does not record what the command saw. So each change has the condition that no other
+//! client has touched the same name or inode since the command started. Conditions are checked
+//! before the first change and use old paths; changes use new paths.
 
+use super::plan::Plan;
+use super::upper::{self, names, of_local};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use crate::transfer::mtime;
-use crate::{local, text, xattrs};
-use dfs_client::rpc::transaction::{Content, Transaction};
+use crate::transfer::replace::temporary_name;
+use crate::xattrs::{self, Xattrs};
+use crate::{local, text};
+use dfs_client::rpc::transaction::Content;
 use dfs_core::attr::{MODE_MASK, SetAttr, SetTime};
+use dfs_core::time::Timestamp;
 use dfs_proto::convert::set_attr_to;
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::condition::Expected;
-use dfs_proto::v1::{NewContent, Place, Xattr, place};
-use rustix::fs::lgetxattr;
-use std::collections::HashMap;
+use dfs_proto::v1::{self, NewContent, Place, Xattr, place};
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::OsStr;
+use std::fmt::Display;
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// See the module.
+/// The state of the server when the command started.
+pub struct Baseline {
+    /// No file data had a higher version.
+    pub version: u64,
+    /// The server's time; `None` if the server is too old to check names and attributes.
+    pub time: Option<v1::Timestamp>,
+    /// The local time, for a check of `ctime` in that case.
+    pub local_time: Timestamp,
+}
+
+/// The layers of a command that has ended.
 pub struct Layer<'a> {
     /// What was changed.
     pub upper: &'a Path,
+    /// The attributes of `upper` when the command started.
+    pub top: Metadata,
     /// The mount that the command began with.
     pub lower: &'a Path,
-    /// What that shows.
+    /// The directory on the server that `lower` shows.
     pub there: TreePath,
-    /// The command has seen no content that is newer.
-    pub since: u64,
+    /// Later changes by other clients are conflicts.
+    pub baseline: Baseline,
+}
+
+/// The error for a path that another client has changed.
+pub fn conflict(path: impl Display) -> Failure {
+    Failure::new(path, "somebody else has changed it meanwhile, so nothing is changed")
 }
 
 impl Layer<'_> {
-    /// All changes, if nobody else has changed the same files. And which file each condition is about.
-    pub fn changes(&self) -> Result<(Transaction, Vec<PathBuf>)> {
-        let (all, about, links) = (Transaction::default(), Vec::new(), HashMap::new());
-        let mut walk = Walk { layer: self, all, about, links };
-        walk.directory(Path::new(""), false)?;
-        Ok((walk.all, walk.about))
+    /// All changes with their conditions, labelled by path.
+    pub fn changes(&self) -> Result<Plan> {
+        let renamed = upper::renamed_directories(self.upper)?;
+        let (plan, links, parked) = Default::default();
+        let mut walk = Walk { layer: self, plan, links, renamed, parked };
+        walk.park_renamed();
+        let (top, now) = (Path::new(""), of_local(self.upper, self.upper.metadata())?);
+        let old = Old { path: top.into(), meta: self.top.clone() };
+        walk.update_dir(top, &now, &old, Xattrs::new())?;
+        walk.entries(top, Some(top))?;
+        Ok(walk.plan)
     }
 
     fn place(&self, path: &Path) -> Place {
@@ -47,212 +76,252 @@ impl Layer<'_> {
     }
 }
 
+/// Something in the lower layer, as other clients see it now.
+struct Old {
+    path: PathBuf,
+    meta: Metadata,
+}
+
 struct Walk<'a> {
     layer: &'a Layer<'a>,
-    all: Transaction,
-    about: Vec<PathBuf>,
+    plan: Plan,
     /// Files with several names, by device and inode.
     links: HashMap<(u64, u64), Place>,
+    /// The old paths of renamed directories, by new path.
+    renamed: BTreeMap<PathBuf, PathBuf>,
+    /// Their temporary paths, by old path.
+    parked: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl Walk<'_> {
-    fn demand(&mut self, path: &Path, place: Place, expected: Expected) {
-        self.all.demand(place, expected);
-        self.about.push(path.into());
+    fn demand(&mut self, path: &Path, expected: Expected) {
+        self.plan.demand(&label(path), self.layer.place(path), expected, self.layer.baseline.time);
     }
 
-    /// `is_free`: nobody else can have a name there.
-    fn directory(&mut self, path: &Path, is_free: bool) -> Result<()> {
+    fn demand_unchanged(&mut self, old: &Old) -> Result<()> {
+        let baseline = &self.layer.baseline;
+        let ctime = Timestamp { seconds: old.meta.ctime(), nanos: old.meta.ctime_nsec() as u32 };
+        if baseline.time.is_none() && ctime > baseline.local_time {
+            return Err(conflict(label(&old.path)));
+        }
+        self.demand(&old.path, Expected::NotAfter(baseline.version));
+        Ok(())
+    }
+
+    fn change(&mut self, path: &Path, what: What) {
+        self.plan.change(&label(path), self.layer.place(path), what);
+    }
+
+    /// Moves renamed directories to temporary names, so that swaps and nested renames need no
+    /// order. The names are in the deepest common ancestor that the command did not replace.
+    fn park_renamed(&mut self) {
+        let parents =
+            || self.renamed.iter().flat_map(|(new, old)| [new, old]).flat_map(|p| p.parent());
+        let mut common = PathBuf::new();
+        for name in parents().next().unwrap_or(Path::new("")) {
+            let next = common.join(name);
+            if !parents().all(|dir| dir.starts_with(&next))
+                || upper::is_opaque(&self.layer.upper.join(&next))
+            {
+                break;
+            }
+            common = next;
+        }
+        let temporary = || common.join(OsStr::from_bytes(&temporary_name()));
+        self.parked = self.renamed.values().map(|old| (old.clone(), temporary())).collect();
+        // A directory moves before those that contain it.
+        for (old, temporary) in self.parked.clone().iter().rev() {
+            self.demand(old, Expected::Exists(true));
+            self.change(old, What::MoveToFree(self.layer.place(temporary)));
+        }
+    }
+
+    /// `lower` is the old path of the directory; `None` if it starts out empty.
+    fn entries(&mut self, path: &Path, lower: Option<&Path>) -> Result<()> {
         for name in names(&self.layer.upper.join(path))? {
-            self.entry(&path.join(name), is_free)?;
+            let lower = lower.map(|dir| dir.join(&name));
+            self.entry(&path.join(name), lower.filter(|old| !self.parked.contains_key(old)))?;
         }
         Ok(())
     }
 
-    fn entry(&mut self, path: &Path, mut is_free: bool) -> Result<()> {
-        let (upper, place) = (self.layer.upper.join(path), self.layer.place(path));
+    /// `lower` is the old path; `None` if the transaction itself has freed the name.
+    fn entry(&mut self, path: &Path, lower: Option<PathBuf>) -> Result<()> {
+        let upper = self.layer.upper.join(path);
         let new = of_local(&upper, upper.symlink_metadata())?;
-        let mut old = if is_free { None } else { self.old(path)? };
-        if new.file_type().is_char_device() && new.rdev() == 0 {
-            return old.map_or(Ok(()), |old| self.remove(path, &old));
+        let mut old = lower.as_deref().map(|lower| self.old(lower)).transpose()?.flatten();
+        let source = self.renamed.get(path).cloned();
+        if let (Some(lower), None) = (&lower, &old) {
+            let was_there = new.is_dir() && source.is_none() && upper::is_copy(&upper);
+            if was_there || upper::is_whiteout(&new) {
+                return Err(conflict(label(lower)));
+            }
+            self.demand(lower, Expected::Exists(false));
         }
-        let original = original(&upper);
-        // Files with several names have no original, but are the same.
-        let is_other = |old: &mut Metadata| {
-            let was_replaced = old.is_file() && old.nlink() == 1 && original.is_none();
-            was_replaced || old.file_type() != new.file_type()
+        let original = upper::original(&upper);
+        let is_replaced = |old: &mut Old| match original {
+            _ if source.is_some() || upper::is_whiteout(&new) => true,
+            _ if old.meta.file_type() != new.file_type() => true,
+            _ if old.meta.is_dir() => false,
+            Some(ino) if old.meta.is_file() => ino != old.meta.ino(),
+            // The copy of a file with several names has no mark, but is the same file.
+            _ => !old.meta.is_file() || old.meta.nlink() == 1 || upper::is_copy(&upper),
         };
-        if let Some(other) = old.take_if(is_other) {
-            self.remove(path, &other)?;
-            is_free = true;
+        if let Some(replaced) = old.take_if(is_replaced) {
+            self.remove(path, &replaced)?;
         }
-        if let Some(original) = original {
-            // Also if it has another name by now.
-            let at = Some(place::At::FileId(original));
-            self.demand(path, Place { at }, Expected::NotAfter(self.layer.since));
+        if let Some(source) = source {
+            let to = self.layer.place(path);
+            self.plan.change(
+                &label(path),
+                self.layer.place(&self.parked[&source]),
+                What::MoveToFree(to),
+            );
+            old = Some(self.old(&source)?.ok_or_else(|| conflict(label(&source)))?);
+        } else if let (Some(ino), None) = (original, self.layer.baseline.time) {
+            // An older server notices only this way that the file was removed.
+            let (place, last) =
+                (Place { at: Some(place::At::FileId(ino)) }, self.layer.baseline.version);
+            self.plan.demand(&label(path), place, Expected::NotAfter(last), None);
         }
-        if old.is_none() && !is_free {
-            self.demand(path, place.clone(), Expected::Exists(false));
-        }
-        let kind = new.file_type();
+        self.create(path, &new, old)
+    }
+
+    /// Creates an entry, or updates `old`, which is of the same kind.
+    fn create(&mut self, path: &Path, new: &Metadata, old: Option<Old>) -> Result<()> {
+        let (upper, kind) = (self.layer.upper.join(path), new.file_type());
         if kind.is_dir() {
-            self.make_dir(path, &new, old)
+            self.directory(path, new, old)
         } else if kind.is_file() {
-            self.store(path, &new, old)
+            self.store(path, new, old)
         } else if kind.is_symlink() {
             let target = of_local(&upper, upper.read_link())?;
-            if let Some(old) = old {
-                if self.layer.lower.join(path).read_link().is_ok_and(|old| old == target) {
-                    return Ok(());
-                }
-                self.remove(path, &old)?;
-            }
-            let target = target.as_os_str().as_bytes().to_vec();
-            self.all.change(place, What::MakeLink(target.into()));
+            self.change(path, What::MakeLink(target.as_os_str().as_bytes().to_vec().into()));
             Ok(())
-        } else if kind.is_socket() {
-            // Whoever listened there has ended.
+        } else if kind.is_socket() || upper::is_whiteout(new) {
+            // The process that listened on a socket has ended.
             Ok(())
         } else {
-            Err(Failure::new(text::shown(path), "pipes and devices are made without a transaction"))
+            Err(Failure::new(label(path), "pipes and devices are made without a transaction"))
         }
     }
 
-    fn make_dir(&mut self, path: &Path, new: &Metadata, old: Option<Metadata>) -> Result<()> {
-        let (upper, place) = (self.layer.upper.join(path), self.layer.place(path));
-        let hides = mark(&upper, "opaque").is_some_and(|mark| mark == b"y");
-        match old {
-            None => self.all.change(place.clone(), What::MakeDir(new.mode() & MODE_MASK)),
-            Some(_) if hides => self.remove_below(path)?,
-            Some(_) => {}
+    fn directory(&mut self, path: &Path, new: &Metadata, old: Option<Old>) -> Result<()> {
+        let Some(old) = old else {
+            self.change(path, What::MakeDir(new.mode() & MODE_MASK));
+            self.set_attributes(path, different(new, None), Xattrs::new())?;
+            return self.entries(path, None);
+        };
+        let is_opaque = upper::is_opaque(&self.layer.upper.join(path));
+        if is_opaque {
+            self.demand_unchanged(&old)?;
+            self.remove_below(path, &old)?;
         }
-        let set = SetAttr { mtime: None, ..different(new, old.as_ref()) };
-        if set != SetAttr::default() {
-            self.all.change(place, What::Set(set_attr_to(&set)));
-        }
-        self.attributes(path, old.is_some())?;
-        self.directory(path, hides || old.is_none())
+        self.update_dir(path, new, &old, self.xattrs_of(&old)?)?;
+        self.entries(path, Some(old.path.as_path()).filter(|_| !is_opaque))
     }
 
-    fn store(&mut self, path: &Path, new: &Metadata, old: Option<Metadata>) -> Result<()> {
-        let (upper, place) = (self.layer.upper.join(path), self.layer.place(path));
-        if old.is_some() {
-            self.demand(path, place.clone(), Expected::NotAfter(self.layer.since));
+    /// A difference in the attributes is the command's only if the directory is unchanged.
+    fn update_dir(&mut self, path: &Path, new: &Metadata, old: &Old, had: Xattrs) -> Result<()> {
+        if self.set_attributes(path, different(new, Some(&old.meta)), had)? {
+            let now = self.old(&old.path)?.ok_or_else(|| conflict(label(&old.path)))?;
+            return self.demand_unchanged(&now);
+        }
+        self.demand(&old.path, Expected::Exists(true));
+        Ok(())
+    }
+
+    fn store(&mut self, path: &Path, new: &Metadata, old: Option<Old>) -> Result<()> {
+        let place = self.layer.place(path);
+        if let Some(old) = &old {
+            self.demand_unchanged(old)?;
         }
         if new.nlink() > 1 {
-            let known = self.links.get(&(new.dev(), new.ino())).cloned();
-            if let Some(file) = known {
+            if let Some(file) = self.links.get(&(new.dev(), new.ino())).cloned() {
                 if old.is_some() {
-                    self.all.change(place.clone(), What::Remove(true));
+                    self.change(path, What::Remove(true));
                 }
-                self.all.change(place, What::Link(file));
+                self.change(path, What::Link(file));
                 return Ok(());
             }
             self.links.insert((new.dev(), new.ino()), place.clone());
         }
+        let set = different(new, old.as_ref().map(|old| &old.meta));
         let content = NewContent {
             mode: Some(new.mode() & MODE_MASK),
-            set: Some(set_attr_to(&different(new, old.as_ref()))),
+            set: Some(set_attr_to(&SetAttr { mtime: Some(SetTime::To(mtime(new))), ..set })),
             ..NewContent::default()
         };
-        self.all.store(place, content, Content::File(upper, new.len()));
-        self.attributes(path, old.is_some())
+        let data = Content::File(self.layer.upper.join(path), new.len());
+        self.plan.store(&label(path), place, content, data);
+        let had = old.map(|old| self.xattrs_of(&old)).transpose()?.unwrap_or_default();
+        self.set_attributes(path, SetAttr::default(), had).map(drop)
     }
 
-    /// Gives it the extended attributes that users gave it.
-    fn attributes(&mut self, path: &Path, was_there: bool) -> Result<()> {
-        let (upper, lower) = (self.layer.upper.join(path), self.layer.lower.join(path));
-        let mut new = of_local(&upper, xattrs::read(&upper))?;
-        new.retain(|(name, _)| !name.starts_with(b"user.overlay."));
-        let old = match was_there {
-            true => of_local(&lower, xattrs::read(&lower))?,
-            false => xattrs::Xattrs::new(),
-        };
-        for (name, _) in old.iter().filter(|(name, _)| !new.iter().any(|(other, _)| other == name))
-        {
-            self.all.change(self.layer.place(path), What::RemoveXattr(name.clone().into()));
+    /// Applies `set` and the changes of `user.*` attributes. Returns whether there were any.
+    fn set_attributes(&mut self, path: &Path, set: SetAttr, had: Xattrs) -> Result<bool> {
+        let upper = self.layer.upper.join(path);
+        let mut has = of_local(&upper, xattrs::read(&upper))?;
+        has.retain(|(name, _)| !name.starts_with(b"user.overlay."));
+        let is_changed = set != SetAttr::default() || has != had;
+        if set != SetAttr::default() {
+            self.change(path, What::Set(set_attr_to(&set)));
         }
-        for (name, value) in new.into_iter().filter(|xattr| !old.contains(xattr)) {
-            let xattr = Xattr { name: name.into(), value: value.into() };
-            self.all.change(self.layer.place(path), What::SetXattr(xattr));
+        for (name, _) in had.iter().filter(|(name, _)| has.iter().all(|(other, _)| other != name)) {
+            self.change(path, What::RemoveXattr(name.clone().into()));
         }
+        for (name, value) in has.into_iter().filter(|xattr| !had.contains(xattr)) {
+            self.change(path, What::SetXattr(Xattr { name: name.into(), value: value.into() }));
+        }
+        Ok(is_changed)
+    }
+
+    /// Removes `old`, which is at `path` by now, with all that is in it.
+    fn remove(&mut self, path: &Path, old: &Old) -> Result<()> {
+        self.demand_unchanged(old)?;
+        if old.meta.is_dir() {
+            self.remove_below(path, old)?;
+        }
+        self.change(path, What::Remove(true));
         Ok(())
     }
 
-    /// Removes something with all that is in it.
-    fn remove(&mut self, path: &Path, old: &Metadata) -> Result<()> {
-        if old.is_dir() {
-            self.remove_below(path)?;
-        } else if old.is_file() {
-            self.demand(path, self.layer.place(path), Expected::NotAfter(self.layer.since));
-        }
-        self.all.change(self.layer.place(path), What::Remove(true));
-        Ok(())
-    }
-
-    fn remove_below(&mut self, path: &Path) -> Result<()> {
-        for name in names(&self.layer.lower.join(path))? {
-            let path = path.join(name);
-            if let Some(old) = self.old(&path)? {
-                self.remove(&path, &old)?;
+    fn remove_below(&mut self, path: &Path, dir: &Old) -> Result<()> {
+        for name in names(&self.layer.lower.join(&dir.path))? {
+            let lower = dir.path.join(&name);
+            if let Some(old) = self.old(&lower)?.filter(|_| !self.parked.contains_key(&lower)) {
+                self.remove(&path.join(name), &old)?;
             }
         }
         Ok(())
     }
 
-    /// What others see there.
-    fn old(&self, path: &Path) -> Result<Option<Metadata>> {
+    fn old(&self, path: &Path) -> Result<Option<Old>> {
         let lower = self.layer.lower.join(path);
         match lower.symlink_metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            found => of_local(&lower, found).map(Some),
+            found => Ok(Some(Old { path: path.into(), meta: of_local(&lower, found)? })),
         }
+    }
+
+    fn xattrs_of(&self, old: &Old) -> Result<Xattrs> {
+        let lower = self.layer.lower.join(&old.path);
+        of_local(&lower, xattrs::read(&lower))
     }
 }
 
-fn of_local<T>(path: &Path, done: io::Result<T>) -> Result<T> {
-    done.map_err(|error| Failure::of_local(path, &error))
+fn label(path: &Path) -> String {
+    if path.as_os_str().is_empty() { ".".into() } else { text::shown(path).into_owned() }
 }
 
-/// The names in a directory, in their order.
-fn names(dir: &Path) -> Result<Vec<PathBuf>> {
-    let entries = of_local(dir, std::fs::read_dir(dir))?;
-    let names = entries.map(|entry| entry.map(|entry| entry.file_name().into()));
-    let mut names = of_local(dir, names.collect::<io::Result<Vec<_>>>())?;
-    names.sort();
-    Ok(names)
-}
-
-/// What the kernel notes of something.
-fn mark(path: &Path, name: &str) -> Option<Vec<u8>> {
-    let space = if local::is_root() { "trusted" } else { "user" };
-    let mut value = vec![0; 256];
-    let len = lgetxattr(path, format!("{space}.overlay.{name}"), &mut value[..]).ok()?;
-    value.truncate(len);
-    Some(value)
-}
-
-/// The inode that something was copied from when it was changed. The mark ends with the handle of that file, where
-/// FUSE has its number in two halves, and a third one.
-fn original(path: &Path) -> Option<u64> {
-    let mark = mark(path, "origin")?;
-    let handle = mark.last_chunk::<12>()?;
-    let half = |at: usize| {
-        u64::from(u32::from_ne_bytes([handle[at], handle[at + 1], handle[at + 2], handle[at + 3]]))
-    };
-    Some(half(0) << 32 | half(4)).filter(|ino| *ino != 0)
-}
-
-/// What something is to have, unless it has it already: what is new belongs to the caller.
+/// The mode and owner to set, where they differ. Something new belongs to the caller.
 fn different(new: &Metadata, old: Option<&Metadata>) -> SetAttr {
     let caller = (local::user(), local::group());
     let (uid, gid) = old.map_or(caller, |old| (old.uid(), old.gid()));
-    let mode = old.filter(|old| old.mode() != new.mode()).map(|_| new.mode() & MODE_MASK);
     SetAttr {
-        mode,
+        mode: old.filter(|old| old.mode() != new.mode()).map(|_| new.mode() & MODE_MASK),
         uid: (new.uid() != uid).then(|| new.uid()),
         gid: (new.gid() != gid).then(|| new.gid()),
-        mtime: Some(SetTime::To(mtime(new))),
         ..SetAttr::default()
     }
 }

@@ -1,23 +1,31 @@
 //! `dfs txn`: changes that happen at one moment, or not at all.
 
 mod layer;
+mod plan;
 mod private;
 mod script;
+mod upper;
 
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
-use crate::{mounts, text};
+use crate::{local, mounts, text};
 use clap::{Args, Subcommand};
 use dfs_client::rpc::transaction::Transaction;
-use dfs_core::{Code, FsError};
-use layer::Layer;
+use dfs_core::Code;
+use dfs_core::time::Timestamp;
+use dfs_proto::call::Reply;
+use layer::{Baseline, Layer};
+use plan::{Plan, Refusal};
 use std::ffi::OsString;
+use std::fs::Permissions;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
+use std::time::UNIX_EPOCH;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// What `--help` says of the file.
@@ -70,16 +78,22 @@ pub async fn file(client: &Client, here: &[u8], file: &Path) -> Result<()> {
         _ => std::fs::File::open(file).and_then(|mut file| file.read_to_end(&mut said)),
     };
     read.map_err(|error| Failure::of_local(file, &error))?;
-    let all = script::parse(&said, here)?;
-    client.transact(all).await.map(drop).map_err(|error| refused(&error))
+    let name = if file == Path::new("-") { "standard input".into() } else { text::shown(file) };
+    let mut plan = Plan::default();
+    for line in script::parse(&name, &said, here)? {
+        line.add_to(&mut plan, client).await?;
+    }
+    Ok(plan.commit(client).await?)
 }
 
-fn refused(error: &FsError) -> Failure {
-    match error.code {
-        Code::Unavailable => Failure::of_server("transaction", error)
-            .hint("it may have happened: look before you repeat it"),
-        _ => Failure::of_server("nothing is changed", error),
-    }
+/// The state of the server before a command starts in the mounted directory `at`.
+async fn baseline(client: &Client, at: &Path) -> Result<Baseline> {
+    // The mount sends its pending changes before it replies. They would be conflicts otherwise.
+    rustix::fs::statfs(at).map_err(|error| Failure::of_local(at, &error.into()))?;
+    let reply = client.transact(Transaction::default()).await.and_then(Reply::into_result);
+    let reply = reply.map_err(Refusal::from)?;
+    let local_time = Timestamp::from_unix(UNIX_EPOCH.elapsed().unwrap_or_default());
+    Ok(Baseline { version: reply.version, time: reply.time, local_time })
 }
 
 /// Runs a command in a view of its own, and has what it changed there carried out.
@@ -92,12 +106,15 @@ pub async fn run(command: &[OsString]) -> Result<()> {
     let at = private::top(&mount.at, &here)?;
     let there = mount.source_of(&at).map_or(Vec::new(), |source| source.here);
     let client = Client::connect(&mount.source.server, "txn").await?;
-    // All that the command sees was stored before.
-    let since = client.transact(Transaction::default()).await.map_err(|error| refused(&error))?;
-    let above = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
-    let made = tempfile::Builder::new().prefix("dfs-txn-").tempdir_in(&above);
-    let folder = made.map_err(|error| Failure::of_local(Path::new(&above), &error))?;
+    let baseline = baseline(&client, &at).await?;
+    let above = local::temporary_dir();
+    // It holds copies of files whose directories other users may not enter.
+    let private = Permissions::from_mode(0o700);
+    let made = tempfile::Builder::new().prefix("dfs-txn-").permissions(private).tempdir_in(&above);
+    let folder = made.map_err(|error| Failure::of_local(&above, &error))?;
     let view = private::View::new(at.clone(), folder.path(), command)?;
+    let upper = private::upper(folder.path());
+    let top = upper::of_local(&upper, upper.metadata())?;
     // Signals of the terminal are for the command.
     let patient = signal(SignalKind::interrupt());
     let _patient = patient.map_err(|error| Failure::of_system("signals", &error))?;
@@ -107,18 +124,14 @@ pub async fn run(command: &[OsString]) -> Result<()> {
         return Err(Failure::Ended(code_of(ended)));
     }
     let there = TreePath::new(b"", &there);
-    let upper = private::upper(folder.path());
-    let done = match (Layer { upper: &upper, lower: &at, there, since }).changes() {
-        Ok((all, _)) if all.is_empty() => Ok(()),
-        Ok((all, about)) => {
-            client.transact(all).await.map(drop).map_err(|error| match error.code {
-                Code::TxnConflict(n) if let Some(path) = about.get(n as usize) => {
-                    let text = "somebody else has changed it meanwhile, so nothing is changed";
-                    Failure::new(text::shown(path), text)
-                }
-                _ => refused(&error),
-            })
-        }
+    let done = match (Layer { upper: &upper, top, lower: &at, there, baseline }).changes() {
+        Ok(plan) if plan.is_empty() => Ok(()),
+        Ok(plan) => plan.commit(&client).await.map_err(|refusal| {
+            match (refusal.error.code, &refusal.label) {
+                (Code::TxnConflict(_), Some(path)) => layer::conflict(path),
+                _ => refusal.into(),
+            }
+        }),
         Err(failure) => Err(failure),
     };
     done.map_err(|failure| {

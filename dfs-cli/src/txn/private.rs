@@ -10,7 +10,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{Permissions, set_permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -57,6 +57,15 @@ impl View {
         for layer in [upper(folder), work(folder)] {
             std::fs::create_dir(&layer).map_err(|error| Failure::of_local(&layer, &error))?;
         }
+        // The view takes the attributes of its top directory from the upper layer.
+        let (top, shown) = (upper(folder), at.metadata());
+        let shown = shown.map_err(|error| Failure::of_local(&at, &error))?;
+        if local::is_root() {
+            // Root in a container may lack this right; then the view shows root as the owner.
+            let _ = chown(&top, Some(shown.uid()), Some(shown.gid()));
+        }
+        set_permissions(&top, shown.permissions())
+            .map_err(|error| Failure::of_local(&top, &error))?;
         Ok(View { at, folder: folder.into(), command: command.into() })
     }
 
@@ -101,8 +110,15 @@ impl View {
         }
         let (nothing, all) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
         mount(nothing, "/", nothing, all, nothing)?;
-        let kind = Some("overlay");
-        mount(kind, &self.at, kind, MsFlags::empty(), Some(options.as_os_str()))?;
+        let (source, kind) = (Some(mounts::TXN_VIEW), Some("overlay"));
+        let overlay =
+            |options: &OsStr| mount(source, &self.at, kind, MsFlags::empty(), Some(options));
+        // Redirects record renamed directories. The kernel refuses them in a user namespace.
+        let with_redirects = [&options, OsStr::new(",redirect_dir=on")].join(OsStr::new(""));
+        if !local::is_root() || overlay(&with_redirects).is_err() {
+            options.push(",redirect_dir=nofollow");
+            overlay(&options)?;
+        }
         Ok(())
     }
 }
@@ -110,7 +126,7 @@ impl View {
 /// The options of the mount. What `,` and `:` would end is written with `\`.
 fn layers(lower: &Path, folder: &Path) -> OsString {
     // Every file is there as a whole, under the name that it has. Nobody needs it after a power loss.
-    let mut options = OsString::from("index=off,metacopy=off,redirect_dir=off,volatile");
+    let mut options = OsString::from("index=off,metacopy=off,volatile");
     for (name, path) in
         [("lowerdir", lower), ("upperdir", &upper(folder)), ("workdir", &work(folder))]
     {

@@ -1,84 +1,139 @@
-//! The lines of a transaction: see `LINES`.
+//! The lines of a transaction file: see `LINES`.
 
+use super::plan::Plan;
+use crate::client::Client;
 use crate::failure::{Failure, Result};
-use crate::path::TreePath;
-use crate::text;
+use crate::path::{self, TreePath};
 use crate::transfer::mtime;
-use dfs_client::rpc::transaction::{Content, Transaction};
-use dfs_core::attr::{MODE_MASK, SetAttr, SetTime};
+use crate::{local, text};
+use dfs_client::rpc::transaction::Content;
+use dfs_core::attr::{Kind, MODE_MASK, SetAttr, SetTime};
+use dfs_core::name::Name;
 use dfs_proto::convert::set_attr_to;
 use dfs_proto::v1::NewContent;
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::condition::Expected;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-/// Permissions of new directories.
-const DIR_MODE: u32 = 0o755;
-
-/// What the text says, where relative paths begin in the directory `here`.
-pub fn parse(text: &[u8], here: &[u8]) -> Result<Transaction> {
-    let mut all = Transaction::default();
-    for (n, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        let wrong = |what: &str| Failure::usage(format!("line {}: {what}", n + 1));
-        let words = shlex::bytes::split(line).ok_or_else(|| wrong("a quote is not closed"))?;
-        if !words.is_empty() {
-            let added = add(&mut all, &words, here)?;
-            added.ok_or_else(|| wrong("not understood").hint("`dfs txn --help` has all lines"))?;
-        }
-    }
-    Ok(all)
+/// One condition or change.
+#[derive(Debug)]
+pub struct Line {
+    /// File name, line number and text, for errors.
+    label: String,
+    path: TreePath,
+    action: Action,
 }
 
-/// `None`: it is no such line.
-fn add(all: &mut Transaction, words: &[Vec<u8>], here: &[u8]) -> Result<Option<()>> {
-    let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    let place = |path: &[u8]| TreePath::new(here, path).place();
-    match words[..] {
-        [b"if-exists", path] => all.demand(place(path), Expected::Exists(true)),
-        [b"if-absent", path] => all.demand(place(path), Expected::Exists(false)),
-        [b"if-version", path, version] => {
-            let Some(version) = number(version, 10) else { return Ok(None) };
-            all.demand(place(path), Expected::Version(version));
+#[derive(Debug)]
+enum Action {
+    Demand(Expected),
+    Put(PathBuf),
+    Move(TreePath),
+    Change(What),
+}
+
+/// Parses the file called `name`. Relative paths begin in the directory `here`.
+pub fn parse(name: &str, file: &[u8], here: &[u8]) -> Result<Vec<Line>> {
+    let mut lines = Vec::new();
+    for (n, line) in dfs_core::text::normalize(file).split(|byte| *byte == b'\n').enumerate() {
+        let label = format!("{name}: line {}: {}", n + 1, text::safe(line.trim_ascii()));
+        let wrong = |what: &str| {
+            Failure::usage(format!("{label}: {what}")).hint("`dfs txn --help` has all lines")
+        };
+        let words = shlex::bytes::split(line).ok_or_else(|| wrong("a quote is not closed"))?;
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        if !words.is_empty() {
+            let (path, action) = parse_words(&words, here).map_err(|what| wrong(&what))?;
+            lines.push(Line { label, path, action });
         }
-        [b"put", local, path] => put(all, OsString::from_vec(local.into()).into(), place(path))?,
-        [b"mkdir", path] => all.change(place(path), What::MakeDir(DIR_MODE)),
-        [b"rm", path] => all.change(place(path), What::Remove(true)),
-        [b"mv", from, to] => all.change(place(from), What::Move(place(to))),
-        [b"ln", b"-s", target, path] => {
-            all.change(place(path), What::MakeLink(target.to_vec().into()));
-        }
-        [b"ln", file, path] => all.change(place(path), What::Link(place(file))),
-        [b"chmod", mode, path] => {
-            let Some(mode) = number(mode, 8).filter(|mode| *mode <= MODE_MASK.into()) else {
-                return Ok(None);
-            };
-            let set = SetAttr { mode: Some(mode as u32), ..SetAttr::default() };
-            all.change(place(path), What::Set(set_attr_to(&set)));
-        }
-        _ => return Ok(None),
     }
-    Ok(Some(()))
+    Ok(lines)
+}
+
+fn parse_words(words: &[&[u8]], here: &[u8]) -> Result<(TreePath, Action), String> {
+    let any = |written: &[u8]| {
+        let path = TreePath::new(here, written);
+        for name in path.absolute().split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+            Name::new(name).map_err(|error| error.message)?;
+        }
+        if written.is_empty() { Err("a path is empty".to_owned()) } else { Ok(path) }
+    };
+    let named = |written: &[u8]| match (any(written)?, path::last_name(written)) {
+        (path, Some(_)) => Ok(path),
+        (path, None) => Err(format!("{path} does not end with a name")),
+    };
+    let file = |written: &[u8]| match written.ends_with(b"/") {
+        true => Err(format!("{} names a directory", text::safe(written))),
+        false => named(written),
+    };
+    Ok(match *words {
+        [b"if-exists", path] => (any(path)?, Action::Demand(Expected::Exists(true))),
+        [b"if-absent", path] => (any(path)?, Action::Demand(Expected::Exists(false))),
+        [b"if-version", path, version] => {
+            let version = number(version, 10).ok_or("the version is not a number")?;
+            (any(path)?, Action::Demand(Expected::Version(version)))
+        }
+        [b"put", local, path] => (file(path)?, Action::Put(OsStr::from_bytes(local).into())),
+        [b"mkdir", path] => (named(path)?, Action::Change(What::MakeDir(local::directory_mode()))),
+        [b"rm", path] => (named(path)?, Action::Change(What::Remove(true))),
+        [b"mv", from, to] => (named(from)?, Action::Move(named(to)?)),
+        [b"ln", b"-s", target, path] => {
+            (file(path)?, Action::Change(What::MakeLink(target.to_vec().into())))
+        }
+        [b"ln", old, path] => (file(path)?, Action::Change(What::Link(file(old)?.place()))),
+        [b"chmod", mode, path] => {
+            let mode = number(mode, 8).filter(|mode| *mode <= MODE_MASK.into());
+            let mode = mode.ok_or("the mode is not an octal number up to 7777")?;
+            let set = SetAttr { mode: Some(mode as u32), ..SetAttr::default() };
+            (any(path)?, Action::Change(What::Set(set_attr_to(&set))))
+        }
+        _ => return Err("not understood".into()),
+    })
 }
 
 fn number(digits: &[u8], radix: u32) -> Option<u64> {
     u64::from_str_radix(str::from_utf8(digits).ok()?, radix).ok()
 }
 
-fn put(all: &mut Transaction, local: PathBuf, place: dfs_proto::v1::Place) -> Result<()> {
-    let meta = local.metadata().map_err(|error| Failure::of_local(&local, &error))?;
-    if !meta.is_file() {
-        return Err(
-            Failure::new(text::shown(&local), "is no file").hint("`mkdir` makes directories")
-        );
+impl Line {
+    /// Adds the line to a transaction.
+    pub async fn add_to(self, plan: &mut Plan, client: &Client) -> Result<()> {
+        let Line { label, path, action } = self;
+        // The transaction itself reports a path that cannot be looked up.
+        let current = async || client.look(&path).await.ok().flatten().map(|entry| entry.attr);
+        let moves_to_directory = matches!(&action, Action::Move(to) if to.written.ends_with(b"/"));
+        if (path.written.ends_with(b"/") || moves_to_directory)
+            && current().await.is_some_and(|attr| attr.kind != Kind::Directory)
+        {
+            return Err(Failure::new(label, "not a directory"));
+        }
+        match action {
+            Action::Demand(expected) => plan.demand(&label, path.place(), expected, None),
+            Action::Change(what) => plan.change(&label, path.place(), what),
+            Action::Move(to) => plan.change(&label, path.place(), What::Move(to.place())),
+            Action::Put(local) => {
+                let meta = local.metadata().map_err(|error| Failure::of_system(&label, &error))?;
+                if !meta.is_file() {
+                    let failure = Failure::new(label, "the source is not a regular file");
+                    return Err(failure.hint("`mkdir` makes directories"));
+                }
+                std::fs::File::open(&local).map_err(|error| Failure::of_system(&label, &error))?;
+                let mode = meta.permissions().mode() & MODE_MASK;
+                let differs = current().await.is_some_and(|old| (old.mode ^ mode) & 0o777 != 0);
+                let set = SetAttr {
+                    mtime: Some(SetTime::To(mtime(&meta))),
+                    mode: differs.then_some(mode),
+                    ..SetAttr::default()
+                };
+                let new = NewContent { mode: Some(mode), set: Some(set_attr_to(&set)), size: 0 };
+                plan.store(&label, path.place(), new, Content::File(local, meta.len()));
+            }
+        }
+        Ok(())
     }
-    let set = SetAttr { mtime: Some(SetTime::To(mtime(&meta))), ..SetAttr::default() };
-    let mode = Some(meta.permissions().mode() & MODE_MASK);
-    let new = NewContent { mode, set: Some(set_attr_to(&set)), ..NewContent::default() };
-    all.store(place, new, Content::File(local, meta.len()));
-    Ok(())
 }
 
 #[cfg(test)]
@@ -87,14 +142,16 @@ mod tests {
 
     #[test]
     fn line_that_means_nothing_is_named() {
-        let parse = |text: &str| parse(text.as_bytes(), b"here").map(|all| all.is_empty());
-        assert_eq!(parse("# nothing\n\n"), Ok(true));
-        assert_eq!(parse("if-absent 'a b'\nmkdir 'a b' # new\nchmod 1755 x"), Ok(false));
-        for wrong in ["mkdir", "mkdir a b", "chmod 8 a", "chmod 17777 a", "if-version a x", "rm 'a"]
-        {
-            let failure = parse(&format!("mkdir a\n{wrong}")).unwrap_err();
-            assert!(failure.brief().starts_with("line 2: "), "{wrong}: {failure:?}");
+        let parse = |text: &str| parse("file", text.as_bytes(), b"here").map(|all| all.len());
+        assert_eq!(parse("# nothing\n\n"), Ok(0));
+        assert_eq!(parse("if-absent 'a b'\nmkdir 'a b' # new\nchmod 1755 x"), Ok(3));
+        let syntax =
+            ["mkdir", "mkdir a b", "chmod 8 a", "chmod 17777 a", "if-version a x", "rm 'a"];
+        let paths = ["chmod 777 ''", "rm .", "mv a/.. b", "put a new/", "if-exists ''"];
+        for wrong in syntax.into_iter().chain(paths) {
+            let failure = parse(&format!("mkdir a\r\n{wrong}")).unwrap_err();
+            let start = format!("file: line 2: {wrong}: ");
+            assert!(failure.brief().starts_with(&start), "{wrong}: {failure:?}");
         }
-        assert!(parse("put / a").unwrap_err().brief().contains("is no file"));
     }
 }

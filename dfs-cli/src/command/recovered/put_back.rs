@@ -7,7 +7,6 @@ use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use crate::transfer::PIECES_AHEAD;
 use dfs_core::Code;
-use std::os::unix::ffi::OsStrExt;
 use tokio::sync::mpsc;
 
 /// Permissions of a file that is made anew.
@@ -54,7 +53,7 @@ pub async fn run(found: &Found, here: &[u8], args: &Apply) -> Result<()> {
     let client = found.connect().await?;
     let today = found.today(&client).await?;
     let target = match (&args.to, &today) {
-        (Some(to), _) => TreePath::new(here, to.as_bytes()),
+        (Some(to), _) => client.resolve(here, to).await?,
         (None, Some((path, _))) => path.clone(),
         (None, None) => TreePath::new(b"", &found.path()),
     };

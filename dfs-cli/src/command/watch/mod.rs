@@ -34,7 +34,7 @@ pub struct Watch {
 
 /// Prints changes until it is ended.
 pub async fn run(client: &Client, here: &[u8], args: &Watch) -> Result<()> {
-    let path = TreePath::new(here, args.path.as_bytes()).without_dot();
+    let path = client.resolve(here, &args.path).await?.without_dot();
     let is_dir = client.stat(&path).await?.attr.kind == Kind::Directory;
     // Only directories are watched: of a file, the one that it is in.
     let dir = match is_dir {

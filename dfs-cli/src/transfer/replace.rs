@@ -1,0 +1,114 @@
+//! Puts a copy in place of what has its name on the server.
+
+use crate::client::{Client, Entry};
+use crate::failure::{Failure, Result};
+use crate::path::TreePath;
+use dfs_core::attr::{Attr, Kind};
+use std::hash::{BuildHasher, RandomState};
+
+/// The permission bits that copies keep.
+pub const PERMISSIONS: u32 = 0o777;
+/// Read permission for the group and for others.
+const READ_BY_OTHERS: u32 = 0o044;
+
+/// What a copy is going to be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewNode {
+    /// A file with these permissions; `None` keeps those of the old file.
+    File(Option<u32>),
+    /// A symbolic link.
+    Link,
+}
+
+/// A copy in progress. The old content stays until the new content is complete.
+pub struct Replacement {
+    /// Where to write the copy: the target, or a temporary name next to it.
+    pub path: TreePath,
+    to: TreePath,
+    /// For a file that is overwritten: its old, its current and its final permissions.
+    modes: Option<[u32; 3]>,
+}
+
+impl Replacement {
+    /// Prepares the target. A private file's data is never stored under wider read permissions.
+    pub async fn begin(
+        client: &Client,
+        to: &TreePath,
+        old: Option<&Attr>,
+        new: NewNode,
+    ) -> Result<Replacement> {
+        let mut replacement = Replacement { path: to.clone(), to: to.clone(), modes: None };
+        let Some(old) = old else { return Ok(replacement) };
+        match (old.kind, new) {
+            (Kind::Directory, _) => return Err(Failure::new(to, "is a directory")),
+            (Kind::File, NewNode::File(None)) => {}
+            (Kind::File, NewNode::File(Some(mode))) => {
+                let current = old.mode & !(READ_BY_OTHERS & !mode);
+                if current != old.mode {
+                    let subject = format!("{to}: not copied: cannot restrict its permissions");
+                    let restricted = Box::pin(client.set_mode(to, current)).await;
+                    restricted.map_err(|error| Failure::of_server(subject, &error))?;
+                }
+                replacement.modes = Some([old.mode, current, mode]);
+            }
+            (Kind::File | Kind::Symlink, _) => replacement.path = to.sibling(&temporary_name()),
+            _ => return Err(Failure::new(to, "is a special file, which a copy does not replace")),
+        }
+        Ok(replacement)
+    }
+
+    /// Completes the replacement if the copy was `written`, else leaves the target as it was.
+    pub async fn end(self, client: &Client, written: Result<Attr>) -> Result<Attr> {
+        let mut attr = match (written, self.modes) {
+            (Ok(attr), _) => attr,
+            // After a lost connection the new data may be there.
+            (Err(failure), Some([old, current, _])) if old != current && !failure.ends_all() => {
+                // The first failure is the one to report.
+                let _ = Box::pin(client.set_mode(&self.to, old)).await;
+                return Err(failure);
+            }
+            (Err(failure), _) => return Err(failure),
+        };
+        if self.path != self.to
+            && let Err(failure) = Box::pin(client.rename(&self.path, &self.to)).await
+        {
+            // As above.
+            let _ = Box::pin(client.delete(&self.path, false)).await;
+            return Err(failure);
+        }
+        if let Some([.., mode]) = self.modes {
+            set_permissions(client, &self.to, &mut attr, mode).await?;
+        }
+        Ok(attr)
+    }
+}
+
+/// Gives a file these permissions, unless it has them.
+pub async fn set_permissions(
+    client: &Client,
+    path: &TreePath,
+    attr: &mut Attr,
+    mode: u32,
+) -> Result<()> {
+    if attr.mode & PERMISSIONS != mode {
+        let subject = format!("{path}: copied without its permissions");
+        let set = Box::pin(client.set_mode(path, mode)).await;
+        set.map_err(|error| Failure::of_server(subject, &error))?;
+        attr.mode = mode;
+    }
+    Ok(())
+}
+
+/// Fails if the target that the user names is a symbolic link: cp(1) would write through it.
+pub fn refuse_link(to: &TreePath, there: Option<&Entry>) -> Result<()> {
+    match there.is_some_and(|entry| entry.attr.kind == Kind::Symlink) {
+        true => Err(Failure::new(to, "is a symbolic link, which is not followed")
+            .hint("name the path that it points to, or remove the link first")),
+        false => Ok(()),
+    }
+}
+
+/// A random name that no other client uses.
+pub fn temporary_name() -> Vec<u8> {
+    format!(".dfs-tmp-{:016x}", RandomState::new().hash_one(())).into_bytes()
+}
