@@ -186,9 +186,7 @@ impl Case {
         let sockets =
             |top: &Path| tree(top.parent().unwrap()).into_iter().filter(|(_, kind)| kind == SOCKET);
         let before: Tree = sockets(to).collect();
-        let mut reference = Command::new(command[0]);
-        let succeeded =
-            run(reference.args(&command[1..]).arg("--").args(sources).args(target)).code == 0;
+        let succeeded = invoke(&command, &sources, target.as_deref());
         // Special files within a directory are skipped, and the exit code is 1.
         let copied: Vec<_> = sockets(to)
             .filter(|(path, _)| command[0] == "cp" && !before.contains_key(path))
@@ -202,6 +200,23 @@ impl Case {
         let source = format!("unix:{}/s:/{number}/{HERE}", world.folder.display());
         run(command.arg("--").args(&self.arguments).env("DFS_SERVER", source).current_dir(local))
     }
+}
+
+/// Runs a coreutils command. cp(1) refuses a directory that contains an earlier source, because it
+/// takes the second visit for a hard link; so such a source starts another invocation.
+fn invoke(command: &[&str], sources: &[PathBuf], target: Option<&Path>) -> bool {
+    let directory =
+        |path: &PathBuf| path.canonicalize().ok().filter(|_| path.is_dir() && !path.is_symlink());
+    let contains_earlier = |n: &usize| {
+        let mut earlier = sources[..*n].iter().filter_map(directory);
+        directory(&sources[*n]).is_some_and(|dir| earlier.any(|other| other.starts_with(&dir)))
+    };
+    let splits = command[0] == "cp" && !command.contains(&"-T") && target.is_some_and(Path::is_dir);
+    let last = (1..sources.len()).filter(|_| splits).rfind(contains_earlier).unwrap_or(0);
+    let earlier_succeeded = last == 0 || invoke(command, &sources[..last], target);
+    let mut reference = Command::new(command[0]);
+    reference.args(&command[1..]).arg("--").args(&sources[last..]).args(target);
+    run(&mut reference).code == 0 && earlier_succeeded
 }
 
 /// An argument as an absolute path. On the server, one that follows a symbolic link fails.
