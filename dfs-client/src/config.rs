@@ -107,6 +107,9 @@ pub enum RdwrLease {
     Try,
     /// At open, waiting for it.
     Open,
+    /// As `Open`, and every writer locks the file: the lease stays until the last one closes, and
+    /// nothing is committed in the background meanwhile.
+    UntilClose,
 }
 
 /// Everything a client needs to know.

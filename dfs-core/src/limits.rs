@@ -16,6 +16,8 @@ pub const LEASE_HOLD_MIN_APPEND: Duration = Duration::from_millis(20);
 pub const RECALL_PROGRESS: Duration = Duration::from_secs(10);
 /// A recalled grant is taken by force after this time, progress or not (`M_recall`).
 pub const RECALL_HARD: Duration = Duration::from_secs(45);
+/// How often a library client reports that a recalled lease belongs to a file that is still open.
+pub const RECALL_KEEP_EVERY: Duration = Duration::from_secs(1);
 /// An invalidation unacknowledged for this long blocks renewal (`D_inval`).
 pub const INVAL_DEADLINE: Duration = Duration::from_secs(3);
 /// A client whose kernel knows no epoch acknowledges a push so long after it found an entry

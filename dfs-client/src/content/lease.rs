@@ -40,7 +40,7 @@ impl Ask {
         Ask {
             who: handle.who.clone(),
             nonblock: false,
-            append: handle.flags.append,
+            append: handle.flags.append && !handle.file.lock().machine.is_locked(),
             opened: true,
             with_data: false,
         }
@@ -87,7 +87,13 @@ impl Content {
             let text = format!("unsaved bytes of inode {} wait for the recovery area", file.ino);
             return Err(FsError::new(Code::Io, text));
         }
+        let version = update.attr.content_ver;
         self.adopt(file, update).await?;
+        {
+            let mut state = file.lock();
+            let is_broken = state.lock_lost_at.take().is_some_and(|lost_at| lost_at != version);
+            state.lock_breaks += u64::from(is_broken);
+        }
         if file.lock().lags() {
             self.carry_out(file, Effect::Advance);
         }

@@ -32,6 +32,7 @@ mod write;
 use crate::cache::Cache;
 use crate::client::Client;
 use crate::recovered::RecoveryArea;
+use dfs_core::grant::STILL_OPEN;
 use dfs_core::inode_state::{Effect, Event};
 use dfs_core::limits::AHEAD_OF_ALL;
 use dfs_core::planted::{Fault, planted};
@@ -181,7 +182,12 @@ impl Content {
     /// As [`step`](Content::step), by a caller who looks at the state in the same moment.
     fn step_locked(&self, file: &Arc<File>, state: &mut State, event: Event) {
         let was_dirty = state.machine.is_dirty();
+        let had_lock = state.machine.is_locked() && state.machine.writable().is_some();
         let effect = state.machine.step(self.now(), event);
+        if had_lock && state.machine.is_locked() && state.machine.writable().is_none() {
+            // The rescue checks the base version of unsaved bytes.
+            state.lock_lost_at = (!was_dirty).then(|| state.view.working.version());
+        }
         if effect == Some(Effect::SaveAside) {
             state.lose();
         }
@@ -208,6 +214,7 @@ impl Content {
                 Effect::Request => {}
                 Effect::Return => content.return_lease(&file).await,
                 Effect::Disown(grant, fence) => content.disown(file.ino, grant, fence).await,
+                Effect::Keep(grant) => content.client.progress(grant.0, STILL_OPEN),
                 Effect::Commit => content.commit_in_background(&file).await,
                 Effect::SaveAside => content.save_aside(&file).await,
                 Effect::Rescue(fence) => content.rescue(&file, fence).await,

@@ -154,7 +154,9 @@ impl Content {
         who: &Credentials,
         flags: OpenFlags,
     ) -> Result<()> {
-        let ask = ask(who, flags);
+        // Readers elsewhere must not wait for the appends to a locked file.
+        let append = flags.append && !file.lock().machine.is_locked();
+        let ask = Ask { append, ..ask(who, flags) };
         if !ask.append {
             self.tell_whether_it_appends(file, &ask).await?;
         }
@@ -264,6 +266,11 @@ impl Content {
             true => Ok(()),
             false => self.client.flush().await,
         }
+    }
+
+    /// The size of the version that a handle reads. Errors: `BadHandle`.
+    pub fn size(&self, fh: u64) -> Result<u64> {
+        Ok(self.handles.get(fh)?.view().working.size())
     }
 
     /// Fails with `Io` if record locks of the file were lost since it was opened.
@@ -393,6 +400,8 @@ impl<'a> Counted<'a> {
         state.appenders += u32::from(flags.append && flags.write);
         state.set_pace();
         if flags.write {
+            let until_close = content.client.config.rdwr_lease == RdwrLease::UntilClose;
+            state.machine.set_until_close(until_close);
             content.step_locked(file, &mut state, Event::WriterOpened);
         }
         drop(state);

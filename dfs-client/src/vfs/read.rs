@@ -1,7 +1,7 @@
 //! Reading files, and finding data in them.
 
 use super::{Seek, Vfs};
-use dfs_core::Result;
+use dfs_core::{Ino, Result};
 
 impl Vfs {
     /// Reads up to `len` bytes at `off`; fewer only at the end of the file. All are of one version.
@@ -19,6 +19,14 @@ impl Vfs {
         match self.read_strict(fh, off, len).await {
             Some(read) => read,
             None => self.content.read_pages(fh, off, len).await,
+        }
+    }
+
+    /// The size of the version that a handle on `ino` reads. Errors: `BadHandle`.
+    pub async fn size(&self, ino: Ino, fh: u64) -> Result<u64> {
+        match self.strict.has(fh) {
+            true => Ok(self.client.attr(ino).await?.size),
+            false => self.content.size(fh),
         }
     }
 

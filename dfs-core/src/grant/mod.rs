@@ -44,6 +44,10 @@ use crate::{BootTime, Code, Fence, FsError, GrantId, Ino, RequestId, Result, Ses
 use index::Index;
 use manager::{Manager, Step};
 
+/// The `bytes` of a `Progress` message that keeps a recalled grant: the holder's program has the
+/// file open for writing and was promised exclusive access until it closes the file (K7).
+pub const STILL_OPEN: u64 = u64::MAX;
+
 /// The grants of all inodes.
 #[derive(Debug, Default)]
 pub struct GrantTable {

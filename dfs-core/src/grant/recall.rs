@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::manager::{Held, Manager, Step, deny};
-use super::{Effect, Grant, State};
+use super::{Effect, Grant, STILL_OPEN, State};
 use crate::limits::{RECALL_HARD, RECALL_PROGRESS};
 use crate::{BootTime, Code, GrantId, SessionId};
 
@@ -44,9 +44,12 @@ impl Manager {
         else {
             return;
         };
-        if let State::Recalling { soft, hard, flushed } = &mut held.state
-            && bytes > *flushed
-        {
+        let State::Recalling { soft, hard, flushed } = &mut held.state else { return };
+        if bytes == STILL_OPEN {
+            // A holder that dies loses the grant earlier, when its session lapses (K12).
+            *hard = (now + RECALL_HARD).max(*hard);
+            *soft = *hard;
+        } else if bytes > *flushed {
             *flushed = bytes;
             // Progress during the guaranteed term must not shorten what follows it.
             *soft = (now + RECALL_PROGRESS).max(*soft).min(*hard);

@@ -75,6 +75,8 @@ pub enum Effect {
     Return,
     /// Tell the server that this grant is not held.
     Disown(GrantId, Fence),
+    /// Tell the server that this recalled grant belongs to a file that is still open.
+    Keep(GrantId),
     /// Commit what is unsaved.
     Commit,
     /// Put the unsaved bytes into the recovery area and fail the handles that wrote them.

@@ -17,9 +17,12 @@
 //! | I10 | DIRTY | session lease ended | wait, then rescue if the grant is gone |
 //! | I11 | any | newer version, nothing unsaved | advance |
 //! | I12 | DIRTY | newer version under the lease, which is not going back | as I9: somebody broke the rules |
+//!
+//! While a file is locked ([`InodeState::is_locked`]), I6 and I7 wait for the last close and I5 has
+//! no timer.
 
 use crate::id::{Fence, GrantId};
-use crate::limits::{COMMIT_PAUSE_MAX, LEASE_IDLE};
+use crate::limits::{COMMIT_PAUSE_MAX, LEASE_IDLE, RECALL_KEEP_EVERY};
 use crate::planted::{Fault, planted};
 use crate::time::BootTime;
 use std::time::Duration;
@@ -81,6 +84,8 @@ pub struct InodeState {
     commit_every: Duration,
     /// Most of the guaranteed time that work here makes use of.
     hold_max: Duration,
+    /// Open writers keep the lease until they close.
+    until_close: bool,
 }
 
 impl InodeState {
@@ -101,6 +106,7 @@ impl InodeState {
             idle_since: zero,
             commit_every,
             hold_max: Duration::MAX,
+            until_close: false,
         }
     }
 
@@ -115,6 +121,16 @@ impl InodeState {
     /// Commits from now on at least this often, and gives a lease back that somebody wants after this time.
     pub fn set_pace(&mut self, commit_every: Duration, hold_max: Duration) {
         (self.commit_every, self.hold_max) = (commit_every, hold_max);
+    }
+
+    /// Sets whether open writers lock the file: see [`is_locked`](InodeState::is_locked).
+    pub fn set_until_close(&mut self, until_close: bool) {
+        self.until_close = until_close;
+    }
+
+    /// Whether a writer is open that keeps the lease despite recalls and publishes only on request.
+    pub fn is_locked(&self) -> bool {
+        self.until_close && self.writers > 0
     }
 
     /// The lease, if a write may be staged now.
@@ -169,7 +185,7 @@ impl InodeState {
     pub fn next_deadline(&self) -> Option<BootTime> {
         let Lease::Held(_) = self.lease else { return None };
         let idle = (self.writers == 0 && !self.dirty).then(|| self.idle_since + LEASE_IDLE);
-        let commit = self.dirty.then_some(self.commit_at);
+        let commit = (self.dirty && !self.is_locked()).then_some(self.commit_at);
         [self.recalled, idle, commit].into_iter().flatten().min()
     }
 
@@ -289,7 +305,7 @@ impl InodeState {
 
     /// I6: an idle lease goes back at once.
     fn rested(&mut self) -> Option<Effect> {
-        if self.dirty {
+        if self.dirty || self.is_locked() {
             return None;
         }
         (self.rested, self.term_until) = (true, BootTime::default());
@@ -311,6 +327,7 @@ impl InodeState {
         hold: Duration,
     ) -> Option<Effect> {
         match self.lease {
+            Lease::Held(held) if held.fence == fence && self.is_locked() => self.keep(now, held),
             Lease::Held(held) if held.fence == fence => {
                 let hold = hold.max(self.term_until.since(now)).min(self.hold_max);
                 let quiet = !self.dirty && (self.rested || now.since(self.last_write) >= held.hold);
@@ -328,6 +345,12 @@ impl InodeState {
             }
             _ => Some(Effect::Disown(grant, fence)),
         }
+    }
+
+    /// Answers a recall of a locked file, and schedules the next answer.
+    fn keep(&mut self, now: BootTime, held: Held) -> Option<Effect> {
+        self.recalled = Some(now + RECALL_KEEP_EVERY);
+        Some(Effect::Keep(held.grant))
     }
 
     fn overtaken(&mut self, early: Early) {
@@ -414,8 +437,12 @@ impl InodeState {
     }
 
     fn tick(&mut self, now: BootTime) -> Option<Effect> {
-        let Lease::Held(_) = self.lease else { return None };
-        if self.recalled.is_some_and(|end| now >= end) {
+        let Lease::Held(held) = self.lease else { return None };
+        let is_due = self.recalled.is_some_and(|end| now >= end);
+        if self.is_locked() {
+            return if is_due { self.keep(now, held) } else { None };
+        }
+        if is_due {
             return self.give_back();
         }
         // Unsaved bytes are committed first: nobody waits for the lease.

@@ -27,6 +27,19 @@ fn own() -> InodeState {
 }
 
 #[test]
+fn locked_file_keeps_its_lease_and_its_unsaved_bytes_until_the_last_close() {
+    let mut state = own();
+    state.set_until_close(true);
+    state.step(at(101), Event::Wrote);
+    assert_eq!((state.next_deadline(), state.step(at(200), Event::Tick)), (None, None));
+    assert_eq!(state.step(at(200), recall(1, 0)), Some(Effect::Keep(GrantId(1))));
+    assert_eq!(state.step(at(200), Event::Tick), None);
+    assert_eq!(state.step(at(300), Event::Tick), Some(Effect::Keep(GrantId(1))));
+    assert_eq!(state.writable(), Some(held(1)));
+    assert_eq!(state.step(at(301), Event::WriterClosed), Some(Effect::Return));
+}
+
+#[test]
 fn i1_second_writer_joins_the_request() {
     let mut state = InodeState::new(EVERY);
     assert_eq!(state.step(at(0), Event::Wanted), Some(Effect::Request));

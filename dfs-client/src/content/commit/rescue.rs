@@ -2,6 +2,7 @@
 //! 2.4).
 
 use crate::cache::Unsaved;
+use crate::config::RdwrLease;
 use crate::content::Content;
 use crate::content::file::File;
 use crate::content::read::advance::Target;
@@ -36,6 +37,11 @@ impl Content {
     async fn recover_one(&self, file: &Arc<File>, work: &Unsaved) {
         // The file itself may not be known to the server.
         self.tell_left_over().await;
+        if work.size == 0 && self.client.config.rdwr_lease == RdwrLease::UntilClose {
+            // Nothing but a truncation that was never flushed: the old content is worth more.
+            file.lock().loss_reason = "the program ended before it wrote the new content";
+            return self.step(file, Event::RescueRefused);
+        }
         if work.same_boot {
             self.rescue(file, work.header.owner.fence).await;
             return self.commit_in_background(file).await;

@@ -32,8 +32,8 @@ pub(crate) struct Handle {
     pub(crate) who: Credentials,
     /// The version a handle with `reads=snapshot` stays on.
     pub(crate) snapshot: Option<Arc<View>>,
-    /// `State.losses` and `State.lock_losses` at open: a later loss fails the handle.
-    born: (u64, u64),
+    /// `losses`, `lock_losses` and `lock_breaks` of the file at open: a later one fails the handle.
+    born: (u64, u64, u64),
     recent: Mutex<Recent>,
 }
 
@@ -58,7 +58,7 @@ impl Handle {
         snapshot: Option<Arc<View>>,
     ) -> Handle {
         let state = file.lock();
-        let born = (state.losses, state.lock_losses);
+        let born = (state.losses, state.lock_losses, state.lock_breaks);
         let recent = Recent { reported: state.failures, ..Recent::default() };
         drop(state);
         Handle { file, flags, who, snapshot, born, recent: Mutex::new(recent) }
@@ -106,6 +106,11 @@ impl Handle {
         }
         if to_write && state.losses > self.born.0 {
             let text = format!("unsaved bytes of inode {ino} are in the recovery area");
+            return Err(FsError::new(Code::Io, text));
+        }
+        // An append does not depend on what the program has read.
+        if to_write && !self.flags.append && state.lock_breaks > self.born.2 {
+            let text = format!("the lock on inode {ino} expired and another client changed it");
             return Err(FsError::new(Code::Io, text));
         }
         Ok(())

@@ -103,6 +103,10 @@ pub(crate) struct State {
     pub(crate) loss_reason: &'static str,
     /// How often the record locks were lost; handles opened before fail.
     pub(crate) lock_losses: u64,
+    /// The content version at which a locked file without unsaved bytes lost its lease.
+    pub(crate) lock_lost_at: Option<u64>,
+    /// How often another client changed the file after such a loss; writers opened before fail.
+    pub(crate) lock_breaks: u64,
     /// Failed commits that no caller has heard of, by count, and the last of them.
     pub(crate) failures: u64,
     /// See `failures`.
@@ -165,6 +169,8 @@ impl File {
                 saving_aside: false,
                 loss_reason: "the write lease was lost, and the file was changed by others",
                 lock_losses: 0,
+                lock_lost_at: None,
+                lock_breaks: 0,
                 failures: 0,
                 failure: None,
                 pins: BTreeMap::new(),

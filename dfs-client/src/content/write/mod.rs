@@ -314,6 +314,10 @@ impl Content {
 
     /// Commits as we go, so that files larger than the cache can be written.
     async fn throttle(&self, file: &Arc<File>) -> Result<()> {
+        if file.lock().machine.is_locked() {
+            // Only a full cache publishes a part of a locked file.
+            return Ok(());
+        }
         let dirty = file.view().working.dirty_bytes();
         let bound = self.dirty_bound();
         if dirty > 2 * bound {

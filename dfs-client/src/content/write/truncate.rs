@@ -66,6 +66,9 @@ impl Content {
             let handle = self.writer(fh)?;
             self.leave_group(ino, || who.clone()).await?;
             let ask = Ask::by(&handle);
+            // Taking the lease again may show that the handle's lock was broken.
+            self.lease(&handle.file, &ask).await?;
+            handle.usable(true)?;
             self.reshape(&handle.file, &ask, kill_suid, |working| working.truncate(size)).await?;
             return self.client.attr(ino).await;
         }

@@ -36,6 +36,20 @@ fn k7_progress_moves_the_soft_deadline_up_to_the_hard_one() {
 }
 
 #[test]
+fn k7_holder_with_an_open_file_keeps_the_grant_while_it_reports() {
+    let (mut b, grant, _) = recalled();
+    let bytes = crate::grant::STILL_OPEN;
+    for request in 10..20 {
+        assert_eq!(b.step(Event::Progress { session: SessionId(A), id: grant.id, bytes }), []);
+        // Waiters give up after their own deadline, so there is always a new one.
+        b.request(request, B, Mode::Write);
+        assert!(!b.wait(20_000).contains(&journal_lost(grant)));
+        assert!(b.may_commit(grant));
+    }
+    assert!(b.wait(25_000).contains(&journal_lost(grant)));
+}
+
+#[test]
 fn k7_progress_during_the_term_does_not_shorten_it() {
     let mut b = Bench::new();
     let grant = b.write(1, A);
