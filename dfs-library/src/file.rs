@@ -9,23 +9,25 @@ use std::sync::Arc;
 
 /// Bytes asked for at a time.
 pub(crate) const PIECE: usize = 1 << 20;
+/// Largest append that other threads cannot split. It must fit into the cache.
+const APPEND_MAX: usize = 256 << 20;
 
 /// What a file is opened for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Reading: all that is read is of the version that was the newest at the time.
     Read,
-    /// Reading and writing: nobody else writes the file until it is closed.
+    /// Reading and writing. No other client writes the file until it is closed, and other clients
+    /// see the changes only after [`File::sync`] or [`File::close`].
     ReadWrite,
     /// Reading and writing beside others: each call is carried out at the server, and is on its disk when it returns.
     Shared,
 }
 
 impl Access {
-    pub(crate) fn flags(self) -> (OpenFlags, u32) {
+    pub(crate) fn flags(self) -> OpenFlags {
         let (write, strict) = (self != Access::Read, self == Access::Shared);
-        let mask = access::READ | if write { access::WRITE } else { 0 };
-        (OpenFlags { read: true, write, strict, sync: strict, ..OpenFlags::default() }, mask)
+        OpenFlags { read: true, write, strict, sync: strict, ..OpenFlags::default() }
     }
 }
 
@@ -34,11 +36,17 @@ pub struct File {
     client: Arc<Client>,
     pub(crate) ino: Ino,
     fh: u64,
+    flags: OpenFlags,
 }
 
 impl File {
-    pub(crate) fn new(client: Arc<Client>, ino: Ino, fh: u64) -> File {
-        File { client, ino, fh }
+    pub(crate) fn new(client: Arc<Client>, ino: Ino, fh: u64, flags: OpenFlags) -> File {
+        File { client, ino, fh, flags }
+    }
+
+    /// Whether this process has opened it. In a child made by fork(2) every call fails.
+    pub fn is_ours(&self) -> bool {
+        self.client.is_ours()
     }
 
     /// Reads at an offset. Returns how many bytes there were, fewer than asked only at the end of the file.
@@ -57,14 +65,24 @@ impl File {
         Ok(read)
     }
 
-    /// Writes all bytes at an offset. Others see them after [`sync`](File::sync) or [`close`](File::close).
+    /// Writes all bytes at an offset, or at the end of a file that was opened for appending. Other
+    /// clients see them after [`sync`](File::sync) or [`close`](File::close).
     pub fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
         let nobody = None::<fn() -> access::Credentials>;
-        for (at, piece) in bytes.chunks(PIECE).enumerate() {
-            let offset = offset + (at * PIECE) as u64;
-            self.client.run(self.client.vfs().write(self.fh, offset, piece, nobody))?;
+        let piece_max = if self.flags.append { APPEND_MAX } else { PIECE };
+        let mut done = 0;
+        while done < bytes.len() {
+            let piece = &bytes[done..bytes.len().min(done + piece_max)];
+            let offset = offset.saturating_add(done as u64);
+            // A full cache causes a short write, and the next one reports the error.
+            done += self.client.run(self.client.vfs().write(self.fh, offset, piece, nobody))?;
         }
         Ok(())
+    }
+
+    /// The size of the version that this file reads. [`stat`](File::stat) has the newest size.
+    pub fn size(&self) -> Result<u64> {
+        self.client.run(self.client.vfs().size(self.ino, self.fh))
     }
 
     /// Cuts the file to a size, or fills it up with zeros.
@@ -82,6 +100,10 @@ impl File {
 
     /// Returns when the server has everything that was written.
     pub fn sync(&self) -> Result<()> {
+        if !self.flags.write {
+            // It would publish what another `File` of this session is still writing.
+            return self.client.run(async { Ok(()) });
+        }
         self.client.run(self.client.vfs().fsync(self.fh))
     }
 

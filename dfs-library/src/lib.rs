@@ -24,21 +24,28 @@
 //!
 //! Calls block. In asynchronous programs they belong on a thread that may, such as `tokio::task::spawn_blocking` has.
 
+mod cancel;
 mod client;
+mod exit;
 mod file;
 mod memory;
+mod names;
 mod news;
+mod open;
 mod path;
 mod place;
 mod session;
 mod transaction;
 mod watch;
 
+pub use cancel::cancellable;
 pub use dfs_core::attr::{Attr, Kind};
 pub use dfs_core::time::Timestamp;
 pub use dfs_core::{Code, FsError, Result};
 pub use dfs_proto::v1::StoresRep as Stores;
+pub use exit::{Unsaved, end_sessions};
 pub use file::{Access, File};
+pub use open::OpenOptions;
 pub use session::Session;
 pub use transaction::Transaction;
 pub use watch::Watch;

@@ -1,20 +1,21 @@
 //! What a program does with a server, by path.
 
 use crate::client::Client;
+use crate::exit;
 use crate::file::{Access, File, PIECE};
 use crate::memory::stamp;
-use crate::path::{Spot, follow};
+use crate::open::OpenOptions;
+use crate::path::follow;
 use crate::watch::Watch;
-use dfs_client::vfs::{OpenFlags, Positions, RenameFlags, Vfs, XattrMode};
-use dfs_core::access::{self, Credentials};
-use dfs_core::attr::{Attr, Kind, NewMode};
+use dfs_client::vfs::XattrMode;
+use dfs_core::access;
+use dfs_core::attr::Attr;
 use dfs_core::stores::{Stripes, WIDTH, WIDTH_MAX};
-use dfs_core::{Code, FsError, Ino, Result, SessionId};
+use dfs_core::{Code, FsError, Result, SessionId};
 use dfs_proto::v1::{GetAttrReq, StoresRep};
+use std::path::Path;
 use std::sync::Arc;
 
-/// Entries of a directory asked for at a time.
-const PAGE: usize = 1000;
 /// Permissions of new files and directories, before the umask.
 pub(crate) const FILE_MODE: u32 = 0o666;
 pub(crate) const DIR_MODE: u32 = 0o777;
@@ -33,13 +34,21 @@ impl Session {
     /// Errors: `Invalid` for a wrong source; `Unavailable` if the server cannot be reached, `NotFound` if it has no
     /// such directory.
     pub fn open(source: &str) -> Result<Session> {
-        Ok(Session(Arc::new(Client::open(source)?)))
+        let client = Arc::new(Client::open(source)?);
+        exit::register(&client);
+        Ok(Session(client))
     }
 
     /// Whether this process has opened it. In a child made by fork(2) every call fails, which needs a session of its
     /// own.
     pub fn is_ours(&self) -> bool {
         self.0.is_ours()
+    }
+
+    /// Whether calls can succeed: this process has opened the session and has not ended it with
+    /// [`end_sessions`](crate::end_sessions).
+    pub fn is_usable(&self) -> bool {
+        self.0.is_usable()
     }
 
     /// The positive number that the server gave this client. No other that is there has it.
@@ -53,7 +62,7 @@ impl Session {
     }
 
     /// All bytes of a file.
-    pub fn read(&self, path: &str) -> Result<Vec<u8>> {
+    pub fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>> {
         let attr = self.stat(path)?;
         if let Some(known) = self.0.memory.get(attr.ino, stamp(&attr)) {
             self.0.run(self.0.vfs().access(&self.0.who, attr.ino, access::READ))?;
@@ -78,23 +87,17 @@ impl Session {
     }
 
     /// Gives a file these bytes instead of what it had, and makes it if it is missing.
-    pub fn write(&self, path: &str, bytes: &[u8]) -> Result<()> {
-        let flags = OpenFlags { write: true, truncate: true, ..OpenFlags::default() };
-        let file = self.make(path, flags)?;
+    pub fn write(&self, path: impl AsRef<Path>, bytes: &[u8]) -> Result<()> {
+        let replace = OpenOptions { write: true, truncate: true, ..OpenOptions::default() };
+        let file = self.open_with(path, OpenOptions { create: true, ..replace })?;
         file.write_at(bytes, 0)?;
         file.close()
     }
 
-    /// Makes a file, for reading and writing. Errors: `Exists`.
-    pub fn create(&self, path: &str) -> Result<File> {
-        let flags = OpenFlags { read: true, write: true, exclusive: true, ..OpenFlags::default() };
-        self.make(path, flags)
-    }
-
     /// As [`create`](Session::create), of a file whose bytes are spread over `width` file stores, whatever those of
     /// others are. Errors: `Invalid` if there are not so many; a server without file stores counts as one.
-    pub fn create_wide(&self, path: &str, width: u32) -> Result<File> {
-        let known = self.stores()?;
+    pub fn create_wide(&self, path: impl AsRef<Path>, width: u32) -> Result<File> {
+        let (path, known) = (path.as_ref(), self.stores()?);
         let stores = known.stores.len().max(known.planned as usize).clamp(1, WIDTH_MAX as usize);
         if !(1..=stores).contains(&(width as usize)) {
             let text = format!("a width of {width} with {stores} file stores");
@@ -117,7 +120,8 @@ impl Session {
     }
 
     /// Over how many file stores the bytes of a file are spread.
-    pub fn width(&self, path: &str) -> Result<u32> {
+    pub fn width(&self, path: impl AsRef<Path>) -> Result<u32> {
+        let path = path.as_ref();
         let all = Stripes { width: self.stores()?.width.max(1), ..Stripes::default() };
         let own = self.0.run(async {
             let (vfs, who) = (self.0.vfs(), &self.0.who);
@@ -131,50 +135,20 @@ impl Session {
         }
     }
 
-    fn make(&self, path: &str, flags: OpenFlags) -> Result<File> {
-        let opened = self.0.run(async {
-            let (vfs, who) = (self.0.vfs(), &self.0.who);
-            let spot = follow(vfs, who, path, !flags.exclusive).await?;
-            let mode = NewMode { mode: FILE_MODE, umask: self.0.umask };
-            match spot.attr {
-                Some(_) if flags.exclusive => Err(exists(path)),
-                Some(attr) => {
-                    vfs.access(who, attr.ino, access::WRITE).await?;
-                    Ok((attr.ino, vfs.open(who, attr.ino, flags).await?))
-                }
-                None => {
-                    let made = vfs.create(who, spot.dir, &spot.name, mode, flags).await?;
-                    Ok((made.0.attr.ino, made.1))
-                }
-            }
-        });
-        let (ino, opened) = opened?;
-        Ok(File::new(self.0.clone(), ino, opened.fh))
-    }
-
-    /// Opens a file that is there. For writing this waits until nobody else writes it.
-    pub fn open_file(&self, path: &str, access: Access) -> Result<File> {
-        self.open_id(self.stat(path)?.ino.0, access)
-    }
-
-    /// As [`open_file`](Session::open_file), by the number of the file, which it keeps under every name.
-    pub fn open_id(&self, id: u64, access: Access) -> Result<File> {
-        let (flags, mask) = access.flags();
-        let opened = self.0.run(async {
-            let (vfs, who) = (self.0.vfs(), &self.0.who);
-            vfs.access(who, Ino(id), mask).await?;
-            vfs.open(who, Ino(id), flags).await
-        });
-        Ok(File::new(self.0.clone(), Ino(id), opened?.fh))
-    }
-
     /// What is at a path. A link that stands last is followed.
-    pub fn stat(&self, path: &str) -> Result<Attr> {
-        self.0.stat(path)
+    pub fn stat(&self, path: impl AsRef<Path>) -> Result<Attr> {
+        self.0.stat(path.as_ref())
+    }
+
+    /// As [`stat`](Session::stat), but returns a symbolic link itself, with its `link_target`.
+    pub fn lstat(&self, path: impl AsRef<Path>) -> Result<Attr> {
+        let path = path.as_ref();
+        self.0.run(follow(self.0.vfs(), &self.0.who, path, false))?.found(path)
     }
 
     /// As [`stat`](Session::stat), of the server itself: fails if that cannot be reached.
-    pub fn stat_afresh(&self, path: &str) -> Result<Attr> {
+    pub fn stat_afresh(&self, path: impl AsRef<Path>) -> Result<Attr> {
+        let path = path.as_ref();
         self.0.run(async {
             let (vfs, who) = (self.0.vfs(), &self.0.who);
             let ino = follow(vfs, who, path, true).await?.found(path)?.ino;
@@ -183,78 +157,8 @@ impl Session {
         })
     }
 
-    /// The names in a directory, in no order.
-    pub fn list(&self, path: &str) -> Result<Vec<String>> {
-        self.0.run(async {
-            let (vfs, who) = (self.0.vfs(), &self.0.who);
-            let dir = follow(vfs, who, path, true).await?.found(path)?;
-            vfs.access(who, dir.ino, access::READ).await?;
-            let (handle, _) = vfs.opendir(who, dir.ino, Positions::Lasting).await?;
-            let (mut names, mut after) = (Vec::new(), 0);
-            let listed = loop {
-                match vfs.readdir(handle, after, PAGE, false).await {
-                    Err(error) => break Err(error),
-                    Ok(page) if page.is_empty() => break Ok(()),
-                    Ok(page) => {
-                        after = page.last().map_or(after, |last| last.cookie);
-                        names.extend(page.into_iter().map(|entry| entry.name));
-                    }
-                }
-            };
-            vfs.releasedir(handle);
-            listed?;
-            names.retain(|name| name != b"." && name != b"..");
-            Ok(names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect())
-        })
-    }
-
-    /// Makes a directory. Errors: `Exists`.
-    pub fn create_dir(&self, path: &str) -> Result<()> {
-        self.change(async |vfs, who| {
-            let spot = follow(vfs, who, path, false).await?;
-            if spot.attr.is_some() {
-                return Err(exists(path));
-            }
-            let mode = NewMode { mode: DIR_MODE, umask: self.0.umask };
-            vfs.mkdir(who, spot.dir, &spot.name, mode).await.map(drop)
-        })
-    }
-
-    /// Removes a file, a link, or an empty directory.
-    pub fn remove(&self, path: &str) -> Result<()> {
-        self.change(async |vfs, who| {
-            let Spot { dir, name, attr, .. } = follow(vfs, who, path, false).await?;
-            match attr {
-                Some(attr) if attr.kind == Kind::Directory => vfs.rmdir(who, dir, &name).await,
-                _ => vfs.unlink(who, dir, &name).await,
-            }
-        })
-    }
-
-    /// Gives what is at `from` the path `to`; a file there is replaced.
-    pub fn rename(&self, from: &str, to: &str) -> Result<()> {
-        self.change(async |vfs, who| {
-            let (old, new) =
-                (follow(vfs, who, from, false).await?, follow(vfs, who, to, false).await?);
-            let flags = RenameFlags::default();
-            vfs.rename(who, old.dir, &old.name, new.dir, &new.name, flags).await
-        })
-    }
-
     /// Watches a path from now on, whether something is there or not.
-    pub fn watch(&self, path: &str) -> Result<Watch> {
-        Watch::new(self.0.clone(), path)
+    pub fn watch(&self, path: impl AsRef<Path>) -> Result<Watch> {
+        Watch::new(self.0.clone(), path.as_ref())
     }
-
-    /// Changes names, and returns when the server has the change.
-    fn change(&self, change: impl AsyncFnOnce(&Vfs, &Credentials) -> Result<()>) -> Result<()> {
-        self.0.run(async {
-            change(self.0.vfs(), &self.0.who).await?;
-            self.0.vfs().fsyncdir().await
-        })
-    }
-}
-
-fn exists(path: &str) -> FsError {
-    FsError::new(Code::Exists, format!("'{path}' is there already"))
 }

@@ -1,13 +1,17 @@
 //! Changes of many files at one moment.
 
-use crate::client::description;
-use crate::path::follow;
+use crate::client::{description, umask};
+use crate::path::{follow, require_name, split};
 use crate::session::{DIR_MODE, FILE_MODE, Session};
+use dfs_client::interrupt;
 use dfs_client::rpc::transaction::{self, Content};
-use dfs_core::{Code, Result};
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::condition::Expected;
 use dfs_proto::v1::{NewContent, Place, User, place};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 /// Changes that happen when [`commit`](Transaction::commit) is called: everybody sees all of them at once, or none
 /// if one is not possible. Dropping it changes nothing.
@@ -39,7 +43,8 @@ impl Session {
 
 impl Transaction {
     /// All bytes of a file, without the changes gathered here. The transaction fails if it has others by then.
-    pub fn read(&mut self, path: &str) -> Result<Vec<u8>> {
+    pub fn read(&mut self, path: impl AsRef<Path>) -> Result<Vec<u8>> {
+        let path = path.as_ref();
         loop {
             let before = self.session.stat(path)?;
             let bytes = self.session.read(path)?;
@@ -53,70 +58,86 @@ impl Transaction {
     }
 
     /// The transaction fails unless something is at a path, or nothing.
-    pub fn require(&mut self, path: &str, exists: bool) -> Result<()> {
-        let place = self.place(path, false)?;
+    pub fn require(&mut self, path: impl AsRef<Path>, exists: bool) -> Result<()> {
+        let place = self.place(path.as_ref(), false)?;
         self.all.demand(place, Expected::Exists(exists));
         Ok(())
     }
 
     /// Gives a file these bytes instead of what it has, and makes it if it is missing.
-    pub fn write(&mut self, path: &str, bytes: impl Into<Vec<u8>>) -> Result<()> {
-        let new = NewContent { mode: Some(self.mode(FILE_MODE)), ..NewContent::default() };
+    pub fn write(&mut self, path: impl AsRef<Path>, bytes: impl Into<Vec<u8>>) -> Result<()> {
+        self.store(path.as_ref(), Content::Bytes(bytes.into().into()))
+    }
+
+    /// As [`write`](Transaction::write), with the content of a local file. The commit reads that
+    /// file, so it must not change until then.
+    pub fn upload(&mut self, path: impl AsRef<Path>, local: impl AsRef<Path>) -> Result<()> {
+        let local = local.as_ref();
+        let size = local.metadata().map(|found| found.len()).map_err(|error| {
+            let code = error.raw_os_error().map_or(Code::Io, dfs_core::errno::code_of);
+            FsError::new(code, format!("cannot read the local file '{}'", local.display()))
+        })?;
+        self.store(path.as_ref(), Content::File(local.to_owned(), size))
+    }
+
+    fn store(&mut self, path: &Path, content: Content) -> Result<()> {
+        let new = NewContent { mode: Some(FILE_MODE & !umask()), ..NewContent::default() };
         let place = self.place(path, true)?;
-        self.all.store(place, new, Content::Bytes(bytes.into().into()));
+        self.all.store(place, new, content);
         Ok(())
     }
 
     /// Makes a directory.
-    pub fn create_dir(&mut self, path: &str) -> Result<()> {
-        let mode = self.mode(DIR_MODE);
-        self.change(path, What::MakeDir(mode))
+    pub fn create_dir(&mut self, path: impl AsRef<Path>) -> Result<()> {
+        let mode = DIR_MODE & !umask();
+        self.change(path.as_ref(), What::MakeDir(mode))
     }
 
     /// Removes a file, a link, or a directory that is empty by then.
-    pub fn remove(&mut self, path: &str) -> Result<()> {
-        self.change(path, What::Remove(true))
+    pub fn remove(&mut self, path: impl AsRef<Path>) -> Result<()> {
+        require_name(path.as_ref())?;
+        self.change(path.as_ref(), What::Remove(true))
     }
 
     /// Gives what is at `from` the path `to`; a file there is replaced.
-    pub fn rename(&mut self, from: &str, to: &str) -> Result<()> {
+    pub fn rename(&mut self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<()> {
+        let (from, to) = (from.as_ref(), to.as_ref());
+        require_name(from)?;
+        require_name(to)?;
         let to = self.place(to, false)?;
         self.change(from, What::Move(to))
     }
 
     /// Carries it out. Errors: `TxnConflict` says what somebody else has changed; those of the changes. In all cases
-    /// nothing is changed, but after `Unavailable` it may have happened.
+    /// nothing is changed, but after `Unavailable` and `Interrupted` it may have happened.
     pub fn commit(self) -> Result<()> {
         let client = &self.session.0;
         let who = client.who.clone();
         let groups = who.groups.to_vec();
         let user = User { uid: who.uid, gid: who.gid, groups, client: description() };
         let server = client.vfs().client().rpc.server();
-        client.run(self.all.commit(server, user)).map(drop)
+        client.run(interrupt::wait(self.all.commit(server, user)))?.map(drop)
     }
 
-    fn change(&mut self, path: &str, what: What) -> Result<()> {
+    fn change(&mut self, path: &Path, what: What) -> Result<()> {
         let place = self.place(path, false)?;
         self.all.change(place, what);
         Ok(())
     }
 
-    fn mode(&self, mode: u32) -> u32 {
-        mode & !self.session.0.umask
-    }
-
     /// A path as the server has it, which follows no links. What is not there yet is taken as it is written.
-    fn place(&self, path: &str, last_link: bool) -> Result<Place> {
+    fn place(&self, path: &Path, last_link: bool) -> Result<Place> {
         let client = &self.session.0;
-        let (mut known, mut missing) = (path.trim_end_matches('/'), Vec::new());
+        let (mut known, mut missing) = (path.as_os_str().as_bytes(), Vec::new());
         let found = loop {
             let last_link = last_link || !missing.is_empty();
-            let followed =
-                client.run(async { follow(client.vfs(), &client.who, known, last_link).await });
-            match (followed, known.rsplit_once('/')) {
-                (Err(error), Some((above, name))) if error.code == Code::NotFound => {
+            let path = Path::new(OsStr::from_bytes(known));
+            match (client.run(follow(client.vfs(), &client.who, path, last_link)), split(known)) {
+                (Err(error), (above, name))
+                    if error.code == Code::NotFound && !above.is_empty() =>
+                {
                     known = above;
-                    missing.push(name.as_bytes());
+                    missing.push(name);
                 }
                 (followed, _) => break followed?.path,
             }

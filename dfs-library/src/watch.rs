@@ -1,8 +1,10 @@
 //! Waiting for changes.
 
+use crate::cancel::{self, CHECK_EVERY};
 use crate::client::Client;
 use dfs_core::attr::Attr;
 use dfs_core::{Code, Ino, Result};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,12 +14,12 @@ const LOOK: Duration = Duration::from_secs(5);
 /// Waits for changes at a path: see [`Session::watch`](crate::Session::watch).
 pub struct Watch {
     client: Arc<Client>,
-    path: String,
+    path: PathBuf,
     known: Option<(Ino, u64)>,
 }
 
 impl Watch {
-    pub(crate) fn new(client: Arc<Client>, path: &str) -> Result<Watch> {
+    pub(crate) fn new(client: Arc<Client>, path: &Path) -> Result<Watch> {
         let known = version(client.stat(path))?;
         Ok(Watch { client, path: path.to_owned(), known })
     }
@@ -25,7 +27,8 @@ impl Watch {
     /// Waits until what is at the path is not as it was at the last look: another content, other attributes, other
     /// names in a directory, something else or nothing. False: the time is over.
     pub fn changes_within(&mut self, time: Duration) -> Result<bool> {
-        let end = Instant::now() + time;
+        let (start, is_cancelled) = (Instant::now(), cancel::check());
+        let longest = if is_cancelled.is_some() { CHECK_EVERY } else { LOOK };
         loop {
             let news = self.client.news.count();
             let now = version(self.client.stat(&self.path))?;
@@ -33,11 +36,14 @@ impl Watch {
                 self.known = now;
                 return Ok(true);
             }
-            let left = end.saturating_duration_since(Instant::now());
+            let left = time.saturating_sub(start.elapsed());
             if left.is_zero() {
                 return Ok(false);
             }
-            self.client.news.wait(news, left.min(LOOK));
+            if is_cancelled.as_ref().is_some_and(|is_cancelled| is_cancelled()) {
+                return Err(Code::Interrupted.into());
+            }
+            self.client.news.wait(news, left.min(longest));
         }
     }
 }

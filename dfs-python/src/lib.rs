@@ -1,25 +1,33 @@
-//! What the Python package `dfs` needs of the Rust library. `python/dfs/` makes Python of it.
+//! The native part of the Python package `dfs`. `python/dfs/` builds the public API on it.
 
-use dfs_library::{Access, Attr, FsError, Kind, Result};
-use pyo3::exceptions::PyOSError;
+mod call;
+mod exit;
+mod file;
+mod transaction;
+
+use call::{lock, to_path, wait, with_filename};
+use dfs_library::{Access, Attr, Kind, OpenOptions, Result};
+use file::File;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use std::sync::{Mutex, PoisonError};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use transaction::Transaction;
 
-/// Lets other threads run while `work` waits for the server. Failures become an `OSError` with an `errno`.
-fn wait<T: Send>(py: Python<'_>, work: impl FnOnce() -> Result<T> + Send) -> PyResult<T> {
-    py.detach(work).map_err(|error: FsError| PyOSError::new_err((error.errno(), error.to_string())))
-}
-
-/// What is at a path.
+/// The attributes of a file, directory or symbolic link.
 #[pyclass(frozen, get_all)]
 struct Stat {
     id: u64,
     is_dir: bool,
     is_file: bool,
+    /// The target of a symbolic link.
+    target: Option<OsString>,
     size: u64,
     mode: u32,
+    nlink: u32,
     uid: u32,
     gid: u32,
     mtime: f64,
@@ -33,8 +41,10 @@ impl From<Attr> for Stat {
             id: attr.ino.0,
             is_dir: attr.kind == Kind::Directory,
             is_file: attr.kind == Kind::File,
+            target: (attr.kind == Kind::Symlink).then(|| OsString::from_vec(attr.link_target)),
             size: attr.size,
             mode: attr.mode,
+            nlink: attr.nlink,
             uid: attr.uid,
             gid: attr.gid,
             mtime: time(attr.mtime),
@@ -47,144 +57,146 @@ impl From<Attr> for Stat {
 #[pyclass(frozen)]
 struct Session {
     server: String,
+    /// Locked only with the GIL, so that a fork never copies it locked.
     client: Mutex<dfs_library::Session>,
 }
 
 impl Session {
-    fn with<T: Send>(
-        &self,
-        py: Python<'_>,
-        work: impl FnOnce(&dfs_library::Session) -> Result<T> + Send,
-    ) -> PyResult<T> {
-        wait(py, || work(&self.present()?))
+    fn slot(&self) -> MutexGuard<'_, dfs_library::Session> {
+        self.client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn present(&self) -> Result<dfs_library::Session> {
-        let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
-        if !client.is_ours() {
-            *client = dfs_library::Session::open(&self.server)?;
+    fn client(&self, py: Python<'_>) -> PyResult<dfs_library::Session> {
+        if !self.slot().is_usable() {
+            let mut new = connect(py, &self.server)?;
+            let mut client = self.slot();
+            // Another thread may have connected meanwhile.
+            if !client.is_usable() {
+                std::mem::swap(&mut *client, &mut new);
+            }
         }
-        Ok(client.clone())
+        Ok(self.slot().clone())
     }
+
+    /// Runs a call that concerns a path.
+    fn at<T: Send>(
+        &self,
+        path: &Bound<'_, PyAny>,
+        work: impl FnOnce(&dfs_library::Session, &Path) -> Result<T> + Send,
+    ) -> PyResult<T> {
+        let (native, client) = (to_path(path)?, self.client(path.py())?);
+        wait(path.py(), || work(&client, &native)).map_err(|error| with_filename(error, path))
+    }
+}
+
+fn connect(py: Python<'_>, server: &str) -> PyResult<dfs_library::Session> {
+    py.import("dfs._exit")?.call_method0("prepare")?;
+    wait(py, || dfs_library::Session::open(server))
 }
 
 #[pymethods]
 impl Session {
     #[new]
     fn new(py: Python<'_>, server: String) -> PyResult<Session> {
-        let client = Mutex::new(wait(py, || dfs_library::Session::open(&server))?);
-        Ok(Session { server, client })
+        Ok(Session { client: Mutex::new(connect(py, &server)?), server })
     }
 
-    fn stat(&self, py: Python<'_>, path: String) -> PyResult<Stat> {
-        self.with(py, |client| client.stat(&path)).map(Stat::from)
+    fn stat(&self, path: &Bound<'_, PyAny>) -> PyResult<Stat> {
+        self.at(path, |client, path| client.stat(path)).map(Stat::from)
     }
 
-    fn read<'py>(&self, py: Python<'py>, path: String) -> PyResult<Bound<'py, PyBytes>> {
-        Ok(PyBytes::new(py, &self.with(py, |client| client.read(&path))?))
+    fn lstat(&self, path: &Bound<'_, PyAny>) -> PyResult<Stat> {
+        self.at(path, |client, path| client.lstat(path)).map(Stat::from)
     }
 
-    fn list(&self, py: Python<'_>, path: String) -> PyResult<Vec<String>> {
-        self.with(py, |client| client.list(&path))
+    fn read<'py>(&self, path: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
+        Ok(PyBytes::new(path.py(), &self.at(path, |client, path| client.read(path))?))
+    }
+
+    fn list(&self, path: &Bound<'_, PyAny>) -> PyResult<Vec<OsString>> {
+        self.at(path, |client, path| client.names(path))
+    }
+
+    fn entries(&self, path: &Bound<'_, PyAny>) -> PyResult<Vec<(OsString, Stat)>> {
+        let entries = self.at(path, |client, path| client.entries(path))?;
+        Ok(entries.into_iter().map(|(name, attr)| (name, attr.into())).collect())
     }
 
     #[pyo3(signature = (path, stripe_width=None))]
-    fn create(&self, py: Python<'_>, path: String, stripe_width: Option<u32>) -> PyResult<File> {
-        let create = |client: &dfs_library::Session| match stripe_width {
-            None => client.create(&path),
-            Some(width) => client.create_wide(&path, width),
-        };
-        self.with(py, create).map(File::new)
+    fn create(&self, path: &Bound<'_, PyAny>, stripe_width: Option<u32>) -> PyResult<File> {
+        let file = self.at(path, |client, path| match stripe_width {
+            None => client.create(path),
+            Some(width) => client.create_wide(path, width),
+        });
+        Ok(File::new(file?, false))
     }
 
-    fn open(&self, py: Python<'_>, path: String, write: bool) -> PyResult<File> {
-        self.with(py, |client| client.open_file(&path, access(write))).map(File::new)
+    fn open(&self, path: &Bound<'_, PyAny>, write: bool) -> PyResult<File> {
+        let file = self.at(path, |client, path| client.open_file(path, access(write)))?;
+        Ok(File::new(file, false))
+    }
+
+    /// Opens a file in a mode of Python's `open`, which the caller has validated.
+    fn open_mode(&self, path: &Bound<'_, PyAny>, mode: String) -> PyResult<File> {
+        let options = OpenOptions {
+            read: mode.contains(['r', '+']),
+            write: mode.contains(['w', 'a', 'x', '+']),
+            append: mode.contains('a'),
+            truncate: mode.contains('w'),
+            create: mode.contains(['w', 'a']),
+            create_new: mode.contains('x'),
+        };
+        let file = self.at(path, |client, path| client.open_with(path, options))?;
+        Ok(File::new(file, options.append))
     }
 
     fn open_id(&self, py: Python<'_>, id: u64, write: bool) -> PyResult<File> {
-        self.with(py, |client| client.open_id(id, access(write))).map(File::new)
+        let client = self.client(py)?;
+        Ok(File::new(wait(py, || client.open_id(id, access(write)))?, false))
     }
 
-    fn mkdir(&self, py: Python<'_>, path: String) -> PyResult<()> {
-        self.with(py, |client| client.create_dir(&path))
+    fn mkdir(&self, path: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.at(path, |client, path| client.create_dir(path))
     }
 
-    fn remove(&self, py: Python<'_>, path: String) -> PyResult<()> {
-        self.with(py, |client| client.remove(&path))
+    fn symlink(&self, target: &Bound<'_, PyAny>, path: &Bound<'_, PyAny>) -> PyResult<()> {
+        let target = to_path(target)?;
+        self.at(path, |client, path| client.symlink(target, path))
     }
 
-    fn rename(&self, py: Python<'_>, old: String, new: String) -> PyResult<()> {
-        self.with(py, |client| client.rename(&old, &new))
+    fn link(&self, old: &Bound<'_, PyAny>, new: &Bound<'_, PyAny>) -> PyResult<()> {
+        let new = to_path(new)?;
+        self.at(old, |client, old| client.hard_link(old, new))
+    }
+
+    fn remove(&self, path: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.at(path, |client, path| client.remove(path))
+    }
+
+    fn rename(&self, old: &Bound<'_, PyAny>, new: &Bound<'_, PyAny>) -> PyResult<()> {
+        let new = to_path(new)?;
+        self.at(old, |client, old| client.rename(old, new))
+    }
+
+    fn chmod(&self, path: &Bound<'_, PyAny>, mode: u32) -> PyResult<()> {
+        self.at(path, |client, path| client.set_mode(path, mode))
+    }
+
+    fn touch(&self, path: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.at(path, |client, path| client.touch(path))
     }
 
     fn transaction(&self, py: Python<'_>) -> PyResult<Transaction> {
-        let begun = self.with(py, |client| Ok(client.transaction()))?;
-        Ok(Transaction(Mutex::new(Some(begun))))
+        Ok(Transaction::new(self.client(py)?.transaction()))
     }
 
-    fn watch(&self, py: Python<'_>, path: String) -> PyResult<Watch> {
-        self.with(py, |client| client.watch(&path)).map(|watch| Watch(Mutex::new(watch)))
+    fn watch(&self, path: &Bound<'_, PyAny>) -> PyResult<Watch> {
+        self.at(path, |client, path| client.watch(path)).map(|watch| Watch(Mutex::new(watch)))
     }
 }
 
 fn access(write: bool) -> Access {
     if write { Access::ReadWrite } else { Access::Read }
-}
-
-/// An open file; nothing when it is closed.
-#[pyclass(frozen)]
-struct File(Mutex<Option<dfs_library::File>>);
-
-impl File {
-    fn new(file: dfs_library::File) -> File {
-        File(Mutex::new(Some(file)))
-    }
-
-    fn with<T: Send>(
-        &self,
-        py: Python<'_>,
-        work: impl FnOnce(&dfs_library::File) -> Result<T> + Send,
-    ) -> PyResult<T> {
-        wait(py, || match self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
-            Some(file) => work(file),
-            None => Err(dfs_library::Code::BadHandle.into()),
-        })
-    }
-}
-
-#[pymethods]
-impl File {
-    fn read<'py>(
-        &self,
-        py: Python<'py>,
-        count: usize,
-        offset: u64,
-    ) -> PyResult<Bound<'py, PyBytes>> {
-        let bytes = self.with(py, |file| {
-            let mut bytes = vec![0; count];
-            let read = file.read_at(&mut bytes, offset)?;
-            bytes.truncate(read);
-            Ok(bytes)
-        })?;
-        Ok(PyBytes::new(py, &bytes))
-    }
-
-    fn write(&self, py: Python<'_>, data: Vec<u8>, offset: u64) -> PyResult<()> {
-        self.with(py, |file| file.write_at(&data, offset))
-    }
-
-    fn truncate(&self, py: Python<'_>, size: u64) -> PyResult<()> {
-        self.with(py, |file| file.set_len(size))
-    }
-
-    fn size(&self, py: Python<'_>) -> PyResult<u64> {
-        self.with(py, |file| Ok(file.stat()?.size))
-    }
-
-    fn close(&self, py: Python<'_>) -> PyResult<()> {
-        let taken = || self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        wait(py, || taken().map_or(Ok(()), dfs_library::File::close))
-    }
 }
 
 /// Waits for changes at a path.
@@ -194,77 +206,16 @@ struct Watch(Mutex<dfs_library::Watch>);
 #[pymethods]
 impl Watch {
     fn changes_within(&self, py: Python<'_>, seconds: f64) -> PyResult<bool> {
-        let time = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-        let watch = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        wait(py, || watch().changes_within(time))
-    }
-}
-
-/// Changes that happen at one moment; nothing when that has been.
-#[pyclass(frozen)]
-struct Transaction(Mutex<Option<dfs_library::Transaction>>);
-
-impl Transaction {
-    fn with<T: Send>(
-        &self,
-        py: Python<'_>,
-        work: impl FnOnce(&mut dfs_library::Transaction) -> Result<T> + Send,
-    ) -> PyResult<T> {
-        wait(py, || match self.0.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
-            Some(transaction) => work(transaction),
-            None => Err(dfs_library::Code::BadHandle.into()),
-        })
-    }
-}
-
-/// What a file is given.
-#[derive(FromPyObject)]
-enum Data {
-    Text(String),
-    Bytes(Vec<u8>),
-}
-
-#[pymethods]
-impl Transaction {
-    fn read<'py>(&self, py: Python<'py>, path: String) -> PyResult<Bound<'py, PyBytes>> {
-        Ok(PyBytes::new(py, &self.with(py, |all| all.read(&path))?))
-    }
-
-    fn require(&self, py: Python<'_>, path: String, exists: bool) -> PyResult<()> {
-        self.with(py, |all| all.require(&path, exists))
-    }
-
-    fn write(&self, py: Python<'_>, path: String, data: Data) -> PyResult<()> {
-        let bytes = match data {
-            Data::Text(text) => text.into_bytes(),
-            Data::Bytes(bytes) => bytes,
-        };
-        self.with(py, |all| all.write(&path, bytes))
-    }
-
-    fn mkdir(&self, py: Python<'_>, path: String) -> PyResult<()> {
-        self.with(py, |all| all.create_dir(&path))
-    }
-
-    fn remove(&self, py: Python<'_>, path: String) -> PyResult<()> {
-        self.with(py, |all| all.remove(&path))
-    }
-
-    fn rename(&self, py: Python<'_>, old: String, new: String) -> PyResult<()> {
-        self.with(py, |all| all.rename(&old, &new))
-    }
-
-    fn commit(&self, py: Python<'_>) -> PyResult<()> {
-        let taken = || self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        wait(py, || match taken() {
-            Some(transaction) => transaction.commit(),
-            None => Err(dfs_library::Code::BadHandle.into()),
-        })
+        let time = Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX);
+        wait(py, || lock(&self.0)?.changes_within(time))
     }
 }
 
 #[pymodule]
 fn _dfs(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    exit::end_sessions_at_exit();
+    module.add_function(wrap_pyfunction!(exit::end_sessions, module)?)?;
+    module.add_function(wrap_pyfunction!(exit::end_sessions_on_sigterm, module)?)?;
     module.add_class::<Session>()?;
     module.add_class::<File>()?;
     module.add_class::<Stat>()?;

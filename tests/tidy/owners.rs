@@ -78,6 +78,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-krb5/src/main.rs",
             "dfs-library/src/client.rs",
             "dfs-pfs/src/lib.rs",
+            "dfs-python/src/exit.rs",
             "sim/src/disk.rs",
             "sim/src/machine.rs",
         ],

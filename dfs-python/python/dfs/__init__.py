@@ -7,19 +7,21 @@ The server is that of the environment variable DFS_SERVER, or of a call of `conn
     with dfs.open("notes.txt", "a") as notes:
         notes.write("a line")
 
-What was written is at the server when the file is closed. While a file is open for writing, nobody else
-writes it.
+While a file is open for writing, no other client writes it. Other clients see the new content after
+`close` or `flush`.
 """
 
 from __future__ import annotations
 
+import io
 import os
 import threading
 from contextlib import contextmanager
 from typing import IO, TYPE_CHECKING
 
 from dfs._dfs import Session, Stat, Transaction, Watch
-from dfs.raw import RawFile, open_file, wrap
+from dfs._named import NamedFiles
+from dfs.raw import AnyPath, RawFile, open_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,64 +29,74 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 __all__ = [
-    "Session", "Stat", "Transaction", "Watch", "close", "connect", "create", "fetch", "listdir", "mkdir",
-    "open", "read", "remove", "rename", "session", "stat", "store", "transaction", "watch", "write",
+    "Session", "Stat", "Transaction", "Watch", "close", "connect", "create", "default_server", "fetch",
+    "listdir", "mkdir", "open", "read", "remove", "rename", "session", "stat", "store", "transaction",
+    "watch", "write",
 ]  # fmt: skip
 
 _lock = threading.RLock()
 _session: Session | None = None
-_open: dict[str, IO[str] | IO[bytes]] = {}
+# The argument of the last `connect`.
+_server: str | None = None
+_named = NamedFiles()
 _fetched: dict[int, RawFile] = {}
+
+
+def _after_fork() -> None:
+    """Leave the open files to the parent, whose other threads may have held the lock."""
+    global _lock
+    _lock = threading.RLock()
+    _named.forget_inherited()
+    _fetched.clear()
+
+
+os.register_at_fork(after_in_child=_after_fork)
 
 
 def connect(server: str) -> None:
     """Use this server, HOST[:PORT][/DIR], from now on."""
-    global _session
+    global _session, _server
     with _lock:
-        _session = Session(server)
+        _session, _server = Session(server), server
+
+
+def default_server() -> str:
+    """Return the server of the last `connect`, else `$DFS_SERVER`, else "localhost"."""
+    return os.environ.get("DFS_SERVER", "localhost") if _server is None else _server
 
 
 def session() -> Session:
     """Return the client that the functions of this module use."""
+    global _session
     with _lock:
         if _session is None:
-            connect(os.environ.get("DFS_SERVER", "localhost"))
-        assert _session is not None
+            _session = Session(default_server())
         return _session
 
 
-def create(name: str, stripe_width: int | None = None) -> None:
+def create(name: AnyPath, stripe_width: int | None = None) -> None:
     """Make an empty file, whose bytes will be spread over so many file stores; there must be as many."""
     session().create(name, stripe_width).close()
 
 
 def open(
-    name: str,
+    name: AnyPath,
     mode: str = "r",
     buffering: int = -1,
     encoding: str | None = None,
     errors: str | None = None,
     newline: str | None = None,
 ) -> IO[str] | IO[bytes]:
-    """Open a file. `read`, `write` and `close` know it by its name until it is closed."""
+    """Open a file as Python's `open` does. `read`, `write` and `close` also find it by its name."""
+    _named.close_dropped(name)
     file = open_file(session(), name, mode, buffering, encoding, errors, newline)
-    with _lock:
-        _open[name] = file
+    _named.add(name, file)
     return file
 
 
-def _opened(name: str) -> IO[str] | IO[bytes] | None:
-    with _lock:
-        file = _open.get(name)
-        if file is not None and file.closed:
-            del _open[name]
-            return None
-        return file
-
-
-def read(name: str, num_bytes: int | None = None) -> str | bytes:
+def read(name: AnyPath, num_bytes: int | None = None) -> str | bytes:
     """Read on in an open file, or from the start of one that is not open: all there is without a number."""
-    file = _opened(name)
+    file: IO[str] | IO[bytes] | None = _named.use(name)
     if file is not None:
         return file.read(-1 if num_bytes is None else num_bytes)
     if num_bytes is None:
@@ -93,23 +105,27 @@ def read(name: str, num_bytes: int | None = None) -> str | bytes:
         return whole.read(num_bytes)
 
 
-def write(name: str, data: str | ReadableBuffer) -> int:
+def write(name: AnyPath, data: str | ReadableBuffer) -> int:
     """Write on in an open file, or give one that is not open this content."""
-    file = _opened(name)
+    file = _named.use(name)
     if file is not None:
-        return file.write(data)  # type: ignore[arg-type]
-    with open_file(session(), name, "w" if isinstance(data, str) else "wb") as whole:
-        return whole.write(data)  # type: ignore[arg-type]
+        return file.write(data)
+    content = _to_bytes(data)
+    with open_file(session(), name, "wb", buffering=0) as whole:
+        whole.write(content)  # type: ignore[arg-type]
+    return len(data) if isinstance(data, str) else content.nbytes
 
 
-def close(name: str) -> None:
+def _to_bytes(data: str | ReadableBuffer) -> memoryview:
+    """Convert a new content, so that a wrong one fails before the file is emptied."""
+    if isinstance(data, str):
+        data = data.encode(io.TextIOWrapper(io.BytesIO()).encoding)
+    return memoryview(data)
+
+
+def close(name: AnyPath) -> None:
     """Close an open file; changes are at the server when this returns."""
-    file = _opened(name)
-    if file is None:
-        raise ValueError(f"'{name}' is not open")
-    with _lock:
-        _open.pop(name, None)
-    file.close()
+    _named.close(name)
 
 
 def fetch(id: int, mode: str = "r") -> bytes:
@@ -119,7 +135,7 @@ def fetch(id: int, mode: str = "r") -> bytes:
     """
     writes = mode.strip("b") not in {"r", ""}
     raw = RawFile(session().open_id(id, writes), id, "r+b" if writes else "rb")
-    data = raw.readall() or b""
+    data = raw.read()
     if not writes:
         raw.close()
         return data
@@ -130,35 +146,36 @@ def fetch(id: int, mode: str = "r") -> bytes:
 
 def store(id: int, data: ReadableBuffer) -> None:
     """Give the file with this number another content."""
+    content = memoryview(data)
     with _lock:
         raw = _fetched.pop(id, None)
-    with wrap(raw or RawFile(session().open_id(id, True), id, "r+b"), "r+b") as file:
+    with raw or RawFile(session().open_id(id, True), id, "r+b") as file:
         file.seek(0)
-        file.write(data)  # type: ignore[arg-type]
+        file.write(content)
         file.truncate()
 
 
-def stat(name: str) -> Stat:
+def stat(name: AnyPath) -> Stat:
     """Return what a file or directory is like."""
     return session().stat(name)
 
 
-def listdir(name: str = "/") -> list[str]:
+def listdir(name: AnyPath = "/") -> list[str]:
     """Return the names in a directory."""
     return session().list(name)
 
 
-def mkdir(name: str) -> None:
+def mkdir(name: AnyPath) -> None:
     """Make a directory."""
     session().mkdir(name)
 
 
-def remove(name: str) -> None:
+def remove(name: AnyPath) -> None:
     """Remove a file or an empty directory."""
     session().remove(name)
 
 
-def rename(old: str, new: str) -> None:
+def rename(old: AnyPath, new: AnyPath) -> None:
     """Give a file or directory another path; a file there is replaced."""
     session().rename(old, new)
 
@@ -178,6 +195,6 @@ def transaction() -> Iterator[Transaction]:
     changes.commit()
 
 
-def watch(name: str) -> Watch:
+def watch(name: AnyPath) -> Watch:
     """Watch a path from now on: `watch(name).changes_within(60)`."""
     return session().watch(name)

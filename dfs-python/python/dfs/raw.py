@@ -1,117 +1,331 @@
-"""Open files as the io module of Python wants them."""
+"""File objects: the three layers of Python's `io` module on a file of the server.
+
+Other clients see what was written after `close` or an explicit `flush`. The flushes that `io` makes
+by itself, in `tell` for example, only hand the buffer to the local cache.
+"""
 
 from __future__ import annotations
 
+import errno
 import io
+import operator
 import os
-from typing import IO, TYPE_CHECKING, cast
+import threading
+import warnings
+import weakref
+from typing import IO, TYPE_CHECKING, Any, TypeAlias, cast
+
+from dfs._exit import flush_at_exit
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from _typeshed import ReadableBuffer, WriteableBuffer
 
     from dfs._dfs import File, Session
+
+AnyPath: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 
 # Bytes that are read ahead and gathered before a write.
 BUFFER = 1 << 20
 
 
-class RawFile(io.RawIOBase):
-    """An open file without a buffer. What was written is at the server when `close` returns."""
+class _Implicit(threading.local):
+    """A context in which the flushes of this thread publish nothing."""
 
-    def __init__(self, file: File, name: str | int, mode: str) -> None:
+    depth = 0
+
+    def __enter__(self) -> None:
+        self.depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        self.depth -= 1
+
+
+class Layer:
+    """What all three layers share: closing, and garbage collection."""
+
+    closed: Any
+    close: Any
+    # Called when the program drops the open file. It returns whether it keeps the file open.
+    on_collect: Callable[[Any], bool] | None = None
+    # `write` was called, even if nothing has left the buffer.
+    written = False
+    # Class attributes outlive the module's globals when the interpreter exits.
+    _implicit = _Implicit()
+    _warn = staticmethod(warnings.warn)
+
+    def raw_file(self) -> RawFile | None:
+        """Return the lowest layer, unless a wrapper such as a compressor hides it."""
+        lower = getattr(self, "buffer", None) or getattr(self, "raw", None)
+        return lower.raw_file() if hasattr(lower, "raw_file") and lower is not None else None
+
+    def is_used(self) -> bool:
+        """Return whether the file was read, written or truncated."""
+        raw = self.raw_file()
+        return self.written or (raw is not None and raw.native.is_used())
+
+    def __del__(self) -> None:
+        """Close the file. Unlike `io`, report an error to `sys.unraisablehook`."""
+        try:
+            if self.closed:
+                return
+        except ValueError:
+            return  # It is detached.
+        raw = self.raw_file()
+        if raw is not None and raw.native.is_inherited():
+            # The buffers hold the parent's data.
+            raw.close()
+        elif self.on_collect is None or not self.on_collect(self):
+            message = f"unclosed file {self!r}"
+            self.close()
+            self._warn(message, ResourceWarning, stacklevel=2)
+
+
+class RawFile(Layer, io.RawIOBase):
+    """An open file without a buffer, like `io.FileIO`."""
+
+    def __init__(self, file: File, name: str | bytes | int, mode: str) -> None:
+        self.native = file
         self.name = name
-        self.mode = mode
-        self._file = file
-        self._reads = "r" in mode or "+" in mode
-        self._writes = mode.strip("bt") != "r"
-        self._appends = "a" in mode
-        self._at = file.size() if self._appends else 0
+        kind = next(letter for letter in mode if letter in "rwax")
+        self.mode = f"{kind.replace('w', 'r')}b+" if "+" in mode else f"{kind}b"
+        self._reads = kind == "r" or "+" in mode
+        self._writes = kind != "r" or "+" in mode
+        # No Python code may run between a buffer and these calls: see `src/file.rs`.
+        methods = vars(self)
+        methods.update(seek=file.seek, tell=file.tell)
+        if self._reads:
+            methods.update(read=file.read_next, readall=file.read_next, readinto=file.readinto)
+        if self._writes:
+            methods.update(write=file.write_next)
+        if kind == "a":
+            file.seek(0, os.SEEK_END)
+
+    def __repr__(self) -> str:
+        """Show the name and the mode."""
+        return f"<dfs.raw.RawFile name={self.name!r} mode={self.mode!r}>"
+
+    def raw_file(self) -> RawFile:
+        """Return this file."""
+        return self
+
+    @property
+    def size(self) -> int:
+        """The size in bytes of the version that this file reads."""
+        self._check_open()
+        return self.native.size()
+
+    def _check_open(self) -> None:
+        if self.closed:
+            raise ValueError("I/O operation on closed file")
 
     def readable(self) -> bool:
-        """Whether it was opened for reading."""
+        """Return whether it was opened for reading."""
+        self._check_open()
         return self._reads
 
     def writable(self) -> bool:
-        """Whether it was opened for writing."""
+        """Return whether it was opened for writing."""
+        self._check_open()
         return self._writes
 
     def seekable(self) -> bool:
-        """Every file has positions."""
+        """Return true."""
+        self._check_open()
         return True
 
-    def readinto(self, buffer: WriteableBuffer) -> int:
-        """Read as many bytes as there is room for, and as there are."""
-        if not self._reads:
-            raise io.UnsupportedOperation("not readable")
-        room = memoryview(buffer).cast("B")
-        data = self._file.read(len(room), self._at)
-        room[: len(data)] = data
-        self._at += len(data)
-        return len(data)
+    def read(self, size: int | None = -1, /) -> bytes:
+        """Read up to `size` bytes, or all that are left."""
+        size = -1 if size is None else operator.index(size)
+        if not self.readable():
+            raise io.UnsupportedOperation("File not open for reading")
+        return self.native.read_next(size)
 
-    def write(self, data: ReadableBuffer) -> int:
+    def readall(self) -> bytes:
+        """Read to the end of the file."""
+        if not self.readable():
+            raise OSError(errno.EBADF, "File not open for reading")
+        return self.native.read_next()
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        """Fill a buffer, unless the file ends first."""
+        if not self.readable():
+            raise io.UnsupportedOperation("File not open for reading")
+        return self.native.readinto(buffer)
+
+    def write(self, data: ReadableBuffer, /) -> int:
         """Write all bytes."""
-        if not self._writes:
-            raise io.UnsupportedOperation("not writable")
-        if self._appends:
-            self._at = self._file.size()
-        all_bytes = bytes(data)
-        self._file.write(all_bytes, self._at)
-        self._at += len(all_bytes)
-        return len(all_bytes)
+        data = memoryview(data)
+        if not self.writable():
+            raise io.UnsupportedOperation("File not open for writing")
+        return self.native.write_next(data)
 
-    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        """Go on from another position."""
-        start = {os.SEEK_SET: 0, os.SEEK_CUR: self._at}
-        at = offset + (self._file.size() if whence == os.SEEK_END else start[whence])
-        if at < 0:
-            raise ValueError(f"negative position {at}")
-        self._at = at
-        return at
+    def truncate(self, size: int | None = None, /) -> int:
+        """Cut the file, or extend it with zeros."""
+        if not self.writable():
+            raise io.UnsupportedOperation("File not open for writing")
+        size = self.tell() if size is None else operator.index(size)
+        if size < 0:
+            raise OSError(errno.EINVAL, f"cannot truncate to {size} bytes", self.name)
+        self.native.truncate(size)
+        return size
 
-    def truncate(self, size: int | None = None) -> int:
-        """Cut the file, or fill it up with zeros."""
-        if not self._writes:
-            raise io.UnsupportedOperation("not writable")
-        new = self._at if size is None else size
-        self._file.truncate(new)
-        return new
+    def flush(self) -> None:
+        """Make what was written durable and visible to other clients. The file stays locked."""
+        self._check_open()
+        if self._writes and not self._implicit.depth:
+            self.native.sync()
 
     def close(self) -> None:
-        """Save what was written; an error says that this failed."""
-        if not self.closed:
-            super().close()
-            self._file.close()
+        """Save what was written and unlock the file. An error means that it was not saved."""
+        try:
+            self.native.close()
+        finally:
+            with self._implicit:
+                super().close()
+
+
+class _Buffered(Layer):
+    """What the buffered classes add to those of `io`."""
+
+    raw: Any
+    flush: Any
+
+    @property
+    def size(self) -> int:
+        """The size of the file in bytes, with what is still in the buffer."""
+        with self._implicit:
+            self.flush()
+        return cast("int", self.raw.size)
+
+
+if TYPE_CHECKING:
+    _Writable = io.BufferedWriter
+else:
+    _Writable = object
+
+
+class _Writing(_Buffered, _Writable):
+    """What the buffered classes that write add to those of `io`."""
+
+    def write(self, data: ReadableBuffer, /) -> int:
+        self.written = True
+        return super().write(data)
+
+    def flush(self) -> None:
+        super(Layer, self).flush()
+        self.raw.flush()
+
+    def close(self) -> None:
+        with self._implicit:
+            super(Layer, self).close()
+
+
+class Reader(_Buffered, io.BufferedReader):
+    """A binary file that is open for reading."""
+
+
+class Writer(_Writing, io.BufferedWriter):
+    """A binary file that is open for writing."""
+
+
+class Random(_Writing, io.BufferedRandom):  # type: ignore[misc]
+    """A binary file that is open for reading and writing."""
+
+
+class Text(Layer, io.TextIOWrapper):
+    """A text file."""
+
+    mode: str
+
+    def __init__(self, buffer: Any, *arguments: Any, **options: Any) -> None:
+        # `io.TextIOWrapper` can lose text that a thread writes while another one empties its buffer.
+        self._writing = threading.RLock()
+        super().__init__(buffer, *arguments, **options)
+
+    def write(self, text: str, /) -> int:
+        """Write a string."""
+        self.written = True
+        with self._writing:
+            return super().write(text)
+
+    def tell(self) -> int:
+        """Return the position."""
+        with self._implicit:
+            return super().tell()
+
+    def seek(self, cookie: int, whence: int = os.SEEK_SET, /) -> int:
+        """Change the position."""
+        with self._implicit:
+            return super().seek(cookie, whence)
+
+    def truncate(self, size: int | None = None, /) -> int:
+        """Cut the file, or extend it with zeros."""
+        with self._implicit:
+            return super().truncate(size)
+
+    def reconfigure(self, **options: Any) -> None:
+        """Change the encoding, the newline translation or the buffering."""
+        with self._implicit:
+            super().reconfigure(**options)
+
+    def close(self) -> None:
+        """Save what was written and unlock the file. An error means that it was not saved."""
+        with self._implicit:
+            io.TextIOWrapper.close(self)
+
+
+def outlived_by(upper: Any, lower: Any) -> Any:
+    """Return `upper`, and keep the layer below it out of any garbage cycle that contains it.
+
+    The collector finalizes a cycle in any order, and would close `lower` before `upper` is flushed.
+    """
+    weakref.finalize(upper, id, lower).atexit = False
+    return upper
+
+
+def check_arguments(
+    mode: str,
+    buffering: int = -1,
+    encoding: str | None = None,
+    errors: str | None = None,
+    newline: str | None = None,
+) -> None:
+    """Raise what Python's `open` raises for wrong arguments, before any file is changed."""
+    if not isinstance(mode, str):
+        raise TypeError(f"mode must be str, not {type(mode).__name__}")
+    buffering, letters = operator.index(buffering), set(mode)
+    kinds = letters - set("bt+")
+    if kinds not in ({"r"}, {"w"}, {"a"}, {"x"}) or len(letters) < len(mode) or {"b", "t"} <= letters:
+        raise ValueError(f"invalid mode: {mode!r}")
+    if "b" in mode:
+        if (encoding, errors, newline) != (None, None, None):
+            raise ValueError("binary mode doesn't take an encoding, errors or newline argument")
+        if buffering == 1:
+            warnings.warn("line buffering isn't supported in binary mode", RuntimeWarning, stacklevel=4)
+    elif buffering == 0:
+        raise ValueError("can't have unbuffered text I/O")
+    else:
+        io.TextIOWrapper(io.BytesIO(), encoding, errors, newline)
 
 
 def open_file(
     session: Session,
-    name: str,
+    name: AnyPath,
     mode: str = "r",
     buffering: int = -1,
     encoding: str | None = None,
     errors: str | None = None,
     newline: str | None = None,
 ) -> IO[str] | IO[bytes]:
-    """Open a file as the function `open` of Python does."""
-    kind, binary = mode.translate(str.maketrans("", "", "bt+")), "b" in mode
-    if kind not in {"r", "w", "a", "x"} or len(set(mode)) < len(mode) or {"b", "t"} <= set(mode):
-        raise ValueError(f"invalid mode: '{mode}'")
-    raw = RawFile(_open(session, name, kind, writes=mode.strip("bt") != "r"), name, mode)
-    return wrap(raw, mode, buffering if buffering != 1 or binary else -1, encoding, errors, newline)
-
-
-def _open(session: Session, name: str, kind: str, *, writes: bool) -> File:
-    if kind in {"w", "a", "x"}:
-        try:
-            return session.create(name)
-        except FileExistsError:
-            if kind == "x":
-                raise
-    file = session.open(name, writes)
-    if kind == "w":
-        file.truncate(0)
-    return file
+    """Open a file as Python's `open` does."""
+    name = os.fspath(name)
+    check_arguments(mode, buffering, encoding, errors, newline)
+    if not name:
+        raise FileNotFoundError(errno.ENOENT, "the path is empty", name)
+    raw = RawFile(session.open_mode(name, mode), name, mode)
+    return wrap(raw, mode, buffering, encoding, errors, newline)
 
 
 def wrap(
@@ -122,17 +336,14 @@ def wrap(
     errors: str | None = None,
     newline: str | None = None,
 ) -> IO[str] | IO[bytes]:
-    """Put buffers, and text if the mode wants it, around a file."""
-    if buffering == 0:
-        if "b" not in mode:
-            raise ValueError("text needs a buffer")
-        return cast("IO[bytes]", raw)
-    size = buffering if buffering > 1 else BUFFER
-    buffered: io.BufferedRandom | io.BufferedReader | io.BufferedWriter
-    if "+" in mode:
-        buffered = io.BufferedRandom(raw, size)
-    elif raw.writable():
-        buffered = io.BufferedWriter(raw, size)
-    else:
-        buffered = io.BufferedReader(raw, size)
-    return buffered if "b" in mode else io.TextIOWrapper(buffered, encoding, errors, newline)
+    """Add the buffer and the text layer that `mode` and `buffering` call for."""
+    file: Any = raw
+    if buffering != 0:
+        buffered = Random if "+" in mode else Writer if raw.writable() else Reader
+        file = outlived_by(buffered(raw, buffering if buffering > 1 else BUFFER), raw)
+    if "b" not in mode:
+        file = outlived_by(Text(file, encoding, errors, newline, line_buffering=buffering == 1), file)
+        file.mode = mode
+    if raw.writable():
+        flush_at_exit(file)
+    return cast("IO[str] | IO[bytes]", file)
