@@ -1,7 +1,6 @@
 //! The client that all sessions, open files and watches share, and its life.
 
 use crate::cancel::{self, CHECK_EVERY};
-use crate::exit::Unsaved;
 use crate::memory::Memory;
 use crate::news::News;
 use crate::path::follow;
@@ -28,6 +27,15 @@ use tokio::time::timeout;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The cache on disk grows to this.
 const CACHE_BYTES: u64 = 1 << 30;
+
+/// What happens to unsaved writes when a session ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unsaved {
+    /// They are committed first.
+    Commit,
+    /// They stay in the cache, as those of a killed program do.
+    Keep,
+}
 
 /// See the module. Dropping it ends the session.
 pub(crate) struct Client {

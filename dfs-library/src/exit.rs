@@ -3,20 +3,11 @@
 //! Until a session ends or its term runs out, other clients must wait before they change what it
 //! has cached.
 
-use crate::client::Client;
+use crate::client::{Client, Unsaved};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// The clients of this process, and those that a forked child has inherited.
 static CLIENTS: Mutex<Vec<Weak<Client>>> = Mutex::new(Vec::new());
-
-/// What happens to unsaved writes when a session ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unsaved {
-    /// They are committed first.
-    Commit,
-    /// They stay in the cache, as those of a killed program do.
-    Keep,
-}
 
 pub(crate) fn register(client: &Arc<Client>) {
     let mut clients = CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);

@@ -39,11 +39,12 @@ mod transaction;
 mod watch;
 
 pub use cancel::cancellable;
+pub use client::Unsaved;
 pub use dfs_core::attr::{Attr, Kind};
 pub use dfs_core::time::Timestamp;
 pub use dfs_core::{Code, FsError, Result};
 pub use dfs_proto::v1::StoresRep as Stores;
-pub use exit::{Unsaved, end_sessions};
+pub use exit::end_sessions;
 pub use file::{Access, File};
 pub use open::OpenOptions;
 pub use session::Session;

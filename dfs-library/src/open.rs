@@ -51,6 +51,14 @@ impl Session {
         self.open_with(path, OpenOptions { create_new: true, ..options })
     }
 
+    /// Gives a file these bytes instead of what it had, and makes it if it is missing.
+    pub fn write(&self, path: impl AsRef<Path>, bytes: &[u8]) -> Result<()> {
+        let replace = OpenOptions { write: true, truncate: true, ..OpenOptions::default() };
+        let file = self.open_with(path, OpenOptions { create: true, ..replace })?;
+        file.write_at(bytes, 0)?;
+        file.close()
+    }
+
     /// Opens or creates a file. Errors: those of open(2); `Busy` if another client keeps the file
     /// open for writing for 30 s.
     pub fn open_with(&self, path: impl AsRef<Path>, options: OpenOptions) -> Result<File> {

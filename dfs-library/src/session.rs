@@ -4,7 +4,6 @@ use crate::client::Client;
 use crate::exit;
 use crate::file::{Access, File, PIECE};
 use crate::memory::stamp;
-use crate::open::OpenOptions;
 use crate::path::follow;
 use crate::watch::Watch;
 use dfs_client::vfs::XattrMode;
@@ -84,14 +83,6 @@ impl Session {
             self.0.memory.put(attr.ino, stamp(&attr), &bytes);
         }
         Ok(bytes)
-    }
-
-    /// Gives a file these bytes instead of what it had, and makes it if it is missing.
-    pub fn write(&self, path: impl AsRef<Path>, bytes: &[u8]) -> Result<()> {
-        let replace = OpenOptions { write: true, truncate: true, ..OpenOptions::default() };
-        let file = self.open_with(path, OpenOptions { create: true, ..replace })?;
-        file.write_at(bytes, 0)?;
-        file.close()
     }
 
     /// As [`create`](Session::create), of a file whose bytes are spread over `width` file stores, whatever those of

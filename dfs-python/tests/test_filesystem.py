@@ -118,7 +118,7 @@ def test_mv_into_a_directory_loses_nothing(files: FileSystem, name: str) -> None
     files.mv(f"{name}/?", f"{name}/into")
     files.symlink(f"{name}/into", f"{name}/link")
     for inside in ("into/sub", "link/sub"):
-        with pytest.raises(OSError, match=r"into itself|invalid argument"):
+        with pytest.raises(shutil.Error, match="into itself"):
             files.mv(f"{name}/into", f"{name}/{inside}")
     assert files.cat(f"{name}/*/*") == {f"{name}/into/a": b"old", f"{name}/into/b": b"b"}
 

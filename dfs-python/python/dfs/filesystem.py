@@ -361,14 +361,28 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
             destination = _join(destination, source.rpartition("/")[2])
             if self.exists(destination):
                 raise shutil.Error(f"cannot move '{source}': '{destination}' already exists")
-            _refuse_move_into_itself(source, moved, destination)
+            self._refuse_move_into_itself(source, moved, destination)
         elif moved is not None and moved.is_dir:
-            _refuse_move_into_itself(source, moved, destination)
+            self._refuse_move_into_itself(source, moved, destination)
             if self.lexists(destination):
                 raise _error(errno.EEXIST, destination)
             if not self.lexists(self._parent(destination)):
                 self.makedirs(self._parent(destination), exist_ok=True)
         self._session.rename(source, destination)
+
+    def _refuse_move_into_itself(self, source: str, moved: Stat | None, destination: str) -> None:
+        if moved is None or not moved.is_dir:
+            return
+        above = self._parent(destination)
+        while above != "/" and not self.isdir(above):
+            above = self._parent(above)
+        # ".." follows the real parents, whatever links the path has. That of the root is the root.
+        seen = set()
+        while (found := self._session.stat(above).id) not in seen:
+            seen.add(found)
+            above += "/.."
+        if moved.id in seen:
+            raise shutil.Error(f"cannot move '{source}' into itself, to '{destination}'")
 
     def symlink(self, src: Any, dst: Any, **_: Any) -> None:
         """Create a symbolic link at `dst` that leads to the path `src`."""
@@ -419,12 +433,6 @@ def _reopen(fs: FileSystem, path: str, block_size: int, position: int) -> Any:
     file = fs.open(path, "rb", block_size)
     file.seek(position)
     return file
-
-
-def _refuse_move_into_itself(source: str, moved: Stat | None, destination: str) -> None:
-    is_inside = os.path.normpath(destination).startswith(f"{os.path.normpath(source)}/")
-    if is_inside and moved is not None and moved.is_dir:
-        raise shutil.Error(f"cannot move '{source}' into itself, to '{destination}'")
 
 
 def _describe(path: str, found: Stat) -> dict[str, Any]:
