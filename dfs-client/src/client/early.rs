@@ -16,8 +16,9 @@ use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::fmt::Debug;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 
-/// A change that is known here and not at the server; the log shows it if it is refused.
+/// A change that is known here and not at the server; if it is refused, the next `fsync` fails.
 pub(crate) trait EarlyChange<Reply>: Debug + Send + 'static {
     /// The server has carried it out; it was known here since `asked`. Errors: a reply without sense.
     fn told(&self, client: &Client, asked: Asked, reply: Reply) -> Result<()>;
@@ -65,6 +66,7 @@ impl Client {
         }
         let sent = Sent::default();
         let (step, end) = Step::begin(sent.clone());
+        let concerned = [dirs.as_slice(), &[of]].concat();
         // Before it is seen: who is asked for the directory back finds it.
         let begun = self.pending.in_flight.begin(dirs, step.clone());
         let under_way = interrupt::wait(begun).await?;
@@ -88,24 +90,30 @@ impl Client {
         let within = if follows_within { self.within(follows, &step) } else { Vec::new() };
         let after = after.into_iter().chain(within).collect();
         let step = self.pending.order.follow(of, step, end);
-        let (its, order) = (sent.clone(), Order { sent: Some(sent.clone()), after });
+        let order = Order { sent: Some(sent.clone()), after };
+        let (answer, is_answered) = oneshot::channel();
         let (who, client) = (who.clone(), Arc::clone(self));
         let runtime = client.runtime.clone();
         let task = sending::begin(&runtime, async move {
             let reply = client.rpc.call_early(&who, request, order).await;
             let done = reply.and_then(|reply| change.told(&client, asked, reply));
             if let Err(error) = &done {
-                if its.is_set() {
-                    tracing::warn!(?change, %error, "the server refused a change that was answered: it is undone");
-                }
                 change.refused(&client);
+                // A caller that still waits returns the error itself.
+                if is_answered.await == Ok(true) {
+                    tracing::warn!(?change, %error, "the server refused a change that was answered: it is undone");
+                    client.pending.refusals.add(&concerned, error);
+                }
             }
             drop(step);
             change.settled(&client).await;
             drop(under_way);
             done
         });
-        if !sent.is_set() {
+        let is_sent = sent.is_set();
+        // The task may have ended already.
+        let _ = answer.send(is_sent);
+        if !is_sent {
             let cut = |e| Err(FsError::new(Code::Io, format!("a change did not end: {e}")));
             interrupt::wait(task).await?.unwrap_or_else(cut)?;
         }

@@ -259,11 +259,12 @@ impl Content {
     /// fsync(2): returns when everything written survives a power loss of the servers. Errors as
     /// [`flush`](Content::flush), and `Io` if they cannot say so.
     pub async fn fsync(&self, fh: u64) -> Result<()> {
-        match self.settle(fh, Aim::Sync).await? {
-            // With it came all that was changed before.
-            true => Ok(()),
-            false => self.client.flush().await,
+        // A commit also flushes all that was changed before it.
+        if !self.settle(fh, Aim::Sync).await? {
+            self.client.flush().await?;
         }
+        let ino = self.handles.get(fh)?.file.ino;
+        self.client.pending.refusals.report(ino, fh, self.handles.newest())
     }
 
     /// Fails with `Io` if record locks of the file were lost since it was opened.

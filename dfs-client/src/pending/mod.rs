@@ -10,6 +10,7 @@
 //! | [`creates`] | new files that the server has not heard of; `creates/journal.rs` has them for the next daemon |
 //! | [`in_flight`] | directories with a change under way |
 //! | [`order`] | the last change of each file, which the next one follows |
+//! | [`refused`] | errors of changes that were undone, for the next `fsync` |
 //! | [`unflushed`] | what was answered and may not survive a power loss of the server |
 //!
 //! How any other change of names takes this way is in `client/early.rs`.
@@ -17,6 +18,7 @@
 pub(crate) mod creates;
 pub(crate) mod in_flight;
 pub(crate) mod order;
+pub(crate) mod refused;
 pub(crate) mod unflushed;
 
 use std::sync::Arc;
@@ -27,5 +29,6 @@ pub(crate) struct Pending {
     pub(crate) creates: Arc<creates::Creates>,
     pub(crate) in_flight: Arc<in_flight::InFlight>,
     pub(crate) order: Arc<order::InodeOrder>,
+    pub(crate) refusals: refused::Refusals,
     pub(crate) unflushed: unflushed::Unflushed,
 }

@@ -45,6 +45,11 @@ pub(super) struct Handles {
 }
 
 impl Handles {
+    /// The number of the handle that was opened last.
+    pub(super) fn newest(&self) -> u64 {
+        self.last.load(Ordering::Relaxed)
+    }
+
     fn open(&self) -> MutexGuard<'_, HashMap<u64, Arc<Handle>>> {
         self.open.lock().expect("a panic under this lock is a bug already reported")
     }

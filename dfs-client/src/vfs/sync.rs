@@ -1,7 +1,9 @@
 //! Making what was written durable.
 
 use super::Vfs;
-use dfs_core::Result;
+use crate::pending::creates::PendingCreate;
+use dfs_core::{Ino, Result};
+use std::sync::Arc;
 
 impl Vfs {
     /// close(2): commits what is unsaved and returns what became of it.
@@ -21,8 +23,31 @@ impl Vfs {
         }
     }
 
-    /// fsync(2) of a directory: returns when every change of names answered so far is durable.
+    /// fsync(2) of the directory `dir` through the handle `fh`: returns when every change of names
+    /// answered so far is durable.
+    ///
+    /// Errors: `Io`, `NoSpace` or `QuotaExceeded` if the server refused such a change of `dir`.
+    pub async fn fsync_directory(&self, dir: Ino, fh: u64) -> Result<()> {
+        self.flush_names(self.client.pending.creates.within(dir)).await?;
+        self.client.pending.refusals.report(dir, fh, self.dirs.newest())
+    }
+
+    /// As [`fsync_directory`](Vfs::fsync_directory), for all directories.
     pub async fn fsyncdir(&self) -> Result<()> {
-        self.client.flush().await
+        self.flush_names(self.client.pending.creates.all()).await?;
+        self.client.pending.refusals.report_all()
+    }
+
+    /// Makes all changes of names durable. Fails if one of these new files cannot be created yet.
+    async fn flush_names(&self, created: Vec<Arc<PendingCreate>>) -> Result<()> {
+        self.client.flush().await?;
+        // The flush has tried each of them, and ignores those that the server postponed.
+        for ino in created.iter().map(|file| file.drawn.ino) {
+            if self.client.pending.creates.has(ino) {
+                self.content.tell(ino).await?;
+                self.client.flush().await?;
+            }
+        }
+        Ok(())
     }
 }

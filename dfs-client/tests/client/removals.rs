@@ -165,3 +165,18 @@ fn removal_that_is_refused_is_undone_and_the_kernel_hears_of_it() {
         assert_eq!(names(&fake), [b"b", b"c", b"d", b"e"]);
     });
 }
+
+#[test]
+fn regression_refused_removal_fails_the_next_fsync_of_its_directory() {
+    run(async {
+        let (fake, vfs, _kernel, _dir) = alone().await;
+        fake.with(|s| s.fates.clear());
+        fake.fate("unlink", Fate::Refuse(Code::AccessDenied));
+        let positions = dfs_client::vfs::Positions::Lasting;
+        let (fh, _) = vfs.opendir(&root(), DIR, positions).await.unwrap();
+        unlink(&vfs, b"a").await;
+        assert_eq!(vfs.fsync_directory(DIR, fh).await.unwrap_err().code, Code::Io);
+        assert!(is_there(&vfs, b"a").await);
+        vfs.fsync_directory(DIR, fh).await.unwrap();
+    });
+}

@@ -52,9 +52,9 @@ pub fn readdir(call: Call<'_>, fh: u64, after: u64, reply: ReplyDirectory) {
 }
 
 /// A server that answers before names are durable is asked to make them so (PROTOCOL 4.6).
-pub fn fsyncdir(call: Call<'_>, reply: ReplyEmpty) {
-    let vfs = call.vfs();
-    let work = async move { vfs.fsyncdir().await };
+pub fn fsyncdir(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
+    let (vfs, dir) = (call.vfs(), call.ino);
+    let work = async move { vfs.fsync_directory(dir, fh).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 

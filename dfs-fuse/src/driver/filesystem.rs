@@ -252,8 +252,8 @@ impl Filesystem for Driver {
         dirs::releasedir(self.call("releasedir", req, ino).unattended(), fh.0, reply);
     }
 
-    fn fsyncdir(&self, req: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        dirs::fsyncdir(self.call("fsyncdir", req, ino), reply);
+    fn fsyncdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
+        dirs::fsyncdir(self.call("fsyncdir", req, ino), fh.0, reply);
     }
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {

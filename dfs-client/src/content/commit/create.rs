@@ -171,6 +171,7 @@ impl Content {
         }
         let PendingCreate { drawn, dir, name, .. } = made;
         tracing::warn!(ino = %drawn.ino, %dir, %name, %error, "a new file was refused");
+        self.client.pending.refusals.add(&[*dir], &error);
         self.give_up_making(made, file);
         FsError::new(Code::Io, format!("the new file {name} was refused: {error}"))
     }

@@ -202,6 +202,11 @@ impl Table {
         handle.ok_or_else(|| FsError::new(Code::BadHandle, format!("handle {fh} is not open")))
     }
 
+    /// The number of the handle that was opened last.
+    pub(crate) fn newest(&self) -> u64 {
+        self.last.load(Ordering::Relaxed)
+    }
+
     /// Whether there are handles.
     pub(crate) fn any(&self) -> bool {
         !self.lock().is_empty()
