@@ -4,6 +4,12 @@ use dfs_core::extent::{Extent, Source};
 use dfs_core::range::{Range, RangeSet};
 use std::collections::BTreeMap;
 
+/// Memory that inline extents of this client's own commits may take in one manifest. The cache has
+/// the same bytes, and the server lists the extents again when they are needed.
+const COMMITTED_INLINE_MAX: u64 = 256 * 1024;
+/// Approximate memory of one extent without its bytes.
+const EXTENT_BYTES: u64 = 128;
+
 /// Extents of one version of a file, as far as they were asked for.
 #[derive(Clone, Debug)]
 pub(crate) struct Manifest {
@@ -13,12 +19,14 @@ pub(crate) struct Manifest {
     known: RangeSet,
     /// Known extents by first byte, not overlapping; what none covers is a hole.
     extents: BTreeMap<u64, Extent>,
+    /// Memory that commits have added in inline extents since those were last dropped.
+    committed_inline: u64,
 }
 
 impl Manifest {
     /// Nothing but version and size.
     pub(crate) fn new(ver: u64, size: u64) -> Manifest {
-        Manifest { ver, size, known: RangeSet::new(), extents: BTreeMap::new() }
+        Manifest { ver, size, known: RangeSet::new(), extents: BTreeMap::new(), committed_inline: 0 }
     }
 
     /// A file without any byte stored.
@@ -78,16 +86,33 @@ impl Manifest {
     }
 
     /// The manifest of version `ver`, made from this one by a commit: what lay behind `min_size`
-    /// is gone, then `changes` replace what was there.
+    /// is gone, then `changes` replace what was there. Inline parts may become unknown.
     pub(crate) fn commit(&mut self, ver: u64, min_size: u64, size: u64, changes: &[Extent]) {
         let behind = Range::new(min_size, u64::MAX);
         self.clear(behind);
         self.known.insert(behind);
         for change in changes {
             self.learn(change.range, vec![change.clone()]);
+            if matches!(change.source, Source::Inline(_)) {
+                self.committed_inline += change.range.len() + EXTENT_BYTES;
+            }
         }
         self.ver = ver;
         self.size = size;
+        if self.committed_inline > COMMITTED_INLINE_MAX {
+            self.forget_inline();
+        }
+    }
+
+    fn forget_inline(&mut self) {
+        self.extents.retain(|_, extent| {
+            let is_inline = matches!(extent.source, Source::Inline(_));
+            if is_inline {
+                self.known.remove(extent.range);
+            }
+            !is_inline
+        });
+        self.committed_inline = 0;
     }
 
     /// The bytes that are certainly the same in `other`: the same part of the same object, equal
@@ -201,6 +226,20 @@ mod tests {
         assert_eq!(same, want, "what a commit did not touch is the same; inline is compared whole");
         let unknown = Manifest::new(4, 90);
         assert!(old.same_as(&unknown).is_empty());
+    }
+
+    #[test]
+    fn regression_synced_appends_do_not_accumulate_in_memory() {
+        for len in [10, 60_000] {
+            let mut manifest = Manifest::all_holes(0, 0);
+            for n in 0..5000 {
+                let append = inline(n * len, &vec![7; len as usize]);
+                manifest.commit(n + 1, n * len, (n + 1) * len, &[append]);
+                let held = manifest.extents.len() as u64 * (len + EXTENT_BYTES);
+                assert!(held <= COMMITTED_INLINE_MAX, "{held} bytes after {n} appends");
+            }
+            assert!(manifest.unknown(Range::new(0, len)).is_some(), "it must not pass for a hole");
+        }
     }
 
     proptest! {

@@ -142,6 +142,9 @@ impl Content {
         self.know_extents(file, view, range).await?;
         let (ver, sources) = {
             let manifest = view.manifest();
+            if manifest.unknown(range).is_some() {
+                return Ok(None);
+            }
             (manifest.ver(), manifest.sources(range.intersect(Range::new(0, manifest.size()))))
         };
         let mut bytes = Vec::new();

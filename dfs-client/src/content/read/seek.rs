@@ -27,10 +27,16 @@ impl Content {
         let unsaved = view.working.unsaved();
         // What the base has to say ends at the smallest size since.
         let base_end = unsaved.as_ref().map_or(rest.end, |work| work.min_size);
-        for extent in view.manifest().sources(rest.intersect(Range::new(0, base_end))) {
+        let base = rest.intersect(Range::new(0, base_end));
+        for extent in view.manifest().sources(base) {
             if extent.source != Source::Hole {
                 data.insert(extent.range);
             }
+        }
+        // A commit may have dropped extents meanwhile. A hole may be reported as data, but not the
+        // reverse.
+        if let Some(unknown) = view.manifest().unknown(base) {
+            data.insert(Range::new(unknown.start, base.end));
         }
         if let Some(work) = unsaved {
             work.ranges.iter().for_each(|r| data.insert(*r));
