@@ -4,6 +4,7 @@
 use super::Content;
 use super::file::pages::Pages;
 use super::remote::system;
+use crate::interrupt;
 use dfs_core::attr::{Attr, SetAttr};
 use dfs_core::inode_state::Event;
 use dfs_core::{Code, Ino, Result};
@@ -16,6 +17,20 @@ impl Content {
             Some(file) => self.commit(&file).await,
             None => Ok(()),
         }
+    }
+
+    /// Makes everything that was stored through mappings so far unsaved work. Found later, it would
+    /// count as a later write and move the modification time.
+    ///
+    /// The caller must not be serving a truncation, during which the kernel writes no page back.
+    pub(crate) async fn collect_mapped_pages(&self, ino: Ino) -> Result<()> {
+        let Some(file) = self.find(ino) else { return Ok(()) };
+        if file.lock().read_writers > 0 {
+            // The kernel writes dirty pages back before it drops them.
+            self.tell_kernel(&file, 0);
+            interrupt::wait(self.told(&file)).await?;
+        }
+        self.collect_stores(&file).await
     }
 
     /// A record lock was given back: whoever wrote under it has finished.

@@ -336,6 +336,7 @@ impl Content {
         state.open -= 1;
         state.strict -= u32::from(flags.strict);
         state.appenders -= u32::from(flags.append && flags.write);
+        state.read_writers -= u32::from(flags.read && flags.write);
         state.set_pace();
         let last = state.open == 0;
         state.closed &= !last;
@@ -392,6 +393,7 @@ impl<'a> Counted<'a> {
         state.open += 1;
         state.strict += u32::from(flags.strict);
         state.appenders += u32::from(flags.append && flags.write);
+        state.read_writers += u32::from(flags.read && flags.write);
         state.set_pace();
         if flags.write {
             content.step_locked(file, &mut state, Event::WriterOpened);

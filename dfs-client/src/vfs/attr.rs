@@ -64,6 +64,9 @@ impl Vfs {
         if set.size.is_some() && fh.is_none() {
             self.check_for_squashed(who, ino, access::WRITE).await?;
         }
+        if set.mtime.is_some() && set.size.is_none() {
+            self.content.collect_mapped_pages(ino).await?;
+        }
         if let Some(size) = set.size {
             let attr = match fh.filter(|fh| self.strict.has(*fh)) {
                 Some(fh) => self.cut_strict(who, ino, fh, size).await?,
@@ -79,7 +82,13 @@ impl Vfs {
         }
         let attr = match self.stage(who, ino, &set).await? {
             Some(attr) => attr,
-            None => self.set_at_server(who, ino, fh, &set).await?,
+            None => {
+                if set.mtime.is_some() {
+                    // The commit of earlier writes would overwrite the new time.
+                    self.content.save(ino).await?;
+                }
+                self.set_at_server(who, ino, fh, &set).await?
+            }
         };
         Ok(self.client.entry(attr))
     }

@@ -63,6 +63,8 @@ pub(crate) struct State {
     pub(crate) closed: bool,
     /// Those of them that append.
     pub(crate) appenders: u32,
+    /// Those of them that read and write, which a writable shared mapping needs.
+    pub(crate) read_writers: u32,
     /// The fence of the lease under which the server knows that this client appends.
     pub(crate) appends_under: Option<Fence>,
     /// Those of them that stay on `view`.
@@ -146,6 +148,7 @@ impl File {
                 strict: 0,
                 closed: false,
                 appenders: 0,
+                read_writers: 0,
                 appends_under: None,
                 snapshots: 0,
                 staged: SetAttr::default(),
