@@ -1,5 +1,6 @@
 //! The few calls to the cache's own file system, and how their failures read.
 
+use super::descriptors;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, errno};
 use nix::errno::Errno;
@@ -31,6 +32,11 @@ pub fn io_error(what: &str, path: &Path, e: &io::Error) -> FsError {
         code => code,
     };
     FsError::new(code, format!("cannot {what} {}: {e}", path.display()))
+}
+
+/// Whether the process or the system has no file descriptor left.
+pub fn is_out_of_descriptors(e: &io::Error) -> bool {
+    matches!(e.raw_os_error().map(Errno::from_raw), Some(Errno::EMFILE | Errno::ENFILE))
 }
 
 /// Reads `range` into `buf`, replacing what was there; bytes behind the end of the file are zero.
@@ -139,7 +145,8 @@ pub fn allocated(file: &File) -> io::Result<u64> {
 /// Writes a whole small file so that a crash leaves the old or the new one.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), FsError> {
     let temp = path.with_extension("tmp");
-    std::fs::write(&temp, bytes).map_err(|e| io_error("write", &temp, &e))?;
+    let file = descriptors::open(File::options().write(true).create(true).truncate(true), &temp);
+    file.and_then(|file| file.write_all_at(bytes, 0)).map_err(|e| io_error("write", &temp, &e))?;
     std::fs::rename(&temp, path).map_err(|e| io_error("rename to", path, &e))
 }
 

@@ -15,6 +15,7 @@ mod record;
 
 pub use record::Record;
 
+use super::descriptors::{self, Descriptor};
 use super::disk::{self, io_error, read_zero_filled};
 use super::map::FileMap;
 use super::sums::Known;
@@ -75,7 +76,7 @@ pub struct Header {
 /// An open journal.
 #[derive(Debug)]
 pub struct Journal {
-    file: File,
+    file: Descriptor,
     path: PathBuf,
     /// Of the header, for the checksums of the records.
     salt: u32,
@@ -119,6 +120,7 @@ impl Journal {
         }
         let unconfirmed = matches!(first.last(), Some(Record::Write(..)));
         let len = all.len() as u64;
+        let file = Descriptor::new(&path, file);
         Ok(Journal { file, path, salt, len, before: before as u64, unconfirmed })
     }
 
@@ -127,8 +129,8 @@ impl Journal {
         let (mut all, salt) = header.encode();
         write_records(&mut all, salt, records, &[]);
         disk::replace(path, &all)?;
-        let file = OpenOptions::new().write(true).open(path);
-        let file = file.map_err(|e| io_error("open", path, &e))?;
+        let file = descriptors::open(OpenOptions::new().write(true), path);
+        let file = Descriptor::new(path, file.map_err(|e| io_error("open", path, &e))?);
         let len = all.len() as u64;
         Ok(Journal { file, path: path.to_owned(), salt, len, before: len, unconfirmed: false })
     }
@@ -143,9 +145,10 @@ impl Journal {
         let Some(last) = records.last() else { return Ok(()) };
         let mut all = Vec::with_capacity(records.len() * record::LEN + bytes.len());
         let before = write_records(&mut all, self.salt, records, bytes);
-        if let Err(e) = self.file.write_all_at(&all, self.len) {
+        let file = self.file.get().map_err(|e| io_error("open", &self.path, &e))?;
+        if let Err(e) = file.write_all_at(&all, self.len) {
             // A torn tail is ignored anyway; cutting it only keeps the file tidy.
-            let _ = self.file.set_len(self.len);
+            let _ = file.set_len(self.len);
             return Err(io_error("append to", &self.path, &e));
         }
         self.before = self.len + before as u64;
@@ -165,15 +168,16 @@ impl Journal {
     pub fn undo(&mut self) -> Result<()> {
         let done = Record::Done.encode(self.salt);
         self.file
-            .write_all_at(&done, self.before)
+            .get()
+            .and_then(|file| file.write_all_at(&done, self.before))
             .map_err(|e| io_error("take back a record of", &self.path, &e))?;
         self.unconfirmed = false;
         Ok(())
     }
 
-    /// The work is saved or given up: the file, its name and its length.
-    pub fn end(self) -> (PathBuf, File, u64) {
-        (self.path, self.file, self.len)
+    /// The work is saved or given up: its path, the file if that is open, and its length.
+    pub fn end(self) -> (PathBuf, Option<File>, u64) {
+        (self.path, self.file.into_file(), self.len)
     }
 }
 
@@ -233,7 +237,7 @@ impl Found {
         let file = OpenOptions::new().write(true).open(&self.path).map_err(err)?;
         file.set_len(self.end).map_err(err)?;
         let mut journal = Journal {
-            file,
+            file: Descriptor::new(&self.path, file),
             path: self.path.clone(),
             salt: self.salt,
             len: self.end,

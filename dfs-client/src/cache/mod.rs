@@ -8,6 +8,7 @@
 //! [`WorkingFile`] never calls the [`Cache`].
 
 mod alone;
+mod descriptors;
 mod disk;
 mod evict;
 mod folder;

@@ -3,9 +3,8 @@
 use super::index::Batch;
 use super::working::WorkingFile;
 use super::working::store::HELD_IDLE;
-use super::{Cache, Files};
+use super::{Cache, Files, descriptors};
 use dfs_core::{Ino, Result};
-use nix::sys::resource::{Resource, getrlimit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, Weak};
@@ -28,14 +27,14 @@ pub(super) struct Warmth {
 
 impl Warmth {
     /// For a process that may open so many files.
-    fn of(allowed: u64) -> Warmth {
-        let most = usize::try_from(allowed / 4).unwrap_or(usize::MAX).min(4096);
+    fn of(allowed: usize) -> Warmth {
+        let most = (allowed / 4).min(4096);
         Warmth { idle: 256.min(most / 2), many: 1024.min(most), most, step: 256.min(most / 2) }
     }
 
     /// For this process.
     pub(super) fn of_this_process() -> Warmth {
-        Warmth::of(getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(now, _)| now))
+        Warmth::of(descriptors::limit())
     }
 }
 

@@ -5,6 +5,7 @@
 //! there; without header it means no work. It is handed out under this lock together with its name, so
 //! no two files ever go by the same one.
 
+use super::descriptors;
 use super::disk::{self, io_error};
 use super::folder::Folder;
 use super::journal;
@@ -18,6 +19,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Most spare journals; each is an open file. More than files whose commits are under way at a time.
 const SPARES_MAX: usize = 2 * AHEAD_CALLS;
+/// They take at most one part in so many of the descriptors that the process may have.
+const SPARES_PART: usize = 16;
 /// Larger ones give their room back.
 const SPARE_BYTES: u64 = 128 * 1024;
 
@@ -49,19 +52,20 @@ impl Spares {
         }
         let options =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).clone();
-        options.open(&path).map_err(|e| io_error("make", &path, &e))
+        descriptors::open(&options, &path).map_err(|e| io_error("make", &path, &e))
     }
 
     /// The work of this journal of `len` bytes is saved or given up: keeps it without header, or
     /// removes it.
-    pub fn keep(&self, ino: Ino, (path, file, len): (PathBuf, File, u64)) -> Result<()> {
+    pub fn keep(&self, ino: Ino, (path, file, len): (PathBuf, Option<File>, u64)) -> Result<()> {
+        let Some(file) = file else { return disk::remove(&path) };
         let emptied = if len > SPARE_BYTES { file.set_len(0) } else { journal::void(&file) };
         if emptied.is_err() {
             return disk::remove(&path);
         }
         let mut spares = self.lock();
         spares.push_back(Spare { ino, path, file });
-        if spares.len() <= SPARES_MAX {
+        if spares.len() <= capacity() {
             return Ok(());
         }
         let oldest = spares.pop_front().expect("there are too many");
@@ -87,6 +91,10 @@ impl Spares {
     }
 }
 
+fn capacity() -> usize {
+    SPARES_MAX.min(descriptors::limit() / SPARES_PART)
+}
+
 impl Drop for Spares {
     fn drop(&mut self) {
         self.clear();
@@ -104,7 +112,7 @@ mod tests {
         let folder = Folder::open(dir.path()).unwrap();
         let spares = Spares::default();
         let number = |ino| std::fs::metadata(folder.unsaved(Ino(ino))).unwrap().ino();
-        let give = |ino, file| spares.keep(Ino(ino), (folder.unsaved(Ino(ino)), file, 0)).unwrap();
+        let give = |ino, file| spares.keep(Ino(ino), (folder.unsaved(Ino(ino)), Some(file), 0)).unwrap();
         let (one, two) = (spares.take(&folder, Ino(1)).unwrap(), spares.take(&folder, Ino(2)));
         let (first, second) = (number(1), number(2));
         give(1, one);
@@ -136,7 +144,7 @@ mod tests {
             let len = if ino % 2 == 0 { 10_000 } else { 2 * SPARE_BYTES };
             let work = vec![ino as u8; len as usize];
             std::os::unix::fs::FileExt::write_all_at(&file, &work, 0).unwrap();
-            spares.keep(Ino(ino), (folder.unsaved(Ino(ino)), file, len)).unwrap();
+            spares.keep(Ino(ino), (folder.unsaved(Ino(ino)), Some(file), len)).unwrap();
         }
         let mut left = 0;
         for entry in std::fs::read_dir(folder.unsaved_dir()).unwrap() {
@@ -145,6 +153,6 @@ mod tests {
             assert!(entry.metadata().unwrap().len() <= SPARE_BYTES);
             left += 1;
         }
-        assert_eq!(left, SPARES_MAX);
+        assert_eq!(left, capacity());
     }
 }

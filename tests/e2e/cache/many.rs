@@ -3,6 +3,7 @@
 use dfs_client::cache::Cache;
 use dfs_core::Ino;
 use dfs_tests::{budget, sys, tree, wait, world};
+use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -74,5 +75,29 @@ fn cache_of_more_files_than_a_shell_may_open_serves_them() {
         w.say(format!(
             "{FILES} files written and read by a daemon that was allowed 1024 open files"
         ));
+    });
+}
+
+#[test]
+fn regression_daemon_with_few_descriptors_serves_more_open_files_than_that() {
+    const FILES: u64 = 400;
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let a = w.mount_builder(&server, "a").descriptors("200:200").start();
+        let content = |n: u64| tree::version_bytes(n, 66_000);
+        let write = |n: u64| {
+            let mut file = std::fs::File::create_new(a.at(n.to_string())).unwrap();
+            file.write_all(&content(n)).unwrap();
+            file
+        };
+        // Each has a working file and a journal, and the first one has no name any more.
+        let open: Vec<std::fs::File> = (0..FILES).map(write).collect();
+        std::fs::remove_file(a.at("0")).unwrap();
+        open.iter().for_each(|file| file.sync_all().unwrap());
+        drop(open);
+        let b = w.mount_builder(&server, "b").descriptors("200:200").start();
+        for (n, mount) in (1..FILES).flat_map(|n| [(n, &a), (n, &b)]) {
+            assert!(std::fs::read(mount.at(n.to_string())).unwrap() == content(n), "{n}");
+        }
     });
 }

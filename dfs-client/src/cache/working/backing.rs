@@ -74,7 +74,7 @@ impl WorkingFile {
     pub fn take_back(&self) {
         let mut state = self.look();
         let may = state.lent.out && !state.lent.mapped;
-        if may && state.file.on_disk().is_some_and(is_ours_alone) {
+        if may && matches!(state.file.file(), Ok(Some(file)) if is_ours_alone(&file)) {
             state.lent.out = false;
         }
     }
@@ -94,7 +94,7 @@ impl WorkingFile {
     /// Errors: `TooManyFiles` and others of the operating system.
     pub fn on_disk(&self) -> Result<Option<File>> {
         let state = self.lock();
-        let copy = state.file.on_disk().map(File::try_clone).transpose();
+        let copy = state.file.file().and_then(|file| file.map(|file| file.try_clone()).transpose());
         copy.map_err(|e| state.err("share", &e))
     }
 
@@ -153,10 +153,10 @@ impl State {
         if self.lent.unread.overlaps(whole) {
             return Ok(false);
         }
-        let Some(file) = self.file.on_disk() else { return Ok(false) };
+        let Some(file) = self.disk_file()? else { return Ok(false) };
         // Behind the end: whether this file system can punch at all.
         let behind = Range::of_len(whole.end.next_multiple_of(DISK_BLOCK), DISK_BLOCK);
-        let looked = disk::can_punch(file, behind)
+        let looked = disk::can_punch(&file, behind)
             .and_then(|can| Ok((can, file.metadata()?.len())))
             .map_err(|e| self.err("look at", &e))?;
         let (can_punch, len) = looked;
@@ -168,7 +168,7 @@ impl State {
 
     /// Cuts a lent file off at `size`, if it is longer.
     fn shorten(&mut self, size: u64) -> Result<()> {
-        let Some(file) = self.file.on_disk() else { return Ok(()) };
+        let Some(file) = self.disk_file()? else { return Ok(()) };
         let cut =
             file.metadata().and_then(|m| if m.len() > size { file.set_len(size) } else { Ok(()) });
         cut.map_err(|e| self.err("set the size of", &e))
@@ -176,7 +176,7 @@ impl State {
 
     /// Lets a lent file reach to `end`: it grows with what is filled.
     pub(in crate::cache::working) fn reach_to(&mut self, end: u64) -> Result<()> {
-        let Some(file) = self.file.on_disk().filter(|_| self.lent.out) else { return Ok(()) };
+        let Some(file) = self.disk_file()?.filter(|_| self.lent.out) else { return Ok(()) };
         let grown =
             file.metadata().and_then(|m| if m.len() < end { file.set_len(end) } else { Ok(()) });
         grown.map_err(|e| self.err("set the size of", &e))

@@ -1,13 +1,14 @@
 //! Committing the work on a file, taking over newer versions, giving content up.
 
 use super::{State, WorkingFile, busy};
+use crate::cache::descriptors;
 use crate::cache::disk::{self, io_error};
 use crate::cache::journal::Record;
 use crate::cache::map::FileMap;
 use dfs_core::limits::CHUNK;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Result};
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -178,7 +179,7 @@ impl WorkingFile {
         let err = |e: std::io::Error| io_error("make", &fresh, &e);
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&fresh).map_err(err)?;
+        let file = descriptors::open(&options, &fresh).map_err(err)?;
         file.set_len(size).map_err(err)?;
         if state.gone {
             disk::remove(&fresh)?;
@@ -246,7 +247,7 @@ impl State {
     /// Puts another file in the place of the working file. If the program dies after that, the
     /// journal is known to be void by its last record.
     pub(super) fn replace_by(&mut self, fresh: &Path) -> Result<()> {
-        let old = self.file.on_disk().map(File::metadata).transpose();
+        let old = self.disk_file()?.map(|file| file.metadata()).transpose();
         let old = old.map_err(|e| self.err("look at", &e))?;
         if let (Some(journal), Some(old)) = (&mut self.journal, old) {
             journal.append(&[Record::Abandon(old.ino())], &[])?;

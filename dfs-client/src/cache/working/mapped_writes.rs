@@ -76,7 +76,7 @@ impl WorkingFile {
     fn changed_at(&self) -> Result<Option<SystemTime>> {
         let (file, path) = {
             let state = self.lock();
-            let Some(file) = state.file.on_disk().filter(|_| state.lent.mapped) else {
+            let Some(file) = state.disk_file()?.filter(|_| state.lent.mapped) else {
                 return Ok(None);
             };
             (file.try_clone().map_err(|e| state.err("share", &e))?, state.path.clone())

@@ -22,6 +22,7 @@ pub(super) mod store;
 #[cfg(test)]
 mod tests;
 
+use super::descriptors::{self, Descriptor};
 use super::disk::{self, io_error};
 use super::folder::{DATA_FOLDERS, make_dir};
 use super::index::{Listed, Row, SMALL_MAX};
@@ -156,7 +157,7 @@ impl WorkingFile {
                     }
                 };
                 set_size(&file, &path, map.size)?;
-                (map, Store::Disk(file))
+                (map, Store::Disk(Descriptor::new(&path, file)))
             }
         };
         if file.on_disk().is_some() {
@@ -439,6 +440,9 @@ impl WorkingFile {
     /// nothing of that survives.
     pub(super) fn retire(&self) -> Result<()> {
         let mut state = self.look();
+        if let Some(Err(error)) = state.file.on_disk().map(Descriptor::pin) {
+            tracing::debug!(ino = %self.ino, %error, "cannot keep a removed working file open");
+        }
         disk::remove(&state.path)?;
         if let Some(journal) = state.journal.take() {
             disk::remove(&journal.end().0)?;
@@ -458,16 +462,21 @@ impl State {
     fn err(&self, what: &str, e: &std::io::Error) -> FsError {
         io_error(what, &self.path, e)
     }
+
+    /// The open working file, unless the bytes are in memory.
+    fn disk_file(&self) -> Result<Option<Arc<File>>> {
+        self.file.file().map_err(|e| self.err("open", &e))
+    }
 }
 
 /// The folder is made when its first file is. `empty`: whatever was in the file goes.
 fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) -> Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(empty).mode(0o600);
-    let opened = match options.open(path) {
+    let opened = match descriptors::open(&options, path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             make_dir(&shared.folder.data_dir(ino.0 % DATA_FOLDERS))?;
-            options.open(path)
+            descriptors::open(&options, path)
         }
         other => other,
     };

@@ -6,6 +6,7 @@
 //! for either.
 
 use super::{Shared, State, WorkingFile, open_or_make};
+use crate::cache::descriptors::Descriptor;
 use crate::cache::disk::{self, DISK_BLOCK, WRITE_STEP, io_error};
 use crate::cache::index::SMALL_MAX;
 use crate::cache::journal::Record;
@@ -16,6 +17,7 @@ use dfs_core::range::Range;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Bytes of all files together that may be in memory.
@@ -34,27 +36,32 @@ const LARGE: u64 = CHECKSUM_BLOCK;
 #[derive(Debug)]
 pub enum Store {
     /// A file of the cache.
-    Disk(File),
+    Disk(Descriptor),
     /// There is no file. Bytes behind the end are zero.
     Memory(Vec<u8>),
 }
 
 impl Store {
     /// The file on disk, if there is one.
-    pub fn on_disk(&self) -> Option<&File> {
+    pub fn on_disk(&self) -> Option<&Descriptor> {
         match self {
             Store::Disk(file) => Some(file),
             Store::Memory(_) => None,
         }
     }
 
+    /// The open file on disk, if there is one.
+    pub fn file(&self) -> io::Result<Option<Arc<File>>> {
+        self.on_disk().map(Descriptor::get).transpose()
+    }
+
     /// Reads `range` into `buf`, replacing what was there; bytes behind the end are zero.
     pub fn read(&self, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
         match self {
-            Store::Disk(file) if range.len() < LARGE => disk::read_zero_filled(file, range, buf),
+            Store::Disk(file) if range.len() < LARGE => disk::read_zero_filled(&*file.get()?, range, buf),
             Store::Disk(file) => {
                 buf.clear();
-                disk::append_zero_filled(file, range, buf)
+                disk::append_zero_filled(&*file.get()?, range, buf)
             }
             Store::Memory(_) => {
                 buf.clear();
@@ -66,7 +73,7 @@ impl Store {
     /// Appends the bytes of `range` to `buf`; those behind the end are zero.
     pub fn append(&self, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
         match self {
-            Store::Disk(file) => disk::append_zero_filled(file, range, buf),
+            Store::Disk(file) => disk::append_zero_filled(&*file.get()?, range, buf),
             Store::Memory(bytes) => {
                 let (end, behind) = (bytes.len() as u64, buf.len() + range.len() as usize);
                 let part = range.start.min(end) as usize..range.end.min(end) as usize;
@@ -87,7 +94,7 @@ impl Store {
     /// once.
     pub fn write_pieces(&mut self, pieces: &[&[u8]], off: u64, step: u64) -> io::Result<()> {
         match self {
-            Store::Disk(file) => disk::write_in_steps(file, off, pieces, step),
+            Store::Disk(file) => disk::write_in_steps(&*file.get()?, off, pieces, step),
             Store::Memory(bytes) => {
                 let mut start = off as usize;
                 bytes.resize(bytes.len().max(start), 0);
@@ -105,7 +112,7 @@ impl Store {
     /// Sets the length; bytes behind the old end are zero.
     pub fn set_len(&mut self, len: u64) -> io::Result<()> {
         match self {
-            Store::Disk(file) => file.set_len(len),
+            Store::Disk(file) => file.get()?.set_len(len),
             Store::Memory(bytes) => {
                 bytes.truncate(usize::try_from(len).unwrap_or(usize::MAX));
                 Ok(())
@@ -116,7 +123,7 @@ impl Store {
     /// Gives the room of `range` back, in which nobody is interested any more.
     pub fn punch(&mut self, range: Range) -> io::Result<()> {
         match self {
-            Store::Disk(file) => disk::punch(file, range),
+            Store::Disk(file) => disk::punch(&*file.get()?, range),
             Store::Memory(bytes) => {
                 let len = bytes.len() as u64;
                 if range.end >= len {
@@ -132,7 +139,7 @@ impl Store {
     /// Bytes it takes on disk, or will take.
     pub fn allocated(&self) -> io::Result<u64> {
         match self {
-            Store::Disk(file) => disk::allocated(file),
+            Store::Disk(file) => disk::allocated(&*file.get()?),
             Store::Memory(bytes) => Ok((bytes.len() as u64).next_multiple_of(DISK_BLOCK)),
         }
     }
@@ -216,7 +223,7 @@ impl WorkingFile {
         if state.file.on_disk().is_none() {
             self.shared.open.fetch_add(1, Ordering::Relaxed);
         }
-        state.file = Store::Disk(file);
+        state.file = Store::Disk(Descriptor::new(&state.path, file));
     }
 
     /// What is in memory only goes to disk if it is to be larger than that may be.

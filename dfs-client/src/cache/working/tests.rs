@@ -382,7 +382,8 @@ fn working_file_survives_a_disk_that_refuses_writes() {
     let good = {
         let file = model.file();
         let mut state = file.lock();
-        std::mem::replace(&mut state.file, Store::Disk(File::open(&path).unwrap()))
+        let read_only = Descriptor::new(&path, File::open(&path).unwrap());
+        std::mem::replace(&mut state.file, Store::Disk(read_only))
     };
     assert!(model.file().write(50, &[1; CHECKSUM_BLOCK as usize]).is_err());
     assert!(model.file().write(SPACE + 5, &[1; 10]).is_err());

@@ -132,7 +132,8 @@ fn write_that_cannot_be_carried_out_waits_and_is_not_overlooked() {
     let good = {
         let file = model.file();
         let mut state = file.lock();
-        std::mem::replace(&mut state.file, Store::Disk(File::open(&path).unwrap()))
+        let read_only = Descriptor::new(&path, File::open(&path).unwrap());
+        std::mem::replace(&mut state.file, Store::Disk(read_only))
     };
     model.write_soon(BLOCK, BLOCK, 1);
     assert!(model.file().settle_soon().is_err() && model.is_waiting());

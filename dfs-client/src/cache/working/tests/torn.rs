@@ -35,7 +35,7 @@ fn journal_torn_at_every_byte_keeps_what_came_before() {
         };
         assert_eq!(found.header.owner, owner);
         let mut map = FileMap::new(1, 0);
-        found.resume(&mut map, file.lock().file.on_disk().unwrap()).unwrap();
+        found.resume(&mut map, &file.lock().disk_file().unwrap().unwrap()).unwrap();
         // The write at 300 was partly punched away, so as the last record it is not believed.
         let want = states.iter().rev().find(|s| s.0 <= cut as u64).map(|s| &s.1);
         let want = want.cloned().unwrap_or_else(|| FileMap::new(1, 0));
