@@ -117,6 +117,22 @@ impl RecoveryArea {
         Ok(entry)
     }
 
+    /// Moves the file at `from` here as it is. It was part of unsaved work on `ino`.
+    pub(crate) fn adopt(&self, ino: Ino, from: &Path, meta: Meta) -> Result<()> {
+        let size = from.metadata().map_err(|e| io_error("inspect", from, &e))?.len();
+        let mut names = (0..NAME_TRIES).map(|n| format!("{:x}-{}-{n}", ino.0, meta.time.seconds));
+        let name = names.find(|name| !self.data_path(name).exists());
+        let name = name.ok_or_else(|| FsError::new(Code::Exists, "too many recovered files"))?;
+        let data = self.data_path(&name);
+        std::fs::hard_link(from, &data).map_err(|e| io_error("link to", &data, &e))?;
+        let all = Vec::from_iter((size > 0).then(|| Range::new(0, size)));
+        let entry = Entry { name, meta, ino, base_ver: 0, size, dirty: all.clone(), local: all };
+        replace(&self.manifest_path(&entry.name), entry.manifest().as_bytes())?;
+        tracing::error!(%ino, entry = entry.name, reason = entry.meta.reason,
+            "unsaved work moved to the recovery area");
+        remove_file(from)
+    }
+
     /// All entries, oldest first. An unreadable manifest is an error that names it.
     pub fn list(&self) -> Result<Vec<Entry>> {
         let names = self.names("txt")?.into_iter();

@@ -94,6 +94,7 @@ fn serve(
     }
     let vfs = start_client(&runtime, client_config(args, &mountpoint, place), notifier.clone())?;
     let ending = Arc::new(Ending::new((vfs, notifier, runtime), lock, mountpoint.clone()));
+    ending.follow_cache();
 
     let (session, insight) =
         start_session(args, &mountpoint, &place.cache, &ending).inspect_err(|_| ending.finish())?;

@@ -75,6 +75,18 @@ impl Ending {
         }
     }
 
+    /// Restores the lock file and the log whenever the client recreates its cache directory.
+    pub fn follow_cache(self: &Arc<Self>) {
+        let ending = Arc::downgrade(self);
+        self.vfs.on_cache_recreated(move || {
+            dfs_logs::reopen();
+            let Some(ending) = ending.upgrade() else { return };
+            if let Some(lock) = &mut *ending.lock.lock().unwrap_or_else(PoisonError::into_inner) {
+                lock.restore();
+            }
+        });
+    }
+
     /// Saves what there is and takes leave of the server, once; a second caller waits for the first.
     pub fn finish(&self) {
         self.once.call_once(|| {

@@ -54,6 +54,16 @@ impl CacheLock {
         }
     }
 
+    /// Creates and locks the file again after the cache directory was recreated.
+    pub fn restore(&mut self) {
+        match CacheLock::take(&self.cache, Duration::ZERO) {
+            Ok(mut new) => std::mem::swap(&mut self.file, &mut new.file),
+            // The file was not lost, and this process holds its lock.
+            Err(failure) => tracing::debug!(%failure, "the lock file of the cache is unchanged"),
+        }
+        self.announce(|_| {});
+    }
+
     /// Leaves the record that leads from the mount point to this cache.
     pub fn record(&mut self, mountpoint: &Path) -> std::io::Result<()> {
         let record = place::record(mountpoint);

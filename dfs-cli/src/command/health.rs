@@ -230,6 +230,15 @@ fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> 
         let hint = "`dfs recovered ls` lists them; put them back, or drop them";
         checks.push(check("recovery", false, found, Some(hint)));
     }
+    if !status.cache_failure.is_empty() {
+        let found = format!("{at}: the cache cannot be used: {}", status.cache_failure);
+        let hint = "reads bypass it and writes fail; repair its disk, or mount with cache=DIR";
+        checks.push(check("cache", false, found, Some(hint)));
+    } else if let Some(ms) = status.cache_recreated_ms {
+        let found = format!("{at}: the cache was lost and recreated {} ago", text::millis(ms));
+        let hint = "do not remove the cache directory: it also holds unsaved and recovered files";
+        checks.push(check("cache", true, found, Some(hint)));
+    }
     checks
 }
 

@@ -14,14 +14,19 @@
 //! recovered/            the recovery area
 //! ```
 
+use super::descriptors;
 use super::disk::{self, io_error};
 use dfs_core::{Code, FsError, Ino, Result};
 use rand::TryRng;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+/// The subdirectories that always exist.
+const DIRECTORIES: [&str; 4] = ["fresh", "unsaved", "mapped", "recovered"];
 /// Number of folders in `data`.
 pub const DATA_FOLDERS: u64 = 256;
 /// The kernel's number of this boot (random(4)).
@@ -38,7 +43,9 @@ pub struct Folder {
     verifier: [u8; 16],
     boot: [u8; 16],
     /// Unlocks when dropped.
-    _lock: File,
+    lock: Mutex<File>,
+    /// The directory was removed, and another daemon uses the one that took its place.
+    displaced: AtomicBool,
 }
 
 /// Takes the lock of a folder. A daemon that ends lets go of what announces it before it lets go of
@@ -65,9 +72,7 @@ impl Folder {
     pub fn open(root: &Path) -> Result<Folder> {
         make_dir(root)?;
         let path = root.join("lock");
-        let options =
-            OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).clone();
-        let lock = options.open(&path).map_err(|e| io_error("open", &path, &e))?;
+        let lock = open_lock(&path)?;
         wait_for(&lock, root, &path)?;
         let fresh = root.join("fresh");
         match std::fs::remove_dir_all(&fresh) {
@@ -76,7 +81,7 @@ impl Folder {
             }
             _ => {}
         }
-        for name in ["fresh", "unsaved", "mapped", "recovered"] {
+        for name in DIRECTORIES {
             make_dir(&root.join(name))?;
         }
         let uuid = read_or_make_uuid(&root.join("uuid"))?;
@@ -85,7 +90,8 @@ impl Folder {
             uuid,
             verifier: random_id()?,
             boot: boot_id()?,
-            _lock: lock,
+            lock: Mutex::new(lock),
+            displaced: AtomicBool::new(false),
         })
     }
 
@@ -104,24 +110,24 @@ impl Folder {
         self.boot
     }
 
-    /// The folder itself.
+    /// The folder itself. While another daemon has it, a path below which every operation fails.
     pub fn root(&self) -> &Path {
-        &self.root
+        if self.displaced.load(Ordering::Relaxed) { Path::new("/dev/null") } else { &self.root }
     }
 
     /// The index file.
     pub fn index(&self) -> PathBuf {
-        self.root.join("index.db")
+        self.root().join("index.db")
     }
 
     /// Where earlier versions had the content of small files.
     pub fn small(&self) -> PathBuf {
-        self.root.join("small")
+        self.root().join("small")
     }
 
     /// One of the folders with working files, `n` below [`DATA_FOLDERS`]; made when it is needed.
     pub fn data_dir(&self, n: u64) -> PathBuf {
-        self.root.join("data").join(format!("{n:02x}"))
+        self.root().join("data").join(format!("{n:02x}"))
     }
 
     /// The working file of an inode.
@@ -131,7 +137,7 @@ impl Folder {
 
     /// The folder of journals.
     pub fn unsaved_dir(&self) -> PathBuf {
-        self.root.join("unsaved")
+        self.root().join("unsaved")
     }
 
     /// The journal of an inode.
@@ -141,7 +147,7 @@ impl Folder {
 
     /// The folder of marks of files that somebody may store into past the daemon.
     pub fn mapped_dir(&self) -> PathBuf {
-        self.root.join("mapped")
+        self.root().join("mapped")
     }
 
     /// The mark of an inode.
@@ -151,33 +157,93 @@ impl Folder {
 
     /// A file that will replace the working file of an inode.
     pub fn fresh(&self, ino: Ino) -> PathBuf {
-        self.root.join("fresh").join(format!("{:016x}", ino.0))
+        self.root().join("fresh").join(format!("{:016x}", ino.0))
     }
 
     /// A file that loses its name as soon as it is made, the `number`th of this daemon.
     pub fn nameless(&self, number: usize) -> PathBuf {
-        self.root.join("fresh").join(format!("nameless-{number}"))
+        self.root().join("fresh").join(format!("nameless-{number}"))
     }
 
     /// Writes that were answered and not carried out.
     pub fn slots(&self) -> PathBuf {
-        self.root.join("slots")
+        self.root().join("slots")
     }
 
     /// Files that are to stay.
     pub fn pins(&self) -> PathBuf {
-        self.root.join("pins")
+        self.root().join("pins")
     }
 
     /// Files that the server has not heard of.
     pub fn deferred(&self) -> PathBuf {
-        self.root.join("deferred")
+        self.root().join("deferred")
     }
 
     /// The recovery area.
     pub fn recovered(&self) -> PathBuf {
-        self.root.join("recovered")
+        self.root().join("recovered")
     }
+}
+
+/// Recovery from the loss of the directory.
+impl Folder {
+    /// Whether the lock file and the subdirectories are still there.
+    pub fn is_intact(&self) -> bool {
+        self.has_lock() && DIRECTORIES.iter().all(|name| self.root().join(name).is_dir())
+    }
+
+    fn has_lock(&self) -> bool {
+        let lock = self.lock.lock().unwrap_or_else(PoisonError::into_inner).metadata();
+        lock.is_ok_and(|lock| descriptors::leads_to(&self.root().join("lock"), &lock))
+    }
+
+    /// Creates the subdirectories that are missing.
+    pub fn make_directories(&self) -> Result<()> {
+        DIRECTORIES.iter().try_for_each(|name| make_dir(&self.root().join(name)))
+    }
+
+    /// Recreates the directory, its lock and the client ID as far as they are missing.
+    ///
+    /// Errors: `Busy`, from then on, if another daemon has taken the directory meanwhile.
+    pub fn recreate(&self) -> Result<()> {
+        let busy = || {
+            let text = format!("another daemon uses the cache directory {}", self.root.display());
+            FsError::new(Code::Busy, text)
+        };
+        if self.displaced.load(Ordering::Relaxed) {
+            return Err(busy());
+        }
+        self.make_directories()?;
+        if self.has_lock() {
+            return Ok(());
+        }
+        let path = self.root.join("lock");
+        let lock = open_lock(&path)?;
+        match lock.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => {
+                self.displaced.store(true, Ordering::Relaxed);
+                return Err(busy());
+            }
+            Err(TryLockError::Error(e)) => return Err(io_error("lock", &path, &e)),
+        }
+        let uuid = format!("{:032x}\n", u128::from_be_bytes(self.uuid()));
+        disk::replace(&self.root.join("uuid"), uuid.as_bytes())?;
+        *self.lock.lock().unwrap_or_else(PoisonError::into_inner) = lock;
+        Ok(())
+    }
+
+    /// Fails unless a file can be created in the directory.
+    pub fn probe(&self) -> Result<()> {
+        let path = self.root().join("fresh/probe");
+        disk::replace(&path, b"probe").and_then(|()| disk::remove(&path))
+    }
+}
+
+fn open_lock(path: &Path) -> Result<File> {
+    let options = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).clone();
+    options.open(path).map_err(|e| io_error("open", path, &e))
 }
 
 /// The inode a file of `data` or `unsaved` belongs to.

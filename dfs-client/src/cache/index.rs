@@ -6,7 +6,7 @@
 //!
 //! It also has the content of small files, which have no working file (docs/design/client-cache.md).
 
-use super::disk;
+use super::{descriptors, disk};
 use super::folder::Folder;
 use super::sums::Sums;
 use dfs_core::limits::CHECKSUM_BLOCK;
@@ -14,7 +14,7 @@ use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Ino, Result};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, Transaction, params};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -97,6 +97,8 @@ pub struct Index {
     path: PathBuf,
     write: Mutex<Connection>,
     read: Mutex<Connection>,
+    /// Identifies the file that the connections have open.
+    file: Mutex<Metadata>,
 }
 
 impl Index {
@@ -109,12 +111,28 @@ impl Index {
             Err(e) => {
                 tracing::warn!(path = %path.display(), error = %e,
                     "the cache index cannot be used: starting with an empty cache");
-                for suffix in ["", "-wal", "-shm"] {
-                    disk::remove(&folder.root().join(format!("index.db{suffix}")))?;
-                }
-                try_open(folder)
+                open_empty(folder)
             }
         }
+    }
+
+    /// Whether its path still leads to the open index.
+    pub fn is_at_its_path(&self) -> bool {
+        descriptors::leads_to(&self.path, &lock(&self.file))
+    }
+
+    /// Replaces an index that has lost its path by an empty one.
+    pub fn recreate(&self, folder: &Folder) -> Result<()> {
+        let (mut write, mut read) = (lock(&self.write), lock(&self.read));
+        // Closing a connection may remove the log by its path, so it must come first.
+        for db in [&mut *write, &mut *read] {
+            *db = Connection::open_in_memory().map_err(|e| sql_error("close", &self.path, &e))?;
+        }
+        let (new, _) = open_empty(folder)?;
+        std::mem::swap(&mut *write, &mut lock(&new.write));
+        std::mem::swap(&mut *read, &mut lock(&new.read));
+        std::mem::swap(&mut *lock(&self.file), &mut lock(&new.file));
+        Ok(())
     }
 
     /// The clean content known of version `ver` of a file; nothing if the row is of another version
@@ -136,7 +154,14 @@ impl Index {
     }
 }
 
-fn lock(db: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
+fn open_empty(folder: &Folder) -> Result<(Index, Vec<Listed>)> {
+    for suffix in ["", "-wal", "-shm"] {
+        disk::remove(&folder.root().join(format!("index.db{suffix}")))?;
+    }
+    try_open(folder)
+}
+
+fn lock<T>(db: &Mutex<T>) -> MutexGuard<'_, T> {
     db.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -163,7 +188,8 @@ fn try_open(folder: &Folder) -> Result<(Index, Vec<Listed>)> {
         return Err(FsError::new(Code::Io, text));
     }
     let files = list(&read).map_err(failed)?;
-    Ok((Index { path, write: Mutex::new(write), read: Mutex::new(read) }, files))
+    let file = Mutex::new(path.metadata().map_err(|e| disk::io_error("inspect", &path, &e))?);
+    Ok((Index { path, write: Mutex::new(write), read: Mutex::new(read), file }, files))
 }
 
 /// Brings the contents of the format before into the index. Bytes that cannot be read are zeros, which do

@@ -11,14 +11,16 @@
 //! The checksum of a record depends on the header, so what an earlier journal in the same file has
 //! left behind the end is never taken for a record.
 
+mod corruption;
 mod record;
 
+pub use corruption::is_corrupt;
 pub use record::Record;
 
 use super::descriptors::{self, Descriptor};
 use super::disk::{self, io_error, read_zero_filled};
 use super::map::FileMap;
-use super::sums::Known;
+use super::sums::{Known, Mismatch};
 use dfs_core::checksum;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
@@ -140,6 +142,11 @@ impl Journal {
         self.len
     }
 
+    /// Whether its path still leads to it.
+    pub fn is_at_its_path(&self) -> bool {
+        self.file.is_at_its_path()
+    }
+
     /// Appends records; `bytes` stand behind the last one. On failure the journal is as before.
     pub fn append(&mut self, records: &[Record], bytes: &[u8]) -> Result<()> {
         let Some(last) = records.last() else { return Ok(()) };
@@ -229,6 +236,11 @@ impl Found {
         is(Record::InMemory) && !is(Record::Stored)
     }
 
+    /// Whether there is work, and its bytes are in the working file.
+    pub fn needs_file(&self) -> bool {
+        !self.records.is_empty() && !self.has_its_bytes()
+    }
+
     /// Applies the work to the clean content in `map`, puts the bytes that are here into the working
     /// file, checks the last record against that, and opens the journal to go on behind the last
     /// record that holds.
@@ -250,7 +262,7 @@ impl Found {
         let Some(((last, _), certain)) = self.records.split_last() else { return Ok(journal) };
         certain.iter().for_each(|(record, _)| record.apply(map));
         match *last {
-            Record::Write(range, crc) if !self.happened(range, crc, working)? => {
+            Record::Write(range, crc) if self.is_unwritten(range, crc, working)? => {
                 map.forget(range);
                 journal.undo()?;
             }
@@ -285,6 +297,17 @@ impl Found {
     /// Whether the working file has bytes with this checksum there. Behind its end are zeros, however many the
     /// record speaks of.
     fn happened(&self, range: Range, crc: u32, working: &File) -> Result<bool> {
+        Ok(self.checksum(range, working)? == crc)
+    }
+
+    /// Whether the daemon died before it finished a write. Bytes that differ from the written ones
+    /// in a single bit were written, and are corrupt.
+    fn is_unwritten(&self, range: Range, crc: u32, working: &File) -> Result<bool> {
+        let syndrome = self.checksum(range, working)? ^ crc;
+        Ok(syndrome != 0 && !Mismatch { range, syndrome }.is_single_bit())
+    }
+
+    fn checksum(&self, range: Range, working: &File) -> Result<u32> {
         let sum = || -> io::Result<u32> {
             let inside = range.intersect(Range::new(0, working.metadata()?.len()));
             let (mut sum, mut bytes) = (0, Vec::new());
@@ -295,8 +318,7 @@ impl Found {
             let behind = range.len() - inside.len();
             Ok(checksum::joined(sum, checksum::of_zeros(behind), behind))
         };
-        let sum = sum().map_err(|e| io_error("check the work of", &self.path, &e))?;
-        Ok(sum == crc)
+        sum().map_err(|e| io_error("check the work of", &self.path, &e))
     }
 }
 

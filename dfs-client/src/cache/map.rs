@@ -5,7 +5,7 @@
 //! checksummed pieces; nothing lies behind `size`; every byte from `min_size` to `size` is present,
 //! because the base has nothing to say about it.
 
-use super::sums::{Known, Sums};
+use super::sums::{Known, Mismatch, Sums};
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub struct FileMap {
     pub left: BTreeMap<u64, Known>,
     /// Checksums of the other clean bytes.
     pub sums: Sums,
-    /// Checksums of unsaved bytes, as far as they were not cut since: theirs once they are clean.
+    /// Checksums of unsaved bytes, as far as they are known. They are verified before a commit.
     pub fresh: Sums,
     /// Number of bytes in `dirty` that are not holes.
     pub dirty_bytes: u64,
@@ -75,6 +75,22 @@ impl FileMap {
         let gaps = self.present.gaps(range).into_iter();
         let grown: RangeSet = gaps.map(|gap| gap.align_out(CHECKSUM_BLOCK)).collect();
         grown.iter().flat_map(|r| self.present.gaps(r.intersect(self.extent()))).collect()
+    }
+
+    /// `range`, grown so that it cuts no bytes that share a checksum.
+    pub fn uncut(&self, range: Range) -> Range {
+        let left = self.left_in(range).into_iter().map(|known| known.range);
+        left.chain([self.fresh.uncut(range)]).fold(self.sums.uncut(range), |all, part| {
+            Range::new(all.start.min(part.start), all.end.max(part.end))
+        })
+    }
+
+    /// The clean bytes among `bytes`, which begin at `start`, that do not match their checksums.
+    pub fn clean_mismatches(&self, start: u64, bytes: &[u8]) -> Vec<Mismatch> {
+        let left = self.left_in(Range::of_len(start, bytes.len() as u64)).into_iter();
+        let mut all = self.sums.mismatches(start, bytes);
+        all.extend(left.filter_map(|known| known.mismatch(start, bytes)));
+        all
     }
 
     /// `range` was written. Pieces it cuts must have been verified: their rest becomes loose.

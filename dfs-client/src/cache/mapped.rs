@@ -17,16 +17,22 @@ impl Cache {
         let dir = folder.mapped_dir();
         let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
         let mut mapped = Vec::new();
-        for name in list {
+        // Listed first, because the markers are rewritten.
+        for name in list.collect::<Vec<_>>() {
             let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
             let path = dir.join(&name);
-            let boot = std::fs::read(&path).map_err(|e| io_error("read", &path, &e))?;
-            disk::remove(&path)?;
-            if let Some(ino) = ino_of(&name).filter(|_| boot == folder.boot())
+            let marker = match std::fs::read(&path) {
+                // A temporary file, which was renamed meanwhile.
+                Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
+                marker => marker.map_err(|e| io_error("read", &path, &e))?,
+            };
+            if let (Some(ino), Some(rest)) = (ino_of(&name), marker.strip_prefix(&folder.boot()))
                 && let Some(file) = self.get(ino)?
             {
-                file.expect_stores()?;
+                file.resume_stores(rest)?;
                 mapped.push(file);
+            } else {
+                disk::remove(&path)?;
             }
         }
         Ok(mapped)

@@ -12,6 +12,7 @@ mod descriptors;
 mod disk;
 mod evict;
 mod folder;
+mod health;
 pub mod home;
 mod index;
 mod journal;
@@ -19,6 +20,7 @@ mod map;
 mod mapped;
 mod persist;
 mod pins;
+mod quarantine;
 mod spare;
 mod sums;
 mod sweep;
@@ -29,6 +31,7 @@ mod working;
 mod write_buffer;
 
 pub use evict::RoomOutcome;
+pub use health::Health;
 pub use journal::{Header, Owner, Unsaved};
 pub use sweep::Swept;
 pub use upkeep::Cached;
@@ -40,7 +43,7 @@ pub(crate) use working::PutAside;
 
 use dfs_core::cache::pins::Pins;
 use dfs_core::planted::{Fault, planted};
-use dfs_core::{Code, Ino, Result};
+use dfs_core::{Ino, Result};
 use folder::{Folder, ino_of};
 use index::Index;
 use journal::Found;
@@ -53,9 +56,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use working::{Shared, Start};
 use write_buffer::{Answered, Slots};
-
-/// Clean bytes given up on a full disk so that one more working file can be made.
-const OPEN_ROOM: u64 = 1024 * 1024;
 
 /// The cache of one mount.
 #[derive(Debug)]
@@ -211,16 +211,6 @@ impl Cache {
     /// One that is there may have another version, which somebody may be about to use or to commit.
     pub fn open_file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<WorkingFile>> {
         self.make_way();
-        match self.try_open_file(ino, ver, size) {
-            Err(e) if e.code == Code::NoSpace => {
-                self.squeeze(OPEN_ROOM)?;
-                self.try_open_file(ino, ver, size)
-            }
-            result => result,
-        }
-    }
-
-    fn try_open_file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<WorkingFile>> {
         let mut files = self.lock();
         if let Some(entry) = files.touch(ino) {
             return self.warm_up(&mut files, ino, entry);
@@ -325,7 +315,7 @@ impl Cache {
         match files.warm.remove(&ino) {
             Some(file) => file.retire()?,
             None => {
-                disk::remove(&self.shared.folder.data(ino))?;
+                self.shared.remove_or_leave(&self.shared.folder.data(ino));
                 self.shared.used.fetch_sub(entry.disk, Ordering::Relaxed);
             }
         }
@@ -343,6 +333,9 @@ impl Cache {
         for name in list {
             let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
             let path = dir.join(&name);
+            if let Some(ino) = ino_of(&name) {
+                self.quarantine_if_unusable(ino)?;
+            }
             match (ino_of(&name), Found::read(&path)?) {
                 (Some(ino), Some(found))
                     if found.header.ino == ino && !planted(Fault::UnsavedForgotten) =>
@@ -379,7 +372,7 @@ impl Cache {
                 return disk::remove(&self.shared.folder.unsaved(ino));
             }
             Err(_) if !found.has_its_bytes() => {
-                tracing::error!(%ino, "the working file is gone, and with it unsaved work");
+                // It has no records, or it would be in the recovery area.
                 return disk::remove(&self.shared.folder.unsaved(ino));
             }
             _ => {}

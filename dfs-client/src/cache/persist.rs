@@ -46,7 +46,9 @@ impl Cache {
     /// Errors: those of the index; the changes are kept for the next time.
     pub fn persist(&self) -> Result<bool> {
         self.look_again();
-        self.save()
+        let saved = self.save();
+        self.check_if_suspect(&saved);
+        saved
     }
 
     /// Writes what changed since the last time into the index, in one transaction, and closes files
@@ -60,10 +62,10 @@ impl Cache {
             self.let_go(warm);
         }
         let mut files = self.lock();
-        match saved {
-            Ok(()) => files.cool(self.warmth.idle),
-            Err(_) => files.put_back(batch),
+        if saved.is_err() {
+            files.put_back(batch);
         }
+        files.cool(self.warmth.idle);
         files.rest(self.shared.open.load(Ordering::Relaxed), &self.warmth);
         saved.map(|()| !nothing)
     }

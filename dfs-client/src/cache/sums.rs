@@ -24,6 +24,30 @@ pub struct Known {
     pub crc: u32,
 }
 
+/// Bytes that do not match their checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mismatch {
+    /// Which bytes.
+    pub range: Range,
+    /// The expected checksum XOR the actual one.
+    pub syndrome: u32,
+}
+
+impl Mismatch {
+    /// Whether flipping one bit would make the bytes match. For unrelated bytes of one block, the
+    /// chance of that is about 1 in 8,000.
+    pub fn is_single_bit(self) -> bool {
+        /// The reversed polynomial of CRC-32C.
+        const POLYNOMIAL: u32 = 0x82f6_3b78;
+        /// Longer ranges would match by chance too often.
+        const LEN_MAX: u64 = 1 << 20;
+        let shift = |crc: &u32| Some((crc >> 1) ^ ((crc & 1) * POLYNOMIAL));
+        let syndromes = std::iter::successors(Some(POLYNOMIAL), shift);
+        let len = self.range.len();
+        len <= LEN_MAX && syndromes.take(8 * len as usize).any(|one| one == self.syndrome)
+    }
+}
+
 impl Known {
     /// Those of `bytes`, which begin at `start`, cut at multiples of `unit`.
     pub fn of(start: u64, bytes: &[u8], unit: u64) -> Vec<Known> {
@@ -39,6 +63,22 @@ impl Known {
             rest = later;
         }
         all
+    }
+
+    /// How `bytes`, which begin at `start`, differ from the checksum. `None` if they match it or do
+    /// not contain the whole range.
+    pub fn mismatch(self, start: u64, bytes: &[u8]) -> Option<Mismatch> {
+        let at = usize::try_from(self.range.start.checked_sub(start)?).ok()?;
+        let syndrome = crc32c::crc32c(bytes.get(at..at + self.range.len() as usize)?) ^ self.crc;
+        (syndrome != 0).then_some(Mismatch { range: self.range, syndrome })
+    }
+
+    /// The checksum after the bytes at `start` changed from `old` to `new`. It is derived without
+    /// the other bytes, so corruption among those stays detectable.
+    pub fn patched(self, start: u64, old: &[u8], new: &[u8]) -> Known {
+        let behind = self.range.end - start - new.len() as u64;
+        let difference = crc32c::crc32c(old) ^ crc32c::crc32c(new);
+        Known { crc: checksum::joined(difference, self.crc, behind), ..self }
     }
 
     /// The checksum of neighbours, in order, as a whole.
@@ -143,14 +183,18 @@ impl Sums {
 
     /// The pieces wholly inside `bytes` (read from `start`) whose bytes are not what they were.
     pub fn broken(&self, start: u64, bytes: &[u8]) -> Vec<Range> {
-        let whole = Range::of_len(start, bytes.len() as u64);
-        let is_broken = |piece: &Range| {
-            let at = (piece.start - start) as usize;
-            let now = crc32c::crc32c(&bytes[at..at + piece.len() as usize]);
-            self.pieces[&piece.start].crc != now
-        };
-        let pieces = self.overlapping(whole).into_iter();
-        pieces.filter(|piece| whole.covers(*piece)).filter(is_broken).collect()
+        self.mismatches(start, bytes).into_iter().map(|mismatch| mismatch.range).collect()
+    }
+
+    /// As [`broken`](Sums::broken), with how each piece differs.
+    pub fn mismatches(&self, start: u64, bytes: &[u8]) -> Vec<Mismatch> {
+        let pieces = self.overlapping(Range::of_len(start, bytes.len() as u64)).into_iter();
+        pieces.filter_map(|piece| self.known(piece).mismatch(start, bytes)).collect()
+    }
+
+    /// The checksum of one of the pieces.
+    pub fn known(&self, piece: Range) -> Known {
+        Known { range: piece, crc: self.pieces[&piece.start].crc }
     }
 
     /// All pieces in order.
@@ -228,6 +272,25 @@ mod tests {
         flipped[70_000] ^= 1;
         let hit = Range::new(CHECKSUM_BLOCK, 2 * CHECKSUM_BLOCK);
         assert_eq!(parts.broken(10, &flipped), [hit]);
+    }
+
+    #[test]
+    fn single_flipped_bit_is_recognized_at_every_position() {
+        let bytes = [0x5a; 40];
+        let known = Known::of(100, &bytes, CHECKSUM_BLOCK)[0];
+        for bit in 0..8 * bytes.len() {
+            let mut changed = bytes;
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(known.mismatch(100, &changed).unwrap().is_single_bit(), "bit {bit}");
+            changed[(bit / 8 + 1) % 40] ^= 3;
+            assert!(!known.mismatch(100, &changed).unwrap().is_single_bit(), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn patched_checksum_is_that_of_the_new_bytes() {
+        let patched = Known::of(10, b"0123456789", CHECKSUM_BLOCK)[0].patched(13, b"345", b"abc");
+        assert_eq!(patched, Known::of(10, b"012abc6789", CHECKSUM_BLOCK)[0]);
     }
 
     #[test]

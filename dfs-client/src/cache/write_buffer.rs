@@ -6,6 +6,7 @@
 //! does: the next one finds what was not carried out. Nothing is flushed; the work of an earlier boot of
 //! the machine is for people to judge, and its slots say nothing about it.
 
+use super::descriptors;
 use super::disk::{self, io_error};
 use super::folder::Folder;
 use super::journal::Input;
@@ -15,7 +16,8 @@ use dfs_core::{Ino, Result};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Longest write that fits.
@@ -36,6 +38,8 @@ pub struct Slots {
     free: Mutex<Vec<u16>>,
     /// Number of the last write: of one file, they are carried out in this order.
     last: AtomicU64,
+    /// The file has lost its path, so the next daemon would not find a slot.
+    disabled: AtomicBool,
 }
 
 /// A slot in use, and what is in it. It stays so, for the next daemon too, until it is given to
@@ -97,13 +101,14 @@ impl Slots {
             boot: folder.boot(),
             free: Mutex::new(free.collect()),
             last: AtomicU64::new(found.last().map_or(0, |answered| answered.number)),
+            disabled: AtomicBool::new(false),
         };
         Ok((slots, found))
     }
 
     /// Keeps a write for whoever carries it out; none: there is no slot for it, or no room, or it is none.
     pub fn put(&self, ino: Ino, base_ver: u64, off: u64, data: &[u8]) -> Option<Slot> {
-        if !fits(off, data.len()) {
+        if !fits(off, data.len()) || self.disabled.load(Ordering::Relaxed) {
             return None;
         }
         let place = self.lock().pop()?;
@@ -126,6 +131,13 @@ impl Slots {
                 self.free(&slot);
                 None
             }
+        }
+    }
+
+    /// Stops handing out slots if `path` no longer leads to the file.
+    pub fn disable_unless_at(&self, path: &Path) {
+        if !self.file.metadata().is_ok_and(|file| descriptors::leads_to(path, &file)) {
+            self.disabled.store(true, Ordering::Relaxed);
         }
     }
 

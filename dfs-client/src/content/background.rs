@@ -86,6 +86,11 @@ impl Content {
         client.set_hooks(Arc::<Content>::clone(&content));
         let left = client.pending.creates.keep_in(&content.cache.deferred_file())?;
         *content.left_over.try_lock().expect("nobody has it yet") = left;
+        let (creates, list) = (Arc::clone(&client.pending.creates), content.cache.deferred_file());
+        content.cache.on_recreated(move || match creates.keep_in(&list) {
+            Ok(_) => creates.note_anew(),
+            Err(error) => tracing::warn!(%error, "cannot recreate the list of new files"),
+        });
         content.recover()?;
         content.recover_mapped()?;
         client.runtime.spawn(look_after(
@@ -154,6 +159,8 @@ impl Content {
         let written = self.client.beside(async move { cache.persist() }).await;
         match written {
             Ok(Ok(wrote)) => return wrote,
+            // The failure of the whole cache was logged once.
+            Ok(Err(_)) if self.cache.health().failure.is_some() => {}
             Ok(Err(error)) => tracing::warn!(%error, "cannot write the cache index"),
             Err(error) => tracing::error!(%error, "writing the cache index failed"),
         }

@@ -57,6 +57,10 @@ impl Content {
             self.outlast_closing(&file).await;
         }
         if flags.read && flags.write && file.lock().is_passed() {
+            // Once a mapping has stored something, older corruption would pass for a store.
+            let working = Arc::clone(&file.view().working);
+            self.off_thread(move || working.check(Range::ALL)).await?;
+            self.refill(&file).await?;
             // What a newer version changes must be known exactly beside stores of a mapping.
             self.know_extents(&file, &file.view(), Range::ALL).await?;
             // And by the next daemon, if this one is killed, what its bytes were.

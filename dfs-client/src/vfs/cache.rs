@@ -13,6 +13,11 @@ use dfs_proto::v1::{
 const CHECK_STEP: u64 = 256 * 1024 * 1024;
 
 impl Vfs {
+    /// Calls `listener` whenever the cache directory was lost and has been recreated.
+    pub fn on_cache_recreated(&self, listener: impl Fn() + Send + 'static) {
+        self.content.cache.on_recreated(listener);
+    }
+
     /// What is in the cache.
     pub fn cache_list(&self) -> CacheListRep {
         let file = |file: Cached| CachedFile {

@@ -15,6 +15,7 @@ impl Vfs {
             true => "readers stay on a version or take leases (reads=snapshot, rwlock=on)",
             false => "",
         };
+        let health = self.content.cache.check_directory();
         MountStatusRep {
             version: dfs_core::VERSION.clone(),
             silent_ms: self.silent_ms(),
@@ -24,6 +25,8 @@ impl Vfs {
             without_passthrough: without_passthrough.to_owned(),
             unsaved: self.content.unsaved(),
             recovered: self.content.recovered.count(),
+            cache_failure: health.failure.map(|error| error.message).unwrap_or_default(),
+            cache_recreated_ms: health.recreated.map(|at| at.elapsed().as_millis() as u64),
             ..MountStatusRep::default()
         }
     }

@@ -105,7 +105,7 @@ impl Record {
         (crc32c::crc32c(behind) == crc).then_some((record, behind))
     }
 
-    fn decode(bytes: &[u8; LEN], salt: u32) -> Option<Record> {
+    pub(super) fn decode(bytes: &[u8; LEN], salt: u32) -> Option<Record> {
         let mut input = Input(bytes);
         let (kind, a, b, crc) = (input.take::<1>()?[0], input.u64()?, input.u64()?, input.u32()?);
         if input.u32()? != crc32c::crc32c_append(salt, &bytes[..21]) {

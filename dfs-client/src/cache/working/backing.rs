@@ -30,8 +30,10 @@ pub(in crate::cache::working) struct Backing {
     pub(in crate::cache::working) out: bool,
     /// Somebody may store into it through a mapping ([`crate::cache::working::mapped_writes`]).
     pub(in crate::cache::working) mapped: bool,
-    /// When the file had changed last before all of it was compared and found as it should be.
+    /// A modification time at which the file is known to contain no undetected store.
     pub(in crate::cache::working) compared: Option<SystemTime>,
+    /// Changes by the daemon since then, after each of which it has reset that time.
+    pub(in crate::cache::working) own_writes: u64,
 }
 
 impl Backing {

@@ -130,14 +130,20 @@ impl WorkingFile {
         if state.map.has_work() {
             return Err(busy(&state.path));
         }
+        let moved = self.empty(&mut state, ver, size);
+        self.discard_on_error(&mut state, moved, ver, size);
+        Ok(())
+    }
+
+    fn empty(&self, state: &mut State, ver: u64, size: u64) -> Result<()> {
         if state.lent.is_out() {
-            return self.follow(&mut state, ver, size, &[Range::ALL]);
+            return self.follow(state, ver, size, &[Range::ALL]);
         }
         state.file.set_len(0).map_err(|e| state.err("empty", &e))?;
         state.start_over(ver, size);
-        self.fit(&mut state, size)?;
+        self.fit(state, size)?;
         state.file.set_len(size).map_err(|e| state.err("set the size of", &e))?;
-        self.account(&state)
+        self.account(state)
     }
 
     /// Another version is current, which differs from the one here in `changed` only. Bytes behind
@@ -149,10 +155,16 @@ impl WorkingFile {
         if state.map.has_work() {
             return Err(busy(&state.path));
         }
+        let moved = self.drop_changed(&mut state, ver, size, changed);
+        self.discard_on_error(&mut state, moved, ver, size);
+        Ok(())
+    }
+
+    fn drop_changed(&self, state: &mut State, ver: u64, size: u64, changed: &[Range]) -> Result<()> {
         if state.lent.is_out() {
-            return self.follow(&mut state, ver, size, changed);
+            return self.follow(state, ver, size, changed);
         }
-        self.fit(&mut state, size)?;
+        self.fit(state, size)?;
         let tail = Range::new(size.min(state.map.size), u64::MAX);
         for range in changed.iter().chain([&tail]) {
             state.map.forget(*range);
@@ -161,7 +173,7 @@ impl WorkingFile {
         }
         state.file.set_len(size).map_err(|e| state.err("set the size of", &e))?;
         state.moved_to(ver, size);
-        self.account(&state)
+        self.account(state)
     }
 
     /// Gives all content up, unsaved work included, and goes on with an empty file for version
@@ -240,7 +252,7 @@ impl State {
         sums.clear();
         self.map = FileMap { sums, ..FileMap::new(ver, size) };
         self.lent.seen(Range::ALL);
-        self.whole_row = true;
+        (self.whole_row, self.corrupt) = (true, false);
         self.void_snapshot();
     }
 

@@ -3,6 +3,7 @@
 use super::commit::Sent;
 use super::{State, WorkingFile};
 use crate::cache::disk::{DISK_BLOCK, FILL_STEP};
+use crate::cache::index::SMALL_MAX;
 use crate::cache::journal::Record;
 use crate::cache::sums::Known;
 use crate::cache::working::partial_blocks::kept_records;
@@ -32,23 +33,27 @@ impl WorkingFile {
     /// Takes over fetched bytes of version `ver` from offset `start`, where nothing is local yet.
     /// False: the file has another version by now and nothing was taken over.
     ///
-    /// Errors: `NoSpace` and others of the cache's file system; what did not fit stays missing.
+    /// Errors: `NoSpace` for any failure of the cache's file system; the bytes stay missing.
     pub fn fill(&self, ver: u64, start: u64, bytes: &[u8]) -> Result<bool> {
         self.fill_pieces(ver, start, &[bytes])
     }
 
     /// As [`fill`](WorkingFile::fill), with bytes that lie in pieces.
     pub fn fill_pieces(&self, ver: u64, start: u64, pieces: &[&[u8]]) -> Result<bool> {
+        self.store_fetched(ver, start, pieces).map_err(|error| self.shared.not_cached(error))
+    }
+
+    fn store_fetched(&self, ver: u64, start: u64, pieces: &[&[u8]]) -> Result<bool> {
         let mut state = self.lock();
         if ver != state.map.base_ver {
             return Ok(false);
         }
         let len = pieces.iter().map(|piece| piece.len() as u64).sum();
         let range = Range::of_len(start, len).intersect(state.map.extent());
-        if !self.shared.may_hold(range.len()) {
+        if state.map.size > SMALL_MAX || !self.shared.may_hold(range.len()) {
             self.to_disk(&mut state)?;
         }
-        let filled = state.fill_gaps(range, start, pieces);
+        let filled = self.own_write(&mut state, |state| state.fill_gaps(range, start, pieces));
         self.account(&state)?;
         filled.map(|()| true)
     }
@@ -56,6 +61,10 @@ impl WorkingFile {
     /// Takes over that `range` is a hole of version `ver`, where nothing is local yet. False as for
     /// [`fill`](WorkingFile::fill).
     pub fn fill_hole(&self, ver: u64, range: Range) -> Result<bool> {
+        self.store_hole(ver, range).map_err(|error| self.shared.not_cached(error))
+    }
+
+    fn store_hole(&self, ver: u64, range: Range) -> Result<bool> {
         let mut state = self.lock();
         if ver != state.map.base_ver {
             return Ok(false);
@@ -86,15 +95,25 @@ impl WorkingFile {
         if want.is_empty() {
             return Ok(ReadOutcome::Bytes(0));
         }
-        let uncut = state.map.sums.uncut(want);
-        state.file.read(uncut, buf).map_err(|e| state.err("read", &e))?;
-        let broken = state.map.sums.broken(uncut.start, buf);
-        // What is stored past us is right as it is.
-        if !broken.is_empty() && !state.lent.mapped {
+        let uncut = state.map.uncut(want);
+        if let Err(e) = state.file.read(uncut, buf) {
+            // Clean bytes are read from the server instead.
+            let error = state.err("read", &e);
+            self.shared.suspect(&error);
+            state.map.forget(want);
+            state.row_changed = true;
             buf.clear();
-            broken.into_iter().for_each(|piece| state.forget_broken(piece));
-            return Ok(ReadOutcome::Missing(state.map.missing(want)));
+            let missing = state.map.missing(want);
+            return if missing.is_empty() { Err(error) } else { Ok(ReadOutcome::Missing(missing)) };
         }
+        if state.drop_corrupt(uncut.start, buf) {
+            let missing = state.map.missing(want);
+            if !missing.is_empty() {
+                buf.clear();
+                return Ok(ReadOutcome::Missing(missing));
+            }
+        }
+        state.verify_unsaved(uncut.start, buf)?;
         state.read_right(uncut);
         buf.truncate((want.end - uncut.start) as usize);
         buf.drain(..(want.start - uncut.start) as usize);
@@ -121,6 +140,7 @@ impl WorkingFile {
         let mut bytes = Vec::new();
         for part in state.map.dirty.within(want) {
             state.file.read(part, &mut bytes).map_err(|e| state.err("read", &e))?;
+            state.verify_unsaved(part.start, &bytes)?;
             base[place(part)].copy_from_slice(&bytes);
         }
         if !want.is_empty() {
@@ -150,15 +170,16 @@ impl WorkingFile {
         let sums = Known::of(off, data, CHECKSUM_BLOCK);
         self.take_cut(state, range)?;
         let left = state.verify_cut(range)?;
+        let after = state.sums_after_write(range, data, sums.clone())?;
         let known = self.record_write(state, range, data, &sums, &left)?;
         let has_room = state.has_room(range);
-        if let Err(e) = state.file.write_all_at(data, off) {
+        if let Err(e) = self.own_write(state, |state| state.file.write_all_at(data, off)) {
             let e = state.err("write", &e);
             state.write_failed(range, known)?;
             self.account(state)?;
             return Err(e);
         }
-        state.map.wrote_known(range, &sums, left);
+        state.map.wrote_known(range, &after, left);
         state.lent.seen(range);
         state.changed(range);
         if has_room {
@@ -218,15 +239,17 @@ impl WorkingFile {
         if !range.is_empty() {
             self.take_cut(&mut state, range)?;
             let left = state.verify_cut(range)?;
+            let remaining = state.sums_after_removal(range)?;
             let mut records = kept_records(&left);
             records.push(Record::Zero(range));
             self.record(&mut state, &records, &[])?;
-            if let Err(e) = state.file.punch(range) {
+            if let Err(e) = self.own_write(&mut state, |state| state.file.punch(range)) {
                 let e = state.err("punch", &e);
                 state.write_failed(range, false)?;
                 return Err(e);
             }
             state.map.zeroed(range);
+            state.map.fresh.add_known(&remaining);
             state.lent.seen(range);
             state.map.left_over(left);
             state.changed(range);
@@ -246,14 +269,17 @@ impl WorkingFile {
 
     /// Bytes for an upload, as they are now: zeros in holes and behind the end. The ranges must be
     /// local, as those of a snapshot are until they are cut off.
+    ///
+    /// Errors: `Io` if they are corrupt; [`is_corrupt`](WorkingFile::is_corrupt) says so then.
     pub fn read_dirty(&self, ranges: &[Range]) -> Result<Vec<u8>> {
         let len: u64 = ranges.iter().map(|range| range.len()).sum();
         let mut all = Vec::with_capacity(usize::try_from(len).unwrap_or(0));
         for &range in ranges {
-            let state = self.settled()?;
+            let mut state = self.settled()?;
             let from = all.len();
             state.file.append(range, &mut all).map_err(|e| state.err("read", &e))?;
             let bytes = &mut all[from..];
+            state.verify_upload(range, bytes)?;
             let inside = range.intersect(state.map.extent());
             bytes[inside.len() as usize..].fill(0);
             state.clear_holes(range, bytes);
@@ -277,12 +303,18 @@ impl WorkingFile {
         let mut bytes = Vec::with_capacity(usize::try_from(range.len()).unwrap_or(0));
         for at in (range.start..range.end).step_by(AHEAD_STEP as usize) {
             // Writers get their turn in between.
-            let state = self.settled()?;
+            let mut state = self.settled()?;
             if !state.ahead.iter().any(|sent| sent.id == id) {
                 return Ok(None);
             }
             let part = Range::of_len(at, AHEAD_STEP).intersect(range);
+            let from = bytes.len();
             state.file.append(part, &mut bytes).map_err(|e| state.err("read", &e))?;
+            if state.verify_unsaved(part.start, &bytes[from..]).is_err() {
+                // The commit reads these bytes again and reports the corruption.
+                state.spoil(range);
+                return Ok(None);
+            }
         }
         Ok(Some((id, bytes)))
     }
@@ -295,15 +327,17 @@ impl WorkingFile {
         let cut = Range::new(size, state.map.size);
         self.take_cut(state, cut)?;
         let left = state.verify_cut(cut)?;
+        let remaining = state.sums_after_removal(cut)?;
         let mut records = kept_records(&left);
         records.push(Record::Resize(size));
         self.record(state, &records, &[])?;
-        if let Err(e) = state.file.set_len(size) {
+        if let Err(e) = self.own_write(state, |state| state.file.set_len(size)) {
             let e = state.err("set the size of", &e);
             state.undo()?;
             return Err(e);
         }
         state.map.resized(size);
+        state.map.fresh.add_known(&remaining);
         state.map.left_over(left);
         state.spoil(Range::new(size, u64::MAX));
         state.rewritten.remove(Range::new(size, u64::MAX));
@@ -335,8 +369,7 @@ impl State {
 
     /// Zeroes what is known to be a hole, whatever the disk says. `buf` starts at `range.start`.
     fn clear_holes(&self, range: Range, buf: &mut [u8]) {
-        if self.lent.mapped {
-            // Somebody may have stored into them.
+        if self.map.holes.overlaps(range) && self.may_have_stores() {
             return;
         }
         for hole in self.map.holes.within(range) {

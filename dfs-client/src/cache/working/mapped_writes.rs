@@ -1,19 +1,22 @@
-//! Stores into a lent file that nobody told us of.
+//! Stores through a shared mapping of a file in passthrough mode.
 //!
-//! Whoever may read and write a lent file can map it, and what is stored into a shared mapping goes
-//! into the working file past the daemon (`docs/design/kernel.md`). The kernel says nothing of it, but the
-//! times of the file move, and its bytes differ from their checksums. So while such a mapping may
-//! exist, clean bytes that do not match are unsaved work, and not rot: nothing here forgets them.
+//! Such stores reach the working file without the daemon (`docs/design/kernel.md`). They show as
+//! bytes that differ from their checksum, and so does corruption. The evidence that separates the
+//! two is the modification time of the working file, which a store moves and corruption does not.
+//!
+//! The daemon's own writes move that time as well, so it resets the time after each of them. That
+//! could hide a concurrent store. Until the next comparison, only a difference of a single bit
+//! therefore counts as corruption.
 
 use super::{State, WorkingFile};
 use crate::cache::disk::{self, DISK_BLOCK};
 use crate::cache::journal::Record;
-use crate::cache::sums::Known;
+use crate::cache::sums::{Known, Mismatch};
 use crate::cache::working::partial_blocks::left_of;
 use dfs_core::Result;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Bytes compared under one lock; a multiple of [`CHECKSUM_BLOCK`].
 const STEP: u64 = 16 * CHECKSUM_BLOCK;
@@ -30,9 +33,43 @@ impl WorkingFile {
         if state.lent.mapped {
             return Ok(());
         }
-        (state.lent.out, state.lent.mapped, state.lent.compared) = (true, true, None);
+        (state.lent.out, state.lent.mapped) = (true, true);
+        state.reset_modified();
+        self.write_marker(&state)
+    }
+
+    /// As [`expect_stores`](WorkingFile::expect_stores) after the daemon was killed. `marker` is
+    /// what that daemon wrote after the boot ID.
+    pub(in crate::cache) fn resume_stores(&self, marker: &[u8]) -> Result<()> {
+        let mut state = self.lock();
+        let nanos = marker.try_into().ok().map(u64::from_le_bytes);
+        state.lent.compared = nanos.map(|nanos| UNIX_EPOCH + Duration::from_nanos(nanos));
+        (state.lent.out, state.lent.mapped) = (true, true);
+        self.write_marker(&state)
+    }
+
+    /// Records for the next daemon that the file may be mapped, and which modification time proves
+    /// that nothing was stored.
+    fn write_marker(&self, state: &State) -> Result<()> {
         let (path, boot) = (self.shared.folder.mapped(self.ino), self.shared.folder.boot());
-        std::fs::write(&path, boot).map_err(|e| disk::io_error("write", &path, &e))
+        let compared = state.lent.compared.filter(|_| state.lent.own_writes == 0);
+        let since_epoch = compared.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let nanos = since_epoch.map(|time| (time.as_nanos() as u64).to_le_bytes());
+        let marker: Vec<u8> = boot.into_iter().chain(nanos.into_iter().flatten()).collect();
+        self.shared.retry_if_lost(|| disk::replace(&path, &marker))
+    }
+
+    /// Makes a change of the daemon's own to the working file, which is not evidence of a store.
+    pub(super) fn own_write<T>(&self, state: &mut State, change: impl FnOnce(&mut State) -> T) -> T {
+        let is_unchanged = state.lent.mapped && !state.was_modified();
+        let result = change(state);
+        if is_unchanged {
+            state.lent.own_writes += 1;
+            if state.lent.own_writes > 1 || self.write_marker(state).is_ok() {
+                state.reset_modified();
+            }
+        }
+        result
     }
 
     /// What was stored is saved, and the daemon ends: the next one need not look for more.
@@ -50,41 +87,37 @@ impl WorkingFile {
         self.look().lent.mapped
     }
 
-    /// Clean bytes that are not what they were: what [`take_stores`](WorkingFile::take_stores) makes
-    /// unsaved. Nothing if the file did not change since this found nothing. Reads the whole file
-    /// otherwise, and waits until it is on disk: what is stored from then on moves its times again.
+    /// The bytes that were stored through a mapping, for [`take_stores`](WorkingFile::take_stores).
+    /// If the file changed since this last found nothing, it is flushed and read as a whole. After
+    /// the flush, the next store into any page moves the modification time again.
     ///
     /// Errors: those of the cache's file system.
     pub fn find_stores(&self) -> Result<Vec<Range>> {
-        let Some(changed) = self.changed_at()? else { return Ok(Vec::new()) };
+        let file = {
+            let state = self.lock();
+            if state.may_have_stores() { state.disk_file()? } else { None }
+        };
+        let Some(file) = file else { return Ok(Vec::new()) };
+        let own_writes = self.lock().lent.own_writes;
+        file.sync_data().map_err(|e| disk::io_error("flush", &self.path(), &e))?;
+        let modified = self.lock().modified();
         let mut found = RangeSet::new();
         let mut at = 0;
         loop {
             let mut state = self.lock();
             let step = Range::of_len(at, STEP).intersect(state.map.extent());
             if step.is_empty() {
-                let certain = changed.elapsed().is_ok_and(|age| age >= CLOCK_STEP);
-                state.lent.compared = (found.is_empty() && certain).then_some(changed);
+                let is_old = |time: SystemTime| time.elapsed().is_ok_and(|age| age >= CLOCK_STEP);
+                let is_quiet = found.is_empty() && state.lent.own_writes == own_writes;
+                if is_quiet && modified.is_some_and(is_old) {
+                    (state.lent.compared, state.lent.own_writes) = (modified, 0);
+                    self.write_marker(&state)?;
+                }
                 return Ok(found.iter().collect());
             }
             state.stored_in(step)?.into_iter().for_each(|(range, _)| found.insert(range));
             at = step.end;
         }
-    }
-
-    /// When the file was changed last, by anybody; none if it is as it was when it was compared.
-    fn changed_at(&self) -> Result<Option<SystemTime>> {
-        let (file, path) = {
-            let state = self.lock();
-            let Some(file) = state.disk_file()?.filter(|_| state.lent.mapped) else {
-                return Ok(None);
-            };
-            (file.try_clone().map_err(|e| state.err("share", &e))?, state.path.clone())
-        };
-        let err = |e: std::io::Error| disk::io_error("save", &path, &e);
-        file.sync_data().map_err(err)?;
-        let changed = file.metadata().and_then(|m| m.modified()).map_err(err)?;
-        Ok((self.lock().lent.compared != Some(changed)).then_some(changed))
     }
 
     /// Makes what is stored in `ranges` unsaved work, with a record of it in the journal. To be called
@@ -129,23 +162,59 @@ impl WorkingFile {
             return Ok(());
         }
         let parts = state.map.left_in(range).into_iter().map(|known| known.range);
-        let cut: Vec<Range> = state.map.sums.partly(range).into_iter().chain(parts).collect();
+        let pieces = [&state.map.sums, &state.map.fresh].map(|sums| sums.partly(range));
+        let cut: Vec<Range> = pieces.into_iter().flatten().chain(parts).collect();
         cut.into_iter().try_for_each(|piece| self.take_stored(state, piece))
     }
 }
 
 impl State {
-    /// The clean bytes of `range` that are not what they were, with what they are: whole pieces, and
-    /// blocks of holes. `range` cuts no piece that it is asked about.
-    fn stored_in(&self, range: Range) -> Result<Vec<(Range, Vec<u8>)>> {
+    fn modified(&self) -> Option<SystemTime> {
+        self.file.file().ok()??.metadata().ok()?.modified().ok()
+    }
+
+    /// Whether anything but the daemon has modified the file since it was last compared.
+    fn was_modified(&self) -> bool {
+        self.lent.compared.is_none() || self.modified() != self.lent.compared
+    }
+
+    /// Sets the modification time to a value that no store produces, however coarse the clock is.
+    fn reset_modified(&mut self) {
+        let time = UNIX_EPOCH + Duration::from_secs(2);
+        let file = self.file.file().ok().flatten();
+        self.lent.compared = file.and_then(|file| file.set_modified(time).ok()).map(|()| time);
+    }
+
+    /// Whether the file may contain a store that was not found yet.
+    pub(super) fn may_have_stores(&self) -> bool {
+        self.lent.mapped && (self.lent.own_writes > 0 || self.was_modified())
+    }
+
+    /// Whether a program's store explains a mismatch. Must be called after the bytes were read.
+    pub(super) fn is_store(&self, mismatch: Mismatch) -> bool {
+        let may_be_hidden = || self.lent.own_writes > 0 && !mismatch.is_single_bit();
+        self.lent.mapped && (self.was_modified() || may_be_hidden())
+    }
+
+    /// The parts of `range` that programs have stored into, with their bytes: whole pieces, and
+    /// blocks of holes. Corrupt clean pieces are dropped.
+    fn stored_in(&mut self, range: Range) -> Result<Vec<(Range, Vec<u8>)>> {
         let range = range.intersect(self.map.extent());
         let bytes = self.bytes_of(range)?;
+        if !self.may_have_stores() {
+            return Ok(Vec::new());
+        }
         let place =
             |part: Range| (part.start - range.start) as usize..(part.end - range.start) as usize;
-        let mut found = self.map.sums.broken(range.start, &bytes);
-        let left = self.map.left_in(range).into_iter().filter(|known| range.covers(known.range));
-        let broken = left.filter(|known| crc32c::crc32c(&bytes[place(known.range)]) != known.crc);
-        found.extend(broken.map(|known| known.range));
+        let mut found = Vec::new();
+        for mismatch in self.map.clean_mismatches(range.start, &bytes) {
+            match self.is_store(mismatch) {
+                true => found.push(mismatch.range),
+                false => self.forget_broken(mismatch.range),
+            }
+        }
+        let unsaved = self.map.fresh.mismatches(range.start, &bytes).into_iter();
+        found.extend(unsaved.filter(|one| self.is_store(*one)).map(|one| one.range));
         for hole in self.map.holes.within(range) {
             let mut at = hole.start;
             while at < hole.end {
@@ -187,6 +256,9 @@ impl State {
         if self.lent.mapped {
             for piece in self.map.sums.partly(range) {
                 let bytes = self.bytes_of(piece)?;
+                if self.drop_corrupt(piece.start, &bytes) {
+                    continue;
+                }
                 let wrong = u32::from(!self.map.sums.broken(piece.start, &bytes).is_empty());
                 let parts = left_of(piece, &bytes, range).into_iter();
                 rest.extend(parts.map(|known| Known { crc: known.crc ^ wrong, ..known }));

@@ -15,26 +15,26 @@ mod commit;
 mod content;
 #[cfg(test)]
 mod kept;
+mod lost;
 mod mapped_writes;
+mod open;
 mod partial_blocks;
 mod shared;
 pub(super) mod store;
 #[cfg(test)]
 mod tests;
 
-use super::descriptors::{self, Descriptor};
+use super::descriptors::Descriptor;
 use super::disk::{self, io_error};
-use super::folder::{DATA_FOLDERS, make_dir};
-use super::index::{Listed, Row, SMALL_MAX};
-use super::journal::{Found, Header, Journal, Owner, Record, Unsaved};
+use super::index::{Listed, Row};
+use super::journal::{Header, Journal, Owner, Record, Unsaved};
 use super::map::FileMap;
 use backing::Backing;
 use buffered::{Buffered, Locked, Terms};
 use dfs_core::range::RangeSet;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
-use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -44,6 +44,7 @@ use store::Store;
 pub(crate) use commit::PutAside;
 pub use commit::{Sent, Snapshot};
 pub use content::ReadOutcome;
+pub(super) use open::Start;
 pub use shared::Shared;
 
 /// The local content of one inode.
@@ -94,6 +95,8 @@ struct State {
     read_at: u64,
     /// What is known for those who read the file past the daemon.
     lent: Backing,
+    /// Unsaved bytes do not match their checksums.
+    corrupt: bool,
     /// The index row is out of date.
     row_changed: bool,
     /// All of it, also what is not known to have changed.
@@ -104,117 +107,7 @@ struct State {
     terms: Terms,
 }
 
-/// How a working file starts.
-pub(super) enum Start {
-    /// Empty, for this version and size. Nothing is on disk; nothing is made there yet for a small
-    /// file.
-    New(u64, u64),
-    /// The same, and what is on disk is void.
-    Void(u64, u64),
-    /// With clean content as the index has it.
-    Known(FileMap),
-    /// With clean content of this version and size that is in the index itself, and in no file.
-    Kept(u64, u64),
-    /// With clean content as the index has it, and unsaved work on it; and with the bytes of that
-    /// content, if they are in no file.
-    Unsaved(FileMap, Box<Found>, Option<Vec<u8>>),
-}
-
 impl WorkingFile {
-    /// Opens the file on disk, if there shall be one. `counted` are the bytes already counted as used
-    /// for it.
-    pub(super) fn open(
-        shared: &Arc<Shared>,
-        ino: Ino,
-        counted: u64,
-        start: Start,
-    ) -> Result<WorkingFile> {
-        let path = shared.folder.data(ino);
-        let (mut verifier, mut boot) = (shared.folder.verifier(), shared.folder.boot());
-        let (mut owner, mut since, mut journal) = (Owner::default(), Timestamp::default(), None);
-        let new = matches!(start, Start::New(..) | Start::Void(..));
-        let in_index = matches!(start, Start::Kept(..));
-        let from_index = matches!(start, Start::Known(..) | Start::Unsaved(..));
-        let (map, file) = match start {
-            Start::New(ver, size) if size <= SMALL_MAX => {
-                (FileMap::new(ver, size), Store::Memory(Vec::new()))
-            }
-            Start::Kept(ver, size) => (FileMap::new(ver, size), Store::Memory(Vec::new())),
-            start => {
-                let file = open_or_make(shared, ino, &path, new)?;
-                let map = match start {
-                    Start::New(ver, size) | Start::Void(ver, size) | Start::Kept(ver, size) => {
-                        FileMap::new(ver, size)
-                    }
-                    Start::Known(map) => map,
-                    Start::Unsaved(mut map, found, kept) => {
-                        let kept = kept.as_deref().unwrap_or_default();
-                        file.write_all_at(kept, 0).map_err(|e| io_error("fill", &path, &e))?;
-                        journal = Some(found.resume(&mut map, &file)?);
-                        (owner, since) = (found.header.owner, found.header.time);
-                        (verifier, boot) = (found.header.verifier, found.header.boot);
-                        map
-                    }
-                };
-                set_size(&file, &path, map.size)?;
-                (map, Store::Disk(Descriptor::new(&path, file)))
-            }
-        };
-        if file.on_disk().is_some() {
-            shared.open.fetch_add(1, Ordering::Relaxed);
-        }
-        let state = State {
-            path,
-            file,
-            owner,
-            since,
-            verifier,
-            boot,
-            snapshot: 0,
-            rewritten: RangeSet::new(),
-            min_since: map.min_size,
-            ahead: Vec::new(),
-            last_ahead: 0,
-            read_at: 0,
-            lent: Backing::unread(&map),
-            row_changed: new,
-            whole_row: new,
-            gone: false,
-            terms: Terms::default(),
-            map,
-            in_index,
-            from_index,
-            journal,
-        };
-        let working = WorkingFile::with(state, shared, ino, counted);
-        working.drop_idle_journal(&mut working.look())?;
-        working.count_first(new)?;
-        Ok(working)
-    }
-
-    /// Takes over what the file takes on disk when it is opened. `new`: it was made or emptied.
-    fn count_first(&self, new: bool) -> Result<()> {
-        let state = self.look();
-        if new {
-            self.count_disk(0);
-        } else if !state.in_index {
-            self.account(&state)?;
-        }
-        Ok(())
-    }
-
-    fn with(state: State, shared: &Arc<Shared>, ino: Ino, counted: u64) -> WorkingFile {
-        WorkingFile {
-            ino,
-            shared: Arc::clone(shared),
-            dirty_bytes: AtomicU64::new(0),
-            disk_bytes: AtomicU64::new(counted),
-            held_bytes: AtomicU64::new(0),
-            soon: Buffered::default(),
-            state: Mutex::new(state),
-        }
-    }
-
     /// The inode.
     pub fn ino(&self) -> Ino {
         self.ino
@@ -360,7 +253,8 @@ impl WorkingFile {
         state.since = wall_time();
         self.adopt(state);
         let path = self.shared.folder.unsaved(self.ino);
-        let file = self.shared.spares.take(&self.shared.folder, self.ino)?;
+        let shared = &self.shared;
+        let file = shared.retry_if_lost(|| shared.spares.take(&shared.folder, self.ino))?;
         let header = self.header(state);
         let first: Vec<Record>;
         let records = match state.file.on_disk() {
@@ -383,7 +277,9 @@ impl WorkingFile {
             let mut records = state.all_kept()?;
             records.extend(Record::restate(&state.map));
             self.shared.spares.replaced(self.ino);
-            state.journal = Some(Journal::create(&path, &self.header(state), &records)?);
+            let header = self.header(state);
+            let create = || Journal::create(&path, &header, &records);
+            state.journal = Some(self.shared.retry_if_lost(create)?);
         }
         self.drop_idle_journal(state)
     }
@@ -443,7 +339,7 @@ impl WorkingFile {
         if let Some(Err(error)) = state.file.on_disk().map(Descriptor::pin) {
             tracing::debug!(ino = %self.ino, %error, "cannot keep a removed working file open");
         }
-        disk::remove(&state.path)?;
+        self.shared.remove_or_leave(&self.shared.folder.data(self.ino));
         if let Some(journal) = state.journal.take() {
             disk::remove(&journal.end().0)?;
         }
@@ -469,29 +365,7 @@ impl State {
     }
 }
 
-/// The folder is made when its first file is. `empty`: whatever was in the file goes.
-fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) -> Result<File> {
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(empty).mode(0o600);
-    let opened = match descriptors::open(&options, path) {
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            make_dir(&shared.folder.data_dir(ino.0 % DATA_FOLDERS))?;
-            descriptors::open(&options, path)
-        }
-        other => other,
-    };
-    opened.map_err(|e| io_error("open", path, &e))
-}
-
-fn set_size(file: &File, path: &Path, size: u64) -> Result<()> {
-    let len = file.metadata().map_err(|e| io_error("look at", path, &e))?.len();
-    if len == size {
-        return Ok(());
-    }
-    file.set_len(size).map_err(|e| io_error("set the size of", path, &e))
-}
-
-fn wall_time() -> Timestamp {
+pub(super) fn wall_time() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     Timestamp::from_unix(since)
 }

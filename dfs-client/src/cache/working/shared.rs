@@ -1,6 +1,7 @@
 //! What all working files of a cache share.
 
 use crate::cache::folder::Folder;
+use crate::cache::health::Monitor;
 use crate::cache::index::{Index, Known};
 use crate::cache::map::FileMap;
 use crate::cache::spare::Spares;
@@ -31,6 +32,8 @@ pub struct Shared {
     pub(in crate::cache) slots: Slots,
     /// Journals for the next unsaved work.
     pub(in crate::cache) spares: Spares,
+    /// Whether the directory can be used.
+    pub(in crate::cache) monitor: Monitor,
 }
 
 impl Shared {
@@ -46,6 +49,7 @@ impl Shared {
             full: Arc::default(),
             slots,
             spares: Spares::default(),
+            monitor: Monitor::default(),
         }
     }
 

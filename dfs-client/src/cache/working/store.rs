@@ -3,9 +3,10 @@
 //! To make a file takes a file system longer than to fetch what shall go into it, or to write it. What
 //! is clean goes into the index instead, once a second; until then a crash loses what can be fetched
 //! again. What is unsaved stands in the journal, whole. A file is made as soon as there is too much
-//! for either.
+//! for either. A large file is in memory, and empty, only while the disk cannot be used.
 
-use super::{Shared, State, WorkingFile, open_or_make};
+use super::open::open_or_make;
+use super::{Shared, State, WorkingFile};
 use crate::cache::descriptors::Descriptor;
 use crate::cache::disk::{self, DISK_BLOCK, WRITE_STEP, io_error};
 use crate::cache::index::SMALL_MAX;
@@ -196,7 +197,7 @@ impl WorkingFile {
             true => {
                 self.shared.folder.nameless(self.shared.nameless.fetch_add(1, Ordering::Relaxed))
             }
-            false => state.path.clone(),
+            false => self.shared.folder.data(self.ino),
         };
         let file = open_or_make(&self.shared, self.ino, &path, true)?;
         let filled = fill(&file, bytes, state.map.size).map_err(|e| io_error("fill", &path, &e));
@@ -234,7 +235,7 @@ impl WorkingFile {
     /// Whether `range` can be written in memory; if not, the file is on disk now.
     pub(super) fn takes_in_memory(&self, state: &mut State, range: Range) -> Result<bool> {
         let journal = state.journal.as_ref().map_or(0, |journal| journal.len());
-        let fits = range.end <= SMALL_MAX && journal < JOURNAL_MAX;
+        let fits = range.end.max(state.map.size) <= SMALL_MAX && journal < JOURNAL_MAX;
         // Clean bytes beside the new ones are in the index, if not yet in a journal's work.
         let known = journal > 0 || !state.row_changed || state.map.present.is_empty();
         if !fits || !known || !self.shared.may_hold(range.len()) {

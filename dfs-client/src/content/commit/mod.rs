@@ -122,6 +122,7 @@ impl Content {
             };
             let result = content.commit_until_clean(&its, &aim).await;
             if let Err(e) = &result {
+                content.quarantine_if_corrupt(&its).await;
                 let mut state = its.lock();
                 state.failures += 1;
                 state.failure = Some(e.clone());

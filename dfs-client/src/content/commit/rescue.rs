@@ -18,6 +18,8 @@ use std::time::Duration;
 /// Pause before the server is asked again, or the recovery area is tried again.
 const RETRY: Duration = Duration::from_secs(5);
 
+const CORRUPT: &str = "unsaved bytes in the cache do not match their checksum";
+
 impl Content {
     /// Takes up the unsaved work of an earlier life, before anybody opens a file: in the background
     /// each file is committed if its base is still current, else put aside. Whoever wants to write
@@ -36,13 +38,34 @@ impl Content {
     async fn recover_one(&self, file: &Arc<File>, work: &Unsaved) {
         // The file itself may not be known to the server.
         self.tell_left_over().await;
-        if work.same_boot {
+        let is_corrupt = file.view().working.is_corrupt();
+        if work.same_boot && !is_corrupt {
             self.rescue(file, work.header.owner.fence).await;
             return self.commit_in_background(file).await;
         }
         // Bytes that were never flushed may be zero now: only people can tell.
-        file.lock().loss_reason = "the machine stopped before the work was committed";
+        file.lock().loss_reason = match work.same_boot {
+            true => CORRUPT,
+            false => "the machine stopped before the work was committed",
+        };
         self.step(file, Event::RescueRefused);
+    }
+
+    /// After a failed commit: moves corrupt unsaved work to the recovery area and releases the lease.
+    pub(super) async fn quarantine_if_corrupt(&self, file: &Arc<File>) {
+        if !file.view().working.is_corrupt() {
+            return;
+        }
+        let held = {
+            let mut state = file.lock();
+            let Some(held) = state.machine.committable() else { return };
+            state.loss_reason = CORRUPT;
+            // The rescue that this asks for is skipped.
+            state.machine.step(self.now(), Event::Revoked(held.fence));
+            self.step_locked(file, &mut state, Event::RescueRefused);
+            held
+        };
+        self.disown(file.ino, held.grant, held.fence).await;
     }
 
     /// Asks for the lost lease on the same base (rows I9, I10); the server's refusal puts the bytes
@@ -133,7 +156,7 @@ impl Content {
     async fn saved_as(&self, file: &File) -> Option<Target> {
         let working = Arc::clone(&file.view().working);
         let work = working.dirty_snapshot().ok()?;
-        if !working.has_work() || work.size > u64::from(REPLY_DATA_MAX) {
+        if !working.has_work() || working.is_corrupt() || work.size > u64::from(REPLY_DATA_MAX) {
             return None;
         }
         let wanted = Wanted { have_ver: 0, data_max: REPLY_DATA_MAX, from: 0, opened: true };

@@ -239,6 +239,10 @@ impl Content {
         let Some(who) = file.lock().mapped_by.clone() else { return Ok(()) };
         let view = file.view();
         let found = self.off_thread(move || view.working.find_stores()).await?;
+        if file.lock().lags() {
+            // Corrupt bytes were dropped, and passthrough readers see them until they are replaced.
+            self.carry_out(file, Effect::Advance);
+        }
         let Some(first) = found.first() else { return Ok(()) };
         let ask = Ask { who, nonblock: false, append: false, opened: true, with_data: false };
         loop {

@@ -108,12 +108,10 @@ impl Content {
         }
         if let Some(data) = update.data.filter(|_| there == here || replaced) {
             let working = Arc::clone(&file.view().working);
-            match self.room(data.len() as u64).and_then(|()| working.fill(there, 0, &data)) {
+            let room = self.room(data.len() as u64);
+            if let Err(error) = room.and_then(|()| working.fill(there, 0, &data)) {
                 // Whoever reads asks for the bytes again, and gets them past the cache.
-                Err(error) if error.code == Code::NoSpace => {
-                    tracing::debug!(ino = %file.ino, %error, "content that came along is not kept");
-                }
-                filled => drop(filled?),
+                tracing::debug!(ino = %file.ino, %error, "content that came along is not kept");
             }
         }
         drop(gate);

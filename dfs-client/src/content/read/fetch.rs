@@ -102,12 +102,12 @@ impl Content {
         if file.lock().is_passed() {
             // Most of it goes where older bytes are.
             let grown = view.working.size().saturating_sub(view.working.disk_bytes());
-            self.make_room(grown).await?;
+            self.make_room_to_fetch(grown).await?;
             return self.fill_in_order(view, pieces).await;
         }
         let bytes =
             pieces.iter().filter(|(_, e)| e.source != Source::Hole).map(|(_, e)| e.range.len());
-        self.make_room(bytes.sum()).await?;
+        self.make_room_to_fetch(bytes.sum()).await?;
         self.fill_all(view, claim, pieces).await
     }
 

@@ -114,7 +114,7 @@ impl Content {
         });
     }
 
-    /// What is asked for, past a cache whose disk has no room: from the server, with what is unsaved
+    /// What is asked for, past a cache whose disk is full or has failed: from the server, with what is unsaved
     /// here laid over it. Nothing if the version moved meanwhile.
     async fn past_the_cache(
         &self,

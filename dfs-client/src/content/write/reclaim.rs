@@ -20,6 +20,19 @@ impl Content {
         self.by_commits(|cache| cache.make_room(bytes)).await
     }
 
+    /// As [`make_room`](Content::make_room), for fetched bytes. Any failure of the cache is
+    /// `NoSpace`, which makes readers bypass it.
+    pub(crate) async fn make_room_to_fetch(&self, bytes: u64) -> Result<()> {
+        let made = match self.cache.health().failure {
+            Some(failure) => Err(failure),
+            None => self.make_room(bytes).await,
+        };
+        made.map_err(|error| match error.code {
+            Code::Interrupted => error,
+            _ => FsError::new(Code::NoSpace, error.message),
+        })
+    }
+
     /// As [`make_room`](Content::make_room), after the cache's file system refused a write with
     /// `NoSpace`.
     pub(crate) async fn squeeze(&self, bytes: u64) -> Result<()> {

@@ -1,0 +1,161 @@
+//! Coping with the loss of the cache directory or the failure of its disk.
+//!
+//! A failed operation only raises a suspicion; [`Cache::check_directory`] decides. A directory
+//! that was removed is recreated, with the unsaved work that is still reachable through open
+//! files. While the directory cannot be written, reads bypass the cache and writes fail.
+
+use super::working::Shared;
+use super::{Cache, disk};
+use dfs_core::{Code, FsError, Result};
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+type Listener = Box<dyn Fn() + Send>;
+
+/// The state of the cache directory.
+#[derive(Clone, Debug, Default)]
+pub struct Health {
+    /// Why it cannot be used, if it cannot.
+    pub failure: Option<FsError>,
+    /// When it was last recreated.
+    pub recreated: Option<Instant>,
+}
+
+/// What is known about the cache directory, and who wants to know when it is recreated.
+#[derive(Default)]
+pub(super) struct Monitor {
+    suspect: AtomicBool,
+    health: Mutex<Health>,
+    listeners: Mutex<Vec<Listener>>,
+}
+
+impl fmt::Debug for Monitor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.health.fmt(f)
+    }
+}
+
+impl Shared {
+    /// An operation on the directory has failed, so the directory is checked soon.
+    pub(super) fn suspect(&self, error: &FsError) {
+        if error.code != Code::NoSpace && !self.monitor.suspect.swap(true, Ordering::Relaxed) {
+            tracing::debug!(%error, "the cache directory will be checked");
+            self.full.notify_one();
+        }
+    }
+
+    /// Runs `operation`, and once more with new directories if it misses one.
+    pub(super) fn retry_if_lost<T>(&self, operation: impl Fn() -> Result<T>) -> Result<T> {
+        match operation() {
+            Err(error) if error.code == Code::NotFound => {
+                self.suspect(&error);
+                self.folder.make_directories().and_then(|()| operation())
+            }
+            result => result,
+        }
+    }
+
+    /// The error for fetched bytes that cannot be stored. Readers then bypass the cache.
+    pub(super) fn not_cached(&self, error: FsError) -> FsError {
+        self.suspect(&error);
+        FsError::new(Code::NoSpace, error.message)
+    }
+
+    /// Removes a file of clean content. One that stays is found by the next sweep.
+    pub(super) fn remove_or_leave(&self, path: &std::path::Path) {
+        if let Err(error) = disk::remove(path) {
+            self.suspect(&error);
+        }
+    }
+}
+
+impl Cache {
+    /// The result of the last check.
+    pub fn health(&self) -> Health {
+        lock(&self.shared.monitor.health).clone()
+    }
+
+    /// Calls `listener` whenever the directory was recreated. It must not use the cache's health.
+    pub fn on_recreated(&self, listener: impl Fn() + Send + 'static) {
+        lock(&self.shared.monitor.listeners).push(Box::new(listener));
+    }
+
+    /// Checks that the directory can be written, and recreates what is missing in it.
+    pub fn check_directory(&self) -> Health {
+        let _one = lock(&self.persisting);
+        let monitor = &self.shared.monitor;
+        let was_suspect = monitor.suspect.swap(false, Ordering::Relaxed);
+        let before = self.health();
+        let is_lost = !self.is_intact();
+        let restored = match is_lost || was_suspect || before.failure.is_some() {
+            true => self.restore(),
+            false => self.shared.folder.probe().map(|()| false),
+        };
+        let health = match restored {
+            Ok(relocated) if relocated || is_lost => {
+                lock(&monitor.listeners).iter().for_each(|listener| listener());
+                tracing::warn!("the cache directory was lost and has been recreated");
+                Health { failure: None, recreated: Some(Instant::now()) }
+            }
+            Ok(_) => Health { failure: None, ..before },
+            // A full disk is handled by eviction.
+            Err(error) if error.code == Code::NoSpace => before,
+            Err(error) => {
+                if before.failure.is_none() {
+                    tracing::error!(%error, "the cache cannot be used: reads bypass it, writes fail");
+                }
+                Health { failure: Some(error), ..before }
+            }
+        };
+        *lock(&monitor.health) = health.clone();
+        health
+    }
+
+    /// Checks the directory if there is a reason. `saved` is the result of writing the index.
+    pub(super) fn check_if_suspect(&self, saved: &Result<bool>) {
+        let is_due = match saved {
+            Ok(wrote) => *wrote && !self.is_intact() || self.health().failure.is_some(),
+            Err(_) => true,
+        };
+        if is_due || self.shared.monitor.suspect.load(Ordering::Relaxed) {
+            self.check_directory();
+        }
+    }
+
+    fn is_intact(&self) -> bool {
+        self.shared.folder.is_intact() && self.shared.index.is_at_its_path()
+    }
+
+    /// Recreates what is missing. Returns whether a working file or journal was missing.
+    fn restore(&self) -> Result<bool> {
+        let Shared { folder, index, slots, spares, .. } = &*self.shared;
+        folder.recreate()?;
+        folder.probe()?;
+        let mut files = self.lock();
+        if !index.is_at_its_path() {
+            index.recreate(folder)?;
+            let cold = files.entries.iter().filter(|(ino, _)| !files.warm.contains_key(ino));
+            for (ino, entry) in cold.map(|(ino, entry)| (*ino, *entry)).collect::<Vec<_>>() {
+                self.drop_file(&mut files, ino, entry)?;
+            }
+            files.warm.values().for_each(|file| file.row_not_saved());
+            disk::replace(&folder.pins(), files.pins.to_text().as_bytes())?;
+        }
+        slots.disable_unless_at(&folder.slots());
+        let mut relocated = false;
+        for (ino, file) in &files.warm {
+            relocated |= file.relocate().unwrap_or_else(|error| {
+                tracing::error!(%ino, %error, "cannot move unsaved work to the new cache directory");
+                false
+            });
+        }
+        spares.clear();
+        Ok(relocated)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

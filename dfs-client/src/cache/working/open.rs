@@ -1,0 +1,187 @@
+//! Opening a working file.
+
+use super::backing::Backing;
+use super::buffered::{Buffered, Terms};
+use super::store::Store;
+use super::{Shared, State, WorkingFile};
+use crate::cache::descriptors::{self, Descriptor};
+use crate::cache::disk::io_error;
+use crate::cache::folder::{DATA_FOLDERS, make_dir};
+use crate::cache::index::SMALL_MAX;
+use crate::cache::journal::{Found, Journal, Owner};
+use crate::cache::map::FileMap;
+use dfs_core::range::RangeSet;
+use dfs_core::time::Timestamp;
+use dfs_core::{Ino, Result};
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+/// How a working file starts.
+pub(in crate::cache) enum Start {
+    /// Empty, for this version and size. Nothing is on disk; nothing is made there yet for a small
+    /// file.
+    New(u64, u64),
+    /// The same, and what is on disk is void.
+    Void(u64, u64),
+    /// The same, and nothing is made on disk whatever the size.
+    Diskless(u64, u64),
+    /// With clean content as the index has it.
+    Known(FileMap),
+    /// With clean content of this version and size that is in the index itself, and in no file.
+    Kept(u64, u64),
+    /// With clean content as the index has it, and unsaved work on it; and with the bytes of that
+    /// content, if they are in no file.
+    Unsaved(FileMap, Box<Found>, Option<Vec<u8>>),
+}
+
+/// What a working file contains when it is opened.
+struct Content {
+    map: FileMap,
+    file: Store,
+    journal: Option<Journal>,
+    corrupt: bool,
+}
+
+impl Content {
+    fn open(shared: &Shared, ino: Ino, path: &Path, start: Start) -> Result<Content> {
+        let clean = |map, file| Content { map, file, journal: None, corrupt: false };
+        let in_memory = |ver, size| Ok(clean(FileMap::new(ver, size), Store::Memory(Vec::new())));
+        let (mut map, is_new, work) = match start {
+            Start::New(ver, size) if size <= SMALL_MAX => return in_memory(ver, size),
+            Start::Kept(ver, size) | Start::Diskless(ver, size) => return in_memory(ver, size),
+            Start::New(ver, size) | Start::Void(ver, size) => (FileMap::new(ver, size), true, None),
+            Start::Known(map) => (map, false, None),
+            Start::Unsaved(map, found, kept) => (map, false, Some((found, kept))),
+        };
+        let file = open_or_make(shared, ino, path, is_new)?;
+        let (mut journal, mut corrupt) = (None, false);
+        if let Some((found, kept)) = work {
+            let kept = kept.unwrap_or_default();
+            file.write_all_at(&kept, 0).map_err(|e| io_error("fill", path, &e))?;
+            journal = Some(found.resume(&mut map, &file)?);
+            // A mapping changes unsaved bytes without a record.
+            let is_mapped = shared.folder.mapped(ino).exists();
+            corrupt = !is_mapped && !found.verify_writes(&mut map, &file)?;
+        }
+        set_size(&file, path, map.size)?;
+        Ok(Content { map, file: Store::Disk(Descriptor::new(path, file)), journal, corrupt })
+    }
+}
+
+impl WorkingFile {
+    /// Opens the file on disk, if there shall be one. `counted` are the bytes already counted as used
+    /// for it. Unless it has unsaved work, a file that cannot be opened starts empty and in memory.
+    pub(in crate::cache) fn open(
+        shared: &Arc<Shared>,
+        ino: Ino,
+        counted: u64,
+        start: Start,
+    ) -> Result<WorkingFile> {
+        let (ver, size) = match &start {
+            Start::Unsaved(..) => return WorkingFile::try_open(shared, ino, counted, start),
+            Start::Known(map) => (map.base_ver, map.size),
+            Start::New(ver, size)
+            | Start::Void(ver, size)
+            | Start::Kept(ver, size)
+            | Start::Diskless(ver, size) => (*ver, *size),
+        };
+        WorkingFile::try_open(shared, ino, counted, start).or_else(|error| {
+            shared.suspect(&error);
+            shared.remove_or_leave(&shared.folder.data(ino));
+            WorkingFile::try_open(shared, ino, counted, Start::Diskless(ver, size))
+        })
+    }
+
+    fn try_open(shared: &Arc<Shared>, ino: Ino, counted: u64, start: Start) -> Result<WorkingFile> {
+        let path = shared.folder.data(ino);
+        let new = matches!(start, Start::New(..) | Start::Void(..) | Start::Diskless(..));
+        let in_index = matches!(start, Start::Kept(..));
+        let from_index = matches!(start, Start::Known(..) | Start::Unsaved(..));
+        let (mut verifier, mut boot) = (shared.folder.verifier(), shared.folder.boot());
+        let (mut owner, mut since) = (Owner::default(), Timestamp::default());
+        if let Start::Unsaved(_, found, _) = &start {
+            (owner, since) = (found.header.owner.clone(), found.header.time);
+            (verifier, boot) = (found.header.verifier, found.header.boot);
+        }
+        let Content { map, file, journal, corrupt } = Content::open(shared, ino, &path, start)?;
+        if file.on_disk().is_some() {
+            shared.open.fetch_add(1, Ordering::Relaxed);
+        }
+        let state = State {
+            path,
+            file,
+            owner,
+            since,
+            verifier,
+            boot,
+            snapshot: 0,
+            rewritten: RangeSet::new(),
+            min_since: map.min_size,
+            ahead: Vec::new(),
+            last_ahead: 0,
+            read_at: 0,
+            lent: Backing::unread(&map),
+            corrupt,
+            row_changed: new,
+            whole_row: new,
+            gone: false,
+            terms: Terms::default(),
+            map,
+            in_index,
+            from_index,
+            journal,
+        };
+        let working = WorkingFile::with(state, shared, ino, counted);
+        working.drop_idle_journal(&mut working.look())?;
+        working.count_first(new)?;
+        Ok(working)
+    }
+
+    /// Takes over what the file takes on disk when it is opened. `new`: it was made or emptied.
+    fn count_first(&self, new: bool) -> Result<()> {
+        let state = self.look();
+        if new {
+            self.count_disk(0);
+        } else if !state.in_index {
+            self.account(&state)?;
+        }
+        Ok(())
+    }
+
+    fn with(state: State, shared: &Arc<Shared>, ino: Ino, counted: u64) -> WorkingFile {
+        WorkingFile {
+            ino,
+            shared: Arc::clone(shared),
+            dirty_bytes: AtomicU64::new(0),
+            disk_bytes: AtomicU64::new(counted),
+            held_bytes: AtomicU64::new(0),
+            soon: Buffered::default(),
+            state: Mutex::new(state),
+        }
+    }
+}
+
+/// The folder is made when its first file is. `empty`: whatever was in the file goes.
+pub(super) fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) -> Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(empty).mode(0o600);
+    let opened = match descriptors::open(&options, path) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
+            make_dir(&shared.folder.data_dir(ino.0 % DATA_FOLDERS))?;
+            descriptors::open(&options, path)
+        }
+        other => other,
+    };
+    opened.map_err(|e| io_error("open", path, &e))
+}
+
+fn set_size(file: &File, path: &Path, size: u64) -> Result<()> {
+    let len = file.metadata().map_err(|e| io_error("look at", path, &e))?.len();
+    if len == size {
+        return Ok(());
+    }
+    file.set_len(size).map_err(|e| io_error("set the size of", path, &e))
+}
