@@ -5,7 +5,9 @@
 //! no room. Entries are removed, oldest first, only when the area is full and they are older than
 //! the configured age; if that is not enough, the work stays in the cache.
 
-use crate::cache::{PutAside, WorkingFile, allocated, io_error, make_dir, remove_file, replace};
+use crate::cache::{
+    PutAside, Unusable, WorkingFile, allocated, io_error, make_dir, remove_file, replace,
+};
 use dfs_core::range::Range;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -117,8 +119,21 @@ impl RecoveryArea {
         Ok(entry)
     }
 
-    /// Moves the file at `from` here as it is. It was part of unsaved work on `ino`.
-    pub(crate) fn adopt(&self, ino: Ino, from: &Path, meta: Meta) -> Result<()> {
+    /// Moves the remaining files of unusable work here as they are. Their paths get a suffix, so
+    /// that restoring them does not replace the file.
+    pub(crate) fn quarantine(&self, work: &Unusable, time: Timestamp) -> Result<()> {
+        for (file, suffix) in &work.files {
+            let mut path = work.owner.path.clone();
+            if !path.is_empty() {
+                path.extend(suffix.bytes());
+            }
+            let meta = Meta { path, uid: work.owner.uid, reason: work.reason.to_owned(), time };
+            self.adopt(work.ino, file, meta)?;
+        }
+        Ok(())
+    }
+
+    fn adopt(&self, ino: Ino, from: &Path, meta: Meta) -> Result<()> {
         let size = from.metadata().map_err(|e| io_error("inspect", from, &e))?.len();
         let mut names = (0..NAME_TRIES).map(|n| format!("{:x}-{}-{n}", ino.0, meta.time.seconds));
         let name = names.find(|name| !self.data_path(name).exists());

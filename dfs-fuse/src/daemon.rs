@@ -94,7 +94,6 @@ fn serve(
     }
     let vfs = start_client(&runtime, client_config(args, &mountpoint, place), notifier.clone())?;
     let ending = Arc::new(Ending::new((vfs, notifier, runtime), lock, mountpoint.clone()));
-    ending.follow_cache();
 
     let (session, insight) =
         start_session(args, &mountpoint, &place.cache, &ending).inspect_err(|_| ending.finish())?;
@@ -233,6 +232,10 @@ fn start_session(
         let about = driver.entering().parts();
         let (busy_poll, insight) = (driver.busy_poll(), driver.insight());
         let session = Session::new(driver, mountpoint, &mounting::config(args))?;
+        if let Err(error) = crate::watchdog::start(mountpoint) {
+            tracing::debug!(%error, "no watchdog aborts the connection if this daemon is killed");
+        }
+        ending.follow_cache();
         let device = || session.as_fd().try_clone_to_owned();
         busy_poll.attach(device()?);
         let sink = Device::new(session.notifier(), device()?, about, mountpoint.to_owned());

@@ -2,6 +2,7 @@
 
 mod follow;
 mod given;
+mod mapped;
 mod over;
 mod pages;
 mod passthrough;

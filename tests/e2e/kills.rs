@@ -8,6 +8,7 @@ mod client;
 mod closed;
 mod made;
 mod named;
+mod notifying;
 mod power;
 mod relaxed;
 mod unflushed;

@@ -7,6 +7,7 @@
 //! `DFS_CELLS=TEXT,TEXT` restricts the whole matrix to the cells whose names contain a `TEXT`.
 
 mod backups;
+mod cache;
 mod cells;
 mod database;
 mod deployment;
@@ -57,6 +58,9 @@ fn sample_of_the_matrix_loses_nothing() {
 fn whole_matrix_loses_nothing() {
     let wanted = std::env::var("DFS_CELLS").unwrap_or_default();
     let is_wanted = |cell: &Cell| wanted.split(',').any(|text| cell.to_string().contains(text));
+    if wanted.split(',').all(|text| text.starts_with("Cache")) {
+        return; // They are a test of their own.
+    }
     run(cells::all().filter(is_wanted).collect());
 }
 

@@ -60,14 +60,19 @@ impl LoopDisk {
         fs::remove_file(self.path.join("filler")).expect("cannot remove the filler");
     }
 
+    /// Makes every further operation on the file system fail, like a dead disk.
+    pub fn fail(&self) {
+        // The shutdown must never reach the file system that holds the mount point.
+        assert!(fusectl::mounted(&self.path).is_some(), "the image is not mounted");
+        run("xfs_io", &["-x", "-c", "shutdown"], &[&self.path]);
+    }
+
     /// Discards all unflushed writes and mounts the file system again, like a power loss.
     /// The processes that use it must have been killed.
     pub fn lose_power(&self) {
-        // The shutdown must never reach the file system that holds the mount point.
-        assert!(fusectl::mounted(&self.path).is_some(), "the image is not mounted");
         let (witness, unflushed) = (self.path.join("witness"), crate::seed::fresh().to_le_bytes());
         fs::write(&witness, unflushed).expect("cannot write the witness");
-        run("xfs_io", &["-x", "-c", "shutdown"], &[&self.path]);
+        self.fail();
         wait::until_true(LIMIT, "unmounting the image", || {
             umount2(&self.path, MntFlags::empty()).is_ok()
         });

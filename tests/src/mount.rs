@@ -168,7 +168,8 @@ impl Mount {
         assert!(self.daemon.is_some(), "the daemon of {} not found", self.spec.path.display());
     }
 
-    fn run_command(&mut self) -> Output {
+    /// Tries to mount again and returns what the command printed.
+    pub fn run_command(&mut self) -> Output {
         let (program, net) = (self.spec.program.clone(), self.spec.net.as_deref());
         let mut command = match &self.spec.descriptors {
             None => inside(net, &program, &[]),

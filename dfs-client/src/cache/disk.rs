@@ -1,6 +1,5 @@
 //! The few calls to the cache's own file system, and how their failures read.
 
-use super::descriptors;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, errno};
 use nix::errno::Errno;
@@ -145,8 +144,7 @@ pub fn allocated(file: &File) -> io::Result<u64> {
 /// Writes a whole small file so that a crash leaves the old or the new one.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), FsError> {
     let temp = path.with_extension("tmp");
-    let file = descriptors::open(File::options().write(true).create(true).truncate(true), &temp);
-    file.and_then(|file| file.write_all_at(bytes, 0)).map_err(|e| io_error("write", &temp, &e))?;
+    std::fs::write(&temp, bytes).map_err(|e| io_error("write", &temp, &e))?;
     std::fs::rename(&temp, path).map_err(|e| io_error("rename to", path, &e))
 }
 

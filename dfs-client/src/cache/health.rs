@@ -4,72 +4,13 @@
 //! that was removed is recreated, with the unsaved work that is still reachable through open
 //! files. While the directory cannot be written, reads bypass the cache and writes fail.
 
+use super::monitor::Health;
 use super::working::Shared;
 use super::{Cache, disk};
-use dfs_core::{Code, FsError, Result};
-use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use dfs_core::{Code, Result};
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
-
-type Listener = Box<dyn Fn() + Send>;
-
-/// The state of the cache directory.
-#[derive(Clone, Debug, Default)]
-pub struct Health {
-    /// Why it cannot be used, if it cannot.
-    pub failure: Option<FsError>,
-    /// When it was last recreated.
-    pub recreated: Option<Instant>,
-}
-
-/// What is known about the cache directory, and who wants to know when it is recreated.
-#[derive(Default)]
-pub(super) struct Monitor {
-    suspect: AtomicBool,
-    health: Mutex<Health>,
-    listeners: Mutex<Vec<Listener>>,
-}
-
-impl fmt::Debug for Monitor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.health.fmt(f)
-    }
-}
-
-impl Shared {
-    /// An operation on the directory has failed, so the directory is checked soon.
-    pub(super) fn suspect(&self, error: &FsError) {
-        if error.code != Code::NoSpace && !self.monitor.suspect.swap(true, Ordering::Relaxed) {
-            tracing::debug!(%error, "the cache directory will be checked");
-            self.full.notify_one();
-        }
-    }
-
-    /// Runs `operation`, and once more with new directories if it misses one.
-    pub(super) fn retry_if_lost<T>(&self, operation: impl Fn() -> Result<T>) -> Result<T> {
-        match operation() {
-            Err(error) if error.code == Code::NotFound => {
-                self.suspect(&error);
-                self.folder.make_directories().and_then(|()| operation())
-            }
-            result => result,
-        }
-    }
-
-    /// The error for fetched bytes that cannot be stored. Readers then bypass the cache.
-    pub(super) fn not_cached(&self, error: FsError) -> FsError {
-        self.suspect(&error);
-        FsError::new(Code::NoSpace, error.message)
-    }
-
-    /// Removes a file of clean content. One that stays is found by the next sweep.
-    pub(super) fn remove_or_leave(&self, path: &std::path::Path) {
-        if let Err(error) = disk::remove(path) {
-            self.suspect(&error);
-        }
-    }
-}
 
 impl Cache {
     /// The result of the last check.

@@ -6,9 +6,9 @@
 //!
 //! It also has the content of small files, which have no working file (docs/design/client-cache.md).
 
-use super::{descriptors, disk};
 use super::folder::Folder;
 use super::sums::Sums;
+use super::{descriptors, disk};
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Ino, Result};

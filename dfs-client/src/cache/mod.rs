@@ -18,27 +18,29 @@ mod index;
 mod journal;
 mod map;
 mod mapped;
+mod monitor;
 mod persist;
 mod pins;
-mod quarantine;
 mod spare;
 mod sums;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod unusable;
 mod upkeep;
 mod working;
 mod write_buffer;
 
 pub use evict::RoomOutcome;
-pub use health::Health;
 pub use journal::{Header, Owner, Unsaved};
+pub use monitor::Health;
 pub use sweep::Swept;
 pub use upkeep::Cached;
 pub use working::{ReadOutcome, Sent, Snapshot, WorkingFile};
 
 pub(crate) use disk::{allocated, io_error, remove as remove_file, replace};
 pub(crate) use folder::make_dir;
+pub(crate) use unusable::Unusable;
 pub(crate) use working::PutAside;
 
 use dfs_core::cache::pins::Pins;
@@ -88,6 +90,8 @@ struct Files {
     pins: Pins,
     /// Files whose journal was found at start.
     found: Vec<Ino>,
+    /// Work that was found at start and cannot be replayed.
+    unusable: Vec<Unusable>,
     /// The last `used` that was given out.
     clock: u64,
 }
@@ -163,6 +167,7 @@ impl Cache {
             gone: BTreeSet::new(),
             pins: pins::read(&folder.pins())?,
             found: Vec::new(),
+            unusable: Vec::new(),
             clock,
         };
         let cache = Cache {
@@ -269,6 +274,11 @@ impl Cache {
         Ok(work)
     }
 
+    /// The work that cannot be replayed. Its files must be moved away before the cache is used.
+    pub(crate) fn take_unusable(&self) -> Vec<Unusable> {
+        std::mem::take(&mut self.lock().unusable)
+    }
+
     /// What is in the cache now.
     pub fn stats(&self) -> Stats {
         let files = self.lock();
@@ -333,8 +343,11 @@ impl Cache {
         for name in list {
             let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
             let path = dir.join(&name);
-            if let Some(ino) = ino_of(&name) {
-                self.quarantine_if_unusable(ino)?;
+            if let Some(ino) = ino_of(&name)
+                && let Some(unusable) = Unusable::find(&self.shared.folder, ino)?
+            {
+                files.unusable.push(unusable);
+                continue;
             }
             match (ino_of(&name), Found::read(&path)?) {
                 (Some(ino), Some(found))
@@ -372,7 +385,7 @@ impl Cache {
                 return disk::remove(&self.shared.folder.unsaved(ino));
             }
             Err(_) if !found.has_its_bytes() => {
-                // It has no records, or it would be in the recovery area.
+                // It has no records, or it would be unusable.
                 return disk::remove(&self.shared.folder.unsaved(ino));
             }
             _ => {}

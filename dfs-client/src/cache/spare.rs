@@ -112,7 +112,8 @@ mod tests {
         let folder = Folder::open(dir.path()).unwrap();
         let spares = Spares::default();
         let number = |ino| std::fs::metadata(folder.unsaved(Ino(ino))).unwrap().ino();
-        let give = |ino, file| spares.keep(Ino(ino), (folder.unsaved(Ino(ino)), Some(file), 0)).unwrap();
+        let give =
+            |ino, file| spares.keep(Ino(ino), (folder.unsaved(Ino(ino)), Some(file), 0)).unwrap();
         let (one, two) = (spares.take(&folder, Ino(1)).unwrap(), spares.take(&folder, Ino(2)));
         let (first, second) = (number(1), number(2));
         give(1, one);

@@ -79,6 +79,9 @@ impl Content {
     /// Errors: those of the cache's file system.
     pub fn start(client: &Arc<Client>, cache: Arc<Cache>) -> Result<Arc<Content>> {
         let area = RecoveryArea::open(&cache.recovered_dir(), RECOVERED_LIMIT, RECOVERED_AGE_MIN)?;
+        for work in cache.take_unusable() {
+            area.quarantine(&work, client.clock.wall())?;
+        }
         let known = area.list()?;
         let content = Content::new(Arc::clone(client), cache, Arc::new(area));
         let known = known.into_iter().map(|entry| (entry.ino, entry.name));

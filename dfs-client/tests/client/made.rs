@@ -81,7 +81,7 @@ fn directory_that_is_refused_is_gone_and_the_kernel_hears_of_it() {
         fake.with(|s| s.fates.clear());
         fake.fate("mkdir", Fate::Refuse(Code::AccessDenied));
         let made = mkdir(&vfs, b"c").await.unwrap().attr.ino;
-        vfs.fsyncdir().await.unwrap();
+        assert_eq!(vfs.fsyncdir().await.unwrap_err().code, Code::Io);
         let told = kernel.attrs.lock().unwrap().clone();
         assert!(told.contains(&DIR) && told.contains(&made), "{told:?}");
         assert_eq!(found(&vfs, b"c").await, None);

@@ -16,7 +16,7 @@ const LENGTH: usize = 3 << 20;
 
 /// Opens a file that is wholly in the cache. An open waits for the handle before it, though not long: on
 /// a busy machine it may take another one.
-fn reader(mount: &Mount, name: &str) -> File {
+pub(super) fn reader(mount: &Mount, name: &str) -> File {
     std::fs::read(mount.at(name)).unwrap();
     wait::until(SOON, "a reader whom the kernel serves by itself", || {
         let file = File::open(mount.at(name)).unwrap();

@@ -1,6 +1,7 @@
 //! Pins, and what else people do with the cache.
 
 use super::*;
+use dfs_core::Code;
 use std::os::unix::fs::FileExt;
 
 #[test]

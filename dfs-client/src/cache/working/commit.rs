@@ -160,7 +160,13 @@ impl WorkingFile {
         Ok(())
     }
 
-    fn drop_changed(&self, state: &mut State, ver: u64, size: u64, changed: &[Range]) -> Result<()> {
+    fn drop_changed(
+        &self,
+        state: &mut State,
+        ver: u64,
+        size: u64,
+        changed: &[Range],
+    ) -> Result<()> {
         if state.lent.is_out() {
             return self.follow(state, ver, size, changed);
         }

@@ -10,7 +10,13 @@ use std::sync::atomic::Ordering;
 
 impl WorkingFile {
     /// Continues with version `ver` and no content if moving to that version has failed.
-    pub(super) fn discard_on_error(&self, state: &mut State, moved: Result<()>, ver: u64, size: u64) {
+    pub(super) fn discard_on_error(
+        &self,
+        state: &mut State,
+        moved: Result<()>,
+        ver: u64,
+        size: u64,
+    ) {
         if let Err(error) = moved {
             self.shared.suspect(&error);
             self.discard(state, ver, size);

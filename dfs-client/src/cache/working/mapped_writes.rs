@@ -60,7 +60,11 @@ impl WorkingFile {
     }
 
     /// Makes a change of the daemon's own to the working file, which is not evidence of a store.
-    pub(super) fn own_write<T>(&self, state: &mut State, change: impl FnOnce(&mut State) -> T) -> T {
+    pub(super) fn own_write<T>(
+        &self,
+        state: &mut State,
+        change: impl FnOnce(&mut State) -> T,
+    ) -> T {
         let is_unchanged = state.lent.mapped && !state.was_modified();
         let result = change(state);
         if is_unchanged {

@@ -365,7 +365,7 @@ impl State {
     }
 }
 
-pub(super) fn wall_time() -> Timestamp {
+fn wall_time() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     Timestamp::from_unix(since)
 }

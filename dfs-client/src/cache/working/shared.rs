@@ -1,14 +1,16 @@
 //! What all working files of a cache share.
 
+use crate::cache::disk;
 use crate::cache::folder::Folder;
-use crate::cache::health::Monitor;
 use crate::cache::index::{Index, Known};
 use crate::cache::map::FileMap;
+use crate::cache::monitor::Monitor;
 use crate::cache::spare::Spares;
 use crate::cache::write_buffer::Slots;
-use dfs_core::Ino;
+use dfs_core::{Code, FsError, Ino, Result};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::Notify;
 
 /// See the module.
@@ -50,6 +52,41 @@ impl Shared {
             slots,
             spares: Spares::default(),
             monitor: Monitor::default(),
+        }
+    }
+
+    /// An operation on the directory has failed, so the directory is checked soon.
+    pub(in crate::cache) fn suspect(&self, error: &FsError) {
+        if error.code != Code::NoSpace && !self.monitor.suspect.swap(true, Ordering::Relaxed) {
+            tracing::debug!(%error, "the cache directory will be checked");
+            self.full.notify_one();
+        }
+    }
+
+    /// Runs `operation`, and once more with new directories if it misses one.
+    pub(in crate::cache) fn retry_if_lost<T>(
+        &self,
+        operation: impl Fn() -> Result<T>,
+    ) -> Result<T> {
+        match operation() {
+            Err(error) if error.code == Code::NotFound => {
+                self.suspect(&error);
+                self.folder.make_directories().and_then(|()| operation())
+            }
+            result => result,
+        }
+    }
+
+    /// The error for fetched bytes that cannot be stored. Readers then bypass the cache.
+    pub(in crate::cache) fn not_cached(&self, error: FsError) -> FsError {
+        self.suspect(&error);
+        FsError::new(Code::NoSpace, error.message)
+    }
+
+    /// Removes a file of clean content. One that stays is found by the next sweep.
+    pub(in crate::cache) fn remove_or_leave(&self, path: &Path) {
+        if let Err(error) = disk::remove(path) {
+            self.suspect(&error);
         }
     }
 

@@ -59,7 +59,9 @@ impl Store {
     /// Reads `range` into `buf`, replacing what was there; bytes behind the end are zero.
     pub fn read(&self, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
         match self {
-            Store::Disk(file) if range.len() < LARGE => disk::read_zero_filled(&*file.get()?, range, buf),
+            Store::Disk(file) if range.len() < LARGE => {
+                disk::read_zero_filled(&*file.get()?, range, buf)
+            }
             Store::Disk(file) => {
                 buf.clear();
                 disk::append_zero_filled(&*file.get()?, range, buf)

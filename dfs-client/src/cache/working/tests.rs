@@ -5,6 +5,8 @@ mod torn;
 
 use super::*;
 use crate::cache::Cache;
+use crate::cache::index::SMALL_MAX;
+use crate::cache::journal::Found;
 use crate::cache::sums::Known;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;

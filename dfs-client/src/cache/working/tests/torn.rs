@@ -98,3 +98,18 @@ fn journal_with_bytes_torn_at_every_byte_keeps_what_came_before() {
         }
     }
 }
+
+#[test]
+fn journal_with_any_flipped_bit_is_corrupt_and_a_torn_one_is_not() {
+    let model = Model::new(0);
+    model.file().write(0, &[1; 20]).unwrap();
+    model.file().write(40, &[2; 20]).unwrap();
+    let path = model.dir.path().join("unsaved").join(format!("{:016x}", INO.0));
+    let whole = std::fs::read(path).unwrap();
+    for at in 0..whole.len() {
+        assert!(!crate::cache::journal::is_corrupt(&whole[..at]), "cut at {at}");
+        let mut flipped = whole.clone();
+        flipped[at] ^= 1 << (at % 8);
+        assert!(crate::cache::journal::is_corrupt(&flipped), "flipped at {at}");
+    }
+}

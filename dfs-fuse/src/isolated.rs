@@ -1,0 +1,49 @@
+//! Threads with a private descriptor table.
+//!
+//! The kernel aborts a FUSE connection when its last descriptor is closed. The descriptors of a
+//! killed process stay open until all threads that share them have exited, and a thread that waits
+//! for its own mount never does. A thread with a private table neither keeps the connection open
+//! nor has its own descriptors kept open by others.
+
+use nix::sched::{CloneFlags, unshare};
+use std::io;
+use std::os::fd::RawFd;
+use std::thread;
+
+/// Runs `work` on a thread without descriptors and waits for it. `work` must not use a descriptor
+/// that was opened before, which also rules out logging and waking tasks.
+pub fn run<T: Send>(name: &str, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    thread::scope(|scope| {
+        let builder = thread::Builder::new().name(name.to_owned());
+        let thread = builder.spawn_scoped(scope, || keep_only(None).and_then(|()| work()))?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// Gives the calling thread a private descriptor table with only the standard streams and `kept`.
+pub fn keep_only(kept: Option<RawFd>) -> io::Result<()> {
+    unshare(CloneFlags::CLONE_FILES)?;
+    let names = std::fs::read_dir("/proc/thread-self/fd")?.map(|entry| Ok(entry?.file_name()));
+    let names = names.collect::<io::Result<Vec<_>>>()?;
+    let open = names.iter().filter_map(|name| name.to_str()?.parse::<RawFd>().ok());
+    for fd in open.filter(|fd| *fd > 2 && Some(*fd) != kept) {
+        // That of the listing is closed already.
+        let _ = nix::unistd::close(fd);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::fd::AsRawFd;
+    use std::path::Path;
+
+    #[test]
+    fn isolated_thread_has_none_of_the_descriptors_and_closes_none() {
+        let file = tempfile::tempfile().unwrap();
+        let entry = format!("/proc/thread-self/fd/{}", file.as_raw_fd());
+        assert!(!run("test", || Ok(Path::new(&entry).is_symlink())).unwrap());
+        assert!(Path::new(&entry).is_symlink());
+    }
+}
