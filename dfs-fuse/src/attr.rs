@@ -138,15 +138,15 @@ pub fn system_time(time: Timestamp) -> SystemTime {
     base.and_then(|t| t.checked_add(Duration::from_nanos(time.nanos.into()))).unwrap_or(UNIX_EPOCH)
 }
 
-/// A time the kernel sent. fuser 0.18 turns seconds `-s` and nanoseconds `n` into `-(s + n)`
-/// instead of `-s + n`; this takes it apart again.
+/// A time the kernel sent. The nanoseconds count forward from the whole second, also before 1970.
 pub fn timestamp(time: SystemTime) -> Timestamp {
     match time.duration_since(UNIX_EPOCH) {
         Ok(after) => Timestamp::from_unix(after),
         Err(e) => {
-            let before = e.duration();
-            let seconds = 0i64.checked_sub_unsigned(before.as_secs()).unwrap_or(i64::MIN);
-            Timestamp { seconds, nanos: before.subsec_nanos() }
+            const NANOS: i128 = 1_000_000_000;
+            let nanos = -(e.duration().as_nanos() as i128);
+            let seconds = i64::try_from(nanos.div_euclid(NANOS)).unwrap_or(i64::MIN);
+            Timestamp { seconds, nanos: nanos.rem_euclid(NANOS) as u32 }
         }
     }
 }

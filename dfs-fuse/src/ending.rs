@@ -58,8 +58,8 @@ impl Ending {
         let _ = self.own.set(own);
     }
 
-    /// The kernel asks nothing more: saves what there is, and ends the process. fuser 0.18 would go on and
-    /// unmount what is at the mount point, which is another mount by now, or the one below.
+    /// The kernel asks nothing more: saves what there is, and ends the process. Only this
+    /// daemon's own mount is detached, not another one that is at the mount point by now.
     pub fn end(&self) {
         let Some(own) = self.own.get() else { return };
         self.finish();

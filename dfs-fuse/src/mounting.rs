@@ -155,7 +155,7 @@ pub fn config(args: &MountArgs) -> Config {
     let root = nix::unistd::geteuid().is_root();
     let (options, flags, source) = (&args.options, &args.options.flags, &args.source_text);
     let mut list = vec![
-        MountOption::FSName(if root { source.clone() } else { escaped(source) }),
+        MountOption::FSName(source.clone()),
         // fuser passes `Subtype` on to fusermount3 only.
         MountOption::CUSTOM("subtype=dfs".to_owned()),
         MountOption::DefaultPermissions,
@@ -181,11 +181,6 @@ pub fn config(args: &MountArgs) -> Config {
     config.n_threads = Some(threads());
     config.clone_fd = true;
     config
-}
-
-/// A value as fusermount3 takes it in a list of options.
-fn escaped(value: &str) -> String {
-    value.replace('\\', "\\\\").replace(',', "\\,")
 }
 
 /// Lets the kernel read ahead as much as one request can carry; it begins with an eighth of that.
@@ -232,11 +227,6 @@ mod tests {
         let plain = super::config(&args("allow_other"));
         assert!(plain.mount_options.contains(&MountOption::RW) && plain.clone_fd);
         assert_eq!(plain.acl, SessionACL::All);
-    }
-
-    #[test]
-    fn commas_are_escaped_for_fusermount() {
-        assert_eq!(escaped(r"h:/a,b\c"), r"h:/a\,b\\c");
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Requests that wait, and ending those whose caller got a signal (PROTOCOL 5.4).
 //!
-//! fuser answers the kernel's INTERRUPT with "not supported", so a caller cannot leave a request by
-//! itself. Every request that is not answered at once stands on this list; a watcher thread looks
-//! at the signals of those that have waited longer than [`PATIENCE`] and raises their
-//! [`Interrupt`]. The request then ends itself with EINTR.
+//! Every request that is not answered at once is on this list. The kernel's INTERRUPT says that a
+//! caller got a signal, but not which one, and it is sent only once. So a watcher thread reads the
+//! pending signals of such callers once they have waited for [`PATIENCE`], and raises the
+//! [`Interrupt`] if the signal ends that kind of request. The request then fails with EINTR.
 
 use crate::task_status::{self, Signals};
 use dfs_client::interrupt::Interrupt;
@@ -44,6 +44,9 @@ const ASKING: [&str; 13] = [
 ];
 /// What an ending process asks of the files that it had open.
 const CLOSING: &str = "flush";
+/// Operations whose callers are watched without an INTERRUPT. The kernel sends none for a process
+/// that is exiting, nor for asynchronous direct I/O.
+const ALWAYS_WATCHED: [&str; 3] = [CLOSING, "read", "write"];
 /// Requests this old are logged, once each.
 const LOG_AFTER: Duration = Duration::from_secs(5);
 
@@ -65,15 +68,26 @@ pub struct Waiting {
     pub since: Instant,
     /// Ends its waits.
     pub interrupt: Interrupt,
+    /// The kernel's ID of the request.
+    request: u64,
+    /// The kernel has sent an INTERRUPT for it.
+    signalled: bool,
     raised: bool,
     logged: bool,
 }
 
 impl Waiting {
     /// A request that begins to wait now.
-    pub fn new(op: &'static str, ino: Ino, tid: u32, interrupt: Interrupt) -> Waiting {
+    pub fn new(
+        request: u64,
+        op: &'static str,
+        ino: Ino,
+        tid: u32,
+        interrupt: Interrupt,
+    ) -> Waiting {
         let since = Instant::now();
-        Waiting { op, ino, tid, since, interrupt, raised: false, logged: false }
+        let (signalled, raised, logged) = (false, false, false);
+        Waiting { op, ino, tid, since, interrupt, request, signalled, raised, logged }
     }
 }
 
@@ -125,6 +139,13 @@ impl WaitList {
             self.shared.changed.notify_one();
         }
         Place { shared: self.shared.clone(), number }
+    }
+
+    /// The caller of a request got a signal. Returns false if the request is not on the list.
+    pub fn signal(&self, request: u64) -> bool {
+        let mut state = self.shared.lock();
+        let found = state.waiting.values_mut().find(|waiting| waiting.request == request);
+        found.map(|waiting| waiting.signalled = true).is_some()
     }
 
     /// Who waits now, oldest first.
@@ -204,11 +225,12 @@ fn due(state: &mut State, behind: u64, now: Instant) -> (Vec<Candidate>, u64) {
             waiting.logged = true;
             tracing::debug!(op = waiting.op, inode = %waiting.ino, tid = waiting.tid, ?age, "request waits");
         }
-        if waiting.tid != 0 && !waiting.raised {
+        let Waiting { tid, op, signalled, .. } = *waiting;
+        if (signalled || tid != 0 && ALWAYS_WATCHED.contains(&op)) && !waiting.raised {
             if round.len() == ROUND {
                 return (round, number);
             }
-            round.push(Candidate { number, tid: waiting.tid, op: waiting.op });
+            round.push(Candidate { number, tid, op, signalled });
         }
     }
     (round, 0)
@@ -219,20 +241,24 @@ struct Candidate {
     number: u64,
     tid: u32,
     op: &'static str,
+    signalled: bool,
 }
 
 impl Candidate {
-    /// Whether the thread has a signal that ends its request. One that cannot be seen is let be: a
-    /// thread that waits inside a request is never gone, so it is only hidden from us.
+    /// Whether the thread has a signal that ends its request. If the thread cannot be seen, as in
+    /// another PID namespace, any signal ends the operations that may fail with EINTR.
     fn is_hit(&self) -> bool {
-        let signals = task_status::read(self.tid).map(|status| Signals::parse(&status));
-        signals.is_some_and(|signals| match self.op {
+        let Some(status) = task_status::read(self.tid) else {
+            return self.signalled && (WAITING.contains(&self.op) || changes_nothing(self.op));
+        };
+        let signals = Signals::parse(&status);
+        match self.op {
             op if WAITING.contains(&op) => signals.interrupt(),
             op if changes_nothing(op) => signals.stop(),
             // It may have taken its signal already.
             CLOSING => signals.kill() || task_status::was_killed(self.tid),
             _ => signals.kill(),
-        })
+        }
     }
 }
 

@@ -7,6 +7,7 @@ mod lasting;
 mod many;
 mod names;
 mod shared;
+mod unnamed;
 
 use dfs_tests::mount::Mount;
 use dfs_tests::server::Server;

@@ -19,6 +19,15 @@ impl Content {
         }
     }
 
+    /// Commits all unsaved work. Tries every file, and returns the first error.
+    pub(crate) async fn save_all(&self) -> Result<()> {
+        let mut saved = Ok(());
+        for file in self.all() {
+            saved = saved.and(self.commit(&file).await);
+        }
+        saved
+    }
+
     /// Makes everything that was stored through mappings so far unsaved work. Found later, it would
     /// count as a later write and move the modification time.
     ///

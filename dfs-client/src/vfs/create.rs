@@ -91,9 +91,17 @@ impl Vfs {
             ino: ino.0,
             dir: dir.0,
             name: name.to_vec().into(),
+            unnamed: self.content.is_linkable(ino),
             ..Default::default()
         };
         self.writable()?;
+        if request.unnamed {
+            // Programs use O_TMPFILE so that the name appears only with the complete content.
+            self.content.save(ino).await?;
+            let entry = self.make(who, dir, name, vec![Key::Attr(ino)], request).await?;
+            self.content.set_linkable(ino, false);
+            return Ok(entry.for_once());
+        }
         // Not where it may be refused.
         let roomy = self.client.pending.creates.has_room(self.client.clock.now());
         let naming = Naming { dir, ino, old: None, new: Name::new(name)? };

@@ -22,6 +22,7 @@ mod space;
 mod statfs;
 mod strict;
 mod sync;
+mod unnamed;
 mod users;
 mod walk;
 mod write;

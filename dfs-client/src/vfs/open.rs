@@ -41,6 +41,7 @@ impl Vfs {
             umask: mode.umask,
             exclusive: flags.exclusive,
             lease: flags.write && !self.client.config.strict,
+            unnamed: false,
         };
         let asked = self.client.metadata.asked();
         let of = name.clone();

@@ -38,6 +38,13 @@ impl Vfs {
         self.client.pending.refusals.report_all()
     }
 
+    /// syncfs(2): returns when all files and names are durable. Errors as [`fsync`](Vfs::fsync) and
+    /// [`fsyncdir`](Vfs::fsyncdir).
+    pub async fn syncfs(&self) -> Result<()> {
+        let saved = self.content.save_all().await;
+        saved.and(self.fsyncdir().await)
+    }
+
     /// Makes all changes of names durable. Fails if one of these new files cannot be created yet.
     async fn flush_names(&self, created: Vec<Arc<PendingCreate>>) -> Result<()> {
         self.client.flush().await?;

@@ -299,6 +299,11 @@ pub enum Event {
         /// The inode.
         ino: Ino,
     },
+    /// A file that was created without a name (`O_TMPFILE`) got one and is no longer an orphan.
+    Linked {
+        /// The inode.
+        ino: Ino,
+    },
     /// Every session that lives has said what it had open then.
     Heard {
         /// When.

@@ -164,6 +164,11 @@ impl Holds {
         self.orphans.entry(ino).or_insert(free_at);
     }
 
+    /// `ino` has a link again and must not be freed.
+    pub fn linked(&mut self, ino: Ino) {
+        self.orphans.remove(&ino);
+    }
+
     /// Every session has said what it had open at `heard`: orphans that were made well before need not wait
     /// any longer.
     pub fn settled(&mut self, now: BootTime, heard: BootTime, config: &Config) -> Vec<Ino> {

@@ -138,6 +138,7 @@ impl Hub {
             }
             Event::WasDelegated { session, dirs } => self.was_delegated(now, session, dirs),
             Event::Orphaned { ino } => self.orphan(now, ino),
+            Event::Linked { ino } => self.holds.linked(ino),
             Event::Heard { until } => {
                 for ino in self.holds.settled(now, until, &self.config) {
                     self.free(now, ino, &mut out);

@@ -49,7 +49,8 @@ fn times_before_1970_survive_both_ways() {
         let from_kernel = if time.seconds >= 0 {
             UNIX_EPOCH + Duration::new(time.seconds as u64, time.nanos)
         } else {
-            UNIX_EPOCH - Duration::new(time.seconds.unsigned_abs(), time.nanos)
+            UNIX_EPOCH - Duration::from_secs(time.seconds.unsigned_abs())
+                + Duration::new(0, time.nanos)
         };
         assert_eq!(timestamp(from_kernel), time);
         // What fuser makes of our answer.

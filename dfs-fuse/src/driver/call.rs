@@ -40,6 +40,12 @@ impl<'a> Call<'a> {
         self.driver.numbers.clone()
     }
 
+    /// The user and group of the caller. Only idmapped mounts, which are not enabled, have none.
+    pub fn ids(&self) -> (u32, u32) {
+        const NOBODY: u32 = 65_534;
+        (self.request.uid().unwrap_or(NOBODY), self.request.gid().unwrap_or(NOBODY))
+    }
+
     /// Nobody waits for the answer, so no signal may end the request. The thread named in it may be
     /// long gone.
     pub fn unattended(self) -> Self {
@@ -101,7 +107,7 @@ impl<'a> Call<'a> {
         R: Fail + Send + 'static,
         T: Send + 'static,
     {
-        let Call { driver, op, tid, ino, turn, .. } = self;
+        let Call { driver, op, request, tid, ino, turn } = self;
         let interrupt = Interrupt::default();
         let work = Box::pin(interrupt::scope(interrupt.clone(), work));
         let answer = move |result| match result {
@@ -109,7 +115,8 @@ impl<'a> Call<'a> {
             Err(error) => fail(op, ino, reply, &error),
         };
         let task = Box::pin(guarded(op, work, answer));
-        Prepared { driver, task, waiting: Waiting::new(op, ino, tid, interrupt), turn }
+        let waiting = Waiting::new(request.request_id().0, op, ino, tid, interrupt);
+        Prepared { driver, task, waiting, turn }
     }
 }
 
@@ -203,5 +210,5 @@ macro_rules! fail_by_error {
 
 fail_by_error!(
     ReplyAttr ReplyCreate ReplyData ReplyDirectory ReplyDirectoryPlus ReplyEmpty ReplyEntry
-    ReplyLock ReplyLseek ReplyOpen ReplyStatfs ReplyWrite ReplyXattr
+    ReplyLock ReplyLseek ReplyOpen ReplyStatfs ReplyStatx ReplyWrite ReplyXattr
 );

@@ -36,7 +36,7 @@ pub fn write(call: Call<'_>, fh: u64, off: u64, data: &[u8], flags: WriteFlags, 
         },
     };
     let data = data.to_vec();
-    let (tid, uid, gid) = (call.tid, call.request.uid(), call.request.gid());
+    let (tid, (uid, gid)) = (call.tid, call.ids());
     let who = move || callers::exactly(tid, uid, gid, &[Privilege::SetId]);
     let unprivileged = strips.then_some(who);
     let work = async move {

@@ -3,13 +3,14 @@
 use super::{Driver, connect, data, dirs, handles, inodes, locks, names, xattr};
 use crate::attr::{self, set_time};
 use dfs_core::attr::{MODE_MASK, SetAttr};
+use dfs_core::lock::Kind;
 use fuser::*;
 use std::ffi::OsStr;
 use std::path::Path;
 use std::time::SystemTime;
 
 impl Filesystem for Driver {
-    fn destroy(&mut self) {
+    fn destroy(&self) {
         (self.ended)();
     }
 
@@ -21,6 +22,11 @@ impl Filesystem for Driver {
         Ok(())
     }
 
+    fn interrupt(&self, _: &Request, request: RequestId) -> Result<(), Errno> {
+        // A request that is not on the wait list yet is offered again until it is answered.
+        if self.waits.signal(request.0) { Ok(()) } else { Err(Errno::EAGAIN) }
+    }
+
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         names::lookup(self.call("lookup", req, parent), name, reply);
     }
@@ -30,6 +36,18 @@ impl Filesystem for Driver {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        inodes::getattr(self.call("getattr", req, ino), fh.map(u64::from), reply);
+    }
+
+    fn statx(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: Option<FileHandle>,
+        _flags: u32,
+        _mask: StatxMask,
+        reply: ReplyStatx,
+    ) {
         inodes::getattr(self.call("getattr", req, ino), fh.map(u64::from), reply);
     }
 
@@ -49,6 +67,7 @@ impl Filesystem for Driver {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let set = SetAttr {
@@ -75,6 +94,7 @@ impl Filesystem for Driver {
         mode: u32,
         umask: u32,
         rdev: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let wanted = attr::new_mode(mode, umask);
@@ -88,6 +108,7 @@ impl Filesystem for Driver {
         name: &OsStr,
         mode: u32,
         umask: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         names::mkdir(self.call("mkdir", req, parent), name, attr::new_mode(mode, umask), reply);
@@ -107,6 +128,7 @@ impl Filesystem for Driver {
         parent: INodeNo,
         link_name: &OsStr,
         target: &Path,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         names::symlink(self.call("symlink", req, parent), link_name, target, reply);
@@ -120,6 +142,7 @@ impl Filesystem for Driver {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let to = (self.numbers.from_kernel(newparent), newname);
@@ -146,13 +169,29 @@ impl Filesystem for Driver {
         mode: u32,
         umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
         reply: ReplyCreate,
     ) {
         let mode = attr::new_mode(mode, umask);
         names::create(self.call("create", req, parent), name, mode, flags, reply);
     }
 
-    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn tmpfile(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        names::tmpfile(self.call("create", req, parent), attr::new_mode(mode, umask), flags, reply);
+    }
+
+    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         handles::open(self.call("open", req, ino), flags.0, reply);
     }
 
@@ -256,6 +295,10 @@ impl Filesystem for Driver {
         dirs::fsyncdir(self.call("fsyncdir", req, ino), fh.0, reply);
     }
 
+    fn syncfs(&self, req: &Request, ino: INodeNo, reply: ReplyEmpty) {
+        handles::syncfs(self.call("fsync", req, ino), reply);
+    }
+
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
         inodes::statfs(self.call("statfs", req, ino), reply);
     }
@@ -319,7 +362,23 @@ impl Filesystem for Driver {
         reply: ReplyEmpty,
     ) {
         let asked = locks::Asked { fh: fh.0, owner: lock_owner.0, start, end, typ, pid };
-        locks::set(self.call("setlk", req, ino), asked, sleep, reply);
+        locks::set(self.call("setlk", req, ino), asked, None, sleep, reply);
+    }
+
+    fn flock(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let (start, end) = (0, locks::TO_THE_END);
+        let asked = locks::Asked { fh: fh.0, owner: lock_owner.0, start, end, typ, pid };
+        locks::set(self.call("setlk", req, ino), asked, Some(Kind::Flock), sleep, reply);
     }
 
     /// FIBMAP makes no sense here (ioctl_fs(2) of other network file systems: EINVAL).

@@ -92,3 +92,10 @@ pub fn fsync(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
     let work = async move { vfs.fsync(fh).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
+
+/// The kernel sends this only on some kinds of mounts.
+pub fn syncfs(call: Call<'_>, reply: ReplyEmpty) {
+    let vfs = call.vfs();
+    let work = async move { vfs.syncfs().await };
+    call.serve(reply, work, |reply, ()| reply.ok());
+}

@@ -1,19 +1,38 @@
 //! Operations on an inode; `call.ino` is it.
 
-use super::call::Call;
+use super::call::{Call, Fail};
 use dfs_client::vfs::Entry;
 use dfs_core::access::{self, Privilege};
 use dfs_core::attr::SetAttr;
-use fuser::{AccessFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyStatfs};
+use fuser::{
+    AccessFlags, FileAttr, ReplyAttr, ReplyData, ReplyEmpty, ReplyStatfs, ReplyStatx, StatxAttr,
+};
+use std::time::Duration;
 
 /// Unit of statfs answers in bytes.
 const BLOCK: u64 = 4096;
 
-pub fn getattr(call: Call<'_>, fh: Option<u64>, reply: ReplyAttr) {
+/// A reply that carries attributes.
+pub trait AttrReply: Fail + Send + 'static {
+    fn send(self, ttl: Duration, attr: FileAttr);
+}
+
+impl AttrReply for ReplyAttr {
+    fn send(self, ttl: Duration, attr: FileAttr) {
+        self.attr(&ttl, &attr);
+    }
+}
+
+impl AttrReply for ReplyStatx {
+    fn send(self, ttl: Duration, attr: FileAttr) {
+        self.statx(&ttl, &StatxAttr { btime: Some(attr.crtime), ..attr.into() });
+    }
+}
+
+pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
     let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
-    let answer = move |reply: ReplyAttr, entry: Entry| {
-        reply.attr(&entry.ttl, &numbers.file_attr(&entry.attr));
-    };
+    let answer =
+        move |reply: R, entry: Entry| reply.send(entry.ttl, numbers.file_attr(&entry.attr));
     let Some(reply) = call.serve_now(reply, || vfs.getattr_now(ino), answer.clone()) else {
         return;
     };
@@ -44,8 +63,8 @@ pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAt
     });
 }
 
-/// Whether the change takes the set-user-id bits with it. Linux says so in a flag that fuser does
-/// not show (`FATTR_KILL_SUIDGID`): always for a new owner of anything but a directory, and for a
+/// Whether the change takes the set-user-id bits with it. The kernel's own flag is missing
+/// before Linux 5.11, so its rule is repeated: always for a new owner of anything but a directory, and for a
 /// truncation by an unprivileged process (`fuse_setattr` in Linux). The server spares directories.
 fn drops_suid(set: &SetAttr, privileged: bool) -> bool {
     set.uid.is_some() || set.gid.is_some() || (set.size.is_some() && !privileged)

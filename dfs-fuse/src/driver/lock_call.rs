@@ -1,14 +1,12 @@
-//! Which system call asks for a lock: flock(2) or fcntl(2). fuser does not pass on the kernel's flag
-//! (PROTOCOL 5.4), but the caller stays inside its call until it is answered, and `/proc/TID/syscall`
-//! shows it (proc(5)).
+//! Whether an fcntl(2) lock belongs to the process or to the open file (`F_OFD_SETLK`). The kernel
+//! does not say so in the request, but the caller stays inside its system call until it is
+//! answered, and `/proc/TID/syscall` shows that (proc(5)).
 
 use dfs_core::lock::Kind;
 use nix::libc;
 use std::time::Duration;
 
-/// flock(2), of this machine and of 32-bit programs.
-const FLOCK: [i64; 2] = [libc::SYS_flock, 143];
-/// fcntl(2), the same, with the two that 32-bit programs have.
+/// fcntl(2) of this machine, and the two that 32-bit programs have.
 const FCNTL: [i64; 3] = [libc::SYS_fcntl, 55, 221];
 /// `F_OFD_GETLK`, `F_OFD_SETLK` and `F_OFD_SETLKW`; nix has them for some C libraries only.
 const OPEN_FILE: [u64; 3] = [36, 37, 38];
@@ -26,7 +24,7 @@ enum Seen {
     Running,
 }
 
-/// The kind of lock that the thread `tid` asks for; `Any` if it cannot be seen.
+/// The kind of lock that the thread `tid` asks for; `Process` if it cannot be seen.
 pub async fn kind(tid: u32) -> Kind {
     for attempt in 0..ATTEMPTS {
         match look(tid) {
@@ -35,15 +33,15 @@ pub async fn kind(tid: u32) -> Kind {
             Seen::Running => tokio::time::sleep(PAUSE).await,
         }
     }
-    Kind::Any
+    Kind::Process
 }
 
 fn look(tid: u32) -> Seen {
     if tid == 0 {
-        return Seen::Kind(Kind::Any);
+        return Seen::Kind(Kind::Process);
     }
     let line = std::fs::read_to_string(format!("/proc/{tid}/syscall"));
-    line.map_or(Seen::Kind(Kind::Any), |line| parse(&line))
+    line.map_or(Seen::Kind(Kind::Process), |line| parse(&line))
 }
 
 /// Reads `NUMBER ARGUMENT...`, the arguments in hexadecimal, or `running`.
@@ -56,7 +54,6 @@ fn parse(text: &str) -> Seen {
     let command = words.nth(1).and_then(|word| word.strip_prefix("0x"));
     let command = command.and_then(|digits| u64::from_str_radix(digits, 16).ok());
     Seen::Kind(match (number.parse::<i64>(), command) {
-        (Ok(number), Some(_)) if FLOCK.contains(&number) => Kind::Flock,
         // The command is an int: what stands above it means nothing.
         (Ok(number), Some(command)) if FCNTL.contains(&number) => {
             match OPEN_FILE.contains(&(command & u64::from(u32::MAX))) {
@@ -64,14 +61,14 @@ fn parse(text: &str) -> Seen {
                 false => Kind::Process,
             }
         }
-        _ => Kind::Any,
+        _ => Kind::Process,
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nix::fcntl::{Flock, FlockArg};
+    use nix::fcntl::{FcntlArg, fcntl};
     use std::sync::mpsc;
     use std::time::Instant;
 
@@ -81,39 +78,43 @@ mod tests {
             format!("{number} 0x3 {command:#x} 0x7ffe 0x0 0x0 0x0 0x7ffd 0x7f00\n")
         };
         for (number, command, kind) in [
-            (libc::SYS_flock, 6, Kind::Flock),
-            (143, 38, Kind::Flock),
             (libc::SYS_fcntl, 7, Kind::Process),
             (221, 14, Kind::Process),
             (libc::SYS_fcntl, 5, Kind::Process),
             (libc::SYS_fcntl, 36, Kind::OpenFile),
             (libc::SYS_fcntl, 38, Kind::OpenFile),
             (libc::SYS_fcntl, 0xffff_ffff_0000_0025, Kind::OpenFile),
-            (libc::SYS_read, 38, Kind::Any),
+            (libc::SYS_read, 38, Kind::Process),
         ] {
             assert_eq!(parse(&line(number, command)), Seen::Kind(kind), "{number} {command}");
         }
         for text in ["", "-1 0x7ffe 0x7f00", "72", "72 3 7", "nonsense 0x1 0x2"] {
-            assert_eq!(parse(text), Seen::Kind(Kind::Any), "{text}");
+            assert_eq!(parse(text), Seen::Kind(Kind::Process), "{text}");
         }
         assert_eq!(parse("running\n"), Seen::Running);
     }
 
     #[test]
     fn lock_call_of_a_thread_that_waits_is_seen() {
-        assert_eq!(look(0), Seen::Kind(Kind::Any));
-        assert_eq!(look(u32::MAX), Seen::Kind(Kind::Any));
+        assert_eq!(look(0), Seen::Kind(Kind::Process));
+        assert_eq!(look(u32::MAX), Seen::Kind(Kind::Process));
         let file = tempfile::NamedTempFile::new().unwrap();
-        let held = Flock::lock(file.reopen().unwrap(), FlockArg::LockExclusive).unwrap();
+        let lock = |file: &std::fs::File| {
+            let (l_type, l_whence) = (libc::F_WRLCK as _, libc::SEEK_SET as _);
+            let whole = libc::flock { l_type, l_whence, l_start: 0, l_len: 0, l_pid: 0 };
+            fcntl(file, FcntlArg::F_OFD_SETLKW(&whole))
+        };
+        let held = file.reopen().unwrap();
+        lock(&held).unwrap();
         let (other, (say, said)) = (file.reopen().unwrap(), mpsc::channel());
         let waiter = std::thread::spawn(move || {
             say.send(nix::unistd::gettid().as_raw() as u32).unwrap();
-            Flock::lock(other, FlockArg::LockExclusive).map(drop)
+            lock(&other)
         });
         let tid = said.recv().unwrap();
         let limit = Instant::now() + Duration::from_secs(60);
         // It may not have come so far yet, in any other call before it.
-        while look(tid) != Seen::Kind(Kind::Flock) {
+        while look(tid) != Seen::Kind(Kind::OpenFile) {
             assert!(Instant::now() < limit, "{:?}", look(tid));
             std::thread::yield_now();
         }

@@ -1,5 +1,4 @@
-//! Record locks. flock(2) arrives here too, as a lock of the whole file; the system call that the
-//! caller waits in tells them apart (PROTOCOL 5.4).
+//! Record locks, and flock(2) as a lock of the whole file (PROTOCOL 5.4).
 //!
 //! A lock belongs to a process or, with flock(2) and `F_OFD_SETLK`, to an open file. Of the first the
 //! kernel tells when the process closes any descriptor (FLUSH), of the second when the open file is
@@ -23,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Last byte of a lock that goes to the end of the file, as the kernel writes it.
-const TO_THE_END: u64 = i64::MAX as u64;
+pub const TO_THE_END: u64 = i64::MAX as u64;
 
 /// Inodes that are remembered as locked, at least; at most twice as many.
 const REMEMBERED: usize = 1 << 16;
@@ -140,7 +139,8 @@ pub fn get(call: Call<'_>, asked: Asked, reply: ReplyLock) {
     });
 }
 
-pub fn set(call: Call<'_>, asked: Asked, wait: bool, reply: ReplyEmpty) {
+/// `kind`: the kind of the lock, if the request tells it.
+pub fn set(call: Call<'_>, asked: Asked, kind: Option<Kind>, wait: bool, reply: ReplyEmpty) {
     let (vfs, who, ino, tid, fh) = (call.vfs(), call.who(), call.ino, call.tid, asked.fh);
     let unlock = asked.typ == F_UNLCK;
     if !unlock {
@@ -150,7 +150,10 @@ pub fn set(call: Call<'_>, asked: Asked, wait: bool, reply: ReplyEmpty) {
         if !unlock {
             vfs.may_lock(fh)?;
         }
-        let kind = lock_call::kind(tid).await;
+        let kind = match kind {
+            Some(kind) => kind,
+            None => lock_call::kind(tid).await,
+        };
         vfs.setlk(&who.anywhere().await?, ino, &asked.record(kind)?, unlock, wait).await
     };
     call.serve(reply, work, |reply, ()| reply.ok());

@@ -99,19 +99,31 @@ pub fn rename(
 
 pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, name) = (call.vfs(), call.ino, name.as_bytes());
-    let (flags, entering) = (flags::open(bits), call.driver.entering());
+    let (flags, answer) = (flags::open(bits), answer_create(&call));
     let who = call.exactly_who(&[Privilege::SetId]);
-    let (answering, backings, op) = (call.vfs(), call.driver.backings.clone(), call.op);
-    let answer = move |reply, (entry, opened): (Entry, Opened)| {
-        let ino = entry.attr.ino;
-        let reply = Created { reply, ttl: entry.ttl, attr: entering.attr(&entry) };
-        passthrough::answer((&answering, &backings), (op, ino), reply, &opened);
-    };
     let now = || vfs.create_now(who.now()?, dir, name, mode, flags);
     let Some(reply) = call.serve_now(reply, now, answer.clone()) else { return };
     let name = name.to_vec();
     let work = async move { vfs.create(&who.using(&[dir]).await?, dir, &name, mode, flags).await };
     call.serve_asking(reply, work, answer);
+}
+
+/// open(2) with `O_TMPFILE`.
+pub fn tmpfile(call: Call<'_>, mode: NewMode, bits: i32, reply: ReplyCreate) {
+    let (vfs, dir, flags, answer) = (call.vfs(), call.ino, flags::open(bits), answer_create(&call));
+    let who = call.exactly_who(&[Privilege::SetId]);
+    let work = async move { vfs.create_unnamed(&who.using(&[dir]).await?, dir, mode, flags).await };
+    call.serve_asking(reply, work, answer);
+}
+
+fn answer_create(call: &Call<'_>) -> impl FnOnce(ReplyCreate, (Entry, Opened)) + Clone + use<> {
+    let (vfs, backings, op) = (call.vfs(), call.driver.backings.clone(), call.op);
+    let entering = call.driver.entering();
+    move |reply, (entry, opened)| {
+        let ino = entry.attr.ino;
+        let reply = Created { reply, ttl: entry.ttl, attr: entering.attr(&entry) };
+        passthrough::answer((&vfs, &backings), (op, ino), reply, &opened);
+    }
 }
 
 /// A reply to a create, and what is in it beside the handle.

@@ -73,7 +73,7 @@ impl Call<'_> {
 
     fn who_by(&self, here: impl FnOnce(u32, u32, u32) -> Credentials) -> Who {
         let (vfs, request) = (&self.driver.vfs, self.request);
-        let (tid, uid, gid) = (request.pid(), request.uid(), request.gid());
+        let (tid, (uid, gid)) = (request.pid(), self.ids());
         if !self.is_multiuser() {
             return Who::Known(vfs.as_the_server_sees(here(tid, uid, gid)));
         }

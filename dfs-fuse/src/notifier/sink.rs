@@ -2,6 +2,7 @@
 
 use super::Arriving;
 use crate::attr::Numbers;
+use crate::isolated;
 use dfs_client::client::Later;
 use dfs_client::kernel::StaleEntry;
 use dfs_core::Ino;
@@ -19,13 +20,6 @@ use std::time::{Duration, Instant};
 
 /// Number of the notification about an inode (`FUSE_NOTIFY_INVAL_INODE`).
 const INVAL_INODE: i32 = 2;
-/// Number of the notification about a name (`FUSE_NOTIFY_INVAL_ENTRY`).
-const INVAL_ENTRY: i32 = 3;
-/// Its flag that leaves the name in place until the next lookup (`FUSE_EXPIRE_ONLY`, Linux 6.2; an older
-/// kernel takes the name away).
-const EXPIRE_ONLY: u32 = 1;
-/// Number of the epoch notification (`FUSE_NOTIFY_INC_EPOCH`, Linux 6.16); it has no body.
-const INC_EPOCH: i32 = 8;
 /// Errors of a device whose mount is gone.
 const GONE: [i32; 2] = [nix::libc::ENODEV, nix::libc::ENOTCONN];
 /// Pause before the kernel is told again of an inode that it does not have yet.
@@ -91,15 +85,18 @@ impl Device {
 impl Device {
     fn forget_name(&self, entry: &StaleEntry) {
         let dir = self.numbers.to_kernel(entry.dir);
-        let name = entry.name.as_bytes();
+        let name = OsStr::from_bytes(entry.name.as_bytes());
         let result = match entry.deleted {
             Some(child) => {
                 let child = self.numbers.to_kernel(child);
-                self.notifier.delete(dir, child, OsStr::from_bytes(name))
+                self.notifier.delete(dir, child, name)
             }
-            // Not by `fuser`, which takes it away from who works below it.
-            None if entry.lapsed => (&self.device).write(&entry_message(dir.0, name)).map(drop),
-            None => self.notifier.inval_entry(dir, OsStr::from_bytes(name)),
+            None if entry.lapsed => match self.notifier.expire_entry(dir, name) {
+                // Before Linux 6.2 a name can only be dropped.
+                Err(e) if is_unsupported(&e) => self.notifier.inval_entry(dir, name),
+                result => result,
+            },
+            None => self.notifier.inval_entry(dir, name),
         };
         report("entry", result);
     }
@@ -115,13 +112,14 @@ impl Device {
     /// moment; else the lookup fails, and there is nothing to wait for but the next try.
     fn look_again(&self, path: &Path) {
         let (path, until) = (self.mountpoint.join(path), Instant::now() + LOOK_UP);
-        let found = loop {
+        let look_up = || loop {
             match std::fs::symlink_metadata(&path) {
                 Err(e) if is_stale(&e) && Instant::now() < until => thread::sleep(TRY_AGAIN),
-                found => break found,
+                found => break found.map(drop),
             }
         };
-        report("path", found.map(drop));
+        // This waits for the daemon itself, which may be killed meanwhile.
+        report("path", isolated::run("dfs-look-up", look_up));
     }
 }
 
@@ -141,8 +139,8 @@ impl Sink for Device {
         if self.no_epoch.load(Ordering::Relaxed) {
             return Epoch::Unknown;
         }
-        match (&self.device).write(&epoch_message()) {
-            Err(e) if e.raw_os_error() == Some(nix::libc::EINVAL) => {
+        match self.notifier.inc_epoch() {
+            Err(e) if is_unsupported(&e) => {
                 self.no_epoch.store(true, Ordering::Relaxed);
                 tracing::warn!(
                     "this kernel knows no epoch notification (Linux 6.16): a change of another \
@@ -151,7 +149,7 @@ impl Sink for Device {
                 Epoch::Unknown
             }
             result => {
-                report("epoch", result.map(drop));
+                report("epoch", result);
                 Epoch::Raised
             }
         }
@@ -185,38 +183,18 @@ fn is_stale(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::StaleNetworkFileHandle
 }
 
-/// `struct fuse_out_header` (fuse.h): length, code in place of an error, and no request.
-fn header<const LEN: usize>(code: i32) -> [u8; LEN] {
-    let mut message = [0; LEN];
-    message[0..4].copy_from_slice(&(LEN as u32).to_ne_bytes());
-    message[4..8].copy_from_slice(&code.to_ne_bytes());
-    message
+fn is_unsupported(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(nix::libc::ENOTSUP | nix::libc::EINVAL))
 }
 
-fn epoch_message() -> [u8; 16] {
-    header(INC_EPOCH)
-}
-
-/// With `struct fuse_notify_inval_inode_out`: a negative offset touches no pages and takes no lock.
+/// `struct fuse_out_header` and `struct fuse_notify_inval_inode_out` (fuse.h). A negative offset
+/// touches no pages and takes no lock.
 fn attr_message(ino: u64) -> [u8; 40] {
-    let mut message = header(INVAL_INODE);
+    let mut message = [0; 40];
+    message[0..4].copy_from_slice(&40u32.to_ne_bytes());
+    message[4..8].copy_from_slice(&INVAL_INODE.to_ne_bytes());
     message[16..24].copy_from_slice(&ino.to_ne_bytes());
     message[24..32].copy_from_slice(&(-1i64).to_ne_bytes());
-    message
-}
-
-/// With `struct fuse_notify_inval_entry_out`, and the name with a NUL.
-fn entry_message(dir: u64, name: &[u8]) -> Vec<u8> {
-    let len = 32 + name.len() + 1;
-    let mut message = Vec::with_capacity(len);
-    message.extend((len as u32).to_ne_bytes());
-    message.extend(INVAL_ENTRY.to_ne_bytes());
-    message.extend(0u64.to_ne_bytes());
-    message.extend(dir.to_ne_bytes());
-    message.extend((name.len() as u32).to_ne_bytes());
-    message.extend(EXPIRE_ONLY.to_ne_bytes());
-    message.extend(name);
-    message.push(0);
     message
 }
 
@@ -228,19 +206,5 @@ fn report(what: &str, result: std::io::Result<()>) {
         // Directories that are mount points or not empty cannot be dropped, only expired.
         Err(error) => tracing::debug!(what, %error, "the kernel refused a notification"),
         Ok(()) => {}
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn epoch_message_is_a_bare_header() {
-        let mut want = Vec::new();
-        want.extend(16u32.to_ne_bytes());
-        want.extend(8u32.to_ne_bytes());
-        want.extend(0u64.to_ne_bytes());
-        assert_eq!(epoch_message().as_slice(), want);
     }
 }

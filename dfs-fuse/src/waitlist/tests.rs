@@ -65,7 +65,7 @@ fn waitlist_raises_when_the_caller_is_killed() {
     let list = WaitList::start().unwrap();
     let child = child("echo ready; read line");
     let token = Interrupt::default();
-    let place = list.add(Waiting::new("read", Ino(1), child.0.id(), token.clone()));
+    let place = list.add(Waiting::new(7, "read", Ino(1), child.0.id(), token.clone()));
     assert_eq!(list.snapshot().len(), 1);
     assert!(!interrupted(token.clone(), 3 * PATIENCE), "no signal yet");
     // A stopped process keeps SIGTERM pending, as a thread inside a request does.
@@ -85,7 +85,7 @@ fn waitlist_leaves_callers_alone_that_ignore_the_signal() {
     send(&child, SIGWINCH);
     send(&child, SIGURG);
     let token = Interrupt::default();
-    let _place = list.add(Waiting::new("read", Ino(1), child.0.id(), token.clone()));
+    let _place = list.add(Waiting::new(7, "read", Ino(1), child.0.id(), token.clone()));
     assert!(!interrupted(token, 4 * PATIENCE));
 }
 
@@ -108,7 +108,8 @@ fn regression_handled_signals_end_only_what_waits_for_others() {
         send(&child, signal);
         for op in ["rmdir", "fsync", "read", "setlk"] {
             let (token, ends) = (Interrupt::default(), ended.contains(&op));
-            let _place = list.add(Waiting::new(op, Ino(1), child.0.id(), token.clone()));
+            let _place = list.add(Waiting::new(7, op, Ino(1), child.0.id(), token.clone()));
+            assert!(list.signal(7) && !list.signal(8));
             let limit = if ends { DEADLINE } else { 4 * PATIENCE };
             assert_eq!(interrupted(token, limit), ends, "{signal} {op}");
         }
@@ -120,8 +121,19 @@ fn waitlist_leaves_requests_alone_whose_caller_it_cannot_see() {
     let list = WaitList::start().unwrap();
     for tid in [0, u32::MAX] {
         let token = Interrupt::default();
-        let _place = list.add(Waiting::new("release", Ino(1), tid, token.clone()));
+        let _place = list.add(Waiting::new(7, "release", Ino(1), tid, token.clone()));
         assert!(!interrupted(token, 3 * PATIENCE));
+    }
+}
+
+#[test]
+fn interrupt_of_a_hidden_caller_ends_only_what_may_fail_with_eintr() {
+    let list = WaitList::start().unwrap();
+    for (op, ends) in [("setlk", true), ("lookup", true), ("rmdir", false)] {
+        let token = Interrupt::default();
+        let _place = list.add(Waiting::new(7, op, Ino(1), 0, token.clone()));
+        assert!(list.signal(7));
+        assert_eq!(interrupted(token, if ends { DEADLINE } else { 4 * PATIENCE }), ends, "{op}");
     }
 }
 
@@ -129,7 +141,7 @@ fn waitlist_leaves_requests_alone_whose_caller_it_cannot_see() {
 fn due_takes_rounds_oldest_first_and_skips_the_young() {
     let mut state = State::default();
     for number in 0..(ROUND as u64 + 10) {
-        let waiting = Waiting::new("read", Ino(1), number as u32 + 1, Interrupt::default());
+        let waiting = Waiting::new(7, "read", Ino(1), number as u32 + 1, Interrupt::default());
         state.waiting.insert(number, waiting);
     }
     let early = Instant::now();

@@ -220,6 +220,7 @@ impl NameServer {
     /// promise.
     fn applied(&self, running: Running, done: Done) -> Result<Applied> {
         let mut outcome = done.outcome;
+        self.track_unnamed(running.origin, &outcome);
         let keep = promises_for(&outcome);
         let (kept, as_of) = running.committed(keep);
         self.note_delegations(&kept.delegated);
@@ -232,6 +233,18 @@ impl NameServer {
             }
         }
         Ok(Applied { outcome, as_of, kept, changed: true, again: false })
+    }
+
+    /// A file created without a name is an orphan that its creator holds, until it gets a name.
+    fn track_unnamed(&self, session: SessionId, outcome: &Outcome) {
+        let Some(object) = &outcome.object else { return };
+        let (ino, now, mut machines) = (object.ino, self.clock.now(), self.lock());
+        if outcome.created && object.nlink == 0 {
+            machines.hub(now, hub::Event::Orphaned { ino });
+            machines.hub(now, hub::Event::OpenHold { session, inos: vec![ino] });
+        } else if object.nlink > 0 && machines.hub.is_orphan(ino) {
+            machines.hub(now, hub::Event::Linked { ino });
+        }
     }
 
     /// Returns when a directory is delegated to nobody: who had it has told what it made there, or

@@ -72,13 +72,14 @@ impl Services {
 
     async fn create_file(&self, req: CreateReq) -> Result<CreateRep> {
         let caller = self.caller(&req);
-        let create = op::Create {
-            dir: ino_from(req.dir),
-            name: name_of(&req.name)?,
-            mode: NewMode { mode: req.mode, umask: req.umask },
-            exclusive: req.exclusive,
+        let (dir, mode) = (ino_from(req.dir), NewMode { mode: req.mode, umask: req.umask });
+        let mutation = if req.unnamed {
+            Mutation::new(op::CreateUnnamed { dir, mode })
+        } else {
+            let (name, exclusive) = (name_of(&req.name)?, req.exclusive);
+            Mutation::new(op::Create { dir, name, mode, exclusive })
         };
-        let applied = self.server.mutate(caller.clone(), Mutation::new(create)).await?;
+        let applied = self.server.mutate(caller.clone(), mutation).await?;
         let outcome = &applied.outcome;
         let is_first = !applied.again || planted(Fault::NewFileRefused);
         let grant = match &outcome.object {
@@ -241,7 +242,11 @@ impl Meta for Services {
             let name = name_of(&req.name)?;
             let at = shown_at(req.at)?;
             let link = op::Link { ino: ino_from(req.ino), dir: ino_from(req.dir), name, at };
-            Ok(entry_rep(&self.server.mutate(self.caller(&req), Mutation::new(link)).await?))
+            let mutation = match req.unnamed {
+                true => Mutation::new(op::LinkUnnamed(link)),
+                false => Mutation::new(link),
+            };
+            Ok(entry_rep(&self.server.mutate(self.caller(&req), mutation).await?))
         })
         .await
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub const GROUPS: &[(&str, Group)] =
     &[("handles", handles), ("unnamed", unnamed), ("totals", totals), ("listing", listing)];
 
-pub const KNOWN: &[Differs] = &[("O_TMPFILE", "EOPNOTSUPP")];
+pub const KNOWN: &[Differs] = &[];
 
 fn handles(folder: &Path, answers: &mut Answers) {
     let path = folder.join("f");
@@ -43,7 +43,15 @@ fn handles(folder: &Path, answers: &mut Answers) {
 
 fn unnamed(folder: &Path, answers: &mut Answers) {
     answers.done("O_TMPFILE", sys::open(folder, libc::O_RDWR | libc::O_TMPFILE));
-    // Libraries make one otherwise then.
+    for (name, flags) in [("linked", 0), ("exclusive", libc::O_EXCL)] {
+        let mut file = sys::open(folder, libc::O_WRONLY | libc::O_TMPFILE | flags).unwrap();
+        file.write_all(name.as_bytes()).unwrap();
+        answers.note("links before", file.metadata().unwrap().nlink());
+        answers.note("names before", sys::names(folder).unwrap());
+        answers.done(name, super::unnamed::link(&file, &folder.join(name)));
+        answers.note("links after", file.metadata().unwrap().nlink());
+        answers.call("content", std::fs::read_to_string(folder.join(name)));
+    }
     let temporary = tempfile::tempfile_in(folder);
     answers.done("temporary file", temporary.and_then(|mut file| file.write_all(b"temporary")));
     let path = folder.join("f");

@@ -30,6 +30,18 @@ impl Content {
         }
     }
 
+    /// Whether an open file without a name may get one.
+    pub(crate) fn is_linkable(&self, ino: Ino) -> bool {
+        self.find(ino).is_some_and(|file| file.lock().linkable)
+    }
+
+    /// Sets what [`is_linkable`](Content::is_linkable) returns.
+    pub(crate) fn set_linkable(&self, ino: Ino, linkable: bool) {
+        if let Some(file) = self.find(ino) {
+            file.lock().linkable = linkable;
+        }
+    }
+
     /// Whether it is known without asking that the inode has names; nearly always it is.
     fn has_names(&self, ino: Ino) -> bool {
         let attr = self.client.metadata.attr(ino);

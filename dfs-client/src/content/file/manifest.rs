@@ -26,7 +26,13 @@ pub(crate) struct Manifest {
 impl Manifest {
     /// Nothing but version and size.
     pub(crate) fn new(ver: u64, size: u64) -> Manifest {
-        Manifest { ver, size, known: RangeSet::new(), extents: BTreeMap::new(), committed_inline: 0 }
+        Manifest {
+            ver,
+            size,
+            known: RangeSet::new(),
+            extents: BTreeMap::new(),
+            committed_inline: 0,
+        }
     }
 
     /// A file without any byte stored.

@@ -90,6 +90,8 @@ pub(crate) struct State {
     /// Readers wait until the file is on this version or a newer one (the acquire fence of a record
     /// lock, PROTOCOL 4.6).
     pub(crate) must_reach: u64,
+    /// It was created without a name and may still get its first one.
+    pub(crate) linkable: bool,
     /// A background refresh is under way.
     pub(crate) refreshing: bool,
     /// An earlier commit may or may not have happened.
@@ -161,6 +163,7 @@ impl File {
                 telling: 0,
                 shown_size: size,
                 must_reach: 0,
+                linkable: false,
                 refreshing: false,
                 unsure: false,
                 told_full: false,

@@ -36,6 +36,7 @@ pub(in crate::nameserver) mod tests;
 mod transaction;
 mod truncate;
 mod unlink;
+mod unnamed;
 mod write;
 mod xattr;
 
@@ -63,6 +64,7 @@ pub use symlink::Symlink;
 pub use transaction::{Change, Condition, Content, Expected, Transaction};
 pub use truncate::Truncate;
 pub use unlink::Unlink;
+pub use unnamed::{CreateUnnamed, LinkUnnamed};
 pub use write::Write;
 
 use crate::metastore::{Batch, Overlay, Read};

@@ -67,6 +67,19 @@ impl NewNode<'_> {
         dir: Ino,
         name: &Name,
     ) -> Result<Attr> {
+        let attr = self.create(cx, txn, dir, true)?;
+        txn.set_name(cx, dir, name, &attr)?;
+        Ok(attr)
+    }
+
+    /// Creates the inode as a child of `dir`. Unless it is to be `named`, it has no links.
+    pub fn create(
+        &self,
+        cx: &Context<'_>,
+        txn: &mut Txn<'_>,
+        dir: Ino,
+        named: bool,
+    ) -> Result<Attr> {
         let parent = txn.attr(dir)?;
         let (ino, at) = match self.made {
             Some(made) => made,
@@ -81,6 +94,9 @@ impl NewNode<'_> {
             Some(_) => birth::child(ino, self.kind, self.mode.mode, &parent, cx.who, at),
             None => birth::plain_child(ino, self.kind, self.mode, &parent, cx.who, at),
         };
+        if !named {
+            attr.nlink = 0;
+        }
         attr.rdev = self.rdev;
         attr.size = self.link_target.len() as u64;
         attr.link_target = self.link_target.to_vec();
@@ -88,7 +104,6 @@ impl NewNode<'_> {
             inherit_acl(txn, &mut attr, &acl)?;
         }
         txn.put(Inode { attr: attr.clone(), unit: STRIPE_UNIT });
-        txn.set_name(cx, dir, name, &attr)?;
         Ok(attr)
     }
 }
