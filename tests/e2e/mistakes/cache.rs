@@ -14,7 +14,8 @@ use dfs_tests::{programs, shell, tree, wait};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// In the index, in a working file, and large enough for passthrough.
@@ -56,7 +57,7 @@ fn sample_of_the_cache_cells_loses_nothing() {
     use {Cell::*, Mistake::*, Part::*};
     let killed = [(Journals, BitFlip), (WorkingFiles, Missing), (Directory, Foreign)];
     let killed = killed.map(|(part, mistake)| Killed(part, mistake));
-    killed.into_iter().chain([DiskFails, Running(Directory, Missing)]).for_each(run);
+    run(killed.into_iter().chain([DiskFails, Running(Directory, Missing)]).collect());
 }
 
 #[test]
@@ -64,7 +65,7 @@ fn sample_of_the_cache_cells_loses_nothing() {
 fn all_cache_cells_lose_nothing() {
     let wanted = std::env::var("DFS_CELLS").unwrap_or_default();
     let is_wanted = |cell: &Cell| wanted.split(',').any(|text| name(*cell).contains(text));
-    all().into_iter().filter(is_wanted).for_each(run);
+    run(all().into_iter().filter(is_wanted).collect());
 }
 
 fn name(cell: Cell) -> String {
@@ -75,29 +76,41 @@ fn name(cell: Cell) -> String {
     }
 }
 
-fn run(cell: Cell) {
-    world::run(super::CELL_LIMIT, move |w| {
-        w.say(format_args!("cell {}", name(cell)));
-        let needs_disk = match cell {
-            Cell::Killed(_, mistake) | Cell::Running(_, mistake) => {
-                matches!(mistake, Mistake::Unflushed | Mistake::DiskFull)
-            }
-            Cell::DiskFails => true,
+fn run(cells: Vec<Cell>) {
+    world::run(super::CELL_LIMIT * cells.len().max(1) as u32, move |w| {
+        let fails = |cell: &&Cell| {
+            let passed = catch_unwind(AssertUnwindSafe(|| run_cell(w, **cell))).is_ok();
+            w.say(format_args!("cell {}: {}", name(**cell), if passed { "ok" } else { "FAILED" }));
+            !passed
         };
-        let disk = needs_disk.then(|| LoopDisk::new(w, &w.dir().join("a"), "ext4", 64));
-        let mut scenario = Scenario::new(w, "a");
-        scenario.write_generation(1);
-        match cell {
-            Cell::Killed(part, mistake) => scenario.while_killed(part, mistake, disk.as_ref()),
-            Cell::Running(part, mistake) => scenario.while_running(part, mistake, disk.as_ref()),
-            Cell::DiskFails => scenario.fail_disk(disk.as_ref().unwrap()),
-        }
-        scenario.verify(&w.mount(&scenario.server, "fresh"));
+        let failed: Vec<String> = cells.iter().filter(fails).map(|cell| name(*cell)).collect();
+        assert!(failed.is_empty(), "failed: DFS_CELLS={}", failed.join(","));
     });
+}
+
+fn run_cell(w: &World, cell: Cell) {
+    let needs_disk = match cell {
+        Cell::Killed(_, mistake) | Cell::Running(_, mistake) => {
+            matches!(mistake, Mistake::Unflushed | Mistake::DiskFull)
+        }
+        Cell::DiskFails => true,
+    };
+    let id = name(cell).replace('/', "-");
+    let disk = needs_disk.then(|| LoopDisk::new(w, &w.dir().join(&id), "ext4", 64));
+    let mut scenario = Scenario::new(w, id);
+    scenario.write_generation(1);
+    match cell {
+        Cell::Killed(part, mistake) => scenario.while_killed(part, mistake, disk.as_ref()),
+        Cell::Running(part, mistake) => scenario.while_running(part, mistake, disk.as_ref()),
+        Cell::DiskFails => scenario.fail_disk(disk.as_ref().unwrap()),
+    }
+    scenario.verify(&w.mount(&scenario.server, &scenario.name("fresh")));
 }
 
 struct Scenario<'w> {
     w: &'w World,
+    /// Begins the names of its mounts and directories.
+    id: String,
     mount: Mount,
     server: Server,
     /// The contents that each file may have. A synced file has exactly one.
@@ -106,12 +119,19 @@ struct Scenario<'w> {
 }
 
 impl<'w> Scenario<'w> {
-    fn new(w: &'w World, name: &str) -> Scenario<'w> {
-        let server = w.server_builder().data(&w.dir().join(format!("data-{name}"))).start();
-        let cache = w.dir().join(name).join("cache");
-        let mount = w.mount_builder(&server, name).cache(&cache).start();
-        let random = w.random(name.len() as u64);
-        Scenario { w, mount, server, expected: BTreeMap::new(), random }
+    fn new(w: &'w World, id: String) -> Scenario<'w> {
+        let server = w.server_builder().data(&w.dir().join(format!("{id}-data"))).start();
+        let mount = w.mount_builder(&server, &id).cache(&w.dir().join(&id).join("cache")).start();
+        let random = w.random(id.len() as u64);
+        Scenario { w, id, mount, server, expected: BTreeMap::new(), random }
+    }
+
+    fn name(&self, what: &str) -> String {
+        format!("{}-{what}", self.id)
+    }
+
+    fn path(&self, what: &str) -> PathBuf {
+        self.w.dir().join(self.name(what))
     }
 
     fn write_generation(&mut self, generation: u32) {
@@ -185,9 +205,9 @@ impl<'w> Scenario<'w> {
     fn while_killed(&mut self, part: Part, mistake: Mistake, disk: Option<&LoopDisk>) {
         let w = self.w;
         self.mount.unmount();
-        let mut substitute = self.files(part).copy_to(&w.dir().join("older"));
+        let mut substitute = self.files(part).copy_to(&self.path("older"));
         if mistake == Mistake::Foreign {
-            let mut other = Scenario::new(w, "other");
+            let mut other = Scenario::new(w, self.name("other"));
             (1..=2).for_each(|generation| other.write_generation(generation));
             other.kill();
             substitute = other.files(part);
@@ -205,7 +225,7 @@ impl<'w> Scenario<'w> {
                 disk.fill();
                 Box::new(|| disk.free())
             }
-            _ => self.files(part).spoil(w, mistake, Some(&substitute), &w.dir().join("aside")),
+            _ => self.files(part).spoil(w, mistake, Some(&substitute), &self.path("aside")),
         };
         let output = self.mount.run_command();
         if output.status.success() {
@@ -236,9 +256,9 @@ impl<'w> Scenario<'w> {
     }
 
     fn run_twice(&mut self) {
-        let copy = self.files(Part::Directory).copy_to(&self.w.dir().join("clone"));
+        let copy = self.files(Part::Directory).copy_to(&self.path("clone"));
         self.mount.again();
-        let clone = self.w.mount_builder(&self.server, "clone");
+        let clone = self.w.mount_builder(&self.server, &self.name("clone"));
         let clone = clone.cache(&copy.parent.join("cache")).start();
         self.write_generation(3);
         self.verify(&clone);
@@ -270,7 +290,10 @@ impl<'w> Scenario<'w> {
     /// A running daemon would refill the directory while it is being removed.
     fn remove_while_stopped(&self, part: Part, mistake: Mistake) {
         self.mount.daemon().stop();
-        drop(self.files(part).spoil(self.w, mistake, None, &self.w.dir().join("aside")));
+        self.files(part).remove();
+        if mistake == Mistake::Empty {
+            fs::create_dir(self.mount.cache()).unwrap();
+        }
         self.mount.daemon().resume();
     }
 
@@ -278,7 +301,7 @@ impl<'w> Scenario<'w> {
         self.verify(&self.mount);
         disk.fail();
         // Another mount replaces cached files and adds new ones.
-        let other = self.w.mount(&self.server, "other");
+        let other = self.w.mount(&self.server, &self.name("other"));
         let mount = std::mem::replace(&mut self.mount, other);
         self.write_generation(2);
         self.mount = mount;

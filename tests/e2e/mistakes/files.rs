@@ -34,7 +34,7 @@ impl Files {
         Files { parent: parent.to_owned(), names: self.names }
     }
 
-    fn remove(&self) {
+    pub fn remove(&self) {
         for path in self.existing() {
             if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }.unwrap();
         }

@@ -158,7 +158,10 @@ impl State {
         let Some(file) = self.disk_file()? else { return Ok(false) };
         // Behind the end: whether this file system can punch at all.
         let behind = Range::of_len(whole.end.next_multiple_of(DISK_BLOCK), DISK_BLOCK);
-        let looked = disk::can_punch(&file, behind)
+        // The read fails if the disk has failed; the kernel would have no other source of the bytes.
+        let looked = file
+            .read_at(&mut [0], 0)
+            .and_then(|_| disk::can_punch(&file, behind))
             .and_then(|can| Ok((can, file.metadata()?.len())))
             .map_err(|e| self.err("look at", &e))?;
         let (can_punch, len) = looked;
