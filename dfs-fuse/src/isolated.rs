@@ -20,13 +20,14 @@ pub fn run<T: Send>(name: &str, work: impl FnOnce() -> io::Result<T> + Send) -> 
     })
 }
 
-/// Gives the calling thread a private descriptor table with only the standard streams and `kept`.
+/// Gives the calling thread a private descriptor table with only `kept`. The standard streams are
+/// closed too, because a caller that reads the output of the daemon waits for their end.
 pub fn keep_only(kept: Option<RawFd>) -> io::Result<()> {
     unshare(CloneFlags::CLONE_FILES)?;
     let names = std::fs::read_dir("/proc/thread-self/fd")?.map(|entry| Ok(entry?.file_name()));
     let names = names.collect::<io::Result<Vec<_>>>()?;
     let open = names.iter().filter_map(|name| name.to_str()?.parse::<RawFd>().ok());
-    for fd in open.filter(|fd| *fd > 2 && Some(*fd) != kept) {
+    for fd in open.filter(|fd| Some(*fd) != kept) {
         // That of the listing is closed already.
         let _ = nix::unistd::close(fd);
     }
@@ -45,5 +46,6 @@ mod tests {
         let entry = format!("/proc/thread-self/fd/{}", file.as_raw_fd());
         assert!(!run("test", || Ok(Path::new(&entry).is_symlink())).unwrap());
         assert!(Path::new(&entry).is_symlink());
+        assert!(!run("test", || Ok(Path::new("/proc/thread-self/fd/2").is_symlink())).unwrap());
     }
 }

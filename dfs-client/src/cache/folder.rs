@@ -26,7 +26,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The subdirectories that always exist.
-const DIRECTORIES: [&str; 4] = ["fresh", "unsaved", "mapped", "recovered"];
+const DIRECTORIES: [&str; 5] = ["data", "fresh", "unsaved", "mapped", "recovered"];
 /// Number of folders in `data`.
 pub const DATA_FOLDERS: u64 = 256;
 /// The kernel's number of this boot (random(4)).

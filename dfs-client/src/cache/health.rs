@@ -29,7 +29,7 @@ impl Cache {
         let monitor = &self.shared.monitor;
         let was_suspect = monitor.suspect.swap(false, Ordering::Relaxed);
         let before = self.health();
-        let is_lost = !self.is_intact();
+        let is_lost = monitor.lost.swap(false, Ordering::Relaxed) || !self.is_intact();
         let restored = match is_lost || was_suspect || before.failure.is_some() {
             true => self.restore(),
             false => self.shared.folder.probe().map(|()| false),

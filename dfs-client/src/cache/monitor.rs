@@ -22,6 +22,8 @@ pub struct Health {
 pub struct Monitor {
     /// An operation has failed since the last check.
     pub suspect: AtomicBool,
+    /// An operation has missed a subdirectory, and created it, since the last check.
+    pub lost: AtomicBool,
     pub health: Mutex<Health>,
     pub listeners: Mutex<Vec<Listener>>,
 }

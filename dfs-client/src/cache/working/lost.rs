@@ -1,7 +1,6 @@
 //! A working file whose file on disk has failed or was removed.
 
-use super::open::open_or_make;
-use super::store::Store;
+use super::store::{Store, open_or_make};
 use super::{State, WorkingFile};
 use crate::cache::disk;
 use crate::cache::folder::{DATA_FOLDERS, make_dir};

@@ -2,19 +2,18 @@
 
 use super::backing::Backing;
 use super::buffered::{Buffered, Terms};
-use super::store::Store;
+use super::store::{Store, open_or_make};
 use super::{Shared, State, WorkingFile};
-use crate::cache::descriptors::{self, Descriptor};
+use crate::cache::descriptors::Descriptor;
 use crate::cache::disk::io_error;
-use crate::cache::folder::{DATA_FOLDERS, make_dir};
 use crate::cache::index::SMALL_MAX;
 use crate::cache::journal::{Found, Journal, Owner};
 use crate::cache::map::FileMap;
 use dfs_core::range::RangeSet;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
-use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -162,20 +161,6 @@ impl WorkingFile {
             state: Mutex::new(state),
         }
     }
-}
-
-/// The folder is made when its first file is. `empty`: whatever was in the file goes.
-pub(super) fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) -> Result<File> {
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(empty).mode(0o600);
-    let opened = match descriptors::open(&options, path) {
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            make_dir(&shared.folder.data_dir(ino.0 % DATA_FOLDERS))?;
-            descriptors::open(&options, path)
-        }
-        other => other,
-    };
-    opened.map_err(|e| io_error("open", path, &e))
 }
 
 fn set_size(file: &File, path: &Path, size: u64) -> Result<()> {

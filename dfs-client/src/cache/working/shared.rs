@@ -63,6 +63,12 @@ impl Shared {
         }
     }
 
+    /// A part of the directory is missing, so the directory is checked soon.
+    pub(super) fn note_loss(&self) {
+        self.monitor.lost.store(true, Ordering::Relaxed);
+        self.suspect(&Code::NotFound.into());
+    }
+
     /// Runs `operation`, and once more with new directories if it misses one.
     pub(in crate::cache) fn retry_if_lost<T>(
         &self,
@@ -70,7 +76,7 @@ impl Shared {
     ) -> Result<T> {
         match operation() {
             Err(error) if error.code == Code::NotFound => {
-                self.suspect(&error);
+                self.note_loss();
                 self.folder.make_directories().and_then(|()| operation())
             }
             result => result,

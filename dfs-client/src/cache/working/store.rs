@@ -5,19 +5,20 @@
 //! again. What is unsaved stands in the journal, whole. A file is made as soon as there is too much
 //! for either. A large file is in memory, and empty, only while the disk cannot be used.
 
-use super::open::open_or_make;
 use super::{Shared, State, WorkingFile};
-use crate::cache::descriptors::Descriptor;
+use crate::cache::descriptors::{self, Descriptor};
 use crate::cache::disk::{self, DISK_BLOCK, WRITE_STEP, io_error};
+use crate::cache::folder::{DATA_FOLDERS, make_dir};
 use crate::cache::index::SMALL_MAX;
 use crate::cache::journal::Record;
 use crate::cache::map::FileMap;
-use dfs_core::Result;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
-use std::fs::File;
+use dfs_core::{Ino, Result};
+use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -250,6 +251,23 @@ impl WorkingFile {
     pub(in crate::cache) fn is_blank(&self) -> bool {
         self.look().is_blank()
     }
+}
+
+/// The folder is made when its first file is. `empty`: whatever was in the file goes.
+pub(super) fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) -> Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(empty).mode(0o600);
+    let opened = match descriptors::open(&options, path) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
+            if !shared.folder.is_intact() {
+                shared.note_loss();
+            }
+            make_dir(&shared.folder.data_dir(ino.0 % DATA_FOLDERS))?;
+            descriptors::open(&options, path)
+        }
+        other => other,
+    };
+    opened.map_err(|e| io_error("open", path, &e))
 }
 
 fn fill(file: &File, bytes: &[u8], size: u64) -> io::Result<()> {
