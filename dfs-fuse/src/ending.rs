@@ -58,8 +58,8 @@ impl Ending {
         let _ = self.own.set(own);
     }
 
-    /// The kernel asks nothing more: saves what there is, and ends the process. fuser 0.18 would go on and
-    /// unmount what is at the mount point, which is another mount by now, or the one below.
+    /// The kernel asks nothing more: saves what there is, and ends the process. Only this
+    /// daemon's own mount is detached, not another one that is at the mount point by now.
     pub fn end(&self) {
         let Some(own) = self.own.get() else { return };
         self.finish();
@@ -73,6 +73,18 @@ impl Ending {
         if let Some(lock) = &mut *self.lock.lock().unwrap_or_else(PoisonError::into_inner) {
             lock.announce(change);
         }
+    }
+
+    /// Restores the lock file and the log whenever the client recreates its cache directory.
+    pub fn follow_cache(self: &Arc<Self>) {
+        let ending = Arc::downgrade(self);
+        self.vfs.on_cache_recreated(move || {
+            dfs_logs::reopen();
+            let Some(ending) = ending.upgrade() else { return };
+            if let Some(lock) = &mut *ending.lock.lock().unwrap_or_else(PoisonError::into_inner) {
+                lock.restore();
+            }
+        });
     }
 
     /// Saves what there is and takes leave of the server, once; a second caller waits for the first.

@@ -33,6 +33,11 @@ pub fn io_error(what: &str, path: &Path, e: &io::Error) -> FsError {
     FsError::new(code, format!("cannot {what} {}: {e}", path.display()))
 }
 
+/// Whether the process or the system has no file descriptor left.
+pub fn is_out_of_descriptors(e: &io::Error) -> bool {
+    matches!(e.raw_os_error().map(Errno::from_raw), Some(Errno::EMFILE | Errno::ENFILE))
+}
+
 /// Reads `range` into `buf`, replacing what was there; bytes behind the end of the file are zero.
 pub fn read_zero_filled(file: &File, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
     buf.clear();

@@ -11,13 +11,16 @@
 //! The checksum of a record depends on the header, so what an earlier journal in the same file has
 //! left behind the end is never taken for a record.
 
+mod corruption;
 mod record;
 
+pub use corruption::is_corrupt;
 pub use record::Record;
 
+use super::descriptors::{self, Descriptor};
 use super::disk::{self, io_error, read_zero_filled};
 use super::map::FileMap;
-use super::sums::Known;
+use super::sums::{Known, Mismatch};
 use dfs_core::checksum;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
@@ -75,7 +78,7 @@ pub struct Header {
 /// An open journal.
 #[derive(Debug)]
 pub struct Journal {
-    file: File,
+    file: Descriptor,
     path: PathBuf,
     /// Of the header, for the checksums of the records.
     salt: u32,
@@ -119,6 +122,7 @@ impl Journal {
         }
         let unconfirmed = matches!(first.last(), Some(Record::Write(..)));
         let len = all.len() as u64;
+        let file = Descriptor::new(&path, file);
         Ok(Journal { file, path, salt, len, before: before as u64, unconfirmed })
     }
 
@@ -127,8 +131,8 @@ impl Journal {
         let (mut all, salt) = header.encode();
         write_records(&mut all, salt, records, &[]);
         disk::replace(path, &all)?;
-        let file = OpenOptions::new().write(true).open(path);
-        let file = file.map_err(|e| io_error("open", path, &e))?;
+        let file = descriptors::open(OpenOptions::new().write(true), path);
+        let file = Descriptor::new(path, file.map_err(|e| io_error("open", path, &e))?);
         let len = all.len() as u64;
         Ok(Journal { file, path: path.to_owned(), salt, len, before: len, unconfirmed: false })
     }
@@ -138,14 +142,20 @@ impl Journal {
         self.len
     }
 
+    /// Whether its path still leads to it.
+    pub fn is_at_its_path(&self) -> bool {
+        self.file.is_at_its_path()
+    }
+
     /// Appends records; `bytes` stand behind the last one. On failure the journal is as before.
     pub fn append(&mut self, records: &[Record], bytes: &[u8]) -> Result<()> {
         let Some(last) = records.last() else { return Ok(()) };
         let mut all = Vec::with_capacity(records.len() * record::LEN + bytes.len());
         let before = write_records(&mut all, self.salt, records, bytes);
-        if let Err(e) = self.file.write_all_at(&all, self.len) {
+        let file = self.file.get().map_err(|e| io_error("open", &self.path, &e))?;
+        if let Err(e) = file.write_all_at(&all, self.len) {
             // A torn tail is ignored anyway; cutting it only keeps the file tidy.
-            let _ = self.file.set_len(self.len);
+            let _ = file.set_len(self.len);
             return Err(io_error("append to", &self.path, &e));
         }
         self.before = self.len + before as u64;
@@ -165,15 +175,16 @@ impl Journal {
     pub fn undo(&mut self) -> Result<()> {
         let done = Record::Done.encode(self.salt);
         self.file
-            .write_all_at(&done, self.before)
+            .get()
+            .and_then(|file| file.write_all_at(&done, self.before))
             .map_err(|e| io_error("take back a record of", &self.path, &e))?;
         self.unconfirmed = false;
         Ok(())
     }
 
-    /// The work is saved or given up: the file, its name and its length.
-    pub fn end(self) -> (PathBuf, File, u64) {
-        (self.path, self.file, self.len)
+    /// The work is saved or given up: its path, the file if that is open, and its length.
+    pub fn end(self) -> (PathBuf, Option<File>, u64) {
+        (self.path, self.file.into_file(), self.len)
     }
 }
 
@@ -225,6 +236,11 @@ impl Found {
         is(Record::InMemory) && !is(Record::Stored)
     }
 
+    /// Whether there is work, and its bytes are in the working file.
+    pub fn needs_file(&self) -> bool {
+        !self.records.is_empty() && !self.has_its_bytes()
+    }
+
     /// Applies the work to the clean content in `map`, puts the bytes that are here into the working
     /// file, checks the last record against that, and opens the journal to go on behind the last
     /// record that holds.
@@ -233,7 +249,7 @@ impl Found {
         let file = OpenOptions::new().write(true).open(&self.path).map_err(err)?;
         file.set_len(self.end).map_err(err)?;
         let mut journal = Journal {
-            file,
+            file: Descriptor::new(&self.path, file),
             path: self.path.clone(),
             salt: self.salt,
             len: self.end,
@@ -246,7 +262,7 @@ impl Found {
         let Some(((last, _), certain)) = self.records.split_last() else { return Ok(journal) };
         certain.iter().for_each(|(record, _)| record.apply(map));
         match *last {
-            Record::Write(range, crc) if !self.happened(range, crc, working)? => {
+            Record::Write(range, crc) if self.is_unwritten(range, crc, working)? => {
                 map.forget(range);
                 journal.undo()?;
             }
@@ -281,6 +297,17 @@ impl Found {
     /// Whether the working file has bytes with this checksum there. Behind its end are zeros, however many the
     /// record speaks of.
     fn happened(&self, range: Range, crc: u32, working: &File) -> Result<bool> {
+        Ok(self.checksum(range, working)? == crc)
+    }
+
+    /// Whether the daemon died before it finished a write. Bytes that differ from the written ones
+    /// in a single bit were written, and are corrupt.
+    fn is_unwritten(&self, range: Range, crc: u32, working: &File) -> Result<bool> {
+        let syndrome = self.checksum(range, working)? ^ crc;
+        Ok(syndrome != 0 && !Mismatch { range, syndrome }.is_single_bit())
+    }
+
+    fn checksum(&self, range: Range, working: &File) -> Result<u32> {
         let sum = || -> io::Result<u32> {
             let inside = range.intersect(Range::new(0, working.metadata()?.len()));
             let (mut sum, mut bytes) = (0, Vec::new());
@@ -291,8 +318,7 @@ impl Found {
             let behind = range.len() - inside.len();
             Ok(checksum::joined(sum, checksum::of_zeros(behind), behind))
         };
-        let sum = sum().map_err(|e| io_error("check the work of", &self.path, &e))?;
-        Ok(sum == crc)
+        sum().map_err(|e| io_error("check the work of", &self.path, &e))
     }
 }
 

@@ -8,14 +8,17 @@
 //! [`WorkingFile`] never calls the [`Cache`].
 
 mod alone;
+mod descriptors;
 mod disk;
 mod evict;
 mod folder;
+mod health;
 pub mod home;
 mod index;
 mod journal;
 mod map;
 mod mapped;
+mod monitor;
 mod persist;
 mod pins;
 mod spare;
@@ -23,23 +26,26 @@ mod sums;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod unusable;
 mod upkeep;
 mod working;
 mod write_buffer;
 
 pub use evict::RoomOutcome;
 pub use journal::{Header, Owner, Unsaved};
+pub use monitor::Health;
 pub use sweep::Swept;
 pub use upkeep::Cached;
 pub use working::{ReadOutcome, Sent, Snapshot, WorkingFile};
 
 pub(crate) use disk::{allocated, io_error, remove as remove_file, replace};
 pub(crate) use folder::make_dir;
+pub(crate) use unusable::Unusable;
 pub(crate) use working::PutAside;
 
 use dfs_core::cache::pins::Pins;
 use dfs_core::planted::{Fault, planted};
-use dfs_core::{Code, Ino, Result};
+use dfs_core::{Ino, Result};
 use folder::{Folder, ino_of};
 use index::Index;
 use journal::Found;
@@ -52,9 +58,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use working::{Shared, Start};
 use write_buffer::{Answered, Slots};
-
-/// Clean bytes given up on a full disk so that one more working file can be made.
-const OPEN_ROOM: u64 = 1024 * 1024;
 
 /// The cache of one mount.
 #[derive(Debug)]
@@ -87,6 +90,8 @@ struct Files {
     pins: Pins,
     /// Files whose journal was found at start.
     found: Vec<Ino>,
+    /// Work that was found at start and cannot be replayed.
+    unusable: Vec<Unusable>,
     /// The last `used` that was given out.
     clock: u64,
 }
@@ -162,6 +167,7 @@ impl Cache {
             gone: BTreeSet::new(),
             pins: pins::read(&folder.pins())?,
             found: Vec::new(),
+            unusable: Vec::new(),
             clock,
         };
         let cache = Cache {
@@ -218,16 +224,6 @@ impl Cache {
     /// One that is there may have another version, which somebody may be about to use or to commit.
     pub fn open_file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<WorkingFile>> {
         self.make_way();
-        match self.try_open_file(ino, ver, size) {
-            Err(e) if e.code == Code::NoSpace => {
-                self.squeeze(OPEN_ROOM)?;
-                self.try_open_file(ino, ver, size)
-            }
-            result => result,
-        }
-    }
-
-    fn try_open_file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<WorkingFile>> {
         let mut files = self.lock();
         if let Some(entry) = files.touch(ino) {
             return self.warm_up(&mut files, ino, entry);
@@ -286,6 +282,11 @@ impl Cache {
         Ok(work)
     }
 
+    /// The work that cannot be replayed. Its files must be moved away before the cache is used.
+    pub(crate) fn take_unusable(&self) -> Vec<Unusable> {
+        std::mem::take(&mut self.lock().unusable)
+    }
+
     /// What is in the cache now.
     pub fn stats(&self) -> Stats {
         let files = self.lock();
@@ -332,7 +333,7 @@ impl Cache {
         match files.warm.remove(&ino) {
             Some(file) => file.retire()?,
             None => {
-                disk::remove(&self.shared.folder.data(ino))?;
+                self.shared.remove_or_leave(&self.shared.folder.data(ino));
                 self.shared.used.fetch_sub(entry.disk, Ordering::Relaxed);
             }
         }
@@ -350,6 +351,12 @@ impl Cache {
         for name in list {
             let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
             let path = dir.join(&name);
+            if let Some(ino) = ino_of(&name)
+                && let Some(unusable) = Unusable::find(&self.shared.folder, ino)?
+            {
+                files.unusable.push(unusable);
+                continue;
+            }
             match (ino_of(&name), Found::read(&path)?) {
                 (Some(ino), Some(found))
                     if found.header.ino == ino && !planted(Fault::UnsavedForgotten) =>
@@ -386,7 +393,7 @@ impl Cache {
                 return disk::remove(&self.shared.folder.unsaved(ino));
             }
             Err(_) if !found.has_its_bytes() => {
-                tracing::error!(%ino, "the working file is gone, and with it unsaved work");
+                // It has no records, or it would be unusable.
                 return disk::remove(&self.shared.folder.unsaved(ino));
             }
             _ => {}

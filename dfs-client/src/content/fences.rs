@@ -4,6 +4,7 @@
 use super::Content;
 use super::file::pages::Pages;
 use super::remote::system;
+use crate::interrupt;
 use dfs_core::attr::{Attr, SetAttr};
 use dfs_core::inode_state::Event;
 use dfs_core::{Code, Ino, Result};
@@ -21,6 +22,29 @@ impl Content {
     /// How often the record locks of an open file were lost.
     pub(crate) fn lock_losses(&self, ino: Ino) -> u64 {
         self.find(ino).map_or(0, |file| file.lock().lock_losses)
+    }
+
+    /// Commits all unsaved work. Tries every file, and returns the first error.
+    pub(crate) async fn save_all(&self) -> Result<()> {
+        let mut saved = Ok(());
+        for file in self.all() {
+            saved = saved.and(self.commit(&file).await);
+        }
+        saved
+    }
+
+    /// Makes everything that was stored through mappings so far unsaved work. Found later, it would
+    /// count as a later write and move the modification time.
+    ///
+    /// The caller must not be serving a truncation, during which the kernel writes no page back.
+    pub(crate) async fn collect_mapped_pages(&self, ino: Ino) -> Result<()> {
+        let Some(file) = self.find(ino) else { return Ok(()) };
+        if file.lock().read_writers > 0 {
+            // The kernel writes dirty pages back before it drops them.
+            self.tell_kernel(&file, 0);
+            interrupt::wait(self.told(&file)).await?;
+        }
+        self.collect_stores(&file).await
     }
 
     /// A record lock was given back: whoever wrote under it has finished.

@@ -57,6 +57,10 @@ impl Content {
             self.outlast_closing(&file).await;
         }
         if flags.read && flags.write && file.lock().is_passed() {
+            // Once a mapping has stored something, older corruption would pass for a store.
+            let working = Arc::clone(&file.view().working);
+            self.off_thread(move || working.check(Range::ALL)).await?;
+            self.refill(&file).await?;
             // What a newer version changes must be known exactly beside stores of a mapping.
             self.know_extents(&file, &file.view(), Range::ALL).await?;
             // And by the next daemon, if this one is killed, what its bytes were.
@@ -261,11 +265,12 @@ impl Content {
     /// fsync(2): returns when everything written survives a power loss of the servers. Errors as
     /// [`flush`](Content::flush), and `Io` if they cannot say so.
     pub async fn fsync(&self, fh: u64) -> Result<()> {
-        match self.settle(fh, Aim::Sync).await? {
-            // With it came all that was changed before.
-            true => Ok(()),
-            false => self.client.flush().await,
+        // A commit also flushes all that was changed before it.
+        if !self.settle(fh, Aim::Sync).await? {
+            self.client.flush().await?;
         }
+        let ino = self.handles.get(fh)?.file.ino;
+        self.client.pending.refusals.report(ino, fh, self.handles.newest())
     }
 
     /// The size of the version that a handle reads. Errors: `BadHandle`.
@@ -342,6 +347,7 @@ impl Content {
         state.open -= 1;
         state.strict -= u32::from(flags.strict);
         state.appenders -= u32::from(flags.append && flags.write);
+        state.read_writers -= u32::from(flags.read && flags.write);
         state.set_pace();
         let last = state.open == 0;
         state.closed &= !last;
@@ -398,6 +404,7 @@ impl<'a> Counted<'a> {
         state.open += 1;
         state.strict += u32::from(flags.strict);
         state.appenders += u32::from(flags.append && flags.write);
+        state.read_writers += u32::from(flags.read && flags.write);
         state.set_pace();
         if flags.write {
             let until_close = content.client.config.rdwr_lease == RdwrLease::UntilClose;

@@ -1,13 +1,14 @@
 //! Committing the work on a file, taking over newer versions, giving content up.
 
 use super::{State, WorkingFile, busy};
+use crate::cache::descriptors;
 use crate::cache::disk::{self, io_error};
 use crate::cache::journal::Record;
 use crate::cache::map::FileMap;
 use dfs_core::limits::CHUNK;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Result};
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -129,14 +130,20 @@ impl WorkingFile {
         if state.map.has_work() {
             return Err(busy(&state.path));
         }
+        let moved = self.empty(&mut state, ver, size);
+        self.discard_on_error(&mut state, moved, ver, size);
+        Ok(())
+    }
+
+    fn empty(&self, state: &mut State, ver: u64, size: u64) -> Result<()> {
         if state.lent.is_out() {
-            return self.follow(&mut state, ver, size, &[Range::ALL]);
+            return self.follow(state, ver, size, &[Range::ALL]);
         }
         state.file.set_len(0).map_err(|e| state.err("empty", &e))?;
         state.start_over(ver, size);
-        self.fit(&mut state, size)?;
+        self.fit(state, size)?;
         state.file.set_len(size).map_err(|e| state.err("set the size of", &e))?;
-        self.account(&state)
+        self.account(state)
     }
 
     /// Another version is current, which differs from the one here in `changed` only. Bytes behind
@@ -148,10 +155,22 @@ impl WorkingFile {
         if state.map.has_work() {
             return Err(busy(&state.path));
         }
+        let moved = self.drop_changed(&mut state, ver, size, changed);
+        self.discard_on_error(&mut state, moved, ver, size);
+        Ok(())
+    }
+
+    fn drop_changed(
+        &self,
+        state: &mut State,
+        ver: u64,
+        size: u64,
+        changed: &[Range],
+    ) -> Result<()> {
         if state.lent.is_out() {
-            return self.follow(&mut state, ver, size, changed);
+            return self.follow(state, ver, size, changed);
         }
-        self.fit(&mut state, size)?;
+        self.fit(state, size)?;
         let tail = Range::new(size.min(state.map.size), u64::MAX);
         for range in changed.iter().chain([&tail]) {
             state.map.forget(*range);
@@ -160,7 +179,7 @@ impl WorkingFile {
         }
         state.file.set_len(size).map_err(|e| state.err("set the size of", &e))?;
         state.moved_to(ver, size);
-        self.account(&state)
+        self.account(state)
     }
 
     /// Gives all content up, unsaved work included, and goes on with an empty file for version
@@ -178,7 +197,7 @@ impl WorkingFile {
         let err = |e: std::io::Error| io_error("make", &fresh, &e);
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&fresh).map_err(err)?;
+        let file = descriptors::open(&options, &fresh).map_err(err)?;
         file.set_len(size).map_err(err)?;
         if state.gone {
             disk::remove(&fresh)?;
@@ -239,14 +258,14 @@ impl State {
         sums.clear();
         self.map = FileMap { sums, ..FileMap::new(ver, size) };
         self.lent.seen(Range::ALL);
-        self.whole_row = true;
+        (self.whole_row, self.corrupt) = (true, false);
         self.void_snapshot();
     }
 
     /// Puts another file in the place of the working file. If the program dies after that, the
     /// journal is known to be void by its last record.
     pub(super) fn replace_by(&mut self, fresh: &Path) -> Result<()> {
-        let old = self.file.on_disk().map(File::metadata).transpose();
+        let old = self.disk_file()?.map(|file| file.metadata()).transpose();
         let old = old.map_err(|e| self.err("look at", &e))?;
         if let (Some(journal), Some(old)) = (&mut self.journal, old) {
             journal.append(&[Record::Abandon(old.ino())], &[])?;

@@ -3,19 +3,23 @@
 //! To make a file takes a file system longer than to fetch what shall go into it, or to write it. What
 //! is clean goes into the index instead, once a second; until then a crash loses what can be fetched
 //! again. What is unsaved stands in the journal, whole. A file is made as soon as there is too much
-//! for either.
+//! for either. A large file is in memory, and empty, only while the disk cannot be used.
 
-use super::{Shared, State, WorkingFile, open_or_make};
+use super::{Shared, State, WorkingFile};
+use crate::cache::descriptors::{self, Descriptor};
 use crate::cache::disk::{self, DISK_BLOCK, WRITE_STEP, io_error};
+use crate::cache::folder::{DATA_FOLDERS, make_dir};
 use crate::cache::index::SMALL_MAX;
 use crate::cache::journal::Record;
 use crate::cache::map::FileMap;
-use dfs_core::Result;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
-use std::fs::File;
+use dfs_core::{Ino, Result};
+use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Bytes of all files together that may be in memory.
@@ -34,27 +38,34 @@ const LARGE: u64 = CHECKSUM_BLOCK;
 #[derive(Debug)]
 pub enum Store {
     /// A file of the cache.
-    Disk(File),
+    Disk(Descriptor),
     /// There is no file. Bytes behind the end are zero.
     Memory(Vec<u8>),
 }
 
 impl Store {
     /// The file on disk, if there is one.
-    pub fn on_disk(&self) -> Option<&File> {
+    pub fn on_disk(&self) -> Option<&Descriptor> {
         match self {
             Store::Disk(file) => Some(file),
             Store::Memory(_) => None,
         }
     }
 
+    /// The open file on disk, if there is one.
+    pub fn file(&self) -> io::Result<Option<Arc<File>>> {
+        self.on_disk().map(Descriptor::get).transpose()
+    }
+
     /// Reads `range` into `buf`, replacing what was there; bytes behind the end are zero.
     pub fn read(&self, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
         match self {
-            Store::Disk(file) if range.len() < LARGE => disk::read_zero_filled(file, range, buf),
+            Store::Disk(file) if range.len() < LARGE => {
+                disk::read_zero_filled(&*file.get()?, range, buf)
+            }
             Store::Disk(file) => {
                 buf.clear();
-                disk::append_zero_filled(file, range, buf)
+                disk::append_zero_filled(&*file.get()?, range, buf)
             }
             Store::Memory(_) => {
                 buf.clear();
@@ -66,7 +77,7 @@ impl Store {
     /// Appends the bytes of `range` to `buf`; those behind the end are zero.
     pub fn append(&self, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
         match self {
-            Store::Disk(file) => disk::append_zero_filled(file, range, buf),
+            Store::Disk(file) => disk::append_zero_filled(&*file.get()?, range, buf),
             Store::Memory(bytes) => {
                 let (end, behind) = (bytes.len() as u64, buf.len() + range.len() as usize);
                 let part = range.start.min(end) as usize..range.end.min(end) as usize;
@@ -87,7 +98,7 @@ impl Store {
     /// once.
     pub fn write_pieces(&mut self, pieces: &[&[u8]], off: u64, step: u64) -> io::Result<()> {
         match self {
-            Store::Disk(file) => disk::write_in_steps(file, off, pieces, step),
+            Store::Disk(file) => disk::write_in_steps(&*file.get()?, off, pieces, step),
             Store::Memory(bytes) => {
                 let mut start = off as usize;
                 bytes.resize(bytes.len().max(start), 0);
@@ -105,7 +116,7 @@ impl Store {
     /// Sets the length; bytes behind the old end are zero.
     pub fn set_len(&mut self, len: u64) -> io::Result<()> {
         match self {
-            Store::Disk(file) => file.set_len(len),
+            Store::Disk(file) => file.get()?.set_len(len),
             Store::Memory(bytes) => {
                 bytes.truncate(usize::try_from(len).unwrap_or(usize::MAX));
                 Ok(())
@@ -116,7 +127,7 @@ impl Store {
     /// Gives the room of `range` back, in which nobody is interested any more.
     pub fn punch(&mut self, range: Range) -> io::Result<()> {
         match self {
-            Store::Disk(file) => disk::punch(file, range),
+            Store::Disk(file) => disk::punch(&*file.get()?, range),
             Store::Memory(bytes) => {
                 let len = bytes.len() as u64;
                 if range.end >= len {
@@ -132,7 +143,7 @@ impl Store {
     /// Bytes it takes on disk, or will take.
     pub fn allocated(&self) -> io::Result<u64> {
         match self {
-            Store::Disk(file) => disk::allocated(file),
+            Store::Disk(file) => disk::allocated(&*file.get()?),
             Store::Memory(bytes) => Ok((bytes.len() as u64).next_multiple_of(DISK_BLOCK)),
         }
     }
@@ -189,7 +200,7 @@ impl WorkingFile {
             true => {
                 self.shared.folder.nameless(self.shared.nameless.fetch_add(1, Ordering::Relaxed))
             }
-            false => state.path.clone(),
+            false => self.shared.folder.data(self.ino),
         };
         let file = open_or_make(&self.shared, self.ino, &path, true)?;
         let filled = fill(&file, bytes, state.map.size).map_err(|e| io_error("fill", &path, &e));
@@ -216,7 +227,7 @@ impl WorkingFile {
         if state.file.on_disk().is_none() {
             self.shared.open.fetch_add(1, Ordering::Relaxed);
         }
-        state.file = Store::Disk(file);
+        state.file = Store::Disk(Descriptor::new(&state.path, file));
     }
 
     /// What is in memory only goes to disk if it is to be larger than that may be.
@@ -227,7 +238,7 @@ impl WorkingFile {
     /// Whether `range` can be written in memory; if not, the file is on disk now.
     pub(super) fn takes_in_memory(&self, state: &mut State, range: Range) -> Result<bool> {
         let journal = state.journal.as_ref().map_or(0, |journal| journal.len());
-        let fits = range.end <= SMALL_MAX && journal < JOURNAL_MAX;
+        let fits = range.end.max(state.map.size) <= SMALL_MAX && journal < JOURNAL_MAX;
         // Clean bytes beside the new ones are in the index, if not yet in a journal's work.
         let known = journal > 0 || !state.row_changed || state.map.present.is_empty();
         if !fits || !known || !self.shared.may_hold(range.len()) {
@@ -240,6 +251,23 @@ impl WorkingFile {
     pub(in crate::cache) fn is_blank(&self) -> bool {
         self.look().is_blank()
     }
+}
+
+/// The folder is made when its first file is. `empty`: whatever was in the file goes.
+pub(super) fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) -> Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(empty).mode(0o600);
+    let opened = match descriptors::open(&options, path) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
+            if !shared.folder.is_intact() {
+                shared.note_loss();
+            }
+            make_dir(&shared.folder.data_dir(ino.0 % DATA_FOLDERS))?;
+            descriptors::open(&options, path)
+        }
+        other => other,
+    };
+    opened.map_err(|e| io_error("open", path, &e))
 }
 
 fn fill(file: &File, bytes: &[u8], size: u64) -> io::Result<()> {

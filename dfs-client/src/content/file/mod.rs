@@ -63,6 +63,8 @@ pub(crate) struct State {
     pub(crate) closed: bool,
     /// Those of them that append.
     pub(crate) appenders: u32,
+    /// Those of them that read and write, which a writable shared mapping needs.
+    pub(crate) read_writers: u32,
     /// The fence of the lease under which the server knows that this client appends.
     pub(crate) appends_under: Option<Fence>,
     /// Those of them that stay on `view`.
@@ -88,6 +90,8 @@ pub(crate) struct State {
     /// Readers wait until the file is on this version or a newer one (the acquire fence of a record
     /// lock, PROTOCOL 4.6).
     pub(crate) must_reach: u64,
+    /// It was created without a name and may still get its first one.
+    pub(crate) linkable: bool,
     /// A background refresh is under way.
     pub(crate) refreshing: bool,
     /// An earlier commit may or may not have happened.
@@ -150,6 +154,7 @@ impl File {
                 strict: 0,
                 closed: false,
                 appenders: 0,
+                read_writers: 0,
                 appends_under: None,
                 snapshots: 0,
                 staged: SetAttr::default(),
@@ -162,6 +167,7 @@ impl File {
                 telling: 0,
                 shown_size: size,
                 must_reach: 0,
+                linkable: false,
                 refreshing: false,
                 unsure: false,
                 told_full: false,

@@ -114,7 +114,7 @@ impl Content {
         });
     }
 
-    /// What is asked for, past a cache whose disk has no room: from the server, with what is unsaved
+    /// What is asked for, past a cache whose disk is full or has failed: from the server, with what is unsaved
     /// here laid over it. Nothing if the version moved meanwhile.
     async fn past_the_cache(
         &self,
@@ -142,6 +142,9 @@ impl Content {
         self.know_extents(file, view, range).await?;
         let (ver, sources) = {
             let manifest = view.manifest();
+            if manifest.unknown(range).is_some() {
+                return Ok(None);
+            }
             (manifest.ver(), manifest.sources(range.intersect(Range::new(0, manifest.size()))))
         };
         let mut bytes = Vec::new();

@@ -35,7 +35,7 @@ fn journal_torn_at_every_byte_keeps_what_came_before() {
         };
         assert_eq!(found.header.owner, owner);
         let mut map = FileMap::new(1, 0);
-        found.resume(&mut map, file.lock().file.on_disk().unwrap()).unwrap();
+        found.resume(&mut map, &file.lock().disk_file().unwrap().unwrap()).unwrap();
         // The write at 300 was partly punched away, so as the last record it is not believed.
         let want = states.iter().rev().find(|s| s.0 <= cut as u64).map(|s| &s.1);
         let want = want.cloned().unwrap_or_else(|| FileMap::new(1, 0));
@@ -96,5 +96,20 @@ fn journal_with_bytes_torn_at_every_byte_keeps_what_came_before() {
             disk::read_zero_filled(&working, part, &mut got).unwrap();
             assert!(got == bytes[part.start as usize..part.end as usize], "{part:?} at {cut}");
         }
+    }
+}
+
+#[test]
+fn journal_with_any_flipped_bit_is_corrupt_and_a_torn_one_is_not() {
+    let model = Model::new(0);
+    model.file().write(0, &[1; 20]).unwrap();
+    model.file().write(40, &[2; 20]).unwrap();
+    let path = model.dir.path().join("unsaved").join(format!("{:016x}", INO.0));
+    let whole = std::fs::read(path).unwrap();
+    for at in 0..whole.len() {
+        assert!(!crate::cache::journal::is_corrupt(&whole[..at]), "cut at {at}");
+        let mut flipped = whole.clone();
+        flipped[at] ^= 1 << (at % 8);
+        assert!(crate::cache::journal::is_corrupt(&flipped), "flipped at {at}");
     }
 }
