@@ -87,6 +87,10 @@ pub const COMMIT_INLINE_MAX: u64 = 1024 * 1024;
 pub const TXN_INLINE_MAX: u64 = 4 * 1024 * 1024;
 /// Conditions and changes of one transaction.
 pub const TXN_PARTS: usize = 200_000;
+/// Memory for the paths, link targets and extended attributes of one transaction, in bytes.
+pub const TXN_NAMES_MAX: usize = 128 * 1024 * 1024;
+/// What each component of a path counts towards that in addition to its length, in bytes.
+pub const TXN_COMPONENT_COST: usize = 40;
 /// A stripe is defragmented only if that saves more extents than this.
 pub const COMPACT_EXTENTS: usize = 16;
 /// A stripe with more inline bytes than this has them moved into an object.

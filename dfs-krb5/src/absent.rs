@@ -35,6 +35,10 @@ pub fn default_realm() -> Result<String> {
     Err(not_built())
 }
 
+pub fn auth_to_local(_: &str) -> Option<String> {
+    None
+}
+
 fn not_built() -> Error {
     Error::new(Refusal::NotBuilt, String::new())
 }

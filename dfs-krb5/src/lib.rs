@@ -42,7 +42,7 @@ mod users;
 pub use binding::Binding;
 pub use error::{Error, Refusal};
 pub use peers::{Acceptor, Answer, Client, Initiator, Step, default_realm};
-pub use users::local_user;
+pub use users::{local_user, mapped_user};
 
 /// The first part of the servers' principals: `dfs/HOST@REALM`.
 pub const SERVICE: &str = "dfs";

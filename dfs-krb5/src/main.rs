@@ -4,9 +4,8 @@
 //! Tokens and bindings are hexadecimal digits, one line each. Who is refused, and why, is one line on stderr.
 
 use dfs_core::hex;
-use dfs_krb5::{Acceptor, Answer, Binding, Initiator, Step, default_realm, local_user};
+use dfs_krb5::{Acceptor, Answer, Binding, Initiator, Step, mapped_user};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::UNIX_EPOCH;
 
@@ -82,10 +81,8 @@ fn accept(acceptor: dfs_krb5::Result<Acceptor>) -> Result<(), String> {
     let Answer::Done { client, token } = acceptor.step(&read()?).map_err(explained)? else {
         return Err("the client says less than Kerberos 5 does".into());
     };
-    let realm = default_realm().map_err(explained)?;
-    let told = BTreeMap::new();
-    let user = local_user(&client.principal, &[realm], &told);
-    let user = user.ok_or_else(|| format!("{} is no user here", client.principal))?;
+    let unmapped = || format!("auth_to_local maps {} to no ordinary user here", client.principal);
+    let user = mapped_user(&client.principal).ok_or_else(unmapped)?;
     let until = client.until.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     println!("{} {user} {until} {}", client.principal, hex::encode(&token.unwrap_or_default()));
     Ok(())

@@ -50,7 +50,7 @@ pub enum Answer {
 /// Who is at the other end, as the realm's KDC vouches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client {
-    /// `alice@REALM`; [`local_user`](crate::local_user) says which user of this machine that is.
+    /// `alice@REALM`; [`mapped_user`](crate::mapped_user) says which user of this machine that is.
     pub principal: String,
     /// The end of the ticket, and the clock skew that Kerberos allows, 5 minutes unless `krb5.conf`
     /// says otherwise. Later than this the client has to come with a new ticket.

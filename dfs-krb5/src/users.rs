@@ -1,8 +1,17 @@
 //! Which user of this machine a principal is.
 
+use crate::engine;
 use std::collections::BTreeMap;
 
-/// The local name of a principal, or `None` if it is nobody's here.
+/// The local user of a principal by the `auth_to_local` rules of `krb5.conf`. Without rules,
+/// `alice@REALM` is `alice` in the default realm. `None` if no rule matches or the result is `root`.
+pub fn mapped_user(principal: &str) -> Option<String> {
+    // The principal is passed on as one word of a line.
+    let is_word = !principal.contains(char::is_whitespace);
+    engine::auth_to_local(principal).filter(|user| is_word && is_ordinary_user(user))
+}
+
+/// The local user of a principal by fixed rules, without `krb5.conf`.
 ///
 /// `alice@REALM` is `alice` if REALM is one of `realms`. Names with more than one part (`host/...`,
 /// `alice/admin`), `root`, and what cannot be a user's name are nobody's. `told` goes before all of
@@ -19,13 +28,16 @@ pub fn local_user<'a>(
     }
     let (user, realm) = principal.split_once('@')?;
     // An escaped character (`\@`, `\/`) is none that a user's name has, so the first `@` is the one.
-    // `useradd` makes no name of digits only: programs would take it for a number.
-    let is_name = !user.is_empty()
-        && user != "root"
-        && !user.starts_with(['-', '.'])
-        && !user.bytes().all(|byte| byte.is_ascii_digit())
-        && user.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-$".contains(&byte));
-    (is_name && realms.iter().any(|known| known.as_ref() == realm)).then_some(user)
+    (is_ordinary_user(user) && realms.iter().any(|known| known.as_ref() == realm)).then_some(user)
+}
+
+/// Whether a principal may act as the local user `name`. `root` needs an explicit invitation, and
+/// programs would take a name of digits only for a user ID.
+fn is_ordinary_user(name: &str) -> bool {
+    name != "root"
+        && !name.starts_with(['-', '.'])
+        && !name.bytes().all(|byte| byte.is_ascii_digit())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-$".contains(&byte))
 }
 
 #[test]

@@ -24,6 +24,7 @@
 //!
 //! Calls block. In asynchronous programs they belong on a thread that may, such as `tokio::task::spawn_blocking` has.
 
+mod by_number;
 mod client;
 mod file;
 mod memory;

@@ -162,7 +162,7 @@ impl Session {
         let (flags, mask) = access.flags();
         let opened = self.0.run(async {
             let (vfs, who) = (self.0.vfs(), &self.0.who);
-            vfs.access(who, Ino(id), mask).await?;
+            tokio::try_join!(self.0.demand_path(Ino(id)), vfs.access(who, Ino(id), mask))?;
             vfs.open(who, Ino(id), flags).await
         });
         Ok(File::new(self.0.clone(), Ino(id), opened?.fh))

@@ -15,7 +15,13 @@ fn main() -> ExitCode {
         Ok(Command::Restore { from, to }) => return checked(restore::run(&from, &to)),
         Ok(Command::Verify(backup)) => return checked(restore::run_verify(&backup)),
         Ok(Command::Salvage(data)) => return print(dfs_server::care::salvage::run(&data)),
-        Ok(Command::Security(command)) => return print(command.run()),
+        Ok(Command::Security(command)) => {
+            let done = command.run();
+            if let Some(warning) = done.as_ref().ok().and_then(|_| command.warning()) {
+                eprintln!("dfs-server: warning: {warning}");
+            }
+            return print(done);
+        }
         Ok(Command::Rebuild(request)) => return print(rebuild::run(&request)),
         Ok(Command::Move { data, url, back: false }) => return print(to_database(&data, &url)),
         Ok(Command::Move { data, url, back: true }) => return print(from_database(&url, &data)),

@@ -251,6 +251,9 @@ async fn serve(
     }
     // Last: whoever is served finds everything else, too.
     for listen in &options.listen {
+        if let (Some(security), Listen::Tcp(address)) = (&security, listen) {
+            security.announce_owner(*address);
+        }
         crew.listen(&mut tasks, listen, (&door, &routes), &stopped).await?;
     }
     tokio::spawn(server.clone().keep_compact());

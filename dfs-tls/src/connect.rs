@@ -48,9 +48,19 @@ impl Connector {
     }
 
     fn named(identity: &Identity, name: &str) -> Result<Connector> {
-        let config = builder()?.with_root_certificates(roots(&identity.authority).map_err(failed)?);
+        // A bundle may contain certificates that cannot be used.
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(identity.other_authorities.iter().cloned());
+        if let Err(error) = roots.add(identity.authority.clone())
+            && roots.is_empty()
+        {
+            return Err(failed(error));
+        }
+        let config = builder()?.with_root_certificates(roots);
+        let mut chain = vec![identity.certificate.clone()];
+        chain.extend_from_slice(&identity.intermediates);
         let key = PrivateKeyDer::Pkcs8(identity.key.der().clone_key());
-        let known = config.clone().with_client_auth_cert(vec![identity.certificate.clone()], key);
+        let known = config.clone().with_client_auth_cert(chain, key);
         let known = known.map_err(failed)?;
         let config = match identity.is_over(SystemTime::now())? {
             true => config.with_no_client_auth(),

@@ -1,41 +1,28 @@
 //! Certificates that another authority gave to a client, as PEM files.
 
-use crate::{Identity, Key};
-use dfs_core::{Code, FsError, Result};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
-use std::fmt::Display;
-use std::path::{Path, PathBuf};
+use crate::{Identity, Key, pem};
+use dfs_core::Result;
+use std::path::PathBuf;
 
 /// Where they are.
 #[derive(Clone, Debug)]
 pub struct Files {
-    /// The client's certificate.
+    /// The client's certificate, followed by its intermediates.
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
-    /// The authority that has signed the server's certificate.
+    /// Certificate authorities, one of which has signed the server's certificate.
     pub authority: PathBuf,
 }
 
 impl Files {
     /// Who one is with them to a server whose certificate has this name. Fails with `Invalid`.
     pub fn read(&self, name: &str) -> Result<Identity> {
-        let certificate =
-            |path: &Path| CertificateDer::from_pem_file(path).map_err(|e| failed(path, e));
-        let key = PrivatePkcs8KeyDer::from_pem_file(&self.key).map_err(|error| {
-            let hint = "`openssl pkcs8 -topk8 -nodes -in KEY` makes the right kind of it";
-            failed(&self.key, format_args!("{error}; {hint}"))
-        })?;
-        Ok(Identity {
-            name: name.into(),
-            authority: certificate(&self.authority)?,
-            certificate: certificate(&self.certificate)?,
-            key: Key::from_der(key.secret_pkcs8_der().to_vec())?,
-        })
+        let mut chain = pem::certificates(&self.certificate)?;
+        let mut authorities = pem::certificates(&self.authority)?;
+        let key = Key::convert(&pem::private_key(&self.key)?);
+        let key = key.map_err(|error| pem::invalid(&self.key, error.message))?;
+        let identity = Identity::new(name, authorities.remove(0), chain.remove(0), key);
+        Ok(Identity { intermediates: chain, other_authorities: authorities, ..identity })
     }
-}
-
-fn failed(path: &Path, error: impl Display) -> FsError {
-    FsError::new(Code::Invalid, format!("{}: {error}", path.display()))
 }

@@ -3,13 +3,15 @@
 //! ```text
 //! .lock                      locked by who changes something
 //! HOST:PORT/name             that in the server's certificate
-//! HOST:PORT/authority.crt    the server's authority (X.509, DER), the only one that is trusted
+//! HOST:PORT/authority.crt    the server's authority (X.509, DER)
+//! HOST:PORT/authorities.pem  the rest of a CA bundle, if any; no other authority is trusted
+//! HOST:PORT/chain.pem        the intermediates of the client's certificate, if any
 //! HOST:PORT/client.key       the private key (PKCS #8, DER)
 //! HOST:PORT/client.crt       its certificate (X.509, DER); a newer one takes its place
 //! HOST:PORT.new/             the same on its way: its key is used again if an answer was lost
 //! ```
 
-use crate::{Key, SERVER_NAME};
+use crate::{Key, SERVER_NAME, pem};
 use dfs_core::{Code, FsError, Result, source};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustls::pki_types::CertificateDer;
@@ -22,6 +24,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const NAME: &str = "name";
 const AUTHORITY: &str = "authority.crt";
+const OTHER_AUTHORITIES: &str = "authorities.pem";
+const INTERMEDIATES: &str = "chain.pem";
 const KEY: &str = "client.key";
 const CERTIFICATE: &str = "client.crt";
 const LOCK: &str = ".lock";
@@ -44,9 +48,31 @@ pub struct Identity {
     pub certificate: CertificateDer<'static>,
     /// Its private key.
     pub key: Key,
+    /// The certificates between that of the client and its root.
+    pub intermediates: Vec<CertificateDer<'static>>,
+    /// Further trusted authorities, from a CA bundle.
+    pub other_authorities: Vec<CertificateDer<'static>>,
 }
 
 impl Identity {
+    /// An identity with one authority and no intermediates.
+    pub fn new(
+        name: &str,
+        authority: CertificateDer<'static>,
+        certificate: CertificateDer<'static>,
+        key: Key,
+    ) -> Identity {
+        let (intermediates, other_authorities) = (Vec::new(), Vec::new());
+        Identity {
+            name: name.into(),
+            authority,
+            certificate,
+            key,
+            intermediates,
+            other_authorities,
+        }
+    }
+
     /// Whether the certificate has ended.
     pub fn is_over(&self, now: SystemTime) -> Result<bool> {
         Ok(self.left(now)?.is_zero())
@@ -88,9 +114,7 @@ impl Identities {
     /// Those of whoever runs this program: `$DFS_IDENTITIES`, or `/etc/dfs/identities` for the superuser and
     /// `~/.config/dfs/identities` for others, who may use that of the superuser, too, if they can read it.
     pub fn of_caller() -> Identities {
-        let absolute =
-            |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        if let Some(folder) = absolute(VARIABLE) {
+        if let Some(folder) = Identities::selected() {
             return Identities::at(folder);
         }
         if rustix::process::geteuid().is_root() {
@@ -100,6 +124,11 @@ impl Identities {
         let own = absolute("XDG_CONFIG_HOME").or_else(config);
         let own = own.map(|config| config.join("dfs/identities"));
         Identities { own, common: Some(COMMON.into()) }
+    }
+
+    /// The directory that `$DFS_IDENTITIES` selects, if any.
+    pub fn selected() -> Option<PathBuf> {
+        absolute(VARIABLE)
     }
 
     /// Those of one folder.
@@ -137,6 +166,11 @@ impl Identities {
         let lock = lock.map_err(|e| failed("lock", &path, &e))?;
         Ok(Changing { folder, _lock: lock })
     }
+}
+
+/// The value of an environment variable, if it is an absolute path.
+fn absolute(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
 /// The folder of a server. The port is there, as in every mount.
@@ -212,6 +246,16 @@ impl Place {
         write(&new.join(KEY), identity.key.der().secret_pkcs8_der())?;
         write(&new.join(AUTHORITY), &identity.authority)?;
         write(&new.join(CERTIFICATE), &identity.certificate)?;
+        let lists = [
+            (INTERMEDIATES, &identity.intermediates),
+            (OTHER_AUTHORITIES, &identity.other_authorities),
+        ];
+        for (name, certificates) in lists {
+            // An interrupted login may have left the file behind.
+            if !certificates.is_empty() || new.join(name).exists() {
+                write(&new.join(name), &pem::encode(certificates))?;
+            }
+        }
         let there = folder.exists();
         let flags = if there { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
         let placed = renameat_with(CWD, &new, CWD, folder, flags);
@@ -244,7 +288,13 @@ fn read(folder: &Path) -> Result<Option<Identity>> {
     };
     let key = Key::from_der(file(KEY)?)?;
     let name = String::from_utf8_lossy(&file(NAME)?).into_owned();
-    Ok(Some(Identity { name, authority: file(AUTHORITY)?.into(), certificate, key }))
+    let list = |name: &str| match file(name) {
+        Err(error) if error.code == Code::NotFound => Ok(Vec::new()),
+        text => pem::decode(&text?).map_err(|error| pem::invalid(&folder.join(name), error)),
+    };
+    let (intermediates, other_authorities) = (list(INTERMEDIATES)?, list(OTHER_AUTHORITIES)?);
+    let authority = file(AUTHORITY)?.into();
+    Ok(Some(Identity { name, authority, certificate, key, intermediates, other_authorities }))
 }
 
 /// Writes a file for its owner alone.

@@ -8,6 +8,8 @@ mod files;
 mod identity;
 mod invitation;
 mod key;
+pub mod owner;
+pub mod pem;
 mod pin;
 mod seal;
 mod ticket;

@@ -3,6 +3,8 @@
 use dfs_tests::mount::Mount;
 use dfs_tests::secured::administer;
 use dfs_tests::{programs, shell, wait, world};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::time::Duration;
 
@@ -49,8 +51,48 @@ fn secured_server_serves_machines_until_they_are_revoked() {
             let seen = std::fs::read(b.at("new")).unwrap_err();
             seen.kind() == std::io::ErrorKind::PermissionDenied
         });
+        let mut status = Command::new(programs::ours("dfs"));
+        status.arg("status").arg(b.path());
+        let status = shell::describe(&shell::output_within(LIMIT, status));
+        for said in [status, b.log()] {
+            assert!(said.contains("the access of 'b' was revoked"), "{said}");
+        }
         assert_eq!(names(&a).unwrap(), 222);
         w.say("two machines were let in, one is out again");
+    });
+}
+
+#[test]
+fn descriptors_outlive_their_paths_and_a_restart() {
+    world::run(LIMIT, |w| {
+        administer(&w.dir().join("data"), "secure");
+        let server = w.server();
+        let machine = |name: &str, rights: &str| {
+            let line = administer(server.data(), &format!("invite {name} {rights}"));
+            w.mount_builder(&server, name).option(format!("invite={line}")).start()
+        };
+        let (admin, content) = (machine("admin", "--root"), vec![7; 300_000]);
+        for (name, rights) in [("user", "--as daemon"), ("host", "--host")] {
+            let mount = machine(name, rights);
+            std::fs::create_dir(admin.at(name)).unwrap();
+            let files = ["closed", "unlinked"].map(|file| {
+                let path = format!("{name}/{file}");
+                std::fs::write(admin.at(&path), &content).unwrap();
+                shell::script(LIMIT, admin.path(), &format!("chmod 666 {path}; sync {path}"));
+                let reader = File::open(mount.at(&path)).unwrap();
+                (reader, File::options().write(true).open(mount.at(&path)).unwrap())
+            });
+            shell::script(LIMIT, admin.path(), &format!("chmod 700 {name}; rm {name}/unlinked"));
+            server.kill_and_restart();
+            for (reader, writer) in files {
+                let mut bytes = vec![0; content.len()];
+                reader.read_exact_at(&mut bytes, 0).unwrap();
+                assert!(bytes == content, "{name}");
+                writer.write_all_at(b"new", 0).unwrap();
+                writer.sync_all().unwrap();
+            }
+            assert!(std::fs::read(admin.at(name).join("closed")).unwrap().starts_with(b"new"));
+        }
     });
 }
 

@@ -7,7 +7,10 @@ use crate::source::{self, code, files, line_of, words};
 /// A crate and the files that may name it, as beginnings of paths. Tests may name any.
 const OWNERS: &[(&str, &[&str])] = &[
     ("anyhow", &["dfs-server/src/server.rs", "dfs-server/src/server/"]),
-    ("axum", &["dfs-server/src/http/", "dfs-server/src/rpc/gate.rs"]),
+    (
+        "axum",
+        &["dfs-server/src/http/", "dfs-server/src/rpc/fields.rs", "dfs-server/src/rpc/gate.rs"],
+    ),
     ("fuser", &["dfs-fuse/src/"]),
     ("globset", &["dfs-server/src/paths/list.rs", "dfs-cli/src/sync/ignore.rs"]),
     ("http_body", &["proto/src/bulk/receiving.rs", "proto/src/bulk/sending.rs"]),
@@ -53,6 +56,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/filestore/once.rs",
             "dfs-server/src/http/sessions.rs",
             "dfs-server/src/metastore/recent.rs",
+            "dfs-server/src/nameserver/lookups.rs",
             "dfs-server/src/paths/fetched.rs",
         ],
     ),

@@ -217,6 +217,11 @@ fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> 
     let hint = "programs wait until it is back; `dfs why` names them";
     let away = status.silent_ms.is_some();
     let mut checks = vec![check("mount", !away, found, away.then_some(hint))];
+    if !status.refusal.is_empty() {
+        let found = format!("{at}: its server refuses it: {}", status.refusal);
+        let hint = "log in again with `dfs login`; the mount then reconnects";
+        checks = vec![check("mount", false, found, Some(hint))];
+    }
     let (files, oldest) = (status.unsaved.len(), status.unsaved.first().map_or(0, |f| f.since_ms));
     let late = Duration::from_millis(oldest) >= UNSAVED_LONG;
     if late {

@@ -18,13 +18,14 @@ pub struct Login {
     /// Show the server a Kerberos ticket instead: that of `kinit`
     #[arg(long, conflicts_with = "line")]
     pub krb5: bool,
-    /// Show the server a certificate instead, signed by the authority of its --client-ca (PEM)
+    /// Show the server a certificate instead, signed by a CA of its --client-ca (PEM, followed by
+    /// its intermediates)
     #[arg(long, value_name = "FILE", requires_all = ["key", "ca"], conflicts_with_all = ["line", "krb5"])]
     pub cert: Option<PathBuf>,
-    /// The private key of --cert (PEM)
+    /// The private key of --cert (PEM: PKCS #8, EC or RSA)
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// The authority that has signed the server's own certificate (PEM)
+    /// The CA that has signed the server's own certificate, or a bundle with it (PEM)
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub ca: Option<PathBuf>,
 }

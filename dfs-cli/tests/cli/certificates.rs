@@ -73,3 +73,46 @@ fn certificate_of_another_authority_lets_in_whom_it_names() {
     assert!(ops.fails(&login("ops", "site")).contains("nobody in with this certificate"));
     assert_eq!(user.ok("ls"), "d\n");
 }
+
+/// Runs a shell script in a directory. `certify NAME SUBJECT KEY OPTIONS...` writes `NAME.crt`.
+fn openssl(folder: &Path, script: &str) {
+    let certify = r#"certify() {
+        name=$1 subject=$2 key=$3; shift 3
+        openssl req -x509 -config /dev/null -subj "$subject" -key "$key" -out "$name.crt" "$@"
+    }"#;
+    let mut shell = std::process::Command::new("sh");
+    let output = shell.arg("-ec").arg(format!("{certify}\n{script}")).current_dir(folder).output();
+    assert!(output.as_ref().unwrap().status.success(), "{output:?}");
+}
+
+#[test]
+fn chains_bundles_and_traditional_keys_log_in_as_the_last_common_name() {
+    let folder = World::without_server().folder;
+    let script = r#"
+        for key in root middle server p256; do openssl ecparam -name prime256v1 -genkey >$key.key; done
+        openssl ecparam -name secp384r1 -genkey >p384.key
+        openssl genrsa -traditional 2048 >rsa.key
+        openssl pkey -in rsa.key -aes128 -passout pass:secret >encrypted.key
+        ca="-addext basicConstraints=critical,CA:TRUE" issued="-CA middle.crt -CAkey middle.key"
+        certify other /CN=other p384.key $ca
+        certify root /CN=root root.key $ca
+        certify middle /CN=middle middle.key $ca -CA root.crt -CAkey root.key
+        certify server /CN=server server.key $issued -addext subjectAltName=IP:127.0.0.1
+        for key in p256 p384 rsa; do
+            certify $key /CN=daemon/CN=nobody $key.key $issued -addext extendedKeyUsage=clientAuth
+        done
+        for name in server p256 p384 rsa; do cat middle.crt >>$name.crt; done
+        { printf '\357\273\277'; cat root.crt other.crt | sed 's/$/\r/'; } >windows.crt
+        cat other.crt root.crt >bundle.crt"#;
+    openssl(&folder, script);
+    let options = "--tls-cert server.crt --tls-key server.key --client-ca root.crt";
+    let server = Secured::with(folder, options);
+    for (key, ca) in [("p256", "bundle"), ("p384", "windows"), ("rsa", "root")] {
+        let user = server.user(key);
+        let said = user.ok(&format!("login --cert {key}.crt --key {key}.key --ca {ca}.crt"));
+        assert!(said.contains("knows you as nobody"), "{said}");
+        assert_eq!(user.ok("ls"), "", "the stored identity is complete");
+    }
+    let said = server.user("x").fails("login --cert rsa.crt --key encrypted.key --ca root.crt");
+    assert!(said.contains("encrypted.key: the key is encrypted"), "{said}");
+}

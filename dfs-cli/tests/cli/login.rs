@@ -114,6 +114,26 @@ fn login_lets_one_in_until_he_is_revoked() {
     assert_eq!(laptop.ok("ls"), "f\n", "who he is now takes the place of who he was");
     administer(&server.folder, "revoke laptop-2");
     until("he is let in no more", || laptop.says("ls").stderr.contains("`dfs login INVITATION`"));
+    assert!(laptop.fails("ls").contains("the access of 'laptop-2' was revoked"));
+}
+
+#[test]
+fn owner_of_the_data_directory_needs_no_invitation() {
+    let server = Secured::new();
+    let owner = |line: &str| {
+        let mut command = server.dfs(line);
+        command.env("DFS_SERVER", &server.address).env_remove("DFS_IDENTITIES");
+        run(&mut command)
+    };
+    std::fs::write(server.folder.join("f"), vec![7; 300_000]).unwrap();
+    for line in ["health", "put f /", "get f copy", "clients", "backup backup"] {
+        let said = owner(line);
+        assert_eq!(said.code, 0, "{line}: {said:?}");
+    }
+    assert_eq!(administer(&server.folder, "clients"), "");
+    // The files are the proof, not the user of the connection.
+    std::fs::remove_dir_all(server.folder.join("data/security/owner")).unwrap();
+    assert!(owner("ls").stderr.contains("`dfs login INVITATION`"));
 }
 
 #[test]

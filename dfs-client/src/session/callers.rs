@@ -29,4 +29,9 @@ impl Session {
     pub fn is_refused(&self) -> bool {
         self.state().refused.is_some()
     }
+
+    /// The reason that the server gave for refusing this client.
+    pub fn refusal(&self) -> Option<String> {
+        self.state().refused.as_ref().map(|error| error.message.clone())
+    }
 }

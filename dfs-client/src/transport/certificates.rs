@@ -54,12 +54,8 @@ pub async fn join(server: &str, invitation: &Invitation, first: bool) -> Result<
 
 /// What a first certificate makes of a key.
 fn identity(key: Key, given: &CertificateRep) -> Result<Identity> {
-    let identity = Identity {
-        name: SERVER_NAME.into(),
-        authority: given.authority.to_vec().into(),
-        certificate: given.certificate.to_vec().into(),
-        key,
-    };
+    let (authority, certificate) = (given.authority.to_vec(), given.certificate.to_vec());
+    let identity = Identity::new(SERVER_NAME, authority.into(), certificate.into(), key);
     // Looks whether the parts belong together.
     Connector::of(&identity)?;
     Ok(identity)

@@ -127,7 +127,11 @@ async fn encrypted(
     to: fn(&Identity) -> dfs_core::Result<Connector>,
     stream: TcpStream,
 ) -> io::Result<Box<dyn Wire>> {
-    Ok(match Identities::of_caller().find(server).map_err(io::Error::other)? {
+    let identity = match Identities::of_caller().find(server).map_err(io::Error::other)? {
+        None => dfs_tls::owner::find(&stream).await?,
+        stored => stored,
+    };
+    Ok(match identity {
         Some(identity) => {
             let connector = to(&identity).map_err(io::Error::other)?;
             Box::new(connector.connect(stream).await?)

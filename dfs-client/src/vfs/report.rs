@@ -18,6 +18,7 @@ impl Vfs {
         MountStatusRep {
             version: dfs_core::VERSION.clone(),
             silent_ms: self.silent_ms(),
+            refusal: self.client.session.refusal().unwrap_or_default(),
             cache: config.cache_dir.as_os_str().as_bytes().to_vec().into(),
             used_bytes: cache.used_bytes,
             limit_bytes: cache.limit_bytes,

@@ -8,7 +8,10 @@ use credential::Usage;
 use libgssapi::context::{ClientCtx, CtxFlags, SecurityContext, ServerCtx};
 use libgssapi::credential::Cred;
 use libgssapi::name::Name;
-use libgssapi::oid::{GSS_MECH_KRB5, GSS_MECH_SPNEGO, GSS_NT_HOSTBASED_SERVICE, GSS_NT_USER_NAME};
+use libgssapi::oid::{
+    GSS_MECH_KRB5, GSS_MECH_SPNEGO, GSS_NT_HOSTBASED_SERVICE, GSS_NT_KRB5_PRINCIPAL,
+    GSS_NT_USER_NAME,
+};
 use libgssapi_sys::GSS_C_CHANNEL_BOUND_FLAG;
 use std::path::Path;
 use std::time::SystemTime;
@@ -124,6 +127,12 @@ pub fn default_realm() -> Result<String> {
     let user = Name::new(b"user", Some(GSS_NT_USER_NAME)).map_err(failed)?;
     let user = text(&user.canonicalize(Some(GSS_MECH_KRB5)).map_err(failed)?)?;
     Ok(user.trim_start_matches("user@").to_owned())
+}
+
+/// A principal that no rule matches is an error in GSSAPI, like one that cannot be parsed.
+pub fn auth_to_local(principal: &str) -> Option<String> {
+    let name = Name::new(principal.as_bytes(), Some(GSS_NT_KRB5_PRINCIPAL)).ok()?;
+    String::from_utf8(name.local_name(Some(GSS_MECH_KRB5)).ok()?.to_vec()).ok()
 }
 
 fn text(name: &Name) -> Result<String> {

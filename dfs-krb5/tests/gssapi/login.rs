@@ -55,3 +55,30 @@ fn curl_acts_as_the_user_of_its_ticket() {
     site.administer("invite daemon@ONE.TEST --certified --admin");
     assert!(curl("daemon", &[], "/v1/auth/members").contains("daemon@ONE.TEST"));
 }
+
+#[test]
+fn principal_is_the_user_that_auth_to_local_names() {
+    let site = Site::start();
+    let map_to = |user: &str| {
+        let rules = format!(
+            "[realms]\nONE.TEST = {{\nauth_to_local = RULE:[2:$1;$2](.*;work)s/.*/{user}/\n\
+             auth_to_local = RULE:[1:$1](bin)s/.*/{user}/\n}}\n"
+        );
+        fs::write(site.kdc.path("rules.conf"), rules).expect("a file is written");
+    };
+    for (principal, cache) in [("ann/work", "ann"), ("bin", "bin"), ("daemon", "daemon")] {
+        site.kdc.user(principal);
+        site.kdc.kinit(principal, LONG, &site.kdc.path(cache));
+    }
+    let logs_in = |cache| site.dfs(cache, "login --krb5").status.success();
+    for user in ["daemon", "nobody"] {
+        map_to(user);
+        assert!(logs_in("ann") && logs_in("bin"));
+        let members = site.administer("clients");
+        assert!(members.starts_with("ann/work@ONE.TEST "), "{members}");
+        assert_eq!(members.matches(&format!("user {user} ")).count(), 2, "{members}");
+    }
+    assert!(!logs_in("daemon"), "the rules do not include DEFAULT");
+    map_to("root");
+    assert!(!logs_in("ann") && !logs_in("bin"));
+}

@@ -72,7 +72,10 @@ impl Site {
         self.kill();
         let mut server = self.kdc.command(self.kdc.path("dfs-server"));
         // A ticket counts for so long after its end.
-        server.env("KRB5_CONFIG", self.kdc.configuration("server.conf", "clockskew = 10"));
+        let own = self.kdc.configuration("server.conf", "clockskew = 10");
+        // Kerberos skips a file that does not exist.
+        let files = std::env::join_paths([self.kdc.path("rules.conf"), own]);
+        server.env("KRB5_CONFIG", files.expect("temporary paths have no colon"));
         server.arg("--data").arg(self.kdc.path("data")).arg("--log=warn");
         server.arg(format!("--listen=127.0.0.1:{}", self.port));
         server.arg(format!("--http-listen=127.0.0.1:{}", self.http));

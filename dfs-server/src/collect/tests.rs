@@ -72,7 +72,7 @@ impl Fixture {
     async fn abandon_upload(&self) -> ObjectName {
         let born = self.server.reserve_version(SessionId(1), None).await.unwrap();
         self.store(name(born));
-        self.server.upload_done(born);
+        self.server.upload_done(SessionId(1), born);
         name(born)
     }
 

@@ -1,13 +1,14 @@
-//! Whom the server lets in. What opens these addresses and all others of a secured server is its token, or a
-//! Kerberos ticket (RFC 4559).
+//! Whom the server lets in. What opens these addresses and all others of a secured server is the operator's
+//! token, a user's token, or a Kerberos ticket (RFC 4559).
 
 use super::Http;
 use super::answer::{Answer, Refusal, json_of, json_with};
+use super::document::document;
 use super::origin::Origin;
 use super::url::Query;
 use crate::security::{self, Asking, Member, Security};
 use axum::Router;
-use axum::body::Bytes;
+use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
@@ -33,7 +34,10 @@ const FOR_OPERATORS: [&str; 6] =
 /// The same of all below.
 const ALL_FOR_OPERATORS: [&str; 3] = ["/v1/auth/members/", "/v1/stores/", "/v1/copies"];
 
-/// Answers who has the token, and who shows a ticket as himself, by these routes.
+/// Longest invitation request in bytes.
+const DOCUMENT_MAX: usize = 64 * 1024;
+
+/// Authenticates a request. One of a user is answered by `routes`, with the rights of that user.
 pub async fn admit(
     http: &Http,
     routes: &Router<Http>,
@@ -42,35 +46,75 @@ pub async fn admit(
     next: Next,
 ) -> Response {
     let Some(security) = &http.security else { return next.run(request).await };
-    let Some(ticket) = ticket(request.headers()) else {
-        return match instead(security, origin, &request) {
-            Some(response) => response,
-            None => next.run(request).await,
-        };
+    if let Some(ticket) = ticket(request.headers()) {
+        return by_ticket(http, routes, security, ticket, request).await;
+    }
+    let linked = request.uri().query().and_then(|query| query.strip_prefix("token="));
+    let linked = linked.filter(|_| request.uri().path() == "/");
+    let Some(token) = linked.or_else(|| token(request.headers())).map(Arc::<str>::from) else {
+        let text = "the server asks for its token: `dfs-server token` prints the link to open";
+        return challenge(security, &request, text);
     };
-    let path = request.uri().path().to_owned();
-    let shown = security::ask(Some(security), move |its| its.over_http(&ticket?)).await;
-    let (mut response, proof) = match shown {
-        Ok((asking, proof)) => {
-            if let Err(error) = may_ask(&asking, request.method(), &path) {
-                security.audit().note("refused", &asking.name, &path);
-                return Refusal::from(error).into_response();
-            }
-            let routes = routes.clone().with_state(http.of(asking));
-            let answered = routes.oneshot(request).await;
-            (answered.unwrap_or_else(|never| match never {}), BASE64_STANDARD.encode(proof))
+    let user = match security.is_token(&token) {
+        true => None,
+        false => match user_of_token(http, token.clone()).await {
+            Ok(user) => Some(user),
+            Err(error) => return challenge(security, &request, &error.message),
+        },
+    };
+    match user {
+        _ if linked.is_some() => set_cookie(origin, &token),
+        None => next.run(request).await,
+        Some(user) => {
+            as_user(&Http { token: Some(token), ..http.clone() }, routes, user, request).await
         }
+    }
+}
+
+async fn user_of_token(http: &Http, token: Arc<str>) -> dfs_core::Result<Asking> {
+    security::ask(http.security.as_ref(), move |its| its.user_of_token(&token)).await
+}
+
+/// Fails if the user's token of a long request is no longer valid.
+pub async fn recheck(http: &Http) -> dfs_core::Result<()> {
+    let Some(token) = http.token.clone() else { return Ok(()) };
+    user_of_token(http, token).await.map(drop)
+}
+
+async fn by_ticket(
+    http: &Http,
+    routes: &Router<Http>,
+    security: &Arc<Security>,
+    ticket: dfs_core::Result<Vec<u8>>,
+    request: Request,
+) -> Response {
+    let (user, proof) = match security::ask(Some(security), |its| its.over_http(&ticket?)).await {
+        Ok(shown) => shown,
         Err(error) => {
             security.audit().note("refused", security::STRANGER, &error.to_string());
             return Refusal::new(StatusCode::UNAUTHORIZED, error.code, error.message)
                 .into_response();
         }
     };
+    let mut response = as_user(http, routes, user, request).await;
+    let proof = BASE64_STANDARD.encode(proof);
     // It is made of digits and letters.
     if let Ok(proof) = HeaderValue::from_str(&format!("{NEGOTIATE} {proof}")) {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, proof);
     }
     response
+}
+
+async fn as_user(http: &Http, routes: &Router<Http>, user: Asking, request: Request) -> Response {
+    let path = request.uri().path();
+    if let Err(error) = may_ask(&user, request.method(), path) {
+        if let Some(security) = &http.security {
+            security.audit().note("refused", &user.name, path);
+        }
+        return Refusal::from(error).into_response();
+    }
+    let answered = routes.clone().with_state(http.of(user)).oneshot(request).await;
+    answered.unwrap_or_else(|never| match never {})
 }
 
 /// Refuses what is for operators to others. What is for all the permissions of files decide.
@@ -97,35 +141,35 @@ fn ticket(headers: &HeaderMap) -> Option<dfs_core::Result<Vec<u8>>> {
     is_it.then(|| BASE64_STANDARD.decode(token.trim()).map_err(wrong))
 }
 
-/// What who does not have the token gets instead. A browser gets it by a link, once, and keeps it where no
-/// script finds it.
-fn instead(security: &Security, origin: Origin, request: &Request) -> Option<Response> {
-    let headers = request.headers();
-    let bearer = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let bearer = bearer.and_then(|value| value.strip_prefix("Bearer "));
-    if bearer.or_else(|| cookie(headers)).is_some_and(|token| security.is_token(token)) {
-        return None;
+/// The token in `Authorization`, or else in the cookie.
+fn token(headers: &HeaderMap) -> Option<&str> {
+    let shown = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let bearer = shown.and_then(|shown| shown.split_once(' '));
+    let bearer = bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"));
+    bearer.map(|(_, token)| token.trim()).or_else(|| cookie(headers))
+}
+
+/// Moves a valid token from a link into a cookie that scripts cannot read.
+fn set_cookie(origin: Origin, token: &str) -> Response {
+    let mut response = Redirect::to("/").into_response();
+    let secure = if origin == Origin::Encrypted { "; Secure" } else { "" };
+    let cookie = format!("{COOKIE}={token}; HttpOnly; SameSite=Strict; Path=/{secure}");
+    // A valid token is a valid header value.
+    if let Ok(cookie) = HeaderValue::from_str(&cookie) {
+        response.headers_mut().insert(header::SET_COOKIE, cookie);
     }
-    let linked = request.uri().query().and_then(|query| query.strip_prefix("token="));
-    if request.uri().path() == "/" && linked.is_some_and(|token| security.is_token(token)) {
-        let mut response = Redirect::to("/").into_response();
-        let secure = if origin == Origin::Encrypted { "; Secure" } else { "" };
-        let token = linked.unwrap_or_default();
-        let cookie = format!("{COOKIE}={token}; HttpOnly; SameSite=Strict; Path=/{secure}");
-        // It is made of digits and letters.
-        if let Ok(cookie) = HeaderValue::from_str(&cookie) {
-            response.headers_mut().insert(header::SET_COOKIE, cookie);
-        }
-        return Some(response);
-    }
+    response
+}
+
+/// Refuses a request without a valid token.
+fn challenge(security: &Security, request: &Request, text: &str) -> Response {
     security.audit().note("refused", OPERATOR, request.uri().path());
-    let text = "the server asks for its token: `dfs-server token` prints the link to open";
     let refusal = Refusal::new(StatusCode::UNAUTHORIZED, Code::NotPermitted, text);
     let mut response = refusal.into_response();
     for scheme in ["Bearer", NEGOTIATE] {
         response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
     }
-    Some(response)
+    response
 }
 
 fn cookie(headers: &HeaderMap) -> Option<&str> {
@@ -146,6 +190,7 @@ fn member(member: &Member) -> Value {
     let mut value = json::rights(&member.rights);
     value["name"] = member.name.as_str().into();
     value["invited"] = member.is_invited().into();
+    value["token"] = member.is_token().into();
     value["until"] = member.until().into();
     value
 }
@@ -167,15 +212,18 @@ pub async fn members(State(http): State<Http>, query: Query) -> Answer {
 }
 
 /// Invites somebody; the answer has the line to give to him.
-pub async fn invite(State(http): State<Http>, query: Query, body: Bytes) -> Answer {
+pub async fn invite(State(http): State<Http>, query: Query, body: Body) -> Answer {
     query.only(&[])?;
-    let asked: Value = serde_json::from_slice(&body)
-        .map_err(|error| Refusal::invalid(format!("the body is no JSON: {error}")))?;
+    let asked: Value = document(body, DOCUMENT_MAX).await?;
     let asked = asked.as_object().ok_or_else(|| Refusal::invalid("the body is no object"))?;
     let mut all = json::rights(&Rights::default());
     (all["name"], all["days"]) = ("".into(), 0.into());
     for (key, value) in asked {
         match all.get_mut(key) {
+            // It would mean "no restriction".
+            Some(_) if value.as_str().is_some_and(|text| text.trim().is_empty()) => {
+                return Err(Refusal::invalid(format!("'{key}' is empty: give a value or omit it")));
+            }
             Some(known) => *known = value.clone(),
             None => return Err(Refusal::invalid(format!("no '{key}' here; all there is: {all}"))),
         }
@@ -185,9 +233,15 @@ pub async fn invite(State(http): State<Http>, query: Query, body: Bytes) -> Answ
     let days = all["days"].as_u64().and_then(|days| u32::try_from(days).ok());
     let days = days.ok_or_else(|| Refusal::invalid("days is a number"))?;
     let by = operator(&http);
-    let invited = move |its: &Security| its.invite(&by, &name, rights, days);
-    let invitation = security::ask(http.security.as_ref(), invited).await?;
-    Ok(json_with(StatusCode::CREATED, &json!({ "invitation": invitation.to_string() })))
+    let invite = move |its: &Security| {
+        let invitation = its.invite(&by, &name, rights.clone(), days)?;
+        let mut reply = json!({ "invitation": invitation.to_string() });
+        if let Some(warning) = its.path_warning(&rights) {
+            reply["warning"] = warning.into();
+        }
+        Ok(reply)
+    };
+    Ok(json_with(StatusCode::CREATED, &security::ask(http.security.as_ref(), invite).await?))
 }
 
 /// Lets somebody in no more.

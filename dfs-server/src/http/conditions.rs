@@ -1,13 +1,169 @@
-//! What a request says of the version and the part of a file that it is about (RFC 9110, 13 and 14).
+//! Conditional and range requests (RFC 9110, 13 and 14).
 
-use super::answer::{Answer, Refusal};
-use axum::http::{HeaderMap, HeaderName, header};
-use dfs_core::attr::Attr;
+use super::answer::Refusal;
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::range::Range;
+use dfs_core::{Code, FsError, Result};
+use headers::{
+    ETag, Header, HeaderMapExt, IfMatch, IfModifiedSince, IfNoneMatch, IfRange, IfUnmodifiedSince,
+    LastModified,
+};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The routes whose handlers evaluate preconditions against a file or directory.
+const WITH_VALIDATORS: [&str; 5] = ["files", "ids", "fetch", "store", "directories"];
 
 /// The name of a version: that of the file, and that of its content, which is never used twice.
 pub fn etag(attr: &Attr) -> String {
     format!("\"{}-{}\"", attr.ino.0, attr.content_ver)
+}
+
+/// What preconditions are compared with.
+#[derive(Default)]
+pub struct Validators {
+    etag: Option<ETag>,
+    modified: Option<SystemTime>,
+    /// Whether the second of `modified` is over, so that no later write gets the same date.
+    is_date_strong: bool,
+}
+
+impl Validators {
+    /// Those of a file or directory. A date is neither before 1970 nor in the future (8.8.2.1).
+    pub fn of(attr: &Attr, now: SystemTime) -> Validators {
+        let now_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let modified_s = u64::try_from(attr.mtime.seconds).unwrap_or(0).min(now_s);
+        Validators {
+            etag: etag(attr).parse().ok().filter(|_| attr.kind == Kind::File),
+            modified: Some(UNIX_EPOCH + Duration::from_secs(modified_s)),
+            is_date_strong: modified_s < now_s && attr.mtime.seconds >= 0,
+        }
+    }
+
+    /// Adds `ETag` and `Last-Modified` to a response.
+    pub fn add_to(&self, response: &mut Response) {
+        let headers = response.headers_mut();
+        self.etag.iter().for_each(|etag| headers.typed_insert(etag.clone()));
+        self.modified.iter().for_each(|time| headers.typed_insert(LastModified::from(*time)));
+    }
+}
+
+/// The result of evaluating preconditions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Execute the request.
+    Proceed,
+    /// 304.
+    NotModified,
+    /// 412, because of this header.
+    Failed(&'static str),
+}
+
+impl Verdict {
+    /// Fails with `StaleVersion`, which is 412.
+    pub fn into_result(self) -> Result<()> {
+        let Verdict::Failed(name) = self else { return Ok(()) };
+        Err(FsError::new(Code::StaleVersion, format!("the precondition {name} does not hold")))
+    }
+}
+
+/// The preconditions of a request. Invalid dates are ignored, and invalid tags match nothing.
+pub struct Preconditions {
+    if_match: Option<IfMatch>,
+    if_none_match: Option<IfNoneMatch>,
+    if_unmodified_since: Option<IfUnmodifiedSince>,
+    if_modified_since: Option<IfModifiedSince>,
+    is_read: bool,
+}
+
+impl Preconditions {
+    /// Parses the headers.
+    pub fn of(method: &Method, headers: &HeaderMap) -> Preconditions {
+        let is_read = [Method::GET, Method::HEAD].contains(method);
+        Preconditions {
+            if_match: tags(headers),
+            if_none_match: tags(headers),
+            if_unmodified_since: headers.typed_get(),
+            if_modified_since: headers.typed_get().filter(|_| is_read),
+            is_read,
+        }
+    }
+
+    /// Whether the request is unconditional.
+    pub fn is_empty(&self) -> bool {
+        let has_tags = self.if_match.is_some() || self.if_none_match.is_some();
+        !has_tags && self.if_unmodified_since.is_none() && self.if_modified_since.is_none()
+    }
+
+    /// Evaluates them in the order of 13.2.2. `current` is none if the resource does not exist.
+    pub fn evaluate(&self, current: Option<&Validators>) -> Verdict {
+        let etag = current.and_then(|current| current.etag.as_ref());
+        let modified = current.and_then(|current| current.modified);
+        if let Some(wanted) = &self.if_match {
+            let is_listed = etag.is_some_and(|etag| wanted.precondition_passes(etag));
+            if !(is_listed || wanted.is_any() && current.is_some()) {
+                return Verdict::Failed("If-Match");
+            }
+        } else if let (Some(since), Some(modified)) = (self.if_unmodified_since, modified)
+            && !since.precondition_passes(modified)
+        {
+            return Verdict::Failed("If-Unmodified-Since");
+        }
+        let is_known = match (&self.if_none_match, self.if_modified_since.zip(modified)) {
+            (Some(known), _) if *known == IfNoneMatch::any() => current.is_some(),
+            (Some(known), _) => etag.is_some_and(|etag| !known.precondition_passes(etag)),
+            (None, dates) => dates.is_some_and(|(since, modified)| !since.is_modified(modified)),
+        };
+        match (is_known, self.is_read) {
+            (false, _) => Verdict::Proceed,
+            (true, true) => Verdict::NotModified,
+            (true, false) => Verdict::Failed("If-None-Match"),
+        }
+    }
+
+    /// Refuses a change of what is there unless they hold.
+    pub fn check(&self, current: Option<&Attr>) -> Result<()> {
+        let current = current.map(|attr| Validators::of(attr, SystemTime::now()));
+        self.evaluate(current.as_ref()).into_result()
+    }
+}
+
+/// Parses a list of entity tags. `headers` asserts that a tag contains no white space, so such
+/// elements are dropped first.
+fn tags<H: Header>(headers: &HeaderMap) -> Option<H> {
+    headers.get(H::name())?;
+    let lines = headers.get_all(H::name()).into_iter().map(HeaderValue::as_bytes);
+    let elements = lines.flat_map(|line| line.split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
+    let valid: Vec<&[u8]> = elements.filter(|element| !has_space(element)).collect();
+    let list = HeaderValue::from_bytes(&valid.join(&b',')).ok()?;
+    H::decode(&mut std::iter::once(&list)).ok()
+}
+
+fn has_space(bytes: &[u8]) -> bool {
+    bytes.iter().any(u8::is_ascii_whitespace)
+}
+
+/// Evaluates the preconditions of resources that have neither an entity tag nor a date.
+pub async fn without_validators(request: Request, next: Next) -> Response {
+    let preconditions = Preconditions::of(request.method(), request.headers());
+    let route = request.uri().path().strip_prefix("/v1/").and_then(|path| path.split('/').next());
+    if preconditions.is_empty() || route.is_some_and(|route| WITH_VALIDATORS.contains(&route)) {
+        return next.run(request).await;
+    }
+    // POST and PUT of these routes create something.
+    let exists = preconditions.is_read || request.method() == Method::DELETE;
+    let verdict = preconditions.evaluate(exists.then(Validators::default).as_ref());
+    // An error takes precedence over a precondition (13.2.1).
+    if verdict == Verdict::Proceed || preconditions.is_read {
+        let response = next.run(request).await;
+        if verdict == Verdict::Proceed || !response.status().is_success() {
+            return response;
+        }
+    }
+    verdict.into_result().map(|()| StatusCode::NOT_MODIFIED).map_err(Refusal::from).into_response()
 }
 
 /// A header that is text.
@@ -15,19 +171,21 @@ fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
 
-fn names(list: &str, etag: &str) -> bool {
-    list.split(',').map(str::trim).any(|tag| tag == "*" || tag == etag)
-}
-
-/// Whether the client has this version already.
-pub fn is_known(headers: &HeaderMap, etag: &str) -> bool {
-    text(headers, header::IF_NONE_MATCH).is_some_and(|list| names(&list.replace("W/", ""), etag))
+/// Whether `If-Range` is absent, or is exactly a strong validator of this version (13.1.5).
+fn is_range_current(headers: &HeaderMap, current: &Validators) -> bool {
+    let Some(value) = headers.get(header::IF_RANGE).map(HeaderValue::as_bytes) else { return true };
+    if value.ends_with(b"\"") && has_space(value) {
+        return false;
+    }
+    let date = current.modified.filter(|_| current.is_date_strong).map(IfRange::date);
+    let strong = [current.etag.clone().map(IfRange::etag), date];
+    headers.typed_get::<IfRange>().is_some_and(|sent| strong.contains(&Some(sent)))
 }
 
 /// The part that is asked for, empty if it lies behind the end; `None`: all of the file, as also for what
 /// is not understood, or about another version.
-pub fn part(headers: &HeaderMap, etag: &str, size: u64) -> Option<Range> {
-    if text(headers, header::IF_RANGE).is_some_and(|known| known != etag) {
+pub fn part(headers: &HeaderMap, current: &Validators, size: u64) -> Option<Range> {
+    if !is_range_current(headers, current) {
         return None;
     }
     let (first, last) = text(headers, header::RANGE)?.strip_prefix("bytes=")?.split_once('-')?;
@@ -40,23 +198,6 @@ pub fn part(headers: &HeaderMap, etag: &str, size: u64) -> Option<Range> {
     (first <= last).then(|| Range::new(first, size.min(last.saturating_add(1))))
 }
 
-/// The version that a file must have to be written, if any: 0 for one that must not be there.
-pub fn wanted_version(headers: &HeaderMap, before: Option<&Attr>) -> Answer<Option<u64>> {
-    if headers.contains_key(header::IF_NONE_MATCH) {
-        return match text(headers, header::IF_NONE_MATCH) {
-            Some("*") => Ok(Some(0)),
-            _ => Err(Refusal::invalid("If-None-Match is * for what is stored")),
-        };
-    }
-    if !headers.contains_key(header::IF_MATCH) {
-        return Ok(None);
-    }
-    let list = text(headers, header::IF_MATCH).unwrap_or_default();
-    let known = before.filter(|attr| names(list, &etag(attr)));
-    // No file has the last number.
-    Ok(Some(known.map_or(u64::MAX, |attr| attr.content_ver)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -65,7 +206,7 @@ mod tests {
     fn part_is_cut_at_the_end_or_ignored() {
         let part = |range: &str| {
             let headers = HeaderMap::from_iter([(header::RANGE, range.parse().unwrap())]);
-            part(&headers, "", 10).map(|range| (range.start, range.end))
+            part(&headers, &Validators::default(), 10).map(|range| (range.start, range.end))
         };
         for (range, wanted) in [
             ("bytes=0-0", Some((0, 1))),

@@ -2,15 +2,15 @@
 
 use super::Http;
 use super::answer::{Answer, Refusal, json_of, json_with};
-use super::conditions::etag;
+use super::conditions::{Preconditions, etag};
 use super::document::document;
 use super::url::{self, At, Query};
 use crate::paths::{DIR_MODE, Filter, Step};
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, Method, StatusCode};
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::{Ino, hex};
+use dfs_core::{Code, Ino, hex};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -94,8 +94,20 @@ fn steps(token: &str) -> Answer<Vec<Step>> {
 }
 
 /// Makes a directory.
-pub async fn make(State(http): State<Http>, At(place): At, query: Query) -> Answer {
+pub async fn make(
+    State(http): State<Http>,
+    At(place): At,
+    query: Query,
+    headers: HeaderMap,
+) -> Answer {
     let parents = query.only(&["parents"])?.flag("parents")?;
+    let preconditions = Preconditions::of(&Method::POST, &headers);
+    if !preconditions.is_empty() {
+        match http.paths.stat(&http.user, &place).await {
+            Err(error) if error.code == Code::NotFound => preconditions.check(None)?,
+            found => preconditions.check(Some(&found?))?,
+        }
+    }
     let made = Box::pin(http.paths.make_dir(&http.user, &place, DIR_MODE, parents)).await?;
     Ok(json_with(StatusCode::CREATED, &node(&place.path(), Some(&made))))
 }

@@ -1,13 +1,29 @@
-//! Requests whose body is a document.
+//! Requests whose body is a JSON document.
 
 use super::answer::{Answer, Refusal};
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
+use dfs_core::{Code, FsError};
+use futures_util::StreamExt;
 use serde::de::DeserializeOwned;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A sender that stops for this long has left.
+const STALLED: Duration = Duration::from_secs(30);
+/// Characters of a parser's message that are shown; it may quote the whole document.
+const MESSAGE_MAX: usize = 500;
 
 /// The body, which may have `max` bytes.
 pub async fn document<T: DeserializeOwned>(body: Body, max: usize) -> Answer<T> {
-    let cut = |_| Refusal::invalid(format!("the body is cut, or longer than {max} bytes"));
-    let body = to_bytes(body, max).await.map_err(cut)?;
-    serde_json::from_slice(&body)
-        .map_err(|error| Refusal::invalid(format!("the body is not as described: {error}")))
+    let cut = || Refusal::invalid(format!("the body is cut, or longer than {max} bytes"));
+    let stalled = |_| FsError::new(Code::Unavailable, "the sender has stopped");
+    let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
+    while let Some(chunk) = timeout(STALLED, chunks.next()).await.map_err(stalled)? {
+        let chunk = chunk.ok().filter(|chunk| bytes.len() + chunk.len() <= max).ok_or_else(cut)?;
+        bytes.extend_from_slice(&chunk);
+    }
+    serde_json::from_slice(&bytes).map_err(|error| {
+        let error: String = error.to_string().chars().take(MESSAGE_MAX).collect();
+        Refusal::invalid(format!("the body is not as described: {error}"))
+    })
 }

@@ -2,24 +2,24 @@
 
 use super::Http;
 use super::answer::{Answer, Refusal};
-use super::conditions::{etag, is_known, part, wanted_version};
+use super::conditions::{Preconditions, Validators, Verdict, part};
 use super::url::{At, Query};
 use super::{locks, sessions};
-use crate::paths::{self, FILE_MODE, Fetched, Piece, Place, Storing};
+use crate::paths::{self, FILE_MODE, Fetched, Piece, Place, Precondition, Storing};
 use crate::rpc::log_refusal;
 use axum::body::{Body, BodyDataStream};
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dfs_core::attr::{Attr, SetAttr};
+use dfs_core::attr::Attr;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError};
 use futures_util::stream::{StreamExt, unfold};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -51,24 +51,24 @@ pub async fn read(
     headers: HeaderMap,
 ) -> Answer {
     let query = query.only(&["mode", "term", "client"])?;
-    let choose = |attr: &Attr| match part(&headers, &etag(attr), attr.size) {
-        _ if is_known(&headers, &etag(attr)) => (StatusCode::NOT_MODIFIED, Range::new(0, 0)),
-        Some(part) if method == Method::GET && part.is_empty() => {
-            (StatusCode::RANGE_NOT_SATISFIABLE, part)
-        }
-        Some(part) if method == Method::GET => (StatusCode::PARTIAL_CONTENT, part),
-        _ => (StatusCode::OK, Range::new(0, attr.size)),
-    };
+    // One time for all evaluations: they must agree on the range.
+    let now = SystemTime::now();
+    let choose = |attr: &Attr| select(&method, &headers, &Validators::of(attr, now), attr.size);
     // Also for who wants no bytes: it says whether he may have them.
     let sent = |attr: &Attr| match method == Method::HEAD {
         true => Range::new(0, 0),
-        false => choose(attr).1,
+        false => choose(attr).map_or(Range::new(0, 0), |(_, range)| range),
     };
     let user = sessions::user(&http, &place, &query).await?;
     let asked = (&query, &headers);
     let (fetched, lock) = Box::pin(locks::fetch(&http, &user, &place, asked, sent)).await?;
     let Fetched { attr, pieces } = fetched;
-    let (status, range) = choose(&attr);
+    let (status, range) = choose(&attr).inspect_err(|_| {
+        if let Some(lock) = lock.filter(|_| matches!(locks::token(&headers), Ok(None))) {
+            // The client never learns the token of this new lock, which may also have ended.
+            let _ = http.paths.unlock(&user, lock.token);
+        }
+    })?;
     let (mut response, place_of_part) = match status {
         StatusCode::NOT_MODIFIED => (status.into_response(), None),
         StatusCode::RANGE_NOT_SATISFIABLE => {
@@ -83,13 +83,31 @@ pub async fn read(
         }
     };
     let place_of_part = place_of_part.map(|text| (header::CONTENT_RANGE, text));
-    let known = [(header::ETAG, etag(&attr)), (header::ACCEPT_RANGES, "bytes".into())];
+    let known = [(header::ACCEPT_RANGES, "bytes".into())];
+    Validators::of(&attr, now).add_to(&mut response);
     let lock = lock.into_iter().flat_map(locks::headers);
     for (name, value) in known.into_iter().chain(place_of_part).chain(lock) {
         // Digits and the signs between them are a header.
         response.headers_mut().extend(value.parse().ok().map(|value| (name, value)));
     }
     Ok(response)
+}
+
+/// The status and the bytes of the response for one version. Fails if a precondition does.
+fn select(
+    method: &Method,
+    headers: &HeaderMap,
+    current: &Validators,
+    size: u64,
+) -> dfs_core::Result<(StatusCode, Range)> {
+    let verdict = Preconditions::of(method, headers).evaluate(Some(current));
+    verdict.into_result()?;
+    Ok(match part(headers, current, size).filter(|_| method == Method::GET) {
+        _ if verdict == Verdict::NotModified => (StatusCode::NOT_MODIFIED, Range::new(0, 0)),
+        Some(part) if part.is_empty() => (StatusCode::RANGE_NOT_SATISFIABLE, part),
+        Some(part) => (StatusCode::PARTIAL_CONTENT, part),
+        None => (StatusCode::OK, Range::new(0, size)),
+    })
 }
 
 /// Bytes of a file. A browser saves them unless their kind is known to be harmless.
@@ -193,21 +211,21 @@ async fn store(
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(Refusal::invalid("a file is stored as a whole, not in parts"));
     }
-    let before = match http.paths.stat(&http.user, place).await {
-        Err(error) if error.code == Code::NotFound => None,
-        found => Some(found?),
-    };
-    let if_version = wanted_version(headers, before.as_ref())?;
-    let how = Storing {
-        mode: FILE_MODE,
-        mtime: None,
-        if_version,
-        lock: locks::token(headers)?,
-        set: SetAttr::default(),
-    };
-    let stored = http.paths.store(&user, place, how, source).await?;
-    let status = if before.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED };
-    Ok((status, [(header::ETAG, etag(&stored))]).into_response())
+    let is_new = matches!(place, Place::Path(_))
+        && http.paths.stat(&http.user, place).await.is_err_and(|e| e.code == Code::NotFound);
+    let how = Storing { mode: FILE_MODE, lock: locks::token(headers)?, ..Storing::default() };
+    let preconditions = Preconditions::of(&Method::PUT, headers);
+    let check = |current: Option<&Attr>| preconditions.check(current);
+    let check = (!preconditions.is_empty()).then_some(&check as Precondition<'_>);
+    let stored = http.paths.store_if(&user, place, (how, check), source).await;
+    if stored.as_ref().is_err_and(|error| error.code == Code::Exists) {
+        // Another client has created the file during the upload.
+        preconditions.check(http.paths.stat(&http.user, place).await.ok().as_ref())?;
+    }
+    let status = if is_new { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
+    let mut response = status.into_response();
+    Validators::of(&stored?, SystemTime::now()).add_to(&mut response);
+    Ok(response)
 }
 
 /// `DELETE` of a file or a directory.
@@ -218,11 +236,13 @@ pub async fn remove(
     headers: HeaderMap,
 ) -> Answer {
     let query = query.only(&["recursive"])?;
-    if headers.contains_key(header::IF_MATCH) {
-        let text = "nothing is removed on a condition: leave out If-Match";
-        return Err(FsError::new(Code::NotSupported, text).into());
-    }
     let recursive = query.flag("recursive")?;
-    Box::pin(http.paths.remove(&http.user, &place, recursive)).await?;
+    let preconditions = Preconditions::of(&Method::DELETE, &headers);
+    if preconditions.is_empty() {
+        Box::pin(http.paths.remove(&http.user, &place, recursive)).await?;
+    } else {
+        let check = |current: Option<&Attr>| preconditions.check(current);
+        Box::pin(http.paths.remove_if(&http.user, &place, recursive, &check)).await?;
+    }
     Ok(StatusCode::NO_CONTENT.into_response())
 }

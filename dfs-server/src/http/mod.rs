@@ -2,8 +2,8 @@
 //! others.
 //!
 //! Like `rpc` it decodes, makes one call and encodes; files are those of `paths`. Everybody acts as one
-//! user, but for those who show a Kerberos ticket. `guard` keeps pages of other sites away, and `auth` who has
-//! neither that nor the token of a secured server.
+//! user, unless a request has a user's token or a Kerberos ticket. `guard` keeps pages of other sites away, and `auth`
+//! authenticates requests to a secured server.
 
 mod answer;
 mod auth;
@@ -35,7 +35,7 @@ use crate::security::{Asking, Security};
 use answer::Refusal;
 use axum::Router;
 use axum::http::StatusCode;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{MethodRouter, delete, get, post, put};
 use dfs_core::Code;
 use dfs_core::access::Credentials;
@@ -59,8 +59,11 @@ pub struct Http {
     /// The file stores, if it knows of any.
     cluster: Option<Arc<Cluster>>,
     monitor: Arc<Monitor>,
-    /// Who asks, if he has shown a ticket.
+    /// The member that sent the request; none for the operator's token.
     name: Option<Arc<str>>,
+    /// The user's token with which it authenticated.
+    token: Option<Arc<str>>,
+    transactions: Arc<transactions::Memory>,
 }
 
 impl Http {
@@ -84,6 +87,8 @@ impl Http {
             cluster: None,
             monitor: Arc::default(),
             name: None,
+            token: None,
+            transactions: Arc::default(),
         }
     }
 
@@ -123,6 +128,7 @@ impl Http {
             router = router.route(path, methods);
         }
         let router = router
+            .route_layer(from_fn(conditions::without_validators))
             .fallback(async || {
                 refuse(StatusCode::NOT_FOUND, "see /v1/openapi.json for what is here")
             })

@@ -2,6 +2,7 @@
 
 use super::Http;
 use super::answer::{Answer, Refusal};
+use super::auth;
 use super::conditions::etag;
 use super::directories::{below, node};
 use super::serving::over;
@@ -30,9 +31,12 @@ const STREAMS: usize = 128;
 /// Something is sent after so much silence: who has left is noticed by it.
 const BEAT: Duration = Duration::from_secs(15);
 
+/// The member, and the name that it gives its client: users do not share their lists of files.
+type ClientKey = (Option<Arc<str>>, String);
+
 /// What is remembered of clients.
 pub struct Sessions {
-    named: Mutex<LruCache<String, Arc<Known>>>,
+    named: Mutex<LruCache<ClientKey, Arc<Known>>>,
     streams: Arc<Semaphore>,
 }
 
@@ -45,9 +49,9 @@ impl Default for Sessions {
 
 impl Sessions {
     /// The files that a client has fetched; none of a new one.
-    fn of(&self, client: &str) -> Arc<Known> {
+    fn of(&self, http: &Http, client: &str) -> Arc<Known> {
         let mut named = self.named.lock().expect("no panic under this lock");
-        named.get_or_insert(client.into(), Arc::default).clone()
+        named.get_or_insert((http.name.clone(), client.into()), Arc::default).clone()
     }
 }
 
@@ -71,7 +75,7 @@ pub fn client(http: &Http, query: &Query) -> Answer<User> {
 pub async fn user(http: &Http, place: &Place, query: &Query) -> Answer<User> {
     let Some(client) = named(query)? else { return Ok(http.user.clone()) };
     // Before it is read: a change meanwhile is told, at worst for nothing.
-    http.sessions.of(client).note(&http.paths.stat(&http.user, place).await?);
+    http.sessions.of(http, client).note(&http.paths.stat(&http.user, place).await?);
     self::client(http, query)
 }
 
@@ -88,7 +92,8 @@ pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> A
         return Err(Refusal::invalid("a client is told of what it has fetched, wherever that is"));
     }
     let user = self::client(&http, &query)?;
-    let (told, mut begun) = (http.paths.watch_known(&user, http.sessions.of(client))?, false);
+    let (told, mut begun) =
+        (http.paths.watch_known(&user, http.sessions.of(&http, client))?, false);
     events(&http, told, move |told: Vec<Callback>| {
         let mut text: String = told.iter().map(of_file).collect();
         if !std::mem::replace(&mut begun, true) {
@@ -107,10 +112,10 @@ fn events<T: Send + 'static>(
     let stream = http.sessions.streams.clone().try_acquire_owned().map_err(|_| {
         FsError::new(Code::Unavailable, format!("{STREAMS} others are told of changes already"))
     })?;
-    let state = (told, write, http.stopped.clone(), Some(stream));
-    let body = unfold(state, async |(mut told, mut write, mut stopped, mut stream)| {
+    let state = (told, write, http.clone(), Some(stream));
+    let body = unfold(state, async |(mut told, mut write, mut http, mut stream)| {
         stream.as_ref()?;
-        let text = tokio::select! {
+        let mut text = tokio::select! {
             told = timeout(BEAT, told.recv()) => match told {
                 Err(_) => ":\n\n".to_owned(),
                 Ok(None) => return None,
@@ -120,9 +125,12 @@ fn events<T: Send + 'static>(
                     event("refused", &json!({"message": error.to_string()}))
                 }
             },
-            () = over(&mut stopped) => return None,
+            () = over(&mut http.stopped) => return None,
         };
-        Some((Ok::<_, FsError>(text), (told, write, stopped, stream)))
+        if let Err(error) = auth::recheck(&http).await {
+            (text, stream) = (event("refused", &json!({"message": error.to_string()})), None);
+        }
+        Some((Ok::<_, FsError>(text), (told, write, http, stream)))
     });
     let kind = [(header::CONTENT_TYPE, "text/event-stream")];
     let response: Response = (kind, Body::from_stream(body)).into_response();

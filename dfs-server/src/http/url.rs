@@ -40,8 +40,11 @@ pub fn encode(path: &[u8]) -> String {
 
 /// The place for a path such as `/a%20b/c`.
 pub fn place(path: &str) -> Answer<Place> {
-    let names = path.split('/').map(decode).collect::<Answer<Vec<_>>>()?;
-    Ok(Place::of_names(names)?)
+    // Lazily: a path in a document can have millions of components.
+    let mut invalid = None;
+    let names = path.split('/').map_while(|name| decode(name).map_err(|e| invalid = Some(e)).ok());
+    let place = Place::of_names(names);
+    invalid.map_or_else(|| Ok(place?), Err)
 }
 
 /// The file or directory that a request is about: what follows `/v1/files/` and the like.

@@ -12,3 +12,5 @@ pub const COUNTED_EPOCH: &str = "counted_epoch";
 pub const SUSPENDED: &str = "deletion_suspended";
 /// 1 in metadata that `dfs-server metadata` has moved elsewhere.
 pub const MOVED: &str = "moved";
+/// 1 once a server that records the lookups of sessions has started.
+pub const RECORDS_LOOKUPS: &str = "records_lookups";

@@ -183,7 +183,7 @@ impl NameServer {
         tracing::debug!(inode = %key.0, index = key.1, reason = ?compaction.reason, "compacting");
         let born = self.reserve_version(SessionId::default(), None).await?;
         let result = self.copy_and_replace(key, born, compaction.extents).await;
-        self.upload_done(born);
+        self.upload_done(SessionId::default(), born);
         result
     }
 
@@ -197,6 +197,7 @@ impl NameServer {
         let bytes = concatenate(&self.objects, &extents).await?;
         self.objects.write(object, bytes.into()).await?;
         let work = Work::Op {
+            rows: Default::default(),
             op: Arc::new(Compact { ino, index, read: extents, object }),
             who: Credentials::root(),
             answer: None,

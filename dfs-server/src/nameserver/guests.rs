@@ -68,7 +68,8 @@ impl Guest {
     /// Who asks, with a new operation number.
     pub fn caller(&self) -> Caller {
         let op = OpId(self.ops.fetch_add(1, Ordering::Relaxed));
-        Caller { sid: self.sid, epoch: self.epoch, op, done_below: op, who: self.who.clone() }
+        let who = self.who.clone();
+        Caller { sid: self.sid, epoch: self.epoch, op, done_below: op, who, is_ephemeral: true }
     }
 
     /// Asks, and asks again as long as the server cannot say yet.

@@ -307,7 +307,7 @@ impl NameServer {
     pub fn may_upload(&self, caller: &Caller, name: ObjectName) -> Result<()> {
         let machines = self.lock();
         machines.sessions.check(caller.sid, caller.epoch, self.clock.now())?;
-        if machines.uploads.is_live(name.born, caller.sid) {
+        if machines.uploads.is_live(name, caller.sid) {
             return Ok(());
         }
         let text = format!("session {} has no upload {}", caller.sid, name.born);
@@ -334,8 +334,8 @@ impl NameServer {
     }
 
     /// A commit has named the objects of an upload.
-    pub fn upload_done(&self, ver: u64) {
-        self.lock().uploads.committed(ver);
+    pub fn upload_done(&self, sid: SessionId, ver: u64) {
+        self.lock().uploads.committed(ver, sid);
     }
 
     /// A commit has changed these parts of a file.

@@ -18,6 +18,7 @@ mod journal;
 pub mod leases;
 mod line;
 pub mod locks;
+mod lookups;
 mod machines;
 pub mod moment;
 pub mod mutate;
@@ -72,6 +73,8 @@ pub struct Caller {
     pub done_below: OpId,
     /// The calling process.
     pub who: Credentials,
+    /// The server keeps the session for one request of a program without a mount.
+    pub is_ephemeral: bool,
 }
 
 /// Settings of a name server.
@@ -147,6 +150,11 @@ pub struct NameServer {
     /// Whether the reference counts cover all stripes; false until the first recount.
     counted: AtomicBool,
     standing: standing::Pool,
+    lookups: lookups::Lookups,
+    /// Whether the server before this start recorded lookups.
+    has_lookups: bool,
+    /// Whether the index from inodes to their names is known to exist.
+    has_name_index: AtomicBool,
     /// Of the task that lets time pass.
     rest: Arc<Rest>,
     me: Weak<NameServer>,
@@ -180,6 +188,7 @@ impl NameServer {
             op: OpId(caller.op_id),
             done_below: OpId(caller.done_below),
             who,
+            is_ephemeral: false,
         }
     }
 

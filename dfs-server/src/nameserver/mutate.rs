@@ -5,6 +5,7 @@
 
 use super::changes::Told;
 use super::committer::{AnswerKey, Done, Turn, Work};
+use super::lookups::FIRST_PAGE;
 use super::mutation::{Applied, Guard, Kept, Mutation, Signal};
 use super::op::{Op, Outcome, Verdict};
 use super::replay::Arrival;
@@ -27,10 +28,24 @@ const ROOMY: u64 = 256 << 20;
 impl NameServer {
     /// Carries out a mutation exactly once.
     pub async fn mutate(self: &Arc<Self>, caller: Caller, mutation: Mutation) -> Result<Applied> {
+        let applied = self.mutate_once(caller.clone(), mutation).await?;
+        if let Some(object) = applied.outcome.object.as_ref()
+            && let Err(error) = self.record_lookup(&caller, object.ino)
+        {
+            // The change has happened, and its path still leads to the inode.
+            tracing::warn!(%error, inode = %object.ino, "cannot record a lookup");
+        }
+        Ok(applied)
+    }
+
+    async fn mutate_once(self: &Arc<Self>, caller: Caller, mutation: Mutation) -> Result<Applied> {
         self.may_change(&caller)?;
         let op = caller.op;
         if op == OpId(0) {
             return Err(FsError::new(Code::Invalid, "a change without operation number"));
+        }
+        if op >= FIRST_PAGE {
+            return Err(FsError::new(Code::Invalid, format!("operation number {op} is reserved")));
         }
         let arrival = {
             let mut machines = self.lock();
@@ -60,7 +75,7 @@ impl NameServer {
     /// The stored answer to this call, if it is a repeated one.
     pub fn answered(&self, caller: &Caller) -> Result<Option<Applied>> {
         self.lock().sessions.check(caller.sid, caller.epoch, self.clock.now())?;
-        let stored = self.store.answer(caller.sid, caller.op)?;
+        let stored = self.store.answer(caller.sid, caller.op)?.filter(|_| caller.op < FIRST_PAGE);
         stored.map(|stored| Ok(self.unpromised(Outcome::decode(&stored)?))).transpose()
     }
 
@@ -112,10 +127,7 @@ impl NameServer {
         let cx = Context { who: &caller.who, cookie_key: &self.cookie_key };
         let _committing = Committing::begin(self, caller.sid, &mutation.guards);
         let intents = mutation.op.intents(&cx, &*self.store)?;
-        // They are sorted: those of one inode follow each other.
-        for keys in intents.chunk_by(|(one, _), (next, _)| one.ino() == next.ino()) {
-            self.reaches(caller, keys[0].0.ino())?;
-        }
+        self.reaches_all(caller, mutation, &intents)?;
         let origin = if mutation.told { NOBODY } else { caller.sid };
         let (running, granted) = Running::begin(self.clone(), origin, intents.clone());
         granted.await.map_err(|_| stopping())?;
@@ -174,9 +186,13 @@ impl NameServer {
         machines.holds(caller, &mutation.guards)?;
         let answer = AnswerKey { sid: caller.sid, op: caller.op, done_below: caller.done_below };
         let answer = machines.is_remembered(caller.sid).then_some(answer);
-        let work = Work::Op { op: mutation.op.clone(), who: caller.who.clone(), answer };
+        // This change may remove the only path to a file that a session has open.
+        let lookups = self.lookups.begin_save(&machines);
+        let (op, who) = (mutation.op.clone(), caller.who.clone());
+        let work = Work::Op { op, who, answer, rows: lookups.rows() };
         let (tx, rx) = oneshot::channel();
         let turn = self.committer.enqueue(work, move |done| {
+            lookups.end(done.is_ok());
             // A server that stops no longer waits.
             let _ = tx.send(done);
         });

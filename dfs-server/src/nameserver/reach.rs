@@ -1,25 +1,74 @@
-//! Keeping callers in their part of the tree.
+//! Which inodes a caller may name by number.
 //!
-//! Inode numbers can be guessed, remembered from before a file was moved, or come from a link that leads
-//! elsewhere. So each one that a caller names is looked up: it is his only if a name below his root leads
-//! to it, or if it has none any more and he has it open.
+//! Inode numbers can be guessed, so each one is checked twice. It must lie below the caller's root,
+//! or be unlinked and open in its session. And the caller needs a path to it that it may search, or
+//! an earlier lookup in its session (`lookups`). A client that may act as root on the whole tree is
+//! exempt: it could look up anything.
+//!
+//! An ephemeral session gets its numbers from the server's own lookups, so it is checked only where
+//! a request supplies one ([`NameServer::demand_path`]).
 
 use super::content::objects_of;
+use super::mutation::Mutation;
 use super::resolve::{self, Context};
 use super::{Caller, NameServer};
 use crate::metastore::Inode;
 use dfs_core::access::{Credentials, Openers, WRITE};
-use dfs_core::attr::Kind;
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::extent::ObjectName;
+use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result, SessionId};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Stands for the tree as a whole among what a change touches.
 const NO_INODE: Ino = Ino(0);
 
+impl Caller {
+    /// Whether the lookups of its session are recorded and checked.
+    fn is_tracked(&self) -> bool {
+        !self.is_ephemeral && !self.who.reads_all()
+    }
+}
+
 impl NameServer {
-    /// Refuses an inode that is not there for this caller, with `Stale` as if it was removed.
-    pub(super) fn reaches(&self, caller: &Caller, ino: Ino) -> Result<()> {
+    /// Refuses an inode outside the caller's root with `Stale`, as if it was removed, and one
+    /// behind a directory that the caller may not search with `AccessDenied`.
+    pub fn reaches(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        self.demand_below_root(caller, ino)?;
+        self.demand_lookup(caller, ino)
+    }
+
+    /// The same for everything that a change touches.
+    pub(super) fn reaches_all(
+        &self,
+        caller: &Caller,
+        mutation: &Mutation,
+        intents: &[(IntentKey, Hold)],
+    ) -> Result<()> {
+        // They are sorted: those of one inode follow each other.
+        for keys in intents.chunk_by(|(one, _), (next, _)| one.ino() == next.ino()) {
+            let ino = keys[0].0.ino();
+            self.demand_below_root(caller, ino)?;
+            let is_new = mutation.drawn.is_some_and(|(new, _)| new == ino);
+            match self.demand_lookup(caller, ino) {
+                // The operation itself checks the directory of a name.
+                Err(_) if is_new || self.is_named_by(intents, ino) => {}
+                checked => checked?,
+            }
+        }
+        Ok(())
+    }
+
+    fn is_named_by(&self, intents: &[(IntentKey, Hold)], ino: Ino) -> bool {
+        intents.iter().any(|(key, _)| match key {
+            IntentKey::Name(dir, name) => self.named(*dir, name) == Some(ino),
+            _ => false,
+        })
+    }
+
+    fn demand_below_root(&self, caller: &Caller, ino: Ino) -> Result<()> {
         let root = caller.who.reach.root;
         if caller.who.reach.is_whole()
             || ino == root
@@ -29,6 +78,99 @@ impl NameServer {
             return Ok(());
         }
         Err(FsError::new(Code::Stale, format!("inode {ino} does not exist below inode {root}")))
+    }
+
+    /// Demands an earlier lookup, a lease or a path, which then counts as a lookup.
+    fn demand_lookup(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        if !caller.is_tracked() || ino == caller.who.reach.root || ino == NO_INODE {
+            return Ok(());
+        }
+        let was_looked_up = |ino| self.lookups.contains(&*self.store, caller.sid, ino);
+        if was_looked_up(ino)? || self.has_lease(caller, ino) {
+            return Ok(());
+        }
+        let attr = resolve::attr(&*self.store, ino)?;
+        self.index_names();
+        resolve::demand_session_path(&self.context(caller), &*self.store, &attr, was_looked_up)?;
+        self.record_lookup(caller, ino)
+    }
+
+    /// Checks a number that a request without a session has supplied. Fails with `AccessDenied`,
+    /// and with `Stale` for an unlinked inode.
+    pub async fn demand_path(self: &Arc<Self>, caller: &Caller, attr: &Attr) -> Result<()> {
+        if self.has_lease(caller, attr.ino) {
+            return Ok(());
+        }
+        if attr.kind != Kind::Directory {
+            self.prepare_path_checks(caller).await;
+        }
+        resolve::demand_path(&self.context(caller), &*self.store, attr)
+    }
+
+    /// Checks a number for the calling user of a client that may also act as others.
+    pub async fn demand_path_of_user(self: &Arc<Self>, caller: &Caller, ino: Ino) -> Result<()> {
+        match caller.who.openers {
+            // `reaches` has checked it for these users.
+            Openers::Among(_) => Ok(()),
+            _ => self.demand_path(caller, &resolve::attr(&*self.store, ino)?).await,
+        }
+    }
+
+    /// Builds the index of names on the blocking pool, if checks of this caller need it.
+    pub async fn prepare_path_checks(self: &Arc<Self>, caller: &Caller) {
+        let is_ready = self.has_name_index.load(Ordering::Relaxed);
+        if !is_ready && !resolve::searches_all(&self.context(caller)) {
+            let server = self.clone();
+            // It is cancelled only when the server stops.
+            let _ = self.beside(async move { server.index_names() }).await;
+        }
+    }
+
+    /// Builds the index from inodes to their names, which may take long the first time. Without
+    /// it, for example on a full disk, the checks are slow but correct.
+    pub fn index_names(&self) {
+        if self.has_name_index.load(Ordering::Relaxed) {
+            return;
+        }
+        match self.store.index_names() {
+            Ok(()) => self.has_name_index.store(true, Ordering::Relaxed),
+            Err(error) => tracing::warn!(%error, "cannot build the index of names"),
+        }
+    }
+
+    fn has_lease(&self, caller: &Caller, ino: Ino) -> bool {
+        self.lock().grants.holders(ino).any(|grant| grant.session == caller.sid)
+    }
+
+    /// Lets the caller's session use the number of an inode from now on.
+    pub(super) fn record_lookup(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        // Callers that named the session of another member share the number 0.
+        let has_session = caller.sid != SessionId(0);
+        if caller.is_tracked()
+            && has_session
+            && self.lookups.insert(&*self.store, caller.sid, ino)?
+        {
+            self.save_lookups();
+        }
+        Ok(())
+    }
+
+    /// Whether the caller's session could have had an inode open before this start.
+    pub(super) fn could_have_open(&self, caller: &Caller, ino: Ino) -> Result<bool> {
+        if !caller.is_tracked() {
+            return Ok(true);
+        }
+        let Some(Inode { attr, .. }) = self.store.inode(ino)? else {
+            return Ok(ino < self.first_ino);
+        };
+        // The session's holds are not restored yet, so an unlinked file is below no root.
+        let below = if attr.nlink == 0 { Ok(()) } else { self.demand_below_root(caller, ino) };
+        // An earlier release recorded no lookups, and open files must survive the upgrade.
+        let is_upgraded = !self.has_lookups && caller.epoch.epoch() < self.leader_epoch;
+        is_permitted(below.and_then(|()| match is_upgraded {
+            true => self.record_lookup(caller, ino),
+            false => self.demand_lookup(caller, ino),
+        }))
     }
 
     /// Refuses a read-only caller, and asks any caller to retry while the database is unavailable.
@@ -72,17 +214,12 @@ impl NameServer {
             // Made in a directory of its own, and not told yet.
             return Ok(caller.who.openers == Openers::Anybody && ino < self.first_ino);
         };
-        // Where a file without names was nobody knows.
-        let reached = if attr.nlink == 0 { Ok(()) } else { self.reaches(caller, ino) };
         let cx = self.context(caller);
-        let permitted = reached.and_then(|()| match write {
+        let permitted = match write {
             true => resolve::demand_open(&cx, &*self.store, &attr, WRITE, true),
             false => resolve::demand_content(&cx, &*self.store, &attr, true),
-        });
-        match permitted {
-            Err(error) if matches!(error.code, Code::Stale | Code::AccessDenied) => Ok(false),
-            other => other.map(|()| true),
-        }
+        };
+        Ok(is_permitted(permitted)? && self.could_have_open(caller, ino)?)
     }
 
     /// Whether the identity of a session's client begins so.
@@ -101,8 +238,13 @@ impl NameServer {
         let cx = Context { who: &root, cookie_key: &self.cookie_key };
         let found = resolve::lookup_path(&cx, &*self.store, Ino::ROOT, path)?;
         let dir = found.filter(|attr| attr.kind == Kind::Directory);
-        let dir = dir.ok_or_else(|| FsError::new(Code::NotPermitted, "his directory is gone"))?;
-        self.store.index_names()?;
+        let missing = || {
+            let path = resolve::Place::Path(path.to_vec());
+            let text = format!("the client's root directory {path} does not exist");
+            FsError::new(Code::NotPermitted, text)
+        };
+        let dir = dir.ok_or_else(missing)?;
+        self.index_names();
         Ok(dir.ino)
     }
 
@@ -133,5 +275,13 @@ impl NameServer {
             dir = row.attr.parent;
         }
         Ok(true)
+    }
+}
+
+/// Separates a refusal from a failure.
+fn is_permitted(checked: Result<()>) -> Result<bool> {
+    match checked {
+        Err(error) if matches!(error.code, Code::Stale | Code::AccessDenied) => Ok(false),
+        other => other.map(|()| true),
     }
 }

@@ -125,6 +125,7 @@ impl NameServer {
             };
             let attr = self.promise_attr(caller, found.ino);
             if let Some(row) = self.store.inode(found.ino)? {
+                self.record_lookup(caller, found.ino)?;
                 return Ok((Some(row.attr), names.and(attr)));
             }
         }
@@ -144,6 +145,7 @@ impl NameServer {
             // Nothing is promised: the reply has no mark.
             let delegated = self.lock().hub.delegated_from(caller.sid, Key::Dir(dir));
             let found = resolve::lookup_path(&self.context(caller), &*self.store, dir, path)?;
+            found.iter().try_for_each(|attr| self.record_lookup(caller, attr.ino))?;
             Ok((found, Promised { delegated, ..Promised::default() }))
         };
         let (mut at, _) = self.undelegated(|| walk(dir, &[])).await?;
@@ -254,6 +256,7 @@ impl NameServer {
             // Promise first, then state: so each is read again under its promise.
             let shown: Vec<_> = page.entries.iter_mut().filter(|(_, row)| row.is_some()).collect();
             let inos: Vec<Ino> = shown.iter().map(|(entry, _)| entry.ino).collect();
+            inos.iter().try_for_each(|ino| self.record_lookup(caller, *ino))?;
             for ((_, row), inode) in shown.into_iter().zip(self.store.inode_batch(&inos)?) {
                 *row = inode.map(|inode| inode.attr);
             }

@@ -1,23 +1,34 @@
 //! Restating after a restart what a session held before it (PROTOCOL 2.5).
 //!
-//! A session is believed, within bounds: what could not have been given to it before this server started,
-//! what others hold, and more than anybody may hold is refused or passed over.
+//! Every claim is checked against the permissions and the recorded lookups of the session. Leases
+//! and locks that fail are reported as lost; open files, pins and uploads that fail are ignored.
 
+use super::content::objects_of;
 use super::machines::Machines;
 use super::sessions::lost_to;
 use super::{Caller, NameServer};
 use dfs_core::grant::{self, Mode};
 use dfs_core::lock::{self, Owner, RecordLock};
 use dfs_core::session::{Effect, Event, LostItem};
-use dfs_core::{BootTime, Code, Fence, FsError, GrantId, Result, Seq, SessionId, hub, limits};
+use dfs_core::{BootTime, Code, Fence, FsError, GrantId, Ino, Result, Seq, SessionId, hub, limits};
 use dfs_proto::convert::{ino_from, lock_kind_from, object_from, range_from};
 use dfs_proto::v1;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl NameServer {
     /// Takes over what a session held before the restart (S12).
     pub fn reclaim(&self, caller: &Caller, req: v1::ReclaimReq) -> Result<v1::ReclaimRep> {
         self.check_meant(req.leader_epoch)?;
+        self.lock().sessions.check_reclaim(caller.sid, caller.epoch)?;
+        let open: BTreeSet<Ino> = req.open.into_iter().map(ino_from).collect();
+        let open = open.into_iter().take(limits::OPEN_HOLDS_PER_SESSION);
+        let inos = permitted(open, |ino| self.could_have_open(caller, *ino))?;
+        let pins = permitted(req.pins.into_iter().take(limits::PINS_PER_SESSION), |pin| {
+            self.could_hold(caller, ino_from(pin.version.unwrap_or_default().ino), false)
+        })?;
+        let uploads = req.uploads.into_iter().take(limits::UPLOADS_PER_SESSION);
+        let uploads = permitted(uploads, |upload| self.could_upload(caller, upload))?;
         let (now, sid) = (self.clock.now(), caller.sid);
         let (mut grants, mut locks, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for claim in req.grants {
@@ -48,18 +59,28 @@ impl NameServer {
         }
         // Too many losses have ended it.
         machines.sessions.check_reclaim(sid, caller.epoch)?;
-        let inos = req.open.into_iter().map(ino_from).collect();
         machines.hub(now, hub::Event::ReclaimOpen { session: sid, inos });
-        for pin in req.pins {
+        for pin in pins {
             reclaim_pin(&mut machines, now, sid, pin)?;
         }
-        for upload in req.uploads {
-            let known = upload.ver < self.first_version;
-            if known && machines.uploads.count(sid) < limits::UPLOADS_PER_SESSION {
-                machines.uploads.reclaim(upload.ver, sid);
+        for upload in uploads {
+            if machines.uploads.count(sid) < limits::UPLOADS_PER_SESSION {
+                let file = (!caller.who.reads_all()).then(|| ino_from(upload.ino));
+                machines.uploads.reclaim(upload.ver, file, sid);
             }
         }
         Ok(v1::ReclaimRep { fail: None, lost: refused.into_iter().map(lost_to).collect() })
+    }
+
+    /// Whether the caller could have had this upload in flight. Otherwise it could store other bytes
+    /// under the name of a committed object.
+    fn could_upload(&self, caller: &Caller, upload: &v1::ReclaimUpload) -> Result<bool> {
+        let ino = ino_from(upload.ino);
+        if upload.ver >= self.first_version || !self.could_hold(caller, ino, true)? {
+            return Ok(false);
+        }
+        Ok(caller.who.reads_all()
+            || objects_of(&*self.store, ino)?.iter().all(|name| name.born != upload.ver))
     }
 
     /// Whether a power loss undid the content that the holder of a grant is on (`docs/design/durability.md`).
@@ -123,6 +144,13 @@ impl NameServer {
             _ => Ok(()),
         }
     }
+}
+
+fn permitted<T>(
+    claims: impl Iterator<Item = T>,
+    check: impl Fn(&T) -> Result<bool>,
+) -> Result<Vec<T>> {
+    claims.filter_map(|claim| check(&claim).map(|ok| ok.then_some(claim)).transpose()).collect()
 }
 
 fn lost_grant(claim: &v1::ReclaimGrant) -> LostItem {

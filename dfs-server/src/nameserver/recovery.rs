@@ -11,6 +11,7 @@ use super::{NameServer, RootDir, Settings};
 use crate::clock::Clock;
 use crate::filestore::{ObjectStore, Objects};
 pub use crate::metastore::number_names::COUNTED_EPOCH;
+use crate::metastore::number_names::RECORDS_LOOKUPS;
 use crate::metastore::{Batch, Durability, MetaStore, Recovered};
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, OpenSession};
@@ -42,6 +43,7 @@ impl NameServer {
         let recovered = store.recover()?;
         let now = clock.wall();
         let seq = Arc::new(Mutex::new(Sequencer::of_start(leader_epoch, now.as_nanos() as u64)));
+        let has_lookups = store.number(RECORDS_LOOKUPS)?.is_some();
         let (history, counted) = first_commit(&*store, leader_epoch, &seq, now, settings.root)?;
         let activity = Arc::<Activity>::default();
         let numbers = Numbers::load(&*store, now)?;
@@ -84,6 +86,9 @@ impl NameServer {
             history,
             counted: counted.into(),
             standing,
+            lookups: Default::default(),
+            has_lookups,
+            has_name_index: AtomicBool::new(false),
             rest: Default::default(),
             me: me.clone(),
         });
@@ -149,6 +154,7 @@ fn first_commit(
     // Any other writer since the last start has raised the epoch without keeping the counts.
     let counted = is_new || store.number(COUNTED_EPOCH)? == Some(u64::from(epoch) - 1);
     batch.numbers.insert(COUNTED_EPOCH.into(), if counted { epoch.into() } else { u64::MAX });
+    batch.numbers.insert(RECORDS_LOOKUPS.into(), 1);
     let first = seq.lock().expect("no panic under this lock").next();
     let history = History::begin(store, (now.as_nanos() as u64).max(1), first, &mut batch)?;
     store.commit(epoch, first, &batch, Durability::Strict)?;

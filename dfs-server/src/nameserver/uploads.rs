@@ -5,6 +5,7 @@ use dfs_core::collect::Usage;
 use dfs_core::extent::ObjectName;
 use dfs_core::{BootTime, Fence, Ino, SessionId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Who writes a file for longer begins anew.
@@ -15,8 +16,9 @@ const STORED_MAX: usize = 1_000_000;
 
 /// What is protected.
 pub struct Uploads {
-    /// Version numbers of uploads, who writes them, and under which grant.
-    live: BTreeMap<u64, (SessionId, Option<Fence>)>,
+    /// Version numbers of uploads, who writes them, and under which grant. A reclaimed upload of
+    /// a restricted client is valid only for the file that was checked.
+    live: BTreeMap<(u64, Option<Ino>), (SessionId, Option<Fence>)>,
     /// One above the highest number given to an upload in this life of the server.
     next: u64,
     /// Version numbers from this one up to `next` were given out by this name server.
@@ -39,14 +41,18 @@ impl Uploads {
     /// A session writes objects under this version number, as long as the grant with this fence
     /// lasts; without one, until it is committed or the session ends.
     pub fn begin(&mut self, ver: u64, sid: SessionId, fence: Option<Fence>) {
-        self.live.insert(ver, (sid, fence));
+        self.insert((ver, None), sid, fence);
+    }
+
+    fn insert(&mut self, (ver, file): (u64, Option<Ino>), sid: SessionId, fence: Option<Fence>) {
+        self.live.insert((ver, file), (sid, fence));
         self.next = if self.next == u64::MAX { ver + 1 } else { self.next.max(ver + 1) };
     }
 
     /// A session restates an upload of before the restart. That of another session stays its own.
-    pub fn reclaim(&mut self, ver: u64, sid: SessionId) {
-        if !self.live.contains_key(&ver) {
-            self.begin(ver, sid, None);
+    pub fn reclaim(&mut self, ver: u64, file: Option<Ino>, sid: SessionId) {
+        if !self.live.contains_key(&(ver, file)) {
+            self.insert((ver, file), sid, None);
         }
     }
 
@@ -60,15 +66,16 @@ impl Uploads {
         self.pinned.values().map(BTreeSet::len).sum()
     }
 
-    /// A commit has named the objects of an upload.
-    pub fn committed(&mut self, ver: u64) {
-        self.live.remove(&ver);
+    /// A commit of this session has named the objects of its upload.
+    pub fn committed(&mut self, ver: u64, sid: SessionId) {
+        self.live.extract_if(all_of(ver), |_, (owner, _)| *owner == sid).for_each(drop);
         self.has_ended = true;
     }
 
-    /// Whether a session writes under this number.
-    pub fn is_live(&self, ver: u64, sid: SessionId) -> bool {
-        self.live.get(&ver).is_some_and(|(owner, _)| *owner == sid)
+    /// Whether an object belongs to an upload of this session.
+    pub fn is_live(&self, name: ObjectName, sid: SessionId) -> bool {
+        let is_own = |file| self.live.get(&(name.born, file)).is_some_and(|(own, _)| *own == sid);
+        is_own(None) || is_own(Some(name.ino))
     }
 
     /// A session is over: nobody will commit its uploads.
@@ -90,7 +97,7 @@ impl Uploads {
 
     /// What is known about an object.
     pub fn usage(&self, name: ObjectName) -> Usage {
-        if self.live.contains_key(&name.born) || self.is_pinned(name) {
+        if self.live.range(all_of(name.born)).next().is_some() || self.is_pinned(name) {
             Usage::Held
         } else if self.is_own(name) {
             Usage::UploadEnded
@@ -105,7 +112,7 @@ impl Uploads {
 
     /// Tracks an object if this name server knows its upload.
     pub fn note_stored(&mut self, name: ObjectName) {
-        let is_live = self.live.contains_key(&name.born);
+        let is_live = self.live.range(all_of(name.born)).next().is_some();
         if (is_live || self.is_own(name)) && self.stored.len() < STORED_MAX {
             self.stored.insert(name);
             self.has_ended |= !is_live;
@@ -119,7 +126,9 @@ impl Uploads {
 
     /// Stops tracking the objects whose uploads have ended, and returns them.
     pub fn take_ended(&mut self) -> Vec<ObjectName> {
-        self.stored.extract_if(.., |name| !self.live.contains_key(&name.born)).collect()
+        self.stored
+            .extract_if(.., |name| self.live.range(all_of(name.born)).next().is_none())
+            .collect()
     }
 
     /// Keeps the objects of an old version.
@@ -174,6 +183,11 @@ impl Uploads {
     }
 }
 
+/// The keys of all uploads with this version number.
+fn all_of(ver: u64) -> RangeInclusive<(u64, Option<Ino>)> {
+    (ver, None)..=(ver, Some(Ino(u64::MAX)))
+}
+
 impl Default for Uploads {
     fn default() -> Uploads {
         Uploads {
@@ -206,9 +220,11 @@ mod tests {
         uploads.begin(8, A, Some(Fence(80)));
         uploads.begin(9, SessionId(2), None);
         (6..=10).for_each(|ver| uploads.note_stored(born(ver)));
-        assert!(uploads.is_live(7, A) && !uploads.is_live(7, SessionId(2)));
+        assert!(uploads.is_live(born(7), A) && !uploads.is_live(born(7), SessionId(2)));
         assert_eq!((uploads.usage(born(7)), uploads.take_ended()), (Usage::Held, vec![]));
-        uploads.committed(7);
+        uploads.committed(7, SessionId(2));
+        assert_eq!(uploads.take_ended(), [], "only its own session ends an upload");
+        uploads.committed(7, A);
         assert_eq!(uploads.take_ended(), [born(7)]);
         uploads.grant_ended(Fence(80));
         assert_eq!(uploads.take_ended(), [born(8)]);
@@ -235,10 +251,14 @@ mod tests {
     #[test]
     fn upload_that_is_claimed_by_two_stays_with_the_first() {
         let (mut uploads, other) = (Uploads::default(), SessionId(2));
-        uploads.reclaim(7, A);
-        uploads.reclaim(7, other);
-        assert!(uploads.is_live(7, A) && !uploads.is_live(7, other));
+        let of = |ino| ObjectName { ino: Ino(ino), born: 7, n: 0 };
+        uploads.reclaim(7, Some(Ino(5)), A);
+        uploads.reclaim(7, Some(Ino(5)), other);
+        assert!(uploads.is_live(of(5), A) && !uploads.is_live(of(5), other));
         assert_eq!((uploads.count(A), uploads.count(other)), (1, 0));
+        uploads.reclaim(7, Some(Ino(6)), other);
+        assert!(uploads.is_live(of(6), other) && !uploads.is_live(of(6), A));
+        assert!(!uploads.is_live(of(5), other), "a claim is valid for one file");
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! For programs that keep a copy of a tree: removals of what they know, and the attributes that users make.
 
-use super::{Paths, Place, User};
+use super::{Paths, Place, Precondition, User, not_found};
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{self, Exactly, XattrMode};
-use dfs_core::access::READ;
+use crate::nameserver::reads::{REREADS, busy};
+use dfs_core::access::{EXEC, READ, WRITE};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -40,6 +41,33 @@ impl Paths {
         let op = op::Unlink { dir, name: name.clone(), at: None };
         let removal = Mutation::new(Exactly { op, dir, name, ino, version });
         self.unlink(&guest, &found, removal).await
+    }
+
+    /// As [`Paths::remove`], if `precondition` accepts what is removed. For a recursive removal that
+    /// is the directory before its first entry is removed.
+    pub async fn remove_if(
+        &self,
+        user: &User,
+        place: &Place,
+        recursive: bool,
+        precondition: Precondition<'_>,
+    ) -> Result<()> {
+        let guest = self.guest(user)?;
+        for _ in 0..REREADS {
+            let (dir, _, found) = self.entry(&guest, place).await?;
+            let found = found.ok_or_else(not_found)?;
+            self.server.access(&guest.caller(), dir.ino, WRITE | EXEC)?;
+            precondition(Some(&found))?;
+            if recursive && found.kind == Kind::Directory {
+                return self.remove(user, place, true).await.map(drop);
+            }
+            let seen = Seen { ino: Some(found.ino), version: Some(found.content_ver) };
+            match self.remove_seen(user, place, seen).await {
+                Err(error) if error.code == Code::StaleVersion => {}
+                removed => return removed,
+            }
+        }
+        Err(busy("file"))
     }
 
     /// The attributes `user.*` of a file or a directory, by name. Errors: `NotFound`, `AccessDenied`.

@@ -53,7 +53,12 @@ impl Paths {
         part: impl Fn(&Attr) -> Range,
     ) -> Result<Fetched> {
         let guest = self.guest(user)?;
-        let version = self.version(&guest, place, part).await?;
+        let attr = match (lock, place) {
+            // The holder of a lock has the file open.
+            (Some(_), Place::File(ino)) => self.reread(&guest, *ino).await?,
+            _ => self.find(&guest, place).await?,
+        };
+        let version = self.version(&guest, attr, part).await?;
         let (attr, (send, pieces)) = (version.attr.clone(), mpsc::channel(QUEUE));
         let (paths, lock) = (self.clone(), lock.map(|lock| (lock, user.clone())));
         // Ends with the file or when nobody reads any more.
@@ -75,7 +80,8 @@ impl Paths {
         off: u64,
     ) -> Result<(Attr, Vec<Extent>)> {
         let guest = self.guest(user)?;
-        let version = self.version(&guest, place, |attr| Range::new(off.min(attr.size), attr.size));
+        let attr = self.find(&guest, place).await?;
+        let version = self.version(&guest, attr, |attr| Range::new(off.min(attr.size), attr.size));
         let Version { attr, extents, .. } = version.await?;
         Ok((attr, extents))
     }
@@ -83,10 +89,9 @@ impl Paths {
     async fn version(
         &self,
         guest: &Guest,
-        place: &Place,
+        mut attr: Attr,
         part: impl Fn(&Attr) -> Range,
     ) -> Result<Version> {
-        let mut attr = self.find(guest, place).await?;
         for _ in 0..REREADS {
             let range = part(&attr).intersect(Range::new(0, attr.size));
             let extents = self.extents(guest, &attr, range).await?;
@@ -95,7 +100,7 @@ impl Paths {
                 Source::Inline(_) | Source::Hole => None,
             });
             let held = self.server.hold_objects(objects.collect());
-            let now = self.find(guest, &Place::File(attr.ino)).await?;
+            let now = self.reread(guest, attr.ino).await?;
             match extents {
                 // It is still the present one, so its objects were there when they were held.
                 Some(extents) if now.content_ver == attr.content_ver => {

@@ -83,7 +83,9 @@ impl Paths {
                 for ino in files {
                     let now = match paths.find(&guest, &Place::File(ino)).await {
                         Ok(attr) => Some(attr).filter(|attr| attr.nlink > 0),
-                        Err(error) if error.code == Code::NotFound => None,
+                        Err(error) if matches!(error.code, Code::NotFound | Code::AccessDenied) => {
+                            None
+                        }
                         Err(error) => return drop(send.send(Err(error)).await),
                     };
                     if known.learns(ino, now.as_ref()) {

@@ -71,11 +71,13 @@ struct Level {
     entries: VecDeque<(Dentry, Option<Attr>)>,
     /// All its entries were read.
     end: bool,
+    /// Its number comes from the request and is not checked yet.
+    is_supplied: bool,
 }
 
 impl Level {
     fn new(step: Step) -> Level {
-        Level { step, entries: VecDeque::new(), end: false }
+        Level { step, entries: VecDeque::new(), end: false, is_supplied: false }
     }
 }
 
@@ -92,7 +94,8 @@ impl Paths {
     ) -> Result<Page> {
         let guest = self.guest(user)?;
         let limit = if limit == 0 { READDIR_PAGE } else { limit.min(READDIR_PAGE) };
-        let mut way: Vec<Level> = after.into_iter().map(Level::new).collect();
+        let supplied = |step| Level { is_supplied: true, ..Level::new(step) };
+        let mut way: Vec<Level> = after.into_iter().map(supplied).collect();
         if way.is_empty() {
             let dir = self.find(&guest, place).await?.ino;
             way.push(Level::new(Step { dir, name: Vec::new(), cookie: 0 }));
@@ -138,6 +141,9 @@ impl Paths {
 
     async fn more(&self, guest: &Guest, level: &mut Level, limit: usize) -> Result<()> {
         let Step { dir, cookie, .. } = level.step;
+        if std::mem::take(&mut level.is_supplied) {
+            self.find(guest, &Place::File(dir)).await?;
+        }
         let read = guest
             .ask(|caller| async move { self.server.list(&caller, dir, cookie, limit, true).await });
         let (read, _) = read.await?;

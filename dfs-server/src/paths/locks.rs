@@ -55,7 +55,10 @@ impl Paths {
     ) -> Result<(Fetched, Kept)> {
         let token = match lock {
             Some(token) => {
-                let ino = self.find(&self.guest(user)?, place).await?.ino;
+                let ino = match place {
+                    Place::File(ino) => *ino,
+                    Place::Path(_) => self.find(&self.guest(user)?, place).await?.ino,
+                };
                 self.lease_of(token, user, Some(ino))?;
                 token
             }

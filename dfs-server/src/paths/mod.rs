@@ -22,7 +22,7 @@ pub use list::{Filter, Page, Step};
 pub use locks::Kept;
 pub use names::paths_to;
 pub use store::{Source, Storing};
-pub use transaction::{Part, Parts};
+pub use transaction::{Budget, Part, Parts};
 pub use watch::{Found, Told};
 
 pub use crate::nameserver::resolve::Place;
@@ -34,7 +34,7 @@ use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use locks::Locks;
 use std::sync::Arc;
 
@@ -46,6 +46,9 @@ pub struct User {
     /// What the program says of itself.
     pub client: String,
 }
+
+/// Refuses a change, given what is at its place.
+pub type Precondition<'a> = &'a (dyn Fn(Option<&Attr>) -> Result<()> + Sync);
 
 /// Permissions of new files, unless others are asked for.
 pub const FILE_MODE: u32 = 0o644;
@@ -97,19 +100,22 @@ impl Paths {
         self.find(&self.guest(user)?, place).await
     }
 
+    /// Resolves a place that a request has supplied.
     async fn find(&self, guest: &Guest, place: &Place) -> Result<Attr> {
-        let found = match place {
-            Place::Path(path) => self.look(guest, path).await?,
+        match place {
+            Place::Path(path) => self.look(guest, path).await?.ok_or_else(not_found),
             Place::File(ino) => {
-                let found =
-                    guest.ask(|caller| async move { self.server.attributes(&caller, *ino).await });
-                match found.await {
-                    Err(error) if error.code == Code::Stale => None,
-                    found => Some(found?.0),
-                }
+                let attr = self.reread(guest, *ino).await?;
+                self.server.demand_path(&guest.caller(), &attr).await.map_err(stale_is_missing)?;
+                Ok(attr)
             }
-        };
-        found.ok_or_else(|| FsError::new(Code::NotFound, "there is nothing of that name"))
+        }
+    }
+
+    /// The current attributes of an inode that the caller is known to have access to.
+    async fn reread(&self, guest: &Guest, ino: Ino) -> Result<Attr> {
+        let found = guest.ask(|caller| async move { self.server.attributes(&caller, ino).await });
+        Ok(found.await.map_err(stale_is_missing)?.0)
     }
 
     async fn look(&self, guest: &Guest, path: &[Name]) -> Result<Option<Attr>> {
@@ -133,4 +139,12 @@ impl Paths {
         let (found, _) = found.await?;
         Ok((dir, name.clone(), found))
     }
+}
+
+fn not_found() -> FsError {
+    FsError::new(Code::NotFound, "there is nothing of that name")
+}
+
+fn stale_is_missing(error: FsError) -> FsError {
+    if error.code == Code::Stale { not_found() } else { error }
 }

@@ -1,6 +1,6 @@
 //! Writing a whole file: its bytes come first, and then all of it is there at once.
 
-use super::{Paths, Piece, Place, User};
+use super::{Paths, Piece, Place, Precondition, User};
 use crate::nameserver::guests::Guest;
 use crate::nameserver::leases::Wish;
 use crate::nameserver::mutation::{Guard, Mutation};
@@ -67,11 +67,25 @@ impl Paths {
         how: Storing,
         source: &mut impl Source,
     ) -> Result<Attr> {
+        self.store_if(user, place, (how, None), source).await
+    }
+
+    /// The same if `precondition` accepts the file as it is once nobody else can write it.
+    pub async fn store_if(
+        &self,
+        user: &User,
+        place: &Place,
+        (how, precondition): (Storing, Option<Precondition<'_>>),
+        source: &mut impl Source,
+    ) -> Result<Attr> {
         let lease = how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
         let own = lease.is_none().then(|| self.guest(user)).transpose()?;
         let guest = lease.as_ref().map(|lease| &lease.guest).or(own.as_ref());
         let guest = guest.ok_or_else(|| FsError::new(Code::Io, "nobody stores"))?;
         let target = self.target((guest, user), place, how).await?;
+        if let Some(precondition) = precondition {
+            precondition(self.present(guest, place, &target).await?.as_ref())?;
+        }
         let mut upload = Upload::new(self, guest, target.guard.ino);
         loop {
             let stalled = |_| FsError::new(Code::Unavailable, "the sender has stopped");
@@ -85,7 +99,7 @@ impl Paths {
         let (ver, guard) = (upload.ver, target.guard);
         let stored = self.commit(guest, target, how, (size, extents)).await?;
         if let Some(ver) = ver {
-            self.server.upload_done(ver);
+            self.server.upload_done(guest.caller().sid, ver);
         }
         if how.lock.is_none() {
             // Taken by force since the commit: then it is given back already.
@@ -139,12 +153,25 @@ impl Paths {
             Some(lock) => self.lease_of(lock, user, Some(found.ino))?.guard,
             None => self.lease(guest, found.ino).await?,
         };
-        let version = self.find(guest, &Place::File(found.ino)).await?.content_ver;
+        let version = self.reread(guest, found.ino).await?.content_ver;
         let by_name = matches!(place, Place::Path(_));
         if how.if_version.is_some_and(|wanted| wanted != version || (wanted == 0 && by_name)) {
             return wrong(format!("the file has version {version}"));
         }
         Ok(Target { guard, base_ver: version, new: None })
+    }
+
+    /// What a store is about to replace. Fails with `StaleVersion` if another file has taken the
+    /// name during the wait for the lease.
+    async fn present(&self, guest: &Guest, place: &Place, target: &Target) -> Result<Option<Attr>> {
+        if target.new.is_some() {
+            return Ok(None);
+        }
+        match self.find(guest, place).await {
+            Ok(attr) if attr.ino == target.guard.ino => Ok(Some(attr)),
+            Err(error) if error.code != Code::NotFound => Err(error),
+            _ => Err(FsError::new(Code::StaleVersion, "the file was replaced or removed")),
+        }
     }
 
     /// The right to write a file, after whoever has it has saved what he wrote. Errors: `AccessDenied`; `Busy`

@@ -4,7 +4,7 @@
 //! not saved yet comes first.
 
 use super::store::Upload;
-use super::{Paths, Piece, Place};
+use super::{Paths, Piece};
 use crate::nameserver::Caller;
 use crate::nameserver::content::Wanted;
 use crate::nameserver::guests::Guest;
@@ -27,7 +27,7 @@ impl Paths {
     /// too many, `Busy` if somebody goes on writing.
     pub async fn read_range(&self, caller: &Caller, ino: Ino, range: Range) -> Result<Vec<u8>> {
         check_len(range.len())?;
-        let guest = self.guest_of(caller)?;
+        let guest = self.guest_of(caller, ino)?;
         self.token(&guest, ino, (Mode::Read, range)).await?;
         let (mut extents, mut rest) = (Vec::new(), range);
         let size = loop {
@@ -71,7 +71,7 @@ impl Paths {
     ) -> Result<Applied> {
         let len = data.len() as u64;
         check_len(len)?;
-        let guest = self.guest_of(&caller)?;
+        let guest = self.guest_of(&caller, ino)?;
         let mut upload = Upload::new(self, &guest, ino);
         upload.take(Piece::Data(data, None)).await?;
         let (_, stored) = upload.finish().await?;
@@ -80,16 +80,17 @@ impl Paths {
         let write = Write { ino, at, len, stored: stored.clone() };
         let applied =
             self.server.mutate(caller, Mutation { told: tell, ..Mutation::new(write) }).await?;
-        upload.ver.into_iter().for_each(|ver| self.server.upload_done(ver));
+        upload.ver.into_iter().for_each(|ver| self.server.upload_done(guest.caller().sid, ver));
         let at = match at {
             Some(at) => at,
-            None => self.find(&guest, &Place::File(ino)).await?.size.saturating_sub(len),
+            None => self.reread(&guest, ino).await?.size.saturating_sub(len),
         };
         self.server.touched(ino, &extent::share(&stored, Range::new(0, len), at, STRIPE_UNIT));
         Ok(applied)
     }
 
-    fn guest_of(&self, caller: &Caller) -> Result<Guest> {
+    fn guest_of(&self, caller: &Caller, ino: Ino) -> Result<Guest> {
+        self.server.reaches(caller, ino)?;
         let name = self.server.description(caller.sid);
         Guest::enter_as_is(&self.server, caller.who.clone(), &name)
     }

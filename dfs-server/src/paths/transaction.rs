@@ -1,13 +1,15 @@
 //! Changes of many files at one moment: their bytes come first.
 
 use super::store::{STALLED, Upload};
-use super::{Paths, Piece, User};
+use super::{Paths, Piece, Place, User};
 use crate::nameserver::guests::Guest;
 use crate::nameserver::mutation::{Guard, Mutation};
 use crate::nameserver::op::{Change, Condition, Content, Transaction};
 use bytes::{Bytes, BytesMut};
 use dfs_core::extent::{self, Extent, Source};
-use dfs_core::limits::{INLINE_MAX, STRIPE_UNIT, TXN_INLINE_MAX, TXN_PARTS};
+use dfs_core::limits::{
+    INLINE_MAX, STRIPE_UNIT, TXN_COMPONENT_COST, TXN_INLINE_MAX, TXN_NAMES_MAX, TXN_PARTS,
+};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::btree_map::Entry;
@@ -27,6 +29,53 @@ pub enum Part {
     Change(Change),
     /// Bytes of the files that are stored, one after the other.
     Data(Bytes),
+}
+
+/// How much of its limits a transaction has used.
+#[derive(Default)]
+pub struct Budget {
+    parts: usize,
+    name_bytes: usize,
+}
+
+impl Budget {
+    /// Counts a part. Fails with `ArgumentsTooLong` beyond a limit.
+    pub fn charge(&mut self, part: &Part) -> Result<()> {
+        match part {
+            Part::Data(_) => Ok(()),
+            Part::Condition(condition) => self.charge_places(&[&condition.place], 0),
+            Part::Change(change) => {
+                let other_bytes = match change {
+                    Change::MakeLink { target, .. } => target.len(),
+                    Change::SetXattr { name, value, .. } => {
+                        name.len() + value.as_ref().map_or(0, Vec::len)
+                    }
+                    _ => 0,
+                };
+                self.charge_places(&change.places(), other_bytes)
+            }
+        }
+    }
+
+    /// Counts a part that consists of these places and `other_bytes`.
+    pub fn charge_places(&mut self, places: &[&Place], other_bytes: usize) -> Result<()> {
+        self.parts += 1;
+        self.name_bytes += other_bytes;
+        for place in places {
+            if let Place::Path(names) = place {
+                let costs = names.iter().map(|name| name.as_bytes().len() + TXN_COMPONENT_COST);
+                self.name_bytes += costs.sum::<usize>();
+            }
+        }
+        let limit = if self.parts > TXN_PARTS {
+            format!("{TXN_PARTS} conditions and changes")
+        } else if self.name_bytes > TXN_NAMES_MAX {
+            format!("{} MiB of paths, link targets and attributes", TXN_NAMES_MAX >> 20)
+        } else {
+            return Ok(());
+        };
+        Err(FsError::new(Code::ArgumentsTooLong, format!("a transaction has at most {limit}")))
+    }
 }
 
 /// Where the parts come from.
@@ -58,10 +107,15 @@ impl Paths {
         }
         gathered.store_uploaded().await?;
         let Gathered { conditions, changes, upload, .. } = gathered;
+        let places = conditions.iter().map(|condition| &condition.place);
+        let mut places = places.chain(changes.iter().flat_map(Change::places));
+        if places.any(|place| matches!(place, Place::File(_))) {
+            self.server.prepare_path_checks(&guest.caller()).await;
+        }
         self.carry_out(&guest, conditions.into(), changes.into()).await?;
         let last = self.server.reserve_version(guest.caller().sid, None).await?;
         for ver in upload.ver.into_iter().chain([last]) {
-            self.server.upload_done(ver);
+            self.server.upload_done(guest.caller().sid, ver);
         }
         Ok(last)
     }
@@ -106,6 +160,7 @@ impl Paths {
 struct Gathered<'a> {
     conditions: Vec<Condition>,
     changes: Vec<Change>,
+    budget: Budget,
     /// Files whose bytes are still to come.
     due: VecDeque<Due>,
     /// Bytes that metadata takes.
@@ -133,6 +188,7 @@ impl<'a> Gathered<'a> {
         Ok(Gathered {
             conditions: Vec::new(),
             changes: Vec::new(),
+            budget: Budget::default(),
             due: VecDeque::new(),
             inline: 0,
             upload,
@@ -141,10 +197,7 @@ impl<'a> Gathered<'a> {
     }
 
     async fn take(&mut self, part: Part) -> Result<()> {
-        if self.conditions.len() + self.changes.len() >= TXN_PARTS {
-            let text = format!("a transaction has at most {TXN_PARTS} conditions and changes");
-            return Err(FsError::new(Code::ArgumentsTooLong, text));
-        }
+        self.budget.charge(&part)?;
         match part {
             Part::Condition(condition) => self.conditions.push(condition),
             Part::Change(change) => {

@@ -103,7 +103,13 @@ impl Auth for Services {
         self.answer("invite", NOBODY, async {
             let (InviteReq { name, rights, days }, peer) = (req.into_inner(), self.peer.clone());
             let rights = rights.unwrap_or_default();
-            let invited = self.ask(move |its| its.invite(peer.name(), &name, rights, days)).await;
+            let invite = move |its: &Security| {
+                if let Some(warning) = its.path_warning(&rights) {
+                    tracing::warn!(member = name, "{warning}");
+                }
+                its.invite(peer.name(), &name, rights, days)
+            };
+            let invited = self.ask(invite).await;
             Ok(InviteRep { fail: None, line: invited?.to_string() })
         })
         .await

@@ -161,7 +161,7 @@ impl Services {
                 self.server.make_file(&caller, guard, make, left_over).await?
             }
         };
-        self.server.upload_done(req.upload_ver);
+        self.server.upload_done(caller.sid, req.upload_ver);
         self.server.touched(guard.ino, &extents);
         self.server.truncated(guard.ino, req.min_size);
         if req.release {

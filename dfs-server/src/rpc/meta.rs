@@ -354,7 +354,9 @@ impl Meta for Services {
     async fn access(&self, req: Request<AccessReq>) -> Answer<AccessRep> {
         let req = req.into_inner();
         self.answer("access", req.identity(), async {
-            self.server.access(&self.caller(&req), ino_from(req.ino), req.mask & 7)?;
+            let (caller, ino) = (self.caller(&req), ino_from(req.ino));
+            self.server.access(&caller, ino, req.mask & 7)?;
+            self.server.demand_path_of_user(&caller, ino).await?;
             Ok(AccessRep::default())
         })
         .await

@@ -10,6 +10,7 @@ mod care;
 mod cluster;
 mod coherence;
 mod content;
+mod fields;
 mod file_store;
 mod gate;
 mod lock;
@@ -186,9 +187,9 @@ impl Services {
             .add_service(AdminServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
             .add_service(PathsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
             .add_service(LocksServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-            .add_service(
+            .add_service(fields::FieldLimit(
                 TransactionsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
-            )
+            ))
             .add_service(NameServerServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
             .add_service(CareServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
             .add_service(

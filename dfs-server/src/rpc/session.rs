@@ -52,6 +52,9 @@ impl Services {
             if self.peer.is_over() {
                 break;
             }
+            if matches!(kind, from_client::Kind::Renew(_)) {
+                self.server.save_lookups();
+            }
             if let Err(error) = self.server.from_client(sid, epoch, kind) {
                 tracing::debug!(session = %sid, %error, "control stream refused");
                 break;

@@ -24,7 +24,7 @@ use x509_parser::extensions::GeneralName;
 pub const KEY: &str = "authority.key";
 const CERTIFICATE: &str = "authority.crt";
 /// It is as good as new for longer than the disk below it.
-const LASTS: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
+pub const LASTS: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 /// Certificates count from before they were made: clocks differ.
 const SKEW: Duration = Duration::from_secs(24 * 3600);
 
@@ -153,6 +153,10 @@ impl Authority {
 fn params((name, names): (&str, &[String]), until: SystemTime) -> Result<CertificateParams> {
     let mut params = named(name, until)?;
     params.subject_alt_names = CertificateParams::new(names).map_err(failed)?.subject_alt_names;
+    // Strict verifiers demand the key identifiers (RFC 5280, 4.2.1.1 and 4.2.1.2).
+    params.use_authority_key_identifier_extension = true;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if !names.is_empty() {
         // Servers call each other.
@@ -168,11 +172,12 @@ pub fn key_of(request: &[u8]) -> Result<Key> {
     Ok(Key(request.map_err(refused)?.public_key))
 }
 
-/// The name in a certificate that was found to be good, and when it ends, in seconds since 1970.
+/// The name in a verified certificate, and its expiry in seconds since 1970. Of several common names
+/// the last one is the most specific (`CN=Users, CN=alice`).
 pub fn subject_of(certificate: &CertificateDer<'_>) -> Result<(String, u64)> {
     let parsed = x509_parser::parse_x509_certificate(certificate);
     let subject = parsed.ok().and_then(|(_, certificate)| {
-        let name = certificate.subject().iter_common_name().next()?.as_str().ok()?;
+        let name = certificate.subject().iter_common_name().last()?.as_str().ok()?;
         let until = certificate.validity().not_after.timestamp();
         Some((name.to_owned(), until.try_into().ok()?))
     });

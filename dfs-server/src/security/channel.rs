@@ -43,6 +43,11 @@ async fn connect(
 
 /// Questions to a name server about who one is, over a connection of their own. Fails with `Unavailable`.
 pub async fn auth(server: &str, connector: &Connector) -> Result<AuthClient<Channel>> {
+    once(server, connector).await.map(AuthClient::new)
+}
+
+/// A connection to a name server that is not reopened. Fails with `Unavailable`.
+pub async fn once(server: &str, connector: &Connector) -> Result<Channel> {
     let away =
         |why: String| FsError::new(Code::Unavailable, format!("name server {server}: {why}"));
     let connected = timeout(CONNECT, connect(server, connector)).await;
@@ -55,7 +60,7 @@ pub async fn auth(server: &str, connector: &Connector) -> Result<AuthClient<Chan
     });
     let endpoint = Endpoint::from_static("http://dfs");
     let channel = Box::pin(endpoint.connect_with_connector(once));
-    Ok(AuthClient::new(channel.await.map_err(|error| away(error.to_string()))?))
+    channel.await.map_err(|error| away(error.to_string()))
 }
 
 /// The same to one that has invited.

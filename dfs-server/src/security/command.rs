@@ -1,7 +1,8 @@
 //! What an administrator types: `dfs-server secure`, `invite`, `join`, `clients`, `token` and `revoke`.
 
 use super::authority::Authority;
-use super::{ADDRESS, AUDIT, Audit, Members, PAGE, check, invite, joined, machine, now, token};
+use super::{ADDRESS, AUDIT, Audit, Members, PAGE, check, invite, joined, machine, missing_path};
+use super::{now, owner, tokens};
 use crate::datadir::{self, DataDir};
 use crate::disk;
 use dfs_core::{Code, FsError, Result};
@@ -27,7 +28,9 @@ Security:
       --certified     No line: he has a certificate of --client-ca, or a Kerberos ticket, with this name
       --address HOST:PORT  Where he reaches the server, if it is not the address it listens on
   dfs-server join LINE --data DIR       Make this the folder of a file store, with such a line
-  dfs-server token --data DIR           Print the link that opens the page of a running server
+  dfs-server token --data DIR           Print the link with the operator's HTTP token
+  dfs-server token [NAME] --as USER --data DIR  Print a link with a new token for this user's files
+                                        Also takes --path, --read-only and --days [default: 90]
   dfs-server clients --data DIR         Who is let in
   dfs-server revoke NAME --data DIR     Let him in no more, and end what he has under way
 ";
@@ -50,6 +53,7 @@ enum Act {
     Join(Invitation),
     Clients,
     Token,
+    UserToken { name: Option<String>, rights: Rights, days: u32 },
     Revoke { name: String },
 }
 
@@ -86,17 +90,37 @@ impl Command {
             Act::Clients => listed(&Members::new(&self.folder()?)),
             Act::Token => {
                 let folder = self.folder()?;
-                let page = said(&folder, PAGE).ok_or_else(|| {
-                    FsError::new(Code::NotFound, "the server was never started with --http-listen")
-                })?;
-                // An older server has noted an address of this machine alone.
-                let scheme = if page.contains("://") { "" } else { "http://" };
-                Ok(format!("{scheme}{page}/?token={}\n", token(&folder)?))
+                Ok(format!("{}{}\n", link(&folder)?, tokens::of_operator(&folder)?))
+            }
+            Act::UserToken { name, rights, days } => {
+                let folder = self.folder()?;
+                let link = link(&folder)?;
+                let name = name.clone().map_or_else(tokens::random_name, Ok)?;
+                let token = tokens::create(&Members::new(&folder), &name, rights.clone(), *days);
+                Ok(format!("{link}{}\n", noted("token", &folder, &name, token)?))
             }
             Act::Revoke { name } => {
                 let folder = self.folder()?;
                 let revoked = Members::new(&folder).revoke(name);
                 noted("revoke", &folder, name, revoked).map(|()| String::new())
+            }
+        }
+    }
+
+    /// What to print on stderr after it has succeeded: a problem with `--path`.
+    pub fn warning(&self) -> Option<String> {
+        let (Act::Invite { rights, .. }
+        | Act::Expect { rights, .. }
+        | Act::UserToken { rights, .. }) = &self.act
+        else {
+            return None;
+        };
+        let path = Some(&rights.path[..]).filter(|path| path.iter().any(|byte| *byte != b'/'))?;
+        match self.folder().and_then(|folder| owner::is_directory(&folder, path)) {
+            Ok(exists) => (!exists).then(|| missing_path(path)),
+            Err(error) => {
+                let path = String::from_utf8_lossy(path);
+                Some(format!("cannot check whether '{path}' exists: {}", error.message))
             }
         }
     }
@@ -119,24 +143,26 @@ fn parse(verb: &str, args: &[std::ffi::OsString]) -> Result<Command, String> {
     let mut parser = lexopt::Parser::from_args(args);
     let (mut data, mut name, mut days, mut address) = (None, None, 0, None);
     let (mut rights, mut host, mut certified) = (Rights::default(), false, false);
-    let invites = verb == "invite";
+    let (invites, grants) = (verb == "invite", ["invite", "token"].contains(&verb));
     while let Some(arg) = parser.next().map_err(failed)? {
         match arg {
             Long("data") => data = Some(PathBuf::from(parser.value().map_err(failed)?)),
-            Value(value) if name.is_none() && ["invite", "join", "revoke"].contains(&verb) => {
+            Value(value)
+                if name.is_none() && ["invite", "join", "revoke", "token"].contains(&verb) =>
+            {
                 name = Some(value.string().map_err(failed)?);
             }
-            Long("as") if invites => rights.user = text(&mut parser)?,
+            Long("as") if grants => rights.user = text(&mut parser, "--as")?,
             Long("host") if invites => host = true,
             Long("certified") if invites => certified = true,
             Long("root") if invites => rights.root = true,
-            Long("path") if invites => rights.path = text(&mut parser)?.into_bytes().into(),
-            Long("read-only") if invites => rights.read_only = true,
+            Long("path") if grants => rights.path = text(&mut parser, "--path")?.into(),
+            Long("read-only") if grants => rights.read_only = true,
             Long("admin") if invites => rights.admin = true,
             Long("store") if invites => rights.store = true,
-            Long("address") if invites => address = Some(text(&mut parser)?),
-            Long("days") if invites => {
-                let value = text(&mut parser)?;
+            Long("address") if invites => address = Some(text(&mut parser, "--address")?),
+            Long("days") if grants => {
+                let value = text(&mut parser, "--days")?;
                 let whole = value.parse().ok().filter(|days| (1..=3650).contains(days));
                 days =
                     whole.ok_or_else(|| format!("--days is a number up to 3650, not '{value}'"))?;
@@ -153,6 +179,10 @@ fn parse(verb: &str, args: &[std::ffi::OsString]) -> Result<Command, String> {
     if certified && rights.store {
         return Err("a file store joins with a line: leave out --certified".into());
     }
+    let is_limited = name.is_some() || days > 0 || rights != Rights::default();
+    if verb == "token" && is_limited && rights.user.is_empty() {
+        return Err("only a user's token has a name or limits: add --as USER".into());
+    }
     let name = name.ok_or_else(|| match verb {
         "join" => "join with which line? `dfs-server invite NAME --store` prints one".to_owned(),
         _ => format!("{verb} whom? A name is missing, see dfs-server --help"),
@@ -163,6 +193,7 @@ fn parse(verb: &str, args: &[std::ffi::OsString]) -> Result<Command, String> {
         "invite" => Act::Invite { name: name?, rights, days, address },
         "join" => Act::Join(name?.parse().map_err(|error: FsError| error.message)?),
         "clients" => Act::Clients,
+        "token" if is_limited => Act::UserToken { name: name.ok(), rights, days },
         "token" => Act::Token,
         _ => Act::Revoke { name: name? },
     };
@@ -170,9 +201,23 @@ fn parse(verb: &str, args: &[std::ffi::OsString]) -> Result<Command, String> {
     Ok(Command { data: data.ok_or("--data DIR is missing, see dfs-server --help")?, act })
 }
 
-fn text(parser: &mut lexopt::Parser) -> Result<String, String> {
+/// The value of an option. An empty one, as from an unset variable, would mean "no restriction".
+fn text(parser: &mut lexopt::Parser, option: &str) -> Result<String, String> {
     use lexopt::ValueExt;
-    parser.value().and_then(|value| value.string()).map_err(|e| e.to_string())
+    let value = parser.value().and_then(|value| value.string()).map_err(|e| e.to_string())?;
+    match value.trim().is_empty() {
+        true => Err(format!("the value of {option} is empty")),
+        false => Ok(value),
+    }
+}
+
+/// The link that opens the page, up to the token.
+fn link(folder: &Path) -> Result<String> {
+    let text = "the server was never started with --http-listen";
+    let page = said(folder, PAGE).ok_or_else(|| FsError::new(Code::NotFound, text))?;
+    // An older server has noted an address of this machine alone.
+    let scheme = if page.contains("://") { "" } else { "http://" };
+    Ok(format!("{scheme}{page}/?token="))
 }
 
 /// Gives a data folder an authority. The folder appears whole or not at all.
@@ -231,6 +276,7 @@ fn listed(members: &Members) -> Result<String> {
             seconds => format!("{} days left", seconds / (24 * 3600)),
         };
         let state = match (member.is_invited(), member.is_vouched_for()) {
+            _ if member.is_token() => format!("HTTP token, {left}"),
             (true, true) => "expected".to_owned(),
             (true, false) => format!("invited, {left}"),
             (false, _) => format!("certified, {left}"),
@@ -267,6 +313,7 @@ mod tests {
         for (rights, why) in [
             (["--admin", "--path=/d"], "leave out --path"),
             (["--as", "no such"], "no user 'no such'"),
+            (["--path", "/a/../b"], "not a plain path"),
         ] {
             let said = run(&[&["invite", "b", "--data", data][..], &rights].concat()).unwrap_err();
             assert!(said.contains(why), "{said}");
@@ -286,6 +333,11 @@ mod tests {
             (&["invite", "--data", "/d"][..], "invite whom?"),
             (&["invite", "a", "--as", "b", "--host", "--data", "/d"], "choose one"),
             (&["invite", "a", "--days", "0", "--data", "/d"], "not '0'"),
+            (&["invite", "a", "--as", "", "--data", "/d"], "--as is empty"),
+            (&["invite", "a", "--certified", "--path=", "--data", "/d"], "--path is empty"),
+            (&["token", "--as", "", "--data", "/d"], "--as is empty"),
+            (&["token", "--path", "/a", "--data", "/d"], "add --as USER"),
+            (&["token", "--as", "a", "--admin", "--data", "/d"], "invalid option '--admin'"),
             (&["clients", "a", "--data", "/d"], "unexpected argument"),
             (&["revoke", "a", "--admin", "--data", "/d"], "invalid option '--admin' for revoke"),
         ] {

@@ -3,7 +3,7 @@
 use super::authority::{self, Kind};
 use super::introduced::Introduced;
 use super::trust::Leavers;
-use super::{Admitted, Audit, Peer, Porter, Security, machine, now};
+use super::{Admitted, Audit, Peer, Porter, Security, machine, now, owner};
 use crate::disk;
 use dfs_core::{Code, FsError, Result};
 use dfs_tls::Pin;
@@ -34,13 +34,24 @@ impl Security {
         let certificate = chain.first().ok_or_else(|| FsError::new(Code::NotPermitted, text))?;
         let (name, until) = authority::subject_of(certificate)?;
         let pin = Pin::of(certificate);
+        if name == owner::NAME {
+            let text = "the server has restarted and replaced the owner's certificate";
+            let current = self.owner.clone().filter(|owner| owner.pin == pin);
+            return current.ok_or_else(|| revoked(text.into()));
+        }
         let is_vouched_for = || self.vouchers.as_ref().is_some_and(|vouchers| vouchers.know(chain));
         match self.members.get(&name) {
             Ok(member) if member.until_when(&pin, now()).is_some() => {
                 return self.admit(member, &pin);
             }
             _ if is_vouched_for() => {}
-            found => return self.admit(found?, &pin),
+            Err(error) if error.code != Code::NotPermitted => return Err(error),
+            // The handshake has verified the certificate, and only members get one.
+            Err(_) => return Err(revoked(format!("the access of '{name}' was revoked"))),
+            Ok(_) => {
+                let text = format!("this certificate of '{name}' was revoked or replaced");
+                return Err(revoked(text));
+            }
         }
         let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
         let mut member = self.members.enter(&name, &name)?;
@@ -87,7 +98,7 @@ impl Security {
         }
         let peers = self.known().peers.clone();
         for peer in peers.iter().filter_map(Weak::upgrade) {
-            let Some(was) = peer.admitted() else { continue };
+            let Some(was) = peer.admitted().filter(|was| was.name != owner::NAME) else { continue };
             let is = self.members.get(&was.name).and_then(|is| self.admit(is, &was.pin));
             if is.is_ok_and(|is| is == *was) || peer.is_over() {
                 continue;
@@ -97,6 +108,10 @@ impl Security {
             self.known().leavers.add(peer.name(), now());
         }
     }
+}
+
+fn revoked(text: String) -> FsError {
+    FsError::new(Code::NotPermitted, text)
 }
 
 impl Porter for Security {
@@ -114,7 +129,10 @@ impl Porter for Security {
         if certificate.is_some_and(|certificate| Kind::of(certificate) == Kind::NameServer) {
             return Ok(Arc::new(Peer::name_server()));
         }
-        let peer = Arc::new(Peer::member(self.whose(chain)?, is_ours, binding));
+        let admitted = self.whose(chain)?;
+        // The owner's identity is found by the name server's address, so its data goes through here.
+        let is_at_stores = is_ours && admitted.name != owner::NAME;
+        let peer = Arc::new(Peer::member(admitted, is_at_stores, binding));
         let mut known = self.known();
         known.peers.retain(|peer| peer.strong_count() > 0);
         known.peers.push(Arc::downgrade(&peer));

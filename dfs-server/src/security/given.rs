@@ -2,10 +2,10 @@
 //! and not the server's own, and those of clients. All files are PEM.
 
 use dfs_core::{Code, FsError, Result};
+use dfs_tls::pem::{certificates, private_key};
 use dfs_tls::provider;
 use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
@@ -32,7 +32,7 @@ impl Given {
 /// Reads the certificate of the server.
 pub fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey> {
     let chain = certificates(certificate)?;
-    let read = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, error))?;
+    let read = private_key(key)?;
     CertifiedKey::from_der(chain, read, &provider()).map_err(|error| failed(certificate, error))
 }
 
@@ -60,15 +60,6 @@ impl Vouchers {
     pub fn know(&self, chain: &[CertificateDer<'_>]) -> bool {
         let Some((certificate, between)) = chain.split_first() else { return false };
         self.0.verify_client_cert(certificate, between, UnixTime::now()).is_ok()
-    }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let read = read.map_err(|error| failed(path, error))?;
-    match read.is_empty() {
-        true => Err(failed(path, "there is no certificate in it (PEM)")),
-        false => Ok(read),
     }
 }
 

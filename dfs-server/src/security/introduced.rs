@@ -58,9 +58,19 @@ impl Security {
         introduced.inspect_err(|error| self.audit.note("refused", &by.name, &error.message))
     }
 
+    /// The member that a verified ticket stands for. Fails with `NotPermitted`.
+    pub(super) fn member_of(&self, shown: &Shown) -> Result<Member> {
+        if machine::user(&shown.user)?.uid == 0 {
+            let text =
+                format!("{} maps to the superuser, which needs an invitation", shown.principal);
+            return Err(FsError::new(Code::NotPermitted, text));
+        }
+        self.members.enter_principal(&shown.principal, &shown.user)
+    }
+
     fn note_user(&self, by: &Admitted, shown: &Shown) -> Result<Credentials> {
         let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut member = self.members.enter(&shown.principal, &shown.user)?;
+        let mut member = self.member_of(shown)?;
         let (his, its) = (&member.rights, &by.rights);
         // All users of a machine share its cache and its leases.
         if his.read_only && !its.read_only || !his.path.is_empty() && his.path != its.path {
@@ -69,7 +79,8 @@ impl Security {
             return Err(FsError::new(Code::NotPermitted, text));
         }
         let user = user_of(&member)?;
-        if member.add_machine(&by.name, shown.until, now()) {
+        let is_remapped = self.members.get(&member.name).is_ok_and(|stored| stored != member);
+        if member.add_machine(&by.name, shown.until, now()) || is_remapped {
             self.members.put(&member)?;
             self.audit.note("ticket", &by.name, &member.name);
         }
@@ -82,10 +93,10 @@ impl Security {
     }
 }
 
-/// Who `alice@REALM` is: `alice`, unless something else was said of her.
+/// The user of a principal: that of `auth_to_local`, unless it was invited as another one.
 fn user_of(member: &Member) -> Result<Credentials> {
     match member.rights.user.as_str() {
-        "" => machine::user(member.name.split('@').next().unwrap_or_default()),
+        "" => machine::user(member.mapped_user()),
         user => machine::user(user),
     }
 }

@@ -111,12 +111,8 @@ async fn get(place: &Place, invitation: &Invitation) -> Result<String> {
     let request = JoinReq { secret, request, store: true };
     let mut auth = channel::invited(invitation).await?;
     let joined = answer(ANSWER, auth.join(request)).await?;
-    let identity = Identity {
-        name: SERVER_NAME.into(),
-        authority: joined.authority.to_vec().into(),
-        certificate: joined.certificate.to_vec().into(),
-        key,
-    };
+    let (authority, certificate) = (joined.authority.to_vec(), joined.certificate.to_vec());
+    let identity = Identity::new(SERVER_NAME, authority.into(), certificate.into(), key);
     // Looks whether the parts belong together.
     Connector::of(&identity)?;
     place.put(&identity)?;

@@ -20,8 +20,10 @@ mod joined;
 pub mod machine;
 mod members;
 mod news;
+mod owner;
 mod peer;
 mod resolver;
+mod tokens;
 mod trust;
 
 pub use audit::Audit;
@@ -72,6 +74,8 @@ pub struct Security {
     members: Members,
     /// What opens the page.
     token: String,
+    /// The owner of the data directory; none if its identity could not be written.
+    owner: Option<Admitted>,
     address: String,
     authority: Arc<Authority>,
     audit: Audit,
@@ -124,11 +128,16 @@ impl Security {
         let audit = Audit::open(audit)?;
         datadir::replace(folder, ADDRESS, address.as_bytes())?;
         datadir::replace(folder, AUDIT, audit.path().as_os_str().as_bytes())?;
+        let owner = owner::issue(folder, &authority);
+        if let Err(error) = &owner {
+            tracing::warn!(%error, "cannot write the identity of the data directory's owner");
+        }
         let security = Arc::new(Security {
             server,
             folder: folder.into(),
             members: Members::new(folder),
-            token: token(folder)?,
+            token: tokens::of_operator(folder)?,
+            owner: owner.ok(),
             address: address.into(),
             authority,
             audit,
@@ -192,10 +201,11 @@ impl Security {
         self.audit.outcome("invite", by, invited, |_| name.into())
     }
 
-    /// Whether this is what opens the page.
-    pub fn is_token(&self, token: &str) -> bool {
-        // Compared as digests: how long it takes tells nothing.
-        digest(token.as_bytes()) == digest(self.token.as_bytes())
+    /// A warning if the root directory of an invitation does not exist. May take long.
+    pub fn path_warning(&self, rights: &Rights) -> Option<String> {
+        let names = path_of(rights).ok().filter(|names| !names.is_empty())?;
+        let missing = self.server.confine(&names).is_err_and(|error| error.code != Code::Io);
+        missing.then(|| missing_path(&rights.path))
     }
 
     /// Turns an invitation into a certificate for the key of a request. Whoever did not get the answer may
@@ -229,9 +239,8 @@ impl Security {
     ) -> Result<(Certified, Vec<u8>)> {
         let certified = Shown::by(token, binding).map_err(no_program).and_then(|shown| {
             let certified = self.certify(request, |_| {
-                machine::user(&shown.user)?;
                 let until = UNIX_EPOCH + Duration::from_secs(shown.until);
-                let member = self.members.enter(&shown.principal, &shown.user)?;
+                let member = self.member_of(&shown)?;
                 Ok((member, until.min(SystemTime::now() + CERTIFIED)))
             });
             Ok((certified?, shown.token))
@@ -242,7 +251,7 @@ impl Security {
     /// Who asks over HTTP with a Kerberos ticket, and what proves the server to him. Waits for other programs.
     pub fn over_http(&self, token: &[u8]) -> Result<(Asking, Vec<u8>)> {
         let shown = Shown::over_http(token).map_err(no_program)?;
-        let Member { name, rights, .. } = self.members.enter(&shown.principal, &shown.user)?;
+        let Member { name, rights, .. } = self.member_of(&shown)?;
         let (speaker, reach) = self.reach(&rights)?;
         let who = speaker.admit(machine::user(&shown.user)?, reach);
         Ok((Asking { name, who, admin: rights.admin }, shown.token))
@@ -298,14 +307,17 @@ impl Security {
 
     /// As whom somebody with these rights may act, and how far he gets.
     fn reach(&self, rights: &Rights) -> Result<(Speaker, Reach)> {
-        let Rights { user, root, path, read_only, .. } = rights;
+        let Rights { user, root, read_only, .. } = rights;
         let speaker = match user.as_str() {
             "" if *root => Speaker::Everybody,
             "" => Speaker::Users,
             user => Speaker::One(machine::user(user)?),
         };
-        let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
-        let names = names.map(Name::new).collect::<Result<Vec<_>>>()?;
+        if speaker != Speaker::Everybody {
+            // Here rather than in the first request that needs it: this thread may block.
+            self.server.index_names();
+        }
+        let names = path_of(rights)?;
         let root = if names.is_empty() { Ino::ROOT } else { self.server.confine(&names)? };
         Ok((speaker, Reach { root, read_only: *read_only }))
     }
@@ -365,9 +377,23 @@ pub async fn ask<T: Send + 'static>(
     answered.map_err(|error| FsError::new(Code::Io, error.to_string()))?
 }
 
+/// The components of the member's root directory. Fails with `Invalid` or `NameTooLong`.
+fn path_of(rights: &Rights) -> Result<Vec<Name>> {
+    rights.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(Name::new).collect()
+}
+
+fn missing_path(path: &[u8]) -> String {
+    let path = String::from_utf8_lossy(path);
+    format!("the directory '{path}' does not exist; access is refused until it is created")
+}
+
 /// Refuses rights that lead nowhere.
 fn check(rights: &Rights) -> Result<()> {
     let invalid = |text: String| Err(FsError::new(Code::Invalid, text));
+    if let Err(error) = path_of(rights) {
+        let path = String::from_utf8_lossy(&rights.path);
+        return invalid(format!("--path '{path}' is not a plain path: {}", error.message));
+    }
     if rights.admin && !rights.path.is_empty() {
         return invalid(
             "who has --admin sees everything, also without a name: leave out --path".into(),
@@ -397,17 +423,6 @@ fn invite(
     let until = now().saturating_add(u64::from(days) * 24 * 3600);
     members.invite(&digest(&secret.0), name, rights, until)?;
     Ok(Invitation { server: server.into(), pin, secret })
-}
-
-/// What opens the page of a server; it is made when it is first asked for.
-fn token(folder: &Path) -> Result<String> {
-    const TOKEN: &str = "token";
-    if let Ok(token) = std::fs::read_to_string(folder.join(TOKEN)) {
-        return Ok(token);
-    }
-    let token = Pin(random()?).to_string();
-    datadir::replace(folder, TOKEN, token.as_bytes())?;
-    Ok(token)
 }
 
 /// Seconds since 1970.

@@ -98,7 +98,7 @@ pub struct Peer {
 }
 
 /// Somebody with a certificate, and what follows from that.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Admitted {
     /// How he is called.
     pub name: String,

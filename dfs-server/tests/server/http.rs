@@ -78,7 +78,7 @@ fn store_on_a_condition_meets_the_version_it_names_or_nothing() {
         let now = site.ask("GET /v1/files/f").await;
         assert_eq!((now.header("etag"), &now.body[..]), (Some(&second[..]), &b"2"[..]));
         let removed = site.with("DELETE /v1/files/f", &format!("If-Match: {first}"), b"").await;
-        assert_eq!((removed.status, removed.code().as_str()), (501, "NotSupported"));
+        assert_eq!((removed.status, removed.code().as_str()), (412, "StaleVersion"));
     });
 }
 

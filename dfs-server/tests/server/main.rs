@@ -8,6 +8,8 @@ mod harness;
 mod hostile;
 mod http;
 mod http_clients;
+mod http_conditions;
+mod http_limits;
 mod import;
 mod insight;
 mod killed;

@@ -45,7 +45,7 @@ impl Authority {
     pub fn identity(&self, key: Key, from: SystemTime, to: SystemTime) -> Identity {
         let pair = KeyPair::try_from(key.der()).unwrap();
         let certificate = self.sign(&[], &pair, from, to);
-        Identity { name: SERVER_NAME.into(), authority: self.certificate.clone(), certificate, key }
+        Identity::new(SERVER_NAME, self.certificate.clone(), certificate, key)
     }
 
     /// Somebody with a certificate of today.

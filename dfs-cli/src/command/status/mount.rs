@@ -37,6 +37,7 @@ pub fn json((mount, answer): &(Mount, Result<MountStatusRep>)) -> Value {
         "version": status.version,
         "pid": status.pid,
         "server_silent_ms": status.silent_ms,
+        "server_refusal": said(&status.refusal),
         "cache": String::from_utf8_lossy(&status.cache),
         "cache_used_bytes": status.used_bytes,
         "cache_limit_bytes": status.limit_bytes,
@@ -68,6 +69,8 @@ pub fn rows(out: &Output, (mount, answer): &(Mount, Result<MountStatusRep>)) -> 
     rows.push(row![
         "server",
         match status.silent_ms {
+            _ if !status.refusal.is_empty() =>
+                format!("{server}, refuses this mount: {}", status.refusal),
             None => format!("{server}, answers"),
             Some(ms) => format!("{server}, does not answer: last heard {} ago", text::millis(ms)),
         }

@@ -128,7 +128,8 @@ impl Batches {
                 batch.append(rows.clone());
                 Ok(Done::default())
             }
-            Work::Op { op: work, who, answer } => {
+            Work::Op { op: work, who, answer, rows } => {
+                batch.append(rows.clone());
                 let cx = Context { who, cookie_key: &self.setup.cookie_key };
                 let mut txn = Txn {
                     store: &*self.setup.store,

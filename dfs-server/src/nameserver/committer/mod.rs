@@ -59,6 +59,8 @@ pub enum Work {
         who: Credentials,
         /// Where its answer is kept.
         answer: Option<AnswerKey>,
+        /// Independent rows that must be durable no later than the effect.
+        rows: Batch,
     },
     /// Rows that depend on nothing.
     Rows(Batch),

@@ -333,7 +333,12 @@ fn relaxed_commit_waits_for_the_disk_only_if_somebody_syncs() {
                 trusted: false,
                 later,
             };
-            let work = Work::Op { op: Arc::new(op), who: Credentials::root(), answer: None };
+            let work = Work::Op {
+                op: Arc::new(op),
+                who: Credentials::root(),
+                answer: None,
+                rows: Default::default(),
+            };
             assert_eq!(setting.run(work).unwrap(), Some(Asked::Commit(want)), "{later}");
         }
     }
@@ -346,7 +351,7 @@ fn strict_change_of_names_is_flushed_before_it_is_answered() {
     let dir = Ino::ROOT;
     let run = |setting: &Setting, op| {
         let who = Credentials::root();
-        setting.run(Work::Op { op, who, answer: None }).unwrap()
+        setting.run(Work::Op { op, who, answer: None, rows: Default::default() }).unwrap()
     };
     let with_root = |durability| {
         let (setting, mut root) = (start(durability), Batch::default());

@@ -7,6 +7,7 @@ use super::intents::Intents;
 use super::{Context, Flush, Op, Outcome, Txn, Verdict, attributes};
 use crate::metastore::{Inode, Read};
 use crate::nameserver::resolve;
+use dfs_core::access::Privilege;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::extent::{Extent, Source};
 use dfs_core::hub::{Hold, IntentKey, Item};
@@ -51,6 +52,12 @@ impl Commit {
     /// The time of the last write is not a time the caller chose: it needs no ownership.
     fn chosen(&self) -> SetAttr {
         if self.attrs_only { self.set } else { SetAttr { mtime: None, ..self.set } }
+    }
+
+    /// Whether it changes the data or the size of the file.
+    fn writes(&self, attr: &Attr) -> bool {
+        let resizes = self.size != attr.size || self.min_size < attr.size;
+        !self.attrs_only && (resizes || !self.extents.is_empty())
     }
 
     /// `Invalid` unless the changed ranges are as the field demands.
@@ -168,12 +175,15 @@ impl Op for Commit {
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        let mut row = txn.inode(self.ino)?;
+        let (mut row, mut set) = (txn.inode(self.ino)?, self.chosen());
+        // A client may omit the flag: its root is privileged only on its own machine.
+        set.drop_suid |=
+            !self.trusted && self.writes(&row.attr) && !cx.who.may_to(Privilege::SetId, &row.attr);
         if !self.attrs_only {
             self.content().install(txn, &mut row)?;
             row.attr.mtime = written_at(cx, &row.attr, self.set.mtime, txn.now);
         }
-        attributes::change(cx, txn, &mut row, &self.chosen(), !self.attrs_only)?;
+        attributes::change(cx, txn, &mut row, &set, !self.attrs_only)?;
         let object = txn.put_changed(row);
         Ok(Outcome { object: Some(object), ..Outcome::default() })
     }

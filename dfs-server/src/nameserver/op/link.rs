@@ -4,7 +4,8 @@ use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
 use crate::metastore::Read;
 use crate::nameserver::resolve;
-use dfs_core::attr::Kind;
+use dfs_core::access::{READ, WRITE};
+use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, S_IXGRP};
 use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
@@ -34,7 +35,9 @@ impl Op for Link {
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let child = resolve::attr(view, self.ino)?;
-        rules::new_name(cx, view, self.dir, &self.name)?;
+        let dir = rules::absent_name(cx, view, self.dir, &self.name)?;
+        demand_safe_source(cx, view, &child)?;
+        resolve::demand_writable(cx, view, &dir)?;
         if child.kind == Kind::Directory {
             return Err(FsError::new(Code::NotPermitted, format!("{} is a directory", self.ino)));
         }
@@ -54,4 +57,17 @@ impl Op for Link {
         let dir = txn.names_changed(self.dir)?;
         Ok(Outcome { object: Some(object), dir: Some(dir), ..Outcome::default() })
     }
+}
+
+/// The rule of `fs.protected_hardlinks` (proc_sys_fs(5)): a caller that does not own the inode may
+/// link only a regular file that it can read and write and that runs without set-ID privileges.
+fn demand_safe_source(cx: &Context<'_>, view: &dyn Read, attr: &Attr) -> Result<()> {
+    let is_set_id =
+        attr.mode & S_ISUID != 0 || attr.mode & (S_ISGID | S_IXGRP) == S_ISGID | S_IXGRP;
+    let is_plain = attr.kind == Kind::File && !is_set_id;
+    if cx.who.owns(attr) || is_plain && resolve::permits(cx, view, attr, READ | WRITE)? {
+        return Ok(());
+    }
+    let text = format!("user {} may not link inode {} of another user", cx.who.uid, attr.ino);
+    Err(FsError::new(Code::NotPermitted, text))
 }

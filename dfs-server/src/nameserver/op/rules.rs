@@ -15,11 +15,22 @@ use dfs_core::{Code, FsError, Ino, Result};
 /// A directory in which the caller may create `name`, which is absent. Fails with `Exists`,
 /// `NotFound` (the directory was removed), `AccessDenied` and as `resolve::search`.
 pub(super) fn new_name(cx: &Context<'_>, view: &dyn Read, dir: Ino, name: &Name) -> Result<Attr> {
+    let dir_attr = absent_name(cx, view, dir, name)?;
+    resolve::demand_writable(cx, view, &dir_attr)?;
+    Ok(dir_attr)
+}
+
+/// A directory in which `name` is absent. Fails with `Exists` and as `resolve::search`.
+pub(super) fn absent_name(
+    cx: &Context<'_>,
+    view: &dyn Read,
+    dir: Ino,
+    name: &Name,
+) -> Result<Attr> {
     let dir_attr = resolve::search(cx, view, dir)?;
     if resolve::entry(cx.cookie_key, view, dir, name)?.is_some() {
         return Err(FsError::new(Code::Exists, format!("{name} exists in directory {dir}")));
     }
-    resolve::demand_writable(cx, view, &dir_attr)?;
     Ok(dir_attr)
 }
 

@@ -5,6 +5,7 @@ use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, attributes};
 use crate::metastore::{Inode, Read};
 use crate::nameserver::resolve;
+use dfs_core::access::Privilege;
 use dfs_core::attr::SetAttr;
 use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::{Ino, Result};
@@ -70,7 +71,8 @@ impl Op for Truncate {
             content.install(txn, &mut row)?;
         }
         row.attr.mtime = txn.now;
-        attributes::change(cx, txn, &mut row, &self.set, true)?;
+        let drop_suid = self.set.drop_suid || !cx.who.may_to(Privilege::SetId, &row.attr);
+        attributes::change(cx, txn, &mut row, &SetAttr { drop_suid, ..self.set }, true)?;
         let object = txn.put_changed(row);
         Ok(Outcome { object: Some(object), ..Outcome::default() })
     }

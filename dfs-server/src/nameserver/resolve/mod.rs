@@ -6,6 +6,7 @@
 mod content;
 mod entry;
 mod list;
+mod number;
 mod place;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ pub use content::{Content, content};
 pub(super) use content::{blocks_of, demand_all_stripes, demand_file};
 pub use entry::{entry, free_cookie};
 pub use list::{Page, list};
+pub use number::{demand_path, demand_session_path, searches_all};
 pub use place::{Place, no_directory};
 
 use crate::metastore::{Inode, Read};
@@ -40,7 +42,7 @@ pub fn inode(view: &dyn Read, ino: Ino) -> Result<Inode> {
     view.inode(ino)?.ok_or_else(|| stale(ino))
 }
 
-fn stale(ino: Ino) -> FsError {
+pub(super) fn stale(ino: Ino) -> FsError {
     FsError::new(Code::Stale, format!("inode {ino} does not exist any more"))
 }
 

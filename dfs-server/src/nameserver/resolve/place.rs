@@ -1,6 +1,6 @@
 //! What a caller calls a file or a directory.
 
-use super::{Context, lookup, lookup_path};
+use super::{Context, demand_path, lookup, lookup_path};
 use crate::metastore::Read;
 use dfs_core::attr::Attr;
 use dfs_core::limits::PATH_COMPONENTS;
@@ -25,12 +25,14 @@ impl Place {
         for name in names {
             match name.as_ref() {
                 b"" | b"." => {}
+                _ if path.len() == PATH_COMPONENTS => {
+                    let text = format!("a path of more than {PATH_COMPONENTS} names");
+                    return Err(FsError::new(Code::NameTooLong, text));
+                }
                 name => path.push(Name::new(name)?),
             }
         }
-        if path.len() > PATH_COMPONENTS {
-            return Err(FsError::new(Code::NameTooLong, format!("a path of {} names", path.len())));
-        }
+        path.shrink_to_fit();
         Ok(Place::Path(path))
     }
 
@@ -42,11 +44,14 @@ impl Place {
         }
     }
 
-    /// What is there; `None`: nothing. Errors: those of [`lookup_path`].
+    /// What is there; `None`: nothing. Errors: those of [`lookup_path`] and [`demand_path`].
     pub fn find(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Option<Attr>> {
         match self {
             Place::Path(names) => lookup_path(cx, view, cx.who.reach.root, names),
-            Place::File(ino) => Ok(view.inode(*ino)?.map(|row| row.attr).filter(|a| a.nlink > 0)),
+            Place::File(ino) => {
+                let found = view.inode(*ino)?.map(|row| row.attr).filter(|attr| attr.nlink > 0);
+                found.map(|attr| demand_path(cx, view, &attr).map(|()| attr)).transpose()
+            }
         }
     }
 

@@ -312,6 +312,11 @@ impl Control {
 
 /// Runs a test on a runtime of its own, with a deadline.
 pub fn run<F: Future>(test: F) -> F::Output {
+    run_within(DEADLINE * 3, test)
+}
+
+/// The same with another deadline.
+pub fn run_within<F: Future>(limit: Duration, test: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(DEADLINE * 3, test).await.expect("in time") })
+    runtime.block_on(async { tokio::time::timeout(limit, test).await.expect("in time") })
 }

@@ -63,6 +63,13 @@ impl Process {
         assert!(ended.await.unwrap().success());
     }
 
+    /// Makes its allocations fail beyond so many bytes, which aborts it.
+    pub fn cap_memory(&self, bytes: u64) {
+        let limits =
+            [format!("--pid={}", self.0.id()), format!("--data={bytes}"), "--core=0".into()];
+        assert!(Command::new("prlimit").args(limits).status().expect("prlimit runs").success());
+    }
+
     /// Bytes of memory it has now.
     pub fn memory(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id())).unwrap();

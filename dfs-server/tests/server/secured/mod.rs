@@ -1,10 +1,12 @@
 //! Every call of every service, by everybody who must not: the rows come from the descriptors, and a new
 //! call without one fails.
 
+mod numbers;
 mod rows;
 mod site;
 mod stores;
-mod wire;
+mod tokens;
+pub mod wire;
 
 use crate::harness::run;
 use dfs_proto::v1::{

@@ -33,11 +33,13 @@ pub struct Session {
     rep: EstablishRep,
 }
 
-fn place(path: &str) -> Option<Place> {
+/// A path.
+pub fn place(path: &str) -> Option<Place> {
     Some(Place { at: Some(place::At::Path(path.into())) })
 }
 
-fn root() -> Option<User> {
+/// The superuser.
+pub fn root() -> Option<User> {
     Some(User { client: "test".into(), ..User::default() })
 }
 
@@ -178,9 +180,8 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
             let components = vec!["mine".into(), name];
             ask!(readers, LookupPathReq { caller, dir: 1, components })
         }
-        // As over NFS: who knows a number may see the attributes.
-        "Meta.GetAttr" => ask!("b", GetAttrReq { caller, ino }),
-        "Meta.GetXattrs" => ask!("b", GetXattrsReq { caller, ino }),
+        "Meta.GetAttr" => ask!(readers, GetAttrReq { caller, ino }),
+        "Meta.GetXattrs" => ask!(readers, GetXattrsReq { caller, ino }),
         "Meta.SetAttr" => ask!(all, SetAttrReq { caller, ino, set, opened: true }),
         "Meta.ReadDir" => ask!(readers, ReadDirReq { caller, dir }),
         "Meta.Create" => ask!(all, CreateReq { caller, dir, name: new_name, mode }),
@@ -261,7 +262,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         "Locks.Lock" => ask!(all, LockIdReq { user, file_id: ino }),
         // Nobody has one here.
         "Locks.Unlock" => ask!(all, UnlockIdReq { user, file_id: ino }),
-        "Locks.Holders" => ask!("b", HoldersReq { user, file_id: ino }),
+        "Locks.Holders" => ask!(readers, HoldersReq { user, file_id: ino }),
         "Transactions.Transact" => {
             let what = Some(change::What::Remove(true));
             let changes = vec![Change { place: file, what }];

@@ -125,6 +125,12 @@ impl Site {
         administer(&["token", "--data", &self.data]).trim().to_owned()
     }
 
+    /// Runs `dfs-server` on its data directory.
+    pub fn command(&self, args: &[&str]) -> std::process::Output {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dfs-server"));
+        command.args(args).args(["--data", &self.data]).output().unwrap()
+    }
+
     /// The certificate of its authority, as programs of others take it.
     pub fn authority(&self) -> PathBuf {
         let read = std::fs::read(format!("{}/security/authority.crt", self.data)).unwrap();

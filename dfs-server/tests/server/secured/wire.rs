@@ -38,6 +38,16 @@ pub fn methods() -> Vec<MethodDescriptor> {
 impl Wire {
     /// Sends one message and hears the first one of the answer.
     pub async fn call(&self, method: &MethodDescriptor, request: Vec<u8>) -> Said {
+        self.call_within(Duration::from_secs(10), method, request).await
+    }
+
+    /// The same with another deadline.
+    pub async fn call_within(
+        &self,
+        limit: Duration,
+        method: &MethodDescriptor,
+        request: Vec<u8>,
+    ) -> Said {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let mut grpc = Grpc::new(self.0.clone());
         let answer = async {
@@ -46,7 +56,7 @@ impl Wire {
             let answer = grpc.streaming(request, path.parse().unwrap(), Raw).await?;
             answer.into_inner().message().await
         };
-        let answer = tokio::time::timeout(Duration::from_secs(10), answer).await;
+        let answer = tokio::time::timeout(limit, answer).await;
         match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
             Err(status) => Said::NoCall(status),
             Ok(bytes) => {

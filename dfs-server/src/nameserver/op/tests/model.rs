@@ -167,8 +167,13 @@ impl Model {
         if self.find(dir, name).is_some() {
             return Err(Code::Exists);
         }
+        let Node { kind, mode, uid, .. } = self.nodes[&id];
+        let is_plain = kind == Kind::File && mode & 0o4000 == 0 && mode & 0o2010 != 0o2010;
+        if ![0, uid].contains(&who.uid) && !(is_plain && self.may(who, id, "rw")) {
+            return Err(Code::NotPermitted);
+        }
         self.change(who, dir)?;
-        if self.nodes[&id].kind == Kind::Directory {
+        if kind == Kind::Directory {
             return Err(Code::NotPermitted);
         }
         if self.nlink(id) == 0 {

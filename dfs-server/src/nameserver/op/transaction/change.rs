@@ -64,7 +64,7 @@ impl Content {
 
 impl Change {
     /// What it is about.
-    pub(super) fn places(&self) -> Vec<&Place> {
+    pub fn places(&self) -> Vec<&Place> {
         match self {
             Change::Store { place, .. }
             | Change::MakeDir { place, .. }

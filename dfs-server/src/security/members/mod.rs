@@ -40,6 +40,11 @@ pub struct Member {
     invitation: Option<Invited>,
     /// He was let in, and is not any more, whatever others say of him.
     revoked: bool,
+    /// SHA-256 of its HTTP token. Its invitation then has no secret and holds the expiry.
+    token: Option<String>,
+    /// The user that `auth_to_local` last mapped this principal to; empty before the first ticket.
+    /// Earlier releases did not record it.
+    mapped_user: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -57,9 +62,24 @@ impl Member {
         self.invitation.is_none()
     }
 
+    /// Whether it is an HTTP token.
+    pub fn is_token(&self) -> bool {
+        self.token.is_some()
+    }
+
+    /// Whether this is the SHA-256 of its HTTP token.
+    pub fn has_token(&self, digest: &[u8; 32]) -> bool {
+        self.token == Some(text(digest))
+    }
+
+    /// The local user of a Kerberos principal.
+    pub fn mapped_user(&self) -> &str {
+        self.mapped_user.as_deref().or(self.name.split('@').next()).unwrap_or_default()
+    }
+
     /// Whether he has not used his invitation yet.
     pub fn is_invited(&self) -> bool {
-        self.certificates.is_empty() && self.machines.is_empty()
+        self.certificates.is_empty() && self.machines.is_empty() && !self.is_token()
     }
 
     /// When his last certificate or ticket ends, or his invitation.
@@ -121,6 +141,8 @@ impl Member {
         });
         value["machines"] = json!(self.machines);
         value["revoked"] = self.revoked.into();
+        value["token"] = json!(self.token);
+        value["mapped_user"] = json!(self.mapped_user);
         value
     }
 
@@ -145,6 +167,8 @@ impl Member {
             },
             invitation: invited(&value["invitation"]),
             revoked: value["revoked"].as_bool()?,
+            token: text(&value["token"]),
+            mapped_user: text(&value["mapped_user"]),
         })
     }
 }
@@ -177,8 +201,8 @@ impl Members {
         for entry in fs::read_dir(&self.0).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
             // Others are on their way there, or are not ours.
-            if let Some(name) = name.to_str().filter(|name| is_name(name)) {
-                match self.get(name) {
+            if let Some(name) = name.to_str().and_then(member_name) {
+                match self.get(&name) {
                     Err(error) if error.code == Code::NotPermitted => {}
                     found => members.push(found?),
                 }
@@ -199,7 +223,7 @@ impl Members {
         if !is_name(name) {
             return Ok(None);
         }
-        let path = self.0.join(name);
+        let path = self.0.join(file_name(name));
         let text = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|e| disk::failed(format!("read {}", path.display()), &e))?,
@@ -218,7 +242,7 @@ impl Members {
         for entry in fs::read_dir(&self.0).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let name = entry.file_name().into_string().unwrap_or_default();
-            if is_name(&name) {
+            if member_name(&name).is_some() {
                 match fs::read(entry.path()) {
                     // Revoked in this moment.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -234,7 +258,7 @@ impl Members {
         let had: BTreeMap<_, _> = self.records()?.into_iter().collect();
         let records: BTreeMap<_, _> = records.into_iter().collect();
         for (name, text) in &records {
-            if had.get(name) != Some(text) && is_name(name) {
+            if had.get(name) != Some(text) && member_name(name).is_some() {
                 datadir::replace(&self.0, name, text)?;
             }
         }
@@ -248,7 +272,11 @@ impl Members {
 
     /// Notes what is new of one.
     pub fn put(&self, member: &Member) -> Result<()> {
-        datadir::replace(&self.0, &member.name, format!("{}\n", member.to_json()).as_bytes())
+        datadir::replace(
+            &self.0,
+            &file_name(&member.name),
+            format!("{}\n", member.to_json()).as_bytes(),
+        )
     }
 
     /// Lets one in no more. Fails with `NotFound`.
@@ -267,22 +295,39 @@ impl Members {
                 return Err(FsError::new(Code::NotFound, text));
             }
         }
-        fs::remove_file(self.0.join(name))
+        fs::remove_file(self.0.join(file_name(name)))
             .map_err(|e| disk::failed(format!("remove {name}"), &e))?;
         disk::sync_folder(&self.0)
     }
 
     /// Notes an invitation. Fails with `Exists` if the name is somebody's, `Invalid` if it is none.
     pub fn invite(&self, secret: &[u8; 32], name: &str, rights: Rights, until: u64) -> Result<()> {
-        self.add(name, rights, Some(Invited { secret: text(secret), until, key: None }))
+        let invitation = Some(Invited { secret: text(secret), until, key: None });
+        self.add(Member { name: name.into(), rights, invitation, ..Member::default() })
+    }
+
+    /// Records an HTTP token by its SHA-256. Fails like [`Members::invite`].
+    pub fn add_token(
+        &self,
+        token: &[u8; 32],
+        name: &str,
+        rights: Rights,
+        until: u64,
+    ) -> Result<()> {
+        // An earlier release takes it for an invitation that nobody can redeem.
+        let invitation = Some(Invited { secret: String::new(), until, key: None });
+        let token = Some(text(token));
+        self.add(Member { name: name.into(), rights, invitation, token, ..Member::default() })
     }
 
     /// Notes what somebody may do for whom others vouch. Fails like [`Members::invite`].
     pub fn expect(&self, name: &str, rights: Rights) -> Result<()> {
-        self.add(name, rights, None)
+        let mapped_user = Some(String::new());
+        self.add(Member { name: name.into(), rights, mapped_user, ..Member::default() })
     }
 
-    fn add(&self, name: &str, rights: Rights, invitation: Option<Invited>) -> Result<()> {
+    fn add(&self, member: Member) -> Result<()> {
+        let Member { name, rights, .. } = &member;
         if !is_name(name) {
             let text = format!("'{name}' is no name: up to {NAME_MAX} letters, digits and . _ @ -");
             return Err(FsError::new(Code::Invalid, text));
@@ -296,7 +341,18 @@ impl Members {
                 format!("'{name}' is let in already: revoke it first, or choose another name");
             return Err(FsError::new(Code::Exists, text));
         }
-        self.put(&Member { name: name.into(), rights, invitation, ..Member::default() })
+        self.put(&member)
+    }
+
+    /// As [`Members::enter`] for a principal that `auth_to_local` maps to `user`. The member follows a
+    /// change of the mapping unless it was given another user.
+    pub fn enter_principal(&self, principal: &str, user: &str) -> Result<Member> {
+        let mut member = self.enter(principal, user)?;
+        if !member.rights.user.is_empty() && member.rights.user == member.mapped_user() {
+            member.rights.user = user.into();
+        }
+        member.mapped_user = Some(user.into());
+        Ok(member)
     }
 
     /// For whom others vouch: the user of that name, if nothing else was said of him. Fails with `NotPermitted`.
@@ -340,9 +396,20 @@ impl Members {
     }
 }
 
-/// A name is a file name and the subject of a certificate.
+/// The file of a member. No name contains `+`.
+fn file_name(name: &str) -> String {
+    name.replace('/', "+")
+}
+
+/// The member of a file, if it is a member's.
+fn member_name(file: &str) -> Option<String> {
+    Some(file.replace('+', "/")).filter(|name| is_name(name) && !file.contains('/'))
+}
+
+/// A name is the subject of a certificate. Only a Kerberos principal may contain `/`.
 fn is_name(name: &str) -> bool {
-    let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._@-".contains(&byte);
+    let others: &[u8] = if name.contains('@') { b"._@-/" } else { b"._-" };
+    let good = |byte: u8| byte.is_ascii_alphanumeric() || others.contains(&byte);
     (1..=NAME_MAX).contains(&name.len())
         && name.bytes().all(good)
         && name.as_bytes()[0].is_ascii_alphanumeric()
@@ -354,89 +421,4 @@ fn text(bytes: &[u8; 32]) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn members() -> (tempfile::TempDir, Members) {
-        let folder = tempfile::tempdir().unwrap();
-        let members = Members::new(folder.path());
-        members.make().unwrap();
-        (folder, members)
-    }
-
-    #[test]
-    fn invitation_counts_for_one_key_until_it_ends() {
-        let (_folder, members) = members();
-        let rights = Rights { user: "alice".into(), path: "/a b".into(), ..Rights::default() };
-        members.invite(&[1; 32], "laptop", rights.clone(), 100).unwrap();
-        let code =
-            |secret, key, now| members.redeem(&[secret; 32], &[key; 32], now).map_err(|e| e.code);
-        assert_eq!(code(2, 7, 50), Err(Code::NotPermitted));
-        assert_eq!(code(1, 7, 100), Err(Code::NotPermitted));
-        let mut member = code(1, 7, 99).unwrap();
-        assert_eq!(member.rights, rights);
-        member.add_certificate(&Pin([5; 32]), 1000, 99);
-        members.put(&member).unwrap();
-        assert_eq!(members.all().unwrap(), [member]);
-        assert!(code(1, 7, 99).is_ok(), "the answer was lost");
-        assert_eq!(code(1, 8, 99), Err(Code::NotPermitted));
-        let again = members.invite(&[2; 32], "laptop", Rights::default(), 100);
-        assert_eq!(again.unwrap_err().code, Code::Exists);
-        members.revoke("laptop").unwrap();
-        assert_eq!(members.revoke("laptop").unwrap_err().code, Code::NotFound);
-        assert_eq!(members.get("laptop").unwrap_err().code, Code::NotPermitted);
-    }
-
-    #[test]
-    fn member_may_use_his_last_certificates() {
-        let invitation = Some(Invited { secret: String::new(), until: 0, key: None });
-        let mut member = Member { invitation, ..Member::default() };
-        for number in 0..6 {
-            member.add_certificate(&Pin([number; 32]), 100 + u64::from(number), 10);
-        }
-        let has = |number, now| member.until_when(&Pin([number; 32]), now).is_some();
-        assert_eq!((has(1, 50), has(2, 50), has(5, 50), has(2, 102)), (false, true, true, false));
-    }
-
-    #[test]
-    fn others_vouch_for_nobody_who_was_invited_or_revoked() {
-        let (_folder, members) = members();
-        members.put(&members.enter("alice@ONE", "alice").unwrap()).unwrap();
-        assert_eq!(members.enter("alice@ONE", "alice").unwrap().rights.user, "alice");
-        let rights = Rights { admin: true, ..Rights::default() };
-        members.invite(&[1; 32], "bob@ONE", rights.clone(), 100).unwrap();
-        let refused = |name| members.enter(name, "bob").unwrap_err().code;
-        assert_eq!(refused("bob@ONE"), Code::NotPermitted);
-        // Who is revoked does not come again by himself.
-        members.revoke("alice@ONE").unwrap();
-        assert_eq!(members.revoke("alice@ONE").unwrap_err().code, Code::NotFound);
-        assert_eq!((members.all().unwrap().len(), refused("alice@ONE")), (1, Code::NotPermitted));
-        members.expect("alice@ONE", rights.clone()).unwrap();
-        assert_eq!(members.enter("alice@ONE", "alice").unwrap().rights, rights);
-    }
-
-    #[test]
-    fn members_follow_those_of_another_server() {
-        let ((_one, leading), (_other, following)) = (members(), members());
-        leading.invite(&[1; 32], "laptop", Rights::default(), 100).unwrap();
-        leading.expect("alice@ONE", Rights::default()).unwrap();
-        leading.revoke("alice@ONE").unwrap();
-        following.invite(&[2; 32], "old", Rights::default(), 100).unwrap();
-        following.take(leading.records().unwrap()).unwrap();
-        assert_eq!(following.all().unwrap(), leading.all().unwrap());
-        assert!(following.enter("alice@ONE", "alice").is_err(), "revoked there, revoked here");
-        following.take(vec![("../x".into(), Bytes::new())]).unwrap();
-        assert_eq!(following.records().unwrap(), []);
-    }
-
-    #[test]
-    fn names_are_names_of_files() {
-        let (_folder, members) = members();
-        for bad in ["", ".", "..", "a/b", "-x", ".x", "a b", "ä", &"a".repeat(65)] {
-            let invited = members.invite(&[1; 32], bad, Rights::default(), 1);
-            assert_eq!(invited.unwrap_err().code, Code::Invalid, "{bad}");
-            assert_eq!(members.get(bad).unwrap_err().code, Code::NotPermitted, "{bad}");
-        }
-        members.invite(&[1; 32], "alice@laptop-2.lan", Rights::default(), 1).unwrap();
-    }
-}
+mod tests;

@@ -1,0 +1,108 @@
+use super::*;
+
+fn members() -> (tempfile::TempDir, Members) {
+    let folder = tempfile::tempdir().unwrap();
+    let members = Members::new(folder.path());
+    members.make().unwrap();
+    (folder, members)
+}
+
+#[test]
+fn invitation_counts_for_one_key_until_it_ends() {
+    let (_folder, members) = members();
+    let rights = Rights { user: "alice".into(), path: "/a b".into(), ..Rights::default() };
+    members.invite(&[1; 32], "laptop", rights.clone(), 100).unwrap();
+    let code =
+        |secret, key, now| members.redeem(&[secret; 32], &[key; 32], now).map_err(|e| e.code);
+    assert_eq!(code(2, 7, 50), Err(Code::NotPermitted));
+    assert_eq!(code(1, 7, 100), Err(Code::NotPermitted));
+    let mut member = code(1, 7, 99).unwrap();
+    assert_eq!(member.rights, rights);
+    member.add_certificate(&Pin([5; 32]), 1000, 99);
+    members.put(&member).unwrap();
+    assert_eq!(members.all().unwrap(), [member]);
+    assert!(code(1, 7, 99).is_ok(), "the answer was lost");
+    assert_eq!(code(1, 8, 99), Err(Code::NotPermitted));
+    let again = members.invite(&[2; 32], "laptop", Rights::default(), 100);
+    assert_eq!(again.unwrap_err().code, Code::Exists);
+    members.revoke("laptop").unwrap();
+    assert_eq!(members.revoke("laptop").unwrap_err().code, Code::NotFound);
+    assert_eq!(members.get("laptop").unwrap_err().code, Code::NotPermitted);
+}
+
+#[test]
+fn member_may_use_his_last_certificates() {
+    let invitation = Some(Invited { secret: String::new(), until: 0, key: None });
+    let mut member = Member { invitation, ..Member::default() };
+    for number in 0..6 {
+        member.add_certificate(&Pin([number; 32]), 100 + u64::from(number), 10);
+    }
+    let has = |number, now| member.until_when(&Pin([number; 32]), now).is_some();
+    assert_eq!((has(1, 50), has(2, 50), has(5, 50), has(2, 102)), (false, true, true, false));
+}
+
+#[test]
+fn others_vouch_for_nobody_who_was_invited_or_revoked() {
+    let (_folder, members) = members();
+    members.put(&members.enter("alice@ONE", "alice").unwrap()).unwrap();
+    assert_eq!(members.enter("alice@ONE", "alice").unwrap().rights.user, "alice");
+    let rights = Rights { admin: true, ..Rights::default() };
+    members.invite(&[1; 32], "bob@ONE", rights.clone(), 100).unwrap();
+    let refused = |name| members.enter(name, "bob").unwrap_err().code;
+    assert_eq!(refused("bob@ONE"), Code::NotPermitted);
+    // Who is revoked does not come again by himself.
+    members.revoke("alice@ONE").unwrap();
+    assert_eq!(members.revoke("alice@ONE").unwrap_err().code, Code::NotFound);
+    assert_eq!((members.all().unwrap().len(), refused("alice@ONE")), (1, Code::NotPermitted));
+    members.expect("alice@ONE", rights.clone()).unwrap();
+    assert_eq!(members.enter("alice@ONE", "alice").unwrap().rights, rights);
+}
+
+#[test]
+fn members_follow_those_of_another_server() {
+    let ((_one, leading), (_other, following)) = (members(), members());
+    leading.invite(&[1; 32], "laptop", Rights::default(), 100).unwrap();
+    leading.expect("alice@ONE", Rights::default()).unwrap();
+    leading.revoke("alice@ONE").unwrap();
+    following.invite(&[2; 32], "old", Rights::default(), 100).unwrap();
+    following.take(leading.records().unwrap()).unwrap();
+    assert_eq!(following.all().unwrap(), leading.all().unwrap());
+    assert!(following.enter("alice@ONE", "alice").is_err(), "revoked there, revoked here");
+    following.take(vec![("../x".into(), Bytes::new())]).unwrap();
+    assert_eq!(following.records().unwrap(), []);
+}
+
+#[test]
+fn names_are_names_of_files() {
+    let (_folder, members) = members();
+    for bad in ["", ".", "..", "a/b", "-x", ".x", "a b", "ä", &"a".repeat(65)] {
+        let invited = members.invite(&[1; 32], bad, Rights::default(), 1);
+        assert_eq!(invited.unwrap_err().code, Code::Invalid, "{bad}");
+        assert_eq!(members.get(bad).unwrap_err().code, Code::NotPermitted, "{bad}");
+    }
+    members.invite(&[1; 32], "alice@laptop-2.lan", Rights::default(), 1).unwrap();
+}
+
+#[test]
+fn principal_with_an_instance_is_a_member() {
+    let (_folder, members) = members();
+    members.put(&members.enter_principal("alice/admin@ONE", "alice").unwrap()).unwrap();
+    let (_other, following) = self::members();
+    following.take(members.records().unwrap()).unwrap();
+    assert_eq!(following.all().unwrap()[0].name, "alice/admin@ONE");
+    members.revoke("alice/admin@ONE").unwrap();
+    assert!(members.enter_principal("alice/admin@ONE", "alice").is_err());
+}
+
+#[test]
+fn principal_follows_its_mapping_unless_it_was_given_a_user() {
+    let (_folder, members) = members();
+    let user = |name, mapped| {
+        let member = members.enter_principal(name, mapped).unwrap();
+        members.put(&member).unwrap();
+        member.rights.user
+    };
+    assert_eq!([user("a@ONE", "a"), user("a@ONE", "b"), user("a@ONE", "c")], ["a", "b", "c"]);
+    members.expect("d@ONE", Rights { user: "d".into(), ..Rights::default() }).unwrap();
+    assert_eq!([user("d@ONE", "e"), user("d@ONE", "f")], ["d", "d"]);
+}

@@ -1,0 +1,106 @@
+//! HTTP tokens of users, and invitations with a questionable scope.
+
+use super::site::{self, Site};
+use crate::harness::run;
+
+/// The address and the token of a link.
+struct Bearer(String, String);
+
+impl Bearer {
+    fn of(site: &Site, args: &[&str]) -> Bearer {
+        let output = site.command(&[&["token"], args].concat());
+        let link = String::from_utf8(output.stdout).unwrap();
+        let (page, token) = link.trim().split_once("/?token=").unwrap();
+        Bearer(page.trim_start_matches("http://").into(), token.into())
+    }
+
+    async fn ask(&self, line: &str, body: &str) -> String {
+        let (Bearer(address, token), len) = (self, body.len());
+        let request = format!(
+            "{line} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {len}\r\n\
+             Authorization: Bearer {token}\r\n\r\n{body}"
+        );
+        site::ask(address, &request).await
+    }
+
+    async fn status(&self, line: &str, body: &str) -> u16 {
+        self.ask(line, body).await.split(' ').nth(1).unwrap().parse().unwrap()
+    }
+}
+
+#[test]
+fn token_of_a_user_has_the_rights_of_that_user_until_it_is_revoked() {
+    run(async {
+        let site = Site::start().await;
+        let root = Bearer::of(&site, &["--as", "root"]);
+        let changes = r#"{"changes": [{"do": "mkdir", "path": "open", "mode": "0777"},
+            {"do": "mkdir", "path": "closed", "mode": "0700"},
+            {"do": "store", "path": "closed/f", "text": "private"}]}"#;
+        assert_eq!(root.status("POST /v1/transactions", changes).await, 200);
+        let listing = root.ask("GET /v1/names/closed/f", "").await;
+        let ino = listing.rsplit(':').next().unwrap().trim().trim_end_matches('}');
+
+        let user = Bearer::of(&site, &["backup.job", "--as", "daemon"]);
+        assert_eq!(user.status("PUT /v1/files/open/own", "text").await, 201);
+        assert!(user.ask("GET /v1/stat/open/own", "").await.contains("\"uid\":1,"));
+        for line in ["GET /v1/files/closed/f", &format!("GET /v1/fetch/{ino}"), "GET /v1/sessions"]
+        {
+            assert_eq!(user.status(line, "").await, 403, "{line}");
+        }
+        for bearer in [&user, &root] {
+            let invitation = r#"{"name": "eve", "root": true}"#;
+            assert_eq!(bearer.status("POST /v1/auth/members", invitation).await, 403);
+        }
+        let opened = user.ask(&format!("GET /?token={}", user.1), "").await;
+        assert!(opened.contains(&format!("set-cookie: dfs-token={};", user.1)), "{opened}");
+        let guessed = Bearer(user.0.clone(), format!("backup.job.{}", "0".repeat(64)));
+        assert_eq!(guessed.status("GET /v1/list/", "").await, 401);
+
+        let reader = Bearer::of(&site, &["--as", "root", "--path", "/open", "--read-only"]);
+        assert_eq!(reader.status("GET /v1/files/own", "").await, 200);
+        assert_eq!(reader.status("PUT /v1/files/own", "new").await, 403);
+        assert_eq!(reader.status(&format!("GET /v1/fetch/{ino}"), "").await, 404);
+
+        site.revoke("backup.job");
+        assert_eq!(user.status("GET /v1/files/open/own", "").await, 401);
+    });
+}
+
+#[test]
+fn invitation_refuses_empty_values_and_warns_about_a_missing_path() {
+    run(async {
+        let site = Site::start().await;
+        let root = Bearer::of(&site, &["--as", "root"]);
+        assert_eq!(root.status("POST /v1/directories/there", "").await, 201);
+        let warning = |path| {
+            let output = site.command(&["invite", "a", "--path", path]);
+            assert!(output.status.success() && output.stdout.starts_with(b"dfs-invite:"));
+            String::from_utf8(output.stderr).unwrap()
+        };
+        assert_eq!(warning("/there"), "");
+        assert!(warning("/typo").contains("warning: the directory '/typo' does not exist"));
+        assert_eq!(site.command(&["invite", "b", "--as", ""]).status.code(), Some(2));
+
+        let operator = Bearer::of(&site, &[]);
+        for body in [r#"{"name": "b", "user": ""}"#, r#"{"name": "b", "path": ""}"#] {
+            assert_eq!(operator.status("POST /v1/auth/members", body).await, 400, "{body}");
+        }
+        let invited =
+            operator.ask("POST /v1/auth/members", r#"{"name": "b", "path": "/typo"}"#).await;
+        assert!(invited.contains("dfs-invite:") && invited.contains("does not exist"), "{invited}");
+    });
+}
+
+#[test]
+fn certificate_for_https_passes_strict_verification() {
+    run(async {
+        let site = Site::start_with_page("[::ffff:127.0.0.1]:0").await;
+        let link = site.link();
+        let (_, port) = link.split_once("/?token=").unwrap().0.rsplit_once(':').unwrap();
+        let mut openssl = std::process::Command::new("openssl");
+        openssl.args(["s_client", "-x509_strict", "-verify_return_error", "-connect"]);
+        openssl.arg(format!("127.0.0.1:{port}")).arg("-CAfile").arg(site.authority());
+        let output = openssl.output().expect("openssl is installed");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    });
+}
