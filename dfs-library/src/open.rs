@@ -42,6 +42,7 @@ impl Session {
 
     /// As [`open_file`](Session::open_file), by inode number, which a rename does not change.
     pub fn open_id(&self, id: u64, access: Access) -> Result<File> {
+        self.0.run(self.0.demand_path(Ino(id)))?;
         self.open_inode(Ino(id), access.flags())
     }
 

@@ -8,6 +8,8 @@ mod files;
 mod identity;
 mod invitation;
 mod key;
+pub mod owner;
+pub mod pem;
 pub mod pem_file;
 mod pin;
 mod seal;

@@ -2,9 +2,10 @@
 //! and not the server's own, and those of clients. All files are PEM.
 
 use dfs_core::{Code, FsError, Result};
-use dfs_tls::{pem_file, provider};
+use dfs_tls::pem::{certificates, private_key};
+use dfs_tls::provider;
 use rustls::RootCertStore;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
@@ -31,7 +32,7 @@ impl Given {
 /// Reads the certificate of the server.
 pub fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey> {
     let chain = certificates(certificate)?;
-    let read = pem_file::read_first::<PrivateKeyDer>(key).map_err(|error| failed(key, error))?;
+    let read = private_key(key)?;
     CertifiedKey::from_der(chain, read, &provider()).map_err(|error| failed(certificate, error))
 }
 
@@ -60,10 +61,6 @@ impl Vouchers {
         let Some((certificate, between)) = chain.split_first() else { return false };
         self.0.verify_client_cert(certificate, between, UnixTime::now()).is_ok()
     }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    pem_file::read_all(path).map_err(|error| failed(path, error))
 }
 
 fn failed(path: &Path, error: impl fmt::Display) -> FsError {
