@@ -1,6 +1,7 @@
 //! The client that all sessions, open files and watches share, and its life.
 
 use crate::cancel::{self, CHECK_EVERY};
+use crate::creating::Creating;
 use crate::memory::Memory;
 use crate::news::News;
 use crate::path::follow;
@@ -46,6 +47,8 @@ pub(crate) struct Client {
     pub who: Credentials,
     /// The directory of the server that is opened, without slashes at its ends.
     pub dir: Vec<u8>,
+    /// The files that threads are creating.
+    pub creating: Creating,
     /// What was read lately.
     pub memory: Memory,
     /// What the server tells of changes.
@@ -74,6 +77,7 @@ impl Client {
             runtime,
             who: caller(),
             dir: parsed.path(),
+            creating: Creating::new(),
             memory: Memory::default(),
             news,
             process: std::process::id(),

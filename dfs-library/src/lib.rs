@@ -26,6 +26,7 @@
 
 mod cancel;
 mod client;
+mod creating;
 mod exit;
 mod file;
 mod memory;

@@ -2,7 +2,7 @@
 
 use crate::client::umask;
 use crate::file::{Access, File};
-use crate::path::{exists, follow, has_trailing_slash, split};
+use crate::path::{Spot, exists, follow, has_trailing_slash, split};
 use crate::session::{FILE_MODE, Session};
 use dfs_client::vfs::OpenFlags;
 use dfs_core::access;
@@ -12,8 +12,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Attempts to open a path whose file is removed while the call waits for its lock.
-const ATTEMPTS: usize = 8;
+/// Attempts to open a path whose file another thread or client creates or removes meanwhile.
+const ATTEMPTS: usize = 100;
 
 /// How [`Session::open_with`] opens a file. The fields are the flags of open(2).
 ///
@@ -37,7 +37,9 @@ pub struct OpenOptions {
 impl Session {
     /// Opens a file that exists. For writing this waits until no other client writes it.
     pub fn open_file(&self, path: impl AsRef<Path>, access: Access) -> Result<File> {
-        self.open_id(self.stat(path)?.ino.0, access)
+        let path = path.as_ref();
+        let spot = self.0.run(follow(self.0.vfs(), &self.0.who, path, true))?;
+        self.open_spot(spot, path, access.flags())
     }
 
     /// As [`open_file`](Session::open_file), by inode number, which a rename does not change.
@@ -66,10 +68,11 @@ impl Session {
         if !write && (!read || append || truncate || create || create_new) {
             return Err(FsError::new(Code::Invalid, format!("cannot open with {options:?}")));
         }
+        let is_race = |code| code == Code::Stale || (code == Code::Exists && !create_new);
         let mut attempts = 1;
         loop {
             match self.open_once(path.as_ref(), options) {
-                Err(error) if error.code == Code::Stale && attempts < ATTEMPTS => attempts += 1,
+                Err(error) if is_race(error.code) && attempts < ATTEMPTS => attempts += 1,
                 opened => return opened,
             }
         }
@@ -80,33 +83,41 @@ impl Session {
         let flags = OpenFlags { read, write, append, truncate, ..OpenFlags::default() };
         let (vfs, who) = (self.0.vfs(), &self.0.who);
         let creates = create || create_new;
-        let is_directory =
-            || FsError::new(Code::IsDirectory, format!("cannot open '{}'", path.display()));
         if creates && has_trailing_slash(path) {
             // As on Linux, only an error in the parent takes precedence.
             let parent = [split(path.as_os_str().as_bytes()).0, b"/"].concat();
             self.stat(OsStr::from_bytes(&parent))?;
-            return Err(is_directory());
+            return Err(is_directory(path));
         }
         let spot = self.0.run(follow(vfs, who, path, !create_new))?;
         if spot.attr.is_some() && create_new {
             return Err(exists(path));
         }
         if spot.attr.is_some() || !creates {
-            let attr = spot.found(path)?;
-            return match attr.kind {
-                Kind::Directory => Err(is_directory()),
-                _ => self.open_inode(attr.ino, flags),
-            };
+            return self.open_spot(spot, path, flags);
         }
         let mode = NewMode { mode: FILE_MODE, umask: umask() };
-        let new = OpenFlags { exclusive: create_new, ..flags };
-        let (entry, opened) = self.0.run(vfs.create(who, spot.dir, &spot.name, mode, new))?;
+        let new = OpenFlags { exclusive: true, ..flags };
+        let (entry, opened) = self.0.run(async {
+            let _creating = self.0.creating.lock(&spot.name).await?;
+            vfs.create(who, spot.dir, &spot.name, mode, new).await
+        })?;
         let created = File::new(self.0.clone(), entry.attr.ino, opened.fh, flags);
         // Another client can take the lease of a new file before its creator has the reply. A
         // second open waits for the lease in that case, and otherwise sends no request.
         let opened = self.0.run(vfs.open(who, created.ino, flags))?;
         Ok(File::new(self.0.clone(), created.ino, opened.fh, flags))
+    }
+
+    fn open_spot(&self, spot: Spot, path: &Path, flags: OpenFlags) -> Result<File> {
+        if flags.write {
+            drop(self.0.run(self.0.creating.lock(&spot.name))?);
+        }
+        let attr = spot.found(path)?;
+        match attr.kind {
+            Kind::Directory => Err(is_directory(path)),
+            _ => self.open_inode(attr.ino, flags),
+        }
     }
 
     fn open_inode(&self, ino: Ino, flags: OpenFlags) -> Result<File> {
@@ -119,4 +130,8 @@ impl Session {
         })?;
         Ok(File::new(self.0.clone(), ino, opened.fh, flags))
     }
+}
+
+fn is_directory(path: &Path) -> FsError {
+    FsError::new(Code::IsDirectory, format!("cannot open '{}'", path.display()))
 }

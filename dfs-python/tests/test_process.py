@@ -4,6 +4,7 @@ import errno
 import gc
 import json
 import signal
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -32,6 +33,20 @@ def test_regression_threads_that_append_lose_nothing(name: str) -> None:
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(append, records))
     assert sorted(dfs.read(name).splitlines(keepends=True)) == sorted(records)
+
+
+def test_regression_threads_that_create_one_file_all_write_it(name: str) -> None:
+    start = threading.Barrier(8, timeout=DEADLINE)
+
+    def append(path: str) -> None:
+        start.wait()
+        with dfs.open(path, "ab", buffering=0) as file:
+            file.write(b"x")
+
+    with ThreadPoolExecutor(8) as threads:
+        for path in (f"{name}-{number}" for number in range(150)):
+            list(threads.map(append, [path] * 8))
+            assert dfs.read(path) == b"x" * 8
 
 
 @pytest.mark.parametrize(("mode", "buffering"), [("wb", 0), ("wb", 16), ("w", 16)])
