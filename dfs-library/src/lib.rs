@@ -27,6 +27,7 @@
 mod by_number;
 mod cancel;
 mod client;
+mod creating;
 mod exit;
 mod file;
 mod memory;
