@@ -45,7 +45,7 @@ impl Cache {
             Err(error) if error.code == Code::NoSpace => before,
             Err(error) => {
                 if before.failure.is_none() {
-                    tracing::error!(%error, "the cache cannot be used: reads bypass it, writes fail");
+                    tracing::error!(%error, "cache unusable: reads bypass it, writes fail");
                 }
                 Health { failure: Some(error), ..before }
             }
@@ -88,7 +88,7 @@ impl Cache {
         let mut relocated = false;
         for (ino, file) in &files.warm {
             relocated |= file.relocate().unwrap_or_else(|error| {
-                tracing::error!(%ino, %error, "cannot move unsaved work to the new cache directory");
+                tracing::error!(%ino, %error, "cannot move unsaved work to the new cache");
                 false
             });
         }

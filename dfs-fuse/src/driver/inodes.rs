@@ -64,8 +64,9 @@ pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAt
 }
 
 /// Whether the change takes the set-user-id bits with it. The kernel's own flag is missing
-/// before Linux 5.11, so its rule is repeated: always for a new owner of anything but a directory, and for a
-/// truncation by an unprivileged process (`fuse_setattr` in Linux). The server spares directories.
+/// before Linux 5.11, so its rule is repeated: always for a new owner of anything but a directory,
+/// and for a truncation by an unprivileged process (`fuse_setattr` in Linux).
+/// The server spares directories.
 fn drops_suid(set: &SetAttr, privileged: bool) -> bool {
     set.uid.is_some() || set.gid.is_some() || (set.size.is_some() && !privileged)
 }

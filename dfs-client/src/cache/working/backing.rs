@@ -158,7 +158,7 @@ impl State {
         let Some(file) = self.disk_file()? else { return Ok(false) };
         // Behind the end: whether this file system can punch at all.
         let behind = Range::of_len(whole.end.next_multiple_of(DISK_BLOCK), DISK_BLOCK);
-        // The read fails if the disk has failed; the kernel would have no other source of the bytes.
+        // The read detects a failed disk, which passthrough readers cannot bypass.
         let looked = file
             .read_at(&mut [0], 0)
             .and_then(|_| disk::can_punch(&file, behind))

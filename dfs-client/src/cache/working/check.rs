@@ -70,8 +70,8 @@ impl State {
         verified
     }
 
-    /// The checksums of unsaved bytes after `data` is written to `range`: `sums`, which are those of
-    /// `data`, extended to the unsaved pieces that the write cuts.
+    /// The checksums of unsaved bytes after `data` is written to `range`: `sums`, which are those
+    /// of `data`, extended to the unsaved pieces that the write cuts.
     pub(super) fn sums_after_write(
         &self,
         range: Range,

@@ -71,8 +71,8 @@ impl Content {
 }
 
 impl WorkingFile {
-    /// Opens the file on disk, if there shall be one. `counted` are the bytes already counted as used
-    /// for it. Unless it has unsaved work, a file that cannot be opened starts empty and in memory.
+    /// Opens the file on disk, if there shall be one. `counted` are the bytes already counted as
+    /// used for it. A clean file that cannot be opened starts empty and in memory.
     pub(in crate::cache) fn open(
         shared: &Arc<Shared>,
         ino: Ino,

@@ -51,7 +51,7 @@ impl Content {
         self.step(file, Event::RescueRefused);
     }
 
-    /// After a failed commit: moves corrupt unsaved work to the recovery area and releases the lease.
+    /// After a failed commit: moves corrupt work to the recovery area and releases the lease.
     pub(super) async fn quarantine_if_corrupt(&self, file: &Arc<File>) {
         if !file.view().working.is_corrupt() {
             return;

@@ -114,8 +114,8 @@ impl Content {
         });
     }
 
-    /// What is asked for, past a cache whose disk is full or has failed: from the server, with what is unsaved
-    /// here laid over it. Nothing if the version moved meanwhile.
+    /// What is asked for, past a cache whose disk is full or has failed: from the server, with
+    /// what is unsaved here laid over it. Nothing if the version moved meanwhile.
     async fn past_the_cache(
         &self,
         file: &Arc<File>,
