@@ -4,7 +4,7 @@
 //! the size of a message is not enough where the elements are large.
 
 use axum::http::Request;
-use dfs_core::limits::TXN_PARTS;
+use dfs_core::limits::{MESSAGE_MAX, TXN_PARTS};
 use dfs_core::{Code, FsError, Result};
 use futures_util::StreamExt;
 use std::task::{Context, Poll};
@@ -12,14 +12,16 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
 
-/// Top-level fields of one message: all parts of a transaction, and its other fields.
-const FIELDS_MAX: usize = TXN_PARTS + 64;
+/// Top-level fields of one message. No valid element of a list is shorter than 8 bytes.
+pub const FIELDS_MAX: usize = MESSAGE_MAX / 8;
+/// The same for a transaction: all its parts, and its other fields.
+pub const TXN_FIELDS_MAX: usize = TXN_PARTS + 64;
 /// A gRPC message follows a flag and four bytes of length.
 const PREFIX_LEN: u8 = 5;
 
-/// A service whose requests fail at the first message with too many fields.
+/// A service whose requests fail at the first message with more fields than this.
 #[derive(Clone)]
-pub struct FieldLimit<S>(pub S);
+pub struct FieldLimit<S>(pub usize, pub S);
 
 impl<S: NamedService> NamedService for FieldLimit<S> {
     const NAME: &'static str = S::NAME;
@@ -31,12 +33,13 @@ impl<S: Service<Request<Body>>> Service<Request<Body>> for FieldLimit<S> {
     type Future = S::Future;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.0.poll_ready(cx)
+        self.1.poll_ready(cx)
     }
 
     fn call(&mut self, request: Request<Body>) -> S::Future {
-        self.0.call(request.map(|body| {
-            let mut counter = Counter::default();
+        let max = self.0;
+        self.1.call(request.map(|body| {
+            let mut counter = Counter { max, ..Counter::default() };
             let chunks = axum::body::Body::new(body).into_data_stream().map(move |chunk| {
                 let chunk = chunk.map_err(axum::Error::into_inner)?;
                 counter.scan(&chunk).map_err(|error| dfs_proto::status::malformed(&error))?;
@@ -50,6 +53,7 @@ impl<S: Service<Request<Body>>> Service<Request<Body>> for FieldLimit<S> {
 /// Follows the framing of gRPC and the top level of Protocol Buffers through a stream of bytes.
 #[derive(Default)]
 struct Counter {
+    max: usize,
     prefix_read: u8,
     /// Bytes of the current message that are still to come.
     left: u64,
@@ -86,7 +90,7 @@ impl Counter {
             }
             bytes = &bytes[used as usize..];
             if self.prefix_read == PREFIX_LEN && self.left == 0 {
-                *self = Counter::default();
+                *self = Counter { max: self.max, ..Counter::default() };
             }
         }
         Ok(())
@@ -110,8 +114,8 @@ impl Counter {
             (Next::Length, _) => Next::Bytes(value),
             _ => Next::Tag,
         };
-        if self.fields > FIELDS_MAX {
-            let text = format!("a transaction has at most {TXN_PARTS} conditions and changes");
+        if self.fields > self.max {
+            let text = format!("a message has at most {} fields", self.max);
             return Err(FsError::new(Code::ArgumentsTooLong, text));
         }
         Ok(())
@@ -127,11 +131,11 @@ fn fields_are_counted_per_message_however_the_stream_is_cut() {
         [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()
     };
     let accepts = |stream: &[u8], len| {
-        let mut counter = Counter::default();
+        let mut counter = Counter { max: 100, ..Counter::default() };
         stream.chunks(len).all(|chunk| counter.scan(chunk).is_ok())
     };
-    let valid = [framed(FIELDS_MAX), vec![0; 5], framed(FIELDS_MAX)].concat();
+    let valid = [framed(100), vec![0; 5], framed(100)].concat();
     for len in [1, 7, valid.len()] {
-        assert!(accepts(&valid, len) && !accepts(&framed(FIELDS_MAX + 1), len));
+        assert!(accepts(&valid, len) && !accepts(&framed(101), len));
     }
 }

@@ -41,6 +41,7 @@ use dfs_proto::bulk::Passing;
 use dfs_proto::call::{Reply, Request};
 use dfs_proto::convert::attr_to;
 use dfs_proto::v1;
+use fields::{FIELDS_MAX, FieldLimit, TXN_FIELDS_MAX};
 pub use file_store::StoreService;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -176,26 +177,43 @@ impl Services {
         use v1::paths_server::PathsServer;
         use v1::session_server::SessionServer;
         use v1::transactions_server::TransactionsServer;
-        Routes::new(SessionServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-            .add_service(MetaServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-            .add_service(CallsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-            .add_service(CoherenceServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-            .add_service(Passing::new(
+        Routes::new(FieldLimit(
+            FIELDS_MAX,
+            SessionServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
+        ))
+        .add_service(MetaServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
+        .add_service(CallsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
+        .add_service(FieldLimit(
+            FIELDS_MAX,
+            CoherenceServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
+        ))
+        .add_service(Passing::new(
+            FieldLimit(
+                FIELDS_MAX,
                 FileStoreServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
-                "Create",
-            ))
-            .add_service(AdminServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-            .add_service(PathsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-            .add_service(LocksServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-            .add_service(fields::FieldLimit(
-                TransactionsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
-            ))
-            .add_service(NameServerServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-            .add_service(CareServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-            .add_service(
-                AuthServer::new(self.clone()).max_decoding_message_size(STRANGER_MESSAGE_MAX),
-            )
-            .add_service(reflection())
+            ),
+            "Create",
+        ))
+        .add_service(AdminServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
+        .add_service(FieldLimit(
+            FIELDS_MAX,
+            PathsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
+        ))
+        .add_service(LocksServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
+        .add_service(FieldLimit(
+            TXN_FIELDS_MAX,
+            TransactionsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
+        ))
+        .add_service(FieldLimit(
+            FIELDS_MAX,
+            NameServerServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
+        ))
+        .add_service(FieldLimit(
+            FIELDS_MAX,
+            CareServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
+        ))
+        .add_service(AuthServer::new(self.clone()).max_decoding_message_size(STRANGER_MESSAGE_MAX))
+        .add_service(reflection())
     }
 
     /// Who asks.

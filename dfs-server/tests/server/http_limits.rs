@@ -31,10 +31,9 @@ struct Capped {
 impl Capped {
     async fn start() -> Capped {
         let (dir, http) = (tempfile::tempdir().unwrap(), dfs_fixtures::free_address());
-        let args = [format!("--http-listen={http}"), "--http-user=root".into()];
-        let (process, running) = Process::start_with(&dir.path().join("data"), args);
+        let args = vec![format!("--http-listen={http}"), "--http-user=root".into()];
+        let (process, running) = Process::start_capped(&dir.path().join("data"), MEMORY, args);
         until_it_listens(&running).await;
-        process.cap_memory(MEMORY);
         Capped { _process: process, running, http, _dir: dir }
     }
 
@@ -100,7 +99,7 @@ fn longest_transaction_path_and_pattern_are_accepted() {
     run_within(LIMIT, async {
         let server = Capped::start().await;
         let document = |conditions: usize| {
-            let all = vec![r#"{"path":"none","exists":false}"#; conditions].join(",");
+            let all = vec![r#"{"path":"","exists":true}"#; conditions].join(",");
             format!(
                 r#"{{"conditions":[{all}],"changes":[{{"do":"store","path":"f","text":"a"}}]}}"#
             )

@@ -32,8 +32,22 @@ impl Process {
 
     /// The same with more arguments.
     pub fn start_with(dir: &Path, args: impl IntoIterator<Item = String>) -> (Process, Running) {
+        Process::spawn(Command::new(env!("CARGO_BIN_EXE_dfs-server")), dir, args)
+    }
+
+    /// The same with so many bytes of memory; it aborts if it needs more.
+    pub fn start_capped(dir: &Path, bytes: u64, args: Vec<String>) -> (Process, Running) {
+        let mut command = Command::new("prlimit");
+        command.args(["--core=0", &format!("--data={bytes}"), env!("CARGO_BIN_EXE_dfs-server")]);
+        Process::spawn(command, dir, args)
+    }
+
+    fn spawn(
+        mut command: Command,
+        dir: &Path,
+        args: impl IntoIterator<Item = String>,
+    ) -> (Process, Running) {
         let free = dfs_fixtures::free_address();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dfs-server"));
         command.arg("--data").arg(dir).args(["--log", "warn"]).args(args);
         command.args(["--listen", &free.to_string()]);
         let child = command.stdout(Stdio::null()).spawn().unwrap();
@@ -61,13 +75,6 @@ impl Process {
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
         let ended = tokio::task::spawn_blocking(move || self.0.wait().unwrap());
         assert!(ended.await.unwrap().success());
-    }
-
-    /// Makes its allocations fail beyond so many bytes, which aborts it.
-    pub fn cap_memory(&self, bytes: u64) {
-        let limits =
-            [format!("--pid={}", self.0.id()), format!("--data={bytes}"), "--core=0".into()];
-        assert!(Command::new("prlimit").args(limits).status().expect("prlimit runs").success());
     }
 
     /// Bytes of memory it has now.

@@ -310,6 +310,11 @@ impl Model {
         if !self.may(who, id, "w") {
             return Err(Code::AccessDenied);
         }
+        let node = self.nodes.get_mut(&id).unwrap();
+        if who.uid != 0 {
+            let drops_gid = node.mode & 0o010 != 0 || !who.in_group(node.gid);
+            node.mode &= if drops_gid { !0o6000 } else { !0o4000 };
+        }
         self.nodes.get_mut(&id).unwrap().size = size;
         Ok(Some(id))
     }
