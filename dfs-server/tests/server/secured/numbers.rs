@@ -122,7 +122,7 @@ async fn permitted_calls(client: &Client, dir: u64, ino: u64) -> Vec<&'static st
     let after = vec![Step { dir, ..Step::default() }];
     call!("Paths.List", ListReq { user: user(), place: place(""), after });
     let expected = Some(condition::Expected::Exists(true));
-    let conditions = vec![Condition { place: file(ino), expected }];
+    let conditions = vec![Condition { place: file(ino), expected, since: None }];
     call!("Transactions.Transact", TransactReq { user: user(), conditions, end: true });
     permitted
 }
@@ -138,8 +138,13 @@ fn number_needs_a_path_that_the_caller_may_search() {
         for (name, rights) in RESTRICTED {
             let client = Client::new(&site, name, rights).await;
             assert_eq!(permitted_calls(&client, dir, ino).await, [""; 0], "{name}");
-            let link =
-                LinkReq { caller: client.caller(), ino, dir: open, name: "l".into(), at: None };
+            let link = LinkReq {
+                caller: client.caller(),
+                ino,
+                dir: open,
+                name: "l".into(),
+                ..Default::default()
+            };
             assert!(!client.may("Meta.Link", link).await, "{name}");
             let lease =
                 AcquireReq { caller: client.caller(), ino, write: true, ..Default::default() };
@@ -311,7 +316,13 @@ fn hard_link_to_a_file_of_another_user_needs_read_and_write_permission() {
         ] {
             let name = format!("{mode:o}");
             let ino = admin.put(&name, mode).await;
-            let link = LinkReq { caller: user.caller(), ino, dir, name: name.into(), at: None };
+            let link = LinkReq {
+                caller: user.caller(),
+                ino,
+                dir,
+                name: name.into(),
+                ..Default::default()
+            };
             assert_eq!(user.may("Meta.Link", link).await, is_permitted, "{mode:o}");
         }
     });
