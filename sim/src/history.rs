@@ -278,6 +278,15 @@ impl History {
         past.turns.values_mut().flatten().filter(is_in_doubt).for_each(|turn| turn.counted = None);
     }
 
+    /// Names that a machine made and removed then may be seen late, but none that it has synced.
+    pub fn doubt_names(&self, machine: &str, when: (Duration, Duration)) {
+        let mut past = self.0.borrow_mut();
+        let names = past.registers.iter_mut().filter(|(of, _)| matches!(of, Register::Name(_)));
+        let writes = names.flat_map(|(_, accesses)| &mut accesses.writes);
+        writes.for_each(|access| access.doubt(machine, when));
+        past.races.values_mut().for_each(|race| race.doubt(machine, when));
+    }
+
     /// The first value that was read and cannot be true.
     pub fn lie(&self) -> Option<Lie> {
         let past = self.0.borrow();
