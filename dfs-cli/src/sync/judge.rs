@@ -129,8 +129,9 @@ impl Judge {
             return Ok(Vec::new());
         }
         sides.root.check_is_there()?;
-        // A confirmation that arrived before the question is discarded.
-        let confirmed = report::is_confirmed(&self.folder) && self.stopped.is_some();
+        // A confirmation that arrived before the question is discarded. An earlier run may have asked.
+        let was_asked = self.stopped.is_some() || self.asked != [0; 2];
+        let confirmed = report::is_confirmed(&self.folder) && was_asked;
         let files = sides.journal().files();
         self.stopped = None;
         let is_free = |doomed: &Doomed| doomed.here.is_none() || doomed.confirmed;
