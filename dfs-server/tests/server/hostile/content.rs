@@ -21,7 +21,7 @@ fn object(name: ObjectName, len: u64, object_off: u64) -> Extent {
 #[test]
 fn hostile_commits_and_clones_are_refused() {
     run(async {
-        let mut scene = Scene::new().await;
+        let mut scene = Box::pin(Scene::new()).await;
         let ino = scene.attr.ino;
         let name = ObjectName { ino, born: 1, n: 0 };
         let extents = |list: Vec<Extent>| scene.commit(|c| c.extents = list);
@@ -86,7 +86,7 @@ fn hostile_commits_and_clones_are_refused() {
 #[test]
 fn hostile_makers_of_files_are_refused() {
     run(async {
-        let mut scene = Scene::new().await;
+        let mut scene = Box::pin(Scene::new()).await;
         let again = || {
             let name = b"again".to_vec().into();
             Some(Box::new(NewFile { dir: 1, name, mode: 0o644, ..NewFile::default() }))
@@ -106,7 +106,7 @@ fn hostile_makers_of_files_are_refused() {
 #[test]
 fn hostile_objects_are_refused_and_none_is_named_beyond_its_end() {
     run(async {
-        let mut scene = Scene::new().await;
+        let mut scene = Box::pin(Scene::new()).await;
         let ino = scene.attr.ino;
         let mut objects = scene.client.objects();
         let (grant, fence) = (scene.grant.id, scene.grant.fence);

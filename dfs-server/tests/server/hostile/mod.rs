@@ -66,7 +66,7 @@ impl Scene {
 #[test]
 fn hostile_names_are_refused_in_every_call_that_takes_one() {
     run(async {
-        let mut scene = Scene::new().await;
+        let mut scene = Box::pin(Scene::new()).await;
         let long = [b'x'; 256];
         let bad: [(&[u8], Code); 6] = [
             (b"", Invalid),
@@ -130,7 +130,7 @@ fn hostile_names_are_refused_in_every_call_that_takes_one() {
 #[test]
 fn hostile_inode_numbers_name_nothing() {
     run(async {
-        let mut scene = Scene::new().await;
+        let mut scene = Box::pin(Scene::new()).await;
         let mut cases: Vec<(Call, Option<Code>)> = Vec::new();
         for ino in NO_INODES {
             let (dir, name) = (ino, Bytes::from("x"));
@@ -179,7 +179,7 @@ fn hostile_inode_numbers_name_nothing() {
 #[test]
 fn hostile_identities_are_no_session() {
     run(async {
-        let mut scene = Scene::new().await;
+        let mut scene = Box::pin(Scene::new()).await;
         let (sid, epoch) = (scene.client.rep.sid, scene.client.rep.epoch);
         let ino = scene.attr.ino;
         for (sid, epoch) in [(0, 0), (MAX, MAX), (sid, 0), (sid, epoch + 1), (sid + 1, epoch)] {
@@ -223,7 +223,7 @@ fn hostile_identities_are_no_session() {
 #[test]
 fn hostile_sizes_times_and_attributes_are_refused() {
     run(async {
-        let mut scene = Scene::new().await;
+        let mut scene = Box::pin(Scene::new()).await;
         let ino = scene.attr.ino;
         let set = |set| SetAttrReq { ino, set: Some(set), ..Default::default() };
         let size = |size| set(SetAttr { size: Some(size), ..SetAttr::default() });
@@ -280,7 +280,7 @@ fn hostile_sizes_times_and_attributes_are_refused() {
 #[test]
 fn hostile_words_on_the_control_stream_do_no_harm() {
     run(async {
-        let mut scene = Scene::new().await;
+        let mut scene = Box::pin(Scene::new()).await;
         let mut other = Client::connect(&scene.server, 2).await;
         let numbers = vec![0, 1, 1 << 63, MAX];
         let versions = vec![Version { ino: MAX, ver: MAX }, Version { ino: 1, ver: 0 }];

@@ -169,7 +169,7 @@ impl Model {
         }
         let Node { kind, mode, uid, .. } = self.nodes[&id];
         let is_plain = kind == Kind::File && mode & 0o4000 == 0 && mode & 0o2010 != 0o2010;
-        if ![0, uid].contains(&who.uid) && !(is_plain && self.may(who, id, "rw")) {
+        if !([0, uid].contains(&who.uid) || is_plain && self.may(who, id, "rw")) {
             return Err(Code::NotPermitted);
         }
         self.change(who, dir)?;
