@@ -269,6 +269,12 @@ fn read_or_make_uuid(path: &Path) -> Result<[u8; 16]> {
     }
     let uuid = random_id()?;
     disk::replace(path, format!("{:032x}\n", u128::from_be_bytes(uuid)).as_bytes())?;
+    // After a power loss, the next mount needs it to end this one's session without a wait.
+    for path in [path, path.parent().unwrap_or(path)] {
+        File::open(path)
+            .and_then(|file| file.sync_all())
+            .map_err(|e| io_error("sync", path, &e))?;
+    }
     Ok(uuid)
 }
 

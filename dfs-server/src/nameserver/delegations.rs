@@ -92,7 +92,8 @@ impl NameServer {
         let mut of: BTreeMap<SessionId, Vec<Ino>> = BTreeMap::new();
         {
             let mut machines = self.lock();
-            present.retain(|_, sid| machines.rows.contains_key(sid));
+            // A session that has already lapsed does not lapse again, so readers would wait forever.
+            present.retain(|_, sid| machines.rows.get(sid).is_some_and(|row| !row.absent));
             present.iter().for_each(|(dir, sid)| of.entry(*sid).or_default().push(*dir));
             for (session, dirs) in of {
                 machines.hub(self.clock.now(), hub::Event::WasDelegated { session, dirs });

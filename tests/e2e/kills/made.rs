@@ -76,3 +76,22 @@ fn kills_of_a_client_keep_the_directories_it_has_just_made() {
 fn kills_of_the_server_keep_the_directories_it_was_just_told() {
     world::run(LIMIT, |w| behind::kills_of_the_server(w, 2 * sizes::client_kills(), make, check));
 }
+
+#[test]
+fn regression_restarted_server_does_not_wait_for_the_delegations_of_a_lapsed_client() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let mut gone = w.mount(&server, "gone");
+        let made = make(&gone.at("tree"), &mut w.random(0));
+        fs::File::open(gone.at("tree")).unwrap().sync_all().unwrap();
+        gone.kill_and_detach();
+        let has_lapsed = || {
+            let log = fs::read_to_string(w.dir().join("server.log")).unwrap();
+            log.contains("session lapsed")
+        };
+        wait::until_true(BACK_WITHIN, "the session to lapse", has_lapsed);
+        assert!(server.stop().success());
+        server.start();
+        check(&w.mount(&server, "reader"), "tree", &made);
+    });
+}
