@@ -51,12 +51,13 @@ fn secured_server_serves_machines_until_they_are_revoked() {
             let seen = std::fs::read(b.at("new")).unwrap_err();
             seen.kind() == std::io::ErrorKind::PermissionDenied
         });
-        let mut status = Command::new(programs::ours("dfs"));
-        status.arg("status").arg(b.path());
-        let status = shell::describe(&shell::output_within(LIMIT, status));
-        for said in [status, b.log()] {
-            assert!(said.contains("the access of 'b' was revoked"), "{said}");
-        }
+        // A call can be refused before the control connection has reconnected and learned the reason.
+        wait::until_true(LIMIT / 4, "the status and the log to name the revocation", || {
+            let mut status = Command::new(programs::ours("dfs"));
+            status.arg("status").arg(b.path());
+            let status = shell::describe(&shell::output_within(LIMIT, status));
+            [status, b.log()].iter().all(|said| said.contains("the access of 'b' was revoked"))
+        });
         assert_eq!(names(&a).unwrap(), 222);
         w.say("two machines were let in, one is out again");
     });
