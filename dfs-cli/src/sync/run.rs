@@ -34,6 +34,8 @@ const AWAY_MAX: Duration = Duration::from_secs(30);
 const RUNS_MAX: usize = 20;
 /// The time that transfers get to finish at the end of a run.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
+/// The time for an `rm -r` of the work directory to finish.
+const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 
 type Events = mpsc::Receiver<Vec<Seen>>;
 
@@ -42,7 +44,16 @@ pub async fn synchronize(home: &Home, source: &Source, args: &Sync) -> Result<()
     let mut start = Start::new(home, &home.folder, source, args)?;
     let (eyes, mut seen) = Eyes::open()?;
     for number in 0..if args.once { RUNS_MAX } else { usize::MAX } {
-        let sides = Arc::new(Box::pin(start.sides(args.confirm && number == 0)).await?);
+        let had_work_directory = start.has_work_directory();
+        let sides = match Box::pin(start.sides(args.confirm && number == 0)).await {
+            Ok(sides) => Arc::new(sides),
+            // It was removed during the preparation. The next one creates it again.
+            Err(_) if had_work_directory && !start.has_work_directory() => {
+                tokio::time::sleep(REMOVAL_PAUSE).await;
+                continue;
+            }
+            Err(failure) => return Err(failure),
+        };
         let told = table::listen(sides.client.clone(), sides.remote.clone());
         let judge = Judge::new(home.folder.clone(), args.once);
         let confirmed = args.confirm && (args.once || number == 0);

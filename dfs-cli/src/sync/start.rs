@@ -171,6 +171,11 @@ impl<'a> Start<'a> {
         Ok(sides)
     }
 
+    /// Whether the work directory exists with its mark and its kept files.
+    pub fn has_work_directory(&self) -> bool {
+        workdir::mark(&self.root).is_some() && self.root.own(workdir::KEPT).is_dir()
+    }
+
     fn is_daemon(&self) -> bool {
         !self.args.once && !self.args.dry_run
     }

@@ -116,7 +116,9 @@ impl<'w> Machine<'w> {
     }
 
     pub fn until_status(&self, text: &str) {
-        wait::until_true(LIMIT, text, || self.status().contains(text));
+        // Until the daemon has started, the status is that of the previous process.
+        let is_shown = |status: String| status.contains(text) && !status.contains("not running");
+        wait::until_true(LIMIT, text, || is_shown(self.status()));
     }
 
     /// Waits until a script succeeds.
