@@ -180,7 +180,9 @@ impl World {
             }
             Step::DeletePath(store, which) => self.delete_path(store, pick(PATHS, which).unwrap()),
             Step::Register(store) if self.up[store] => self.register(store),
-            Step::Look(old, which) => self.with(old, |world, names, _| world.look(names, which)),
+            Step::Look(old, which) => {
+                self.with(old, |world, names, leads| world.look(names, leads, which))
+            }
             Step::Renew(old) => self.with(old, World::renew),
             Step::Deliver(which) if !self.network.is_empty() => {
                 let message = self.network.remove(usize::from(which) % self.network.len());
@@ -266,10 +268,11 @@ impl World {
         name.starts_with('/') || self.files.contains(name) || upload
     }
 
-    fn look(&mut self, names: &mut NameServer, which: u8) {
+    fn look(&mut self, names: &mut NameServer, leads: bool, which: u8) {
         let Some((name, holders)) = pick(names.table.clone(), which) else { return };
         let needed = self.is_needed(names, &name);
-        if object(&name).is_some() && !needed {
+        // The collector commits a checkpoint before it deletes, which fails on a deposed leader.
+        if object(&name).is_some() && !needed && leads {
             let order = |to: &String| {
                 let (to, name, leader) = (to.clone(), name.clone(), names.number);
                 Message::Forget { to, name, leader }
@@ -408,7 +411,7 @@ impl World {
             }
         }
         for name in self.names.last().unwrap().table.clone().into_keys().enumerate() {
-            self.with(false, |world, names, _| world.look(names, name.0 as u8));
+            self.with(false, |world, names, leads| world.look(names, leads, name.0 as u8));
             while let Some(message) = self.network.pop() {
                 self.deliver(message);
                 self.before = self.disks.clone();
