@@ -260,7 +260,7 @@ impl Engine {
                 self.initial.remove(&path);
                 return Ok(());
             }
-            // Something is under way there; nothing is removed meanwhile.
+            // A step is in flight at the source, so nothing is removed yet.
             Ok(Settled::Renamed(..)) => {
                 self.queue.add(&path, now + SOON, false);
                 self.attempts.insert(path, attempts);

@@ -1,5 +1,5 @@
-//! Changes made here that the server may not have flushed yet: it answers what no content goes with
-//! before it is flushed (`docs/design/durability.md`).
+//! Changes of this client that the server may have acknowledged before flushing them. Servers up to
+//! 6834e99 do that for removals, new directories and empty files (`docs/design/durability.md`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

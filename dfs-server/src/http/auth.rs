@@ -1,5 +1,5 @@
-//! Whom the server lets in. What opens these addresses and all others of a secured server is the operator's
-//! token, a user's token, or a Kerberos ticket (RFC 4559).
+//! Member administration and HTTP authentication. A server with authentication enabled accepts the
+//! operator's token, a user's token, or a Kerberos ticket (RFC 4559).
 
 use super::Http;
 use super::answer::{Answer, Refusal, json_of, json_with};

@@ -71,7 +71,11 @@ async fn announce(listener: UnixListener, announcement: Vec<u8>) {
         match listener.accept().await {
             // It fits into the buffer of a new socket. A client that has left does not need it.
             Ok((mut stream, _)) => drop(stream.write_all(&announcement).await),
-            Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(error) => {
+                // No event signals that a descriptor is free again.
+                tracing::warn!(%error, "cannot accept a request for the owner's identity");
+                tokio::time::sleep(PAUSE).await;
+            }
         }
     }
 }

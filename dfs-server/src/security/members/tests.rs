@@ -31,7 +31,7 @@ fn invitation_counts_for_one_key_until_it_ends() {
 }
 
 #[test]
-fn member_may_use_his_last_certificates() {
+fn member_may_use_its_last_certificates() {
     let invitation = Some(Invited { secret: String::new(), until: 0, key: None });
     let mut member = Member { invitation, ..Member::default() };
     for number in 0..6 {
