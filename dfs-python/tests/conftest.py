@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from dfs import _dfs
+
 PROGRAMS = Path(os.environ["DFS_BIN_DIR"])
 
 
@@ -24,6 +26,8 @@ def server():
         process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         assert address in process.stdout.readline()
         yield address
+        # A live session keeps writing to its cache, and recreates it while it is being removed.
+        _dfs.end_sessions()
         process.terminate()
         process.wait(timeout=60)
 
