@@ -29,10 +29,10 @@ impl Guard {
         }
     }
 
-    /// Whether it is worth asking the name server again.
-    pub fn is_old(&self) -> bool {
+    /// Time until the name server may be asked again; zero if it may be asked now.
+    pub fn refresh_delay(&self) -> Duration {
         let told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        told.as_ref().is_none_or(|told| told.at.elapsed() >= SOON)
+        told.as_ref().map_or(Duration::ZERO, |told| SOON.saturating_sub(told.at.elapsed()))
     }
 
     fn ask<T>(&self, question: impl FnOnce(&Told) -> Result<T>) -> Result<T> {

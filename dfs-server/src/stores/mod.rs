@@ -85,16 +85,21 @@ impl Keeper {
         self.reporter.leader()
     }
 
-    /// Refuses what is only for other servers.
+    /// Refuses a peer that is not a server of this cluster.
+    ///
+    /// An unknown store may have joined a moment ago. Its request waits for a new member list,
+    /// because a refusal would take this store out of a write chain and cost a replica.
     pub async fn serves_server(self: &Arc<Self>, peer: &Peer) -> Result<()> {
-        match self.guard().is_server(peer) {
-            // It may have joined a moment ago.
-            Err(error) if matches!(error.code, Code::Grace(_)) && self.guard().is_old() => {
+        let is_unknown = || {
+            self.guard().is_server(peer).is_err_and(|error| matches!(error.code, Code::Grace(_)))
+        };
+        if is_unknown() {
+            tokio::time::sleep(self.guard().refresh_delay()).await;
+            if is_unknown() && self.guard().refresh_delay().is_zero() {
                 self.reporter.hear(self).await?;
-                self.guard().is_server(peer)
             }
-            known => known,
         }
+        self.guard().is_server(peer)
     }
 
     /// Whom it serves.
