@@ -60,6 +60,11 @@ faults! {
     "A drain takes zero other replicas for enough." DrainToZero,
     "An object that no record explains is deleted instead of quarantined." UnexplainedDeleted,
     "A database that was rolled back is taken for the current one." RollbackUnnoticed,
+    // Directory sync.
+    "A download is recorded before its name is durable." SyncDownloadUnflushed,
+    "An upload replaces a version that another machine has just stored." SyncUploadUnconditional,
+    "A write through the descriptor of a replaced file is not rescued." SyncLateWriteLost,
+    "An overflow of the inotify queue causes no scan." SyncOverflowIgnored,
 }
 
 /// One more than the number of the fault in [`Fault::ALL`].

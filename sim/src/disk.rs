@@ -134,7 +134,9 @@ fn sync(fd: c_int, call: c_long) -> c_int {
         // SAFETY: the call takes a number of any kind.
         return unsafe { libc::syscall(call, fd) } as c_int;
     }
-    note(fd).expect("a file in memory");
+    if !crate::sync::flushed(fd) {
+        note(fd).expect("a file in memory");
+    }
     0
 }
 

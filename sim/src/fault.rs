@@ -206,7 +206,7 @@ fn shakes(random: &mut StdRng, machine: &str) -> Vec<(Duration, Fault)> {
 }
 
 /// How many kinds of outage a machine can have.
-fn kinds(machine: &str) -> usize {
+pub fn kinds(machine: &str) -> usize {
     if machine == SERVER { 2 } else { OUTAGES.len() }
 }
 
@@ -222,7 +222,7 @@ pub enum Outage {
 }
 
 /// The first two can also hit the server.
-const OUTAGES: [Outage; 6] = [
+pub const OUTAGES: [Outage; 6] = [
     Outage::PowerLoss,
     Outage::Kill,
     Outage::Hold,
@@ -233,7 +233,7 @@ const OUTAGES: [Outage; 6] = [
 
 impl Outage {
     /// How it begins and ends on a machine.
-    fn of(self, machine: String) -> (Fault, Fault) {
+    pub fn of(self, machine: String) -> (Fault, Fault) {
         match self {
             Outage::PowerLoss => (Fault::PowerLost(machine.clone()), Fault::Started(machine)),
             Outage::Kill => (Fault::Killed(machine.clone()), Fault::Started(machine)),

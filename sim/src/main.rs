@@ -17,6 +17,7 @@ mod server;
 mod simulation;
 mod single;
 mod storage;
+mod sync;
 mod world;
 
 use cli::Options;
@@ -33,6 +34,16 @@ pub struct Failure {
     /// What of all that happened tells of it.
     events: Vec<String>,
     all: Vec<String>,
+}
+
+impl Failure {
+    /// The number of last events that are shown.
+    const SHOWN: usize = 40;
+
+    /// A failure at the end of the log `all`.
+    fn after(text: String, all: Vec<String>) -> Failure {
+        Failure { text, events: all[all.len().saturating_sub(Failure::SHOWN)..].to_vec(), all }
+    }
 }
 
 /// The first panic on any machine: a task that panics is quiet else.

@@ -62,6 +62,19 @@ pub enum Faults {
     Ambush(Ambush),
     /// The machines are those of a cluster.
     Cluster(Trouble),
+    /// The clients run `dfs sync` instead of a mount.
+    Sync(Editing),
+}
+
+/// How the users of synced directories work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Editing {
+    /// Only one machine has a user, and nothing fails. No conflict may arise.
+    Alone,
+    /// Every machine has a user, and nothing fails.
+    Together,
+    /// Every machine has a user, and machines and links fail.
+    WithOutages,
 }
 
 /// What a cluster goes through.
@@ -121,6 +134,8 @@ const CLUSTER: Scenario = Scenario {
 };
 
 const DELAYS: Flaws = Flaws { delays: 0.1, ..Flaws::NONE };
+const SYNC: Scenario =
+    Scenario { calls: 30, flaws: Flaws { delays: 0.02, ..Flaws::NONE }, ..GENERAL };
 /// Outages in milliseconds: within a session term, and beyond it.
 const BRIEF: std::ops::Range<u64> = 20..300;
 const LONG: std::ops::Range<u64> = 16_000..32_000;
@@ -343,6 +358,9 @@ const FOCUSED: &[Scenario] = &[
         }),
         ..CONTENDED
     },
+    Scenario { name: "sync-alone", faults: Faults::Sync(Editing::Alone), ..SYNC },
+    Scenario { name: "sync-races", faults: Faults::Sync(Editing::Together), ..SYNC },
+    Scenario { name: "sync-outages", faults: Faults::Sync(Editing::WithOutages), ..SYNC },
 ];
 
 impl Scenario {

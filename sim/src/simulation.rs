@@ -4,7 +4,7 @@ use crate::cluster::{self, Coordinator};
 use crate::scenario::{Faults, Scenario};
 use crate::server::SERVER;
 use crate::world::World;
-use crate::{Failure, machine, network, single};
+use crate::{Failure, machine, network, single, sync};
 use dfs_client::config::Dialer;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -24,6 +24,9 @@ pub fn run(seed: u64) -> Result<Vec<String>, Failure> {
         _ => Dialer(Arc::new(|| network::dial(&network::address(SERVER)))),
     };
     let mut random = StdRng::seed_from_u64(seed);
+    if let Faults::Sync(editing) = scenario.faults {
+        return sync::run(seed, editing, folder.path(), server, random);
+    }
     let world = Rc::new(World::new(seed, &mut random, folder.path(), server));
     world.history.note(format_args!("scenario {}", scenario.name));
     let healthy = match scenario.faults {

@@ -30,8 +30,6 @@ const LOOK: Duration = Duration::from_millis(50);
 
 /// Longest pause of a program after a call during an ambush.
 const AMBUSH_PAUSE: Duration = Duration::from_secs(12);
-/// Last events shown of a simulation that went on for too long.
-const SHOWN: usize = 40;
 
 /// What all machines of a simulation share.
 pub struct World {
@@ -210,8 +208,7 @@ impl World {
 
     /// Something went wrong just now.
     pub fn failure(&self, text: String) -> Failure {
-        let all = self.history.log();
-        Failure { text, events: all[all.len().saturating_sub(SHOWN)..].to_vec(), all }
+        Failure::after(text, self.history.log())
     }
 
     /// Slows a program down during an outage, so that it has calls left for the time after it.

@@ -18,7 +18,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dfs-server", &["dfs-core", "dfs-logs", "dfs-oracle", "dfs-proto", "dfs-threads", "dfs-tls"]),
     ("dfs-client", &["dfs-core", "dfs-oracle", "dfs-proto", "dfs-threads", "dfs-tls"]),
     ("dfs-fuse", &["dfs-core", "dfs-client", "dfs-logs", "dfs-proto", "dfs-threads", "dfs-tls"]),
-    ("dfs-cli", &["dfs-client", "dfs-core", "dfs-proto", "dfs-tls"]),
+    ("dfs-cli", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads", "dfs-tls"]),
     ("dfs-library", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads"]),
     ("dfs-pfs", &["dfs-library"]),
     ("dfs-python", &["dfs-library"]),

@@ -43,6 +43,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "proto/src/link/socket.rs",
             "sim/src/disk.rs",
             "sim/src/machine.rs",
+            "sim/src/sync/inodes.rs",
         ],
     ),
     (
@@ -80,6 +81,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-cli/src/local.rs",
             "dfs-cli/src/txn/private.rs",
             "dfs-cli/src/sync/eyes.rs",
+            "dfs-cli/src/sync/host.rs",
             "dfs-cli/src/sync/place.rs",
             "dfs-cli/src/sync/submounts.rs",
             "dfs-krb5/src/main.rs",
@@ -88,6 +90,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-python/src/exit.rs",
             "sim/src/disk.rs",
             "sim/src/machine.rs",
+            "sim/src/sync/",
         ],
     ),
     ("pin_project_lite", &["dfs-client/src/interrupt.rs"]),

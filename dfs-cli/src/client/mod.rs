@@ -13,7 +13,7 @@ pub use exact::Told;
 use crate::failure::{Failure, Result};
 use crate::local;
 use crate::path::TreePath;
-use dfs_client::config::Address;
+use dfs_client::config::{Address, Dialer};
 use dfs_client::rpc::transaction::Transaction;
 use dfs_client::transport::{self, reason};
 use dfs_core::attr::Attr;
@@ -98,14 +98,29 @@ pub struct Page {
     pub closed: Vec<Vec<u8>>,
 }
 
+/// The error is the reason for the user.
+async fn open_channel(address: Address) -> std::result::Result<Channel, String> {
+    let endpoint = Endpoint::from_static("http://dfs")
+        .http2_keep_alive_interval(SILENCE_MAX)
+        .initial_stream_window_size(WINDOW_OF_ONE)
+        .initial_connection_window_size(WINDOW_OF_ALL);
+    let connecting = Box::pin(transport::connect_now(endpoint, address, ANSWER_MAX));
+    match timeout(CONNECT_MAX, connecting).await {
+        Ok(connected) => connected.map_err(|error| reason(&error)),
+        Err(_) => Err(format!("no answer within {CONNECT_MAX:?}")),
+    }
+}
+
+fn unreachable(server: &str, why: &str) -> Failure {
+    Failure::new(format_args!("server {server}"), why)
+        .final_for_all()
+        .hint("is dfs-server running there? Name another with --server HOST:PORT")
+}
+
 impl Client {
     /// Connects to `HOST:PORT` or `unix:/path` within some seconds. `command` says what for.
     pub async fn connect(server: &str, command: &str) -> Result<Client> {
-        let failure = |why: &str| {
-            Failure::new(format_args!("server {server}"), why)
-                .final_for_all()
-                .hint("is dfs-server running there? Name another with --server HOST:PORT")
-        };
+        let failure = |why: &str| unreachable(server, why);
         let is_local = server.starts_with("unix:");
         let address = match server.strip_prefix("unix:") {
             Some(path) => Address::Unix(path.strip_prefix("//").unwrap_or(path).into()),
@@ -114,29 +129,32 @@ impl Client {
                 Address::Tcp(server.to_owned())
             }
         };
-        let endpoint = Endpoint::from_static("http://dfs")
-            .http2_keep_alive_interval(SILENCE_MAX)
-            .initial_stream_window_size(WINDOW_OF_ONE)
-            .initial_connection_window_size(WINDOW_OF_ALL);
-        let connecting = Box::pin(transport::connect_now(endpoint, address, ANSWER_MAX));
-        let channel = match timeout(CONNECT_MAX, connecting).await {
-            Ok(connected) => connected.map_err(|error| failure(&reason(&error)))?,
-            Err(_) => return Err(failure(&format!("no answer within {CONNECT_MAX:?}"))),
-        };
+        let channel = open_channel(address).await.map_err(|why| failure(&why))?;
         if !is_local {
             // What cannot be renewed today can be tomorrow; some commands run for months.
             let _ = timeout(RENEW_MAX, Box::pin(transport::renew(server))).await;
             let server = Address::Tcp(server.to_owned());
             tokio::spawn(async move { transport::keep(&server).await });
         }
-        Ok(Client {
+        Ok(Client::new(channel, local::caller(command)))
+    }
+
+    /// Connects as root through a dialer. `name` describes this client.
+    pub async fn through(dialer: Dialer, name: &str) -> Result<Client> {
+        let channel = open_channel(Address::Through(dialer)).await;
+        let channel = channel.map_err(|why| unreachable("of the dialer", &why))?;
+        Ok(Client::new(channel, User { client: name.to_owned(), ..User::default() }))
+    }
+
+    fn new(channel: Channel, user: User) -> Client {
+        Client {
             server: channel.clone(),
             paths: PathsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX),
             admin: AdminClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX),
             names: NameServerClient::new(channel.clone()).into(),
             care: CareClient::new(channel).max_decoding_message_size(MESSAGE_MAX).into(),
-            user: local::caller(command),
-        })
+            user,
+        }
     }
 
     /// What is there.

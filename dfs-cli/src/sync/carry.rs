@@ -2,15 +2,16 @@
 
 use super::content;
 use super::journal::Record;
-use super::place::{Spot, Stamp};
+use super::place::Stamp;
 use super::settle::{FILLABLE, Settled};
 use super::sides::{Local, Sides, stored};
 use super::trouble::Trouble;
 use super::workdir::TEMPORARY;
 use crate::client::{Entry, Header, Piece};
-use crate::transfer::{PIECES_AHEAD, joined};
+use crate::transfer::PIECES_AHEAD;
 use crate::xattrs;
 use dfs_core::Code;
+use dfs_core::planted::{Fault, planted};
 use dfs_core::sync::{Kept, State, Stored, Thing};
 use dfs_core::time::Timestamp;
 use std::ffi::OsStr;
@@ -83,7 +84,11 @@ impl Sides {
         // Its new name has changed its ctime; if anything else has changed, too, it is read again.
         let placed = spot.meta()?.map(|meta| Stamp::of(&meta));
         let mut stamp = placed.filter(|placed| placed.is_same_content(&new)).unwrap_or(new);
-        sync(spot).await?;
+        // If the journal recorded the new name before it is durable, a power loss would look like a
+        // deletion or an edit by the user.
+        if !planted(Fault::SyncDownloadUnflushed) {
+            self.host.blocking(async move { spot.sync() }).await?;
+        }
         let before = known.map(|known| known.stored.state.kept);
         let mode = before.map_or(state.kept.mode, |before| before.mode);
         // What is new here has none yet.
@@ -128,7 +133,7 @@ impl Sides {
         let kept = Kept { mode: mode(there.state.kept), ..there.state.kept };
         let (pieces, arrived) = mpsc::channel(PIECES_AHEAD);
         let to = to.to_owned();
-        let writing = tokio::task::spawn_blocking(move || content::write(&to, kept, arrived));
+        let writing = self.host.blocking(async move { content::write(&to, kept, arrived).await });
         let received = loop {
             let piece = match content.piece().await {
                 Ok(piece) => piece,
@@ -141,7 +146,7 @@ impl Sides {
             }
         };
         drop(pieces);
-        let written = joined(writing.await)?;
+        let written = writing.await?;
         received?;
         let (checksum, stamp) = written.ok_or(Trouble::Changed)?;
         if stamp.size != size {
@@ -206,15 +211,15 @@ impl Sides {
         let (version, is_new) = (there.as_ref().map_or(0, |there| there.version), there.is_none());
         let empty = there.filter(|there| there.version == 0).map(|there| there.ino);
         let kept = state.kept;
-        let header =
-            Header { mode: kept.mode, mtime: kept.mtime, if_version: Some(version), empty };
+        let if_version = Some(version).filter(|_| !planted(Fault::SyncUploadUnconditional));
+        let header = Header { mode: kept.mode, mtime: kept.mtime, if_version, empty };
         let (pieces, read) = mpsc::channel(PIECES_AHEAD);
-        let reading = tokio::task::spawn_blocking(move || {
-            let sum = content::read(&spot, &stamp, |piece| pieces.blocking_send(piece).is_ok());
+        let reading = self.host.blocking(async move {
+            let sum = content::read(&spot, &stamp, Some(pieces)).await;
             (sum, spot)
         });
         let sent = self.client.store(&self.place(path), header, read).await;
-        let (sum, spot) = joined(reading.await);
+        let (sum, spot) = reading.await;
         // What went wrong here is why the server did not get all.
         let checksum = sum?;
         let entry = match sent {
@@ -263,10 +268,4 @@ impl Sides {
             _ => Err(error.into()),
         }
     }
-}
-
-/// Makes a new name durable. If the journal recorded it first, a power loss would look like a
-/// deletion or an edit by the user.
-async fn sync(spot: Spot) -> std::io::Result<()> {
-    joined(tokio::task::spawn_blocking(move || spot.sync()).await)
 }

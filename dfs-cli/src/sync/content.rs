@@ -4,7 +4,7 @@ use super::place::{Spot, Stamp};
 use super::trouble::Trouble;
 use crate::client::Piece;
 use crate::transfer::arriving::keep;
-use crate::transfer::put::read_all;
+use crate::transfer::put::Pieces;
 use dfs_core::sync::Kept;
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fs::{File, OpenOptions};
@@ -53,46 +53,45 @@ impl Sum {
     }
 }
 
-/// Reads a file that is as `stamp` says and hands its pieces on until nobody takes them. Its checksum;
-/// `Changed` if it was written meanwhile.
-pub fn read(
+/// Reads a file in the state `stamp`, sends its pieces to `receiver`, and returns its checksum.
+/// Stops early if the receiver is closed. Fails with `Changed` if the file was written meanwhile.
+pub async fn read(
     spot: &Spot,
     stamp: &Stamp,
-    mut take: impl FnMut(Piece) -> bool,
+    receiver: Option<mpsc::Sender<Piece>>,
 ) -> Result<u128, Trouble> {
     let file = opened(spot, stamp)?;
-    let mut sum = Sum::default();
-    let mut whole = false;
-    let read = read_all(&file, stamp.size, |piece| {
-        whole = piece == Piece::End;
-        in_parts(piece, |part| {
+    let (mut sum, mut pieces) = (Sum::default(), Pieces::new(&file, stamp.size));
+    let is_complete = 'reading: loop {
+        let piece = match pieces.read() {
+            Ok(Piece::End) => break Ok(true),
+            Ok(piece) => piece,
+            Err(error) => break Err(error),
+        };
+        for part in parts(piece) {
             sum.add(&part);
-            whole || take(part)
-        })
-    });
+            if let Some(receiver) = &receiver
+                && receiver.send(part).await.is_err()
+            {
+                break 'reading Ok(false);
+            }
+        }
+    };
     check(&file, stamp)?;
-    read?;
-    if whole {
-        take(Piece::End);
+    if let (true, Some(receiver)) = (is_complete?, receiver) {
+        // A receiver that has stopped reports the reason.
+        let _ = receiver.send(Piece::End).await;
     }
     Ok(sum.end())
 }
 
-/// Hands a piece on, a long hole in parts, until nobody takes them.
-fn in_parts(piece: Piece, mut take: impl FnMut(Piece) -> bool) -> bool {
-    let Piece::Hole(mut left) = piece else { return take(piece) };
-    while left > HOLE_MAX {
-        if !take(Piece::Hole(HOLE_MAX)) {
-            return false;
-        }
-        left -= HOLE_MAX;
-    }
-    take(Piece::Hole(left))
-}
-
-/// The checksum of a file that is as `stamp` says.
-pub fn checksum(spot: &Spot, stamp: &Stamp) -> Result<u128, Trouble> {
-    read(spot, stamp, |_| true)
+/// Splits a long hole, and leaves other pieces as they are.
+fn parts(piece: Piece) -> impl Iterator<Item = Piece> {
+    let (full, last) = match piece {
+        Piece::Hole(len @ 1..) => ((len - 1) / HOLE_MAX, Piece::Hole((len - 1) % HOLE_MAX + 1)),
+        other => (0, other),
+    };
+    (0..full).map(|_| Piece::Hole(HOLE_MAX)).chain([last])
 }
 
 /// The file, if it is as `stamp` says. All of it is on the disk first: what the server has must not be newer
@@ -112,14 +111,14 @@ fn check(file: &File, stamp: &Stamp) -> Result<(), Trouble> {
 
 /// Writes a new file from its pieces and makes sure that the disk has it. Its checksum; `None` if they ended
 /// before [`Piece::End`].
-pub fn write(
+pub async fn write(
     path: &Path,
     kept: Kept,
     mut pieces: mpsc::Receiver<Piece>,
 ) -> io::Result<Option<(u128, Stamp)>> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let mut sum = Sum::default();
-    while let Some(piece) = pieces.blocking_recv() {
+    while let Some(piece) = pieces.recv().await {
         if let Piece::Data(data) = &piece {
             file.write_all_at(data, sum.size)?;
         }
@@ -154,18 +153,24 @@ mod tests {
     }
 
     #[test]
-    fn long_hole_goes_out_in_parts_until_nobody_takes_them() {
-        let parts = |len, most: usize| {
-            let mut taken = Vec::new();
-            let all = in_parts(Piece::Hole(len), |part| {
-                taken.push(part);
-                taken.len() < most
-            });
-            (all, taken)
-        };
+    fn long_hole_is_sent_in_parts() {
+        let parts = |len| parts(Piece::Hole(len)).collect::<Vec<_>>();
         let (part, rest) = (Piece::Hole(HOLE_MAX), Piece::Hole(5));
-        assert_eq!(parts(2 * HOLE_MAX + 5, 9), (true, vec![part.clone(), part.clone(), rest]));
-        assert_eq!(parts(9 * HOLE_MAX, 1), (false, vec![part.clone()]));
-        assert_eq!(parts(HOLE_MAX, 9), (true, vec![part]));
+        assert_eq!(parts(2 * HOLE_MAX + 5), [part.clone(), part.clone(), rest]);
+        assert_eq!(parts(HOLE_MAX), [part]);
+    }
+
+    #[tokio::test]
+    async fn reading_stops_when_the_receiver_is_closed() {
+        let folder = tempfile::tempdir().unwrap();
+        File::create(folder.path().join("f")).unwrap().set_len(1 << 40).unwrap();
+        let spot =
+            crate::sync::place::Root::open(folder.path()).unwrap().spot(b"f").unwrap().unwrap();
+        let stamp = Stamp::of(&spot.meta().unwrap().unwrap());
+        let (sender, mut receiver) = mpsc::channel(1);
+        let take_one = async move { receiver.recv().await };
+        let (read, first) = tokio::join!(read(&spot, &stamp, Some(sender)), take_one);
+        assert!(read.is_ok());
+        assert_eq!(first, Some(Piece::Hole(HOLE_MAX)));
     }
 }

@@ -1,5 +1,6 @@
 //! Looking at the local directory: once at all of it, and then at what the kernel says has changed.
 
+use super::host::Host;
 use super::ignore::Ignore;
 use super::place::{Root, is_absent, reached};
 use crate::failure::{Failure, Result};
@@ -46,7 +47,7 @@ pub struct Below {
 
 impl Eyes {
     /// Begins to watch; reports come through the channel.
-    pub fn open() -> Result<(Arc<Eyes>, mpsc::Receiver<Vec<Seen>>)> {
+    pub fn open(host: Arc<dyn Host>) -> Result<(Arc<Eyes>, mpsc::Receiver<Vec<Seen>>)> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC).map_err(|error| {
             let failure = Failure::of_system("watching", &error.into());
             failure.hint("other programs watch too much: raise fs.inotify.max_user_instances")
@@ -55,12 +56,11 @@ impl Eyes {
             Arc::new(Eyes { inotify, dirs: Mutex::default(), blind: AtomicBool::new(false) });
         let (send, seen) = mpsc::channel(QUEUE);
         let watching = eyes.clone();
-        // It waits in a read of the kernel, which only the end of the program ends.
-        let thread = std::thread::Builder::new().name("watching".into());
-        let started = thread.spawn(move || {
-            while let Ok(events) = watching.inotify.read_events() {
+        // It blocks in a read, which only the end of the process ends.
+        let started = host.threads().serve("watching", async move {
+            while let Ok(events) = host.read_events(&watching.inotify).await {
                 let seen = events.iter().filter_map(|event| watching.seen(event)).collect();
-                if send.blocking_send(seen).is_err() {
+                if send.send(seen).await.is_err() {
                     return;
                 }
             }

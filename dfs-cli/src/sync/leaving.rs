@@ -11,6 +11,7 @@ use super::workdir::{self, TEMPORARY};
 use crate::failure::Result as Done;
 use crate::path::split;
 use dfs_core::Code;
+use dfs_core::planted::{Fault, planted};
 use std::io;
 use std::path::Path;
 
@@ -97,7 +98,7 @@ impl Sides {
     /// Turns a kept file into a conflict copy if a program has written to it. Returns its path.
     pub fn rescue_late_write(&self, id: u64) -> Result<Option<Vec<u8>>, Trouble> {
         let mut retention = self.retention();
-        if !retention.was_written(id) {
+        if !retention.was_written(id) || planted(Fault::SyncLateWriteLost) {
             return Ok(None);
         }
         let copy = self.copy_from_work_directory(&retention.at(id), &retention.files[&id].path)?;

@@ -1,10 +1,12 @@
 //! The log of deletions and other events that a user may need to reconstruct later.
 
+use super::host::Host;
 use super::place::now;
 use crate::failure::Failure;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// At this size `log` becomes `log.1`.
 const BYTES_MAX: u64 = 4 << 20;
@@ -14,24 +16,25 @@ const BYTES_MAX: u64 = 4 << 20;
 #[derive(Clone)]
 pub struct Log {
     file: PathBuf,
+    host: Arc<dyn Host>,
 }
 
 impl Log {
     /// The log in a state directory.
-    pub fn new(folder: &Path) -> Log {
-        Log { file: folder.join("log") }
+    pub fn new(folder: &Path, host: Arc<dyn Host>) -> Log {
+        Log { file: folder.join("log"), host }
     }
 
     /// Records an event that concerns one path.
     pub fn event(&self, path: &[u8], event: &str) {
         let line = format!("{}: {event}", crate::text::safe(path));
-        let _ = writeln!(std::io::stdout(), "{line}");
+        self.host.print(&format!("{line}\n"), false);
         self.append(&line);
     }
 
     /// Records a warning, and prints it on standard error.
     pub fn warn(&self, warning: &Failure) {
-        let _ = std::io::stderr().write_all(warning.text().as_bytes());
+        self.host.print(&warning.text(), true);
         self.append(warning.brief());
     }
 

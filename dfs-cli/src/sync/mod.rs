@@ -10,10 +10,12 @@
 mod access;
 mod carry;
 mod content;
+mod daemon;
 mod engine;
 mod examine;
 mod eyes;
 mod guard;
+mod host;
 mod ignore;
 mod journal;
 mod judge;
@@ -39,6 +41,8 @@ mod workdir;
 use crate::failure::{Failure, Result};
 use crate::source::Source;
 use clap::Args;
+pub use daemon::Daemon;
+pub use host::{Host, NextEvents};
 use journal::Journal;
 use start::{Home, Start};
 use std::ffi::OsString;
@@ -47,7 +51,7 @@ use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// `dfs sync`
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct Sync {
     /// A directory of this machine
     pub dir: PathBuf,

@@ -42,7 +42,7 @@ type Events = mpsc::Receiver<Vec<Seen>>;
 /// Synchronizes until an error occurs or, with `--once`, until nothing is left to do.
 pub async fn synchronize(home: &Home, source: &Source, args: &Sync) -> Result<()> {
     let mut start = Start::new(home, &home.folder, source, args)?;
-    let (eyes, mut seen) = Eyes::open()?;
+    let (eyes, mut seen) = Eyes::open(home.host.clone())?;
     for number in 0..if args.once { RUNS_MAX } else { usize::MAX } {
         let had_work_directory = start.has_work_directory();
         let sides = match Box::pin(start.sides(args.confirm && number == 0)).await {

@@ -1,6 +1,7 @@
 //! Both sides of what is synced, and what is at a path of either.
 
 use super::content;
+use super::host::Host;
 use super::ignore::Ignore;
 use super::journal::{CONFLICT, Journal, Record};
 use super::log::Log;
@@ -11,7 +12,6 @@ use super::submounts::Submounts;
 use super::trouble::{Trouble, Why};
 use crate::client::{Client, Entry};
 use crate::path::TreePath;
-use crate::transfer::joined;
 use crate::xattrs;
 use dfs_core::attr::Kind;
 use dfs_core::sync::{Kept, State, Stored, Thing};
@@ -37,8 +37,8 @@ pub struct Sides {
     pub remote_ino: u64,
     /// What is left alone.
     pub ignore: Ignore,
-    /// The name of this machine.
-    pub host: String,
+    /// This machine.
+    pub host: Arc<dyn Host>,
     /// The log of deletions.
     pub log: Log,
     /// Held while modes are temporarily changed.
@@ -86,6 +86,7 @@ impl Sides {
         (root, journal, retention): (Arc<Root>, Journal, Retention),
         Remote { client, path: remote, ino: remote_ino }: Remote,
         (ignore, baseline): (Ignore, Baseline),
+        host: Arc<dyn Host>,
         log: Log,
     ) -> Sides {
         // What an earlier run left has lower numbers, even if the clock went back a little.
@@ -96,7 +97,7 @@ impl Sides {
             remote,
             remote_ino,
             ignore,
-            host: crate::local::host(),
+            host,
             log,
             mode_changes: tokio::sync::Mutex::default(),
             journal: Mutex::new(journal),
@@ -136,7 +137,7 @@ impl Sides {
     pub fn copy_of(&self, path: &[u8], attempt: usize) -> Vec<u8> {
         let time = now().to_string();
         let time: String = time.chars().take(19).filter(char::is_ascii_alphanumeric).collect();
-        let mut end = [CONFLICT, self.host.as_bytes(), b"-", time.as_bytes()].concat();
+        let mut end = [CONFLICT, self.host.name().as_bytes(), b"-", time.as_bytes()].concat();
         if attempt > 0 {
             end.extend(format!("-{}", attempt + 1).bytes());
         }
@@ -204,11 +205,11 @@ impl Sides {
         if !needed {
             return Ok(Some(Local { spot, state, stamp }));
         }
-        let counting = tokio::task::spawn_blocking(move || {
-            let sum = content::checksum(&spot, &stamp);
+        let counting = self.host.blocking(async move {
+            let sum = content::read(&spot, &stamp, None).await;
             (spot, sum)
         });
-        let (spot, sum) = joined(counting.await);
+        let (spot, sum) = counting.await;
         state.thing = Thing::File { size: stamp.size, checksum: Some(sum?) };
         Ok(Some(Local { spot, state, stamp }))
     }

@@ -1,6 +1,7 @@
 //! The state directory of a sync, and the preparation of each run.
 
 use super::guard::rule_version;
+use super::host::{Host, ThisHost};
 use super::ignore::{self, Ignore};
 use super::journal::Journal;
 use super::log::Log;
@@ -42,6 +43,8 @@ pub struct Home {
     pub dir: PathBuf,
     /// The state directory.
     pub folder: PathBuf,
+    /// The machine that has both.
+    pub host: Arc<dyn Host>,
 }
 
 /// An open directory that no other process syncs, unless this is a dry run.
@@ -50,6 +53,7 @@ pub struct Start<'a> {
     args: &'a Sync,
     folder: PathBuf,
     root: Arc<Root>,
+    host: Arc<dyn Host>,
     log: Log,
     /// The locks of the state directory and of the work directory.
     locks: [Option<File>; 2],
@@ -71,7 +75,7 @@ impl Home {
         name.write(b"\0");
         name.write(source.server.as_bytes());
         let name = format!("{:032x}", name.finish128().as_u128());
-        Ok(Home { dir, folder: state.join("dfs/sync").join(name) })
+        Ok(Home { dir, folder: state.join("dfs/sync").join(name), host: Arc::new(ThisHost) })
     }
 
     /// Whether a process syncs it.
@@ -118,8 +122,16 @@ impl<'a> Start<'a> {
                 .hint("set HOME or XDG_STATE_HOME to a writable place")
         })?;
         let locks = [Some(locked(&root, lock)?), None];
-        let (folder, log) = (folder.to_owned(), Log::new(folder));
-        Ok(Start { source, args, folder, root: Arc::new(root), log, locks })
+        let (host, log) = (home.host.clone(), Log::new(folder, home.host.clone()));
+        Ok(Start {
+            source,
+            args,
+            folder: folder.to_owned(),
+            root: Arc::new(root),
+            host,
+            log,
+            locks,
+        })
     }
 
     /// Prepares a run. A daemon waits for an unreachable server. `confirmed`: a side that was
@@ -159,7 +171,13 @@ impl<'a> Start<'a> {
         let retention = Retention::open(root.clone());
         let retention = retention.map_err(|error| workdir::failure(&root, &error))?;
         let baseline = Baseline { generation, mounts, server };
-        let sides = Sides::new((root, journal, retention), remote, (ignore, baseline), log);
+        let sides = Sides::new(
+            (root, journal, retention),
+            remote,
+            (ignore, baseline),
+            self.host.clone(),
+            log,
+        );
         if !self.args.dry_run {
             sides.clean().map_err(|trouble| trouble.into_failure(FOLDER))?;
             sides.bring_back().await.map_err(|trouble| trouble.into_failure(self.remote()))?;
@@ -225,7 +243,7 @@ impl<'a> Start<'a> {
         &self,
         reconciler: &mut Reconciler<'_>,
     ) -> Result<(Remote, Ignore, ServerState), Trouble> {
-        let client = match Client::connect(&self.source.server, "sync").await {
+        let client = match self.host.connect(&self.source.server).await {
             Err(_) if self.is_daemon() => return Err(Trouble::Away),
             client => client?,
         };

@@ -82,35 +82,55 @@ impl Version {
     }
 }
 
-/// Reads the first `size` bytes of a file until nobody takes them any more. What is appended meanwhile is
-/// left for the next time.
-pub fn read_all(file: &File, size: u64, mut take: impl FnMut(Piece) -> bool) -> io::Result<()> {
-    let mut at = 0;
-    while at < size {
-        let (start, end) = local::next_data(file, at)?.unwrap_or((size, size));
-        let (start, end) = (start.min(size), end.min(size));
-        if start > at && !take(Piece::Hole(start - at)) {
-            return Ok(());
+/// Reads the first `size` bytes of a file. Data that is appended meanwhile is left out.
+pub struct Pieces<'a> {
+    file: &'a File,
+    size: u64,
+    offset: u64,
+    /// The end of the data that was last located.
+    data_end: u64,
+}
+
+impl Pieces<'_> {
+    /// Starts at the beginning of the file.
+    pub fn new(file: &File, size: u64) -> Pieces<'_> {
+        Pieces { file, size, offset: 0, data_end: 0 }
+    }
+
+    /// The next piece; [`Piece::End`] after the last byte.
+    pub fn read(&mut self) -> io::Result<Piece> {
+        let Pieces { file, size, offset, .. } = *self;
+        if offset == size {
+            // The range after the end of a truncated file looks like a hole.
+            return if file.metadata()?.len() < size { Err(cut()) } else { Ok(Piece::End) };
         }
-        at = start;
-        while at < end {
-            let mut data = vec![0; PIECE.min(end - at) as usize];
-            file.read_exact_at(&mut data, at).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => cut(),
-                _ => error,
-            })?;
-            at += data.len() as u64;
-            if !take(Piece::Data(data.into())) {
-                return Ok(());
+        if offset >= self.data_end {
+            let (start, end) = local::next_data(file, offset)?.unwrap_or((size, size));
+            (self.offset, self.data_end) = (start.min(size), end.min(size));
+            if self.offset > offset {
+                return Ok(Piece::Hole(self.offset - offset));
             }
         }
+        let mut data = vec![0; PIECE.min(self.data_end - offset) as usize];
+        file.read_exact_at(&mut data, offset).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => cut(),
+            _ => error,
+        })?;
+        self.offset += data.len() as u64;
+        Ok(Piece::Data(data.into()))
     }
-    // Behind the end of a file there is nothing but a hole, too.
-    if file.metadata()?.len() < size {
-        return Err(cut());
+}
+
+/// Passes the [`Pieces`] of a file to `take` until it returns false.
+fn read_all(file: &File, size: u64, mut take: impl FnMut(Piece) -> bool) -> io::Result<()> {
+    let mut pieces = Pieces::new(file, size);
+    loop {
+        let piece = pieces.read()?;
+        let is_last = piece == Piece::End;
+        if !take(piece) || is_last {
+            return Ok(());
+        }
     }
-    take(Piece::End);
-    Ok(())
 }
 
 fn cut() -> io::Error {

@@ -10,6 +10,7 @@ use crate::sync::sides::stored;
 use crate::sync::trouble::{Trouble, Why};
 use crate::sync::workdir::KEPT;
 use dfs_core::attr::Kind;
+use dfs_core::planted::{Fault, planted};
 use dfs_core::sync::{Inodes, Kept, Thing, is_below};
 use std::collections::HashSet;
 use std::fs::Metadata;
@@ -54,10 +55,10 @@ impl Engine {
     /// Looks at all below a directory here.
     pub(super) fn scan(&mut self, from: Vec<u8>) {
         let (sides, eyes) = (self.sides.clone(), self.eyes.clone());
-        self.scans.spawn_blocking(move || {
+        self.scans.spawn(self.sides.host.blocking(async move {
             let below = eyes::scan(&sides.root, &from, &sides.ignore, Some(&eyes));
             (from, below)
-        });
+        }));
     }
 
     /// Has all decided that is not as agreed.
@@ -100,7 +101,7 @@ impl Engine {
         let (path, is_tree) = match seen {
             Seen::Missed => {
                 self.sides.guard_local()?;
-                if self.follows_changes() {
+                if self.follows_changes() && !planted(Fault::SyncOverflowIgnored) {
                     self.rescan();
                 }
                 return Ok(());

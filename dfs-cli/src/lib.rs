@@ -1,0 +1,179 @@
+//! The `dfs` command: file operations and administration without a mount.
+//!
+//! This library exists for the program and the simulator. It is not a stable interface.
+
+mod backup;
+mod cli;
+mod client;
+mod command;
+mod failure;
+mod local;
+mod mount;
+mod mounts;
+mod output;
+mod path;
+mod progress;
+mod same_tree;
+mod source;
+mod sync;
+mod text;
+mod transfer;
+mod txn;
+mod xattrs;
+
+use clap::{CommandFactory, FromArgMatches};
+use cli::{Cli, Command};
+use client::Client;
+use command::{
+    cache, care, cat, health, holders, login, ls, manual, names, recovered, space, stat, status,
+    stores, top, watch, who_has, why,
+};
+use failure::{Failure, Result};
+use source::{Hints, Source};
+use std::ffi::{OsStr, OsString};
+use std::io::Write;
+use std::process::ExitCode;
+use std::time::Duration;
+pub use sync::{Daemon, Host, NextEvents};
+use transfer::{cp, get, put};
+use txn::{Run, Txn};
+
+/// How long files that are not whole may take to be removed, after a command was cut off.
+const CLEANED_WITHIN: Duration = Duration::from_secs(5);
+
+/// Runs the command with the arguments of this process.
+pub fn main() -> ExitCode {
+    match run() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            // Nobody can be told that stderr is gone.
+            let _ = std::io::stderr().write_all(failure.text().as_bytes());
+            ExitCode::from(failure.exit_code())
+        }
+    }
+}
+
+fn run() -> Result<()> {
+    let args: Vec<OsString> = std::env::args_os().collect();
+    let behind = args.get(1..).unwrap_or_default();
+    let definition = Cli::command();
+    if mount::is_asked(behind, definition.get_subcommands().map(|command| command.get_name())) {
+        return mount::become_it(mount::FUSE, behind);
+    }
+    let (cli, name) = match parse(definition, &args) {
+        Ok(parsed) => parsed,
+        Err(error) if error.use_stderr() && error.kind() != HELP => {
+            let (what, hint) = cli::brief(&error.render().to_string());
+            return Err(Failure::usage(what).hint(hint));
+        }
+        // Help and version.
+        Err(error) => {
+            error.print()?;
+            return if error.use_stderr() { Err(Failure::Misused) } else { Ok(()) };
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::of_system("runtime", &error))?;
+    let result = runtime.block_on(async {
+        let (source, named) = Box::pin(source(&cli)).await?;
+        let result = Box::pin(carry_out(&cli, &name, &source, named)).await;
+        // Tasks that were cut off end in their next turn, and who writes files for them after that.
+        tokio::task::yield_now().await;
+        result
+    });
+    runtime.shutdown_timeout(CLEANED_WITHIN);
+    result
+}
+
+/// Nothing was asked for.
+const HELP: clap::error::ErrorKind =
+    clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
+
+/// What the arguments say, and the name of the command.
+fn parse(definition: clap::Command, args: &[OsString]) -> clap::error::Result<(Cli, String)> {
+    let said = definition.clone().try_get_matches_from(args);
+    let said = said.or_else(|error| {
+        // In `FROM... TO`, clap takes a name that starts with `-` for an option even after `--`.
+        let options = args.iter().position(|arg| arg == "--").unwrap_or(args.len());
+        let escaped = args.iter().enumerate().map(|(n, arg)| {
+            let is_dashed = n > options && arg.as_encoded_bytes().starts_with(b"-");
+            OsString::from_iter([OsStr::new(if is_dashed { "./" } else { "" }), arg])
+        });
+        definition.try_get_matches_from(escaped).map_err(|_| error)
+    })?;
+    let name = said.subcommand_name().unwrap_or_default().to_owned();
+    Ok((Cli::from_arg_matches(&said)?, name))
+}
+
+/// The server that is meant, and whether the user names it.
+async fn source(cli: &Cli) -> Result<(Source, bool)> {
+    let variable = std::env::var("DFS_SERVER").ok();
+    let mounted = mounts::source_at(&mounts::table(), &mounts::current_dir());
+    let hints = Hints { flag: cli.server.as_deref(), variable: variable.as_deref(), mounted };
+    let source = match (&cli.command, hints.named_source()?) {
+        // A named directory is the other side of the sync, wherever the command is started.
+        (Command::Sync(_), Some(named)) if !named.here.is_empty() => named,
+        // These must not wait for the server of a mount.
+        (
+            Command::Status(_)
+            | Command::Health(_)
+            | Command::Why(_)
+            | Command::Cache(_)
+            | Command::Recovered(_)
+            | Command::Login(_)
+            | Command::Txn(Txn { run: Some(_), .. }),
+            _,
+        ) => source::choose(&hints)?.0,
+        _ => same_tree::confirm(&hints).await?,
+    };
+    Ok((source, hints.named().is_some()))
+}
+
+/// `name`: of the command; `named`: the user says which server.
+async fn carry_out(cli: &Cli, name: &str, source: &Source, named: bool) -> Result<()> {
+    let Source { server, here } = source;
+    let of = named.then_some(server.as_str());
+    let client = || Client::connect(server, name);
+    match &cli.command {
+        Command::Get(args) => get::run(&client().await?, here, args).await,
+        Command::Put(args) => put::run(&client().await?, here, args).await,
+        Command::Ls(args) => ls::ls(&client().await?, here, args).await,
+        Command::Sync(args) => Box::pin(sync::run(source, args)).await,
+        Command::Cat(args) => cat::run(&client().await?, here, args).await,
+        Command::Stat(args) => stat::run(&client().await?, here, args).await,
+        Command::Cp(args) => cp::run(&client().await?, here, args).await,
+        Command::Mv(args) => names::mv(&client().await?, here, args).await,
+        Command::Rm(args) => names::rm(&client().await?, here, args).await,
+        Command::Mkdir(args) => names::mkdir(&client().await?, here, args).await,
+        Command::Txn(Txn { run: Some(Run::Inside(view)), .. }) => view.enter(),
+        Command::Txn(Txn { run: Some(Run::Run { command }), .. }) => {
+            Box::pin(txn::run(command)).await
+        }
+        Command::Txn(Txn { file, .. }) => {
+            txn::file(&client().await?, here, &file.clone().unwrap_or_default()).await
+        }
+        Command::Find(args) => ls::find(&client().await?, here, args).await,
+        Command::Du(args) => space::du(&client().await?, here, args).await,
+        Command::Df(table) => space::df(&client().await?, server, *table).await,
+        Command::Watch(args) => Box::pin(watch::run(&client().await?, here, args)).await,
+        Command::WhoHas(args) => who_has::run(&client().await?, here, args).await,
+        Command::Top(args) => Box::pin(top::run(&client().await?, server, *args)).await,
+        Command::Status(args) => Box::pin(status::status(server, args, of)).await,
+        Command::Why(args) => Box::pin(why::run(args, of)).await,
+        Command::Cache(args) => Box::pin(cache::run(args, of)).await,
+        Command::Recovered(args) => Box::pin(recovered::run(here, args, of)).await,
+        Command::Clients(table) => status::clients(&client().await?, *table).await,
+        Command::Leases(args) => holders::leases(&client().await?, here, args).await,
+        Command::Locks(args) => holders::locks(&client().await?, here, args).await,
+        Command::Stores(args) => stores::run(&client().await?, args).await,
+        Command::Backup(args) if args.verify => backup::verify(args),
+        Command::Backup(args) => backup::run(&client().await?, args).await,
+        Command::Restore(args) => backup::restore(args),
+        Command::Fsck(args) => care::fsck(&client().await?, args).await,
+        Command::Scrub(args) => care::scrub(&client().await?, args).await,
+        Command::Gc(args) => care::gc(&client().await?, args).await,
+        Command::Health(args) => Box::pin(health::run(server, args, of)).await,
+        Command::Login(args) => login::run(args, server, cli.server.is_some()).await,
+        Command::Manual(args) => manual::write(Cli::command(), args),
+    }
+}

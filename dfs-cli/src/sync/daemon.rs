@@ -1,0 +1,38 @@
+//! `dfs sync DIR` as a part of another program, the simulator.
+
+use super::host::Host;
+use super::report::Report;
+use super::start::Home;
+use super::{Sync, run};
+use crate::source::Source;
+use std::path::Path;
+use std::sync::Arc;
+
+/// Synchronizes a directory with `/` on the server that its host dials.
+pub struct Daemon(Home);
+
+impl Daemon {
+    /// A daemon for `dir` that keeps its journal in `state`.
+    pub fn new(dir: &Path, state: &Path, host: Arc<dyn Host>) -> Daemon {
+        Daemon(Home { dir: dir.to_owned(), folder: state.to_owned(), host })
+    }
+
+    /// Runs until an error occurs, and returns its message.
+    pub async fn run(&self) -> String {
+        let source = Source { server: String::new(), here: Vec::new() };
+        let args = Sync { keep_days: u32::MAX, keep_size: Some(u64::MAX), ..Sync::default() };
+        let result = Box::pin(run::synchronize(&self.0, &source, &args)).await;
+        result.err().map(|failure| failure.text()).unwrap_or_default()
+    }
+
+    /// The lines of `dfs sync --status`.
+    pub fn status(&self) -> Option<String> {
+        let (line, details, _) = Report::read(&self.0.folder)?;
+        Some([line].into_iter().chain(details).collect::<Vec<_>>().join("\n"))
+    }
+
+    /// As `dfs sync --confirm`. The error is its message.
+    pub fn confirm(&self) -> Result<(), String> {
+        self.0.confirm().map_err(|failure| failure.text())
+    }
+}
