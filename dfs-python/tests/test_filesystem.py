@@ -195,3 +195,19 @@ def test_listing_takes_no_request_per_entry(name: str) -> None:
 def test_caching_file_systems_read_through_it(files: FileSystem, name: str, cache: str) -> None:
     with fsspec.filesystem(cache, fs=files).open(f"{name}/a") as file:
         assert file.read() == b"old"
+
+
+def test_regression_transaction_copies_its_own_writes(files: FileSystem, name: str) -> None:
+    with files.transaction:
+        files.pipe(f"{name}/a", b"new")
+        files.cp(f"{name}/a", f"{name}/copy")
+        for change in (lambda: files.mv(name, f"{name}-moved"), lambda: files.rm(f"{name}/a")):
+            with pytest.raises(OSError, match="the open transaction has written"):
+                change()
+    assert files.cat(f"{name}/*") == {f"{name}/a": b"new", f"{name}/copy": b"new"}
+
+
+def test_regression_empty_destination_is_not_the_root(files: FileSystem, name: str) -> None:
+    with pytest.raises(FileNotFoundError):
+        files.mv(f"{name}/a", "")
+    assert files.cat(f"{name}/a") == b"old"

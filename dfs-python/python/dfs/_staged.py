@@ -38,10 +38,7 @@ class StagedFile(io.BufferedRandom):
 
     def _copy_content(self, earlier: StagedFile | None, *, must_exist: bool) -> None:
         if earlier is not None:
-            if not earlier.closed:
-                earlier.flush()
-            with open(earlier._local, "rb") as source:
-                shutil.copyfileobj(source, self)
+            earlier.copy_to(self)
             return
         try:
             self._base = self._session.read(self.path)
@@ -51,6 +48,13 @@ class StagedFile(io.BufferedRandom):
             self._must_be_new = True
         else:
             self.write(self._base)
+
+    def copy_to(self, other: io.BufferedIOBase) -> None:
+        """Write the new content to another file."""
+        if not self.closed:
+            self.flush()
+        with open(self._local, "rb") as source:
+            shutil.copyfileobj(source, other)
 
     @property
     def size(self) -> int:
@@ -115,10 +119,18 @@ class Transaction(fsspec.transaction.Transaction):  # type: ignore[misc]
             self._staged, self._latest = [], {}
         super().start()
 
+    def pending(self, path: str) -> StagedFile | None:
+        """Return the new content of a path, if this transaction has written it."""
+        file = self._latest.get(path)
+        return file if file is not None and file.is_pending else None
+
+    def writes_below(self, top: str) -> bool:
+        """Return whether this transaction has written a path or anything below it."""
+        return any(self.pending(path) for path in self._latest if f"{path}/".startswith(f"{top}/"))
+
     def stage(self, session: Session, path: str, mode: str) -> StagedFile:
         """Open a file whose content changes when the transaction commits."""
-        earlier = self._latest.get(path)
-        file = StagedFile(session, path, mode, earlier if earlier and earlier.is_pending else None)
+        file = StagedFile(session, path, mode, self.pending(path))
         self._staged.append(file)
         self._latest[path] = file
         return file

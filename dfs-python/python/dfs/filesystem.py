@@ -243,6 +243,10 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Copy a file, or create a directory. A link that leads out of the tree is copied as a link."""
         path1, path2 = self._strip_protocol(path1), self._strip_protocol(path2)
         self._make_parent(path2)
+        if self._intrans and path1 != path2 and (staged := self.transaction.pending(path1)):
+            with self.open(path2, "wb") as new:
+                staged.copy_to(new)
+            return
         if not self.exists(path1):
             raise _error(errno.ENOENT, path1)
         source = self.info(path1)
@@ -288,6 +292,7 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
     def rm_file(self, path: Any) -> None:
         """Remove a file or a symbolic link."""
         path = self._strip_protocol(path)
+        self._refuse_pending(path)
         if self._session.lstat(path).is_dir:
             raise _error(errno.EISDIR, path)
         self._session.remove(path)
@@ -312,6 +317,7 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
             # A pattern with "**" also matches what is inside a directory that it matches.
             if any(one[:end] in removed for end in range(len(one) + 1) if one[end : end + 1] in "/"):
                 continue
+            self._refuse_pending(one)
             if not self._session.lstat(one).is_dir:
                 self._session.remove(one)
             elif not recursive:
@@ -335,6 +341,8 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def mv(self, path1: Any, path2: Any, *_: Any, **__: Any) -> None:
         """Rename a file or directory, or move any number of them into a directory."""
+        if "" in (_text(path2) if isinstance(path2, list) else [_text(path2)]):
+            raise _error(errno.ENOENT, "")
         if isinstance(path2, list):
             if not isinstance(path1, list) or len(path1) != len(path2):
                 raise ValueError("a list of destinations needs a list of sources of the same length")
@@ -353,6 +361,7 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def _move(self, source: str, destination: str) -> None:
         """Move as `shutil.move` does, but only ever by a rename."""
+        self._refuse_pending(source)
         self._make_parent(destination)
         moved, existing = self._find(source, follow=False), self._find(destination)
         if moved is not None and existing is not None and moved.id == existing.id:
@@ -369,6 +378,11 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
             if not self.lexists(self._parent(destination)):
                 self.makedirs(self._parent(destination), exist_ok=True)
         self._session.rename(source, destination)
+
+    def _refuse_pending(self, path: str) -> None:
+        """Refuse to move or remove a path at once that the open transaction would write later."""
+        if self._intrans and self.transaction.writes_below(path):
+            raise OSError(errno.EBUSY, "the open transaction has written this path", path)
 
     def _refuse_move_into_itself(self, source: str, moved: Stat | None, destination: str) -> None:
         if moved is None or not moved.is_dir:
