@@ -57,6 +57,11 @@ impl Directory {
     /// Opens an existing backup, or starts one in a new or empty directory.
     pub fn open(root: &Path) -> Result<Directory> {
         match DirBuilder::new().mode(0o700).create(root) {
+            // It is not created: the backup disk may just not be mounted.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let failure = Failure::of_local(root.parent().unwrap_or(root), &error);
+                return Err(failure.hint("create the parent directory, or mount the backup disk"));
+            }
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 return Err(Failure::of_local(root, &error));
             }

@@ -90,8 +90,9 @@ pub async fn ask<Q: Question>(mount: &Mount, question: Q) -> Result<Q::Answer> {
     let table = std::fs::read_to_string(SOCKETS).unwrap_or_default();
     let socket = listening(&table).into_iter().find(|socket| socket.device == mount.device);
     let Some(socket) = socket else {
-        return Err(failure("nobody listens for questions")
-            .hint("its dfs-fuse is older than this dfs, or in another network namespace"));
+        return Err(failure("its daemon cannot be reached").hint(
+            "if the daemon has exited, unmount and mount again; otherwise it is older than this dfs, or in another network namespace",
+        ));
     };
     match timeout(Q::within(), converse(&socket, mount, question)).await {
         Ok(answered) => answered.map_err(|error| match error.message.as_str() {
