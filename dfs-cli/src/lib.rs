@@ -105,14 +105,29 @@ fn parse(definition: clap::Command, args: &[OsString]) -> clap::error::Result<(C
     Ok((Cli::from_arg_matches(&said)?, name))
 }
 
-/// The server that is meant, and whether the user names it.
-async fn source(cli: &Cli) -> Result<(Source, bool)> {
+/// What the user has named with `--server` or `DFS_SERVER`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Named {
+    Nothing,
+    Server,
+    /// The server, and a directory on it.
+    Directory,
+}
+
+/// The server that is meant, and how the user has named it.
+async fn source(cli: &Cli) -> Result<(Source, Named)> {
     let variable = std::env::var("DFS_SERVER").ok();
     let mounted = mounts::source_at(&mounts::table(), &mounts::current_dir());
     let hints = Hints { flag: cli.server.as_deref(), variable: variable.as_deref(), mounted };
-    let source = match (&cli.command, hints.named_source()?) {
+    let named_source = hints.named_source()?;
+    let named = match &named_source {
+        None => Named::Nothing,
+        Some(source) if source.here.is_empty() => Named::Server,
+        Some(_) => Named::Directory,
+    };
+    let source = match (&cli.command, named_source) {
         // A named directory is the other side of the sync, wherever the command is started.
-        (Command::Sync(_), Some(named)) if !named.here.is_empty() => named,
+        (Command::Sync(_), Some(source)) if named == Named::Directory => source,
         // These must not wait for the server of a mount.
         (
             Command::Status(_)
@@ -126,19 +141,19 @@ async fn source(cli: &Cli) -> Result<(Source, bool)> {
         ) => source::choose(&hints)?.0,
         _ => same_tree::confirm(&hints).await?,
     };
-    Ok((source, hints.named().is_some()))
+    Ok((source, named))
 }
 
-/// `name`: of the command; `named`: the user says which server.
-async fn carry_out(cli: &Cli, name: &str, source: &Source, named: bool) -> Result<()> {
+/// Executes the command that is called `name`.
+async fn carry_out(cli: &Cli, name: &str, source: &Source, named: Named) -> Result<()> {
     let Source { server, here } = source;
-    let of = named.then_some(server.as_str());
+    let of = (named != Named::Nothing).then_some(server.as_str());
     let client = || Client::connect(server, name);
     match &cli.command {
         Command::Get(args) => get::run(&client().await?, here, args).await,
         Command::Put(args) => put::run(&client().await?, here, args).await,
         Command::Ls(args) => ls::ls(&client().await?, here, args).await,
-        Command::Sync(args) => Box::pin(sync::run(source, args)).await,
+        Command::Sync(args) => Box::pin(sync::run(source, args, named == Named::Directory)).await,
         Command::Cat(args) => cat::run(&client().await?, here, args).await,
         Command::Stat(args) => stat::run(&client().await?, here, args).await,
         Command::Cp(args) => cp::run(&client().await?, here, args).await,

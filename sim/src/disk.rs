@@ -17,7 +17,7 @@ use std::os::fd::RawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// Where a program finds the number of its machine's boot (random(4)).
 const BOOT_ID: &CStr = c"/proc/sys/kernel/random/boot_id";
@@ -29,6 +29,9 @@ const PAGE: usize = 4096;
 static SYNCED: Mutex<BTreeMap<u64, Synced>> = Mutex::new(BTreeMap::new());
 /// What stands for [`BOOT_ID`].
 static BOOT: Mutex<Option<CString>> = Mutex::new(None);
+
+/// Flushes a file that is on a disk with another model, or returns false.
+pub static OTHER_DISKS: OnceLock<fn(RawFd) -> bool> = OnceLock::new();
 
 enum Synced {
     Bytes(Vec<u8>),
@@ -134,7 +137,7 @@ fn sync(fd: c_int, call: c_long) -> c_int {
         // SAFETY: the call takes a number of any kind.
         return unsafe { libc::syscall(call, fd) } as c_int;
     }
-    if !crate::sync::flushed(fd) {
+    if !OTHER_DISKS.get().is_some_and(|flush| flush(fd)) {
         note(fd).expect("a file in memory");
     }
     0

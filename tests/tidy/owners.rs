@@ -156,7 +156,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/stores/names.rs",
             "dfs-fuse/src/place.rs",
             "dfs-cli/src/sync/content.rs",
-            "dfs-cli/src/sync/start.rs",
+            "dfs-cli/src/sync/home.rs",
             "dfs-cli/src/xattrs.rs",
         ],
     ),

@@ -11,7 +11,8 @@ use dfs_core::sync::{Kept, above};
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
-const OWNER_WRITE: u32 = 0o200;
+/// The owner's write permission.
+pub const OWNER_WRITE: u32 = 0o200;
 
 /// The inode number, the mode with its special bits, and whether the entry is a directory.
 type Inode = (u64, u32, bool);

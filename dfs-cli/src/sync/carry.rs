@@ -2,7 +2,7 @@
 
 use super::content;
 use super::journal::Record;
-use super::place::Stamp;
+use super::place::{Spot, Stamp};
 use super::settle::{FILLABLE, Settled};
 use super::sides::{Local, Sides, stored};
 use super::trouble::Trouble;
@@ -84,11 +84,7 @@ impl Sides {
         // Its new name has changed its ctime; if anything else has changed, too, it is read again.
         let placed = spot.meta()?.map(|meta| Stamp::of(&meta));
         let mut stamp = placed.filter(|placed| placed.is_same_content(&new)).unwrap_or(new);
-        // If the journal recorded the new name before it is durable, a power loss would look like a
-        // deletion or an edit by the user.
-        if !planted(Fault::SyncDownloadUnflushed) {
-            self.host.blocking(async move { spot.sync() }).await?;
-        }
+        self.flush_name(spot).await?;
         let before = known.map(|known| known.stored.state.kept);
         let mode = before.map_or(state.kept.mode, |before| before.mode);
         // What is new here has none yet.
@@ -102,6 +98,15 @@ impl Sides {
         let record = Record { stored: Stored { state, version, ino }, stamp };
         self.journal().set(path, Some(record))?;
         Ok(if again { Settled::Again { last: false } } else { Settled::InStep })
+    }
+
+    /// Makes a new name durable. If the journal recorded it first, a power loss would look like a
+    /// deletion or an edit by the user.
+    async fn flush_name(&self, spot: Spot) -> std::io::Result<()> {
+        if planted(Fault::SyncDownloadUnflushed) {
+            return Ok(());
+        }
+        self.host.blocking(async move { spot.sync() }).await
     }
 
     fn arriving(&self) -> Arriving {

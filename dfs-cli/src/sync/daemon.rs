@@ -1,8 +1,8 @@
 //! `dfs sync DIR` as a part of another program, the simulator.
 
+use super::home::Home;
 use super::host::Host;
-use super::report::Report;
-use super::start::Home;
+use super::report::{Answer, Report};
 use super::{Sync, run};
 use crate::source::Source;
 use std::path::Path;
@@ -33,6 +33,6 @@ impl Daemon {
 
     /// As `dfs sync --confirm`. The error is its message.
     pub fn confirm(&self) -> Result<(), String> {
-        self.0.confirm().map_err(|failure| failure.text())
+        self.0.answer(Answer::Confirm).map_err(|failure| failure.text())
     }
 }

@@ -83,6 +83,10 @@ impl Eyes {
             dirs.remove(&event.wd);
             return None;
         }
+        if event.mask.contains(AddWatchFlags::IN_MOVE_SELF) {
+            // The parent reports the move of any other directory.
+            return dirs.get(&event.wd)?.is_empty().then_some(Seen::Missed);
+        }
         let path = join(dirs.get(&event.wd)?, event.name.as_ref()?.as_bytes());
         let whole = AddWatchFlags::IN_CREATE
             | AddWatchFlags::IN_DELETE
@@ -108,6 +112,7 @@ impl Eyes {
             | AddWatchFlags::IN_DELETE
             | AddWatchFlags::IN_MOVED_FROM
             | AddWatchFlags::IN_MOVED_TO
+            | AddWatchFlags::IN_MOVE_SELF
             | AddWatchFlags::IN_ONLYDIR;
         // Held over both calls, so that an immediate event or rename finds the path.
         let mut dirs = self.dirs.lock().unwrap_or_else(PoisonError::into_inner);

@@ -16,8 +16,9 @@ use dfs_core::attr::Kind;
 use dfs_core::sync::Thing;
 
 impl Sides {
-    /// Checks the local rule file, the work directory and the mount points.
+    /// Checks the directory itself, its rule file, the work directory and the mount points.
     pub fn guard_local(&self) -> Result<(), Trouble> {
+        self.root.check_is_there()?;
         let mut baseline = self.baseline();
         let has_generation = workdir::generation(&self.root) == Some(baseline.generation);
         if !has_generation || !self.root.own(KEPT).is_dir() {
@@ -62,6 +63,16 @@ impl Sides {
     /// Checks that the server was not restarted, and so cannot have been restored.
     pub async fn guard_server(&self) -> Result<(), Trouble> {
         self.observe(false).await.map(drop)
+    }
+
+    /// Checks that the remote path still leads to the synced directory.
+    pub async fn guard_remote_directory(&self) -> Result<(), Trouble> {
+        match self.client.look(&self.remote).await? {
+            Some(remote) if remote.attr.ino.0 == self.remote_ino => Ok(()),
+            _ => Err(Trouble::Refused(Why::Rule(
+                "not synced: the directory on the server was renamed or removed",
+            ))),
+        }
     }
 
     /// Checks the rule file of the server.

@@ -142,10 +142,15 @@ impl Journal {
         Ok(Journal { file, db, records, files, copies, watermark, needs_checkpoint: true })
     }
 
+    /// Whether a state directory has a journal.
+    pub fn exists(folder: &Path) -> bool {
+        folder.join("journal.db").exists()
+    }
+
     /// Copies the journal of one state directory, if it has one, into another.
     pub fn copy(from: &Path, to: &Path) -> Result<()> {
         let file = from.join("journal.db");
-        if !file.exists() {
+        if !Journal::exists(from) {
             return Ok(());
         }
         let copy = to.join("journal.db").to_string_lossy().into_owned();

@@ -1,6 +1,6 @@
 //! Removals wait until everything else is looked at, and many at once wait for somebody to confirm them.
 
-use super::report;
+use super::report::{self, Answer};
 use super::sides::Sides;
 use crate::failure::{Failure, Result};
 use dfs_core::BootTime;
@@ -32,6 +32,8 @@ pub struct Judge {
     folder: PathBuf,
     /// Whether the program ends when all is in step.
     pub once: bool,
+    /// `--reject` was given at the start, and still applies.
+    pub rejects: bool,
     /// Why nothing is removed.
     pub stopped: Option<String>,
     doomed: BTreeMap<Vec<u8>, Doomed>,
@@ -49,6 +51,7 @@ impl Judge {
             asked: report::asked(&folder),
             folder,
             once,
+            rejects: false,
             stopped: None,
             doomed: BTreeMap::new(),
             allowed: BTreeSet::new(),
@@ -120,6 +123,7 @@ impl Judge {
             self.stopped = None;
             if calm {
                 self.ask([0; 2])?;
+                self.rejects &= self.once;
             }
             return Ok(Vec::new());
         };
@@ -129,9 +133,10 @@ impl Judge {
             return Ok(Vec::new());
         }
         sides.root.check_is_there()?;
-        // A confirmation that arrived before the question is discarded. An earlier run may have asked.
+        // An answer that arrived before the question is discarded. An earlier run may have asked.
         let was_asked = self.stopped.is_some() || self.asked != [0; 2];
-        let confirmed = report::is_confirmed(&self.folder) && was_asked;
+        let answer = report::take_answer(&self.folder).filter(|_| was_asked);
+        let answer = answer.or(self.rejects.then_some(Answer::Reject));
         let files = sides.journal().files();
         self.stopped = None;
         let is_free = |doomed: &Doomed| doomed.here.is_none() || doomed.confirmed;
@@ -146,7 +151,15 @@ impl Judge {
             let left = if *asked > 0 { files.min(*asked) } else { files }.saturating_sub(more);
             // Nothing at all is left: more likely a disk or a server was exchanged.
             let emptied = more > 0 && left == 0;
-            if confirmed || (!emptied && bulk.allows(now, more, left)) {
+            let is_allowed =
+                answer == Some(Answer::Confirm) || (!emptied && bulk.allows(now, more, left));
+            let is_rejected = !is_allowed && answer == Some(Answer::Reject);
+            if is_rejected {
+                // Without its record, a file that only one side has is copied to the other.
+                let paths: Vec<_> = all.clone().map(|(path, _)| path.clone()).collect();
+                sides.journal().forget_paths(&paths)?;
+            }
+            if is_allowed || is_rejected {
                 free.extend(all.map(|(path, doomed)| (path.clone(), !doomed.file)));
                 // Others may still be to come.
                 *asked = if calm { 0 } else { *asked };
@@ -155,7 +168,7 @@ impl Judge {
             *asked = left + more;
             let side = if here { "here" } else { "at the server" };
             self.stopped = Some(format!(
-                "{more} of {} files would be removed {side}; `dfs sync DIR --confirm` lets that happen",
+                "{more} of {} files would be removed {side}; `dfs sync DIR --confirm` lets that happen, `--reject` copies them back",
                 left + more
             ));
         }

@@ -10,6 +10,7 @@ use super::trouble::Trouble;
 use super::workdir::{self, TEMPORARY};
 use crate::failure::Result as Done;
 use crate::path::split;
+use crate::text;
 use dfs_core::Code;
 use dfs_core::planted::{Fault, planted};
 use std::io;
@@ -136,7 +137,12 @@ impl Sides {
             };
             match rename_new(from, &spot.at()) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                done => return Ok(done.map(|()| copy)?),
+                Err(error) => return Err(error.into()),
+                Ok(()) => {
+                    let event = format!("conflict; the local version is now {}", text::safe(&copy));
+                    self.log.event(path, &event);
+                    return Ok(copy);
+                }
             }
         }
         Err(Trouble::Changed)

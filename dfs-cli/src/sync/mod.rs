@@ -15,6 +15,7 @@ mod engine;
 mod examine;
 mod eyes;
 mod guard;
+mod home;
 mod host;
 mod ignore;
 mod journal;
@@ -42,20 +43,22 @@ use crate::failure::{Failure, Result};
 use crate::source::Source;
 use clap::Args;
 pub use daemon::Daemon;
+use home::Home;
 pub use host::{Host, NextEvents};
 use journal::Journal;
-use start::{Home, Start};
+use report::Answer;
+use start::Start;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// `dfs sync`
-#[derive(Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct Sync {
     /// A directory of this machine
     pub dir: PathBuf,
-    /// The directory on the server; unless given, the one that relative paths begin in
+    /// The directory on the server [default: that of the last run, or where relative paths begin]
     #[arg(long, value_name = "PATH")]
     pub remote: Option<OsString>,
     /// Exit when both sides are synchronized
@@ -67,6 +70,9 @@ pub struct Sync {
     /// Allow the pending deletions, or accept a replaced directory or server
     #[arg(long)]
     pub confirm: bool,
+    /// Undo the pending deletions: copy those files back from the other side
+    #[arg(long, conflicts_with_all = ["status", "confirm", "dry_run", "kept", "restore"])]
+    pub reject: bool,
     /// Print what would be done, and change nothing
     #[arg(long, conflicts_with = "status")]
     pub dry_run: bool,
@@ -88,8 +94,17 @@ pub struct Sync {
     pub keep_size: Option<u64>,
 }
 
-/// Synchronizes a directory, or executes one of the other modes.
-pub async fn run(source: &Source, args: &Sync) -> Result<()> {
+impl Sync {
+    fn answer(&self) -> Option<Answer> {
+        self.confirm.then_some(Answer::Confirm).or(self.reject.then_some(Answer::Reject))
+    }
+}
+
+/// Synchronizes a directory, or executes one of the other modes. `names_directory`: the user has
+/// named the server together with a directory, which then takes the place of `--remote`.
+pub async fn run(source: &Source, args: &Sync, names_directory: bool) -> Result<()> {
+    let remote = args.remote.clone().or(names_directory.then(|| ".".into()));
+    let args = &Sync { remote, ..args.clone() };
     if args.remote.as_ref().is_some_and(|remote| remote.is_empty()) {
         return Err(Failure::usage("--remote is empty").hint("write / for the root directory"));
     }
@@ -104,8 +119,16 @@ pub async fn run(source: &Source, args: &Sync) -> Result<()> {
         return home.status();
     }
     let is_daemon = !args.once && !args.dry_run;
-    if args.confirm && is_daemon && home.is_running() {
-        return home.confirm();
+    if is_daemon && let Some((answer, daemon)) = args.answer().zip(home.running()) {
+        return daemon.answer(answer);
+    }
+    if let Some(server) = home.other_server() {
+        let text = format!("was synced with the server {server}, not with {}", source.server);
+        let failure = Failure::new(crate::text::shown(&home.dir), text);
+        if args.answer().is_some() {
+            return Err(failure.hint(format!("add --server {server}")));
+        }
+        home.host.print(&failure.hint("this is a first run, which deletes nothing").text(), true);
     }
     let ended = |kind| signal(kind).map_err(|error| Failure::of_system("signals", &error));
     let mut interrupt = ended(SignalKind::interrupt())?;

@@ -171,7 +171,12 @@ impl Reconciler<'_> {
                     (Relation::Foreign, Some(old), Some(new)) => format!(
                         "{REPLACED}: the server has file system {new}, but the journal is for {old}"
                     ),
-                    _ => REPLACED.to_owned(),
+                    _ => match recorded_remote(self.journal)? {
+                        Some(recorded) if recorded.absolute() != remote.absolute() => {
+                            format!("{REPLACED}: it was synced with {recorded}")
+                        }
+                        _ => REPLACED.to_owned(),
+                    },
                 };
                 return Err(Failure::new(remote, text).hint(START_OVER).into());
             }
@@ -255,6 +260,13 @@ impl Reconciler<'_> {
         });
         Ok(self.journal.unpark(revived.collect())?)
     }
+}
+
+/// The remote directory that the journal is about.
+pub fn recorded_remote(journal: &Journal) -> Result<Option<TreePath>> {
+    let path =
+        |name: Vec<u8>| name.split(|byte| *byte == 0).next().map(|path| TreePath::new(b"", path));
+    Ok(journal.about(REMOTE)?.and_then(path))
 }
 
 fn is_ignored(ignore: &Ignore, path: &[u8], record: &Record) -> bool {

@@ -79,18 +79,30 @@ pub fn ask(folder: &Path, [here, there]: [usize; 2]) -> io::Result<()> {
     std::fs::write(folder.join("asked"), format!("{here} {there}\n"))
 }
 
-fn wish(folder: &Path) -> PathBuf {
-    folder.join("confirmed")
+/// The user's decision about the deletions at which a sync has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// Execute them.
+    Confirm,
+    /// Copy the files back.
+    Reject,
 }
 
-/// Tells a daemon to go on.
-pub fn confirm(folder: &Path) -> io::Result<()> {
-    std::fs::write(wish(folder), "")
+impl Answer {
+    fn file(self, folder: &Path) -> PathBuf {
+        folder.join(if self == Answer::Confirm { "confirmed" } else { "rejected" })
+    }
 }
 
-/// Whether it was told to, which counts once.
-pub fn is_confirmed(folder: &Path) -> bool {
-    std::fs::remove_file(wish(folder)).is_ok()
+/// Leaves an answer for the daemon.
+pub fn answer(folder: &Path, answer: Answer) -> io::Result<()> {
+    std::fs::write(answer.file(folder), "")
+}
+
+/// Takes the answer that was left. Of two, the one that deletes nothing counts.
+pub fn take_answer(folder: &Path) -> Option<Answer> {
+    let take = |answer: Answer| std::fs::remove_file(answer.file(folder)).ok().map(|()| answer);
+    take(Answer::Reject).or(take(Answer::Confirm))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! `dfs sync --kept` and `--restore`. Both work without the server and while a sync runs.
 
-use super::place::{Root, rename_new, with_suffix};
+use super::access::OWNER_WRITE;
+use super::place::{FOLDER, Root, Spot, rename_new, with_suffix};
 use super::retention::{KeptFile, Retention};
 use super::workdir::{self, TEMPORARY};
 use crate::failure::{Complaints, Failure, Result};
@@ -11,14 +12,22 @@ use dfs_core::time::Timestamp;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 fn open(dir: &Path) -> Result<(Arc<Root>, Retention)> {
     let root = Arc::new(Root::open(dir).map_err(|error| Failure::of_local(dir, &error))?);
+    if !root.own("").is_dir() {
+        let failure = Failure::new(text::shown(dir), "is not a synced directory");
+        return Err(match root.path.ancestors().find(|top| top.join(FOLDER).is_dir()) {
+            Some(top) => failure.hint(format!("name the top directory, {}", text::shown(top))),
+            None => failure,
+        });
+    }
     let area = Retention::open(root.clone()).map_err(|error| workdir::failure(&root, &error))?;
     Ok((root, area))
 }
@@ -100,7 +109,7 @@ fn copy_back(root: &Root, kept: &Path, path: &[u8], id: u64) -> io::Result<Vec<u
     for dir in above(path) {
         let spot = spot(dir)?;
         if spot.meta()?.is_none() {
-            std::fs::create_dir(spot.at())?;
+            create_at(&spot, |at| std::fs::create_dir(at))?;
         }
     }
     let path = match root.meta(path)? {
@@ -109,7 +118,7 @@ fn copy_back(root: &Root, kept: &Path, path: &[u8], id: u64) -> io::Result<Vec<u
     };
     let (spot, meta) = (spot(&path)?, kept.symlink_metadata()?);
     if meta.is_symlink() {
-        std::os::unix::fs::symlink(kept.read_link()?, spot.at())?;
+        create_at(&spot, |at| std::os::unix::fs::symlink(kept.read_link()?, at))?;
         return Ok(path);
     }
     let mut copy = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(root.own(""))?;
@@ -118,7 +127,21 @@ fn copy_back(root: &Root, kept: &Path, path: &[u8], id: u64) -> io::Result<Vec<u
     copy.as_file().set_permissions(meta.permissions())?;
     copy.as_file().set_modified(meta.modified()?)?;
     copy.as_file().sync_all()?;
-    rename_new(copy.path(), &spot.at())?;
+    create_at(&spot, |at| rename_new(copy.path(), at))?;
     spot.sync()?;
     Ok(path)
+}
+
+/// Creates an entry. A read-only directory gets its owner's write permission meanwhile.
+fn create_at(spot: &Spot, create: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    let at = spot.at();
+    match (create(&at), at.parent()) {
+        (Err(error), Some(dir)) if error.kind() == io::ErrorKind::PermissionDenied => {
+            let before = dir.metadata()?.permissions();
+            let writable = Permissions::from_mode(before.mode() | OWNER_WRITE);
+            std::fs::set_permissions(dir, writable).map_err(|_| error)?;
+            create(&at).and(std::fs::set_permissions(dir, before))
+        }
+        (created, _) => created,
+    }
 }

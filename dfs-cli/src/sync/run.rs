@@ -3,11 +3,12 @@
 
 use super::engine::Engine;
 use super::eyes::{Eyes, Seen};
+use super::home::Home;
 use super::judge::Judge;
 use super::report::Report;
 use super::retention::Limits;
 use super::sides::{QUIET, Sides};
-use super::start::{Home, Start};
+use super::start::Start;
 use super::table;
 use super::trouble::{Cause, Trouble};
 use crate::client::Told;
@@ -42,6 +43,18 @@ type Events = mpsc::Receiver<Vec<Seen>>;
 /// Synchronizes until an error occurs or, with `--once`, until nothing is left to do.
 pub async fn synchronize(home: &Home, source: &Source, args: &Sync) -> Result<()> {
     let mut start = Start::new(home, &home.folder, source, args)?;
+    let described = home.describe(&source.server);
+    described.map_err(|error| Failure::of_local(&home.folder, &error))?;
+    let result = Box::pin(repeat_runs(&mut start, home, args)).await;
+    if let (Err(failure), false) = (&result, args.once) {
+        // `--status` shows why the daemon has exited. The first error decides the result.
+        let stopped = Some(failure.brief().to_owned());
+        let _ = Report { stopped, ..Report::default() }.write(&home.folder);
+    }
+    result
+}
+
+async fn repeat_runs(start: &mut Start<'_>, home: &Home, args: &Sync) -> Result<()> {
     let (eyes, mut seen) = Eyes::open(home.host.clone())?;
     for number in 0..if args.once { RUNS_MAX } else { usize::MAX } {
         let had_work_directory = start.has_work_directory();
@@ -55,7 +68,8 @@ pub async fn synchronize(home: &Home, source: &Source, args: &Sync) -> Result<()
             Err(failure) => return Err(failure),
         };
         let told = table::listen(sides.client.clone(), sides.remote.clone());
-        let judge = Judge::new(home.folder.clone(), args.once);
+        let mut judge = Judge::new(home.folder.clone(), args.once);
+        judge.rejects = args.reject && (args.once || number == 0);
         let confirmed = args.confirm && (args.once || number == 0);
         let mut run = Run {
             home,

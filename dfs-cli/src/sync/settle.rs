@@ -230,10 +230,7 @@ impl Sides {
     /// Removes what is here. `other`: the server has something else of that name.
     async fn delete_here(&self, path: &[u8], here: Local, other: bool) -> Result<Settled, Trouble> {
         // A tree that is away as a whole was not emptied.
-        let remote = self.client.look(&self.remote).await?;
-        if remote.is_none_or(|remote| remote.attr.ino.0 != self.remote_ino) {
-            return Err(Trouble::Refused(Why::Rule("kept: the directory at the server is away")));
-        }
+        self.guard_remote_directory().await?;
         if here.state.thing != Thing::Directory {
             self.take_out(&here.spot, path, &here.stamp)?;
         } else if let Err(error) = std::fs::remove_dir(here.spot.at()) {
@@ -384,6 +381,7 @@ impl Sides {
 
     /// Makes the directories above a path at the server, as they are here. `Changed` if there were none to make.
     pub async fn make_above_there(&self, path: &[u8]) -> Result<(), Trouble> {
+        self.guard_remote_directory().await?;
         let parent = split(path).0;
         if parent.is_empty() || self.client.look(&self.place(parent)).await?.is_some() {
             return Err(Trouble::Changed);

@@ -1,109 +1,51 @@
-//! The state directory of a sync, and the preparation of each run.
+//! The preparation of each run: locks, the work directory, the connection and the journal.
 
 use super::guard::rule_version;
-use super::host::{Host, ThisHost};
+use super::home::{Home, LOCK};
+use super::host::Host;
 use super::ignore::{self, Ignore};
 use super::journal::Journal;
 use super::log::Log;
 use super::place::{FOLDER, Root};
-use super::reconcile::{ROOT, Reconciler};
-use super::report::{self, Report};
+use super::reconcile::{ROOT, Reconciler, recorded_remote};
+use super::report::Report;
 use super::retention::Retention;
 use super::server_state::ServerState;
+use super::settle::FILLABLE;
 use super::sides::{Baseline, Remote, Sides};
 use super::submounts::Submounts;
 use super::trouble::Trouble;
 use super::workdir::{self, GENERATION, MARK};
-use crate::client::{Client, Piece};
+use crate::client::{Client, Entry, Piece};
 use crate::failure::{Failure, Result};
-use crate::output::Output;
 use crate::path::TreePath;
 use crate::source::Source;
 use crate::sync::Sync;
 use crate::text;
-use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
-use std::hash::Hasher;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Delay before the next attempt to reach the server.
 const PAUSE: Duration = Duration::from_secs(1);
-const LOCK: &str = "lock";
 /// `--status` holds the lock for a moment, and so does a process that was just killed.
 const LOCK_WAIT: Duration = Duration::from_millis(500);
-
-/// The state directory of one directory and one server.
-pub struct Home {
-    /// The synced directory.
-    pub dir: PathBuf,
-    /// The state directory.
-    pub folder: PathBuf,
-    /// The machine that has both.
-    pub host: Arc<dyn Host>,
-}
 
 /// An open directory that no other process syncs, unless this is a dry run.
 pub struct Start<'a> {
     source: &'a Source,
     args: &'a Sync,
+    remote: TreePath,
     folder: PathBuf,
     root: Arc<Root>,
     host: Arc<dyn Host>,
     log: Log,
     /// The locks of the state directory and of the work directory.
     locks: [Option<File>; 2],
-}
-
-impl Home {
-    /// That of a directory and a server.
-    pub fn of(source: &Source, dir: &Path) -> Result<Home> {
-        let found = dir.canonicalize().or_else(|_| std::path::absolute(dir));
-        let dir = found.map_err(|error| Failure::of_local(dir, &error))?;
-        let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
-        let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
-        let state = state.filter(|path| path.is_absolute()).or_else(home);
-        let state = state.filter(|path| path.is_absolute()).ok_or_else(|| {
-            Failure::line("there is no place to keep a journal").hint("set HOME or XDG_STATE_HOME")
-        })?;
-        let mut name = SipHasher13::new();
-        name.write(dir.as_os_str().as_bytes());
-        name.write(b"\0");
-        name.write(source.server.as_bytes());
-        let name = format!("{:032x}", name.finish128().as_u128());
-        Ok(Home { dir, folder: state.join("dfs/sync").join(name), host: Arc::new(ThisHost) })
-    }
-
-    /// Whether a process syncs it.
-    pub fn is_running(&self) -> bool {
-        let lock = File::open(self.folder.join(LOCK));
-        lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
-    }
-
-    /// Prints the status. Fails if no process runs, or if something cannot be synced.
-    pub fn status(&self) -> Result<()> {
-        // Checked first: a new process replaces the report of an earlier one.
-        let running = self.is_running();
-        let Some((line, details, has_failed)) = Report::read(&self.folder) else {
-            return Err(Failure::new(text::shown(&self.dir), "was never synced with this server"));
-        };
-        let mut output = Output::new();
-        output.line(&if running { line } else { format!("not running; at its end: {line}") })?;
-        for detail in details {
-            output.line(&detail)?;
-        }
-        output.flush()?;
-        if running && !has_failed { Ok(()) } else { Err(Failure::Told) }
-    }
-
-    /// Allows the running process to execute the deletions that it has stopped at.
-    pub fn confirm(&self) -> Result<()> {
-        report::confirm(&self.folder).map_err(|error| Failure::of_local(&self.folder, &error))
-    }
 }
 
 impl<'a> Start<'a> {
@@ -122,8 +64,11 @@ impl<'a> Start<'a> {
                 .hint("set HOME or XDG_STATE_HOME to a writable place")
         })?;
         let locks = [Some(locked(&root, lock)?), None];
+        let written = args.remote.as_ref().map_or(&b"."[..], |remote| remote.as_bytes());
+        let remote = TreePath::new(&source.here, written);
         let (host, log) = (home.host.clone(), Log::new(folder, home.host.clone()));
         Ok(Start {
+            remote,
             source,
             args,
             folder: folder.to_owned(),
@@ -142,6 +87,11 @@ impl<'a> Start<'a> {
         let (root, log) = (self.root.clone(), self.log.clone());
         root.check_is_there()?;
         let mut journal = Journal::open(&self.folder)?;
+        if self.args.remote.is_none()
+            && let Some(recorded) = recorded_remote(&journal)?
+        {
+            self.remote = recorded;
+        }
         let mounts = Submounts::read(&root.path);
         let mounts = mounts.map_err(|error| Failure::of_system("the mount table", &error))?;
         let mut reconciler =
@@ -163,7 +113,7 @@ impl<'a> Start<'a> {
                     tokio::time::sleep(PAUSE).await;
                 }
                 connected => {
-                    break connected.map_err(|trouble| trouble.into_failure(self.remote()))?;
+                    break connected.map_err(|trouble| trouble.into_failure(&self.remote))?;
                 }
             }
         };
@@ -180,7 +130,7 @@ impl<'a> Start<'a> {
         );
         if !self.args.dry_run {
             sides.clean().map_err(|trouble| trouble.into_failure(FOLDER))?;
-            sides.bring_back().await.map_err(|trouble| trouble.into_failure(self.remote()))?;
+            sides.bring_back().await.map_err(|trouble| trouble.into_failure(&self.remote))?;
             // If the server is unreachable again, a later checkpoint restores the modes.
             if let Err(Trouble::Fatal(failure)) = Box::pin(sides.restore_modes()).await {
                 return Err(failure);
@@ -196,11 +146,6 @@ impl<'a> Start<'a> {
 
     fn is_daemon(&self) -> bool {
         !self.args.once && !self.args.dry_run
-    }
-
-    fn remote(&self) -> TreePath {
-        let written = self.args.remote.as_ref().map_or(&b"."[..], |remote| remote.as_bytes());
-        TreePath::new(&self.source.here, written)
     }
 
     /// Excludes a process that syncs the same directory with another journal.
@@ -238,6 +183,14 @@ impl<'a> Start<'a> {
         Ok(generation)
     }
 
+    /// Creates the remote directory with the mode of the local one, which may protect its files.
+    async fn create_remote(&self, client: &Client) -> Result<Entry, Trouble> {
+        let mode = self.root.dir(b"")?.metadata()?.mode() & 0o777;
+        let parent = TreePath::new(b"", crate::path::split(&self.remote.absolute()).0);
+        client.make_dir(&parent, None, true).await?;
+        Ok(client.make_dir(&self.remote, Some(mode | FILLABLE), true).await?)
+    }
+
     /// Connects, reconciles the journal with the server, and reads the ignore rules.
     async fn connect(
         &self,
@@ -247,11 +200,11 @@ impl<'a> Start<'a> {
             Err(_) if self.is_daemon() => return Err(Trouble::Away),
             client => client?,
         };
-        let path = self.remote();
+        let path = self.remote.clone();
         let mut found = client.look(&path).await?;
         let state = reconciler.server(&client, &path, found.as_ref()).await?;
         if found.is_none() && !self.args.dry_run {
-            found = Some(client.make_dir(&path, None, true).await?);
+            found = Some(self.create_remote(&client).await?);
         }
         let mut ignore = Ignore::read(&self.root);
         if let Some(found) = &found {

@@ -4,9 +4,9 @@ use crate::machine;
 use dfs_cli::{Host, NextEvents};
 use dfs_client::config::Dialer;
 use dfs_threads::Threads;
-use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::inotify::{AddWatchFlags, Inotify, InotifyEvent};
+use std::io;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl Host for SimulatedHost {
                 let delay = if late < LATE { u64::from(delay) * 4 } else { u64::from(delay) / 8 };
                 tokio::time::sleep(Duration::from_millis(1 + delay)).await;
                 match queue.read_events() {
-                    Err(Errno::EAGAIN) => {}
+                    Err(error) if io::Error::from(error).kind() == io::ErrorKind::WouldBlock => {}
                     Ok(events) if overflow < OVERFLOWS => {
                         self.print("the inotify queue overflows\n", true);
                         let mask = AddWatchFlags::IN_Q_OVERFLOW;

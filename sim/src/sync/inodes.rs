@@ -12,6 +12,7 @@ use nix::sys::inotify::{AddWatchFlags as Mask, InitFlags, Inotify, WatchDescript
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::{CStr, OsStr};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -189,7 +190,7 @@ unsafe extern "C" fn statx(
         0 => {
             replace_attributes(dir, unsafe { CStr::from_ptr(path) }, flags, unsafe { &mut *found })
         }
-        _ => errno == Errno::ENOENT,
+        _ => io::Error::from(errno).kind() == io::ErrorKind::NotFound,
     };
     if is_simulated && let Some(mut preemption) = PREEMPTION.take() {
         preemption();

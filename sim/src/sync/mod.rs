@@ -56,7 +56,7 @@ thread_local! {
 }
 
 /// Handles an `fsync`. Returns false if the file is not on a machine that syncs.
-pub fn flushed(fd: RawFd) -> bool {
+fn flushed(fd: RawFd) -> bool {
     let Some(site) = SITE.with(|site| site.get().cloned()) else { return false };
     let path = std::fs::read_link(format!("/proc/self/fd/{fd}")).expect("an open file");
     site.clients.iter().any(|client| client.flush(&path).expect("files in memory"))
@@ -101,6 +101,7 @@ impl Site {
                 site.edit(&mut chance).expect("files in memory");
             }
         })?;
+        disk::OTHER_DISKS.get_or_init(|| flushed);
         let client = |number: usize| {
             let users = if editing == Editing::Alone { 1 } else { count };
             let edits = if number <= users { Scenario::of(seed).calls } else { 0 };

@@ -48,7 +48,7 @@ impl Lines {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Edit {
     Overwrite,
     /// Overwrites a file and sets its modification time back.
@@ -131,9 +131,11 @@ impl User {
             _ => match self.change_entry(edit, &path, found.copied(), &other)? {
                 Some(description) => {
                     what = description;
-                    destroyed = [(Edit::Remove, &path), (Edit::Rename, &other)]
-                        .into_iter()
-                        .find_map(|(kind, path)| (kind as u8 == edit as u8).then_some(path));
+                    destroyed = match edit {
+                        Edit::Remove => Some(&path),
+                        Edit::Rename => Some(&other),
+                        _ => None,
+                    };
                 }
                 None => return Ok(None),
             },
@@ -147,7 +149,7 @@ impl User {
             self.close_file();
         }
         self.edits -= 1;
-        let path = if matches!(edit, Edit::AppendToOpenFile) { Path::new("") } else { &path };
+        let path = if edit == Edit::AppendToOpenFile { Path::new("") } else { &path };
         Ok(Some(format!("{edit:?} {} {what}", path.display())))
     }
 

@@ -4,6 +4,7 @@ mod blocked;
 mod ignored;
 mod kept;
 mod local;
+mod mistakes;
 mod renames;
 mod steps;
 mod stops;

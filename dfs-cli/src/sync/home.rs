@@ -1,0 +1,127 @@
+//! The state directory of a sync, through which other commands reach its daemon.
+//!
+//! Each pair of a directory and a server has one. The server counts as it is spelled, so a
+//! directory can have several, of which at most one has a running process.
+
+use super::host::{Host, ThisHost};
+use super::journal::Journal;
+use super::report::{self, Answer, Report};
+use crate::failure::{Failure, Result};
+use crate::output::Output;
+use crate::source::Source;
+use crate::text;
+use siphasher::sip128::{Hasher128, SipHasher13};
+use std::fs::{File, TryLockError};
+use std::hash::Hasher;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The file that a running process keeps locked.
+pub const LOCK: &str = "lock";
+/// The file with the directory, a zero byte and the server.
+const PAIR: &str = "pair";
+
+/// The state directory of one directory and one server.
+#[derive(Clone)]
+pub struct Home {
+    /// The synced directory.
+    pub dir: PathBuf,
+    /// The state directory.
+    pub folder: PathBuf,
+    /// The machine that has both.
+    pub host: Arc<dyn Host>,
+}
+
+impl Home {
+    /// That of a directory and a server.
+    pub fn of(source: &Source, dir: &Path) -> Result<Home> {
+        let found = dir.canonicalize().or_else(|_| std::path::absolute(dir));
+        let dir = found.map_err(|error| Failure::of_local(dir, &error))?;
+        let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
+        let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
+        let state = state.filter(|path| path.is_absolute()).or_else(home);
+        let state = state.filter(|path| path.is_absolute()).ok_or_else(|| {
+            Failure::line("there is no place to keep a journal").hint("set HOME or XDG_STATE_HOME")
+        })?;
+        let mut name = SipHasher13::new();
+        name.write(dir.as_os_str().as_bytes());
+        name.write(b"\0");
+        name.write(source.server.as_bytes());
+        let name = format!("{:032x}", name.finish128().as_u128());
+        Ok(Home { dir, folder: state.join("dfs/sync").join(name), host: Arc::new(ThisHost) })
+    }
+
+    /// Records the directory and the server, so that [`Home::others`] finds this one.
+    pub fn describe(&self, server: &str) -> io::Result<()> {
+        let pair = [self.dir.as_os_str().as_bytes(), server.as_bytes()].join(&0);
+        match std::fs::read(self.folder.join(PAIR)) {
+            Ok(recorded) if recorded == pair => Ok(()),
+            _ => std::fs::write(self.folder.join(PAIR), pair),
+        }
+    }
+
+    /// The other state directories of this directory with their servers, last used first.
+    pub fn others(&self) -> Vec<(Home, String)> {
+        let all = self.folder.parent().and_then(|all| all.read_dir().ok());
+        let folders = all.into_iter().flatten().flatten().map(|entry| entry.path());
+        let other = |folder: PathBuf| {
+            let pair = std::fs::read(folder.join(PAIR)).ok()?;
+            let server = pair.strip_prefix(self.dir.as_os_str().as_bytes())?.strip_prefix(&[0])?;
+            Some((Home { folder, ..self.clone() }, text::safe(server).into_owned()))
+        };
+        let mut others: Vec<_> =
+            folders.filter(|folder| *folder != self.folder).filter_map(other).collect();
+        let used = |home: &Home| home.folder.metadata().and_then(|meta| meta.modified()).ok();
+        others.sort_by_key(|(home, _)| std::cmp::Reverse(used(home)));
+        others
+    }
+
+    /// The state directory of the process that syncs this directory, with whichever server.
+    pub fn running(&self) -> Option<Home> {
+        let others = self.others().into_iter().map(|(home, _)| home);
+        [self.clone()].into_iter().chain(others).find(Home::is_running)
+    }
+
+    /// The server with which the directory was last synced, unless it was synced with this one.
+    pub fn other_server(&self) -> Option<String> {
+        let others = self.others().into_iter().filter(|(home, _)| Journal::exists(&home.folder));
+        others.map(|(_, server)| server).next().filter(|_| !Journal::exists(&self.folder))
+    }
+
+    /// Whether a process syncs it.
+    fn is_running(&self) -> bool {
+        let lock = File::open(self.folder.join(LOCK));
+        lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+    }
+
+    /// Prints the status. Fails if no process runs, or if something cannot be synced.
+    pub fn status(&self) -> Result<()> {
+        // Checked first: a new process replaces the report of an earlier one.
+        let running = self.running();
+        let Some((line, details, has_failed)) =
+            Report::read(&running.as_ref().unwrap_or(self).folder)
+        else {
+            let failure = Failure::new(text::shown(&self.dir), "was never synced with this server");
+            return Err(match self.other_server() {
+                Some(server) => failure.hint(format!("it was synced with --server {server}")),
+                None => failure,
+            });
+        };
+        let running = running.is_some();
+        let mut output = Output::new();
+        output.line(&if running { line } else { format!("not running; at its end: {line}") })?;
+        for detail in details {
+            output.line(&detail)?;
+        }
+        output.flush()?;
+        if running && !has_failed { Ok(()) } else { Err(Failure::Told) }
+    }
+
+    /// Tells the running process what to do about the deletions that it has stopped at.
+    pub fn answer(&self, answer: Answer) -> Result<()> {
+        report::answer(&self.folder, answer)
+            .map_err(|error| Failure::of_local(&self.folder, &error))
+    }
+}

@@ -1,0 +1,115 @@
+//! Omitted options, renamed directories and changes of mind.
+
+use super::local::Dir;
+use crate::world::{World, until};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+/// A directory that was synced with `/w`, and in which 20 of 21 files were then deleted.
+fn mostly_deleted(world: &World) -> Dir<'_> {
+    let a = Dir::new(world, "a");
+    a.write("diary", "private");
+    (0..20).for_each(|number| a.write(&format!("d/{number}"), "x"));
+    assert_eq!(a.sync("--once --remote /w").code, 0);
+    fs::remove_dir_all(a.at("d")).unwrap();
+    let said = a.sync("--once --remote /w");
+    assert!(said.code == 1 && said.stderr.contains("`--reject` copies them back"), "{said:?}");
+    a
+}
+
+#[test]
+fn confirmation_without_remote_applies_to_the_recorded_directory() {
+    let world = World::new();
+    let a = mostly_deleted(&world);
+    let said = a.sync("--once --remote /typo");
+    assert!(said.code == 1 && said.stderr.contains("it was synced with /w"), "{said:?}");
+    assert_eq!(a.sync("--once --confirm").code, 0);
+    assert_eq!((world.ok("ls /"), world.ok("ls /w")), ("w\n".into(), "diary\n".into()));
+}
+
+#[test]
+fn rejected_deletions_are_copied_back() {
+    let world = World::new();
+    let mut a = mostly_deleted(&world);
+    assert_eq!(a.sync("--once --reject").code, 0);
+    assert_eq!(a.names("d/").len(), 20);
+    world.ok("rm -r /w/d");
+    a.start();
+    a.until_says("stopped: 20 of 21 files would be removed here");
+    assert_eq!(a.sync("--reject").code, 0);
+    a.until_says("in step");
+    assert_eq!((a.names("d/").len(), world.ok("ls /w/d").lines().count()), (20, 20));
+}
+
+#[test]
+fn daemon_is_found_however_the_server_is_spelled() {
+    let world = World::new();
+    let mut a = mostly_deleted(&world);
+    let alias = format!("--server unix:{}/alias", world.folder.display());
+    std::os::unix::fs::symlink("s", world.folder.join("alias")).unwrap();
+    for options in ["--status", "--once --confirm"] {
+        let said = a.sync(&format!("{alias} {options}"));
+        assert!(said.code == 1 && said.stderr.contains("--server unix:"), "{said:?}");
+    }
+    a.start();
+    a.until_says("stopped");
+    assert!(a.sync(&format!("{alias} --status")).stdout.starts_with("stopped: 20 of 21"));
+    assert_eq!(a.sync(&format!("{alias} --confirm")).code, 0);
+    until("the files are deleted", || world.ok("ls /w") == "diary\n");
+}
+
+#[test]
+fn new_remote_directory_has_the_mode_of_the_local_one() {
+    let world = World::new();
+    let a = Dir::new(&world, "a");
+    fs::set_permissions(a.at(""), fs::Permissions::from_mode(0o700)).unwrap();
+    assert_eq!(a.sync("--once --remote /people/ann").code, 0);
+    assert!(world.ok("ls -l /people").starts_with("drwx------"));
+    assert!(world.ok("ls -l /").starts_with("drwxr-xr-x"));
+}
+
+#[test]
+fn renamed_remote_directory_is_reported() {
+    let world = World::new();
+    let mut a = Dir::new(&world, "a");
+    a.start_with("--remote /w");
+    a.until_says("in step");
+    world.ok("mv /w /elsewhere");
+    a.write("new", "work");
+    a.until_says("1 cannot be synced\nnew: not synced: the directory on the server was renamed");
+    assert_eq!(a.sync("--status").code, 1);
+    world.ok("mv /elsewhere /w");
+    a.until_says("in step");
+    assert_eq!(world.ok("cat /w/new"), "work");
+}
+
+#[test]
+fn daemon_exits_when_its_directory_is_renamed_and_the_status_says_why() {
+    let world = World::new();
+    let mut a = Dir::new(&world, "a");
+    a.start();
+    a.until_says("in step");
+    fs::rename(a.at(""), world.folder.join("old")).unwrap();
+    a.until_says("not running; at its end: stopped: ");
+    assert!(a.sync("--status").stdout.contains("the directory has gone or was replaced"));
+}
+
+#[test]
+fn single_run_names_each_conflict_copy() {
+    let world = World::new();
+    let (a, b) = (Dir::new(&world, "a"), Dir::new(&world, "b"));
+    a.write("f", "one");
+    b.write("f", "another");
+    a.once();
+    let said = b.sync("--once").stdout;
+    assert_eq!(said, format!("f: conflict; the local version is now {}\n", b.names("f.")[0]));
+}
+
+#[test]
+fn kept_files_of_a_subdirectory_are_not_reported_as_none() {
+    let world = World::new();
+    let a = Dir::new(&world, "a");
+    a.write("d/f", "x");
+    a.once();
+    assert!(world.fails("sync a/d --kept").contains("name the top directory"));
+}
