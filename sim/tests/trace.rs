@@ -10,10 +10,10 @@ fn trace(seed: u64) -> String {
     trace
 }
 
-/// The seeds cover a single server with random faults, a cluster, and faults of connections.
+/// The seeds cover a single server with random faults, a cluster, faults of connections, and sync.
 #[test]
 fn one_seed_gives_one_trace() {
-    let traces = [1, 5, 8, 19].map(|seed| {
+    let traces = [1, 5, 8, 19, 927].map(|seed| {
         let first = trace(seed);
         assert!(first.lines().count() > 50, "seed {seed} did next to nothing:\n{first}");
         let second = trace(seed);
