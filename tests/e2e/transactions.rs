@@ -300,6 +300,42 @@ fn regression_directories_are_renamed_in_a_transaction() {
         let (output, _) = run_with_other(w, (&a, &b), "", ("mv out new", "echo 1 > out/theirs"));
         assert!(output.status.success(), "{}", shell::describe(&output));
         assert_eq!(fs::read_to_string(b.at("t/new/theirs")).unwrap(), "1\n");
+        // Without root the directory is copied, and the copy lacks the other client's file.
+        let (output, seen) = run_with_other(w, (&a, &b), USER, ("mv out new", ": > out/theirs"));
+        assert!(shell::describe(&output).contains("has changed it meanwhile"));
+        assert_eq!(shell::script(STEP, &b.at("t"), LISTING), seen);
+    });
+}
+
+/// Without root, `rename` of an existing directory fails with `EXDEV`, and mv(1) copies it.
+#[test]
+fn regression_directory_moved_without_root_keeps_its_contents_and_attributes() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        require_overlayfs(w);
+        let (tools, dfs) = (w.folder("tools"), programs::ours("dfs"));
+        let (tools, dfs) = (tools.display(), dfs.display());
+        let prepare = format!(
+            "cp '{dfs}' '{tools}'; chmod 1777 '{tools}'; mkdir t; chown 65534:65534 t; cd t
+             {USER} sh -ec '{TREE}; cd out; ln a sub/hard; ln -s ../a sub/soft; mkdir locked shared
+             setfattr -n user.k -v v sub/b locked; chmod 444 sub/b; chmod 555 locked
+             chmod 2750 shared; find . -exec touch -h -d @1000000000 {{}} +'"
+        );
+        shell::script(STEP, a.path(), &prepare);
+        let details = "find . -printf '%p %M %n %U:%G %T@ %l\\n' | sort; grep -r . | sort
+                       getfattr -d sub/b locked";
+        let before = shell::script(STEP, &b.at("t/out"), details);
+        let run = format!("HOME='{tools}' TMPDIR='{tools}' {USER} '{tools}/dfs' txn run");
+        shell::script(STEP, &a.at("t"), &format!("{run} mv out new"));
+        assert_eq!(shell::script(STEP, &b.at("t/new"), details), before);
+        assert!(!b.at("t/out").exists());
+
+        let create = "sh -ec 'mkdir new/fixed; echo 1 > new/fixed/f; chmod 555 new/fixed'";
+        shell::script(STEP, &a.at("t"), &format!("{run} {create}"));
+        let before = shell::script(STEP, &b.at("t"), "test -s new/fixed/f; ls -lR");
+        let refused = shell::try_script(STEP, &a.at("t"), &format!("{run} mv new out"));
+        assert!(!refused.status.success(), "mv cannot empty a read-only directory");
+        assert_eq!(shell::script(STEP, &b.at("t"), "ls -lR"), before);
     });
 }
 

@@ -13,7 +13,7 @@ use crate::transfer::replace::temporary_name;
 use crate::xattrs::{self, Xattrs};
 use crate::{local, text};
 use dfs_client::rpc::transaction::Content;
-use dfs_core::attr::{MODE_MASK, SetAttr, SetTime};
+use dfs_core::attr::{MODE_MASK, S_ISGID, SetAttr, SetTime};
 use dfs_core::time::Timestamp;
 use dfs_proto::convert::set_attr_to;
 use dfs_proto::v1::change::What;
@@ -27,6 +27,10 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+
+/// Permission bits of the owner.
+const OWNER_ALL: u32 = 0o700;
+const OWNER_WRITE: u32 = 0o200;
 
 /// The state of the server when the command started.
 pub struct Baseline {
@@ -197,6 +201,7 @@ impl Walk<'_> {
         } else if kind.is_symlink() {
             let target = of_local(&upper, upper.read_link())?;
             self.change(path, What::MakeLink(target.as_os_str().as_bytes().to_vec().into()));
+            self.change(path, What::Set(set_attr_to(&with_mtime(new, SetAttr::default()))));
             Ok(())
         } else if kind.is_socket() || upper::is_whiteout(new) {
             // The process that listened on a socket has ended.
@@ -207,11 +212,7 @@ impl Walk<'_> {
     }
 
     fn directory(&mut self, path: &Path, new: &Metadata, old: Option<Old>) -> Result<()> {
-        let Some(old) = old else {
-            self.change(path, What::MakeDir(new.mode() & MODE_MASK));
-            self.set_attributes(path, different(new, None), Xattrs::new())?;
-            return self.entries(path, None);
-        };
+        let Some(old) = old else { return self.new_directory(path, new) };
         let is_opaque = upper::is_opaque(&self.layer.upper.join(path));
         if is_opaque {
             self.demand_unchanged(&old)?;
@@ -219,6 +220,23 @@ impl Walk<'_> {
         }
         self.update_dir(path, new, &old, self.xattrs_of(&old)?)?;
         self.entries(path, Some(old.path.as_path()).filter(|_| !is_opaque))
+    }
+
+    /// Sets the mode separately only where needed: that overrides a default ACL of the parent.
+    fn new_directory(&mut self, path: &Path, new: &Metadata) -> Result<()> {
+        let mode = new.mode() & MODE_MASK;
+        let parent = self.layer.upper.join(path).with_file_name("");
+        // Creating a directory takes this bit from the parent, not from the mode.
+        let own_setgid = mode & S_ISGID & !of_local(&parent, parent.metadata())?.mode() != 0;
+        self.change(path, What::MakeDir(mode | OWNER_ALL));
+        let set = SetAttr { mode: own_setgid.then_some(mode | OWNER_ALL), ..different(new, None) };
+        self.set_attributes(path, set, Xattrs::new())?;
+        self.entries(path, None)?;
+        // The final mode may forbid adding entries, and adding them moves the time.
+        let mode = (mode & OWNER_ALL != OWNER_ALL).then_some(mode);
+        let set = with_mtime(new, SetAttr { mode, ..SetAttr::default() });
+        self.change(path, What::Set(set_attr_to(&set)));
+        Ok(())
     }
 
     /// A difference in the attributes is the command's only if the directory is unchanged.
@@ -247,22 +265,29 @@ impl Walk<'_> {
             self.links.insert((new.dev(), new.ino()), place.clone());
         }
         let set = different(new, old.as_ref().map(|old| &old.meta));
+        // Setting a `user.*` attribute needs write permission.
+        let (upper, mode) = (self.layer.upper.join(path), new.mode() & MODE_MASK);
+        let needs_write =
+            old.is_none() && mode & OWNER_WRITE == 0 && !user_xattrs(&upper)?.is_empty();
         let content = NewContent {
-            mode: Some(new.mode() & MODE_MASK),
-            set: Some(set_attr_to(&SetAttr { mtime: Some(SetTime::To(mtime(new))), ..set })),
+            mode: Some(if needs_write { mode | OWNER_WRITE } else { mode }),
+            set: Some(set_attr_to(&with_mtime(new, set))),
             ..NewContent::default()
         };
-        let data = Content::File(self.layer.upper.join(path), new.len());
+        let data = Content::File(upper, new.len());
         self.plan.store(&label(path), place, content, data);
         let had = old.map(|old| self.xattrs_of(&old)).transpose()?.unwrap_or_default();
-        self.set_attributes(path, SetAttr::default(), had).map(drop)
+        self.set_attributes(path, SetAttr::default(), had)?;
+        if needs_write {
+            let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+            self.change(path, What::Set(set_attr_to(&set)));
+        }
+        Ok(())
     }
 
     /// Applies `set` and the changes of `user.*` attributes. Returns whether there were any.
     fn set_attributes(&mut self, path: &Path, set: SetAttr, had: Xattrs) -> Result<bool> {
-        let upper = self.layer.upper.join(path);
-        let mut has = of_local(&upper, xattrs::read(&upper))?;
-        has.retain(|(name, _)| !name.starts_with(b"user.overlay."));
+        let has = user_xattrs(&self.layer.upper.join(path))?;
         let is_changed = set != SetAttr::default() || has != had;
         if set != SetAttr::default() {
             self.change(path, What::Set(set_attr_to(&set)));
@@ -308,6 +333,17 @@ impl Walk<'_> {
         let lower = self.layer.lower.join(&old.path);
         of_local(&lower, xattrs::read(&lower))
     }
+}
+
+/// The `user.*` attributes of a path in the upper layer, without those of the overlay.
+fn user_xattrs(upper: &Path) -> Result<Xattrs> {
+    let mut all = of_local(upper, xattrs::read(upper))?;
+    all.retain(|(name, _)| !name.starts_with(b"user.overlay."));
+    Ok(all)
+}
+
+fn with_mtime(new: &Metadata, set: SetAttr) -> SetAttr {
+    SetAttr { mtime: Some(SetTime::To(mtime(new))), ..set }
 }
 
 fn label(path: &Path) -> String {
