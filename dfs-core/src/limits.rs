@@ -168,6 +168,12 @@ pub const PASSTHROUGH_WAIT: Duration = Duration::from_millis(5);
 /// Files whose working file the kernel reads itself, or may have mapped, take at most this part of the
 /// cache together, one in so many: they cannot be evicted.
 pub const PASSTHROUGH_PART: u64 = 2;
+/// Most bytes that a client keeps of what commits of files with passthrough mappings overwrite.
+pub const OVERWRITTEN_MAX: u64 = 256 * 1024 * 1024;
+/// They also take at most the size of the cache divided by this.
+pub const OVERWRITTEN_PART: u64 = 16;
+/// Most such bytes that are fetched for one commit.
+pub const OVERWRITTEN_PER_COMMIT: u64 = 16 * 1024 * 1024;
 /// Key holders and changes per second above which a key gets no promises for a while.
 pub const HOT_KEY_HOLDERS: usize = 64;
 /// See `HOT_KEY_HOLDERS`.

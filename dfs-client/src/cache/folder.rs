@@ -11,6 +11,7 @@
 //! pins                  files that are to stay: inode and size of each
 //! deferred              files that the server has not heard of (pending/creates/journal.rs)
 //! fresh/                files about to replace working files; emptied at start
+//! overwritten/          earlier bytes of files with passthrough mappings (overwritten.rs)
 //! recovered/            the recovery area
 //! ```
 
@@ -178,6 +179,11 @@ impl Folder {
     /// Files that the server has not heard of.
     pub fn deferred(&self) -> PathBuf {
         self.root().join("deferred")
+    }
+
+    /// Earlier bytes of files with passthrough mappings; created when it is needed.
+    pub fn overwritten(&self) -> PathBuf {
+        self.root().join("overwritten")
     }
 
     /// The recovery area.

@@ -19,6 +19,7 @@ mod journal;
 mod map;
 mod mapped;
 mod monitor;
+mod overwritten;
 mod persist;
 mod pins;
 mod spare;

@@ -64,7 +64,7 @@ async fn look_after(content: Weak<Content>, full: Arc<Notify>, wakes: Arc<Wakes>
             Due::Index => {
                 wakes.opened.begin();
                 let wrote = content.persist().await;
-                in_use = wrote || content.handles.any();
+                in_use = wrote || content.handles.any() || content.expects_stores();
                 persist = Instant::now() + if wrote { PERSIST_EVERY } else { PERSIST_IDLE };
             }
             Due::Mapped => content.commit_mapped(),

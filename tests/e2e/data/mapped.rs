@@ -55,6 +55,60 @@ fn regression_corruption_beside_a_passthrough_reader_is_not_committed() {
 }
 
 #[test]
+fn regression_server_bytes_that_a_mapping_overwrites_stay_recoverable() {
+    world::run_alone(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        let content = tree::version_bytes(1, LENGTH);
+        fs::write(a.at("f"), &content).unwrap();
+        let _reader = reader(&a, "f");
+        let file = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
+        let mut mapping = Mapping::new(&file, LENGTH, Sharing::Shared, false).unwrap();
+        corrupt(&a, 1, 2 << 20);
+        mapping.put(99, b"X");
+        file.sync_all().unwrap();
+        let mut restored = fs::read(b.at("f")).unwrap();
+        assert_eq!(restored[99], b'X');
+        let directory = a.cache().join("overwritten");
+        for name in sys::names(&directory).unwrap() {
+            let offset: usize = name.rsplit('-').next().unwrap().parse().unwrap();
+            let bytes = fs::read(directory.join(name)).unwrap();
+            restored[offset..][..bytes.len()].copy_from_slice(&bytes);
+        }
+        assert!(restored == content);
+    });
+}
+
+#[test]
+fn regression_file_is_watched_for_stores_only_while_it_is_open_or_mapped() {
+    world::run_alone(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        let watched = || sys::names(&a.cache().join("mapped")).unwrap().len();
+        let [mut kept, mut closed] = [1, 2].map(|version| {
+            let name = format!("f{version}");
+            fs::write(a.at(&name), tree::version_bytes(version, LENGTH)).unwrap();
+            let _reader = reader(&a, &name);
+            let file = sys::open(&a.at(&name), libc::O_RDWR).unwrap();
+            Mapping::new(&file, LENGTH, Sharing::Shared, false).unwrap()
+        });
+        closed.put(99, b"X");
+        drop(closed);
+        wait::until_true(LIMIT / 4, "one file to be watched no longer", || watched() == 1);
+        kept.put(99, b"Y");
+        drop(kept);
+        wait::until_true(LIMIT / 4, "no file to be watched", || watched() == 0);
+        assert_eq!(["f1", "f2"].map(|name| fs::read(b.at(name)).unwrap()[99]), *b"YX");
+
+        // Two bits, after a write: in a watched file this passes for a store.
+        let file = sys::open(&a.at("f2"), libc::O_WRONLY).unwrap();
+        [2 << 20, (2 << 20) + 1].into_iter().for_each(|at| corrupt(&a, 2, at));
+        file.write_all_at(b"Z", 99).and_then(|()| file.sync_all()).unwrap();
+        let mut content = tree::version_bytes(2, LENGTH);
+        content[99] = b'Z';
+        assert!(fs::read(b.at("f2")).unwrap() == content);
+    });
+}
+
+#[test]
 fn regression_corrupt_unsaved_bytes_go_to_the_recovery_area() {
     world::run(LIMIT, |w| {
         let (server, mut a, b) = w.two_mounts();

@@ -9,6 +9,7 @@
 //! therefore counts as corruption.
 
 use super::{State, WorkingFile};
+use crate::cache::alone::is_ours_alone;
 use crate::cache::disk::{self, DISK_BLOCK};
 use crate::cache::journal::Record;
 use crate::cache::sums::{Known, Mismatch};
@@ -24,8 +25,8 @@ const STEP: u64 = 16 * CHECKSUM_BLOCK;
 const CLOCK_STEP: Duration = Duration::from_secs(1);
 
 impl WorkingFile {
-    /// From now on somebody may store into the file, which is lent, through a mapping; until the cache
-    /// is closed, for nobody says when the last mapping is gone.
+    /// From now on a program may store into the file through a mapping, until
+    /// [`try_end_stores`](WorkingFile::try_end_stores) succeeds.
     ///
     /// Errors: those of the cache's file system: if the daemon is killed, the next one does not know.
     pub fn expect_stores(&self) -> Result<()> {
@@ -84,6 +85,25 @@ impl WorkingFile {
             true => disk::remove(&self.shared.folder.mapped(self.ino)),
             false => Ok(()),
         }
+    }
+
+    /// Stops expecting stores if no process has the file open or mapped and all stores are
+    /// committed. From then on every mismatch is corruption. Returns whether none are expected.
+    ///
+    /// Errors: those of the cache's file system.
+    pub fn try_end_stores(&self) -> Result<bool> {
+        let mut state = self.lock();
+        if !state.lent.mapped {
+            return Ok(true);
+        }
+        // In this order: a program can store until it unmaps the file.
+        let is_unused = matches!(state.file.file(), Ok(Some(file)) if is_ours_alone(&file));
+        if !is_unused || state.may_have_stores() || state.map.has_work() {
+            return Ok(false);
+        }
+        disk::remove(&self.shared.folder.mapped(self.ino))?;
+        state.lent.mapped = false;
+        Ok(true)
     }
 
     /// Whether somebody may store into the file past the daemon.

@@ -113,6 +113,7 @@ impl Content {
         let sent = aim.sent();
         let (content, its) = (self.arc(), Arc::clone(file));
         let work = Box::pin(async move {
+            content.keep_overwritten(&its).await;
             let _turn = match its.commit_queue.try_lock() {
                 Ok(turn) => turn,
                 Err(_) => {

@@ -85,7 +85,10 @@ impl Content {
         let whole = asked && lend(state);
         let opened_as = state.mode.open(kind, Env { available, whole });
         match (available, state.mode.mode()) {
-            (true, Mode::Passthrough) => state.lent = size,
+            // A file that may still be mapped is counted already.
+            (true, Mode::Passthrough) => {
+                self.passthrough.give_back(std::mem::replace(&mut state.lent, size));
+            }
             (true, _) => self.passthrough.give_back(size),
             (false, _) => {}
         }
@@ -224,11 +227,37 @@ impl Content {
                 self.passthrough.mapped().remove(&ino);
                 continue;
             };
-            // One that still runs took longer than the time between two.
-            if file.commit_queue.try_lock().is_ok() {
+            if self.try_end_stores(&file) {
+                self.look_after_closed(&file);
+            } else if file.commit_queue.try_lock().is_ok() {
+                // Otherwise the previous commit is still running.
                 self.carry_out(&file, Effect::Commit);
             }
         }
+    }
+
+    /// Stops looking for stores into a file whose last mapping is gone. Returns whether it did.
+    fn try_end_stores(&self, file: &File) -> bool {
+        let state = &mut *file.lock();
+        // The kernel opens the working file only after the reply to an open.
+        if state.is_passed() {
+            return false;
+        }
+        let has_ended = state.view.working.try_end_stores().unwrap_or_else(|error| {
+            tracing::debug!(ino = %file.ino, %error, "cannot remove the marker of a mapped file");
+            false
+        });
+        if has_ended {
+            state.mapped_by = None;
+            self.passthrough.give_back(std::mem::take(&mut state.lent));
+            self.passthrough.mapped().remove(&file.ino);
+        }
+        has_ended
+    }
+
+    /// Whether a program may store into any file through a mapping, which outlives its handle.
+    pub(crate) fn expects_stores(&self) -> bool {
+        !self.passthrough.mapped().is_empty()
     }
 
     /// Makes what was stored into a mapped file unsaved work, under the lease like a write. Also while

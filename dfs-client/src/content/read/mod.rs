@@ -13,10 +13,10 @@ use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::file::view::View;
 use crate::content::read::fetch::{PIECE, ROUNDS};
-use dfs_core::extent::Source;
+use dfs_core::extent::{Extent, Source};
 use dfs_core::limits::{CHUNK, REPLY_DATA_MAX};
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 
 /// What is read ahead for one reader takes at most this part of the cache.
@@ -147,20 +147,26 @@ impl Content {
             }
             (manifest.ver(), manifest.sources(range.intersect(Range::new(0, manifest.size()))))
         };
+        let mut bytes = self.read_extents(file.ino, sources).await?;
+        let _gate = file.gate.read().await;
+        Ok(view.working.overlay(ver, range, &mut bytes)?.then_some(bytes))
+    }
+
+    /// The bytes of adjacent extents, read without the cache.
+    pub(crate) async fn read_extents(&self, ino: Ino, extents: Vec<Extent>) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        for extent in sources {
+        for extent in extents {
             match extent.source {
                 Source::Hole => bytes.resize(bytes.len() + extent.range.len() as usize, 0),
                 Source::Inline(part) => bytes.extend(part),
                 Source::Object(name, off) => {
                     let len = extent.range.len();
-                    let (rpc, object) = (&self.client.rpc, (file.ino, name));
+                    let (rpc, object) = (&self.client.rpc, (ino, name));
                     bytes.extend(rpc.read_object(&system(), object, off, len).await?);
                 }
             }
         }
-        let _gate = file.gate.read().await;
-        Ok(view.working.overlay(ver, range, &mut bytes)?.then_some(bytes))
+        Ok(bytes)
     }
 }
 

@@ -163,6 +163,24 @@ fn stores_into_a_mapped_file_are_unsaved_work_and_not_rot() {
 }
 
 #[test]
+fn stores_are_expected_until_the_file_is_unused_and_all_are_found() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = open(dir.path());
+    let file = full(&cache);
+    assert!(file.lend().unwrap());
+    file.expect_stores().unwrap();
+    let program = std::fs::File::open(file.path()).unwrap();
+    assert!(!file.try_end_stores().unwrap(), "a program may have it mapped");
+    drop(program);
+    assert!(file.try_end_stores().unwrap() && !file.expects_stores());
+    file.expect_stores().unwrap();
+    store(&file, 70_000, b"stored");
+    assert!(!file.try_end_stores().unwrap(), "the store is not found yet");
+    file.take_stores(&file.find_stores().unwrap()).unwrap();
+    assert!(!file.try_end_stores().unwrap(), "the store is not committed yet");
+}
+
+#[test]
 fn stores_beside_a_change_of_a_newer_version_stay() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
