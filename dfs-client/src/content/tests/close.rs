@@ -1,9 +1,10 @@
 //! New files whose close is answered when their commit is sent (`docs/design/delegated-directories.md`).
 
-use super::creates::{DIR, alone_with, make};
+use super::creates::{DIR, alone_at, alone_with, make, stopped_clock};
 use super::rig::{Rig, asked, root, run};
 use crate::client::Client;
 use crate::client::early::{About, EarlyChange};
+use crate::clock::ManualClock;
 use crate::config::Patience;
 use crate::metadata::Asked;
 use crate::transport::Sent;
@@ -17,7 +18,11 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A client that has an empty directory to itself, of a server that has room, and the line to that one.
 async fn sending() -> Rig {
-    let rig = alone_with(|config| config.patience = Patience::Hard).await;
+    sending_at(stopped_clock()).await
+}
+
+async fn sending_at(clock: Arc<ManualClock>) -> Rig {
+    let rig = alone_at(clock, |config| config.patience = Patience::Hard).await;
     rig.fake.lock().roomy = true;
     // The answer to the first one says that there is room, the second one opens the line.
     for name in ["first", "second"] {
@@ -165,6 +170,19 @@ fn close_waits_where_its_commit_may_be_refused_or_cannot_be_sent() {
         rig.content.write(known, 0, b"C", false).await.unwrap();
         // Others may know the file.
         close_waits(&rig, known).await;
+    });
+}
+
+#[test]
+fn close_waits_when_the_last_report_of_free_space_is_old() {
+    run(async {
+        let clock = stopped_clock();
+        let rig = sending_at(Arc::clone(&clock)).await;
+        clock.advance(Duration::from_secs(1));
+        let (_, fh) = written(&rig, "a", b"content").await;
+        close_waits(&rig, fh).await;
+        let (_, fh) = written(&rig, "b", b"content").await;
+        close_early(&rig, fh).await;
     });
 }
 

@@ -2,14 +2,17 @@
 
 use super::rig::{Rig, flags, root, run};
 use crate::client::ContentHooks;
+use crate::clock::ManualClock;
 use crate::config::Config;
 use crate::metadata::{Key, Listing, Target};
+use crate::pending::creates::TELL_WITHIN;
 use crate::session::Events;
 use dfs_core::attr::{Kind, SetAttr};
 use dfs_core::name::Name;
 use dfs_core::{Code, Ino, Seq, birth};
 use dfs_proto::v1;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(super) const DIR: Ino = Ino(500);
 
@@ -22,8 +25,18 @@ async fn alone() -> Rig {
     alone_with(|_| {}).await
 }
 
+/// The clock stands still. Otherwise a delay of the test would send a new file in the background
+/// (`TELL_WITHIN`), or end the period in which the server is known to have free space.
 pub(super) async fn alone_with(change: impl FnOnce(&mut Config)) -> Rig {
-    let rig = Rig::with(change).await;
+    alone_at(stopped_clock(), change).await
+}
+
+pub(super) fn stopped_clock() -> Arc<ManualClock> {
+    Arc::new(ManualClock::new(Duration::from_secs(1000)))
+}
+
+pub(super) async fn alone_at(clock: Arc<ManualClock>, change: impl FnOnce(&mut Config)) -> Rig {
+    let rig = Rig::with_clock(clock, change).await;
     let metadata = &rig.client.metadata;
     let (asked, mark) = (metadata.asked(), rig.fake.lock().mark());
     let dir = birth::blank(DIR, Kind::Directory, Default::default());
@@ -98,7 +111,8 @@ fn deferred_file_is_told_with_the_mode_and_owner_it_got_since() {
 #[test]
 fn deferred_file_is_told_at_close_after_a_while_and_before_anything_is_asked() {
     run(async {
-        let rig = alone().await;
+        let clock = stopped_clock();
+        let rig = alone_at(Arc::clone(&clock), |_| {}).await;
         let (_, fh) = make(&rig, "closed").unwrap();
         rig.content.flush(fh).await.unwrap();
         assert_eq!(commits(&rig), 1);
@@ -107,6 +121,7 @@ fn deferred_file_is_told_at_close_after_a_while_and_before_anything_is_asked() {
             "a name without content may not be flushed"
         );
         make(&rig, "open").unwrap();
+        clock.advance(TELL_WITHIN);
         rig.until("it is told", |rig| rig.client.pending.creates.is_empty()).await;
         let (ino, _) = make(&rig, "asked").unwrap();
         let request = v1::GetContentReq { ino: ino.0, ..Default::default() };
@@ -125,16 +140,8 @@ fn deferred_file_is_not_told_for_a_question_about_the_content_of_another() {
             rig.client.call_about(&[ino], &root(), request).await.unwrap();
             *rig.fake.lock().told_before.last().unwrap()
         };
-        // A file is told after a while anyway: on a busy machine that may be before the question.
-        for n in 0..20 {
-            let (made, _) = make(&rig, &n.to_string()).unwrap();
-            let told = (ask(Ino(7)).await, ask(made).await);
-            assert_eq!(told.1, n + 1);
-            if told.0 == n {
-                return;
-            }
-        }
-        panic!("the other one was told each time");
+        let (made, _) = make(&rig, "a").unwrap();
+        assert_eq!((ask(Ino(7)).await, ask(made).await), (0, 1));
     });
 }
 

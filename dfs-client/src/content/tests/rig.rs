@@ -3,7 +3,7 @@
 use super::fake::Fake;
 use crate::cache::Cache;
 use crate::client::{Client, ContentHooks};
-use crate::clock::{Clock, SystemClock};
+use crate::clock::{Clock, ManualClock, SystemClock};
 use crate::config::{Address, Config, Patience, RdwrLease, Reads};
 use crate::content::Content;
 use crate::kernel::{KernelCache, NoKernel, StaleEntry};
@@ -123,6 +123,22 @@ impl Rig {
         change: impl FnOnce(&mut Config),
         before: impl FnOnce(&Path, &Fake),
     ) -> Rig {
+        Rig::start((kernel, Arc::new(SystemClock)), change, before).await
+    }
+
+    /// A client whose deadlines pass only when the test advances `clock`.
+    pub(super) async fn with_clock(
+        clock: Arc<ManualClock>,
+        change: impl FnOnce(&mut Config),
+    ) -> Rig {
+        Rig::start((Arc::new(NoKernel), clock), change, |_, _| {}).await
+    }
+
+    async fn start(
+        (kernel, clock): (Arc<dyn KernelCache>, Arc<dyn Clock>),
+        change: impl FnOnce(&mut Config),
+        before: impl FnOnce(&Path, &Fake),
+    ) -> Rig {
         let (fake, dir) = (Fake::default(), tempfile::tempdir().unwrap());
         before(&dir.path().join("cache"), &fake);
         let mut config = Config {
@@ -143,7 +159,6 @@ impl Rig {
             description: "test".into(),
         };
         change(&mut config);
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let metrics = Arc::new(Metrics::default());
         let cache = Arc::new(Cache::open(&dir.path().join("cache"), config.cache_bytes).unwrap());
         let mount = MountId { uuid: cache.uuid(), verifier: cache.verifier() };
