@@ -81,6 +81,12 @@ impl Content {
         let mut waiting = Waiting { content: self, file, over: false };
         let acquire = self.acquire(&ask.who, self.acquire_req(file, ask, true));
         let (held, update) = interrupt::wait(acquire).await??;
+        if file.lock().machine.committable().is_some_and(|own| own.fence == held.fence) {
+            // The reply to a concurrent create has brought this lease. Unsaved bytes belong to it.
+            waiting.over = true;
+            file.lock().appends_under = ask.append.then_some(held.fence);
+            return Ok(());
+        }
         if file.view().working.has_work() {
             // The recovery area is full: the bytes must not be mixed with newer ones.
             self.disown(file.ino, held.grant, held.fence).await;

@@ -6,9 +6,11 @@ use dfs_tests::shell::Running;
 use dfs_tests::{fusectl, sys, wait, world};
 use nix::libc;
 use std::fs::File;
+use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::Command;
+use std::sync::Barrier;
 use std::time::{Duration, SystemTime};
 
 const LIMIT: Duration = Duration::from_secs(240);
@@ -233,5 +235,33 @@ fn edges_access_times_move_only_when_they_are_set() {
         drop(writer);
         assert_eq!(seen()[1].0, 1_009);
         w.say(format!("{} mounts", mounts.len()));
+    });
+}
+
+#[test]
+fn threads_that_create_one_file_for_appending_lose_no_line() {
+    const FILES: usize = 100;
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        // A new directory is delegated to its creator; the root directory is not.
+        std::fs::create_dir(a.at("delegated")).unwrap();
+        let names = (0..FILES).flat_map(|n| [format!("{n}"), format!("delegated/{n}")]);
+        let (names, start) = (names.collect::<Vec<_>>(), Barrier::new(2));
+        for name in &names {
+            let append = |line: &str| {
+                start.wait();
+                let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND;
+                let mut file = sys::open(&a.at(name), flags).unwrap();
+                file.write_all(line.as_bytes()).and_then(|()| file.sync_all()).unwrap();
+            };
+            std::thread::scope(|scope| {
+                scope.spawn(|| append("one\n"));
+                append("two\n");
+            });
+        }
+        for name in &names {
+            let text = std::fs::read_to_string(b.at(name)).unwrap();
+            assert!(["one\ntwo\n", "two\none\n"].contains(&text.as_str()), "{name}: {text:?}");
+        }
     });
 }

@@ -12,6 +12,7 @@ use dfs_core::name::Name;
 use dfs_core::{Code, Ino, Seq, birth};
 use dfs_proto::v1;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 pub(super) const DIR: Ino = Ino(500);
@@ -234,5 +235,33 @@ fn changes_of_the_directory_are_not_mixed_with_files_that_are_made_in_it() {
         assert!(make(&rig, "a").is_none());
         rig.client.metadata.end_change(&running);
         assert!(make(&rig, "a").is_some());
+    });
+}
+
+/// The name of a new file is visible before its creator has the handle.
+#[test]
+fn regression_open_that_races_with_the_create_shares_its_lease() {
+    run(async {
+        let rig = Rig::build(|_| {}, |_, fake| fake.lock().put(7, b"")).await;
+        rig.promise(7);
+        let granted = || rig.fake.lock().files[&7].held;
+        let mut second = Box::pin(rig.open(7, "a"));
+        let fence = std::future::poll_fn(|cx| match granted() {
+            Some(fence) => Poll::Ready(fence),
+            None => {
+                cx.waker().wake_by_ref();
+                second.as_mut().poll(cx).map(|_| panic!("the open did not request the lease"))
+            }
+        });
+        let fence = fence.await;
+        // The server gives a client the grant that it has already.
+        let grant = v1::Grant { id: fence, fence, min_hold_ms: 5000, range: None, write: true };
+        let (attr, held) = (rig.fake.lock().attr(7), crate::content::held(&grant));
+        let first = rig.content.open_created(&root(), &attr, Some(held), flags("a")).await.unwrap();
+        rig.content.write(first.fh, 0, b"one ", false).await.unwrap();
+        let second = second.await;
+        rig.content.write(second, 0, b"two", false).await.unwrap();
+        rig.content.fsync(second).await.unwrap();
+        assert_eq!(rig.fake.lock().bytes(7), b"one two");
     });
 }
