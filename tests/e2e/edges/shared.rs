@@ -265,3 +265,19 @@ fn threads_that_create_one_file_for_appending_lose_no_line() {
         }
     });
 }
+
+/// Most kernels do not send the request, so the unit tests of the client cover its handler.
+#[test]
+fn syncfs_succeeds_and_hands_mapped_pages_to_the_daemon() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        std::fs::write(a.at("f"), [0; 12_288]).unwrap();
+        let mut mapping = map(&a.at("f"), libc::O_RDWR, Sharing::Shared);
+        mapping.put(0, b"stored");
+        rustix::fs::syncfs(File::open(a.path()).unwrap()).unwrap();
+        wait::until_true(LIMIT / 2, "the commit of the mapped page", || {
+            std::fs::read(b.at("f")).unwrap().starts_with(b"stored")
+        });
+        drop(mapping);
+    });
+}

@@ -1,11 +1,14 @@
 //! `O_TMPFILE` and birth times, seen from two mounts.
 
-use dfs_tests::{sys, tree, world};
+use dfs_tests::person::Person;
+use dfs_tests::secured::administer;
+use dfs_tests::{shell, sys, tree, world};
 use nix::libc;
 use rustix::fs::{AtFlags, CWD, linkat};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -43,6 +46,45 @@ fn unnamed_file_survives_a_restart_and_appears_complete_when_linked() {
         assert_eq!(sys::names(b.path()).unwrap(), ["early", "one", "two"]);
         for name in ["early", "one", "two"] {
             assert!(fs::read(b.at(name)).unwrap() == content, "{name}");
+        }
+    });
+}
+
+/// The server authorizes access to an inode by its path, and an unnamed file has none.
+#[test]
+fn unnamed_file_is_written_and_linked_with_authentication_enabled() {
+    world::run(LIMIT, |w| {
+        administer(&w.dir().join("data"), "secure");
+        let server = w.server();
+        let mount = |name: &str, rights: &str| {
+            let invitation = administer(server.data(), &format!("invite {name} {rights}"));
+            w.mount_builder(&server, name).option(format!("invite={invitation}")).start()
+        };
+        let (admin, content) = (mount("admin", "--root"), tree::version_bytes(1, 300_000));
+        shell::script(LIMIT, admin.path(), "mkdir -m 700 home; chown 1:1 home; mkdir -m 755 other");
+        let clients = [
+            ("user", "--as daemon", 0, "home"),
+            ("host", "--host", 1, "home"),
+            ("scoped", "--as daemon --path /home", 0, ""),
+        ];
+        for (name, rights, uid, home) in clients {
+            let (client, caller) = (mount(name, rights), Person::new(uid, uid, &[]));
+            let create = |dir| sys::open(&client.at(dir), libc::O_RDWR | libc::O_TMPFILE);
+            let mut file = caller.does(|| create(home)).unwrap();
+            file.write_all(&content[..1000]).and_then(|()| file.sync_all()).unwrap();
+            server.kill_and_restart();
+            caller.does(|| {
+                file.write_all(&content[1000..]).unwrap();
+                if !home.is_empty() {
+                    assert_eq!(sys::errno(create("other").unwrap_err()), libc::EACCES, "{name}");
+                    let refused = link(&file, &client.at("other/f")).unwrap_err();
+                    assert_eq!(sys::errno(refused), libc::EACCES, "{name}");
+                }
+                link(&file, &client.at(home).join(name)).unwrap();
+            });
+            let linked = admin.at("home").join(name);
+            assert!(fs::read(&linked).unwrap() == content, "{name}");
+            assert_eq!(linked.metadata().unwrap().uid(), 1, "{name}");
         }
     });
 }

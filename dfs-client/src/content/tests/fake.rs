@@ -381,6 +381,9 @@ impl Calls for Fake {
                             let reply = Coherence::commit(&fake, Request::new(r)).await.unwrap();
                             one_answer::Reply::Commit(reply.into_inner())
                         }
+                        Some(one_call::Request::Flush(_)) => {
+                            one_answer::Reply::Flush(FlushRep::default())
+                        }
                         _ => one_answer::Reply::Unread(status::to_unread(&status::unknown_call())),
                     };
                     // The client may be gone.

@@ -3,7 +3,9 @@
 use super::rig::{Rig, flags, root, run};
 use crate::content::remote::{Update, Wanted};
 use crate::types::OpenFlags;
-use dfs_core::Ino;
+use crate::vfs::Vfs;
+use dfs_core::{Code, Ino};
+use std::sync::Arc;
 
 #[test]
 fn commit_of_a_close_is_shown_and_that_of_an_fsync_is_flushed() {
@@ -30,6 +32,24 @@ fn commit_of_a_close_is_shown_and_that_of_an_fsync_is_flushed() {
             assert!(!later());
             assert_eq!(rig.fake.lock().commits.len(), 3);
         }
+    });
+}
+
+#[test]
+fn syncfs_makes_all_open_files_durable_or_fails() {
+    run(async {
+        let rig = Rig::build(|_| {}, |_, fake| fake.lock().relaxed = true).await;
+        let vfs = Vfs::over(Arc::clone(&rig.client), Arc::clone(&rig.content)).await.unwrap();
+        for ino in [7, 8] {
+            let fh = rig.create(ino).await;
+            rig.content.write(fh, 0, b"unsaved", false).await.unwrap();
+        }
+        rig.fake.lock().refuse = Some(Code::NoSpace);
+        assert_eq!(vfs.syncfs().await.unwrap_err().code, Code::NoSpace);
+        rig.fake.lock().refuse = None;
+        vfs.syncfs().await.unwrap();
+        assert_eq!([7, 8].map(|ino| rig.fake.lock().bytes(ino)), [b"unsaved"; 2]);
+        assert!(rig.client.pending.unflushed.is_flushed());
     });
 }
 
