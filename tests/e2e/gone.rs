@@ -274,7 +274,7 @@ fn gone_cached_places_still_answer() {
 /// Programs that only pass by ask for the root itself, also when the lease has run out.
 #[test]
 fn gone_server_keeps_nobody_who_looks_from_outside() {
-    world::run_alone(LIMIT, |w| {
+    world::run_alone_apart(LIMIT, |w| {
         let server = w.server_builder().short_session().start();
         let a = w.mount(&server, "a");
         server.kill();
@@ -282,7 +282,8 @@ fn gone_server_keeps_nobody_who_looks_from_outside() {
         wait::until_true(LIMIT, "a term to pass", || gone.elapsed() > SHORT_SESSION * 3 / 2);
         let (above, path) = (w.dir().to_path_buf(), a.path().display().to_string());
         let look = wait::start("df and ls", move || {
-            let shown = shell::script(LIMIT, &above, "df; ls -la --color=always .");
+            // This mount table has no other dfs mount, and `-t` skips mounts of other types.
+            let shown = shell::script(LIMIT, &above, "df -t fuse.dfs; ls -la --color=always .");
             assert!(shown.contains(&path) && shown.contains("mnt-a"), "{shown}");
         });
         let ((), took) = look.timed_within(Duration::from_secs(20));

@@ -87,7 +87,20 @@ pub fn run_alone(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
 /// As [`run`], with a mount table of its own: for tests that write to folders of the system, which
 /// they hide below a [`Cover`](crate::cover::Cover).
 pub fn run_apart(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
-    run_in(Slot::take, Mounts::Private, limit, |world| {
+    run_in_private_table(Slot::take, limit, body);
+}
+
+/// As [`run_alone`], with a mount table of its own: for tests that access every mount in the table.
+pub fn run_alone_apart(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
+    run_in_private_table(Slot::take_all, limit, body);
+}
+
+fn run_in_private_table(
+    slot: fn() -> Slot,
+    limit: Duration,
+    body: impl FnOnce(&World) + Send + 'static,
+) {
+    run_in(slot, Mounts::Private, limit, |world| {
         fusectl::leave_others();
         body(world);
     });
