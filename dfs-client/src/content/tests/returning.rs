@@ -38,7 +38,7 @@ impl Rig {
         let unsaved = file.lock().has_work();
         let sent = |rig: &Rig| match unsaved {
             true => rig.fake.lock().files[&7].held.is_none(),
-            false => file.lock().machine.is_returning(),
+            false => file.lock().machine.in_transit(),
         };
         self.until("the return is sent", sent).await;
     }
