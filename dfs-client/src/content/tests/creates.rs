@@ -2,14 +2,18 @@
 
 use super::rig::{Rig, flags, root, run};
 use crate::client::ContentHooks;
+use crate::clock::ManualClock;
 use crate::config::Config;
 use crate::metadata::{Key, Listing, Target};
+use crate::pending::creates::TELL_WITHIN;
 use crate::session::Events;
 use dfs_core::attr::{Kind, SetAttr};
 use dfs_core::name::Name;
 use dfs_core::{Code, Ino, Seq, birth};
 use dfs_proto::v1;
 use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
 
 pub(super) const DIR: Ino = Ino(500);
 
@@ -22,8 +26,18 @@ async fn alone() -> Rig {
     alone_with(|_| {}).await
 }
 
+/// The clock stands still. Otherwise a delay of the test would send a new file in the background
+/// (`TELL_WITHIN`), or end the period in which the server is known to have free space.
 pub(super) async fn alone_with(change: impl FnOnce(&mut Config)) -> Rig {
-    let rig = Rig::with(change).await;
+    alone_at(stopped_clock(), change).await
+}
+
+pub(super) fn stopped_clock() -> Arc<ManualClock> {
+    Arc::new(ManualClock::new(Duration::from_secs(1000)))
+}
+
+pub(super) async fn alone_at(clock: Arc<ManualClock>, change: impl FnOnce(&mut Config)) -> Rig {
+    let rig = Rig::with_clock(clock, change).await;
     let metadata = &rig.client.metadata;
     let (asked, mark) = (metadata.asked(), rig.fake.lock().mark());
     let dir = birth::blank(DIR, Kind::Directory, Default::default());
@@ -98,7 +112,8 @@ fn deferred_file_is_told_with_the_mode_and_owner_it_got_since() {
 #[test]
 fn deferred_file_is_told_at_close_after_a_while_and_before_anything_is_asked() {
     run(async {
-        let rig = alone().await;
+        let clock = stopped_clock();
+        let rig = alone_at(Arc::clone(&clock), |_| {}).await;
         let (_, fh) = make(&rig, "closed").unwrap();
         rig.content.flush(fh).await.unwrap();
         assert_eq!(commits(&rig), 1);
@@ -107,6 +122,7 @@ fn deferred_file_is_told_at_close_after_a_while_and_before_anything_is_asked() {
             "a name without content may not be flushed"
         );
         make(&rig, "open").unwrap();
+        clock.advance(TELL_WITHIN);
         rig.until("it is told", |rig| rig.client.pending.creates.is_empty()).await;
         let (ino, _) = make(&rig, "asked").unwrap();
         let request = v1::GetContentReq { ino: ino.0, ..Default::default() };
@@ -125,16 +141,8 @@ fn deferred_file_is_not_told_for_a_question_about_the_content_of_another() {
             rig.client.call_about(&[ino], &root(), request).await.unwrap();
             *rig.fake.lock().told_before.last().unwrap()
         };
-        // A file is told after a while anyway: on a busy machine that may be before the question.
-        for n in 0..20 {
-            let (made, _) = make(&rig, &n.to_string()).unwrap();
-            let told = (ask(Ino(7)).await, ask(made).await);
-            assert_eq!(told.1, n + 1);
-            if told.0 == n {
-                return;
-            }
-        }
-        panic!("the other one was told each time");
+        let (made, _) = make(&rig, "a").unwrap();
+        assert_eq!((ask(Ino(7)).await, ask(made).await), (0, 1));
     });
 }
 
@@ -227,5 +235,33 @@ fn changes_of_the_directory_are_not_mixed_with_files_that_are_made_in_it() {
         assert!(make(&rig, "a").is_none());
         rig.client.metadata.end_change(&running);
         assert!(make(&rig, "a").is_some());
+    });
+}
+
+/// The name of a new file is visible before its creator has the handle.
+#[test]
+fn regression_open_that_races_with_the_create_shares_its_lease() {
+    run(async {
+        let rig = Rig::build(|_| {}, |_, fake| fake.lock().put(7, b"")).await;
+        rig.promise(7);
+        let granted = || rig.fake.lock().files[&7].held;
+        let mut second = Box::pin(rig.open(7, "a"));
+        let fence = std::future::poll_fn(|cx| match granted() {
+            Some(fence) => Poll::Ready(fence),
+            None => {
+                cx.waker().wake_by_ref();
+                second.as_mut().poll(cx).map(|_| panic!("the open did not request the lease"))
+            }
+        });
+        let fence = fence.await;
+        // The server gives a client the grant that it has already.
+        let grant = v1::Grant { id: fence, fence, min_hold_ms: 5000, range: None, write: true };
+        let (attr, held) = (rig.fake.lock().attr(7), crate::content::held(&grant));
+        let first = rig.content.open_created(&root(), &attr, Some(held), flags("a")).await.unwrap();
+        rig.content.write(first.fh, 0, b"one ", false).await.unwrap();
+        let second = second.await;
+        rig.content.write(second, 0, b"two", false).await.unwrap();
+        rig.content.fsync(second).await.unwrap();
+        assert_eq!(rig.fake.lock().bytes(7), b"one two");
     });
 }
