@@ -9,7 +9,6 @@ use super::lookups::FIRST_PAGE;
 use super::mutation::{Applied, Guard, Kept, Mutation, Signal};
 use super::op::{Op, Outcome, Verdict};
 use super::replay::Arrival;
-use super::resolve::Context;
 use super::{Caller, NameServer};
 use dfs_core::grant;
 use dfs_core::hub::{self, Hold, IntentKey, Key, MutationId};
@@ -124,10 +123,13 @@ impl NameServer {
         caller: &Caller,
         mutation: &Mutation,
     ) -> Result<Option<Applied>> {
-        let cx = Context { who: &caller.who, cookie_key: &self.cookie_key };
+        let is_large = mutation.op.is_large();
         let _committing = Committing::begin(self, caller.sid, &mutation.guards);
-        let intents = mutation.op.intents(&cx, &*self.store)?;
-        self.reaches_all(caller, mutation, &intents)?;
+        let intents = self.dry_run(is_large, caller, mutation, |server, caller, mutation| {
+            let intents = mutation.op.intents(&server.context(caller), &*server.store)?;
+            server.reaches_all(caller, mutation, &intents).map(|()| intents)
+        });
+        let intents = intents.await?;
         let origin = if mutation.told { NOBODY } else { caller.sid };
         let (running, granted) = Running::begin(self.clone(), origin, intents.clone());
         granted.await.map_err(|_| stopping())?;
@@ -141,10 +143,16 @@ impl NameServer {
             self.end_delegation(dir).await?;
             return Ok(None);
         }
-        if mutation.op.intents(&cx, &*self.store)? != intents {
+        let current = self.dry_run(is_large, caller, &mutation.op, |server, caller, op| {
+            op.intents(&server.context(caller), &*server.store)
+        });
+        if current.await? != intents {
             return Ok(None);
         }
-        let items = match mutation.op.check(&cx, &*self.store)? {
+        let verdict = self.dry_run(is_large, caller, &mutation.op, |server, caller, op| {
+            op.check(&server.context(caller), &*server.store)
+        });
+        let items = match verdict.await? {
             Verdict::Done(outcome) => return Ok(Some(self.unpromised(outcome))),
             Verdict::Change(items) => items,
         };
@@ -175,6 +183,23 @@ impl NameServer {
             self.tell(caller.sid, Vec::new(), item).await?;
         }
         Ok(Some(applied))
+    }
+
+    /// Runs a step that only reads. For a large operation it runs on the blocking pool, because
+    /// this thread also renews sessions.
+    pub(super) async fn dry_run<A: Clone + Send + 'static, T: Send + 'static>(
+        self: &Arc<Self>,
+        is_large: bool,
+        caller: &Caller,
+        input: &A,
+        step: fn(&NameServer, &Caller, &A) -> Result<T>,
+    ) -> Result<T> {
+        if !is_large {
+            return step(self, caller, input);
+        }
+        let (server, caller, input) = (self.clone(), caller.clone(), input.clone());
+        let task = self.beside(async move { step(&server, &caller, &input) });
+        task.await.unwrap_or_else(|_| Err(stopping()))
     }
 
     /// The session and the grant must stand at the moment the change is queued: whatever takes

@@ -4,7 +4,7 @@
 //! higher sequence number than the reply carries, so the client does not keep what it read.
 //! During grace everything is answered without promise (PROTOCOL 2.5).
 
-use super::op::Transaction;
+use super::op::{Op, Transaction};
 use super::resolve::Context;
 use super::resolve::{self, Page, Xattrs};
 use super::{Caller, NameServer};
@@ -54,13 +54,29 @@ impl NameServer {
     }
 
     /// Files whose write lease a transaction needs.
-    pub fn written_by(&self, caller: &Caller, transaction: &Transaction) -> BTreeSet<Ino> {
-        transaction.written(&self.context(caller), &*self.store)
+    pub async fn written_by(
+        self: &Arc<Self>,
+        caller: &Caller,
+        all: &Transaction,
+    ) -> Result<BTreeSet<Ino>> {
+        self.dry_run(all.is_large(), caller, all, |server, caller, all| {
+            Ok(all.written(&server.context(caller), &*server.store))
+        })
+        .await
     }
 
     /// See [`Transaction::failed_part`].
-    pub fn failed_part(&self, caller: &Caller, all: &Transaction, error: &FsError) -> Option<u32> {
-        all.failed_part(&self.context(caller), &*self.store, error)
+    pub async fn failed_part(
+        self: &Arc<Self>,
+        caller: &Caller,
+        all: Transaction,
+        error: FsError,
+    ) -> Option<u32> {
+        let (is_large, input) = (all.is_large(), (all, error));
+        let part = self.dry_run(is_large, caller, &input, |server, caller, (all, error)| {
+            Ok(all.failed_part(&server.context(caller), &*server.store, error))
+        });
+        part.await.ok().flatten()
     }
 
     /// Refuses a caller whose session may not read. While the database is unavailable, the caller

@@ -145,7 +145,7 @@ impl Paths {
             let (conditions, changes) = (conditions.clone(), changes.clone());
             let recent = self.server.recent.clone();
             let transaction = Transaction { conditions, changes, leased, recent };
-            let written = self.server.written_by(&guest.caller(), &transaction);
+            let written = self.server.written_by(&guest.caller(), &transaction).await?;
             if written.iter().all(|ino| leases.contains_key(ino)) {
                 let guards = leases.values().copied().collect();
                 let mutation = Mutation { guards, ..Mutation::new(transaction.clone()) };
@@ -154,9 +154,9 @@ impl Paths {
                     // Another file has the name by now, or a lease was taken by force.
                     Err(error) if error.code == Code::Fenced => leases.clear(),
                     Err(error) => {
-                        if let Some(n) =
-                            self.server.failed_part(&guest.caller(), &transaction, &error)
-                        {
+                        let caller = guest.caller();
+                        let part = self.server.failed_part(&caller, transaction, error.clone());
+                        if let Some(n) = part.await {
                             parts.failed_at(n);
                         }
                         return Err(error);

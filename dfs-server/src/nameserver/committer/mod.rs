@@ -230,6 +230,12 @@ impl Queue {
         let count = self.jobs.len().min(GROUP_MAX);
         self.jobs.drain(..count).collect()
     }
+
+    /// The same, but empty if a large operation is queued: only the committing thread runs those.
+    fn small_group(&mut self) -> Vec<Job> {
+        let is_large = |job: &Job| matches!(&job.work, Work::Op { op, .. } if op.is_large());
+        if self.jobs.iter().any(is_large) { Vec::new() } else { self.group() }
+    }
 }
 
 impl Shared {
@@ -254,7 +260,8 @@ impl Shared {
             Err(TryLockError::WouldBlock) => return self.want(),
             Err(TryLockError::Poisoned(_)) => panic!("no panic under this lock"),
         };
-        self.commit(&mut batches);
+        let group = self.queue().small_group();
+        self.commit(&mut batches, group);
         let unflushed = batches.unflushed.is_some();
         drop(batches);
         let is_wanted = {
@@ -266,9 +273,8 @@ impl Shared {
         }
     }
 
-    /// Commits one batch; false if nothing was queued.
-    fn commit(&self, batches: &mut Batches) -> bool {
-        let group = self.queue().group();
+    /// Commits one batch; false if it is empty. `group` must be taken while `batches` is locked.
+    fn commit(&self, batches: &mut Batches, group: Vec<Job>) -> bool {
         if group.is_empty() {
             return false;
         }
@@ -288,7 +294,12 @@ impl Shared {
             let unflushed = self.batches().unflushed;
             let closed = self.wait(unflushed.map(|since| since + FLUSH_WITHIN)).await;
             let mut batches = self.batches();
-            while self.commit(&mut batches) {}
+            loop {
+                let group = self.queue().group();
+                if !self.commit(&mut batches, group) {
+                    break;
+                }
+            }
             if closed || batches.unflushed.is_some_and(|since| since.elapsed() >= FLUSH_WITHIN) {
                 batches.flush();
             }

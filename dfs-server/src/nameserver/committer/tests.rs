@@ -1,5 +1,7 @@
 //! What is durable when a job is answered, on a store that writes down what it is asked to do.
 
+mod large;
+
 use super::*;
 use crate::clock::SystemClock;
 use crate::metastore::{Dentry, Inode, MemoryStore, Read, Recovered, SessionRow, Stripe};
@@ -26,6 +28,8 @@ struct Disk {
     broken: Mutex<Option<Code>>,
     /// How long a commit takes.
     pause: Mutex<Duration>,
+    /// The thread of each directory read.
+    readers: Mutex<Vec<ThreadId>>,
 }
 
 impl Disk {
@@ -53,6 +57,7 @@ impl Read for Disk {
         self.store.inode(ino)
     }
     fn dentries(&self, dir: Ino, first: u64, last: u64, limit: usize) -> Result<Vec<Dentry>> {
+        self.readers.lock().unwrap().push(std::thread::current().id());
         self.store.dentries(dir, first, last, limit)
     }
     fn names_of(&self, ino: Ino) -> Result<Vec<Dentry>> {

@@ -132,6 +132,10 @@ pub trait Op: Send + Sync {
     fn grows(&self) -> bool {
         true
     }
+    /// Whether checking or executing it takes too long for a thread that serves connections.
+    fn is_large(&self) -> bool {
+        false
+    }
     /// The keys it touches, as the view shows them now. Asked again once they are held: if the
     /// answer differs, the pipeline starts over.
     fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>>;

@@ -20,6 +20,9 @@ use known::Known;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// A transaction with more conditions and changes is large: see [`Op::is_large`].
+const SMALL_PARTS_MAX: usize = 100;
+
 /// See the module. A condition that does not hold fails with `TxnConflict`.
 #[derive(Clone, Debug)]
 pub struct Transaction {
@@ -136,6 +139,10 @@ impl Op for Transaction {
 
     fn flush(&self) -> Flush {
         Flush::Always
+    }
+
+    fn is_large(&self) -> bool {
+        self.conditions.len() + self.changes.len() > SMALL_PARTS_MAX
     }
 
     fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
