@@ -33,6 +33,7 @@ pub mod mountinfo;
 pub mod name;
 pub mod negotiate;
 pub mod open_mode;
+pub mod page;
 pub mod planted;
 pub mod range;
 pub mod refcount;

@@ -146,6 +146,10 @@ pub const CONTENTS_MAX: usize = 64;
 pub const READDIR_PAGE: usize = 1000;
 /// A page of a listing ends when its paths have this many bytes.
 pub const PAGE_PATH_BYTES: usize = 512 * 1024;
+/// A page of sessions, grants, record locks or holders ends when it has this many bytes.
+pub const ADMIN_PAGE_BYTES: usize = 1024 * 1024;
+/// Longest description of a client, in characters; the rest is dropped.
+pub const DESCRIPTION_MAX: usize = 256;
 /// Piece of a content stream, in bytes.
 pub const CHUNK: usize = 256 * 1024;
 /// Objects of at least so many bytes are written, and read the first time, past the server's page

@@ -9,7 +9,7 @@ use dfs_proto::v1::{Fail, LockIdReq, LockInfo, LocksReq, UnlockIdReq, User};
 pub fn locks(server: &Server) -> Vec<LockInfo> {
     run(async {
         let mut admin = AdminClient::connect(url(server)).await.expect("the server listens");
-        admin.locks(LocksReq {}).await.expect("locks are listed").into_inner().locks
+        admin.locks(LocksReq::default()).await.expect("locks are listed").into_inner().locks
     })
 }
 

@@ -105,6 +105,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-client/src/rpc/transaction.rs",
             "dfs-client/src/session/reclaim.rs",
             "dfs-client/src/transport/verbs.rs",
+            "dfs-server/src/nameserver/listings.rs",
             "dfs-server/src/nameserver/outbox.rs",
             "dfs-server/src/rpc/paths.rs",
             "dfs-server/src/metastore/codec/",

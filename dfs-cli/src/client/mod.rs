@@ -3,6 +3,7 @@
 mod care;
 mod content;
 mod exact;
+mod listings;
 mod resolve;
 mod sync;
 
@@ -268,32 +269,6 @@ impl Client {
         reply.into_inner().into_result().map_err(|error| Failure::of_server("status", &error))
     }
 
-    /// Its clients.
-    pub async fn sessions(&self) -> Result<Vec<SessionInfo>> {
-        let reply = self.admin.clone().sessions(SessionsReq {}).await.map_err(admin_failure)?;
-        Ok(reply.into_inner().sessions)
-    }
-
-    /// Its clients, if it shows this user what operators see.
-    pub async fn sessions_if_shown(&self) -> Result<Option<Vec<SessionInfo>>> {
-        match self.admin.clone().sessions(SessionsReq {}).await {
-            Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(None),
-            shown => Ok(Some(shown.map_err(admin_failure)?.into_inner().sessions)),
-        }
-    }
-
-    /// Who may change which files.
-    pub async fn grants(&self) -> Result<Vec<GrantInfo>> {
-        let reply = self.admin.clone().grants(GrantsReq {}).await.map_err(admin_failure)?;
-        Ok(reply.into_inner().grants)
-    }
-
-    /// Record locks, and who waits for them.
-    pub async fn locks(&self) -> Result<Vec<LockInfo>> {
-        let reply = self.admin.clone().locks(LocksReq {}).await.map_err(admin_failure)?;
-        Ok(reply.into_inner().locks)
-    }
-
     /// Programs without a mount that have locked a file by its number; none if the server does not say.
     pub async fn lockers(&self, file_id: u64) -> Vec<String> {
         let request = HoldersReq { user: Some(self.user.clone()), file_id };
@@ -318,17 +293,6 @@ impl Client {
                 .hint("`dfs stores` lists the addresses"),
             _ => Failure::of_server(store, &error),
         })
-    }
-
-    /// Who was given a file and is told of its changes.
-    pub async fn who_has(&self, path: &TreePath) -> Result<WhoHasRep> {
-        let (user, place) = (Some(self.user.clone()), Some(path.place()));
-        let attempt = || async {
-            let request = WhoHasReq { user: user.clone(), place: place.clone() };
-            let reply = self.admin.clone().who_has(request).await;
-            reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
-        };
-        patiently(attempt).await.map_err(|error| Failure::of_server(path, &error))
     }
 
     /// What each client has done so far.

@@ -166,7 +166,12 @@ impl GrantTable {
 
     /// All grants, by inode and number.
     pub fn grants(&self) -> impl Iterator<Item = GrantInfo> + '_ {
-        self.managers.values().flat_map(|manager| {
+        self.grants_from(Ino(0))
+    }
+
+    /// The grants of inode `first` and of those with higher numbers, in the same order.
+    pub fn grants_from(&self, first: Ino) -> impl Iterator<Item = GrantInfo> + '_ {
+        self.managers.range(first..).flat_map(|(_, manager)| {
             let waiters = manager.queue.len();
             let info = move |held: &manager::Held| GrantInfo {
                 grant: held.grant,

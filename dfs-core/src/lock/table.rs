@@ -341,6 +341,18 @@ impl LockTable {
         self.inodes.iter().flat_map(|(ino, inode)| inode.held.iter().map(|lock| (*ino, *lock)))
     }
 
+    /// The locks of inode `first` and of those with higher numbers. For each inode the held locks
+    /// come first, then the requests that wait, with the time since when they do.
+    pub fn locks_from(
+        &self,
+        first: Ino,
+    ) -> impl Iterator<Item = (Ino, RecordLock, Option<BootTime>)> + '_ {
+        self.inodes.range(first..).flat_map(|(ino, inode)| {
+            let held = inode.held.iter().map(|lock| (*ino, *lock, None));
+            held.chain(inode.queue.iter().map(|w| (*ino, w.lock, Some(w.since))))
+        })
+    }
+
     /// All requests that wait, by inode and order.
     pub fn waiting(&self) -> impl Iterator<Item = (Ino, Waiting)> + '_ {
         self.inodes.iter().flat_map(|(ino, inode)| inode.queue.iter().map(|w| (*ino, *w)))

@@ -1,16 +1,23 @@
 //! What operators see: who uses what, and how the server is.
 
 use super::Http;
-use super::answer::{Answer, json_of};
+use super::answer::{Answer, json_of, json_text};
 use super::url::Query;
 use crate::metrics::Seen;
 use axum::Router;
+use axum::body::Body;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use dfs_core::SessionId;
+use dfs_core::page::{Key, Page, PageRequest};
 use dfs_proto::json;
 use dfs_proto::v1::{GrantInfo, StatusRep};
+use futures_util::stream;
+use serde_json::Value;
+use std::convert::Infallible;
+use std::iter::once;
 use std::time::Duration;
 
 /// Longest wait for a scan of the replicas, well below the timeout of a Prometheus scrape.
@@ -19,22 +26,44 @@ const SCAN_WAIT: Duration = Duration::from_secs(2);
 /// The clients.
 pub async fn sessions(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
-    Ok(json_of(&http.server.session_list().iter().map(json::session).collect()))
+    Ok(json_list(move |page| http.server.session_page(page), json::session))
 }
 
 /// Who may write which file, and how many wait for it.
 pub async fn leases(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
-    let sessions = http.server.session_list();
-    let client = |sid| sessions.iter().find(|s| s.sid == sid).map(|s| s.description.as_str());
-    let lease = |info: &GrantInfo| json::lease(info, client(info.sid));
-    Ok(json_of(&http.server.grant_list().iter().map(lease).collect()))
+    let server = http.server.clone();
+    let lease = move |info: &GrantInfo| {
+        let client = server.description(SessionId(info.sid));
+        json::lease(info, Some(&client))
+    };
+    Ok(json_list(move |page| http.server.grant_page(page), lease))
 }
 
 /// Record locks, and who waits for them.
 pub async fn locks(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
-    Ok(json_of(&http.server.lock_list().iter().map(json::lock).collect()))
+    Ok(json_list(move |page| http.server.lock_page(page), json::lock))
+}
+
+/// One JSON array. Each page is fetched when the reader has taken the previous one.
+fn json_list<T>(
+    fetch: impl Fn(PageRequest) -> Page<T> + Send + 'static,
+    to_json: impl Fn(&T) -> Value + Send + 'static,
+) -> Response {
+    let (mut next, mut separator) = (Some(Key::default()), "");
+    let pages = std::iter::from_fn(move || {
+        let page = fetch(PageRequest::at(next?));
+        next = page.next;
+        let mut text = String::new();
+        for entry in &page.entries {
+            text += std::mem::replace(&mut separator, ",");
+            text += &to_json(entry).to_string();
+        }
+        Some(text)
+    });
+    let pieces = once("[".to_owned()).chain(pages).chain(once("]\n".to_owned()));
+    json_text(Body::from_stream(stream::iter(pieces.map(Ok::<_, Infallible>))))
 }
 
 /// How the server is.

@@ -6,6 +6,7 @@
 use super::{Caller, NameServer};
 use crate::timers::timers;
 use dfs_core::access::Credentials;
+use dfs_core::limits::DESCRIPTION_MAX;
 use dfs_core::session::{Effect, Event};
 use dfs_core::{Code, FsError, OpId, Result, Seq, SessionId};
 use std::sync::Arc;
@@ -47,7 +48,7 @@ impl Guest {
 
     /// The same for what the server does itself, which is no root of a client.
     pub fn enter_as_is(server: &Arc<NameServer>, who: Credentials, name: &str) -> Result<Guest> {
-        let description: String = name.chars().take(256).collect();
+        let description: String = name.chars().take(DESCRIPTION_MAX).collect();
         server.traffic.program(&description).call();
         let answer = {
             let mut machines = server.lock();

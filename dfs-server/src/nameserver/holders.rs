@@ -4,11 +4,13 @@
 //! promise has what is there. Watchers are promised nothing: what they were told is noted when it is sent.
 
 use super::NameServer;
+use super::listings::wire_size;
 use super::reads::{REREADS, busy};
 use super::resolve;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::grant::Mode;
 use dfs_core::hub::{Item, Key};
+use dfs_core::page::{self, Page, PageRequest};
 use dfs_core::{Ino, Result, SessionId};
 use dfs_proto::v1;
 use std::collections::{BTreeMap, HashMap};
@@ -56,16 +58,18 @@ impl Watchers {
     }
 
     /// Those that were told of an inode which is in the first directory of `above`, and that in the next one.
-    fn of(&self, ino: Ino, above: &[Ino]) -> Vec<v1::Holder> {
+    fn of(&self, ino: Ino, above: &[Ino]) -> Vec<(page::Key, v1::Holder)> {
         let watchers = self.lock();
-        let is_told = |watcher: &&Watcher| match watcher.recursive {
+        let is_told = |(_, watcher): &(&u64, &Watcher)| match watcher.recursive {
             true => above.contains(&watcher.root),
             false => above.first() == Some(&watcher.root),
         };
-        let watchers = watchers.values().filter(is_told);
-        let holder = |watcher: &Watcher| {
+        let watchers = watchers.iter().filter(is_told);
+        let holder = |(number, watcher): (&u64, &Watcher)| {
             let ver = *watcher.told.get(&ino)?;
-            Some(v1::Holder { sid: 0, client: watcher.client.clone(), ver, writes: false })
+            let holder = v1::Holder { sid: 0, client: watcher.client.clone(), ver, writes: false };
+            // Sorted after all sessions.
+            Some(((u64::MAX, *number), holder))
         };
         watchers.filter_map(holder).collect()
     }
@@ -95,18 +99,23 @@ impl NameServer {
         Watching { server: self.clone(), number }
     }
 
-    /// Who has what was found in this directory.
-    pub fn who_has(&self, ino: Ino, dir: Ino) -> Result<v1::WhoHasRep> {
+    /// The current version of an inode that was found in `dir`, and a page of its holders.
+    pub fn who_has(
+        &self,
+        ino: Ino,
+        dir: Ino,
+        page: PageRequest,
+    ) -> Result<(u64, Page<v1::Holder>)> {
         let mut above = vec![dir];
         while let Some(dir) = above.last().copied().filter(|dir| *dir != Ino::ROOT) {
             above.push(resolve::attr(&*self.store, dir)?.parent);
         }
         for _ in 0..REREADS {
             let ver = version(&resolve::attr(&*self.store, ino)?);
-            let mut holders = self.mounts_with(ino, ver);
-            holders.extend(self.watchers.of(ino, &above));
+            let mounts = self.mounts_with(ino, ver).into_iter().map(|h| ((h.sid, h.ver), h));
+            let holders = page.select(mounts.chain(self.watchers.of(ino, &above)), wire_size);
             if version(&resolve::attr(&*self.store, ino)?) == ver {
-                return Ok(v1::WhoHasRep { fail: None, ver, holders });
+                return Ok((ver, holders));
             }
         }
         Err(busy("file"))

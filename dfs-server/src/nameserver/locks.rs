@@ -6,7 +6,6 @@ use dfs_core::lock::{self, Kind, Owner, RecordLock};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -99,26 +98,6 @@ impl NameServer {
             self.may_lock(caller, ino)?;
         }
         Ok(self.lock().locks.test(ino, lock))
-    }
-
-    /// Record locks as operators see them: those held, then those waited for.
-    pub fn lock_list(&self) -> Vec<v1::LockInfo> {
-        let now = self.clock.now();
-        let machines = self.lock();
-        let sessions = machines.sessions.sessions();
-        let clients: BTreeMap<_, _> = sessions.map(|s| (s.sid, s.description)).collect();
-        let info = |ino: Ino, lock: &RecordLock| v1::LockInfo {
-            ino: ino.0,
-            lock: Some(held_to(lock)),
-            client: clients.get(&lock.owner.session).map_or_else(String::new, |c| (*c).into()),
-            waiting_ms: None,
-        };
-        let held = machines.locks.locks().map(|(ino, lock)| info(ino, &lock));
-        let waiting = machines.locks.waiting().map(|(ino, waits)| {
-            let waiting_ms = Some(now.since(waits.since).as_millis() as u64);
-            v1::LockInfo { waiting_ms, ..info(ino, &waits.lock) }
-        });
-        held.chain(waiting).collect()
     }
 }
 

@@ -18,6 +18,7 @@ pub mod holders;
 mod journal;
 pub mod leases;
 mod line;
+mod listings;
 pub mod locks;
 mod lookups;
 mod machines;

@@ -5,7 +5,7 @@ use super::{Caller, NameServer};
 use crate::metastore::Durability;
 use dfs_core::grant;
 use dfs_core::hub::{self, Key};
-use dfs_core::session::{Effect, Event, LostItem, State};
+use dfs_core::session::{Effect, Event, LostItem};
 use dfs_core::{Code, FsError, GrantId, Ino, Result, Seq, SessionId, limits, negotiate};
 use dfs_proto::convert::{ino_from, time_to};
 use dfs_proto::v1::{self, from_client, from_server, lost};
@@ -53,7 +53,7 @@ impl NameServer {
         let protocol = negotiate::protocol(req.min_protocol, req.max_protocol)?;
         negotiate::demand(&req.required, negotiate::FEATURES)?;
         let (uuid, verifier) = (identity(&req.uuid, "uuid")?, identity(&req.verifier, "verifier")?);
-        let description: String = req.description.chars().take(256).collect();
+        let description: String = req.description.chars().take(limits::DESCRIPTION_MAX).collect();
         tracing::info!(client = %description, protocol, "client asks for a session");
         let uuid = self.client_id(uuid, verifier).await;
         let event = Event::Establish { uuid, verifier, description };
@@ -225,33 +225,6 @@ impl NameServer {
     /// Ends every control stream, when the server stops.
     pub fn farewell(&self) {
         self.lock().outboxes.shutdown();
-    }
-
-    /// Sessions as operators see them.
-    pub fn session_list(&self) -> Vec<v1::SessionInfo> {
-        let machines = self.lock();
-        let info = |s: dfs_core::session::SessionInfo<'_>| v1::SessionInfo {
-            sid: s.sid.0,
-            state: State::name(s.state).into(),
-            description: s.description.into(),
-            promises: machines.hub.promises(s.sid) as u64,
-            unacked: machines.hub.unacked(s.sid) as u64,
-        };
-        machines.sessions.sessions().map(info).collect()
-    }
-
-    /// Grants as operators see them.
-    pub fn grant_list(&self) -> Vec<v1::GrantInfo> {
-        let now = self.clock.now();
-        let machines = self.lock();
-        let info = |g: grant::GrantInfo| v1::GrantInfo {
-            ino: g.grant.ino.0,
-            sid: g.grant.session.0,
-            grant: Some(super::leases::grant_to(&g.grant, now)),
-            state: g.state.name().into(),
-            waiters: g.waiters as u32,
-        };
-        machines.grants.grants().map(info).collect()
     }
 }
 

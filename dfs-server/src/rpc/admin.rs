@@ -3,7 +3,10 @@
 use super::paths::place_from;
 use super::{NOBODY, Services};
 use crate::paths::Place;
+use dfs_core::limits::MESSAGE_MAX;
+use dfs_core::page::{Key, Page, PageRequest};
 use dfs_core::{Code, FsError};
+use dfs_proto::status;
 use dfs_proto::v1::admin_server::Admin;
 use dfs_proto::v1::*;
 use tonic::{Request, Response, Status};
@@ -12,19 +15,28 @@ type Answer<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl Admin for Services {
-    async fn sessions(&self, _: Request<SessionsReq>) -> Answer<SessionsRep> {
+    async fn sessions(&self, req: Request<SessionsReq>) -> Answer<SessionsRep> {
         self.metrics.rpc("sessions");
-        Ok(Response::new(SessionsRep { sessions: self.server.session_list() }))
+        let cursor = req.into_inner().page;
+        let Page { entries, next } = self.server.session_page(page_from(cursor));
+        let next = next_to(cursor, next).map_err(|error| status::malformed(&error))?;
+        Ok(Response::new(SessionsRep { sessions: entries, next }))
     }
 
-    async fn grants(&self, _: Request<GrantsReq>) -> Answer<GrantsRep> {
+    async fn grants(&self, req: Request<GrantsReq>) -> Answer<GrantsRep> {
         self.metrics.rpc("grants");
-        Ok(Response::new(GrantsRep { grants: self.server.grant_list() }))
+        let cursor = req.into_inner().page;
+        let Page { entries, next } = self.server.grant_page(page_from(cursor));
+        let next = next_to(cursor, next).map_err(|error| status::malformed(&error))?;
+        Ok(Response::new(GrantsRep { grants: entries, next }))
     }
 
-    async fn locks(&self, _: Request<LocksReq>) -> Answer<LocksRep> {
+    async fn locks(&self, req: Request<LocksReq>) -> Answer<LocksRep> {
         self.metrics.rpc("locks");
-        Ok(Response::new(LocksRep { locks: self.server.lock_list() }))
+        let cursor = req.into_inner().page;
+        let Page { entries, next } = self.server.lock_page(page_from(cursor));
+        let next = next_to(cursor, next).map_err(|error| status::malformed(&error))?;
+        Ok(Response::new(LocksRep { locks: entries, next }))
     }
 
     async fn status(&self, _: Request<StatusReq>) -> Answer<StatusRep> {
@@ -55,7 +67,9 @@ impl Admin for Services {
             };
             above.pop();
             let dir = self.paths.stat(&user, &Place::Path(above)).await?;
-            self.server.who_has(found.ino, dir.ino)
+            let (ver, page) = self.server.who_has(found.ino, dir.ino, page_from(req.page))?;
+            let next = next_to(req.page, page.next)?;
+            Ok(WhoHasRep { fail: None, ver, holders: page.entries, next })
         })
         .await
     }
@@ -73,4 +87,21 @@ impl Admin for Services {
         })
         .await
     }
+}
+
+/// A caller without a cursor does not page: it gets as much as a message can hold.
+fn page_from(cursor: Option<Cursor>) -> PageRequest {
+    match cursor {
+        Some(Cursor { major, minor }) => PageRequest::at((major, minor)),
+        None => PageRequest { start: Key::default(), max_bytes: MESSAGE_MAX },
+    }
+}
+
+/// Fails if a caller that does not page would take a part of the list for all of it.
+fn next_to(requested: Option<Cursor>, next: Option<Key>) -> dfs_core::Result<Option<Cursor>> {
+    if requested.is_none() && next.is_some() {
+        let text = "the list is too long for one message: request pages, or upgrade dfs";
+        return Err(FsError::new(Code::ArgumentsTooLong, text));
+    }
+    Ok(next.map(|(major, minor)| Cursor { major, minor }))
 }

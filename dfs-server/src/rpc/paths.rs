@@ -7,6 +7,7 @@ use crate::security::Peer;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::file_lock::Token;
+use dfs_core::limits::DESCRIPTION_MAX;
 use dfs_core::limits::READDIR_PAGE;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
@@ -126,7 +127,8 @@ async fn received(stream: &mut Streaming<StoreReq>) -> Result<StoreReq> {
 impl Services {
     /// Who asks.
     pub(super) fn user(&self, stated: Option<User>) -> paths::User {
-        let client = stated.as_ref().map_or_else(String::new, |user| user.client.clone());
+        let client = stated.as_ref().map_or("", |user| &user.client);
+        let client = client.chars().take(DESCRIPTION_MAX).collect();
         let who =
             stated.map_or_else(Credentials::nobody, |u| Credentials::new(u.uid, u.gid, u.groups));
         paths::User { who: self.peer.admit(who), client }

@@ -39,8 +39,9 @@ fn locked_file_is_written_by_nobody_else_until_it_is_unlocked() {
         let ino = a.put("f", b"1").await.attr.unwrap().ino;
         let (bytes, lock) = fetch(&mut a, to_write("f")).await.unwrap();
         assert_eq!((&bytes[..], lock.term_ms), (&b"1"[..], 45_000));
-        let holder = &a.admin.grants(GrantsReq {}).await.unwrap().into_inner().grants[0];
-        let sessions = a.admin.sessions(SessionsReq {}).await.unwrap().into_inner().sessions;
+        let holder = &a.admin.grants(GrantsReq::default()).await.unwrap().into_inner().grants[0];
+        let sessions =
+            a.admin.sessions(SessionsReq::default()).await.unwrap().into_inner().sessions;
         let described = sessions.iter().find(|session| session.sid == holder.sid).unwrap();
         assert_eq!((holder.ino, &described.description[..]), (ino, "test"));
 
@@ -51,7 +52,9 @@ fn locked_file_is_written_by_nobody_else_until_it_is_unlocked() {
         assert_eq!(refused.unwrap_err().code, Code::WouldBlock, "nor by a mount");
 
         let other = tokio::spawn(async move { b.put("f", b"3").await });
-        while a.admin.grants(GrantsReq {}).await.unwrap().into_inner().grants[0].waiters == 0 {}
+        while a.admin.grants(GrantsReq::default()).await.unwrap().into_inner().grants[0].waiters
+            == 0
+        {}
         store(&mut a, "f", &lock.token, b"2").await.unwrap();
         let again = FetchReq { lock: lock.token.clone(), ..to_write("f") };
         assert_eq!(fetch(&mut a, again).await.unwrap(), (b"2".to_vec(), lock.clone()));
@@ -95,7 +98,7 @@ fn program_that_leaves_the_line_gets_no_lock() {
         a.put("f", b"old").await;
         let (_, lock) = fetch(&mut a, to_write("f")).await.unwrap();
         let waiters = async |a: &mut Program| {
-            a.admin.grants(GrantsReq {}).await.unwrap().into_inner().grants[0].waiters
+            a.admin.grants(GrantsReq::default()).await.unwrap().into_inner().grants[0].waiters
         };
         let waiting = tokio::spawn(async move { fetch(&mut b, to_write("f")).await });
         while waiters(&mut a).await == 0 {}
@@ -128,7 +131,10 @@ fn lock_is_of_one_user_one_file_and_one_start_of_the_server() {
         // Who may not write does not lock, either.
         let refused = fetch(&mut a, FetchReq { user: somebody, ..to_write("g") }).await;
         assert_eq!(refused.unwrap_err().code, Code::AccessDenied);
-        assert_eq!(a.admin.grants(GrantsReq {}).await.unwrap().into_inner().grants.len(), 1);
+        assert_eq!(
+            a.admin.grants(GrantsReq::default()).await.unwrap().into_inner().grants.len(),
+            1
+        );
         server.kill().await;
         let mut a = Program::new(&Running::start(dir.path()).await).await;
         let gone = store(&mut a, "f", &lock.token, b"x").await.unwrap_err();

@@ -8,7 +8,7 @@ use dfs_proto::v1::*;
 use tokio::time::timeout;
 
 async fn who_has(program: &mut Program, path: &str) -> dfs_core::Result<WhoHasRep> {
-    let request = WhoHasReq { user: root(), place: at(path) };
+    let request = WhoHasReq { user: root(), place: at(path), page: None };
     program.admin.who_has(request).await.unwrap().into_inner().into_result()
 }
 
@@ -74,7 +74,7 @@ fn file_is_with_those_who_are_told_of_its_changes_in_the_version_they_have() {
         assert_eq!(holders(&found), [(writer.rep.sid, made.content_ver, true)]);
         assert_eq!(who_has(&mut program, "nothing").await.unwrap_err().code, Code::NotFound);
         let by_number = Some(Place { at: Some(place::At::FileId(made.ino)) });
-        let request = WhoHasReq { user: root(), place: by_number };
+        let request = WhoHasReq { user: root(), place: by_number, page: None };
         let refused = program.admin.who_has(request).await.unwrap().into_inner().into_result();
         assert_eq!(refused.unwrap_err().code, Code::Invalid);
         server.kill().await;

@@ -26,7 +26,7 @@ async fn watcher(server: &Running, n: u16) -> (Client, Control) {
 }
 
 async fn sessions(admin: &mut AdminClient<Channel>) -> usize {
-    admin.sessions(SessionsReq {}).await.unwrap().into_inner().sessions.len()
+    admin.sessions(SessionsReq::default()).await.unwrap().into_inner().sessions.len()
 }
 
 #[test]

@@ -150,12 +150,13 @@ fn who_stores_has_the_file_until_the_stream_ends_or_is_cut() {
         tx.send(first).await.unwrap();
         let storing = tokio::spawn(async move { a.paths.store(ReceiverStream::new(rx)).await });
         let holders = loop {
-            let grants = b.admin.grants(GrantsReq {}).await.unwrap().into_inner().grants;
+            let grants = b.admin.grants(GrantsReq::default()).await.unwrap().into_inner().grants;
             if !grants.is_empty() {
                 break grants;
             }
         };
-        let sessions = b.admin.sessions(SessionsReq {}).await.unwrap().into_inner().sessions;
+        let sessions =
+            b.admin.sessions(SessionsReq::default()).await.unwrap().into_inner().sessions;
         let holder = sessions.iter().find(|session| session.sid == holders[0].sid).unwrap();
         assert_eq!(holder.description, "test", "others see who has it");
         let began = Instant::now();
@@ -164,7 +165,7 @@ fn who_stores_has_the_file_until_the_stream_ends_or_is_cut() {
         b.put("f", b"new").await;
         assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
         assert_eq!(b.get("f", None).await.unwrap(), b"new");
-        let left = b.admin.sessions(SessionsReq {}).await.unwrap().into_inner().sessions;
+        let left = b.admin.sessions(SessionsReq::default()).await.unwrap().into_inner().sessions;
         assert!(left.is_empty(), "{left:?}");
     });
 }
@@ -182,7 +183,7 @@ fn restarted_server_does_not_wait_for_programs() {
         tx.send(first).await.unwrap();
         let mut b = Program::new(&server).await;
         let storing = tokio::spawn(async move { a.paths.store(ReceiverStream::new(rx)).await });
-        while b.admin.grants(GrantsReq {}).await.unwrap().into_inner().grants.is_empty() {}
+        while b.admin.grants(GrantsReq::default()).await.unwrap().into_inner().grants.is_empty() {}
         server.kill().await;
         let began = Instant::now();
         let mut a = Program::new(&Running::start(dir.path()).await).await;
@@ -377,7 +378,7 @@ fn uploads_that_wait_for_a_writer_do_not_stall_their_connection() {
         let first = StoreReq { header: Some(header("held")), ..StoreReq::default() };
         writer.send(first).await.unwrap();
         tokio::spawn(async move { holder.paths.store(ReceiverStream::new(requests)).await });
-        while a.admin.grants(GrantsReq {}).await.unwrap().into_inner().grants.is_empty() {}
+        while a.admin.grants(GrantsReq::default()).await.unwrap().into_inner().grants.is_empty() {}
         let mut waiting = tokio::task::JoinSet::new();
         for _ in 0..8 {
             let (mut paths, upload) =

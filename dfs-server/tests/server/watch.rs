@@ -140,7 +140,7 @@ fn flat_table_is_that_of_one_directory() {
         moved.into_result().unwrap();
         table.until(|table| table.known.len() == 1).await;
         // It is told of that one no more.
-        let request = WhoHasReq { user: root(), place: at("t/d/f") };
+        let request = WhoHasReq { user: root(), place: at("t/d/f"), page: None };
         let found = a.admin.who_has(request).await.unwrap().into_inner();
         assert_eq!(found.into_result().unwrap().holders, []);
     });

@@ -1,0 +1,98 @@
+//! The lists of the `Admin` service, assembled from their pages.
+
+use super::{Client, admin_failure, patiently};
+use crate::failure::{Failure, Result};
+use crate::path::TreePath;
+use dfs_proto::call::Reply;
+use dfs_proto::status;
+use dfs_proto::v1::{
+    Cursor, GrantInfo, GrantsReq, LockInfo, LocksReq, SessionInfo, SessionsReq, WhoHasRep,
+    WhoHasReq,
+};
+use tonic::Status;
+
+impl Client {
+    /// The sessions of all clients.
+    pub async fn sessions(&self) -> Result<Vec<SessionInfo>> {
+        self.all_sessions().await.map_err(admin_failure)
+    }
+
+    /// The same; `None` if this user is not an operator.
+    pub async fn sessions_if_shown(&self) -> Result<Option<Vec<SessionInfo>>> {
+        match self.all_sessions().await {
+            Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(None),
+            shown => shown.map(Some).map_err(admin_failure),
+        }
+    }
+
+    async fn all_sessions(&self) -> std::result::Result<Vec<SessionInfo>, Status> {
+        all_pages(|page| async move {
+            let reply = self.admin.clone().sessions(SessionsReq { page }).await?.into_inner();
+            Ok((reply.sessions, reply.next))
+        })
+        .await
+    }
+
+    /// All leases.
+    pub async fn grants(&self) -> Result<Vec<GrantInfo>> {
+        let grants = all_pages(|page| async move {
+            let reply = self.admin.clone().grants(GrantsReq { page }).await?.into_inner();
+            Ok((reply.grants, reply.next))
+        });
+        grants.await.map_err(admin_failure)
+    }
+
+    /// The record locks that are held, then the requests that wait.
+    pub async fn locks(&self) -> Result<Vec<LockInfo>> {
+        let locks = all_pages(|page| async move {
+            let reply = self.admin.clone().locks(LocksReq { page }).await?.into_inner();
+            Ok((reply.locks, reply.next))
+        });
+        let mut locks = locks.await.map_err(admin_failure)?;
+        locks.sort_by_key(|lock| lock.waiting_ms.is_some());
+        Ok(locks)
+    }
+
+    /// The clients that have a file and are notified of its changes.
+    pub async fn who_has(&self, path: &TreePath) -> Result<WhoHasRep> {
+        let request = |page| async move {
+            let (user, place) = (Some(self.user.clone()), Some(path.place()));
+            let reply = self.admin.clone().who_has(WhoHasReq { user, place, page }).await;
+            reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
+        };
+        let pages = all_pages(|page| async move {
+            let reply = patiently(|| request(page)).await?;
+            let next = reply.next;
+            Ok((vec![reply], next))
+        });
+        let mut all = WhoHasRep::default();
+        for page in pages.await.map_err(|error| Failure::of_server(path, &error))? {
+            all.ver = page.ver;
+            all.holders.extend(page.holders);
+        }
+        Ok(all)
+    }
+}
+
+/// Follows the cursors. The reply of an earlier server has none and is the whole list.
+async fn all_pages<T, E, F>(fetch: impl Fn(Option<Cursor>) -> F) -> std::result::Result<Vec<T>, E>
+where
+    F: Future<Output = std::result::Result<(Vec<T>, Option<Cursor>), E>>,
+{
+    let (mut all, mut page) = (Vec::new(), Some(Cursor::default()));
+    while page.is_some() {
+        let (entries, next) = Box::pin(fetch(page)).await?;
+        all.extend(entries);
+        page = next;
+    }
+    Ok(all)
+}
+
+#[tokio::test]
+async fn pages_are_joined_until_one_has_no_cursor() {
+    let fetch = |page: Option<Cursor>| async move {
+        let major = page.ok_or("no cursor")?.major;
+        Ok::<_, &str>((vec![major], (major < 2).then_some(Cursor { major: major + 1, minor: 0 })))
+    };
+    assert_eq!(all_pages(fetch).await, Ok(vec![0, 1, 2]));
+}
