@@ -138,6 +138,13 @@ pub const XATTR_TOTAL_MAX: usize = 1024 * 1024;
 pub const FILE_SIZE_MAX: u64 = i64::MAX as u64;
 /// Largest message either side accepts, in bytes.
 pub const MESSAGE_MAX: usize = 16 * 1024 * 1024;
+/// A longer request is read only when the server's memory budget has room for it, in bytes. Pieces
+/// of uploads and commits with inline data are shorter.
+pub const SMALL_MESSAGE_MAX: usize = 1024 * 1024 + CHUNK;
+/// That budget: all longer requests that a server is receiving or executing, in bytes.
+pub const REQUEST_MEMORY: usize = 8 * MESSAGE_MAX;
+/// The longer requests that wait for a lock instead, in bytes; more are refused with `Busy`.
+pub const LOCK_WAIT_MEMORY: usize = 8 * MESSAGE_MAX;
 /// Content that a reply may carry with the attributes, in bytes.
 pub const REPLY_DATA_MAX: u32 = 1024 * 1024;
 /// Files whose content one call asks for.

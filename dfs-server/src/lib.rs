@@ -24,6 +24,7 @@ pub mod metrics;
 pub mod nameserver;
 pub mod oracle;
 pub mod paths;
+mod request_memory;
 pub mod rpc;
 pub mod security;
 pub mod server;

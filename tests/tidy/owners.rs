@@ -9,7 +9,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("anyhow", &["dfs-server/src/server.rs", "dfs-server/src/server/"]),
     (
         "axum",
-        &["dfs-server/src/http/", "dfs-server/src/rpc/fields.rs", "dfs-server/src/rpc/gate.rs"],
+        &["dfs-server/src/http/", "dfs-server/src/rpc/bounded.rs", "dfs-server/src/rpc/gate.rs"],
     ),
     ("fuser", &["dfs-fuse/src/"]),
     ("globset", &["dfs-server/src/paths/list.rs"]),

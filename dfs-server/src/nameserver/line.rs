@@ -2,19 +2,28 @@
 
 use super::NameServer;
 use super::machines::Machines;
+use crate::request_memory::before_lock_wait;
 use dfs_core::{BootTime, Code, FsError, RequestId, Result};
 use std::sync::Arc;
-use tokio::sync::oneshot;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 
 impl NameServer {
     /// Waits for the answer to a request; dropping the future takes the request out of its line.
     pub(super) async fn in_line<T>(
         self: &Arc<Self>,
-        (req, answer): (RequestId, oneshot::Receiver<Result<T>>),
+        (req, mut answer): (RequestId, oneshot::Receiver<Result<T>>),
         cancel: fn(&mut Machines, BootTime, RequestId),
     ) -> Result<T> {
         let _leave = LeaveLine { server: self.clone(), req, cancel };
-        answer.await.map_err(|_| FsError::new(Code::SessionExpired, "the session ended"))?
+        let ended = || FsError::new(Code::SessionExpired, "the session ended");
+        match answer.try_recv() {
+            Ok(immediate) => immediate,
+            Err(TryRecvError::Closed) => Err(ended()),
+            Err(TryRecvError::Empty) => {
+                before_lock_wait()?;
+                answer.await.map_err(|_| ended())?
+            }
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use super::mutation::{Guard, Mutation};
 use super::op::{self, EVER_STOOD, Stand};
 use super::{Caller, NameServer};
 use crate::metastore::MetaStore;
+use crate::request_memory::before_lock_wait;
 use dfs_core::grant::Mode;
 use dfs_core::limits::LEASE_WAIT_MAX;
 use dfs_core::range::Range;
@@ -73,6 +74,7 @@ impl NameServer {
                 Err(error) if error.code == Code::WouldBlock => error,
                 done => return done,
             };
+            before_lock_wait()?;
             if timeout_at(until, freed).await.is_err() {
                 return Err(refused);
             }
@@ -149,6 +151,7 @@ impl NameServer {
             freed.as_mut().enable();
             match self.not_locked_by_others(caller, ino) {
                 Err(other) if other.code == Code::WouldBlock => {
+                    before_lock_wait()?;
                     let late = |_| FsError::new(Code::Busy, other.message);
                     timeout_at(until, freed).await.map_err(late)?;
                 }

@@ -5,6 +5,7 @@ use crate::nameserver::guests::Guest;
 use crate::nameserver::leases::Wish;
 use crate::nameserver::mutation::{Guard, Mutation};
 use crate::nameserver::op::{Commit, MakeFile};
+use crate::request_memory::receive;
 use bytes::{Bytes, BytesMut};
 use dfs_core::access::{EXEC, Privilege, WRITE};
 use dfs_core::attr::{Attr, Kind, NewMode, SetAttr, SetTime};
@@ -20,8 +21,6 @@ use dfs_proto::link::Link;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// A sender that stops for so long has left; others wait for the file.
-pub(super) const STALLED: Duration = Duration::from_secs(30);
 /// Shorter holes are stored as zeros, so that a file is not cut into many objects.
 const HOLE_MIN: u64 = 64 * 1024;
 /// Nobody takes the file away from a sender that goes on: longer than any file takes.
@@ -93,11 +92,7 @@ impl Paths {
         }
         let mut upload = Upload::new(self, guest, target.guard.ino);
         let link = source.link();
-        loop {
-            let stalled = |_| FsError::new(Code::Unavailable, "the sender has stopped");
-            let Some(piece) = link.timeout(STALLED, source.next()).await.map_err(stalled)?? else {
-                break;
-            };
+        while let Some(piece) = receive(&link, source.next()).await?? {
             upload.take(piece).await?;
             how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
         }

@@ -1,10 +1,11 @@
 //! Changes of many files at one moment: their bytes come first.
 
-use super::store::{STALLED, Upload};
+use super::store::Upload;
 use super::{Paths, Piece, Place, User};
 use crate::nameserver::guests::Guest;
 use crate::nameserver::mutation::{Guard, Mutation};
 use crate::nameserver::op::{Change, Condition, Content, Transaction};
+use crate::request_memory::receive;
 use bytes::{Bytes, BytesMut};
 use dfs_core::extent::{self, Extent, Source};
 use dfs_core::limits::{
@@ -107,12 +108,8 @@ impl Paths {
         let guest = self.guest(user)?;
         let mut gathered = Gathered::new(self, &guest).await?;
         let link = parts.link();
-        loop {
-            let stalled = |_| FsError::new(Code::Unavailable, "the sender has stopped");
-            match link.timeout(STALLED, parts.next()).await.map_err(stalled)?? {
-                None => break,
-                Some(part) => gathered.take(part).await?,
-            }
+        while let Some(part) = receive(&link, parts.next()).await?? {
+            gathered.take(part).await?;
         }
         gathered.store_uploaded().await?;
         let Gathered { conditions, changes, upload, .. } = gathered;

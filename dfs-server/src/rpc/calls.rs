@@ -1,6 +1,7 @@
 //! The `Calls` service: calls of the other services over one stream.
 
 use super::Services;
+use crate::request_memory::Reservation;
 use dfs_core::limits::REPLAY_SLOTS;
 use dfs_proto::call::AFTER_ALL;
 use dfs_proto::status;
@@ -20,6 +21,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::runtime::Handle;
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Response, Status, Streaming};
 
 /// The answers of one stream. If the connection breaks, what has arrived is carried out all the same: a
@@ -31,19 +33,24 @@ pub struct Answers(Option<Incoming>);
 struct Incoming {
     services: Arc<Services>,
     calls: Streaming<OneCall>,
+    /// The memory of the call that is being read.
+    reservation: Option<Reservation>,
     /// Whether more calls are read.
     open: bool,
     running: FuturesUnordered<BoxFuture<'static, OneAnswer>>,
     /// Numbers of the calls that were read and are not answered.
     under_way: BTreeSet<u64>,
     /// Those of them that begin when another one is answered, by the number of that one.
-    after: BTreeMap<u64, Vec<OneCall>>,
+    after: BTreeMap<u64, Vec<Received>>,
     /// Those of them that begin when all before them are answered.
-    in_turn: BTreeMap<u64, OneCall>,
+    in_turn: BTreeMap<u64, Received>,
     /// How many those are, both kinds.
     held: usize,
     stopped: BoxFuture<'static, ()>,
 }
+
+/// A call with its share of the memory budget, if it is large.
+type Received = (OneCall, Option<OwnedSemaphorePermit>);
 
 impl Incoming {
     /// Begins the calls that have arrived, as far as the client may have so many under way.
@@ -59,17 +66,18 @@ impl Incoming {
     }
 
     fn take(&mut self, call: OneCall) {
+        let memory = self.reservation.as_ref().and_then(Reservation::take);
         let waits = call.after != 0 && self.under_way.contains(&call.after);
         self.under_way.insert(call.id);
         if call.after == AFTER_ALL {
             self.held += 1;
-            self.in_turn.insert(call.id, call);
+            self.in_turn.insert(call.id, (call, memory));
             self.next_in_turn();
         } else if waits {
             self.held += 1;
-            self.after.entry(call.after).or_default().push(call);
+            self.after.entry(call.after).or_default().push((call, memory));
         } else {
-            self.carry_out(call);
+            self.carry_out((call, memory));
         }
     }
 
@@ -84,9 +92,13 @@ impl Incoming {
         }
     }
 
-    fn carry_out(&self, call: OneCall) {
+    fn carry_out(&self, (call, memory): Received) {
         let services = Arc::clone(&self.services);
-        self.running.push(async move { services.one(call).await }.boxed());
+        let answer = async move {
+            let _memory = memory;
+            services.one(call).await
+        };
+        self.running.push(answer.boxed());
     }
 
     /// The next answer; none if all calls are answered and no more are read.
@@ -217,6 +229,7 @@ impl Calls for Services {
         Ok(Response::new(Answers(Some(Incoming {
             services: Arc::new(Clone::clone(self)),
             calls: req.into_inner(),
+            reservation: Reservation::current(),
             open: true,
             running: FuturesUnordered::new(),
             under_way: BTreeSet::new(),

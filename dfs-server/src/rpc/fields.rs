@@ -3,57 +3,39 @@
 //! An empty element of a list takes two bytes on the wire and hundreds in memory, so the limit on
 //! the size of a message is not enough where the elements are large.
 
-use axum::http::Request;
 use dfs_core::limits::{MESSAGE_MAX, TXN_PARTS};
 use dfs_core::{Code, FsError, Result};
-use futures_util::StreamExt;
-use std::task::{Context, Poll};
-use tonic::body::Body;
-use tonic::server::NamedService;
-use tower::Service;
 
 /// Top-level fields of one message. No valid element of a list is shorter than 8 bytes.
-pub const FIELDS_MAX: usize = MESSAGE_MAX / 8;
+const FIELDS_MAX: usize = MESSAGE_MAX / 8;
 /// The same for a transaction: all its parts, and its other fields.
-pub const TXN_FIELDS_MAX: usize = TXN_PARTS + 64;
+const TXN_FIELDS_MAX: usize = TXN_PARTS + 64;
 /// A gRPC message follows a flag and four bytes of length.
 const PREFIX_LEN: u8 = 5;
 
-/// A service whose requests fail at the first message with more fields than this.
-#[derive(Clone)]
-pub struct FieldLimit<S>(pub usize, pub S);
-
-impl<S: NamedService> NamedService for FieldLimit<S> {
-    const NAME: &'static str = S::NAME;
+/// The limit for the messages of one service.
+#[derive(Clone, Copy, Default)]
+pub struct FieldLimit {
+    max: usize,
+    /// Each message wraps a request, whose fields count as well.
+    is_envelope: bool,
 }
 
-impl<S: Service<Request<Body>>> Service<Request<Body>> for FieldLimit<S> {
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = S::Future;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.1.poll_ready(cx)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> S::Future {
-        let max = self.0;
-        self.1.call(request.map(|body| {
-            let mut counter = Counter { max, ..Counter::default() };
-            let chunks = axum::body::Body::new(body).into_data_stream().map(move |chunk| {
-                let chunk = chunk.map_err(axum::Error::into_inner)?;
-                counter.scan(&chunk).map_err(|error| dfs_proto::status::malformed(&error))?;
-                Ok::<_, axum::BoxError>(chunk)
-            });
-            Body::new(axum::body::Body::from_stream(chunks))
-        }))
-    }
+impl FieldLimit {
+    /// For most services.
+    pub const REQUEST: FieldLimit = FieldLimit { max: FIELDS_MAX, is_envelope: false };
+    /// For `Calls`.
+    pub const ENVELOPE: FieldLimit = FieldLimit { max: FIELDS_MAX, is_envelope: true };
+    /// For `Transactions`.
+    pub const TRANSACTION: FieldLimit = FieldLimit { max: TXN_FIELDS_MAX, is_envelope: false };
 }
 
 /// Follows the framing of gRPC and the top level of Protocol Buffers through a stream of bytes.
 #[derive(Default)]
-struct Counter {
-    max: usize,
+pub struct Counter {
+    limit: FieldLimit,
+    /// The value of `left` at the end of the last wrapped request.
+    wrapped_end: Option<u64>,
     prefix_read: u8,
     /// Bytes of the current message that are still to come.
     left: u64,
@@ -73,27 +55,46 @@ enum Next {
 }
 
 impl Counter {
-    fn scan(&mut self, mut bytes: &[u8]) -> Result<()> {
-        while let Some(&byte) = bytes.first() {
+    /// A counter at the start of a stream.
+    pub fn new(limit: FieldLimit) -> Counter {
+        Counter { limit, ..Counter::default() }
+    }
+
+    /// Scans up to the end of the current message. Returns the number of bytes scanned, and the
+    /// length of the message if they complete its prefix.
+    pub fn scan(&mut self, bytes: &[u8]) -> Result<(usize, Option<u32>)> {
+        let (mut at, mut announced) = (0, None);
+        while let Some(&byte) = bytes.get(at) {
             let mut used = 1;
             if self.prefix_read < PREFIX_LEN {
                 self.left =
                     if self.prefix_read == 0 { 0 } else { self.left << 8 | u64::from(byte) };
                 self.prefix_read += 1;
+                announced = (self.prefix_read == PREFIX_LEN).then_some(self.left as u32);
             } else if let Next::Bytes(len) = self.next {
-                used = len.min(self.left).min(bytes.len() as u64);
+                used = len.min(self.left).min((bytes.len() - at) as u64);
                 self.left -= used;
                 self.next = if used == len { Next::Tag } else { Next::Bytes(len - used) };
             } else {
                 self.left -= 1;
                 self.read_varint(byte)?;
             }
-            bytes = &bytes[used as usize..];
+            at += used as usize;
             if self.prefix_read == PREFIX_LEN && self.left == 0 {
-                *self = Counter { max: self.max, ..Counter::default() };
+                *self = Counter::new(self.limit);
+                break;
             }
         }
-        Ok(())
+        Ok((at, announced))
+    }
+
+    /// Whether a part of the current message is still to come.
+    pub fn is_within_message(&self) -> bool {
+        self.prefix_read == PREFIX_LEN
+    }
+
+    fn is_in_envelope(&self) -> bool {
+        self.limit.is_envelope && self.wrapped_end.is_none_or(|end| self.left <= end)
     }
 
     /// Malformed input is left to the decoder.
@@ -111,31 +112,64 @@ impl Counter {
             (Next::Tag, 1) => Next::Bytes(8),
             (Next::Tag, 2) => Next::Length,
             (Next::Tag, 5) => Next::Bytes(4),
+            (Next::Length, _) if self.is_in_envelope() => {
+                self.wrapped_end = Some(self.left.saturating_sub(value));
+                Next::Tag
+            }
             (Next::Length, _) => Next::Bytes(value),
             _ => Next::Tag,
         };
-        if self.fields > self.max {
-            let text = format!("a message has at most {} fields", self.max);
+        if self.fields > self.limit.max {
+            let text = format!("a message has at most {} fields", self.limit.max);
             return Err(FsError::new(Code::ArgumentsTooLong, text));
         }
         Ok(())
     }
 }
 
-#[test]
-fn fields_are_counted_per_message_however_the_stream_is_cut() {
-    let framed = |fields: usize| {
-        // A number, bytes that look like fields, and empty elements.
-        let message =
-            [&[8, 0x81, 1, 18, 4, 26, 0, 26, 0][..], &[26, 0].repeat(fields - 2)].concat();
-        [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()
-    };
-    let accepts = |stream: &[u8], len| {
-        let mut counter = Counter { max: 100, ..Counter::default() };
-        stream.chunks(len).all(|chunk| counter.scan(chunk).is_ok())
-    };
-    let valid = [framed(100), vec![0; 5], framed(100)].concat();
-    for len in [1, 7, valid.len()] {
-        assert!(accepts(&valid, len) && !accepts(&framed(101), len));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A number, bytes that look like fields, and empty elements.
+    fn message(fields: usize) -> Vec<u8> {
+        [&[8, 0x81, 1, 18, 4, 26, 0, 26, 0][..], &[26, 0].repeat(fields - 2)].concat()
+    }
+
+    fn framed(message: &[u8]) -> Vec<u8> {
+        [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
+    }
+
+    /// The lengths of the messages in a stream that arrives in chunks of `len` bytes.
+    fn lengths(limit: FieldLimit, stream: &[u8], len: usize) -> Result<Vec<u32>> {
+        let (mut counter, mut lengths) = (Counter::new(limit), Vec::new());
+        for mut chunk in stream.chunks(len) {
+            while !chunk.is_empty() {
+                let (used, announced) = counter.scan(chunk)?;
+                lengths.extend(announced);
+                chunk = &chunk[used..];
+            }
+        }
+        Ok(lengths)
+    }
+
+    #[test]
+    fn fields_are_counted_per_message_however_the_stream_is_cut() {
+        let limit = FieldLimit { max: 100, is_envelope: false };
+        let valid = [framed(&message(100)), vec![0; 5], framed(&message(100))].concat();
+        for len in [1, 7, valid.len()] {
+            assert_eq!(lengths(limit, &valid, len).unwrap(), [205, 0, 205]);
+            assert!(lengths(limit, &framed(&message(101)), len).is_err());
+        }
+    }
+
+    #[test]
+    fn fields_of_wrapped_requests_are_counted() {
+        let limit = FieldLimit { max: 42, is_envelope: true };
+        let wrap = |fields| [vec![18, message(fields).len() as u8], message(fields)].concat();
+        for len in [1, 7, 1000] {
+            assert!(lengths(limit, &framed(&[wrap(20), wrap(20)].concat()), len).is_ok());
+            assert!(lengths(limit, &framed(&[wrap(20), wrap(21)].concat()), len).is_err());
+        }
     }
 }

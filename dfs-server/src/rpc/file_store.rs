@@ -1,5 +1,8 @@
 //! The `FileStore` service of a process that is nothing else, and what it has in common with that of a name server.
 
+use super::bounded::Bounded;
+use super::fields::FieldLimit;
+use crate::request_memory::RequestMemory;
 use crate::security::Peer;
 use crate::stores::Keeper;
 use crate::stores::names::Name;
@@ -37,7 +40,9 @@ impl StoreService {
     /// The routes of the service.
     pub fn routes(self) -> Routes {
         let server = FileStoreServer::new(self).max_decoding_message_size(MESSAGE_MAX);
-        Routes::new(Passing::new(server, "Create")).add_service(super::reflection())
+        let (memory, server) = (RequestMemory::default(), Passing::new(server, "Create"));
+        Routes::new(Bounded::new(&memory, FieldLimit::REQUEST, server))
+            .add_service(super::reflection())
     }
 }
 

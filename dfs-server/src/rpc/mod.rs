@@ -5,6 +5,7 @@
 
 mod admin;
 mod auth;
+mod bounded;
 mod calls;
 mod care;
 mod cluster;
@@ -28,8 +29,10 @@ use crate::nameserver::reads::Promised;
 use crate::nameserver::{Caller, NameServer};
 use crate::oracle::Lead;
 use crate::paths::Paths;
+use crate::request_memory::RequestMemory;
 use crate::security::{Peer, Security};
 use crate::stores::Keeper;
+use bounded::Bounded;
 use bytes::Bytes;
 use dfs_core::attr::Attr;
 use dfs_core::hub::Key;
@@ -41,7 +44,7 @@ use dfs_proto::bulk::Passing;
 use dfs_proto::call::{Reply, Request};
 use dfs_proto::convert::attr_to;
 use dfs_proto::v1;
-use fields::{FIELDS_MAX, FieldLimit, TXN_FIELDS_MAX};
+use fields::FieldLimit;
 pub use file_store::StoreService;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -72,6 +75,7 @@ pub struct Services {
     metrics: Arc<Metrics>,
     collector: Arc<Collector>,
     stopped: watch::Receiver<bool>,
+    memory: RequestMemory,
     /// Held by a check that repairs.
     repairing: Arc<tokio::sync::Mutex<()>>,
     /// Scans the replicas for health reports.
@@ -101,6 +105,7 @@ impl Services {
             metrics,
             collector,
             stopped,
+            memory: RequestMemory::default(),
             repairing,
             monitor: Arc::default(),
             sharing: None,
@@ -163,7 +168,7 @@ impl Services {
         &self.paths
     }
 
-    /// The routes of all services, with message size limits.
+    /// The routes of all services, with the limits on requests.
     pub fn routes(&self) -> Routes {
         use v1::admin_server::AdminServer;
         use v1::auth_server::AuthServer;
@@ -177,43 +182,28 @@ impl Services {
         use v1::paths_server::PathsServer;
         use v1::session_server::SessionServer;
         use v1::transactions_server::TransactionsServer;
-        Routes::new(FieldLimit(
-            FIELDS_MAX,
-            SessionServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
-        ))
-        .add_service(MetaServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-        .add_service(CallsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-        .add_service(FieldLimit(
-            FIELDS_MAX,
-            CoherenceServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
-        ))
-        .add_service(Passing::new(
-            FieldLimit(
-                FIELDS_MAX,
-                FileStoreServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
-            ),
-            "Create",
-        ))
-        .add_service(AdminServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-        .add_service(FieldLimit(
-            FIELDS_MAX,
-            PathsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
-        ))
-        .add_service(LocksServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX))
-        .add_service(FieldLimit(
-            TXN_FIELDS_MAX,
-            TransactionsServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
-        ))
-        .add_service(FieldLimit(
-            FIELDS_MAX,
-            NameServerServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
-        ))
-        .add_service(FieldLimit(
-            FIELDS_MAX,
-            CareServer::new(self.clone()).max_decoding_message_size(MESSAGE_MAX),
-        ))
-        .add_service(AuthServer::new(self.clone()).max_decoding_message_size(STRANGER_MESSAGE_MAX))
-        .add_service(reflection())
+        macro_rules! server {
+            ($server:ident) => {
+                $server::new(self.clone()).max_decoding_message_size(MESSAGE_MAX)
+            };
+        }
+        let (memory, fields) = (&self.memory, FieldLimit::REQUEST);
+        let file_store = Passing::new(server!(FileStoreServer), "Create");
+        Routes::new(Bounded::new(memory, fields, server!(SessionServer)))
+            .add_service(Bounded::new(memory, fields, server!(MetaServer)))
+            .add_service(Bounded::new(memory, FieldLimit::ENVELOPE, server!(CallsServer)))
+            .add_service(Bounded::new(memory, fields, server!(CoherenceServer)))
+            .add_service(Bounded::new(memory, fields, file_store))
+            .add_service(Bounded::new(memory, fields, server!(AdminServer)))
+            .add_service(Bounded::new(memory, fields, server!(PathsServer)))
+            .add_service(Bounded::new(memory, fields, server!(LocksServer)))
+            .add_service(Bounded::new(memory, FieldLimit::TRANSACTION, server!(TransactionsServer)))
+            .add_service(Bounded::new(memory, fields, server!(NameServerServer)))
+            .add_service(Bounded::new(memory, fields, server!(CareServer)))
+            .add_service(
+                AuthServer::new(self.clone()).max_decoding_message_size(STRANGER_MESSAGE_MAX),
+            )
+            .add_service(reflection())
     }
 
     /// Who asks.

@@ -17,19 +17,20 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 /// Unoptimized code parses hundreds of megabytes here.
-const LIMIT: Duration = Duration::from_secs(600);
+pub const LIMIT: Duration = Duration::from_secs(600);
 const MEMORY: u64 = 1 << 30;
 const DOCUMENT_MAX: usize = 64 << 20;
 
-struct Capped {
+/// A server process with capped memory.
+pub struct Capped {
     _process: Process,
-    running: Running,
+    pub running: Running,
     http: SocketAddr,
     _dir: tempfile::TempDir,
 }
 
 impl Capped {
-    async fn start() -> Capped {
+    pub async fn start() -> Capped {
         let (dir, http) = (tempfile::tempdir().unwrap(), dfs_fixtures::free_address());
         let args = vec![format!("--http-listen={http}"), "--http-user=root".into()];
         let (process, running) = Process::start_capped(&dir.path().join("data"), MEMORY, args);
@@ -37,7 +38,7 @@ impl Capped {
         Capped { _process: process, running, http, _dir: dir }
     }
 
-    async fn ask(&self, request: &str, body: &str) -> Answer {
+    pub async fn ask(&self, request: &str, body: &str) -> Answer {
         let (host, len) = (self.http, body.len());
         let head = format!(
             "{request} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {len}\r\n\r\n"

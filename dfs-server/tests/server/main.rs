@@ -19,6 +19,7 @@ mod negotiation;
 mod page;
 mod paths;
 mod protocol;
+mod request_memory;
 mod safety;
 mod secured;
 mod standing;

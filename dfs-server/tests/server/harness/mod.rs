@@ -291,6 +291,12 @@ impl Control {
         self.tx.send(FromClient { kind: Some(kind) }).await.unwrap();
     }
 
+    /// Renews the session and waits for the reply; other messages are skipped.
+    pub async fn renew(&mut self) {
+        self.say(from_client::Kind::Renew(Renew::default())).await;
+        while !matches!(self.next().await, from_server::Kind::RenewAck(_)) {}
+    }
+
     /// Says something if there is room and somebody listens.
     pub fn offer(&self, kind: from_client::Kind) {
         let _ = self.tx.try_send(FromClient { kind: Some(kind) });
