@@ -22,6 +22,7 @@ mod protocol;
 mod request_memory;
 mod safety;
 mod secured;
+mod session_limits;
 mod standing;
 mod standing_many;
 mod transactions;

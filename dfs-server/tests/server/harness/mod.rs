@@ -291,10 +291,16 @@ impl Control {
         self.tx.send(FromClient { kind: Some(kind) }).await.unwrap();
     }
 
-    /// Renews the session and waits for the reply; other messages are skipped.
+    /// Renews the session and waits for the reply. Pushes are acknowledged meanwhile.
     pub async fn renew(&mut self) {
         self.say(from_client::Kind::Renew(Renew::default())).await;
-        while !matches!(self.next().await, from_server::Kind::RenewAck(_)) {}
+        loop {
+            match self.message().await {
+                FromServer { kind: Some(from_server::Kind::RenewAck(_)), .. } => return,
+                FromServer { push: 0, .. } => {}
+                FromServer { push, .. } => self.ack(push).await,
+            }
+        }
     }
 
     /// Says something if there is room and somebody listens.
