@@ -138,6 +138,13 @@ pub const XATTR_TOTAL_MAX: usize = 1024 * 1024;
 pub const FILE_SIZE_MAX: u64 = i64::MAX as u64;
 /// Largest message either side accepts, in bytes.
 pub const MESSAGE_MAX: usize = 16 * 1024 * 1024;
+/// A longer request is read only when the server's memory budget has room for it, in bytes. Pieces
+/// of uploads and commits with inline data are shorter.
+pub const SMALL_MESSAGE_MAX: usize = 1024 * 1024 + CHUNK;
+/// That budget: all longer requests that a server is receiving or executing, in bytes.
+pub const REQUEST_MEMORY: usize = 8 * MESSAGE_MAX;
+/// The longer requests that wait for a lock instead, in bytes; more are refused with `Busy`.
+pub const LOCK_WAIT_MEMORY: usize = 8 * MESSAGE_MAX;
 /// Content that a reply may carry with the attributes, in bytes.
 pub const REPLY_DATA_MAX: u32 = 1024 * 1024;
 /// Files whose content one call asks for.
@@ -146,6 +153,10 @@ pub const CONTENTS_MAX: usize = 64;
 pub const READDIR_PAGE: usize = 1000;
 /// A page of a listing ends when its paths have this many bytes.
 pub const PAGE_PATH_BYTES: usize = 512 * 1024;
+/// A page of sessions, grants, record locks or holders ends when it has this many bytes.
+pub const ADMIN_PAGE_BYTES: usize = 1024 * 1024;
+/// Longest description of a client, in characters; the rest is dropped.
+pub const DESCRIPTION_MAX: usize = 256;
 /// Piece of a content stream, in bytes.
 pub const CHUNK: usize = 256 * 1024;
 /// Objects of at least so many bytes are written, and read the first time, past the server's page

@@ -9,7 +9,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("anyhow", &["dfs-server/src/server.rs", "dfs-server/src/server/"]),
     (
         "axum",
-        &["dfs-server/src/http/", "dfs-server/src/rpc/fields.rs", "dfs-server/src/rpc/gate.rs"],
+        &["dfs-server/src/http/", "dfs-server/src/rpc/bounded.rs", "dfs-server/src/rpc/gate.rs"],
     ),
     ("fuser", &["dfs-fuse/src/"]),
     ("globset", &["dfs-server/src/paths/list.rs"]),
@@ -108,6 +108,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-client/src/rpc/transaction.rs",
             "dfs-client/src/session/reclaim.rs",
             "dfs-client/src/transport/verbs.rs",
+            "dfs-server/src/nameserver/listings.rs",
             "dfs-server/src/nameserver/outbox.rs",
             "dfs-server/src/rpc/paths.rs",
             "dfs-server/src/metastore/codec/",

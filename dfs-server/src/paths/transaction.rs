@@ -1,10 +1,11 @@
 //! Changes of many files at one moment: their bytes come first.
 
-use super::store::{STALLED, Upload};
+use super::store::Upload;
 use super::{Paths, Piece, Place, User};
 use crate::nameserver::guests::Guest;
 use crate::nameserver::mutation::{Guard, Mutation};
 use crate::nameserver::op::{Change, Condition, Content, Transaction};
+use crate::request_memory::receive;
 use bytes::{Bytes, BytesMut};
 use dfs_core::extent::{self, Extent, Source};
 use dfs_core::limits::{
@@ -107,12 +108,8 @@ impl Paths {
         let guest = self.guest(user)?;
         let mut gathered = Gathered::new(self, &guest).await?;
         let link = parts.link();
-        loop {
-            let stalled = |_| FsError::new(Code::Unavailable, "the sender has stopped");
-            match link.timeout(STALLED, parts.next()).await.map_err(stalled)?? {
-                None => break,
-                Some(part) => gathered.take(part).await?,
-            }
+        while let Some(part) = receive(&link, parts.next()).await?? {
+            gathered.take(part).await?;
         }
         gathered.store_uploaded().await?;
         let Gathered { conditions, changes, upload, .. } = gathered;
@@ -145,7 +142,7 @@ impl Paths {
             let (conditions, changes) = (conditions.clone(), changes.clone());
             let recent = self.server.recent.clone();
             let transaction = Transaction { conditions, changes, leased, recent };
-            let written = self.server.written_by(&guest.caller(), &transaction);
+            let written = self.server.written_by(&guest.caller(), &transaction).await?;
             if written.iter().all(|ino| leases.contains_key(ino)) {
                 let guards = leases.values().copied().collect();
                 let mutation = Mutation { guards, ..Mutation::new(transaction.clone()) };
@@ -154,9 +151,9 @@ impl Paths {
                     // Another file has the name by now, or a lease was taken by force.
                     Err(error) if error.code == Code::Fenced => leases.clear(),
                     Err(error) => {
-                        if let Some(n) =
-                            self.server.failed_part(&guest.caller(), &transaction, &error)
-                        {
+                        let caller = guest.caller();
+                        let part = self.server.failed_part(&caller, transaction, error.clone());
+                        if let Some(n) = part.await {
                             parts.failed_at(n);
                         }
                         return Err(error);

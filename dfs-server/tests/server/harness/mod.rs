@@ -291,6 +291,18 @@ impl Control {
         self.tx.send(FromClient { kind: Some(kind) }).await.unwrap();
     }
 
+    /// Renews the session and waits for the reply. Pushes are acknowledged meanwhile.
+    pub async fn renew(&mut self) {
+        self.say(from_client::Kind::Renew(Renew::default())).await;
+        loop {
+            match self.message().await {
+                FromServer { kind: Some(from_server::Kind::RenewAck(_)), .. } => return,
+                FromServer { push: 0, .. } => {}
+                FromServer { push, .. } => self.ack(push).await,
+            }
+        }
+    }
+
     /// Says something if there is room and somebody listens.
     pub fn offer(&self, kind: from_client::Kind) {
         let _ = self.tx.try_send(FromClient { kind: Some(kind) });
