@@ -34,5 +34,5 @@ pub mod tree;
 pub mod unwrapped;
 pub mod wait;
 pub mod world;
-#[path = "../../dfs-oracle/tests/zookeeper/mod.rs"]
+#[path = "../../crates/oracle/tests/zookeeper/mod.rs"]
 pub mod zookeeper;

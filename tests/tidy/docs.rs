@@ -31,10 +31,10 @@ fn docs_name_files_that_exist() {
     const ENDINGS: [&str; 6] = [".rs", ".proto", ".toml", ".md", ".sh", "/"];
     let bases = [
         "",
-        "dfs-core/src",
+        "crates/core/src",
         "dfs-server/src",
         "dfs-server/src/nameserver",
-        "dfs-client/src",
+        "crates/client/src",
         "dfs-fuse/src",
         "proto",
     ];
@@ -159,7 +159,7 @@ fn docs_citations_are_found() {
 fn scripts() -> Vec<File> {
     let mut found = Vec::new();
     for folder in ["grant", "hub", "lock", "open_mode", "session"] {
-        let folder = format!("dfs-core/testdata/{folder}");
+        let folder = format!("crates/core/testdata/{folder}");
         for entry in root().join(&folder).read_dir().unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             let path = format!("{folder}/{name}");

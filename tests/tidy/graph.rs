@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 
 /// Folder of each crate, and the crates of ours it may use: imports point one way.
 const ALLOWED: &[(&str, &[&str])] = &[
-    ("dfs-core", &[]),
+    ("crates/core", &[]),
     ("proto", &["dfs-core"]),
-    ("dfs-threads", &[]),
-    ("dfs-logs", &[]),
-    ("dfs-krb5", &["dfs-core"]),
-    ("dfs-oracle", &["dfs-core"]),
-    ("dfs-tls", &["dfs-core"]),
+    ("crates/threads", &[]),
+    ("crates/logs", &[]),
+    ("crates/krb5", &["dfs-core"]),
+    ("crates/oracle", &["dfs-core"]),
+    ("crates/tls", &["dfs-core"]),
     ("dfs-server", &["dfs-core", "dfs-logs", "dfs-oracle", "dfs-proto", "dfs-threads", "dfs-tls"]),
-    ("dfs-client", &["dfs-core", "dfs-oracle", "dfs-proto", "dfs-threads", "dfs-tls"]),
+    ("crates/client", &["dfs-core", "dfs-oracle", "dfs-proto", "dfs-threads", "dfs-tls"]),
     ("dfs-fuse", &["dfs-core", "dfs-client", "dfs-logs", "dfs-proto", "dfs-threads", "dfs-tls"]),
-    ("dfs-cli", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads", "dfs-tls"]),
-    ("dfs-library", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads"]),
+    ("crates/cli", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads", "dfs-tls"]),
+    ("crates/library", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads"]),
     ("dfs-pfs", &["dfs-library"]),
     ("dfs-python", &["dfs-library"]),
 ];
@@ -60,10 +60,10 @@ fn graph_of_crates_points_one_way() {
 
 #[test]
 fn graph_core_is_pure() {
-    assert_eq!(dependencies("dfs-core", "dependencies"), CORE_USES);
-    assert_eq!(dependencies("dfs-core", "dev-dependencies"), CORE_TESTS_USE);
+    assert_eq!(dependencies("crates/core", "dependencies"), CORE_USES);
+    assert_eq!(dependencies("crates/core", "dev-dependencies"), CORE_TESTS_USE);
     let mut findings = Vec::new();
-    for file in files(".rs").into_iter().filter(|f| f.path.starts_with("dfs-core/src/")) {
+    for file in files(".rs").into_iter().filter(|f| f.path.starts_with("crates/core/src/")) {
         let code = code(&crate::source::without_tests(&file.text));
         if file.path.contains("/tests") {
             continue;

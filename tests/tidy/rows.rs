@@ -16,16 +16,16 @@ struct Table {
 }
 
 const TABLES: &[Table] = &[
-    Table { letter: 'S', rows: 15, folder: "dfs-core/src/session/", dropped: &[] },
-    Table { letter: 'K', rows: 18, folder: "dfs-core/src/grant/", dropped: &[] },
+    Table { letter: 'S', rows: 15, folder: "crates/core/src/session/", dropped: &[] },
+    Table { letter: 'K', rows: 18, folder: "crates/core/src/grant/", dropped: &[] },
     Table {
         letter: 'H',
         rows: 12,
-        folder: "dfs-core/src/hub/",
+        folder: "crates/core/src/hub/",
         dropped: &[(6, "docs/design/kernel.md")],
     },
     // Numbered in the module, in the order of table 9.4.
-    Table { letter: 'I', rows: 12, folder: "dfs-core/src/inode_state/", dropped: &[] },
+    Table { letter: 'I', rows: 12, folder: "crates/core/src/inode_state/", dropped: &[] },
 ];
 
 #[test]

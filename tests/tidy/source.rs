@@ -51,7 +51,8 @@ pub fn test_files(files: &[File]) -> Vec<&str> {
     let declared: Vec<String> = files.iter().flat_map(test_modules).collect();
     for file in files {
         let path = file.path.as_str();
-        let by_path = path.starts_with("tests/")
+        // The simulator is a program, and follows the rules for programs.
+        let by_path = path.starts_with("tests/") && !path.starts_with("tests/sim/src/")
             || path.contains("/tests/")
             || path.ends_with("/tests.rs")
             || declared.iter().any(|m| path.starts_with(m.as_str()));

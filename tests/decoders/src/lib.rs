@@ -2,7 +2,7 @@
 //! the bytes are: it does not panic, it takes no more memory than its input can ask for, it says why it
 //! refuses something, and what it has read it writes so that it reads the same again.
 //!
-//! Two use the list: the test beside it, for a moment each, and the fuzzer in `fuzz/`, for as long as one likes.
+//! Two use the list: the test beside it, for a moment each, and the fuzzer in `tests/fuzz/`, for as long as one likes.
 
 mod broken;
 mod cached;
@@ -31,7 +31,7 @@ pub struct Decoder {
     pub seal: fn(&mut [u8]),
 }
 
-/// All of them. `fuzz/Cargo.toml` has the same names.
+/// All of them. `tests/fuzz/Cargo.toml` has the same names.
 pub const ALL: &[Decoder] = &[
     wire::MESSAGE,
     wire::VALUE,

@@ -1,7 +1,7 @@
 //! Every decoder with broken inputs, for a moment each.
 //!
 //! `SEED=N cargo test --workspace --test decoders -- NAME` repeats a failure, `FUZZ_SECONDS=N` looks for longer. With coverage to
-//! lead it, and for as long as one likes: `fuzz/`.
+//! lead it, and for as long as one likes: `tests/fuzz/`.
 
 use dfs_decoders::{ALL, Decoder, Mutator};
 use rand::TryRng;
@@ -41,7 +41,7 @@ macro_rules! decoders {
         fn every_decoder_is_tested_and_fuzzed() {
             let names: Vec<&str> = ALL.iter().map(|decoder| decoder.name).collect();
             assert_eq!(names, [$(stringify!($name)),*]);
-            let manifest = include_str!("../../../fuzz/Cargo.toml");
+            let manifest = include_str!("../../fuzz/Cargo.toml");
             let fuzzed: Vec<&str> = manifest
                 .split("[[bin]]\nname = \"")
                 .skip(1)

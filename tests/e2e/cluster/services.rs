@@ -263,7 +263,7 @@ fn regression_single_server_starts_and_deletes_on_a_full_disk() {
 #[test]
 fn regression_systemd_unit_creates_a_certificate_authority_only_for_a_name_server() {
     world::run(LIMIT, |w| {
-        let unit = programs::workspace().join("dist/systemd/dfs-server.service");
+        let unit = programs::workspace().join("scripts/packaging/systemd/dfs-server.service");
         let unit = fs::read_to_string(unit).unwrap();
         let line = unit.lines().find_map(|line| line.strip_prefix("ExecStartPre=")).unwrap();
         let program = programs::ours("dfs-server");

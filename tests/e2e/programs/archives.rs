@@ -12,7 +12,7 @@ fn tar_and_diff() {
         let (_server, a, b) = w.two_mounts();
         let sources = w.folder("sources");
         let script = format!(
-            "cp -r '{}/dfs-core' '{}/proto' . && ln -s dfs-core link && ln proto/build.rs hard \
+            "cp -r '{}/crates/core' '{}/proto' . && ln -s core link && ln proto/build.rs hard \
              && mkdir -p 'odd names/ü' && echo x > 'odd names/ü/a b' && chmod 600 hard",
             programs::workspace().display(),
             programs::workspace().display()

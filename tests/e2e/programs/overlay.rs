@@ -153,7 +153,7 @@ fn disk_image_on_the_mount() {
         dfs_fixtures::require_program("mkfs.ext4");
         let (_server, a, b) = w.two_mounts();
         let inside = w.folder("inside");
-        let sources = programs::workspace().join("dfs-core");
+        let sources = programs::workspace().join("crates/core");
         let mount = |image: &Mount, options: &str| {
             let command = format!("mount -o loop{options} '{}'", image.at("image").display());
             shell::script(STEP, w.dir(), &format!("{command} inside"));

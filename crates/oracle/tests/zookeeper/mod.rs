@@ -1,6 +1,6 @@
 //! A real ZooKeeper for tests, on a port of the loopback, with its files in a temporary folder.
 //!
-//! Other tests of the workspace take it in by `#[path = "../../dfs-oracle/tests/zookeeper/mod.rs"] mod zookeeper;` and
+//! Other tests of the workspace take it in by `#[path = "../../crates/oracle/tests/zookeeper/mod.rs"] mod zookeeper;` and
 //! need `tempfile`.
 
 use std::io::{Read, Write};

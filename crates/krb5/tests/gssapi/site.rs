@@ -47,7 +47,7 @@ impl Site {
         }
         let built = std::env::var_os("DFS_BIN_DIR")
             .map(PathBuf::from)
-            .unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/debug"));
+            .unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/debug"));
         for program in ["dfs", "dfs-fuse", "dfs-server"] {
             install(&built.join(program), &kdc.path(""));
         }

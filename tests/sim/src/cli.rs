@@ -17,8 +17,8 @@ Usage: scripts/sim [--seed N [--events] | --seeds N | --minutes N] [OPTION...]
   --scenario NAME  Run only the seeds of one scenario
   --jobs N         Run N simulations at a time (default: one per processor)
   --planted FAULT  Plant a fault that the simulation should find. `all` looks for each fault,
-                   starting with its seed in sim/planted.txt, for at most --minutes each (10)
-The same seed always gives the same simulation. The seeds in sim/regressions.txt and those that
+                   starting with its seed in tests/sim/planted.txt, for at most --minutes each (10)
+The same seed always gives the same simulation. The seeds in tests/sim/regressions.txt and those that
 failed in the previous run are run first.";
 
 /// A planted fault is found within this time.

@@ -3,7 +3,7 @@
 //! calling process: programs that shall use it are started with [`Kdc::command`].
 //!
 //! Other tests of the workspace take it in by
-//! `#[path = "../../dfs-krb5/tests/kdc/mod.rs"] mod kdc;` and need `tempfile`.
+//! `#[path = "../../crates/krb5/tests/kdc/mod.rs"] mod kdc;` and need `tempfile`.
 
 use std::fmt::Write as _;
 use std::fs;
