@@ -165,7 +165,7 @@ fn git_references_raced_for_by_two_mounts_have_one_winner() {
 fn source_repository(folder: &Path) -> PathBuf {
     let path = folder.join("repository");
     std::fs::create_dir(&path).unwrap();
-    for source in ["dfs-core", "proto"] {
+    for source in ["crates/core", "proto"] {
         let from = programs::workspace().join(source);
         shell::script(STEP, &path, &format!("cp -r '{}' .", from.display()));
     }
