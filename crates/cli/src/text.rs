@@ -58,16 +58,8 @@ pub fn size(bytes: u64) -> String {
 
 /// Bytes as they are typed: `500`, `64M`, `1.5G`.
 pub fn bytes(typed: &str) -> Result<u64, String> {
-    let (number, unit) = match typed.char_indices().next_back() {
-        Some((at, unit)) if unit.is_ascii_alphabetic() => (&typed[..at], unit.to_ascii_uppercase()),
-        _ => (typed, 'B'),
-    };
-    let power = "BKMGT".find(unit);
-    let number = number.parse().ok().filter(|number: &f64| number.is_finite() && *number >= 0.0);
-    match (number, power) {
-        (Some(number), Some(power)) => Ok((number * 1024_f64.powi(power as i32)) as u64),
-        _ => Err("write a number of bytes, such as 500K, 64M or 1.5G".into()),
-    }
+    let wrong = || "write a number of bytes, such as 500K, 64M or 1.5G".into();
+    dfs_core::size::parse_limit(typed).ok_or_else(wrong)
 }
 
 /// Milliseconds as [`duration`] shows them.
@@ -106,7 +98,7 @@ mod tests {
         for (typed, wanted) in [("0", 0), ("500", 500), ("64M", 64 << 20), ("1.5g", 3 << 29)] {
             assert_eq!(bytes(typed), Ok(wanted), "{typed}");
         }
-        for wrong in ["", "M", "-1", "5X", "5MB", "nan", "inf", "5\u{e9}"] {
+        for wrong in ["", "M", "-1", "5X", "nan", "inf", "5\u{e9}"] {
             assert!(bytes(wrong).is_err(), "{wrong}");
         }
     }

@@ -39,6 +39,7 @@ pub mod range;
 pub mod refcount;
 pub mod seq;
 pub mod session;
+pub mod size;
 pub mod source;
 pub mod standing;
 pub mod stores;

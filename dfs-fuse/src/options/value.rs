@@ -16,18 +16,7 @@ fn number(text: &str) -> Option<(u64, String)> {
 
 /// A size in bytes, or in powers of 1024 with k, m, g or t (also as GB or GiB), at least `least`.
 pub fn size(text: &str, least: u64) -> Result<u64, String> {
-    let bytes = number(text).and_then(|(count, unit)| {
-        let shift = match unit.as_str() {
-            "" | "b" => 0,
-            "k" | "kb" | "kib" => 10,
-            "m" | "mb" | "mib" => 20,
-            "g" | "gb" | "gib" => 30,
-            "t" | "tb" | "tib" => 40,
-            _ => return None,
-        };
-        count.checked_mul(1 << shift)
-    });
-    match bytes {
+    match dfs_core::size::parse(text) {
         None => Err("is not a size: write a number with k, m, g or t, as in 10g".to_owned()),
         Some(bytes) if bytes < least => Err(format!("is less than {}m", least >> 20)),
         Some(bytes) => Ok(bytes),

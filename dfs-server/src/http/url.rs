@@ -5,37 +5,22 @@ use crate::paths::Place;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use dfs_core::{Ino, hex};
-use std::fmt::Write;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 /// What `text` stands for. A `%` without two hexadecimal digits behind it is refused.
 pub fn decode(text: &str) -> Answer<Vec<u8>> {
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
-    while let Some((first, after)) = rest.split_first() {
-        rest = after;
-        if *first != b'%' {
-            bytes.push(*first);
-            continue;
-        }
-        let digits = after.get(..2).and_then(hex::decode);
-        let digits = digits.ok_or_else(|| Refusal::invalid("a '%' is written %25 in a path"))?;
-        bytes.extend(digits);
-        rest = &after[2..];
+    let is_escape = |rest: &str| rest.as_bytes().get(..2).and_then(hex::decode).is_some();
+    if !text.split('%').skip(1).all(is_escape) {
+        return Err(Refusal::invalid("a '%' is written %25 in a path"));
     }
-    Ok(bytes)
+    Ok(percent_decode_str(text).collect())
 }
 
 /// A path as it stands in an address.
 pub fn encode(path: &[u8]) -> String {
-    let mut text = String::with_capacity(path.len());
-    for byte in path {
-        match byte {
-            b'/' | b'-' | b'.' | b'_' | b'~' => text.push(char::from(*byte)),
-            byte if byte.is_ascii_alphanumeric() => text.push(char::from(*byte)),
-            // Writing into a String cannot fail.
-            byte => drop(write!(text, "%{byte:02X}")),
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    percent_encode(path, ESCAPED).to_string()
 }
 
 /// The place for a path such as `/a%20b/c`.
