@@ -24,15 +24,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "tests/sim/src/network.rs",
         ],
     ),
-    (
-        "lexopt",
-        &[
-            "dfs-server/src/cli.rs",
-            "dfs-server/src/security/command.rs",
-            "dfs-fuse/src/cli.rs",
-            "tests/sim/src/cli.rs",
-        ],
-    ),
+    ("lexopt", &["dfs-fuse/src/cli.rs", "tests/sim/src/cli.rs"]),
     // Constants of system calls that `nix` and `fuser` have no name for.
     (
         "libc",
@@ -146,7 +138,10 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/cli/src/sync/journal.rs",
         ],
     ),
-    ("rustls", &["crates/tls/", "dfs-server/src/metastore/postgres/tls/", "dfs-server/src/security/"]),
+    (
+        "rustls",
+        &["crates/tls/", "dfs-server/src/metastore/postgres/tls/", "dfs-server/src/security/"],
+    ),
     ("sd_notify", &["dfs-server/src/server.rs", "dfs-fuse/src/daemon.rs"]),
     (
         "siphasher",

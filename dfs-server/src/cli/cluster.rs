@@ -1,40 +1,36 @@
-//! Options of a process that is one of many.
+//! The cluster options, and the rules for combining them.
 
-use super::Command;
-use crate::cluster::{Plan, rebuild};
+use crate::cluster::Plan;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::source::{self, ZOOKEEPER};
 use dfs_core::stores::WIDTH_MAX;
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::net::IpAddr;
-use std::path::PathBuf;
 
 /// What a process of a cluster does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Names and content.
+    /// Name server and file store.
     All,
-    /// Names.
+    /// Name server.
     Name,
-    /// Content.
+    /// File store.
     Store,
 }
 
-/// What is said about other machines.
+/// The cluster options of one process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// What this process does.
     pub role: Role,
-    /// Where things go.
+    /// Replication and striping.
     pub plan: Plan,
-    /// Whom a store tells what it has.
+    /// The name servers that a file store registers with.
     pub names: Vec<String>,
-    /// ZooKeeper, if that decides who leads: `HOST:PORT,HOST:PORT[/PATH]`.
+    /// The ZooKeeper ensemble that elects the leader: `HOST:PORT,HOST:PORT[/PATH]`.
     pub oracle: Option<String>,
-    /// The PostgreSQL that has the metadata.
+    /// The PostgreSQL database that holds the metadata.
     pub metadata: Option<String>,
-    /// What fails together with this store.
+    /// The failure domain of this file store.
     pub group: String,
     /// The host to announce, and the port if it is not that of `--listen`.
     pub advertise: Option<(String, Option<u16>)>,
@@ -64,16 +60,16 @@ impl Default for Cluster {
 }
 
 impl Cluster {
-    /// Its name, if an option is one of these.
+    /// The name of an option, if it is a cluster option.
     pub fn option(name: &str) -> Option<&'static str> {
         NAMES.into_iter().find(|known| *known == name)
     }
 
-    /// Takes the value of an option.
+    /// Validates and sets an option.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let count = || {
             let number = value.parse().ok().filter(|number| (1..=10_000).contains(number));
-            number.ok_or_else(|| format!("--{name} is a number from 1 on, not '{value}'"))
+            number.ok_or_else(|| format!("--{name} is a number from 1 to 10000, not '{value}'"))
         };
         match name {
             "advertise" => self.advertise = Some(advertise(value)?),
@@ -91,71 +87,33 @@ impl Cluster {
         Ok(())
     }
 
-    /// Refuses what does not go together.
+    /// Refuses invalid combinations.
     pub fn check(&mut self) -> Result<(), String> {
         let Plan { stores, stripes, .. } = self.plan;
         let width = stripes.width;
         self.plan.is_shared = self.role == Role::Name || stores > 1;
-        let is_told = !self.names.is_empty() || self.oracle.is_some();
+        let has_cluster = !self.names.is_empty() || self.oracle.is_some();
         let wrong = match self.role {
             _ if width as usize > stores => {
                 return Err(format!(
                     "--stripe-width {width} is more than --num-file-servers {stores}"
                 ));
             }
-            Role::Store if !is_told => {
-                "--role store needs --name-server or --oracle: whom it belongs to"
+            Role::Store if !has_cluster => {
+                "--role store needs --name-server or --oracle to find its cluster"
             }
             Role::All | Role::Name if !self.names.is_empty() => "--name-server is for --role store",
-            // Its own files would be away while another one leads.
+            // Its replicas would be unavailable while another name server is the leader.
             Role::All if self.oracle.is_some() || self.metadata.is_some() => {
-                "--oracle and --metadata are for --role name, beside processes with --role store"
+                "--oracle and --metadata are for --role name, with separate file stores"
             }
             Role::Name if self.oracle.is_some() && self.metadata.is_none() => {
-                "--oracle needs --metadata: the next name server cannot read this data folder"
+                "--oracle needs --metadata: a standby cannot read this data directory"
             }
             _ => return Ok(()),
         };
         Err(wrong.into())
     }
-}
-
-/// `metadata`, `rebuild` and `salvage`; none: it is something else.
-pub fn command(args: &[OsString]) -> Option<Result<Command, String>> {
-    let what =
-        args.first()?.to_str().filter(|what| ["metadata", "rebuild", "salvage"].contains(what))?;
-    let mut values = BTreeMap::new();
-    let is_partial = |arg: &&OsString| what == "rebuild" && *arg == "--allow-partial";
-    let (partial, pairs): (Vec<_>, Vec<_>) = args[1..].iter().partition(is_partial);
-    for pair in pairs.chunks(2) {
-        let [name, value] = pair else {
-            return Some(Err(format!("{} lacks a value", pair[0].display())));
-        };
-        values.insert(name.to_string_lossy().into_owned(), (*value).clone());
-    }
-    let mut take = |name: &str| values.remove(name).and_then(|value| value.into_string().ok());
-    let data = take("--data").map(PathBuf::from);
-    let command = match (what, data) {
-        ("metadata", None) => take("--reactivate").map(Command::Reactivate),
-        ("metadata", Some(data)) => match (take("--to"), take("--from")) {
-            (Some(url), None) => Some(Command::Move { data, url, back: false }),
-            (None, Some(url)) => Some(Command::Move { data, url, back: true }),
-            _ => None,
-        },
-        ("salvage", Some(data)) => Some(Command::Salvage(data)),
-        ("rebuild", Some(to)) => match take("--from-stores").map(|list| stores(&list)) {
-            Some(Ok(stores)) => {
-                let security = take("--security").map(PathBuf::from);
-                let allow_partial = !partial.is_empty();
-                Some(Command::Rebuild(rebuild::Request { stores, to, security, allow_partial }))
-            }
-            Some(Err(error)) => return Some(Err(error)),
-            None => None,
-        },
-        _ => None,
-    };
-    let command = command.filter(|_| values.is_empty());
-    Some(command.ok_or_else(|| format!("wrong arguments for {what}, see dfs-server --help")))
 }
 
 /// The addresses in a list of `HOST[:PORT]`, each with a port.
@@ -166,7 +124,7 @@ fn addresses(list: &str) -> Result<Vec<String>, String> {
     Ok(source::parse(list)?.server.split(',').map(str::to_owned).collect())
 }
 
-fn stores(list: &str) -> Result<Vec<String>, String> {
+pub fn stores(list: &str) -> Result<Vec<String>, String> {
     addresses(list).map_err(|why| format!("--from-stores '{list}' {why}"))
 }
 
@@ -187,7 +145,9 @@ fn oracle(value: &str) -> Result<String, String> {
     let wrong = |why: &str| format!("--oracle {value} {why}");
     let server = source::parse(value).map_err(|why| wrong(&why))?.server;
     let cluster = server.strip_prefix(ZOOKEEPER).map(str::to_owned);
-    cluster.ok_or_else(|| wrong("is none: write zookeeper://HOST:PORT,HOST:PORT[/PATH]"))
+    cluster.ok_or_else(|| {
+        wrong("is not a ZooKeeper URL: write zookeeper://HOST:PORT,HOST:PORT[/PATH]")
+    })
 }
 
 fn width(count: usize) -> Result<u32, String> {
@@ -195,17 +155,8 @@ fn width(count: usize) -> Result<u32, String> {
     width.ok_or_else(|| format!("--stripe-width is at most {WIDTH_MAX}, not {count}"))
 }
 
-/// Bytes: a number, also in powers of 1024 as `64M`, `64MB` or `64MiB`.
 fn unit(value: &str) -> Result<u64, String> {
-    let digits = value.trim_end_matches(|c: char| !c.is_ascii_digit());
-    let factor = match value[digits.len()..].to_ascii_lowercase().as_str() {
-        "" | "b" => Some(1),
-        "k" | "kb" | "kib" => Some(1 << 10),
-        "m" | "mb" | "mib" => Some(1 << 20),
-        "g" | "gb" | "gib" => Some(1 << 30),
-        _ => None,
-    };
-    let bytes = digits.parse::<u64>().ok().zip(factor).and_then(|(n, by)| n.checked_mul(by));
+    let bytes = dfs_core::size::parse(value);
     let whole = bytes.filter(|bytes| *bytes > 0 && bytes % STRIPE_UNIT == 0);
     whole.ok_or_else(|| {
         let object = STRIPE_UNIT >> 20;
@@ -223,7 +174,7 @@ fn role(value: &str) -> Result<Role, String> {
 }
 
 #[test]
-fn cluster_says_what_does_not_go_together() {
+fn cluster_options_are_validated() {
     let read = |text: &str| {
         let mut cluster = Cluster::default();
         let mut words = text.split(' ').filter(|word| !word.is_empty());
@@ -253,12 +204,12 @@ fn cluster_says_what_does_not_go_together() {
         ("advertise a/b", "is not HOST[:PORT]"),
         ("advertise a:0", "wrong port"),
         ("role both", "all, name or store"),
-        ("replicas 0", "a number from 1 on"),
+        ("replicas 0", "a number from 1 to 10000"),
         ("stripe-width 2", "more than --num-file-servers 1"),
         ("num-file-servers 3000 stripe-width 3000", "at most 2048"),
         ("stripe-unit 6M", "a multiple of 4M"),
         ("stripe-unit 0", "not '0'"),
-        ("stripe-unit 4T", "not '4T'"),
+        ("stripe-unit 4X", "not '4X'"),
         ("stripe-unit M", "not 'M'"),
         ("role store", "needs --name-server or --oracle"),
         ("name-server a:1", "is for --role store"),

@@ -1,4 +1,7 @@
-//! What an administrator types: `dfs-server secure`, `invite`, `join`, `clients`, `token` and `revoke`.
+//! The commands that manage authentication: `dfs-server secure`, `invite`, `join`, `clients`,
+//! `token` and `revoke`. They work on the data directory, also while the server runs.
+
+mod arguments;
 
 use super::authority::Authority;
 use super::{ADDRESS, AUDIT, Audit, Members, PAGE, check, invite, joined, machine, missing_path};
@@ -12,31 +15,12 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// The text of `--help`, below that of the server.
-pub const HELP: &str = "\
-Security:
-  dfs-server secure --data DIR          From now on let in only whom you invite
-  dfs-server invite NAME --data DIR     Print a line that lets somebody in, once: `dfs login LINE`
-      --as USER       He is this user of the server, whoever he says he is
-      --host          He is a machine and speaks for its users; its superuser is nobody (default)
-      --root          With --host: its superuser is that of the server
-      --path /DIR     This directory is all he sees
-      --read-only     He changes nothing
-      --admin         He sees and does what operators do
-      --store         It is a file store of this cluster, for `dfs-server join`
-      --days N        The line counts so long [default: 7]
-      --certified     No line: he has a certificate of --client-ca, or a Kerberos ticket, with this name
-      --address HOST:PORT  Where he reaches the server, if it is not the address it listens on
-  dfs-server join LINE --data DIR       Make this the folder of a file store, with such a line
-  dfs-server token --data DIR           Print the link with the operator's HTTP token
-  dfs-server token [NAME] --as USER --data DIR  Print a link with a new token for this user's files
-                                        Also takes --path, --read-only and --days [default: 90]
-  dfs-server clients --data DIR         Who is let in
-  dfs-server revoke NAME --data DIR     Let him in no more, and end what he has under way
-";
+pub use arguments::{Arguments, allow_hyphens, usage_error};
 
-/// Where the package keeps its data.
-const DEFAULT_DATA: &str = "/var/lib/dfs";
+/// The text of `dfs-server --help`.
+#[deprecated = "use `cli::HELP`"]
+#[doc(hidden)]
+pub const HELP: &str = include_str!("../cli/help.txt");
 
 /// One of these commands.
 #[derive(Clone, Debug, PartialEq)]
@@ -58,33 +42,30 @@ enum Act {
 }
 
 impl Command {
-    /// Reads the arguments, if they begin with one of these words.
+    /// Parses the arguments after the program name, if they begin with one of these commands.
     pub fn parse(args: &[std::ffi::OsString]) -> Option<Result<Command, String>> {
-        let verb = args.first()?.to_str()?;
-        ["secure", "invite", "join", "clients", "token", "revoke"]
-            .contains(&verb)
-            .then(|| parse(verb, &args[1..]))
+        Some(Arguments::parse(args)?.and_then(Arguments::into_command))
     }
 
-    /// Carries it out; what is to be printed.
+    /// Executes the command and returns its output.
     pub fn run(&self) -> Result<String> {
         match &self.act {
             Act::Secure => secure(&self.data),
             Act::Invite { name, rights, days, address } => {
                 let folder = self.folder()?;
                 let pin = Pin::of(Authority::open(&folder)?.certificate());
-                let address = address.clone().or_else(|| said(&folder, ADDRESS));
+                let address = address.clone().or_else(|| recorded(&folder, ADDRESS));
                 let address = address.unwrap_or_else(|| format!("{}:7440", machine::host()));
                 let members = Members::new(&folder);
                 let invited = invite(&members, pin, &address, name, rights.clone(), *days);
-                Ok(format!("{}\n", noted("invite", &folder, name, invited)?))
+                Ok(format!("{}\n", audited("invite", &folder, name, invited)?))
             }
             Act::Expect { name, rights } => {
                 let folder = self.folder()?;
                 let known =
                     check(rights).and_then(|()| Members::new(&folder).expect(name, rights.clone()));
-                noted("invite", &folder, name, known)?;
-                Ok(format!("{name} is let in when others say who he is\n"))
+                audited("invite", &folder, name, known)?;
+                Ok(format!("{name} can now authenticate with a certificate or a Kerberos ticket\n"))
             }
             Act::Join(invitation) => joined::join(&self.data, invitation),
             Act::Clients => listed(&Members::new(&self.folder()?)),
@@ -97,12 +78,12 @@ impl Command {
                 let link = link(&folder)?;
                 let name = name.clone().map_or_else(tokens::random_name, Ok)?;
                 let token = tokens::create(&Members::new(&folder), &name, rights.clone(), *days);
-                Ok(format!("{link}{}\n", noted("token", &folder, &name, token)?))
+                Ok(format!("{link}{}\n", audited("token", &folder, &name, token)?))
             }
             Act::Revoke { name } => {
                 let folder = self.folder()?;
                 let revoked = Members::new(&folder).revoke(name);
-                noted("revoke", &folder, name, revoked).map(|()| String::new())
+                audited("revoke", &folder, name, revoked).map(|()| String::new())
             }
         }
     }
@@ -125,102 +106,29 @@ impl Command {
         }
     }
 
-    /// The folder that says whom the server lets in. Fails if that is everybody.
+    /// The security directory. Fails if authentication is not enabled.
     fn folder(&self) -> Result<PathBuf> {
         let (folder, data) = (self.data.join(datadir::SECURITY), self.data.display());
-        let text = || {
-            format!(
-                "{data} is not secured, everybody is let in: `dfs-server secure --data {data}` changes that"
-            )
+        let text = || match self.data.is_dir() {
+            true => format!(
+                "{data} is not secured: `dfs-server secure --data {data}` enables authentication"
+            ),
+            false => format!("the data directory {data} does not exist"),
         };
         folder.is_dir().then_some(folder).ok_or_else(|| FsError::new(Code::Invalid, text()))
     }
 }
 
-fn parse(verb: &str, args: &[std::ffi::OsString]) -> Result<Command, String> {
-    use lexopt::prelude::*;
-    let failed = |e: lexopt::Error| e.to_string();
-    let mut parser = lexopt::Parser::from_args(args);
-    let (mut data, mut name, mut days, mut address) = (None, None, 0, None);
-    let (mut rights, mut host, mut certified) = (Rights::default(), false, false);
-    let (invites, grants) = (verb == "invite", ["invite", "token"].contains(&verb));
-    while let Some(arg) = parser.next().map_err(failed)? {
-        match arg {
-            Long("data") => data = Some(PathBuf::from(parser.value().map_err(failed)?)),
-            Value(value)
-                if name.is_none() && ["invite", "join", "revoke", "token"].contains(&verb) =>
-            {
-                name = Some(value.string().map_err(failed)?);
-            }
-            Long("as") if grants => rights.user = text(&mut parser, "--as")?,
-            Long("host") if invites => host = true,
-            Long("certified") if invites => certified = true,
-            Long("root") if invites => rights.root = true,
-            Long("path") if grants => rights.path = text(&mut parser, "--path")?.into(),
-            Long("read-only") if grants => rights.read_only = true,
-            Long("admin") if invites => rights.admin = true,
-            Long("store") if invites => rights.store = true,
-            Long("address") if invites => address = Some(text(&mut parser, "--address")?),
-            Long("days") if grants => {
-                let value = text(&mut parser, "--days")?;
-                let whole = value.parse().ok().filter(|days| (1..=3650).contains(days));
-                days =
-                    whole.ok_or_else(|| format!("--days is a number up to 3650, not '{value}'"))?;
-            }
-            _ => return Err(format!("{} for {verb}, see dfs-server --help", arg.unexpected())),
-        }
-    }
-    if !rights.user.is_empty() && (host || rights.root) {
-        return Err("--as is for a user, --host and --root are for a machine: choose one".into());
-    }
-    if certified && (days > 0 || address.is_some()) {
-        return Err("--certified makes no line that counts for --days or has an --address".into());
-    }
-    if certified && rights.store {
-        return Err("a file store joins with a line: leave out --certified".into());
-    }
-    let is_limited = name.is_some() || days > 0 || rights != Rights::default();
-    if verb == "token" && is_limited && rights.user.is_empty() {
-        return Err("only a user's token has a name or limits: add --as USER".into());
-    }
-    let name = name.ok_or_else(|| match verb {
-        "join" => "join with which line? `dfs-server invite NAME --store` prints one".to_owned(),
-        _ => format!("{verb} whom? A name is missing, see dfs-server --help"),
-    });
-    let act = match verb {
-        "secure" => Act::Secure,
-        "invite" if certified => Act::Expect { name: name?, rights },
-        "invite" => Act::Invite { name: name?, rights, days, address },
-        "join" => Act::Join(name?.parse().map_err(|error: FsError| error.message)?),
-        "clients" => Act::Clients,
-        "token" if is_limited => Act::UserToken { name: name.ok(), rights, days },
-        "token" => Act::Token,
-        _ => Act::Revoke { name: name? },
-    };
-    let data = data.or_else(|| Some(PathBuf::from(DEFAULT_DATA)).filter(|path| path.is_dir()));
-    Ok(Command { data: data.ok_or("--data DIR is missing, see dfs-server --help")?, act })
-}
-
-/// The value of an option. An empty one, as from an unset variable, would mean "no restriction".
-fn text(parser: &mut lexopt::Parser, option: &str) -> Result<String, String> {
-    use lexopt::ValueExt;
-    let value = parser.value().and_then(|value| value.string()).map_err(|e| e.to_string())?;
-    match value.trim().is_empty() {
-        true => Err(format!("the value of {option} is empty")),
-        false => Ok(value),
-    }
-}
-
-/// The link that opens the page, up to the token.
+/// The URL of the web page, without the token.
 fn link(folder: &Path) -> Result<String> {
     let text = "the server was never started with --http-listen";
-    let page = said(folder, PAGE).ok_or_else(|| FsError::new(Code::NotFound, text))?;
-    // An older server has noted an address of this machine alone.
+    let page = recorded(folder, PAGE).ok_or_else(|| FsError::new(Code::NotFound, text))?;
+    // An earlier release recorded a loopback address without a scheme.
     let scheme = if page.contains("://") { "" } else { "http://" };
     Ok(format!("{scheme}{page}/?token="))
 }
 
-/// Gives a data folder an authority. The folder appears whole or not at all.
+/// Creates the CA of a data directory. The security directory appears atomically.
 fn secure(path: &Path) -> Result<String> {
     let data = DataDir::open(path)?;
     super::remove_backup_marker(&data)?;
@@ -229,7 +137,7 @@ fn secure(path: &Path) -> Result<String> {
         return Ok(format!("{} is secured already\n", path.display()));
     }
     let new = folder.with_extension("new");
-    let failed = |e| disk::failed(format_args!("make {}", folder.display()), &e);
+    let failed = |e| disk::failed(format_args!("create {}", folder.display()), &e);
     if new.exists() {
         fs::remove_dir_all(&new).map_err(failed)?;
     }
@@ -240,19 +148,19 @@ fn secure(path: &Path) -> Result<String> {
     fs::rename(&new, &folder).map_err(failed)?;
     disk::sync_folder(path)?;
     Ok(format!(
-        "{0} lets in only whom you invite: `dfs-server invite NAME --data {0}`\n",
+        "{0} now requires authentication; add a client with `dfs-server invite NAME --data {0}`\n",
         path.display()
     ))
 }
 
-/// Adds a line where the server does, which sees only what has become of it.
-fn noted<T>(event: &'static str, folder: &Path, name: &str, done: Result<T>) -> Result<T> {
-    let audit = Audit::at(said(folder, AUDIT).unwrap_or_default().into());
+/// Appends to the server's audit log. The server itself sees only the result of a command.
+fn audited<T>(event: &'static str, folder: &Path, name: &str, done: Result<T>) -> Result<T> {
+    let audit = Audit::at(recorded(folder, AUDIT).unwrap_or_default().into());
     audit.outcome(event, &format!("uid:{}", disk::own_user()), done, |_| name.into())
 }
 
-/// What the server has said about itself.
-fn said(folder: &Path, what: &str) -> Option<String> {
+/// A setting that the server has recorded in the security directory.
+fn recorded(folder: &Path, what: &str) -> Option<String> {
     fs::read_to_string(folder.join(what)).ok().filter(|address| !address.is_empty())
 }
 
@@ -296,11 +204,11 @@ mod tests {
     }
 
     #[test]
-    fn folder_is_secured_and_somebody_invited() {
+    fn client_is_invited_and_revoked() {
         let temp = tempfile::tempdir().unwrap();
         let data = temp.path().join("data");
         let data = data.to_str().unwrap();
-        assert!(run(&["secure", "--data", data]).unwrap().contains("only whom you invite"));
+        assert!(run(&["secure", "--data", data]).unwrap().contains("requires authentication"));
         assert!(run(&["secure", "--data", data]).unwrap().contains("already"));
         let line =
             run(&["invite", "a", "--data", data, "--as", "root", "--address", "h:1"]).unwrap();
@@ -321,25 +229,25 @@ mod tests {
     }
 
     #[test]
-    fn folder_that_is_not_secured_invites_nobody() {
+    fn invitation_needs_authentication_to_be_enabled() {
         let temp = tempfile::tempdir().unwrap();
         let data = temp.path().to_str().unwrap();
         assert!(run(&["invite", "a", "--data", data]).unwrap_err().contains("is not secured"));
     }
 
     #[test]
-    fn command_says_what_is_wrong() {
+    fn invalid_arguments_are_named() {
         for (args, wanted) in [
-            (&["invite", "--data", "/d"][..], "invite whom?"),
+            (&["invite", "--data", "/d"][..], "not provided: <NAME>"),
             (&["invite", "a", "--as", "b", "--host", "--data", "/d"], "choose one"),
             (&["invite", "a", "--days", "0", "--data", "/d"], "not '0'"),
             (&["invite", "a", "--as", "", "--data", "/d"], "--as is empty"),
             (&["invite", "a", "--certified", "--path=", "--data", "/d"], "--path is empty"),
             (&["token", "--as", "", "--data", "/d"], "--as is empty"),
             (&["token", "--path", "/a", "--data", "/d"], "add --as USER"),
-            (&["token", "--as", "a", "--admin", "--data", "/d"], "invalid option '--admin'"),
+            (&["token", "--as", "a", "--admin", "--data", "/d"], "unexpected argument '--admin'"),
             (&["clients", "a", "--data", "/d"], "unexpected argument"),
-            (&["revoke", "a", "--admin", "--data", "/d"], "invalid option '--admin' for revoke"),
+            (&["revoke", "a", "--admin", "--data", "/d"], "unexpected argument '--admin'"),
         ] {
             let error = run(args).unwrap_err();
             assert!(error.contains(wanted), "{args:?}: {error}");

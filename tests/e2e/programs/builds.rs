@@ -11,7 +11,8 @@ fn cargo_build_of_the_smallest_crate() {
         let (_server, a, b) = w.two_mounts();
         let root = programs::workspace();
         // The core alone, with the lock file that its offline build needs.
-        let copy = format!("mkdir ws && cp -r '{0}/crates/core' '{0}/Cargo.lock' ws/", root.display());
+        let copy =
+            format!("mkdir ws && cp -r '{0}/crates/core' '{0}/Cargo.lock' ws/", root.display());
         shell::script(STEP, a.path(), &copy);
         let manifest = std::fs::read_to_string(root.join("Cargo.toml")).unwrap();
         let members = manifest.lines().position(|line| line.starts_with("members")).unwrap();

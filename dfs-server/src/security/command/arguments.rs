@@ -1,0 +1,193 @@
+//! The syntax and the help text of the commands that manage authentication.
+
+use super::{Act, Command};
+use clap::{Arg, Args, FromArgMatches, Subcommand};
+use dfs_core::FsError;
+use dfs_proto::v1::Rights;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// The data directory of the Debian package.
+const DEFAULT_DATA: &str = "/var/lib/dfs";
+
+/// A command as it was typed.
+#[derive(Subcommand)]
+pub enum Arguments {
+    /// Enable TLS and authentication
+    Secure(Data),
+    /// Print a single-use invitation for `dfs login`
+    Invite(Invite),
+    /// Join a cluster as a file store, with an invitation
+    Join {
+        /// The output of `dfs-server invite NAME --store`
+        invitation: String,
+        /// The data directory.
+        #[command(flatten)]
+        data: Data,
+    },
+    /// Print a URL with the administrator's HTTP token, or with a new token for one user
+    Token {
+        /// The name of a user's token [default: a random one]
+        name: Option<String>,
+        /// The limits of a user's token.
+        #[command(flatten)]
+        scope: Scope,
+        /// The data directory.
+        #[command(flatten)]
+        data: Data,
+    },
+    /// List the clients that may authenticate
+    Clients(Data),
+    /// Revoke a client's access and close its connections
+    Revoke {
+        /// The name of a client or token
+        name: String,
+        /// The data directory.
+        #[command(flatten)]
+        data: Data,
+    },
+}
+
+#[derive(Args)]
+pub struct Data {
+    /// The data directory [default: /var/lib/dfs, if it exists]
+    #[arg(long, value_name = "DIR", allow_hyphen_values = true)]
+    data: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub struct Scope {
+    /// Act as this user of the server, whichever user the client claims to be
+    #[arg(long = "as", value_name = "USER")]
+    user: Option<String>,
+    /// Confine the client to this directory
+    #[arg(long, value_name = "/DIR")]
+    path: Option<String>,
+    /// Allow no changes
+    #[arg(long)]
+    read_only: bool,
+    /// Days until it expires [default: 7 for an invitation, 90 for a token]
+    #[arg(long, value_name = "N")]
+    days: Option<String>,
+}
+
+#[derive(Args)]
+pub struct Invite {
+    /// The name of the new client
+    name: String,
+    #[command(flatten)]
+    scope: Scope,
+    /// The client is a host that acts on behalf of its users, with root squashed (default)
+    #[arg(long)]
+    host: bool,
+    /// With --host: do not squash root
+    #[arg(long)]
+    root: bool,
+    /// Allow administrative commands
+    #[arg(long)]
+    admin: bool,
+    /// The client is a file store, which uses `dfs-server join`
+    #[arg(long)]
+    store: bool,
+    /// Print no invitation: the client has a --client-ca certificate or a Kerberos ticket for NAME
+    #[arg(long)]
+    certified: bool,
+    /// The address at which the client reaches the server [default: the listen address]
+    #[arg(long, value_name = "HOST:PORT")]
+    address: Option<String>,
+    #[command(flatten)]
+    data: Data,
+}
+
+impl Arguments {
+    /// `None` unless the first argument is one of these commands.
+    pub(super) fn parse(args: &[OsString]) -> Option<Result<Arguments, String>> {
+        args.first()?.to_str().filter(|name| Arguments::has_subcommand(name))?;
+        let parser = clap::Command::new("dfs-server").no_binary_name(true).args_override_self(true);
+        let matches = Arguments::augment_subcommands(parser).try_get_matches_from(args);
+        let arguments = matches.and_then(|matches| Arguments::from_arg_matches(&matches));
+        Some(arguments.map_err(|error| usage_error(&error)))
+    }
+
+    /// Validates the values and their combination.
+    pub fn into_command(self) -> Result<Command, String> {
+        let (act, Data { data }) = match self {
+            Arguments::Secure(data) => (Act::Secure, data),
+            Arguments::Invite(invite) => (invite.act()?, invite.data),
+            Arguments::Join { invitation, data } => {
+                (Act::Join(invitation.parse().map_err(|error: FsError| error.message)?), data)
+            }
+            Arguments::Token { name, scope, data } => (token(name, &scope)?, data),
+            Arguments::Clients(data) => (Act::Clients, data),
+            Arguments::Revoke { name, data } => (Act::Revoke { name }, data),
+        };
+        let data = data.or_else(|| Some(PathBuf::from(DEFAULT_DATA)).filter(|path| path.is_dir()));
+        Ok(Command { data: data.ok_or("--data DIR is missing, see dfs-server --help")?, act })
+    }
+}
+
+impl Scope {
+    /// The rights, and the days of validity; 0 for the default.
+    fn validate(&self) -> Result<(Rights, u32), String> {
+        let user = non_empty("--as", &self.user)?.unwrap_or_default();
+        let path = non_empty("--path", &self.path)?.unwrap_or_default().into();
+        let days = self.days.as_ref().map_or(Ok(0), |value| {
+            let days = value.parse().ok().filter(|days| (1..=3650).contains(days));
+            days.ok_or_else(|| format!("--days is a number from 1 to 3650, not '{value}'"))
+        })?;
+        Ok((Rights { user, path, read_only: self.read_only, ..Rights::default() }, days))
+    }
+}
+
+impl Invite {
+    fn act(&self) -> Result<Act, String> {
+        let Invite { host, root, admin, store, certified, .. } = *self;
+        let (rights, days) = self.scope.validate()?;
+        let (name, address) = (self.name.clone(), non_empty("--address", &self.address)?);
+        let rights = Rights { root, admin, store, ..rights };
+        let conflict = match certified {
+            _ if !rights.user.is_empty() && (host || root) => {
+                "--as is for a user, --host and --root are for a machine: choose one"
+            }
+            true if days > 0 || address.is_some() => {
+                "--days and --address apply to an invitation, which --certified does not create"
+            }
+            true if store => "a file store joins with an invitation: leave out --certified",
+            true => return Ok(Act::Expect { name, rights }),
+            false => return Ok(Act::Invite { name, rights, days, address }),
+        };
+        Err(conflict.into())
+    }
+}
+
+fn token(name: Option<String>, scope: &Scope) -> Result<Act, String> {
+    let (rights, days) = scope.validate()?;
+    if !rights.user.is_empty() {
+        return Ok(Act::UserToken { name, rights, days });
+    }
+    match name.is_some() || days > 0 || rights != Rights::default() {
+        true => Err("only a user's token has a name or limits: add --as USER".into()),
+        false => Ok(Act::Token),
+    }
+}
+
+/// An empty value, as from an unset variable, would mean "no restriction".
+fn non_empty(option: &str, value: &Option<String>) -> Result<Option<String>, String> {
+    match value {
+        Some(value) if value.trim().is_empty() => Err(format!("the value of {option} is empty")),
+        _ => Ok(value.clone()),
+    }
+}
+
+/// Lets the value of an option begin with a hyphen.
+pub fn allow_hyphens(arg: Arg) -> Arg {
+    let has_value = arg.get_action().takes_values();
+    arg.allow_hyphen_values(has_value)
+}
+
+/// The first paragraph of a parser's error, in one line.
+pub fn usage_error(error: &clap::Error) -> String {
+    let text = error.render().to_string();
+    let lines: Vec<_> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
+    format!("{}, see dfs-server --help", lines.join(" ").trim_start_matches("error: "))
+}
