@@ -1,32 +1,41 @@
-//! The dfs server: name server and file store in one process.
+//! The dfs server: a name server, a file store, or both in one process.
 //!
-//! `datadir` owns the folder everything durable lives in, `metastore` the metadata in it,
-//! `filestore` the objects in it; `nameserver` decides what they hold and `collect` frees what
-//! nothing refers to any more; `care` copies, checks and repairs all that. `rpc` is what clients
-//! reach and `http` what browsers and scripts do, `import` takes in a plain directory, `server` the
-//! process around it all.
-//! `dfs-core` has the rules, this crate carries them out.
+//! `dfs-core` makes the decisions, and this crate executes them. Each layer imports only those
+//! above it in this table, `clock`, `request_memory` and `timers`. `tests/tidy` checks that.
+//!
+//! | Layer | Owns |
+//! |---|---|
+//! | [`storage`] | the data directory, the metadata and the objects |
+//! | [`nameserver`] | sessions, the namespace, cache coherence and locks |
+//! | [`paths`] | file operations for clients without a mount |
+//! | [`auth`] | TLS, the CA, members, capabilities and the audit log |
+//! | [`storeserver`] | the file store role: chain writes, the replica index, gossip and scrubbing |
+//! | [`coordination`] | leader election and the cluster's shared keys |
+//! | [`identity`] | the check that metadata and objects belong to one file system |
+//! | [`gc`] | garbage collection and the quarantine |
+//! | [`cluster`] | the leader's view of the file stores: membership, replicas and repair |
+//! | [`maintenance`] | backup, restore, fsck, health, migration and import |
+//! | [`metrics`] | Prometheus metrics |
+//! | [`api`] | gRPC and HTTP |
+//! | [`app`] | arguments, startup, listeners and shutdown |
 
-pub mod care;
-pub mod cli;
+pub mod api;
+pub mod app;
+pub mod auth;
 pub mod clock;
 pub mod cluster;
-pub mod collect;
-pub mod datadir;
-pub mod disk;
-pub mod filestore;
-pub mod http;
+mod compat;
+pub mod coordination;
+pub mod gc;
 pub mod identity;
-pub mod import;
-pub mod lasting;
-pub mod metastore;
+pub mod maintenance;
 pub mod metrics;
 pub mod nameserver;
-pub mod oracle;
 pub mod paths;
 mod request_memory;
-pub mod rpc;
-pub mod security;
-pub mod server;
-pub mod stores;
+pub mod storage;
+pub mod storeserver;
 pub mod timers;
+
+#[doc(hidden)]
+pub use compat::*;

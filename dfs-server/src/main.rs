@@ -1,9 +1,9 @@
 //! `dfs-server`: serves one directory to many machines.
 
-use dfs_server::care::moving::{from_database, reactivate, to_database};
-use dfs_server::care::restore;
-use dfs_server::cli::{self, Command};
+use dfs_server::app::cli::{self, Command};
 use dfs_server::cluster::rebuild;
+use dfs_server::maintenance::moving::{from_database, reactivate, to_database};
+use dfs_server::maintenance::restore;
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -14,7 +14,7 @@ fn main() -> ExitCode {
         Ok(Command::Serve(options)) => options,
         Ok(Command::Restore { from, to }) => return checked(restore::run(&from, &to)),
         Ok(Command::Verify(backup)) => return checked(restore::run_verify(&backup)),
-        Ok(Command::Salvage(data)) => return print(dfs_server::care::salvage::run(&data)),
+        Ok(Command::Salvage(data)) => return print(dfs_server::maintenance::salvage::run(&data)),
         Ok(Command::Security(command)) => {
             let done = command.run();
             if let Some(warning) = done.as_ref().ok().and_then(|_| command.warning()) {
@@ -32,11 +32,12 @@ fn main() -> ExitCode {
         }
         Err(error) => {
             // The error may quote a connection string.
-            eprintln!("dfs-server: {}", dfs_server::metastore::redact(&error.to_string()));
+            eprintln!("dfs-server: {}", dfs_server::storage::metadata::redact(&error.to_string()));
             return ExitCode::from(2);
         }
     };
-    let filter = match dfs_logs::filter(&options.log, &["dfs_core", "dfs_logs", "dfs_server"]) {
+    let filter = dfs_server::current_log_filter(&options.log);
+    let filter = match dfs_logs::filter(&filter, &["dfs_core", "dfs_logs", "dfs_server"]) {
         Ok(filter) => filter,
         Err(why) => {
             eprintln!("dfs-server: --log {} {why}", options.log);
@@ -54,7 +55,7 @@ fn main() -> ExitCode {
     }
     stop_on_panic();
     allow_connections();
-    match dfs_server::server::run(&options) {
+    match dfs_server::app::server::run(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("dfs-server: {error:#}");

@@ -4,7 +4,7 @@ mod roles;
 
 pub use roles::{standby_text, store_text};
 
-use crate::care::availability::Scan;
+use crate::maintenance::availability::Scan;
 use dfs_proto::v1::{SessionInfo, StoresRep};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::encode;

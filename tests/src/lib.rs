@@ -17,7 +17,7 @@ pub mod mapping;
 pub mod mount;
 pub mod network;
 pub mod person;
-#[path = "../../dfs-server/src/metastore/postgres/server.rs"]
+#[path = "../../dfs-server/src/storage/metadata/postgres/server.rs"]
 pub mod postgresql;
 pub mod process;
 pub mod programs;

@@ -5,6 +5,7 @@
 
 mod docs;
 mod graph;
+mod layers;
 mod licences;
 mod modules;
 mod owners;

@@ -1,9 +1,9 @@
 //! Whole files of programs that write and read at the stores themselves.
 
 use super::{COPY, Cluster};
-use crate::filestore::ObjectStore;
 use crate::paths::{DIR_MODE, FILE_MODE, Filter, Place, Seen, Storing};
-use crate::stores::names::{Name, object_of, objects_of};
+use crate::storage::objects::ObjectStore;
+use crate::storeserver::names::{Name, object_of, objects_of};
 use dfs_core::attr::Kind;
 use dfs_core::extent::{Extent, Source};
 use dfs_core::stores::key_of;

@@ -18,11 +18,11 @@ mod storage;
 mod surplus;
 mod table;
 
+use crate::coordination::Key;
 use crate::nameserver::NameServer;
-use crate::oracle::Key;
 use crate::paths::{Paths, User};
-use crate::stores::Peers;
-use crate::stores::names::cluster_of;
+use crate::storeserver::Peers;
+use crate::storeserver::names::cluster_of;
 use dfs_core::access::Credentials;
 use dfs_core::stores::Stripes;
 use dfs_core::{Code, FsError, Result};

@@ -2,9 +2,9 @@
 //! compaction, backups, and clients that cannot reach the stores.
 
 use super::{Replicas, SOON};
-use crate::disk::Space;
-use crate::filestore::{ObjectStore, Replicated};
-use crate::stores::Peers;
+use crate::storage::disk::Space;
+use crate::storage::objects::{ObjectStore, Replicated};
+use crate::storeserver::Peers;
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
 use dfs_core::range::Range;

@@ -4,7 +4,7 @@
 //! not know about files that were lost on a store's disk. Nothing here deletes a replica.
 
 use super::{COPY, Cluster, SOON};
-use crate::filestore::{Depth, Health, ObjectStore};
+use crate::storage::objects::{Depth, Health, ObjectStore};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
@@ -125,7 +125,7 @@ impl Prober {
     }
 
     /// The replicas of each object on the stores that respond. Takes at most
-    /// [`VERIFY_BATCH_MAX`](crate::stores::VERIFY_BATCH_MAX) objects, and blocks on the table.
+    /// [`VERIFY_BATCH_MAX`](crate::storeserver::VERIFY_BATCH_MAX) objects, and blocks on the table.
     pub async fn probe(
         &mut self,
         objects: &[ObjectName],

@@ -8,10 +8,10 @@ mod survey;
 mod target;
 
 use super::records::{EPOCH, GROUP};
-use crate::metastore::{self, Batch, Durability, MetaStore, SqliteStore};
-use crate::oracle::{Key, Oracle};
-use crate::security::encrypted;
-use crate::stores::Peers;
+use crate::auth::encrypted;
+use crate::coordination::{Key, Oracle};
+use crate::storage::metadata::{self, Batch, Durability, MetaStore, SqliteStore};
+use crate::storeserver::Peers;
 use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, FsError, Ino, Result, Seq, extent};
 use std::collections::BTreeSet;
@@ -45,7 +45,7 @@ pub struct Request {
 pub fn run(request: &Request) -> Result<String> {
     let peers = Peers::new(request.security.as_deref().map(encrypted).transpose()?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| crate::disk::failed("start", &e))?;
+    let runtime = runtime.map_err(|e| crate::storage::disk::failed("start", &e))?;
     let target = Target::begin(&request.to)?;
     let (inodes, problems) = match runtime.block_on(Box::pin(fill(&target, peers, request))) {
         Ok(filled) => filled,
@@ -175,7 +175,7 @@ impl Output {
     /// The cookie key determines the file system ID, so the result has the ID of the stores.
     fn create(target: &Target, cookie_key: [u8; 16]) -> Result<Output> {
         SqliteStore::open(&target.meta_db())?.set_cookie_key(cookie_key)?;
-        let store = Box::new(metastore::open(&target.meta_db())?);
+        let store = Box::new(metadata::open(&target.meta_db())?);
         Ok(Output { epoch: store.raise_epoch()?, store, commits: 0 })
     }
 

@@ -7,8 +7,8 @@
 //! metadata than this name server, so no record is written and none is obsolete.
 
 use super::Cluster;
-use crate::filestore::ObjectStore;
-use crate::metastore::{self, Batch, Read, Row};
+use crate::storage::metadata::{self, Batch, Read, Row};
+use crate::storage::objects::ObjectStore;
 use crate::timers::timers;
 use dfs_core::extent::ObjectName;
 use dfs_core::hub::Item;
@@ -97,7 +97,7 @@ fn rows_of(store: &dyn Read, cookie_key: [u8; 16], group: u64) -> Result<Batch> 
         batch.dentries.extend(names.map(|name| ((name.dir, name.cookie), Some(name))));
         batch.inodes.insert(ino, Some(row));
     }
-    metastore::note_key(&mut batch, cookie_key);
+    metadata::note_key(&mut batch, cookie_key);
     Ok(batch)
 }
 
@@ -196,7 +196,7 @@ impl Cluster {
         let packed = self.server.beside(async move {
             let mut rows = rows_of(&*me.server.store, me.server.cookie_key(), group)?;
             rows.numbers.insert(EPOCH.into(), me.server.leader_epoch.into());
-            Ok::<_, FsError>(metastore::pack(&rows))
+            Ok::<_, FsError>(metadata::pack(&rows))
         });
         let cut = |_| FsError::new(Code::Io, "the metadata was not read");
         let packed = packed.await.map_err(cut)??;

@@ -3,10 +3,10 @@
 
 use super::records::place_of;
 use super::{Cluster, SOON};
-use crate::collect::quarantine;
-use crate::filestore::ObjectStore;
+use crate::gc::quarantine;
 use crate::identity::{Abandon, rolled_back};
-use crate::stores::names::is_of_path;
+use crate::storage::objects::ObjectStore;
+use crate::storeserver::names::is_of_path;
 use dfs_core::collect::Usage;
 use dfs_core::extent::ObjectName;
 use dfs_core::identity::{Identity, Verdict};

@@ -5,8 +5,8 @@
 
 use super::table::{Holders, held};
 use super::{COPY, Cluster};
-use crate::filestore::ObjectStore;
-use crate::oracle::Key;
+use crate::coordination::Key;
+use crate::storage::objects::ObjectStore;
 use dfs_core::Result;
 use dfs_core::extent::ObjectName;
 use dfs_core::stores::Renewal;

@@ -2,9 +2,9 @@
 
 use super::records::place_of;
 use super::{COPY, Cluster};
-use crate::collect::{LocalStorage, Storage, is_short};
-use crate::filestore::{ObjectStore, QuarantineEntry, Totals};
+use crate::gc::{LocalStorage, Storage, is_short};
 use crate::nameserver::NameServer;
+use crate::storage::objects::{ObjectStore, QuarantineEntry, Totals};
 use dfs_core::Result;
 use dfs_core::extent::ObjectName;
 use dfs_proto::call::answer;

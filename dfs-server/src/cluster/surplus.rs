@@ -5,7 +5,7 @@
 
 use super::table::{Holders, held};
 use super::{COPY, Cluster};
-use crate::filestore::{Depth, ObjectStore};
+use crate::storage::objects::{Depth, ObjectStore};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::stores::{newest, required_replicas};
 use dfs_core::{Code, Result};

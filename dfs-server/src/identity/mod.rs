@@ -4,16 +4,14 @@
 //! and the last position that a leader published. They are compared with the metadata before the
 //! leader epoch is raised, so a name server never fences or changes another file system.
 
-mod file;
-
-pub use file::{Abandon, IdentityFile};
-
-use crate::datadir::{self, DataDir};
-use crate::disk;
-use crate::filestore::{Entry, ObjectStore};
-use crate::metastore::MetaStore;
+use crate::coordination::{Key, Oracle};
 use crate::nameserver::history;
-use crate::oracle::{Key, Oracle};
+use crate::storage::datadir::{self, DataDir};
+use crate::storage::disk;
+use crate::storage::identity as file;
+pub use crate::storage::identity::{Abandon, IdentityFile};
+use crate::storage::metadata::MetaStore;
+use crate::storage::objects::{Entry, ObjectStore};
 use dfs_core::identity::{FileSystemId, Identity, Verdict};
 use dfs_core::{Code, FsError, Result};
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! Tells the garbage collector when there is work, so that an idle server stays asleep.
 
-use crate::metastore::Batch;
+use crate::storage::metadata::Batch;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};

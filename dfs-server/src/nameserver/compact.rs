@@ -4,7 +4,7 @@
 use super::NameServer;
 use super::committer::Work;
 use super::op::Compact;
-use crate::filestore::Objects;
+use crate::storage::objects::Objects;
 use dfs_core::access::Credentials;
 use dfs_core::extent::compaction::{self, Compaction, ObjectUsage, Reason};
 use dfs_core::extent::{Extent, ObjectName, Source};

@@ -4,7 +4,7 @@ use super::reads::{Promised, REREADS, busy};
 use super::resolve::Context;
 use super::resolve::{self, Content};
 use super::{Caller, NameServer};
-use crate::metastore::Read;
+use crate::storage::metadata::Read;
 use dfs_core::attr::Attr;
 use dfs_core::extent::{ObjectName, Source};
 use dfs_core::limits::{CONTENTS_MAX, REPLY_DATA_MAX};

@@ -9,7 +9,7 @@
 
 use super::NameServer;
 use super::mutate::NOBODY;
-use crate::disk;
+use crate::storage::disk;
 use dfs_core::hub;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Ino, Result, SessionId};

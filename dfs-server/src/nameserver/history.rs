@@ -5,8 +5,8 @@
 
 use super::NameServer;
 use super::committer::Work;
-pub(crate) use crate::metastore::number_names::SUSPENDED;
-use crate::metastore::{Batch, MetaStore, Read};
+pub(crate) use crate::storage::metadata::number_names::SUSPENDED;
+use crate::storage::metadata::{Batch, MetaStore, Read};
 use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
 use dfs_core::{Result, Seq};
 use std::borrow::Cow;

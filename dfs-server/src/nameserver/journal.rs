@@ -4,7 +4,7 @@
 //! under way the next records wait, and one that fails is tried again before anything behind it.
 
 use super::op;
-use crate::metastore::{Batch, LostRow, SessionRow};
+use crate::storage::metadata::{Batch, LostRow, SessionRow};
 use dfs_core::session::{LostItem, OpenSession};
 use dfs_core::{BootTime, GrantId, Ino, SessionId};
 use std::collections::VecDeque;

@@ -11,7 +11,7 @@
 use super::NameServer;
 use super::committer::Work;
 use super::machines::Machines;
-use crate::metastore::{Batch, Read};
+use crate::storage::metadata::{Batch, Read};
 use dfs_core::{Ino, OpId, Result, SessionId};
 use lru::LruCache;
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,7 +161,7 @@ impl NameServer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metastore::MemoryStore;
+    use crate::storage::metadata::MemoryStore;
 
     #[test]
     fn memory_is_bounded_when_nothing_can_be_saved() {

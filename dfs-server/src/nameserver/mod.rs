@@ -45,8 +45,8 @@ pub mod traffic;
 mod uploads;
 
 use crate::clock::Clock;
-use crate::filestore::Objects;
-use crate::metastore::{Durability, MetaStore};
+use crate::storage::metadata::{Durability, MetaStore};
+use crate::storage::objects::Objects;
 use committer::{Committer, Work};
 use dfs_core::access::Credentials;
 use dfs_core::{BootTime, Code, FsError, Ino, OpId, Result, Seq, SessionId, grant, lock};

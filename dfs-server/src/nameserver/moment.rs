@@ -1,8 +1,8 @@
 //! Everything as of one moment, for those who read longer than it lasts.
 
 use super::NameServer;
-use crate::disk;
-use crate::metastore::MetaStore;
+use crate::storage::disk;
+use crate::storage::metadata::MetaStore;
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;

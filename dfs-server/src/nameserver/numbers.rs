@@ -6,8 +6,8 @@
 //! leave one that is older than the start of the server for the one that it names.
 
 use super::op::Allocate;
-use crate::metastore::number_names::{INO_LIMIT, VER_LIMIT};
-use crate::metastore::{Batch, Read};
+use crate::storage::metadata::number_names::{INO_LIMIT, VER_LIMIT};
+use crate::storage::metadata::{Batch, Read};
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
@@ -104,7 +104,7 @@ impl Allocate for Numbers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metastore::{Durability, MemoryStore, MetaStore};
+    use crate::storage::metadata::{Durability, MemoryStore, MetaStore};
 
     #[test]
     fn numbers_are_recorded_until_a_batch_succeeds() {

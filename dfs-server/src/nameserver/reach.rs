@@ -12,7 +12,7 @@ use super::content::objects_of;
 use super::mutation::Mutation;
 use super::resolve::{self, Context};
 use super::{Caller, NameServer};
-use crate::metastore::Inode;
+use crate::storage::metadata::Inode;
 use dfs_core::access::{Credentials, Openers, WRITE};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::extent::ObjectName;

@@ -10,10 +10,10 @@ use super::recent::RecentChanges;
 use super::standing::Pool;
 use super::{NameServer, RootDir, Settings};
 use crate::clock::Clock;
-use crate::filestore::{ObjectStore, Objects};
-pub use crate::metastore::number_names::COUNTED_EPOCH;
-use crate::metastore::number_names::RECORDS_LOOKUPS;
-use crate::metastore::{Batch, Durability, MetaStore, Recovered};
+pub use crate::storage::metadata::number_names::COUNTED_EPOCH;
+use crate::storage::metadata::number_names::RECORDS_LOOKUPS;
+use crate::storage::metadata::{Batch, Durability, MetaStore, Recovered};
+use crate::storage::objects::{ObjectStore, Objects};
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, OpenSession};
 use dfs_core::time::Timestamp;
@@ -60,8 +60,8 @@ impl NameServer {
             threads: settings.threads,
             activity: activity.clone(),
         });
-        let committer =
-            committer.map_err(|e| crate::disk::failed("start the committing thread", &e))?;
+        let committer = committer
+            .map_err(|e| crate::storage::disk::failed("start the committing thread", &e))?;
         let standing = Pool::new(settings.lock_pool, &*store)?;
         let server = Arc::new_cyclic(|me| NameServer {
             store,
@@ -126,7 +126,7 @@ fn open_sessions(recovered: &Recovered) -> Vec<OpenSession> {
             None => LostItem::Locks { ino: row.ino },
         })
     };
-    let open = |row: &crate::metastore::SessionRow| OpenSession {
+    let open = |row: &crate::storage::metadata::SessionRow| OpenSession {
         sid: row.sid,
         epoch: Seq(row.epoch),
         uuid: row.uuid,

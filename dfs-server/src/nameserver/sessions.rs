@@ -2,7 +2,7 @@
 
 use super::outbox::Message;
 use super::{Caller, NameServer};
-use crate::metastore::Durability;
+use crate::storage::metadata::Durability;
 use dfs_core::grant;
 use dfs_core::hub::{self, Key};
 use dfs_core::session::{Effect, Event, LostItem};

@@ -1,8 +1,8 @@
 //! Listings, a page at a time: of a directory or of all below it.
 
 use super::{Paths, Place, User};
-use crate::metastore::Dentry;
 use crate::nameserver::guests::Guest;
+use crate::storage::metadata::Dentry;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::limits::{GLOB_MAX, PAGE_PATH_BYTES, READDIR_PAGE};
 use dfs_core::{Code, FsError, Ino, Result};

@@ -1,7 +1,7 @@
 //! From numbers back to names.
 
 use super::{Paths, Place, User};
-use crate::metastore::{Dentry, MetaStore};
+use crate::storage::metadata::{Dentry, MetaStore};
 use dfs_core::attr::Attr;
 use dfs_core::limits::PATH_COMPONENTS;
 use dfs_core::name::Name;

@@ -9,7 +9,7 @@ use dfs_core::{Code, Ino, Seq};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::care_client::CareClient;
 use dfs_proto::v1::*;
-use dfs_server::metastore::{Batch, Durability, Inode, MetaStore, Read, SqliteStore};
+use dfs_server::storage::metadata::{Batch, Durability, Inode, MetaStore, Read, SqliteStore};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;

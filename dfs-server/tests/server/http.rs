@@ -5,7 +5,7 @@ use crate::harness::{Client, run};
 use dfs_core::access::Credentials;
 use dfs_proto::call::Reply;
 use dfs_proto::v1::LockReq;
-use dfs_server::http;
+use dfs_server::api::http;
 use serde_json::json;
 use std::collections::BTreeSet;
 

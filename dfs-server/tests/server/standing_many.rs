@@ -7,8 +7,8 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Ino, Seq};
 use dfs_proto::v1::locks_client::LocksClient;
 use dfs_proto::v1::*;
-use dfs_server::datadir::DataDir;
-use dfs_server::metastore::{self, Batch, Durability, Inode, MetaStore, Read};
+use dfs_server::storage::datadir::DataDir;
+use dfs_server::storage::metadata::{self, Batch, Durability, Inode, MetaStore, Read};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -24,7 +24,7 @@ const TIME: Duration = Duration::from_secs(5);
 /// Files that somebody has locked, as `like` is.
 fn fill(data: &Path, like: u64) {
     let data = DataDir::open(data).unwrap();
-    let store = metastore::open(&data.meta_db()).unwrap();
+    let store = metadata::open(&data.meta_db()).unwrap();
     let epoch = store.raise_epoch().unwrap();
     let (row, lock) = (store.inode(Ino(like)).unwrap().unwrap(), store.xattrs(Ino(like)).unwrap());
     for (n, first) in (FIRST..FIRST + LOCKS).step_by(50_000).enumerate() {

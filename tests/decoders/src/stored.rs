@@ -7,12 +7,12 @@ use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::{Fence, FsError, Ino, OpId, Result as Checked, Seq, SessionId};
 use dfs_proto::convert;
-use dfs_server::filestore::{self, ObjectStore};
-use dfs_server::metastore::{
+use dfs_server::nameserver::op::Outcome;
+use dfs_server::storage::metadata::{
     Batch, Dentry, Durability, Inode, Logged, LostRow, MemoryStore, MetaStore, Read, Row,
     SessionRow,
 };
-use dfs_server::nameserver::op::Outcome;
+use dfs_server::storage::objects::{self, ObjectStore};
 use std::path::Path;
 
 fn said(error: FsError) -> String {
@@ -164,8 +164,7 @@ fn object_of(content: &[u8]) -> Checked<Vec<u8>> {
     Ok(std::fs::read(folder.path().join(ObjectStore::place(OBJECT_NAME))).expect("it is there"))
 }
 
-const OBJECTS: filestore::Options =
-    filestore::Options { durability: Durability::Relaxed, reserve: 0 };
+const OBJECTS: objects::Options = objects::Options { durability: Durability::Relaxed, reserve: 0 };
 
 /// The file of an object.
 pub const OBJECT: Decoder = Decoder {

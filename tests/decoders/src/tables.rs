@@ -6,7 +6,7 @@ use crate::{Decoder, cached, folder, stored, unsealed};
 use dfs_client::cache::Cache;
 use dfs_core::range::Range;
 use dfs_core::{FsError, Result as Checked, Seq};
-use dfs_server::metastore::{Durability, MetaStore, SqliteStore};
+use dfs_server::storage::metadata::{Durability, MetaStore, SqliteStore};
 use rusqlite::Connection;
 use rusqlite::types::Value;
 use std::path::Path;

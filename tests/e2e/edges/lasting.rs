@@ -3,7 +3,7 @@
 
 use super::many::list;
 use super::one_mount;
-use dfs_server::metastore::{Batch, Durability, MetaStore, SqliteStore};
+use dfs_server::storage::metadata::{Batch, Durability, MetaStore, SqliteStore};
 use dfs_tests::mount::Mount;
 use dfs_tests::server::Server;
 use dfs_tests::unwrapped::{FileHandle, name_to_handle, open_by_handle};

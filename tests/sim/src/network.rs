@@ -6,9 +6,9 @@
 use crate::machine;
 use dfs_client::config::{Dialing, Wire};
 use dfs_proto::link::{Link, Watched};
-use dfs_server::lasting::Lasting;
-use dfs_server::security::KEEPALIVE;
-use dfs_server::security::Peer;
+use dfs_server::auth::KEEPALIVE;
+use dfs_server::auth::Peer;
+use dfs_server::auth::lasting::Lasting;
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::net::Ipv4Addr;
@@ -99,7 +99,7 @@ pub async fn serve(routes: Routes) -> turmoil::Result {
             }
         }
     });
-    let router = dfs_server::server::grpc().add_routes(routes);
+    let router = dfs_server::app::server::grpc().add_routes(routes);
     Ok(router.serve_with_incoming(ReceiverStream::new(incoming)).await?)
 }
 

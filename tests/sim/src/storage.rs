@@ -1,8 +1,8 @@
 //! Invariants of stored data, checked on the disks and in the metadata without asking a server.
 
 use dfs_core::extent::ObjectName;
-use dfs_server::filestore::ObjectStore;
-use dfs_server::metastore::{MemoryStore, MetaStore, Reference};
+use dfs_server::storage::metadata::{MemoryStore, MetaStore, Reference};
+use dfs_server::storage::objects::ObjectStore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;

@@ -1,9 +1,9 @@
 //! Discovers all file stores of a file system from some of them, and lists what they hold.
 
 use crate::cluster::records::{RECORDS, place_of};
-use crate::filestore::ObjectStore;
-use crate::metastore::{self, Batch};
-use crate::stores::{Peers, part_of};
+use crate::storage::metadata::{self, Batch};
+use crate::storage::objects::ObjectStore;
+use crate::storeserver::{Peers, part_of};
 use dfs_core::extent::ObjectName;
 use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, FsError, Result};
@@ -219,8 +219,8 @@ impl Survey {
         for part in record.0.values() {
             packed.extend(self.read_part(part).await?);
         }
-        let rows = metastore::unpack(&packed)?;
-        let key = metastore::key_of(&rows);
+        let rows = metadata::unpack(&packed)?;
+        let key = metadata::key_of(&rows);
         Ok((key.ok_or_else(|| FsError::new(Code::Io, "it names no file system"))?, rows))
     }
 

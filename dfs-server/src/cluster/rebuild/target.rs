@@ -1,8 +1,8 @@
 //! The directory that `rebuild` fills. It becomes a data directory only when it is complete, and
 //! the next run removes what a failed or killed run has left.
 
-use crate::datadir::{self, DataDir, FORMAT_FILE, META, OBJECTS};
-use crate::disk::{failed, sync_folder};
+use crate::storage::datadir::{self, DataDir, FORMAT_FILE, META, OBJECTS};
+use crate::storage::disk::{failed, sync_folder};
 use dfs_core::data_folder::LOCK;
 use dfs_core::{Code, FsError, Result};
 use std::fs::{self, DirBuilder, File};

@@ -1,9 +1,9 @@
 //! Batches of jobs: one transaction of the store for each.
 
 use super::{Done, Job, Setup, Work, counts};
-use crate::metastore::{Batch, Durability};
 use crate::nameserver::op::{self, Allocate, Flush, Txn};
 use crate::nameserver::resolve::Context;
+use crate::storage::metadata::{Batch, Durability};
 use dfs_core::Result;
 use tokio::time::Instant;
 

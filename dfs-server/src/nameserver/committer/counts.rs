@@ -1,7 +1,7 @@
 //! Derives the reference counts of a batch from its stripe rows, so that counts and stripes commit
 //! together and no operation can forget them.
 
-use crate::metastore::{Batch, MetaStore};
+use crate::storage::metadata::{Batch, MetaStore};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::{Changes, RefCount};
 use dfs_core::{Ino, Result};
@@ -84,7 +84,7 @@ fn stripe_changes(store: &dyn MetaStore, batch: &Batch) -> Result<Changes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metastore::{Durability, MemoryStore, Reference};
+    use crate::storage::metadata::{Durability, MemoryStore, Reference};
     use dfs_core::Seq;
     use dfs_core::extent::{Extent, Source};
     use dfs_core::range::Range;

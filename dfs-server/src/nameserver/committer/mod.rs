@@ -16,7 +16,7 @@ use super::numbers::Numbers;
 use super::op::{Op, Outcome};
 use super::serial::Spent;
 use crate::clock::Clock;
-use crate::metastore::{Batch, Durability, MetaStore};
+use crate::storage::metadata::{Batch, Durability, MetaStore};
 use batches::Batches;
 pub use counts::CountEdit;
 use dfs_core::access::Credentials;

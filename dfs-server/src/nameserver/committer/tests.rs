@@ -4,8 +4,8 @@ mod large;
 
 use super::*;
 use crate::clock::SystemClock;
-use crate::metastore::{Dentry, Inode, MemoryStore, Read, Recovered, SessionRow, Stripe};
 use crate::nameserver::op;
+use crate::storage::metadata::{Dentry, Inode, MemoryStore, Read, Recovered, SessionRow, Stripe};
 use dfs_core::attr::Kind;
 use dfs_core::extent::ObjectName;
 use dfs_core::limits::STRIPE_UNIT;
@@ -113,14 +113,17 @@ impl MetaStore for Disk {
     ) -> Result<Vec<(ObjectName, dfs_core::refcount::RefCount)>> {
         self.store.garbage(after, limit)
     }
-    fn each_reference(&self, each: &mut dyn FnMut(crate::metastore::Reference)) -> Result<()> {
+    fn each_reference(
+        &self,
+        each: &mut dyn FnMut(crate::storage::metadata::Reference),
+    ) -> Result<()> {
         self.store.each_reference(each)
     }
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
         self.store.each_name(each)
     }
 
-    fn each_row(&self, each: &mut dyn FnMut(Result<crate::metastore::Row>)) -> Result<()> {
+    fn each_row(&self, each: &mut dyn FnMut(Result<crate::storage::metadata::Row>)) -> Result<()> {
         self.store.each_row(each)
     }
 }

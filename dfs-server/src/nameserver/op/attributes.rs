@@ -2,8 +2,8 @@
 //! chmod(2), chown(2), utimensat(2)).
 
 use super::{Context, Txn, rules, xattr};
-use crate::metastore::{Inode, Read};
 use crate::nameserver::resolve;
+use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::{self, ACL_ACCESS, Credentials, WRITE};
 use dfs_core::attr::{Attr, Kind, MODE_MASK, S_ISGID, S_ISUID, S_IXGRP, SetAttr, SetTime};
 use dfs_core::time::Timestamp;

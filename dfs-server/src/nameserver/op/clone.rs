@@ -4,8 +4,8 @@
 use super::install::{NewContent, demand_size};
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, attributes};
-use crate::metastore::{Inode, Read};
 use crate::nameserver::resolve;
+use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::{Privilege, READ, WRITE};
 use dfs_core::attr::SetAttr;
 use dfs_core::extent::{self, Extent};

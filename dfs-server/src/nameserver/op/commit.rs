@@ -5,8 +5,8 @@
 use super::install::{NewContent, demand_size};
 use super::intents::Intents;
 use super::{Context, Flush, Op, Outcome, Txn, Verdict, attributes};
-use crate::metastore::{Inode, Read};
 use crate::nameserver::resolve;
+use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::Privilege;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::extent::{Extent, Source};

@@ -3,8 +3,8 @@
 use super::intents::Intents;
 use super::node::NewNode;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
-use crate::metastore::Read;
 use crate::nameserver::resolve;
+use crate::storage::metadata::Read;
 use dfs_core::attr::{Kind, NewMode};
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::name::Name;

@@ -3,8 +3,8 @@
 
 use super::commit::near;
 use super::{Context, Txn};
-use crate::metastore::{Dentry, Inode};
 use crate::nameserver::resolve;
+use crate::storage::metadata::{Dentry, Inode};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::birth;
 use dfs_core::name::Name;

@@ -1,7 +1,7 @@
 //! A removal of exactly what the caller has seen under a name.
 
 use super::{Context, Flush, Op, Outcome, Txn, Verdict, rules};
-use crate::metastore::Read;
+use crate::storage::metadata::Read;
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};

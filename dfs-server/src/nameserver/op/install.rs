@@ -1,7 +1,7 @@
 //! Installing a new version of a file's content: the one place where stripes change.
 
 use super::Txn;
-use crate::metastore::{Inode, Read, Stripe};
+use crate::storage::metadata::{Inode, Read, Stripe};
 use dfs_core::attr::Attr;
 use dfs_core::extent::{self, Extent, Source};
 use dfs_core::hub::Item;

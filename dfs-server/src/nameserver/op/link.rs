@@ -2,8 +2,8 @@
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
-use crate::metastore::Read;
 use crate::nameserver::resolve;
+use crate::storage::metadata::Read;
 use dfs_core::access::{READ, WRITE};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, S_IXGRP};
 use dfs_core::hub::{Hold, IntentKey, Item};

@@ -5,7 +5,7 @@ use super::commit::{Commit, near};
 use super::intents::Intents;
 use super::node::NewNode;
 use super::{Context, Flush, Op, Outcome, Txn, Verdict, rules};
-use crate::metastore::{Inode, Read};
+use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Kind, NewMode};
 use dfs_core::hub::{Hold, IntentKey};

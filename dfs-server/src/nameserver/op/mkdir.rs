@@ -5,7 +5,7 @@ use super::commit::near;
 use super::intents::Intents;
 use super::node::NewNode;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
-use crate::metastore::Read;
+use crate::storage::metadata::Read;
 use dfs_core::attr::{Kind, MKDIR_MODE, NewMode};
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::name::Name;

@@ -3,7 +3,7 @@
 use super::intents::Intents;
 use super::node::NewNode;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
-use crate::metastore::Read;
+use crate::storage::metadata::Read;
 use dfs_core::access::Privilege;
 use dfs_core::attr::{Kind, NewMode};
 use dfs_core::hub::{Hold, IntentKey};

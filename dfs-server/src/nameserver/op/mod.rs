@@ -67,8 +67,8 @@ pub use unlink::Unlink;
 pub use unnamed::{CreateUnnamed, LinkUnnamed};
 pub use write::Write;
 
-use crate::metastore::{Batch, Overlay, Read};
 use crate::nameserver::resolve::Context;
+use crate::storage::metadata::{Batch, Overlay, Read};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::time::Timestamp;

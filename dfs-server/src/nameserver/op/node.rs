@@ -1,8 +1,8 @@
 //! New inodes.
 
 use super::{Context, Outcome, Txn, xattr};
-use crate::metastore::Inode;
 use crate::nameserver::{RootDir, resolve};
+use crate::storage::metadata::Inode;
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
 use dfs_core::attr::{Attr, Kind, NewMode};
 use dfs_core::birth;

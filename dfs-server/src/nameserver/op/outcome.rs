@@ -1,7 +1,7 @@
 //! Stored answers: an [`Outcome`] as bytes (PROTOCOL 2.7).
 
 use super::Outcome;
-use crate::metastore::codec::attr::{StoredAttr, load, store};
+use crate::storage::metadata::codec::attr::{StoredAttr, load, store};
 use dfs_core::attr::Attr;
 use dfs_core::{Code, FsError, Ino, Result};
 use prost::Message;
@@ -69,7 +69,7 @@ impl Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metastore::codec::attr::tests::attr;
+    use crate::storage::metadata::codec::attr::tests::attr;
     use proptest::prelude::*;
 
     fn outcome() -> impl Strategy<Value = Outcome> {

@@ -2,8 +2,8 @@
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, xattr};
-use crate::metastore::Read;
 use crate::nameserver::resolve;
+use crate::storage::metadata::Read;
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT};
 use dfs_core::attr::Kind;
 use dfs_core::hub::{Hold, IntentKey, Item};

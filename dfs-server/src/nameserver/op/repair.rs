@@ -5,8 +5,8 @@
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
-use crate::metastore::Read;
 use crate::nameserver::resolve;
+use crate::storage::metadata::Read;
 use dfs_core::attr::Kind;
 use dfs_core::fsck::Damage;
 use dfs_core::hub::{Hold, IntentKey, Item};

@@ -2,8 +2,8 @@
 //! `filename_create`, `may_create`, `may_delete`).
 
 use super::Context;
-use crate::metastore::Read;
 use crate::nameserver::resolve;
+use crate::storage::metadata::Read;
 use dfs_core::access::may_remove_entry;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::hub::Item;

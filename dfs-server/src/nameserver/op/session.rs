@@ -2,7 +2,7 @@
 //! in a batch beside those of the operations.
 
 use super::Outcome;
-use crate::metastore::{Batch, LostRow, SessionRow};
+use crate::storage::metadata::{Batch, LostRow, SessionRow};
 use dfs_core::{OpId, SessionId};
 
 /// A session exists; recorded before its client hears of it.

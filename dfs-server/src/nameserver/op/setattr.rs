@@ -3,8 +3,8 @@
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, attributes};
-use crate::metastore::Read;
 use crate::nameserver::resolve;
+use crate::storage::metadata::Read;
 use dfs_core::attr::SetAttr;
 use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::time::Timestamp;

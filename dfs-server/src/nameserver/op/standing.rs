@@ -3,9 +3,9 @@
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict};
-pub use crate::metastore::number_names::EVER_STOOD;
-use crate::metastore::{Read, codec};
 use crate::nameserver::resolve::{self, STANDING};
+pub use crate::storage::metadata::number_names::EVER_STOOD;
+use crate::storage::metadata::{Read, codec};
 use dfs_core::access::{READ, WRITE};
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::standing::{Holder, Holders, Owner};

@@ -3,8 +3,8 @@
 use super::install::{NewContent, demand_size};
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, attributes};
-use crate::metastore::{Inode, Read};
 use crate::nameserver::resolve;
+use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::Privilege;
 use dfs_core::attr::SetAttr;
 use dfs_core::hub::{Hold, IntentKey, Item};

@@ -5,8 +5,8 @@
 use super::intents::Intents;
 use super::node::NewNode;
 use super::{Context, Link, Op, Outcome, Txn, Verdict, rules};
-use crate::metastore::Read;
 use crate::nameserver::resolve;
+use crate::storage::metadata::Read;
 use dfs_core::attr::{Kind, NewMode};
 use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::{Code, FsError, Ino, Result};

@@ -1,8 +1,8 @@
 //! Writes bytes into the present version of a file, whichever that is (PROTOCOL 4.4).
 
 use super::{Commit, Context, Flush, Op, Outcome, Txn, Verdict};
-use crate::metastore::Read;
 use crate::nameserver::resolve;
+use crate::storage::metadata::Read;
 use dfs_core::access::Privilege;
 use dfs_core::attr::SetAttr;
 use dfs_core::extent::{Extent, share};

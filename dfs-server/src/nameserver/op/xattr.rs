@@ -1,8 +1,8 @@
 //! Who may change extended attributes, and what follows from it (xattr(7), Linux `xattr_permission`).
 
 use super::{Context, Txn};
-use crate::metastore::Read;
 use crate::nameserver::resolve;
+use crate::storage::metadata::Read;
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl, Privilege, WRITE};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISVTX};
 use dfs_core::xattr::{CAPABILITY, Namespace, namespace};

@@ -2,7 +2,7 @@
 
 use super::Context;
 use super::demand_content;
-use crate::metastore::{Read, Stripe};
+use crate::storage::metadata::{Read, Stripe};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::extent::{self, Extent};
 use dfs_core::range::Range;

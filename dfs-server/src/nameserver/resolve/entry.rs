@@ -1,6 +1,6 @@
 //! Where a name sits among the cookies of its directory.
 
-use crate::metastore::{COOKIES_PER_HASH, Dentry, Read, cookie_base};
+use crate::storage::metadata::{COOKIES_PER_HASH, Dentry, Read, cookie_base};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 

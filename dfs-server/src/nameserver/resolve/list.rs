@@ -2,7 +2,7 @@
 
 use super::Context;
 use super::{demand, permits};
-use crate::metastore::{Dentry, Read};
+use crate::storage::metadata::{Dentry, Read};
 use dfs_core::access::{EXEC, READ};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Code, FsError, Ino, Result};

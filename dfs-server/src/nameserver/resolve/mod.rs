@@ -18,7 +18,7 @@ pub use list::{Page, list};
 pub use number::{demand_path, demand_session_path, searches_all};
 pub use place::{Place, no_directory};
 
-use crate::metastore::{Inode, Read};
+use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::{
     self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials, EXEC, Openers, READ, WRITE,
 };

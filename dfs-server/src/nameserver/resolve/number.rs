@@ -1,7 +1,7 @@
 //! Access by inode number: it needs the search permissions that a path would need.
 
 use super::{Context, acl, permits, stale};
-use crate::metastore::Read;
+use crate::storage::metadata::Read;
 use dfs_core::access::{EXEC, Privilege};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Code, FsError, Ino, Result};

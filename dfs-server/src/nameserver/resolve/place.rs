@@ -1,7 +1,7 @@
 //! What a caller calls a file or a directory.
 
 use super::{Context, demand_path, lookup, lookup_path};
-use crate::metastore::Read;
+use crate::storage::metadata::Read;
 use dfs_core::attr::Attr;
 use dfs_core::limits::PATH_COMPONENTS;
 use dfs_core::name::Name;

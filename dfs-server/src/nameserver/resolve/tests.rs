@@ -1,9 +1,9 @@
 //! Lookups, listings and reads.
 
 use super::*;
-use crate::metastore::{Batch, Dentry, MemoryStore, cookie_base};
 use crate::nameserver::op::tests::{KEY, World, name, user};
 use crate::nameserver::op::{Commit, Create, Mkdir};
+use crate::storage::metadata::{Batch, Dentry, MemoryStore, cookie_base};
 use dfs_core::access::{Credentials, READ};
 use dfs_core::attr::SetAttr;
 use dfs_core::extent::{Extent, Source};

@@ -13,14 +13,14 @@ use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::v1::meta_client::MetaClient;
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::*;
+use dfs_server::api::grpc::Services;
 use dfs_server::clock::SystemClock;
-use dfs_server::collect::Collector;
-use dfs_server::filestore::{ObjectStore, Options};
-use dfs_server::metastore::{self, Durability};
+use dfs_server::gc::Collector;
 use dfs_server::metrics::Metrics;
 use dfs_server::nameserver::{NameServer, Settings};
 use dfs_server::paths::Paths;
-use dfs_server::rpc::Services;
+use dfs_server::storage::metadata::{self, Durability};
+use dfs_server::storage::objects::{ObjectStore, Options};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl Running {
 
     /// The same with other settings.
     pub async fn start_with(dir: &Path, change: impl FnOnce(Settings) -> Settings) -> Running {
-        let store = Arc::new(metastore::open(&dir.join("meta.db")).unwrap());
+        let store = Arc::new(metadata::open(&dir.join("meta.db")).unwrap());
         let objects = dir.join("objects");
         std::fs::create_dir_all(&objects).unwrap();
         let options = Options { durability: Durability::Strict, reserve: 0 };
@@ -78,7 +78,7 @@ impl Running {
         let incoming = TcpListenerStream::new(listener);
         let routes = services.routes();
         let serve = tokio::spawn(async move {
-            dfs_server::server::grpc()
+            dfs_server::app::server::grpc()
                 .add_routes(routes)
                 .serve_with_incoming(incoming)
                 .await

@@ -2,7 +2,7 @@
 
 use super::Running;
 use dfs_core::access::Credentials;
-use dfs_server::http::{self, Http};
+use dfs_server::api::http::{self, Http};
 use dfs_server::metrics::Metrics;
 use serde_json::Value;
 use std::net::SocketAddr;

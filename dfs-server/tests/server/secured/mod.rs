@@ -186,7 +186,8 @@ fn page_opens_with_the_token_only() {
             );
             site::ask(address, &(head + body)).await
         };
-        let routes = dfs_server::http::routes().map(|(path, _)| path.replace(['{', '*', '}'], ""));
+        let routes =
+            dfs_server::api::http::routes().map(|(path, _)| path.replace(['{', '*', '}'], ""));
         for path in routes.iter().map(String::as_str).chain(["/"]) {
             for method in ["GET", "PUT", "POST", "DELETE"] {
                 let line = format!("{method} {path}");

@@ -2,7 +2,7 @@
 
 use crate::machine;
 use dfs_core::{Code, FsError, Result};
-use dfs_server::oracle::Lead;
+use dfs_server::coordination::Lead;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -15,7 +15,7 @@ use crate::world::{self, ENDED, World};
 use crate::{disk, machine};
 use dfs_client::config::Dialer;
 use dfs_server::cluster::Plan;
-use dfs_server::metastore::MemoryStore;
+use dfs_server::storage::metadata::MemoryStore;
 use dfs_server::timers::{Timers, timers};
 pub use election::Coordinator;
 use fault::{BUSY_MS, Fault, Kind, Target};

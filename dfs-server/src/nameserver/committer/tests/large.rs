@@ -2,11 +2,11 @@
 
 use super::Disk;
 use crate::clock::SystemClock;
-use crate::filestore::{ObjectStore, Options};
-use crate::metastore::Durability;
 use crate::nameserver::op::Change;
 use crate::nameserver::{NameServer, Settings};
 use crate::paths::{Part, Paths, Place, User};
+use crate::storage::metadata::Durability;
+use crate::storage::objects::{ObjectStore, Options};
 use dfs_core::Code;
 use dfs_core::access::Credentials;
 use dfs_core::name::Name;

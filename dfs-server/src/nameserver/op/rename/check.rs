@@ -1,10 +1,10 @@
 //! What must hold for a name to move, in the order Linux checks it (`do_renameat2`, `vfs_rename`).
 
 use super::Rename;
-use crate::metastore::Read;
 use crate::nameserver::op::rules;
 use crate::nameserver::resolve;
 use crate::nameserver::resolve::Context;
+use crate::storage::metadata::Read;
 use dfs_core::access::WRITE;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Code, FsError, Ino, Result};

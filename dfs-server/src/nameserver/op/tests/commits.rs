@@ -2,8 +2,8 @@
 
 use super::content::{UNIT, bytes, commit, file, inline};
 use super::harness::{World, name, user};
-use crate::metastore::Read;
 use crate::nameserver::op::*;
+use crate::storage::metadata::Read;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::extent::{Extent, ObjectName, Source};
@@ -166,8 +166,8 @@ fn compaction_leaves_alone_what_was_written_meanwhile() {
 
 #[test]
 fn regression_lost_stripe_is_an_error_until_the_file_is_overwritten() {
-    use crate::metastore::{Batch, Durability, MetaStore};
     use crate::nameserver::resolve;
+    use crate::storage::metadata::{Batch, Durability, MetaStore};
     let mut w = World::new();
     let f = file(&mut w, "f");
     let op = commit(&w, f, 0, 9, vec![inline(0, b"abc")]);

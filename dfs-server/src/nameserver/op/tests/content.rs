@@ -1,9 +1,9 @@
 //! Commits, truncations and clones against arrays of bytes.
 
 use super::harness::{KEY, World, name};
-use crate::metastore::Read;
 use crate::nameserver::op::*;
 use crate::nameserver::resolve;
+use crate::storage::metadata::Read;
 use dfs_core::access::Credentials;
 use dfs_core::attr::SetAttr;
 use dfs_core::extent::{Extent, ObjectName, Source, plan, split_at_stripes};

@@ -1,9 +1,9 @@
 //! Runs an operation the way the mutation pipeline does, and checks what holds for every one.
 
-use crate::metastore::{Batch, Durability, Inode, MemoryStore, MetaStore, Read};
 use crate::nameserver::op::{Allocate, Op, Outcome, Txn, Verdict, root};
 use crate::nameserver::resolve;
 use crate::nameserver::resolve::Context;
+use crate::storage::metadata::{Batch, Durability, Inode, MemoryStore, MetaStore, Read};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::extent;

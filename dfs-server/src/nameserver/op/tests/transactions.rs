@@ -2,9 +2,9 @@
 
 use super::content::{bytes, inline};
 use super::harness::{KEY, World, name};
-use crate::metastore::Read;
 use crate::nameserver::op::*;
 use crate::nameserver::resolve::{self, Place};
+use crate::storage::metadata::Read;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Kind, SetAttr};
 use dfs_core::{Code, Ino};

@@ -1,11 +1,11 @@
 //! The changes that a transaction can make, as the operations of their verbs.
 
-use crate::metastore::Read;
 use crate::nameserver::op::{
     Commit, Create, Link, Mkdir, Op, RemoveXattr, Rename, Rmdir, SetAttributes, SetXattr, Symlink,
     Unlink, XattrMode,
 };
 use crate::nameserver::resolve::{Context, Place};
+use crate::storage::metadata::Read;
 use dfs_core::access::Privilege;
 use dfs_core::attr::{Attr, Kind, NewMode, SetAttr};
 use dfs_core::extent::Extent;

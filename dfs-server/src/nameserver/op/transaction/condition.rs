@@ -1,8 +1,8 @@
 //! What a transaction depends on.
 
-use crate::metastore::Read;
 use crate::nameserver::recent::{Key, RecentChanges};
 use crate::nameserver::resolve::{self, Context, Place};
+use crate::storage::metadata::Read;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};

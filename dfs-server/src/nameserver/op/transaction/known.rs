@@ -2,8 +2,8 @@
 
 use super::super::intents::Intents;
 use super::REHEARSED;
-use crate::metastore::Read;
 use crate::nameserver::resolve::{self, Context, Place};
+use crate::storage::metadata::Read;
 use dfs_core::Ino;
 use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::name::Name;

@@ -11,8 +11,8 @@ pub use change::{Change, Content};
 pub use condition::{Condition, Expected};
 
 use super::{Allocate, Context, Flush, FreeOrphan, Op, Outcome, Txn, Verdict};
-use crate::metastore::{Batch, Read};
 use crate::nameserver::recent::RecentChanges;
+use crate::storage::metadata::{Batch, Read};
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};

@@ -9,11 +9,11 @@ use dfs_core::attr::{Attr, NewMode};
 use dfs_core::name::Name;
 use dfs_core::seq::Sequencer;
 use dfs_core::time::Timestamp;
-use dfs_server::datadir::DataDir;
-use dfs_server::metastore::{Batch, Durability, MetaStore, SqliteStore};
 use dfs_server::nameserver::numbers::Numbers;
 use dfs_server::nameserver::op::{Create, Mkdir, Op, Txn, root};
 use dfs_server::nameserver::resolve::Context;
+use dfs_server::storage::datadir::DataDir;
+use dfs_server::storage::metadata::{Batch, Durability, MetaStore, SqliteStore};
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -96,7 +96,7 @@ struct Loader<'a> {
 
 impl Loader<'_> {
     fn make_root(&mut self) -> Result<(), Failure> {
-        use dfs_server::metastore::Read;
+        use dfs_server::storage::metadata::Read;
         if self.store.inode(Ino::ROOT)?.is_some() {
             return Ok(());
         }

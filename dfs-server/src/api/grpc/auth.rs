@@ -1,0 +1,146 @@
+//! The `Auth` service: who somebody is, and whom the server lets in.
+
+use super::{NOBODY, Services};
+use crate::auth::{self, Certified, Member, Security, moment};
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::convert::{credentials_to, time_to};
+use dfs_proto::v1::auth_server::Auth;
+use dfs_proto::v1::{self, *};
+use tonic::{Request, Response, Status};
+
+type Answer<T> = Result<Response<T>, Status>;
+
+impl Services {
+    async fn ask<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(&Security) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        auth::ask(self.security.as_ref(), question).await
+    }
+}
+
+fn no_certificate() -> FsError {
+    FsError::new(Code::NotPermitted, "you have no certificate")
+}
+
+fn certificate_rep(certified: Certified) -> CertificateRep {
+    CertificateRep {
+        fail: None,
+        certificate: certified.certificate.to_vec().into(),
+        authority: certified.authority.to_vec().into(),
+        name: certified.name,
+    }
+}
+
+fn member_to(member: &Member) -> v1::Member {
+    v1::Member {
+        name: member.name.clone(),
+        rights: Some(member.rights.clone()),
+        invited: member.is_invited(),
+        until: Some(time_to(moment(member.until()))),
+    }
+}
+
+#[tonic::async_trait]
+impl Auth for Services {
+    async fn who_am_i(&self, _: Request<WhoAmIReq>) -> Answer<WhoAmIRep> {
+        self.answer("who_am_i", NOBODY, async {
+            let until = self.peer.admitted().map(|admitted| time_to(moment(admitted.until)));
+            let (name, rights) = (self.peer.name().into(), Some(self.peer.rights()));
+            Ok(WhoAmIRep { fail: None, name, rights, until })
+        })
+        .await
+    }
+
+    async fn join(&self, req: Request<JoinReq>) -> Answer<CertificateRep> {
+        self.answer("join", NOBODY, async {
+            let JoinReq { secret, request, store } = req.into_inner();
+            self.ask(move |its| its.join(&secret, &request, store)).await.map(certificate_rep)
+        })
+        .await
+    }
+
+    async fn ticket(&self, req: Request<TicketReq>) -> Answer<TicketRep> {
+        self.answer("ticket", NOBODY, async {
+            let TicketReq { token, request } = req.into_inner();
+            let binding = self.peer.binding()?;
+            let shown = self.ask(move |its| its.ticket(&token, &binding, &request)).await;
+            let (certified, token) = shown?;
+            let certificate = Some(certificate_rep(certified));
+            Ok(TicketRep { fail: None, token: token.into(), certificate })
+        })
+        .await
+    }
+
+    async fn introduce(&self, req: Request<IntroduceReq>) -> Answer<IntroduceRep> {
+        let (token, peer) = (req.into_inner().token, self.peer.clone());
+        let work = self.ask(move |its| {
+            let machine = peer.admitted().ok_or_else(no_certificate)?;
+            if token.is_empty() {
+                return its.takes_tickets().map(|()| IntroduceRep::default());
+            }
+            let proven = its.introduce(machine, &token, &peer.binding()?)?;
+            Ok(IntroduceRep {
+                fail: None,
+                token: proven.token.into(),
+                user: Some(credentials_to(&proven.user)),
+                lasts_ms: proven.lasts.as_millis() as u64,
+            })
+        });
+        self.answer("introduce", NOBODY, work).await
+    }
+
+    async fn renew(&self, req: Request<RenewReq>) -> Answer<CertificateRep> {
+        self.answer("renew", NOBODY, async {
+            let name = self.peer.admitted().ok_or_else(no_certificate)?.name.clone();
+            let request = req.into_inner().request;
+            self.ask(move |its| its.renew(&name, &request)).await.map(certificate_rep)
+        })
+        .await
+    }
+
+    async fn invite(&self, req: Request<InviteReq>) -> Answer<InviteRep> {
+        self.answer("invite", NOBODY, async {
+            let (InviteReq { name, rights, days }, peer) = (req.into_inner(), self.peer.clone());
+            let rights = rights.unwrap_or_default();
+            let invite = move |its: &Security| {
+                if let Some(warning) = its.path_warning(&rights) {
+                    tracing::warn!(member = name, "{warning}");
+                }
+                its.invite(peer.name(), &name, rights, days)
+            };
+            let invited = self.ask(invite).await;
+            Ok(InviteRep { fail: None, line: invited?.to_string() })
+        })
+        .await
+    }
+
+    async fn members(&self, _: Request<MembersReq>) -> Answer<MembersRep> {
+        self.answer("members", NOBODY, async {
+            let members = self.ask(|its| its.members().all()).await?;
+            Ok(MembersRep { fail: None, members: members.iter().map(member_to).collect() })
+        })
+        .await
+    }
+
+    async fn records(&self, _: Request<RecordsReq>) -> Answer<RecordsRep> {
+        self.answer("records", NOBODY, async {
+            if !self.peer.is_name_server() {
+                return Err(FsError::new(Code::NotPermitted, "for name servers only"));
+            }
+            let records = self.ask(|its| its.members().records()).await?.into_iter();
+            let records = records.map(|(name, text)| Record { name, text });
+            Ok(RecordsRep { fail: None, records: records.collect() })
+        })
+        .await
+    }
+
+    async fn revoke(&self, req: Request<RevokeReq>) -> Answer<RevokeRep> {
+        self.answer("revoke", NOBODY, async {
+            let (name, peer) = (req.into_inner().name, self.peer.clone());
+            self.ask(move |its| its.revoke(peer.name(), &name)).await?;
+            Ok(RevokeRep::default())
+        })
+        .await
+    }
+}

@@ -1,0 +1,250 @@
+//! The `Care` service: what keeps a server whole.
+
+use super::{NOBODY, Services, log_refusal};
+use crate::cluster::Cluster;
+use crate::gc;
+use crate::maintenance::backup::Backup;
+use crate::maintenance::check::{Check, Options};
+use crate::maintenance::contents::Found;
+use crate::maintenance::health;
+use crate::maintenance::storage::Storage;
+use dfs_core::limits::{CHUNK, READDIR_PAGE};
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::call::Reply;
+use dfs_proto::v1::care_server::Care;
+use dfs_proto::v1::*;
+use std::io::Read;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+type Answer<T> = Result<Response<T>, Status>;
+type Sent<T> = Result<T, Status>;
+
+/// Messages that may wait for the network.
+const QUEUE: usize = 4;
+/// Findings in one message; each may have a long path.
+const FINDINGS_PAGE: usize = 100;
+
+/// Where the messages of a stream go.
+struct Replies<T>(mpsc::Sender<Sent<T>>);
+
+impl<T> Replies<T> {
+    /// Fails if nobody listens any more.
+    async fn send(&self, reply: T) -> Result<()> {
+        let gone = |_| FsError::new(Code::Interrupted, "the client has gone");
+        self.0.send(Ok(reply)).await.map_err(gone)
+    }
+}
+
+impl Services {
+    /// Refuses who may not read all that the server stores.
+    fn is_for(&self, user: Option<User>) -> Result<()> {
+        if self.security.is_some() {
+            // Nobody but an operator comes so far.
+            return Ok(());
+        }
+        self.server.may_read_all(&self.user(user).who)
+    }
+
+    /// Answers by a stream, beside the calls, until `work` ends or the server stops.
+    fn stream<T: Reply, Work: Future<Output = Result<()>> + Send + 'static>(
+        &self,
+        verb: &'static str,
+        work: impl FnOnce(Services, Replies<T>) -> Work,
+    ) -> Answer<ReceiverStream<Sent<T>>> {
+        self.metrics.rpc(verb);
+        let (tx, rx) = mpsc::channel(QUEUE);
+        let (work, mut stopped) = (work(self.clone(), Replies(tx.clone())), self.stopped.clone());
+        self.server.beside(async move {
+            let ended = tokio::select! {
+                ended = work => ended,
+                _ = stopped.wait_for(|stop| *stop) => {
+                    Err(FsError::new(Code::Unavailable, "the server is stopping"))
+                }
+            };
+            if let Err(error) = ended {
+                log_refusal(verb, NOBODY.0, &error);
+                // Who has gone need not know.
+                let _ = tx.send(Ok(T::refuse(&error))).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(rx)))
+    }
+
+    async fn back_up(
+        self,
+        mut asked: Streaming<BackupReq>,
+        replies: Replies<BackupRep>,
+    ) -> Result<()> {
+        let first = next(&mut asked).await?.unwrap_or_default();
+        self.is_for(first.user)?;
+        let (storage, secured) = (self.storage().await, self.security.is_some());
+        let mut backup = Box::pin(Backup::begin(&self.server, storage, secured)).await?;
+        if !backup.damaged.is_empty() && !first.keeps_damaged {
+            backup.prevent_pruning();
+        }
+        for damaged in std::mem::take(&mut backup.damaged).chunks(FINDINGS_PAGE) {
+            replies.send(BackupRep { damaged: damaged.to_vec(), ..BackupRep::default() }).await?;
+        }
+        let mut files = Vec::new();
+        for file in backup.files()? {
+            files.push(file);
+            if files.len() == READDIR_PAGE {
+                let files = std::mem::take(&mut files);
+                replies.send(BackupRep { files, ..BackupRep::default() }).await?;
+            }
+        }
+        replies.send(BackupRep { files, listed: true, ..BackupRep::default() }).await?;
+        while let Some(request) = next(&mut asked).await? {
+            for number in request.files {
+                send_file(&backup, number, &replies).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The cluster, if the objects are on separate file stores.
+    fn shared_cluster(&self) -> Option<&Arc<Cluster>> {
+        self.sharing.as_ref().map(|sharing| &sharing.cluster).filter(|cluster| cluster.is_shared())
+    }
+
+    /// The objects, once the file stores have had time to register.
+    async fn storage(&self) -> Storage {
+        if let Some(cluster) = self.shared_cluster() {
+            cluster.await_registration().await;
+        }
+        Storage::of(&self.server, self.shared_cluster())
+    }
+
+    /// See `Admin.Health`.
+    pub(super) async fn check_health(&self, req: HealthReq) -> Result<HealthRep> {
+        let mut checks =
+            health::run(&self.server, self.shared_cluster(), &self.monitor, &self.collector).await;
+        if !self.peer.is_admin() || self.is_for(req.user).is_err() {
+            checks.iter_mut().for_each(|check| check.paths.clear());
+        }
+        Ok(HealthRep { fail: None, checks })
+    }
+
+    async fn check_all(self, req: CheckReq, replies: Replies<CheckRep>) -> Result<()> {
+        let CheckReq { user, data, repair, bytes_per_second: rate } = req;
+        self.is_for(user)?;
+        let read_only = self.peer.rights().read_only;
+        if repair && read_only {
+            return Err(FsError::new(Code::ReadOnly, "this client may only read"));
+        }
+        let _alone = match repair {
+            true => Some(self.repairing.lock().await),
+            false => None,
+        };
+        let options = Options { data, repair, repair_replicas: repair || data && !read_only, rate };
+        let mut check = Check::begin(&self.server, self.storage().await, options).await?;
+        loop {
+            let found = Box::pin(check.next()).await?;
+            let end = found.is_none();
+            if end && data {
+                self.monitor.set_corrupt(std::mem::take(&mut check.contents.corrupt));
+            }
+            let (done_bytes, all_bytes) = (check.contents.done, check.contents.all);
+            let inodes = check.inodes;
+            let progress = CheckRep { done_bytes, all_bytes, inodes, ..CheckRep::default() };
+            for page in found.unwrap_or_default().chunks(FINDINGS_PAGE) {
+                let findings = page.iter().cloned().map(finding).collect();
+                replies.send(CheckRep { findings, ..progress.clone() }).await?;
+            }
+            let findings = if end { self.check_counts(repair).await } else { None };
+            replies.send(CheckRep { end, findings: Vec::from_iter(findings), ..progress }).await?;
+            if end {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn clean_now(&self, req: CleanReq) -> Result<CleanRep> {
+        self.is_for(req.user)?;
+        let CleanReq { dry_run, purge_quarantine, accept_history, .. } = req;
+        if accept_history && !dry_run {
+            self.server.accept_history().await?;
+        }
+        let request = gc::Request { dry_run, purge_quarantine };
+        let report = Box::pin(self.collector.collect_now(request)).await?;
+        let obstacle = self.collector.obstacle();
+        Ok(CleanRep {
+            fail: None,
+            removed: report.removed.objects,
+            removed_bytes: report.removed.bytes,
+            waiting: report.waiting.objects,
+            waiting_bytes: report.waiting.bytes,
+            kept: report.kept,
+            quarantined: report.quarantined.objects,
+            quarantined_bytes: report.quarantined.bytes,
+            purged: report.purged.objects,
+            purged_bytes: report.purged.bytes,
+            suspended: obstacle.map(|(why, remedy)| format!("{why}: {remedy}")).unwrap_or_default(),
+            has_quarantine: true,
+        })
+    }
+
+    /// Compares the reference counts with a recount. The tree check has reported unreadable rows.
+    async fn check_counts(&self, repair: bool) -> Option<Finding> {
+        let wrong =
+            Box::pin(self.collector.recount(repair)).await.ok().filter(|wrong| *wrong > 0)?;
+        let what = format!("{wrong} reference counts are wrong");
+        let repair = if repair { "they were recounted" } else { "" }.into();
+        Some(Finding { what, repair, ..Finding::default() })
+    }
+}
+
+fn finding(found: Found) -> Finding {
+    let shown = found.path.map(|path| super::paths::shown(&path));
+    let (path, raw_path) = shown.unzip();
+    Finding {
+        file_id: found.ino.map_or(0, |ino| ino.0),
+        store: found.store.unwrap_or_default(),
+        path,
+        raw_path: raw_path.unwrap_or_default().into(),
+        what: found.what,
+        repair: found.repaired.unwrap_or_default(),
+    }
+}
+
+async fn next(stream: &mut Streaming<BackupReq>) -> Result<Option<BackupReq>> {
+    stream.message().await.map_err(|status| dfs_proto::status::to_error(&status))
+}
+
+async fn send_file(backup: &Backup, number: u64, replies: &Replies<BackupRep>) -> Result<()> {
+    let (mut file, damage) = Box::pin(backup.open(number)).await?;
+    loop {
+        let mut data = Vec::with_capacity(CHUNK);
+        let read = file.by_ref().take(CHUNK as u64).read_to_end(&mut data);
+        read.map_err(|e| crate::storage::disk::failed("read a file of the backup", &e))?;
+        let (crc, end) = (crc32c::crc32c(&data), data.len() < CHUNK);
+        let damaged = if end { damage.iter().cloned().collect() } else { Vec::new() };
+        let data = data.into();
+        replies.send(BackupRep { data, crc, end, damaged, ..BackupRep::default() }).await?;
+        if end {
+            return Ok(());
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Care for Services {
+    type CheckStream = ReceiverStream<Sent<CheckRep>>;
+
+    async fn check(&self, req: Request<CheckReq>) -> Answer<Self::CheckStream> {
+        self.stream("check", |services, replies| services.check_all(req.into_inner(), replies))
+    }
+
+    type BackupStream = ReceiverStream<Sent<BackupRep>>;
+
+    async fn backup(&self, req: Request<Streaming<BackupReq>>) -> Answer<Self::BackupStream> {
+        self.stream("backup", |services, replies| services.back_up(req.into_inner(), replies))
+    }
+
+    async fn clean(&self, req: Request<CleanReq>) -> Answer<CleanRep> {
+        self.answer("clean", NOBODY, self.clean_now(req.into_inner())).await
+    }
+}

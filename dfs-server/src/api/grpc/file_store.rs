@@ -1,0 +1,202 @@
+//! The `FileStore` service of a process that is nothing else, and what it has in common with that of a name server.
+
+use super::bounded::Bounded;
+use super::fields::FieldLimit;
+use crate::auth::Peer;
+use crate::request_memory::RequestMemory;
+use crate::storeserver::Keeper;
+use crate::storeserver::names::Name;
+use dfs_core::limits::{MESSAGE_MAX, STRIPE_UNIT};
+use dfs_core::stores::Right;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::bulk::{Handed, Passing, Sending};
+use dfs_proto::call::Reply;
+use dfs_proto::convert::object_from;
+use dfs_proto::v1::file_store_server::{FileStore, FileStoreServer};
+use dfs_proto::v1::*;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status, Streaming};
+
+type Answer<T> = std::result::Result<Response<T>, Status>;
+
+/// Messages that may wait for the network.
+const QUEUE: usize = 4;
+
+/// See the module.
+#[derive(Clone)]
+pub struct StoreService(pub Arc<Keeper>);
+
+fn answer<R: Reply>(op: &'static str, done: Result<R>) -> Answer<R> {
+    Ok(Response::new(done.unwrap_or_else(|error| {
+        super::log_refusal(op, 0, &error);
+        R::refuse(&error)
+    })))
+}
+
+impl StoreService {
+    /// The routes of the service.
+    pub fn routes(self) -> Routes {
+        let server = FileStoreServer::new(self).max_decoding_message_size(MESSAGE_MAX);
+        let (memory, server) = (RequestMemory::default(), Passing::new(server, "Create"));
+        Routes::new(Bounded::new(&memory, FieldLimit::REQUEST, server))
+            .add_service(super::reflection())
+    }
+}
+
+/// Refuses who may not write what a header names.
+pub fn may_create(keeper: &Keeper, peer: &Peer, header: &ObjectHeader) -> Result<()> {
+    let name = match header.path.as_str() {
+        "" => Name::Object(object_from(header.name)?),
+        path => Name::parse(path)?,
+    };
+    keeper.guard().admit(peer, Right::Create, &name.to_string(), &header.capability)
+}
+
+/// Sends something to who may read it, in a body that goes past the generated code.
+pub fn sent(
+    keeper: &Arc<Keeper>,
+    peer: Arc<Peer>,
+    req: ReadObjectReq,
+) -> Response<tokio_stream::Empty<std::result::Result<ReadObjectRep, Status>>> {
+    let (tx, rx) = mpsc::channel(QUEUE);
+    let keeper = keeper.clone();
+    // Ends with what is sent or when the client leaves.
+    tokio::spawn(async move {
+        let done = async {
+            let name = match req.path.as_str() {
+                "" if !(1..=STRIPE_UNIT).contains(&req.len) => {
+                    let text = format!("a read of {} bytes", req.len);
+                    return Err(FsError::new(Code::Invalid, text));
+                }
+                "" => Name::Object(object_from(req.name)?),
+                path => Name::parse(path)?,
+            };
+            keeper.guard().admit(&peer, Right::Read, &name.to_string(), &req.capability)?;
+            keeper.send(&name, req.off, req.len, &tx).await
+        };
+        if let Err(error) = done.await {
+            super::log_refusal("file_read", 0, &error);
+            // Who has left does not need it.
+            let _ = tx.send(ReadObjectRep::refuse(&error)).await;
+        }
+    });
+    let mut response = Response::new(tokio_stream::empty());
+    response.extensions_mut().insert(Handed::new(Sending::reply(ReceiverStream::new(rx))));
+    response
+}
+
+/// Tells all that a store has, or some of it.
+pub fn listed(
+    keeper: &Arc<Keeper>,
+    req: ListCopiesReq,
+) -> Response<ReceiverStream<std::result::Result<ListCopiesRep, Status>>> {
+    let (tx, rx) = mpsc::channel(QUEUE);
+    let keeper = keeper.clone();
+    tokio::spawn(async move {
+        let mut first = match req.names.is_empty() {
+            true => Some(keeper.beside(|its| its.describe()).await),
+            false => None,
+        };
+        let mut pages = match req.names.is_empty() {
+            true => keeper.pages(),
+            false => {
+                let (only, pages) = mpsc::channel(1);
+                // The queue is new and holds one page.
+                let _ = only.try_send(keeper.some(req.names).await);
+                pages
+            }
+        };
+        while let Some(page) = pages.recv().await {
+            let header = first.take().unwrap_or_else(|| Ok(ListCopiesRep::default()));
+            let page = header.and_then(|header| Ok(ListCopiesRep { copies: page?, ..header }));
+            let page = page.unwrap_or_else(|error| ListCopiesRep::refuse(&error));
+            if tx.send(Ok(page)).await.is_err() {
+                return;
+            }
+        }
+    });
+    Response::new(ReceiverStream::new(rx))
+}
+
+#[tonic::async_trait]
+impl FileStore for StoreService {
+    async fn create(&self, req: Request<Streaming<CreateObjectReq>>) -> Answer<CreateObjectRep> {
+        let peer = Peer::of(req.extensions());
+        let body = req.extensions().get::<Handed>().cloned().unwrap_or_default();
+        let mut stream = body.received::<CreateObjectReq>(MESSAGE_MAX);
+        let work = async {
+            let first = stream.message().await.map_err(|s| dfs_proto::status::to_error(&s))?;
+            let first = first.filter(|first| first.header.is_some());
+            let first = first.ok_or_else(|| FsError::new(Code::Invalid, "no header came"))?;
+            may_create(&self.0, &peer, first.header.as_ref().unwrap_or(&ObjectHeader::default()))?;
+            Box::pin(self.0.receive(first, &mut stream)).await
+        };
+        answer("file_create", work.await.map(|()| CreateObjectRep::default()))
+    }
+
+    type ReadStream = tokio_stream::Empty<std::result::Result<ReadObjectRep, Status>>;
+
+    async fn read(&self, req: Request<ReadObjectReq>) -> Answer<Self::ReadStream> {
+        let peer = Peer::of(req.extensions());
+        Ok(sent(&self.0, peer, req.into_inner()))
+    }
+
+    async fn delete(&self, req: Request<DeleteCopyReq>) -> Answer<DeleteCopyRep> {
+        answer("file_delete", delete(&self.0, req.into_inner()).await)
+    }
+
+    type ListFilesAndTombstonesStream = ReceiverStream<std::result::Result<ListCopiesRep, Status>>;
+
+    async fn list_files_and_tombstones(
+        &self,
+        req: Request<ListCopiesReq>,
+    ) -> Answer<Self::ListFilesAndTombstonesStream> {
+        Ok(listed(&self.0, req.into_inner()))
+    }
+
+    async fn copy_file(&self, req: Request<CopyFileReq>) -> Answer<CopyFileRep> {
+        answer("file_copy", copy(&self.0, req.into_inner()).await)
+    }
+
+    async fn verify(&self, req: Request<VerifyReq>) -> Answer<VerifyRep> {
+        answer("file_verify", self.0.verify(req.into_inner()).await)
+    }
+
+    async fn quarantine(&self, req: Request<QuarantineReq>) -> Answer<QuarantineRep> {
+        answer("file_quarantine", self.0.quarantine(req.into_inner()).await)
+    }
+
+    async fn gossip(&self, req: Request<GossipReq>) -> Answer<GossipRep> {
+        answer("file_gossip", self.0.gossip(req.into_inner()).await)
+    }
+
+    async fn bump_version(&self, req: Request<BumpVersionReq>) -> Answer<BumpVersionRep> {
+        answer("file_bump", bump(&self.0, req.into_inner()).await)
+    }
+}
+
+/// See `FileStore.Delete`.
+pub async fn delete(keeper: &Arc<Keeper>, req: DeleteCopyReq) -> Result<DeleteCopyRep> {
+    if !req.unused.is_empty() {
+        let names = req.unused.iter().map(|name| Name::parse(name)).collect::<Result<_>>()?;
+        keeper.drop_unused(names, req.leader, req.target).await?;
+        return Ok(DeleteCopyRep { fail: None, removed: true });
+    }
+    let removed = keeper.delete(Name::parse(&req.name)?, req.version, req.born).await?;
+    Ok(DeleteCopyRep { fail: None, removed })
+}
+
+/// See `FileStore.CopyFile`.
+pub async fn copy(keeper: &Arc<Keeper>, req: CopyFileReq) -> Result<CopyFileRep> {
+    keeper.copy(Name::parse(&req.name)?, &req.from, req.version).await?;
+    Ok(CopyFileRep::default())
+}
+
+/// See `FileStore.BumpVersion`.
+pub async fn bump(keeper: &Arc<Keeper>, req: BumpVersionReq) -> Result<BumpVersionRep> {
+    let names = keeper.bump(req.copies, req.version).await?;
+    Ok(BumpVersionRep { fail: None, names })
+}

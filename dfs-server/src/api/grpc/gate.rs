@@ -1,0 +1,69 @@
+//! Each connection of a secured server has services of its own, which know who is at its other end.
+
+use super::{Services, StoreService};
+use crate::auth::{AtStore, Peer};
+use axum::Router;
+use axum::body::Body;
+use axum::http::{Request, Response};
+use dfs_proto::status;
+use std::convert::Infallible;
+use tonic::service::Routes;
+use tower::{ServiceExt, service_fn};
+
+/// Backups, checks and repairs: acts of operators that are noted.
+const CARE: &str = "/dfs.v1.Care/";
+
+impl Services {
+    /// All services, as the peer of a connection may use them.
+    pub fn guarded(self) -> Routes {
+        let serve = service_fn(move |request| answer(self.clone(), request));
+        Routes::from(Router::new().fallback_service(serve))
+    }
+}
+
+impl StoreService {
+    /// The same of a file store that asks who somebody is.
+    pub fn guarded(self) -> Routes {
+        let (keeper, routes) = (self.0.clone(), self.routes().prepare());
+        let serve = service_fn(move |request: Request<Body>| {
+            let (keeper, routes) = (keeper.clone(), routes.clone());
+            async move {
+                let (peer, path) = (Peer::of(request.extensions()), request.uri().path());
+                let may = match (peer.may_call(path), peer.at_store()) {
+                    (Err(error), _) => Err(error),
+                    // Whether it is for him is looked at when it is known what he asks for.
+                    (Ok(()), AtStore::Client(_)) => Ok(()),
+                    (Ok(()), _) => Box::pin(keeper.serves_server(&peer)).await,
+                };
+                match may {
+                    Ok(()) => routes.oneshot(request).await,
+                    Err(error) => Ok(status::refused(&error).into_http()),
+                }
+            }
+        });
+        Routes::from(Router::new().fallback_service(serve))
+    }
+}
+
+async fn answer(
+    services: Services,
+    request: Request<Body>,
+) -> Result<Response<tonic::body::Body>, Infallible> {
+    let peer = Peer::of(request.extensions());
+    let path = request.uri().path();
+    if let Err(error) = peer.may_call(path) {
+        if let Some(security) = &services.security
+            && peer.is_to_be_noted()
+        {
+            security.audit().note("refused", peer.name(), path);
+        }
+        return Ok(status::refused(&error).into_http());
+    }
+    if let Some(security) = &services.security
+        && path.starts_with(CARE)
+    {
+        security.audit().note("call", peer.name(), path);
+    }
+    let routes = peer.routes(|| services.of(peer.clone()).routes().prepare());
+    routes.oneshot(request).await
+}

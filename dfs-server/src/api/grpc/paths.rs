@@ -1,0 +1,413 @@
+//! The `Paths` service: files by their path.
+
+use super::{NOBODY, Services, attr_of};
+use crate::auth::Peer;
+use crate::nameserver::traffic::Counts;
+use crate::paths::{self, DIR_MODE, FILE_MODE, Fetched, Filter, Piece};
+use dfs_core::access::Credentials;
+use dfs_core::attr::Attr;
+use dfs_core::file_lock::Token;
+use dfs_core::limits::DESCRIPTION_MAX;
+use dfs_core::limits::READDIR_PAGE;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::call::Reply;
+use dfs_proto::convert::{identity_to, ino_from, range_from, set_attr_from, time_from};
+use dfs_proto::link::Link;
+use dfs_proto::v1::paths_server::Paths;
+use dfs_proto::v1::*;
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+type Answer<T> = Result<Response<T>, Status>;
+type Sent = Result<FetchRep, Status>;
+
+/// Messages that may wait for the network.
+const QUEUE: usize = 2;
+
+pub(super) fn place_from(place: Option<Place>) -> Result<paths::Place> {
+    let path = match place.and_then(|place| place.at) {
+        None => return Err(FsError::new(Code::Invalid, "which file? no place is named")),
+        Some(place::At::FileId(ino)) => return Ok(paths::Place::File(ino_from(ino))),
+        Some(place::At::Path(path)) => path.into(),
+        Some(place::At::RawPath(path)) => path,
+    };
+    paths::Place::of_names(path.split(|byte| *byte == b'/'))
+}
+
+/// The token of a lock; none if there is no text.
+fn lock_from(token: &str) -> Result<Option<Token>> {
+    (!token.is_empty()).then(|| token.parse()).transpose()
+}
+
+/// What is shown of a path. Only bytes that are no text are sent as they are, too.
+pub(super) fn shown(path: &[u8]) -> (String, Vec<u8>) {
+    match std::str::from_utf8(path) {
+        Ok(text) => (text.into(), Vec::new()),
+        Err(_) => (String::from_utf8_lossy(path).into(), path.into()),
+    }
+}
+
+fn node(path: &[u8], attr: &Option<Attr>) -> Node {
+    let (path, raw_path) = shown(path);
+    Node { path, raw_path: raw_path.into(), attr: attr_of(attr) }
+}
+
+fn node_rep(place: &paths::Place, attr: Attr) -> NodeRep {
+    NodeRep { fail: None, node: Some(node(&place.path(), &Some(attr))) }
+}
+
+fn fetch_rep(piece: Piece) -> FetchRep {
+    match piece {
+        Piece::Hole(hole_bytes) => FetchRep { hole_bytes, ..FetchRep::default() },
+        Piece::Data(data, crc) => {
+            let crc = crc.unwrap_or_else(|| crc32c::crc32c(&data));
+            FetchRep { data, crc, ..FetchRep::default() }
+        }
+    }
+}
+
+fn table_rep(told: paths::Told) -> TableRep {
+    TableRep {
+        fail: None,
+        begins: told.begins,
+        nodes: told.found.into_iter().map(|(path, attr)| node(&path, &Some(attr))).collect(),
+        gone: told.gone.iter().map(|path| node(path, &None)).collect(),
+        complete: told.complete,
+    }
+}
+
+/// A stream of requests that bring a file.
+struct Incoming {
+    counts: Arc<Counts>,
+    stream: Streaming<StoreReq>,
+    link: Link,
+    first: Option<StoreReq>,
+    end: bool,
+}
+
+impl paths::Source for Incoming {
+    fn link(&self) -> Link {
+        self.link.clone()
+    }
+
+    async fn next(&mut self) -> Result<Option<Piece>> {
+        while !self.end {
+            let request = match self.first.take() {
+                Some(first) => first,
+                None => received(&mut self.stream).await?,
+            };
+            self.end = request.end;
+            match (request.data.is_empty(), request.hole_bytes) {
+                // It brings nothing, so the sender does not get on.
+                (true, 0) => {}
+                (true, len) => return Ok(Some(Piece::Hole(len))),
+                (false, 0) => {
+                    self.counts.written(request.data.len() as u64);
+                    return Ok(Some(Piece::Data(request.data, request.crc)));
+                }
+                (false, _) => {
+                    return Err(FsError::new(Code::Invalid, "bytes and a hole in one message"));
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+async fn received(stream: &mut Streaming<StoreReq>) -> Result<StoreReq> {
+    let message = stream.message().await.map_err(|e| dfs_proto::status::to_error(&e))?;
+    message.ok_or_else(|| FsError::new(Code::Invalid, "the stream was cut: nothing is changed"))
+}
+
+impl Services {
+    /// Who asks.
+    pub(super) fn user(&self, stated: Option<User>) -> paths::User {
+        let client = stated.as_ref().map_or("", |user| &user.client);
+        let client = client.chars().take(DESCRIPTION_MAX).collect();
+        let who =
+            stated.map_or_else(Credentials::nobody, |u| Credentials::new(u.uid, u.gid, u.groups));
+        paths::User { who: self.peer.admit(who), client }
+    }
+
+    async fn list_page(&self, req: ListReq) -> Result<ListRep> {
+        let (user, place) = (self.user(req.user), place_from(req.place)?);
+        let filter = Filter::new(req.recursive, &req.glob)?;
+        let step_from = |step: Step| paths::Step {
+            dir: ino_from(step.dir),
+            name: step.name.into(),
+            cookie: step.cookie,
+        };
+        let after = req.after.into_iter().map(step_from).collect();
+        let page = self.paths.list(&user, &place, &filter, req.limit as usize, after).await?;
+        let step = |step: paths::Step| Step {
+            dir: step.dir.0,
+            name: step.name.into(),
+            cookie: step.cookie,
+        };
+        Ok(ListRep {
+            fail: None,
+            nodes: page.found.iter().map(|(path, attr)| node(path, attr)).collect(),
+            closed: page.closed.iter().map(|path| shown(path).0).collect(),
+            next: page.next.into_iter().map(step).collect(),
+        })
+    }
+
+    async fn send_file(&self, req: FetchReq, to: &mpsc::Sender<Sent>) -> Result<()> {
+        let (user, place) = (self.user(req.user), place_from(req.place)?);
+        let range = range_from(req.range);
+        let counts = self.server.traffic.program(&user.client);
+        let (fetched, lock) = match FetchMode::try_from(req.mode) {
+            Ok(FetchMode::Read) => (self.paths.fetch(&user, &place, |_| range).await?, None),
+            Ok(FetchMode::Write) => {
+                let how = (lock_from(&req.lock)?, Duration::from_millis(req.term_ms.into()));
+                let (fetched, kept) =
+                    self.paths.fetch_to_write(&user, &place, how, |_| range).await?;
+                let term_ms = kept.term.as_millis() as u32;
+                (fetched, Some(FileLock { token: kept.token.to_string(), term_ms }))
+            }
+            Err(_) => return Err(FsError::new(Code::Invalid, "a file is fetched for what?")),
+        };
+        let Fetched { attr, mut pieces } = fetched;
+        let node = Some(node(&place.path(), &Some(attr)));
+        let mut next = Some(FetchRep { node, lock, ..FetchRep::default() });
+        while let Some(rep) = next {
+            counts.read(rep.data.len() as u64);
+            if to.send(Ok(rep)).await.is_err() {
+                return Ok(());
+            }
+            next = pieces.recv().await.transpose()?.map(fetch_rep);
+        }
+        // Who has left does not need it.
+        let _ = to.send(Ok(FetchRep { end: true, ..FetchRep::default() })).await;
+        Ok(())
+    }
+
+    async fn stored(&self, req: Request<Streaming<StoreReq>>) -> Result<NodeRep> {
+        let link = Peer::of(req.extensions()).link.clone();
+        let mut stream = req.into_inner();
+        let mut first = received(&mut stream).await?;
+        let missing = || FsError::new(Code::Invalid, "the first message has no header");
+        let header = first.header.take().ok_or_else(missing)?;
+        let (user, place) = (self.user(header.user), place_from(header.place)?);
+        let how = paths::Storing {
+            mode: header.mode.unwrap_or(FILE_MODE),
+            mtime: header.mtime.map(|at| time_from(Some(at))).transpose()?,
+            if_version: header.if_version,
+            lock: lock_from(&header.lock)?,
+            set: Default::default(),
+        };
+        let counts = self.server.traffic.program(&user.client);
+        let mut source = Incoming { counts, stream, link, first: Some(first), end: false };
+        let attr = self.paths.store(&user, &place, how, &mut source).await?;
+        Ok(node_rep(&place, attr))
+    }
+}
+
+#[tonic::async_trait]
+impl Paths for Services {
+    async fn stat(&self, req: Request<StatReq>) -> Answer<NodeRep> {
+        self.answer("paths.stat", NOBODY, async {
+            let req = req.into_inner();
+            let (user, place) = (self.user(req.user), place_from(req.place)?);
+            Ok(node_rep(&place, self.paths.stat(&user, &place).await?))
+        })
+        .await
+    }
+
+    async fn list(&self, req: Request<ListReq>) -> Answer<ListRep> {
+        self.answer("paths.list", NOBODY, self.list_page(req.into_inner())).await
+    }
+
+    type FetchStream = ReceiverStream<Sent>;
+
+    async fn fetch(&self, req: Request<FetchReq>) -> Answer<Self::FetchStream> {
+        self.metrics.rpc("paths.fetch");
+        let (req, services) = (req.into_inner(), self.clone());
+        let (tx, rx) = mpsc::channel(QUEUE);
+        // Ends with the file or when the client leaves.
+        tokio::spawn(async move {
+            let sent = tokio::select! {
+                sent = services.send_file(req, &tx) => sent,
+                // Who waits for a lock and leaves must not get it.
+                () = tx.closed() => return,
+            };
+            if let Err(error) = sent {
+                super::log_refusal("paths.fetch", 0, &error);
+                // Who has left does not need it.
+                let _ = tx.send(Ok(FetchRep::refuse(&error))).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(rx)))
+    }
+
+    async fn store(&self, req: Request<Streaming<StoreReq>>) -> Answer<NodeRep> {
+        let stored = Box::pin(self.stored(req));
+        self.answer("paths.store", NOBODY, stored).await
+    }
+
+    async fn unlock(&self, req: Request<UnlockFileReq>) -> Answer<UnlockFileRep> {
+        self.answer("paths.unlock", NOBODY, async {
+            let req = req.into_inner();
+            self.paths.unlock(&self.user(req.user), req.lock.parse()?)?;
+            Ok(UnlockFileRep { fail: None })
+        })
+        .await
+    }
+
+    async fn copy(&self, req: Request<CopyReq>) -> Answer<NodeRep> {
+        let copied = Box::pin(async {
+            let req = req.into_inner();
+            let (user, from, to) =
+                (self.user(req.user), place_from(req.from)?, place_from(req.to)?);
+            Ok(node_rep(&to, self.paths.copy(&user, &from, &to, req.noreplace).await?))
+        });
+        self.answer("paths.copy", NOBODY, copied).await
+    }
+
+    async fn delete(&self, req: Request<DeleteReq>) -> Answer<DeleteRep> {
+        let removed = Box::pin(async {
+            let req = req.into_inner();
+            let (user, place) = (self.user(req.user), place_from(req.place)?);
+            let seen = paths::Seen { ino: req.if_file_id.map(ino_from), version: req.if_version };
+            let removed = match (seen, req.recursive) {
+                (paths::Seen { ino: None, version: None }, recursive) => {
+                    self.paths.remove(&user, &place, recursive).await?
+                }
+                (_, true) => {
+                    let text = "only one thing can be compared: not with `recursive`";
+                    return Err(FsError::new(Code::Invalid, text));
+                }
+                (seen, false) => self.paths.remove_seen(&user, &place, seen).await.map(|()| 1)?,
+            };
+            Ok(DeleteRep { fail: None, removed })
+        });
+        self.answer("paths.delete", NOBODY, removed).await
+    }
+
+    async fn make_dir(&self, req: Request<MakeDirReq>) -> Answer<NodeRep> {
+        self.answer("paths.make_dir", NOBODY, async {
+            let req = req.into_inner();
+            let (user, place) = (self.user(req.user), place_from(req.place)?);
+            let mode = req.mode.unwrap_or(DIR_MODE);
+            Ok(node_rep(&place, self.paths.make_dir(&user, &place, mode, req.parents).await?))
+        })
+        .await
+    }
+
+    async fn make_link(&self, req: Request<MakeLinkReq>) -> Answer<NodeRep> {
+        self.answer("paths.make_link", NOBODY, async {
+            let req = req.into_inner();
+            let (user, place) = (self.user(req.user), place_from(req.place)?);
+            let made = self.paths.make_link(&user, &place, req.target.into()).await?;
+            Ok(node_rep(&place, made))
+        })
+        .await
+    }
+
+    async fn change(&self, req: Request<ChangeReq>) -> Answer<NodeRep> {
+        self.answer("paths.change", NOBODY, async {
+            let req = req.into_inner();
+            let (user, place) = (self.user(req.user), place_from(req.place)?);
+            Ok(node_rep(&place, self.paths.set(&user, &place, set_attr_from(req.set)?).await?))
+        })
+        .await
+    }
+
+    async fn names(&self, req: Request<NamesReq>) -> Answer<NamesRep> {
+        self.answer("paths.names", NOBODY, async {
+            let req = req.into_inner();
+            if req.file_ids.len() > READDIR_PAGE {
+                let text = format!("{} numbers, more than {READDIR_PAGE}", req.file_ids.len());
+                return Err(FsError::new(Code::Invalid, text));
+            }
+            let inos = req.file_ids.into_iter().map(ino_from).collect();
+            let found = self.paths.names(&self.user(req.user), inos).await?;
+            let node = |(place, attr): (paths::Place, Attr)| node(&place.path(), &Some(attr));
+            // Files with many long names could exceed the size of a message.
+            let mut bytes = 0;
+            let nodes = found.into_iter().map(node).take_while(|node| {
+                bytes += prost::Message::encoded_len(node);
+                bytes <= dfs_core::limits::MESSAGE_MAX / 2
+            });
+            Ok(NamesRep { fail: None, nodes: nodes.collect() })
+        })
+        .await
+    }
+
+    type WatchTableStream = BoxStream<'static, Result<TableRep, Status>>;
+
+    async fn watch_table(&self, req: Request<WatchTableReq>) -> Answer<Self::WatchTableStream> {
+        self.metrics.rpc("paths.watch_table");
+        let req = req.into_inner();
+        let watch = async {
+            let (user, place) = (self.user(req.user), place_from(req.place)?);
+            let root = self.paths.stat(&user, &place).await?.ino;
+            let told = self.paths.watch(&user, &place, !req.flat).await?;
+            Ok((told, self.server.watching(user.client, root, !req.flat)))
+        };
+        let told = match watch.await {
+            Ok((told, watching)) => {
+                let note = move |told: &Result<paths::Told>| {
+                    watching.told(told.iter().flat_map(|t| &t.found).map(|(_, attr)| attr));
+                };
+                ReceiverStream::new(told).inspect(note).left_stream()
+            }
+            Err(error) => {
+                super::log_refusal("paths.watch_table", 0, &error);
+                futures_util::stream::iter([Err(error)]).right_stream()
+            }
+        };
+        let rep = |told: Result<paths::Told>| {
+            Ok(told.map_or_else(|error| TableRep::refuse(&error), table_rep))
+        };
+        let mut stopped = self.stopped.clone();
+        let stop = async move {
+            // The sender lives until the server stops.
+            let _ = stopped.wait_for(|stop| *stop).await;
+        };
+        Ok(Response::new(told.map(rep).take_until(Box::pin(stop)).boxed()))
+    }
+
+    async fn user_xattrs(&self, req: Request<UserXattrsReq>) -> Answer<UserXattrsRep> {
+        self.answer("paths.user_xattrs", NOBODY, async {
+            let req = req.into_inner();
+            let (user, place) = (self.user(req.user), place_from(req.place)?);
+            if req.replace {
+                let given = req.xattrs.into_iter().map(|x| (x.name.into(), x.value.into()));
+                self.paths.set_user_xattrs(&user, &place, given.collect()).await?;
+            }
+            let found = self.paths.user_xattrs(&user, &place).await?.into_iter();
+            let xattr = |(name, value): (Vec<u8>, Vec<u8>)| Xattr {
+                name: name.into(),
+                value: value.into(),
+            };
+            Ok(UserXattrsRep { fail: None, xattrs: found.map(xattr).collect() })
+        })
+        .await
+    }
+
+    async fn history(&self, req: Request<HistoryReq>) -> Answer<HistoryRep> {
+        self.answer("paths.history", NOBODY, async {
+            let HistoryReq { start, checkpoint } = req.into_inner();
+            let (identity, last) = self.paths.history(start, checkpoint).await?;
+            let identity = Some(identity_to(identity));
+            Ok(HistoryRep { fail: None, identity, last_seq: last.unwrap_or(0) })
+        })
+        .await
+    }
+
+    async fn r#move(&self, req: Request<MoveReq>) -> Answer<NodeRep> {
+        self.answer("paths.move", NOBODY, async {
+            let req = req.into_inner();
+            let (user, from, to) =
+                (self.user(req.user), place_from(req.from)?, place_from(req.to)?);
+            Ok(node_rep(&to, self.paths.rename(&user, &from, &to, req.noreplace).await?))
+        })
+        .await
+    }
+}

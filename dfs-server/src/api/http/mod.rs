@@ -1,0 +1,186 @@
+//! Files and the state of the server over HTTP, for programs, scripts and browsers: of this machine, or, over TLS, of
+//! others.
+//!
+//! Like `rpc` it decodes, makes one call and encodes; files are those of `paths`. Everybody acts as one
+//! user, unless a request has a user's token or a Kerberos ticket. `guard` keeps pages of other sites away, and `auth`
+//! authenticates requests to a secured server.
+
+mod answer;
+mod auth;
+mod conditions;
+mod directories;
+mod document;
+mod files;
+mod guard;
+mod locks;
+mod names;
+mod operators;
+mod origin;
+mod page;
+mod serving;
+mod sessions;
+mod stores;
+mod transactions;
+mod url;
+
+pub use operators::metrics_router;
+pub use serving::{Encrypted, serve};
+
+use crate::auth::{Asking, Security};
+use crate::cluster::Cluster;
+use crate::maintenance::availability::Monitor;
+use crate::metrics::Metrics;
+use crate::nameserver::NameServer;
+use crate::paths::{Paths, User};
+use answer::Refusal;
+use axum::Router;
+use axum::http::StatusCode;
+use axum::middleware::{from_fn, from_fn_with_state};
+use axum::routing::{MethodRouter, delete, get, post, put};
+use dfs_core::Code;
+use dfs_core::access::Credentials;
+use origin::Origin;
+use sessions::Sessions;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// What every request works with.
+#[derive(Clone)]
+pub struct Http {
+    server: Arc<NameServer>,
+    paths: Paths,
+    metrics: Arc<Metrics>,
+    user: User,
+    sessions: Arc<Sessions>,
+    stopped: watch::Receiver<bool>,
+    /// If it asks who somebody is.
+    security: Option<Arc<Security>>,
+    /// The file stores, if it knows of any.
+    cluster: Option<Arc<Cluster>>,
+    monitor: Arc<Monitor>,
+    /// The member that sent the request; none for the operator's token.
+    name: Option<Arc<str>>,
+    /// The user's token with which it authenticated.
+    token: Option<Arc<str>>,
+    transactions: Arc<transactions::Memory>,
+}
+
+impl Http {
+    /// These files as a user sees them, until `stopped` says true.
+    pub fn new(
+        paths: Paths,
+        metrics: Arc<Metrics>,
+        who: Credentials,
+        stopped: watch::Receiver<bool>,
+    ) -> Http {
+        let user = User { who, client: "HTTP".into() };
+        let (server, sessions) = (paths.server().clone(), Arc::default());
+        Http {
+            server,
+            paths,
+            metrics,
+            user,
+            sessions,
+            stopped,
+            security: None,
+            cluster: None,
+            monitor: Arc::default(),
+            name: None,
+            token: None,
+            transactions: Arc::default(),
+        }
+    }
+
+    /// The same for who has the token of a secured server.
+    pub fn secured(self, security: Option<Arc<Security>>) -> Http {
+        Http { security, ..self }
+    }
+
+    /// The same of a server that knows of file stores.
+    pub fn of_cluster(self, cluster: Option<Arc<Cluster>>) -> Http {
+        Http { cluster, ..self }
+    }
+
+    /// Shares the scans of the replicas with `dfs health`.
+    pub fn with_monitor(self, monitor: Arc<Monitor>) -> Http {
+        Http { monitor, ..self }
+    }
+
+    /// The same for one request of somebody.
+    fn of(&self, asking: Asking) -> Http {
+        let user = User { who: asking.who, client: format!("HTTP {}", asking.name) };
+        Http { user, name: Some(asking.name.into()), ..self.clone() }
+    }
+
+    /// Everything, for who reaches it at this address: over TLS unless it is a loopback one.
+    pub fn router(self, address: SocketAddr) -> Router {
+        let mut router = page::routes();
+        let known = routes().map(|(path, _)| path);
+        for (path, methods) in routes() {
+            if let Some(root) = path.strip_suffix("{*path}") {
+                router = router.route(root, methods.clone());
+                let bare = root.trim_end_matches('/');
+                if !known.contains(&bare) {
+                    router = router.route(bare, methods.clone());
+                }
+            }
+            router = router.route(path, methods);
+        }
+        let router = router
+            .route_layer(from_fn(conditions::without_validators))
+            .fallback(async || {
+                refuse(StatusCode::NOT_FOUND, "see /v1/openapi.json for what is here")
+            })
+            .method_not_allowed_fallback(async || {
+                refuse(
+                    StatusCode::METHOD_NOT_ALLOWED,
+                    "the header Allow says what can be done here",
+                )
+            });
+        let (http, routes) = (self.clone(), router.clone());
+        let guard = guard::Guard { http, routes, origin: Origin::of(address) };
+        router.layer(from_fn_with_state(guard, guard::watch)).with_state(self)
+    }
+
+    /// Nothing but the counters, whatever path is asked for.
+    pub fn counters(self) -> Router {
+        Router::new().fallback_service(get(operators::metrics).with_state(self))
+    }
+}
+
+fn refuse(status: StatusCode, text: &str) -> Refusal {
+    Refusal::new(status, Code::NotSupported, text)
+}
+
+/// What `openapi.json` describes: paths and what can be done there.
+pub fn routes() -> [(&'static str, MethodRouter<Http>); 26] {
+    [
+        ("/v1/files/{*path}", get(files::read).put(files::write).delete(files::remove)),
+        ("/v1/ids/{id}", get(files::read)),
+        ("/v1/fetch/{id}", get(files::read)),
+        ("/v1/store/{id}", put(files::write)),
+        ("/v1/names", get(names::all)),
+        ("/v1/names/{*path}", get(names::all)),
+        ("/v1/stat/{*path}", get(directories::stat)),
+        ("/v1/list/{*path}", get(directories::list)),
+        ("/v1/directories/{*path}", post(directories::make)),
+        ("/v1/move", post(directories::rename)),
+        ("/v1/transactions", post(transactions::run)),
+        ("/v1/changes", get(sessions::changes)),
+        ("/v1/changes/{*path}", get(sessions::changes)),
+        ("/v1/sessions", get(operators::sessions)),
+        ("/v1/leases", get(operators::leases)),
+        ("/v1/locks", get(operators::locks)),
+        ("/v1/locks/{lock}", get(locks::holders).put(locks::lock).delete(locks::unlock)),
+        ("/v1/auth", get(auth::who)),
+        ("/v1/auth/members", get(auth::members).post(auth::invite)),
+        ("/v1/auth/members/{name}", delete(auth::revoke)),
+        ("/v1/stores", get(stores::all)),
+        ("/v1/stores/{store}", delete(stores::drain).put(stores::undo)),
+        ("/v1/copies/{*path}", get(stores::copies)),
+        ("/v1/status", get(operators::status)),
+        ("/v1/openapi.json", get(page::description)),
+        ("/metrics", get(operators::metrics)),
+    ]
+}

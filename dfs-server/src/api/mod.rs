@@ -1,0 +1,20 @@
+//! The network interfaces: gRPC for clients and servers, HTTP for browsers and scripts.
+//!
+//! A handler decodes a request, checks the caller's access, calls a lower layer and encodes the
+//! reply. The two interfaces do not import each other.
+
+pub mod grpc;
+pub mod http;
+
+use dfs_core::{Code, FsError};
+
+/// Logs a failed request at the level that its error code deserves.
+pub fn log_refusal(op: &'static str, session: u64, error: &FsError) {
+    match error.code {
+        Code::Io | Code::BadChecksum | Code::StaleLeader => {
+            tracing::error!(op, session, %error, "call failed");
+        }
+        Code::NoSpace | Code::TooOld => tracing::warn!(op, session, %error, "call failed"),
+        _ => tracing::debug!(op, session, %error, "call refused"),
+    }
+}

@@ -1,0 +1,342 @@
+//! The process: opens the data folder, starts the name server with its embedded file store, listens,
+//! and drains when told to stop. What each process of a cluster does differently is in `roles`.
+
+mod admission;
+mod advertise;
+mod ballast;
+mod connections;
+mod database;
+mod roles;
+mod signals;
+mod standby;
+
+use admission::Admission;
+pub use connections::grpc;
+
+use advertise::{address, reached};
+use connections::{Crew, bind};
+use signals::Signals;
+use standby::Standby;
+
+use crate::api::grpc::{Services, Sharing};
+use crate::api::http::{self, Encrypted, Http};
+use crate::app::cli::{Cluster, Listen, Options, Role};
+use crate::auth::{Door, Given, Porter, Security, check_folder};
+use crate::clock::SystemClock;
+use crate::gc::Collector;
+use crate::maintenance::import;
+use crate::maintenance::moving;
+use crate::metrics::Metrics;
+use crate::nameserver::{NameServer, Settings};
+use crate::storage::datadir::DataDir;
+use crate::storage::metadata::{self, Durability, MetaStore, Recent};
+use crate::storage::objects::{self, ObjectStore, Objects};
+use anyhow::Result;
+use dfs_threads::Threads;
+use futures_util::FutureExt;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// Smallest reserve in bytes, for small disks.
+const RESERVE_MIN: u64 = 4 << 20;
+/// The reserve is at most this part of the disk.
+const RESERVE_PART: u64 = 20;
+/// A start that takes long says after half of this time that it goes on.
+const START_TERM: Duration = Duration::from_secs(60);
+/// A stopping server waits this long for calls to end.
+const DRAIN: Duration = Duration::from_secs(5);
+
+/// A name server that is ready to serve.
+struct Started {
+    server: Arc<NameServer>,
+    security: Option<Arc<Security>>,
+    sharing: Option<Sharing>,
+    collector: Arc<Collector>,
+}
+
+/// Serves until a signal says stop.
+pub fn run(options: &Options) -> Result<()> {
+    let (runtime, threads) = database::runtime(options)?;
+    let mut signals = runtime.block_on(async { Signals::install() })?;
+    roles::check(options)?;
+    ballast::make_room_to_start(&options.data);
+    let data = Arc::new(DataDir::open(&options.data)?);
+    let (objects, reserve) = open_objects(&data)?;
+    runtime.spawn(ballast::keep_adjusting(options.data.clone()));
+    let crew = Crew::start(runtime.handle(), threads)?;
+    if options.cluster.role == Role::Store {
+        runtime.block_on(roles::store(options, &crew, &data, objects, &mut signals))?;
+        crew.end();
+        runtime.shutdown_timeout(DRAIN);
+        tracing::info!("stopped");
+        return Ok(());
+    }
+    let started = runtime.block_on(async {
+        tokio::select! {
+            started = Box::pin(start(options, &data, objects, reserve)) => Some(started),
+            () = signals.stop() => None,
+        }
+    });
+    let Some(started) = started else {
+        // The start may be waiting for the database. Ending it here is as safe as a crash.
+        runtime.shutdown_background();
+        tracing::info!("stopped");
+        return Ok(());
+    };
+    let started = started.inspect_err(|error| roles::restart_after_outage(options, error))?;
+    let server = started.server.clone();
+    runtime.block_on(serve(options, &crew, started, &mut signals))?;
+    crew.end();
+    runtime.shutdown_timeout(DRAIN);
+    // Tasks that hold the server end with the runtime; the last batch is flushed here.
+    server.finish();
+    drop(data);
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Waits for the leadership and the metadata, and starts the name server.
+async fn start(
+    options: &Options,
+    data: &Arc<DataDir>,
+    objects: ObjectStore,
+    reserve: u64,
+) -> Result<Started> {
+    let standby = Standby::start(options).await?;
+    database::wait_until_available(options, &objects).await?;
+    let leading = roles::lead(options, data, &standby).await?;
+    let settings = Settings {
+        durability: options.durability,
+        root_squash: options.root_squash,
+        // Objects stop first: the metadata that frees them must still go.
+        reserve_bytes: reserve / 2,
+        threads: Threads::Many,
+        root: options.root,
+        lock_pool: options.lock_pool,
+        followed: options.cluster.metadata.is_some(),
+    };
+    let replicas = roles::replicas(options, &leading).await?;
+    let admission = Admission::begin(options, data, &objects, &replicas).await?;
+    let replicated = replicas.is_shared().then(|| replicas.clone() as _);
+    let objects = Objects::new(objects, replicated, settings.threads);
+    let (cluster, dir) = (options.cluster.clone(), data.clone());
+    let checks = admission.clone();
+    // This can take long, and the ZooKeeper session ends unless the runtime keeps running.
+    let opened =
+        tokio::task::spawn_blocking(move || open(&cluster, &dir, &checks, objects, settings));
+    let server = extend_start(opened).await??;
+    tokio::spawn(server.clone().keep_time());
+    admission.apply(&server).await?;
+    take_in(options, &server, data).await?;
+    let security = security(options, &server, data)?;
+    let sharing =
+        roles::sharing(options, &server, data, security.as_deref(), leading, replicas).await?;
+    let cluster = sharing.as_ref().map(|sharing| &sharing.cluster);
+    let collector = admission.collector(options, &server, cluster).await?;
+    standby.end().await;
+    Ok(Started { server, security, sharing, collector })
+}
+
+/// Opens the metadata, in PostgreSQL or in the data directory, and starts the name server on it.
+fn open(
+    cluster: &Cluster,
+    data: &DataDir,
+    admission: &Admission,
+    objects: Objects,
+    settings: Settings,
+) -> Result<Arc<NameServer>> {
+    let store: Arc<dyn MetaStore> = match &cluster.metadata {
+        None => Arc::new(metadata::open(&data.meta_db())?),
+        Some(url) => Arc::new(Recent::new(database::open(url, cluster.oracle.is_some())?)),
+    };
+    moving::check_not_moved(&*store)?;
+    admission.verify(&*store, &objects)?;
+    let server = NameServer::start_with(store, objects, Arc::new(SystemClock), settings)?;
+    server.remember_delegations(&data.delegations())?;
+    Ok(server)
+}
+
+/// Opens the objects; answers also how many bytes they leave free.
+fn open_objects(data: &DataDir) -> Result<(ObjectStore, u64)> {
+    let reserve = (data.space()?.total / RESERVE_PART).clamp(RESERVE_MIN, objects::RESERVE);
+    // Objects are flushed in every mode (docs/design/durability.md).
+    let durability = Durability::Strict;
+    let (objects, repaired) =
+        ObjectStore::open(&data.objects(), objects::Options { durability, reserve })?;
+    tracing::info!(?repaired, reserve_bytes = reserve, "file store is open");
+    Ok((objects, reserve))
+}
+
+/// Brings in the files of `--import`, before anybody is served.
+async fn take_in(options: &Options, server: &Arc<NameServer>, data: &DataDir) -> Result<()> {
+    Ok(extend_start(import::run(server, data, options.import.as_deref())).await?)
+}
+
+/// Awaits a step of the start that can take longer than a service manager would wait.
+async fn extend_start<T>(step: impl Future<Output = T>) -> T {
+    let mut step = pin!(step);
+    loop {
+        match tokio::time::timeout(START_TERM / 2, step.as_mut()).await {
+            Ok(done) => return done,
+            // A service manager would take it for hung. One that does not listen is not told.
+            Err(_) => {
+                let term = START_TERM.as_micros() as u32;
+                let _ = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(term)]);
+            }
+        }
+    }
+}
+
+/// Whom the server lets in; none: everybody.
+fn security(
+    options: &Options,
+    server: &Arc<NameServer>,
+    data: &DataDir,
+) -> Result<Option<Arc<Security>>> {
+    let path = data.path().display();
+    if !data.is_secured()? {
+        anyhow::ensure!(
+            options.audit.is_none() && options.given == Given::default(),
+            "--audit, --tls-cert and --client-ca are for a server that asks who somebody is, and this one lets \
+             everybody in: `dfs-server secure --data {path}` changes that"
+        );
+        return Ok(None);
+    }
+    let folder = check_folder(data)?;
+    let (address, audit) = (address(options), options.audit.clone());
+    Ok(Some(Security::open(server.clone(), &folder, &address, &options.given, audit)?))
+}
+
+async fn serve(
+    options: &Options,
+    crew: &Crew,
+    Started { server, security, sharing, collector }: Started,
+    signals: &mut Signals,
+) -> Result<()> {
+    let metrics = Arc::new(Metrics::new());
+    let (stop, stopped) = watch::channel(false);
+    let mut services =
+        Services::new(server.clone(), metrics.clone(), collector.clone(), stopped.clone());
+    let cluster = sharing.as_ref().map(|sharing| sharing.cluster.clone());
+    if let Some(sharing) = sharing {
+        services = services.with_stores(sharing);
+    }
+    let door = Door::new(security.clone().map(|security| security as Arc<dyn Porter>));
+    let routes = match &security {
+        Some(security) => {
+            security.watch()?;
+            services.clone().secured(security.clone()).guarded()
+        }
+        None => services.routes(),
+    };
+    let mut tasks = JoinSet::new();
+    let paths = services.paths().clone();
+    let http = Http::new(paths, metrics, options.http_user.clone(), stopped.clone());
+    let http =
+        http.secured(security.clone()).of_cluster(cluster).with_monitor(services.monitor.clone());
+    if let Some(address) = options.metrics {
+        let (listener, router) = (bind(address).await?, http.clone().counters());
+        tasks.spawn(http::serve(listener, router, None, stopped.clone()).map(Ok));
+    }
+    if let Some(address) = options.http {
+        let listener = bind(address).await?;
+        let address = listener.local_addr()?;
+        let encrypted = page(options, address, security.as_ref(), &door)?;
+        let served = http::serve(listener, http.router(address), encrypted, stopped.clone());
+        tasks.spawn(served.map(Ok));
+    }
+    // Last: whoever is served finds everything else, too.
+    for listen in &options.listen {
+        if let (Some(security), Listen::Tcp(address)) = (&security, listen) {
+            security.announce_owner(*address);
+        }
+        crew.listen(&mut tasks, listen, (&door, &routes), &stopped).await?;
+    }
+    tokio::spawn(server.clone().keep_compact());
+    tokio::spawn(collector.run());
+    ballast::adjust(&options.data);
+    announce(options, security.is_some());
+    until_stopped(&mut tasks, signals).await?;
+    server.farewell();
+    drain(stop, tasks).await;
+    Ok(())
+}
+
+/// Says where the page is, and how it is served to others than this machine.
+fn page(
+    options: &Options,
+    address: SocketAddr,
+    security: Option<&Arc<Security>>,
+    door: &Door,
+) -> Result<Option<Encrypted>> {
+    let Some(security) = security else {
+        anyhow::ensure!(address.ip().is_loopback(), "over HTTP everybody would be let in");
+        tracing::info!("files and a page for browsers are at http://{address}/");
+        return Ok(None);
+    };
+    let (place, encrypted) = match address.ip().is_loopback() {
+        true => (format!("http://{address}"), None),
+        false => {
+            let tls = security.for_browsers(address, &options.given)?;
+            (format!("https://{}", reached(address)), Some(Encrypted { tls, door: door.clone() }))
+        }
+    };
+    tracing::info!("`dfs-server token` prints the link to the page at {place}/");
+    security.note_page(&place)?;
+    Ok(encrypted)
+}
+
+/// Serves until a signal says stop, or until somebody cannot.
+async fn until_stopped(tasks: &mut JoinSet<Result<()>>, signals: &mut Signals) -> Result<()> {
+    tokio::select! {
+        () = signals.stop() => {}
+        Some(ended) = tasks.join_next() => ended??,
+    }
+    // A service manager that does not listen is not told.
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+    Ok(())
+}
+
+/// Takes no more calls, and waits for those that are under way.
+async fn drain(stop: watch::Sender<bool>, mut tasks: JoinSet<Result<()>>) {
+    // Nobody listens any more if every task has ended.
+    let _ = stop.send(true);
+    let drained = async { while tasks.join_next().await.is_some() {} };
+    if tokio::time::timeout(DRAIN, drained).await.is_err() {
+        tracing::warn!("some calls did not end in time");
+    }
+}
+
+fn announce(options: &Options, secured: bool) {
+    let places: Vec<String> = options.listen.iter().map(place).collect();
+    for listen in &options.listen {
+        if let Listen::Tcp(address) = listen
+            && !address.ip().is_loopback()
+            && !secured
+        {
+            tracing::warn!(
+                "whoever reaches {address} is believed about who it is: for trusted networks only \
+                 (`dfs-server secure` changes that)"
+            );
+        }
+    }
+    println!("dfs-server ready on {}, data in {}", places.join(", "), options.data.display());
+    ready();
+}
+
+/// Tells a service manager that the start is over.
+fn ready() {
+    // Not started by one: nobody to tell.
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+}
+
+fn place(listen: &Listen) -> String {
+    match listen {
+        Listen::Tcp(address) => address.to_string(),
+        Listen::Unix(path) => format!("unix:{}", path.display()),
+    }
+}

@@ -1,0 +1,70 @@
+//! The identity checks around the start of a name server.
+
+use crate::app::cli::Options;
+use crate::cluster::{Cluster, Replicas, storage};
+use crate::gc::Collector;
+use crate::identity::{self, Abandon, Recorded, Witnesses};
+use crate::nameserver::NameServer;
+use crate::storage::datadir::DataDir;
+use crate::storage::metadata::MetaStore;
+use crate::storage::objects::{ObjectStore, Objects};
+use dfs_core::Result;
+use std::sync::{Arc, OnceLock};
+
+/// Decides whether a new leader may start on its metadata.
+pub struct Admission {
+    witnesses: Witnesses,
+    recorded: Recorded,
+    abandon: Option<Abandon>,
+    /// The reason to suspend deletion, if a check has found one.
+    suspend: OnceLock<String>,
+}
+
+impl Admission {
+    /// Reads the witnesses, and refuses a data directory that has lost its metadata.
+    pub async fn begin(
+        options: &Options,
+        data: &DataDir,
+        objects: &ObjectStore,
+        replicas: &Replicas,
+    ) -> Result<Arc<Admission>> {
+        let witnesses = Witnesses::new(objects.clone(), replicas.oracle().clone());
+        let (recorded, abandon) = (witnesses.read().await?, options.abandon);
+        if options.cluster.metadata.is_none() {
+            identity::verify_metadata_file(data, &recorded, abandon)?;
+        }
+        Ok(Arc::new(Admission { witnesses, recorded, abandon, suspend: OnceLock::new() }))
+    }
+
+    /// Refuses metadata of another file system. Must precede any change to `store`.
+    pub fn verify(&self, store: &dyn MetaStore, objects: &Objects) -> Result<()> {
+        let mut reason = self.recorded.verify(store, self.abandon)?;
+        if reason.is_none() && !objects.is_shared() {
+            reason = self.recorded.verify_contents(store, objects.local(), self.abandon)?;
+        }
+        if let Some(reason) = reason {
+            self.suspend.get_or_init(|| reason);
+        }
+        Ok(())
+    }
+
+    /// Suspends deletion if a check calls for it. Must precede the start of the cluster's tasks.
+    pub async fn apply(&self, server: &NameServer) -> Result<()> {
+        match self.suspend.get() {
+            Some(reason) => server.suspend_deletion(reason).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Creates the collector, which publishes this start to the witnesses.
+    pub async fn collector(
+        &self,
+        options: &Options,
+        server: &Arc<NameServer>,
+        cluster: Option<&Arc<Cluster>>,
+    ) -> Result<Arc<Collector>> {
+        let (storage, witnesses) = (storage(server, cluster), Some(self.witnesses.clone()));
+        let collector = Collector::new(server.clone(), storage, witnesses, options.quarantine);
+        Box::pin(collector.prepare()).await.map(|()| collector)
+    }
+}

@@ -1,0 +1,257 @@
+//! Connections: taken here, and dealt out to the threads that serve them.
+//!
+//! Each of these has a runtime of its own, which drives a connection from its first byte to its last, with the calls
+//! that come over it. What calls share is behind locks, whichever thread they are on.
+
+use crate::app::cli::Listen;
+use crate::auth::{Door, Guest, KEEPALIVE};
+use anyhow::{Context as _, Result};
+use dfs_core::limits::{CALLS_PER_CONNECTION, SERVER_CONNECTION_WINDOW, STREAM_WINDOW};
+use dfs_proto::link::PING_TIMEOUT_DISABLED;
+use dfs_threads::{Service, Threads};
+use rand::seq::SliceRandom;
+use std::fs::Permissions;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::mpsc::sync_channel;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Routes;
+use tonic::transport::Server;
+
+/// HTTP/2 frames: bulk data at full speed, small calls beside it.
+const FRAME: u32 = 256 << 10;
+/// Connections that wait to be served.
+const QUEUE: usize = 16;
+/// Before another connection is taken, when there was no room for the last one.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The HTTP/2 server below all services. Its connections must be `Watched`.
+pub fn grpc() -> Server {
+    Server::builder()
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(SERVER_CONNECTION_WINDOW)
+        .max_frame_size(FRAME)
+        .max_concurrent_streams(CALLS_PER_CONNECTION)
+        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_timeout(Some(PING_TIMEOUT_DISABLED))
+}
+
+/// The threads that serve connections.
+pub struct Crew {
+    runtimes: Vec<Handle>,
+    threads: Vec<Service>,
+    over: watch::Sender<()>,
+}
+
+impl Crew {
+    /// So many threads; a single one is that of `own`, which does everything else, too.
+    pub fn start(own: &Handle, count: usize) -> Result<Crew> {
+        let (over, _) = watch::channel(());
+        let mut crew = Crew { runtimes: Vec::new(), threads: Vec::new(), over };
+        if count == 1 {
+            crew.runtimes.push(own.clone());
+            return Ok(crew);
+        }
+        for number in 0..count {
+            let (tell, told) = sync_channel(1);
+            let mut over = crew.over.subscribe();
+            let thread = async move {
+                // Who asked waits for it.
+                let _ = tell.send(Handle::current());
+                // An error, when the sender is gone.
+                let _ = over.changed().await;
+            };
+            let name = format!("calls-{number}");
+            crew.threads.push(Threads::Many.serve_connected(&name, thread)?);
+            crew.runtimes.push(told.recv()?);
+        }
+        Ok(crew)
+    }
+
+    /// Ends them, with what they still do.
+    pub fn end(self) {
+        drop(self.over);
+        if !self.threads.into_iter().all(Service::join) {
+            tracing::error!("a thread that served connections panicked");
+        }
+    }
+
+    /// Serves whoever comes until `stopped` says true.
+    pub async fn listen(
+        &self,
+        tasks: &mut JoinSet<Result<()>>,
+        listen: &Listen,
+        (door, routes): (&Door, &Routes),
+        stopped: &watch::Receiver<bool>,
+    ) -> Result<()> {
+        let (door, over) = (door.clone(), until(stopped.clone()));
+        match listen {
+            Listen::Tcp(address) => {
+                let listener = bind(*address).await?;
+                let lines = self.serve(tasks, routes, stopped);
+                tasks.spawn(async move {
+                    let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
+                    let meet = |(stream, address): (TcpStream, SocketAddr)| {
+                        let (door, stream) = (door.clone(), stream.into_std());
+                        async move {
+                            let stream = TcpStream::from_std(stream.ok()?).ok()?;
+                            door.meet(stream, address.ip().to_canonical()).await
+                        }
+                    };
+                    take(accept, meet, lines, over).await;
+                    Ok(())
+                });
+            }
+            Listen::Unix(path) => {
+                let listener = bind_unix(path)?;
+                if door.asks() {
+                    // The system says who somebody is, and he acts as that.
+                    let all = Permissions::from_mode(0o666);
+                    std::fs::set_permissions(path, all).with_context(|| {
+                        format!("cannot open unix:{} to all users", path.display())
+                    })?;
+                }
+                let (lines, path) = (self.serve(tasks, routes, stopped), path.clone());
+                tasks.spawn(async move {
+                    let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
+                    let meet = |(stream, _): (UnixStream, _)| {
+                        let (door, stream) = (door.clone(), stream.into_std());
+                        async move {
+                            door.meet_local(UnixStream::from_std(stream.ok()?).ok()?).await
+                        }
+                    };
+                    take(accept, meet, lines, over).await;
+                    // Gone already: then there is nothing to tidy up.
+                    let _ = std::fs::remove_file(&path);
+                    Ok(())
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Has every thread serve whom it is sent.
+    fn serve(
+        &self,
+        tasks: &mut JoinSet<Result<()>>,
+        routes: &Routes,
+        stopped: &watch::Receiver<bool>,
+    ) -> Vec<Line> {
+        let line = |runtime: &Handle| {
+            let (let_in, guests) = mpsc::channel(QUEUE);
+            let router = grpc().add_routes(routes.clone());
+            let guests = ReceiverStream::new(guests);
+            let served = router.serve_with_incoming_shutdown(guests, until(stopped.clone()));
+            let served = runtime.spawn(served);
+            tasks.spawn(async move { Ok(served.await??) });
+            Line { runtime: runtime.clone(), let_in }
+        };
+        self.runtimes.iter().map(line).collect()
+    }
+}
+
+/// The way to a thread.
+struct Line {
+    runtime: Handle,
+    let_in: mpsc::Sender<io::Result<Guest>>,
+}
+
+/// Who of so many gets the next connection. Each has one turn in a round, so those of a mount are with different
+/// threads, its bulk data apart from its small calls; and chance decides about the order, or one thread would have the
+/// bulk data of all.
+struct Turns {
+    count: usize,
+    /// Who has had no turn in this round.
+    left: Vec<usize>,
+}
+
+impl Turns {
+    fn next(&mut self) -> usize {
+        if self.left.is_empty() {
+            self.left.extend(0..self.count);
+            self.left.shuffle(&mut rand::rng());
+        }
+        self.left.pop().unwrap_or_default()
+    }
+}
+
+/// Takes connections until it is over, and has each met by the thread that will serve it: `meet` lets go of the
+/// present runtime at once, and what it returns belongs to the other one.
+async fn take<S, M>(
+    mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<S>>,
+    meet: impl Fn(S) -> M,
+    lines: Vec<Line>,
+    over: impl Future<Output = ()>,
+) where
+    M: Future<Output = Option<Guest>> + Send + 'static,
+{
+    let mut turns = Turns { count: lines.len(), left: Vec::new() };
+    let mut over = pin!(over);
+    loop {
+        let accepted = tokio::select! {
+            accepted = poll_fn(&mut accept) => accepted,
+            () = &mut over => return,
+        };
+        match accepted {
+            Ok(connection) => {
+                let (met, line) = (meet(connection), &lines[turns.next()]);
+                let let_in = line.let_in.clone();
+                line.runtime.spawn(async move {
+                    if let Some(guest) = met.await {
+                        // Nobody takes him any more: the server stops.
+                        let _ = let_in.send(Ok(guest)).await;
+                    }
+                });
+            }
+            Err(error) => {
+                // No descriptor is free, for instance.
+                tracing::warn!(%error, "cannot take a connection");
+                sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Returns when the server stops.
+async fn until(mut stopped: watch::Receiver<bool>) {
+    // The sender lives until then.
+    let _ = stopped.wait_for(|stop| *stop).await;
+}
+
+/// Listens on a network.
+pub async fn bind(address: SocketAddr) -> Result<TcpListener> {
+    TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
+}
+
+/// Binds a Unix socket; one left behind by a dead server is replaced, a live one is not.
+fn bind_unix(path: &Path) -> Result<UnixListener> {
+    if path.exists() {
+        if std::os::unix::net::UnixStream::connect(path).is_ok() {
+            anyhow::bail!("cannot listen on unix:{}: another server does", path.display());
+        }
+        std::fs::remove_file(path)
+            .with_context(|| format!("cannot replace the dead socket {}", path.display()))?;
+    }
+    UnixListener::bind(path).with_context(|| format!("cannot listen on unix:{}", path.display()))
+}
+
+#[test]
+fn connections_that_follow_each_other_are_with_different_threads() {
+    let mut turns = Turns { count: 4, left: Vec::new() };
+    for _ in 0..100 {
+        let mut round = [0; 4].map(|_| turns.next());
+        round.sort_unstable();
+        assert_eq!(round, [0, 1, 2, 3]);
+    }
+}

@@ -1,0 +1,77 @@
+//! The parts of a name server process that exist only when its metadata is in PostgreSQL.
+
+use super::{DRAIN, extend_start, roles};
+use crate::app::cli::Options;
+use crate::coordination::Oracle;
+use crate::identity::{Recorded, Witnesses};
+use crate::maintenance::moving;
+use crate::storage::metadata::{Divergence, PostgresControl, PostgresStore};
+use crate::storage::objects::ObjectStore;
+use anyhow::Result;
+use std::sync::Arc;
+use tokio::runtime::{Builder, Runtime};
+
+/// Threads that may wait for the database. Only calls that began before an outage was noticed do.
+const WAITING_MAX: usize = 4096;
+
+/// The runtime of the process, and the number of threads for `Crew`.
+///
+/// A read of PostgreSQL blocks its thread. Only a multi-threaded runtime can move the other tasks
+/// (session renewals, the leadership check) away from that thread, so it serves all connections.
+pub fn runtime(options: &Options) -> Result<(Runtime, usize)> {
+    if options.cluster.metadata.is_none() {
+        return Ok((Builder::new_current_thread().enable_all().build()?, options.threads));
+    }
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(options.threads).max_blocking_threads(WAITING_MAX).thread_name("calls");
+    Ok((builder.enable_all().build()?, 1))
+}
+
+/// Waits until the database accepts this server. A standby thus reports a wrong password or
+/// database now rather than at a failover, and a server that cannot reach the database does not
+/// take the lead.
+pub async fn wait_until_available(options: &Options, objects: &ObjectStore) -> Result<()> {
+    let Some(url) = options.cluster.metadata.clone() else { return Ok(()) };
+    // Before the database: a leader records an identity only after it has created the tables.
+    let (recorded, abandon) = (recorded(options, objects).await, options.abandon);
+    let open = move || {
+        let store = PostgresStore::open_when_available(&url)?;
+        moving::check_not_moved(&store)?;
+        recorded.verify(&store, abandon).map(drop)
+    };
+    Ok(extend_start(tokio::task::spawn_blocking(open)).await??)
+}
+
+/// What the witnesses of a standby have recorded. A failure only postpones the check until this
+/// server leads.
+async fn recorded(options: &Options, objects: &ObjectStore) -> Recorded {
+    let Some(cluster) = &options.cluster.oracle else { return Recorded::default() };
+    let oracle = Oracle::Shared(Arc::new(roles::zookeeper(cluster).await));
+    Box::pin(Witnesses::new(objects.clone(), oracle).read()).await.unwrap_or_default()
+}
+
+/// Opens the database, and restarts or ends the process if the database ever diverges from it.
+pub fn open(url: &str, has_standbys: bool) -> Result<PostgresStore> {
+    let store = PostgresStore::open_when_available(url)?;
+    let supervisor = Supervisor(store.control());
+    tokio::spawn(async move {
+        if supervisor.0.diverged().await == Divergence::Superseded && !has_standbys {
+            // After a restart, the two servers would take the database from each other forever.
+            tracing::error!("stopping: name servers that share a database need --oracle");
+            std::process::exit(1);
+        }
+        // A new process image keeps no cached row, promise or lease of the old history.
+        tracing::error!("this name server restarts to reload the metadata");
+        roles::restart();
+    });
+    Ok(store)
+}
+
+/// Is dropped when the runtime shuts down, and then limits the wait for the last flush.
+struct Supervisor(PostgresControl);
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        self.0.close_after(DRAIN);
+    }
+}

@@ -1,0 +1,224 @@
+//! The authority of a data folder: it signs the certificates of the server and of its clients.
+//!
+//! ```text
+//! security/authority.key   its private key (PKCS #8, DER)
+//! security/authority.crt   its certificate (X.509, DER), whose SHA-256 stands in every invitation
+//! ```
+
+use crate::storage::disk;
+use dfs_core::{Code, FsError, Result};
+use dfs_tls::{SERVER_NAME, STORE_NAME, Seal};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
+};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+use x509_parser::extensions::GeneralName;
+
+/// Its private key: who has that lets others in.
+pub const KEY: &str = "authority.key";
+const CERTIFICATE: &str = "authority.crt";
+/// It is as good as new for longer than the disk below it.
+pub const LASTS: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
+/// Certificates count from before they were made: clocks differ.
+const SKEW: Duration = Duration::from_secs(24 * 3600);
+
+/// See the module.
+pub struct Authority {
+    certificate: CertificateDer<'static>,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+/// Whom a certificate of the authority is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Somebody who was invited.
+    Client,
+    /// A file store.
+    Store,
+    /// The name server itself.
+    NameServer,
+}
+
+impl Kind {
+    /// The names that clients and other servers ask for.
+    pub fn names(self) -> Vec<String> {
+        let names: &[&str] = match self {
+            Kind::Client => &[],
+            Kind::Store => &[STORE_NAME],
+            // It may have a file store, too.
+            Kind::NameServer => &[SERVER_NAME, STORE_NAME],
+        };
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    /// That of a certificate of the authority.
+    pub fn of(certificate: &CertificateDer<'_>) -> Kind {
+        let is_for = |wanted: &str| {
+            let parsed = x509_parser::parse_x509_certificate(certificate);
+            let (_, parsed) = parsed.ok()?;
+            let names = parsed.subject_alternative_name().ok()??;
+            let wanted = GeneralName::DNSName(wanted);
+            Some(names.value.general_names.contains(&wanted))
+        };
+        match (is_for(SERVER_NAME), is_for(STORE_NAME)) {
+            (Some(true), _) => Kind::NameServer,
+            (_, Some(true)) => Kind::Store,
+            _ => Kind::Client,
+        }
+    }
+}
+
+/// The public key that a client wants certified.
+pub struct Key(rcgen::PublicKey);
+
+impl Key {
+    /// What tells it from others.
+    pub fn spki(&self) -> &[u8] {
+        self.0.der_bytes()
+    }
+}
+
+fn failed(error: rcgen::Error) -> FsError {
+    FsError::new(Code::Io, format!("certificates: {error}"))
+}
+
+impl Authority {
+    /// Makes the one of a folder. Fails with `Exists` if there is one.
+    pub fn make(folder: &Path) -> Result<()> {
+        let key = KeyPair::generate().map_err(failed)?;
+        let mut params = named("dfs authority", SystemTime::now() + LASTS)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
+        let certificate = params.self_signed(&key).map_err(failed)?;
+        write(&folder.join(KEY), key.serialized_der())?;
+        write(&folder.join(CERTIFICATE), certificate.der())?;
+        disk::sync_folder(folder)
+    }
+
+    /// Reads that of a folder.
+    pub fn open(folder: &Path) -> Result<Authority> {
+        let read = |name: &str| {
+            let path = folder.join(name);
+            fs::read(&path).map_err(|e| disk::failed(format!("read {}", path.display()), &e))
+        };
+        let certificate = CertificateDer::from(read(CERTIFICATE)?);
+        let key = PrivatePkcs8KeyDer::from(read(KEY)?);
+        let key = KeyPair::try_from(&key).map_err(failed)?;
+        let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(failed)?;
+        Ok(Authority { certificate, issuer })
+    }
+
+    /// Its certificate.
+    pub fn certificate(&self) -> &CertificateDer<'static> {
+        &self.certificate
+    }
+
+    /// A certificate for the key of a client or a file store.
+    pub fn certify(
+        &self,
+        (name, kind): (&str, Kind),
+        key: &Key,
+        until: SystemTime,
+    ) -> Result<CertificateDer<'static>> {
+        let params = params((name, &kind.names()), until)?;
+        let certificate = params.signed_by(&key.0, &self.issuer).map_err(failed)?;
+        Ok(certificate.der().clone())
+    }
+
+    /// A key with a certificate for the server itself, which is known by these names and addresses.
+    pub fn certify_server(
+        &self,
+        until: SystemTime,
+        names: &[String],
+    ) -> Result<(CertificateDer<'static>, PrivatePkcs8KeyDer<'static>)> {
+        let key = KeyPair::generate().map_err(failed)?;
+        let params = params(("dfs-server", names), until)?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
+        Ok((certificate.der().clone(), PrivatePkcs8KeyDer::from(key.serialize_der())))
+    }
+
+    /// What only the authority can sign with: a key follows from a text and from its own one.
+    pub fn seal(&self) -> Seal {
+        Seal::new(self.issuer.key().serialized_der())
+    }
+}
+
+/// For who is called so, and as others call it if it is a server.
+fn params((name, names): (&str, &[String]), until: SystemTime) -> Result<CertificateParams> {
+    let mut params = named(name, until)?;
+    params.subject_alt_names = CertificateParams::new(names).map_err(failed)?.subject_alt_names;
+    // Strict verifiers demand the key identifiers (RFC 5280, 4.2.1.1 and 4.2.1.2).
+    params.use_authority_key_identifier_extension = true;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    if !names.is_empty() {
+        // Servers call each other.
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+    }
+    Ok(params)
+}
+
+/// The key of a request, which proves that it has the private one. Nothing else of it counts.
+pub fn key_of(request: &[u8]) -> Result<Key> {
+    let request = CertificateSigningRequestParams::from_der(&request.into());
+    let refused = |e| FsError::new(Code::Invalid, format!("no certificate signing request: {e}"));
+    Ok(Key(request.map_err(refused)?.public_key))
+}
+
+/// The name in a verified certificate, and its expiry in seconds since 1970. Of several common names
+/// the last one is the most specific (`CN=Users, CN=alice`).
+pub fn subject_of(certificate: &CertificateDer<'_>) -> Result<(String, u64)> {
+    let parsed = x509_parser::parse_x509_certificate(certificate);
+    let subject = parsed.ok().and_then(|(_, certificate)| {
+        let name = certificate.subject().iter_common_name().last()?.as_str().ok()?;
+        let until = certificate.validity().not_after.timestamp();
+        Some((name.to_owned(), until.try_into().ok()?))
+    });
+    subject.ok_or_else(|| FsError::new(Code::NotPermitted, "a certificate without name"))
+}
+
+fn named(name: &str, until: SystemTime) -> Result<CertificateParams> {
+    let mut params = CertificateParams::new(Vec::new()).map_err(failed)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    let now = SystemTime::now();
+    // Of a short one no more than a tenth: who has it sees how old it is.
+    let lasts = until.duration_since(now).unwrap_or_default();
+    params.not_before = (now - SKEW.min(lasts / 10)).into();
+    params.not_after = until.into();
+    Ok(params)
+}
+
+/// A new file for the owner of the folder alone.
+fn write(path: &Path, bytes: &[u8]) -> Result<()> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let written = file.and_then(|mut file| {
+        file.write_all(bytes)?;
+        file.sync_all()
+    });
+    written.map_err(|e| disk::failed(format!("write {}", path.display()), &e))
+}
+
+#[test]
+fn certificate_says_whom_it_is_for() {
+    let folder = tempfile::tempdir().unwrap();
+    Authority::make(folder.path()).unwrap();
+    let authority = Authority::open(folder.path()).unwrap();
+    let request = dfs_tls::Key::generate().unwrap().request().unwrap();
+    let (key, until) = (key_of(&request).unwrap(), SystemTime::now() + SKEW);
+    for kind in [Kind::Client, Kind::Store] {
+        // A name is no kind.
+        let certificate = authority.certify(("dfs-server", kind), &key, until).unwrap();
+        assert_eq!(Kind::of(&certificate), kind);
+    }
+    let of_server = |names: &[String]| Kind::of(&authority.certify_server(until, names).unwrap().0);
+    assert_eq!(of_server(&Kind::NameServer.names()), Kind::NameServer);
+    assert_eq!(of_server(&["nas".into()]), Kind::Client, "one for browsers");
+    assert_eq!(Kind::of(authority.certificate()), Kind::Client);
+}

@@ -1,0 +1,257 @@
+//! The commands that manage authentication: `dfs-server secure`, `invite`, `join`, `clients`,
+//! `token` and `revoke`. They work on the data directory, also while the server runs.
+
+mod arguments;
+
+use super::authority::Authority;
+use super::{ADDRESS, AUDIT, Audit, Members, PAGE, check, invite, joined, machine, missing_path};
+use super::{now, owner, tokens};
+use crate::storage::datadir::{self, DataDir};
+use crate::storage::disk;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::v1::Rights;
+use dfs_tls::{Invitation, Pin};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+pub use arguments::{Arguments, allow_hyphens, usage_error};
+
+/// The text of `dfs-server --help`.
+#[deprecated = "use `cli::HELP`"]
+#[doc(hidden)]
+pub const HELP: &str = include_str!("../app/cli/help.txt");
+
+/// One of these commands.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Command {
+    data: PathBuf,
+    act: Act,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum Act {
+    Secure,
+    Invite { name: String, rights: Rights, days: u32, address: Option<String> },
+    Expect { name: String, rights: Rights },
+    Join(Invitation),
+    Clients,
+    Token,
+    UserToken { name: Option<String>, rights: Rights, days: u32 },
+    Revoke { name: String },
+}
+
+impl Command {
+    /// Parses the arguments after the program name, if they begin with one of these commands.
+    pub fn parse(args: &[std::ffi::OsString]) -> Option<Result<Command, String>> {
+        Some(Arguments::parse(args)?.and_then(Arguments::into_command))
+    }
+
+    /// Executes the command and returns its output.
+    pub fn run(&self) -> Result<String> {
+        match &self.act {
+            Act::Secure => secure(&self.data),
+            Act::Invite { name, rights, days, address } => {
+                let folder = self.folder()?;
+                let pin = Pin::of(Authority::open(&folder)?.certificate());
+                let address = address.clone().or_else(|| recorded(&folder, ADDRESS));
+                let address = address.unwrap_or_else(|| format!("{}:7440", machine::host()));
+                let members = Members::new(&folder);
+                let invited = invite(&members, pin, &address, name, rights.clone(), *days);
+                Ok(format!("{}\n", audited("invite", &folder, name, invited)?))
+            }
+            Act::Expect { name, rights } => {
+                let folder = self.folder()?;
+                let known =
+                    check(rights).and_then(|()| Members::new(&folder).expect(name, rights.clone()));
+                audited("invite", &folder, name, known)?;
+                Ok(format!("{name} can now authenticate with a certificate or a Kerberos ticket\n"))
+            }
+            Act::Join(invitation) => joined::join(&self.data, invitation),
+            Act::Clients => listed(&Members::new(&self.folder()?)),
+            Act::Token => {
+                let folder = self.folder()?;
+                Ok(format!("{}{}\n", link(&folder)?, tokens::of_operator(&folder)?))
+            }
+            Act::UserToken { name, rights, days } => {
+                let folder = self.folder()?;
+                let link = link(&folder)?;
+                let name = name.clone().map_or_else(tokens::random_name, Ok)?;
+                let token = tokens::create(&Members::new(&folder), &name, rights.clone(), *days);
+                Ok(format!("{link}{}\n", audited("token", &folder, &name, token)?))
+            }
+            Act::Revoke { name } => {
+                let folder = self.folder()?;
+                let revoked = Members::new(&folder).revoke(name);
+                audited("revoke", &folder, name, revoked).map(|()| String::new())
+            }
+        }
+    }
+
+    /// What to print on stderr after it has succeeded: a problem with `--path`.
+    pub fn warning(&self) -> Option<String> {
+        let (Act::Invite { rights, .. }
+        | Act::Expect { rights, .. }
+        | Act::UserToken { rights, .. }) = &self.act
+        else {
+            return None;
+        };
+        let path = Some(&rights.path[..]).filter(|path| path.iter().any(|byte| *byte != b'/'))?;
+        match self.folder().and_then(|folder| owner::is_directory(&folder, path)) {
+            Ok(exists) => (!exists).then(|| missing_path(path)),
+            Err(error) => {
+                let path = String::from_utf8_lossy(path);
+                Some(format!("cannot check whether '{path}' exists: {}", error.message))
+            }
+        }
+    }
+
+    /// The security directory. Fails if authentication is not enabled.
+    fn folder(&self) -> Result<PathBuf> {
+        let (folder, data) = (self.data.join(datadir::SECURITY), self.data.display());
+        let text = || match self.data.is_dir() {
+            true => format!(
+                "{data} is not secured: `dfs-server secure --data {data}` enables authentication"
+            ),
+            false => format!("the data directory {data} does not exist"),
+        };
+        folder.is_dir().then_some(folder).ok_or_else(|| FsError::new(Code::Invalid, text()))
+    }
+}
+
+/// The URL of the web page, without the token.
+fn link(folder: &Path) -> Result<String> {
+    let text = "the server was never started with --http-listen";
+    let page = recorded(folder, PAGE).ok_or_else(|| FsError::new(Code::NotFound, text))?;
+    // An earlier release recorded a loopback address without a scheme.
+    let scheme = if page.contains("://") { "" } else { "http://" };
+    Ok(format!("{scheme}{page}/?token="))
+}
+
+/// Creates the CA of a data directory. The security directory appears atomically.
+fn secure(path: &Path) -> Result<String> {
+    let data = DataDir::open(path)?;
+    super::remove_backup_marker(&data)?;
+    let folder = data.security();
+    if folder.is_dir() {
+        return Ok(format!("{} is secured already\n", path.display()));
+    }
+    let new = folder.with_extension("new");
+    let failed = |e| disk::failed(format_args!("create {}", folder.display()), &e);
+    if new.exists() {
+        fs::remove_dir_all(&new).map_err(failed)?;
+    }
+    DirBuilder::new().mode(0o700).create(&new).map_err(failed)?;
+    Authority::make(&new)?;
+    Members::new(&new).make()?;
+    data.set_secured()?;
+    fs::rename(&new, &folder).map_err(failed)?;
+    disk::sync_folder(path)?;
+    Ok(format!(
+        "{0} now requires authentication; add a client with `dfs-server invite NAME --data {0}`\n",
+        path.display()
+    ))
+}
+
+/// Appends to the server's audit log. The server itself sees only the result of a command.
+fn audited<T>(event: &'static str, folder: &Path, name: &str, done: Result<T>) -> Result<T> {
+    let audit = Audit::at(recorded(folder, AUDIT).unwrap_or_default().into());
+    audit.outcome(event, &format!("uid:{}", disk::own_user()), done, |_| name.into())
+}
+
+/// A setting that the server has recorded in the security directory.
+fn recorded(folder: &Path, what: &str) -> Option<String> {
+    fs::read_to_string(folder.join(what)).ok().filter(|address| !address.is_empty())
+}
+
+fn listed(members: &Members) -> Result<String> {
+    let mut text = String::new();
+    for member in members.all()? {
+        let Rights { user, root, path, read_only, admin, store } = &member.rights;
+        let mut words = vec![match (user.as_str(), root) {
+            _ if *store => "file store".to_owned(),
+            ("", false) => "host".to_owned(),
+            ("", true) => "host with root".to_owned(),
+            (user, _) => format!("user {user}"),
+        }];
+        if !path.is_empty() {
+            words.push(format!("only {}", String::from_utf8_lossy(path)));
+        }
+        words.extend(read_only.then(|| "read-only".to_owned()));
+        words.extend(admin.then(|| "admin".to_owned()));
+        let left = match member.until().saturating_sub(now()) {
+            0 => "ended".to_owned(),
+            seconds => format!("{} days left", seconds / (24 * 3600)),
+        };
+        let state = match (member.is_invited(), member.is_vouched_for()) {
+            _ if member.is_token() => format!("HTTP token, {left}"),
+            (true, true) => "expected".to_owned(),
+            (true, false) => format!("invited, {left}"),
+            (false, _) => format!("certified, {left}"),
+        };
+        text += &format!("{:<24} {:<40} {state}\n", member.name, words.join(", "));
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(args: &[&str]) -> Result<String, String> {
+        let args: Vec<_> = args.iter().map(Into::into).collect();
+        Command::parse(&args).unwrap()?.run().map_err(|error| error.message)
+    }
+
+    #[test]
+    fn client_is_invited_and_revoked() {
+        let temp = tempfile::tempdir().unwrap();
+        let data = temp.path().join("data");
+        let data = data.to_str().unwrap();
+        assert!(run(&["secure", "--data", data]).unwrap().contains("requires authentication"));
+        assert!(run(&["secure", "--data", data]).unwrap().contains("already"));
+        let line =
+            run(&["invite", "a", "--data", data, "--as", "root", "--address", "h:1"]).unwrap();
+        let invitation: dfs_tls::Invitation = line.parse().unwrap();
+        assert_eq!(invitation.server, "h:1");
+        assert!(run(&["clients", "--data", data]).unwrap().starts_with("a "));
+        run(&["revoke", "a", "--data", data]).unwrap();
+        assert_eq!(run(&["clients", "--data", data]).unwrap(), "");
+        assert!(run(&["revoke", "a", "--data", data]).unwrap_err().contains("knows no 'a'"));
+        for (rights, why) in [
+            (["--admin", "--path=/d"], "leave out --path"),
+            (["--as", "no such"], "no user 'no such'"),
+            (["--path", "/a/../b"], "not a plain path"),
+        ] {
+            let said = run(&[&["invite", "b", "--data", data][..], &rights].concat()).unwrap_err();
+            assert!(said.contains(why), "{said}");
+        }
+    }
+
+    #[test]
+    fn invitation_needs_authentication_to_be_enabled() {
+        let temp = tempfile::tempdir().unwrap();
+        let data = temp.path().to_str().unwrap();
+        assert!(run(&["invite", "a", "--data", data]).unwrap_err().contains("is not secured"));
+    }
+
+    #[test]
+    fn invalid_arguments_are_named() {
+        for (args, wanted) in [
+            (&["invite", "--data", "/d"][..], "not provided: <NAME>"),
+            (&["invite", "a", "--as", "b", "--host", "--data", "/d"], "choose one"),
+            (&["invite", "a", "--days", "0", "--data", "/d"], "not '0'"),
+            (&["invite", "a", "--as", "", "--data", "/d"], "--as is empty"),
+            (&["invite", "a", "--certified", "--path=", "--data", "/d"], "--path is empty"),
+            (&["token", "--as", "", "--data", "/d"], "--as is empty"),
+            (&["token", "--path", "/a", "--data", "/d"], "add --as USER"),
+            (&["token", "--as", "a", "--admin", "--data", "/d"], "unexpected argument '--admin'"),
+            (&["clients", "a", "--data", "/d"], "unexpected argument"),
+            (&["revoke", "a", "--admin", "--data", "/d"], "unexpected argument '--admin'"),
+        ] {
+            let error = run(args).unwrap_err();
+            assert!(error.contains(wanted), "{args:?}: {error}");
+        }
+        assert!(Command::parse(&["--data".into()]).is_none());
+    }
+}

@@ -1,0 +1,141 @@
+//! Those who are connected, for as long as they are let in.
+
+use super::authority::{self, Kind};
+use super::introduced::Introduced;
+use super::trust::Leavers;
+use super::{Admitted, Audit, Peer, Porter, Security, machine, now, owner};
+use crate::storage::disk;
+use dfs_core::{Code, FsError, Result};
+use dfs_tls::Pin;
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use std::sync::{Arc, PoisonError, Weak};
+use std::time::Duration;
+
+/// So often the server looks whose certificate has ended.
+const LOOK: Duration = Duration::from_secs(60);
+/// What changes with those who come and go.
+#[derive(Default)]
+pub struct Known {
+    /// Those who are connected.
+    pub peers: Vec<Weak<Peer>>,
+    /// The certificates of file stores, as SHA-256.
+    pub stores: Vec<Vec<u8>>,
+    /// For whom machines speak that have shown their tickets.
+    pub introduced: Introduced,
+    /// Whose capabilities have ended.
+    pub leavers: Leavers,
+}
+
+impl Security {
+    /// Whose the first certificate of a chain is. Fails with `NotPermitted` if he is not let in.
+    fn whose(&self, chain: &[CertificateDer<'_>]) -> Result<Admitted> {
+        let text = "a connection without certificate";
+        let certificate = chain.first().ok_or_else(|| FsError::new(Code::NotPermitted, text))?;
+        let (name, until) = authority::subject_of(certificate)?;
+        let pin = Pin::of(certificate);
+        if name == owner::NAME {
+            let text = "the server has restarted and replaced the owner's certificate";
+            let current = self.owner.clone().filter(|owner| owner.pin == pin);
+            return current.ok_or_else(|| revoked(text.into()));
+        }
+        let is_vouched_for = || self.vouchers.as_ref().is_some_and(|vouchers| vouchers.know(chain));
+        match self.members.get(&name) {
+            Ok(member) if member.until_when(&pin, now()).is_some() => {
+                return self.admit(member, &pin);
+            }
+            _ if is_vouched_for() => {}
+            Err(error) if error.code != Code::NotPermitted => return Err(error),
+            // The handshake has verified the certificate, and only members get one.
+            Err(_) => return Err(revoked(format!("the access of '{name}' was revoked"))),
+            Ok(_) => {
+                let text = format!("this certificate of '{name}' was revoked or replaced");
+                return Err(revoked(text));
+            }
+        }
+        let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut member = self.members.enter(&name, &name)?;
+        if member.rights.user == name && machine::user(&name)?.uid == 0 {
+            let text = "the superuser is invited: `dfs-server invite NAME --certified --root`";
+            return Err(FsError::new(Code::NotPermitted, text));
+        }
+        member.add_certificate(&pin, until, now());
+        self.members.put(&member)?;
+        self.admit(member, &pin)
+    }
+
+    /// Ends the connections of whoever is revoked or whose certificate has ended, from now on.
+    pub fn watch(self: &Arc<Self>) -> Result<()> {
+        let failed = |e| disk::failed("watch who is let in", &e);
+        let (news, security) = (self.members.news(), Arc::downgrade(self));
+        let watch = move || {
+            while let Some(security) = security.upgrade() {
+                security.look_again();
+                drop(security);
+                news.wait(LOOK);
+            }
+        };
+        std::thread::Builder::new().name("members".into()).spawn(watch).map(drop).map_err(failed)
+    }
+
+    /// Ends the connections of those who are not let in any more, or for whom something else holds now.
+    pub fn look_again(&self) {
+        // Of two looks at once the earlier one must not have the last word.
+        let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
+        match self.members.all() {
+            Ok(all) => {
+                let stores = all.iter().filter(|member| member.rights.store);
+                let stores = stores.flat_map(|store| store.certified(now())).collect();
+                let introduced = Introduced::of(&all, now());
+                let mut known = self.known();
+                (known.stores, known.introduced) = (stores, introduced);
+            }
+            Err(error) => {
+                tracing::error!(%error, "cannot read who is let in");
+                // Else they would outlast their tickets, and `revoke`.
+                self.known().introduced = Introduced::default();
+            }
+        }
+        let peers = self.known().peers.clone();
+        for peer in peers.iter().filter_map(Weak::upgrade) {
+            let Some(was) = peer.admitted().filter(|was| was.name != owner::NAME) else { continue };
+            let is = self.members.get(&was.name).and_then(|is| self.admit(is, &was.pin));
+            if is.is_ok_and(|is| is == *was) || peer.is_over() {
+                continue;
+            }
+            self.audit.note("ended", peer.name(), "is not let in any more, or not as before");
+            peer.end();
+            self.known().leavers.add(peer.name(), now());
+        }
+    }
+}
+
+fn revoked(text: String) -> FsError {
+    FsError::new(Code::NotPermitted, text)
+}
+
+impl Porter for Security {
+    fn tls(&self) -> Arc<ServerConfig> {
+        self.tls.clone()
+    }
+
+    fn audit(&self) -> &Audit {
+        &self.audit
+    }
+
+    fn know(&self, chain: &[CertificateDer<'_>], binding: Option<[u8; 32]>) -> Result<Arc<Peer>> {
+        let is_ours = self.ours.as_ref().is_some_and(|ours| ours.know(chain));
+        let certificate = chain.first().filter(|_| is_ours);
+        if certificate.is_some_and(|certificate| Kind::of(certificate) == Kind::NameServer) {
+            return Ok(Arc::new(Peer::name_server()));
+        }
+        let admitted = self.whose(chain)?;
+        // The owner's identity is found by the name server's address, so its data goes through here.
+        let is_at_stores = is_ours && admitted.name != owner::NAME;
+        let peer = Arc::new(Peer::member(admitted, is_at_stores, binding));
+        let mut known = self.known();
+        known.peers.retain(|peer| peer.strong_count() > 0);
+        known.peers.push(Arc::downgrade(&peer));
+        Ok(peer)
+    }
+}

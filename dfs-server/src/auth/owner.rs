@@ -1,0 +1,104 @@
+//! The identity with which the owner of the data directory needs no invitation (`dfs_tls::owner`).
+//!
+//! Each start replaces it, and only the newest certificate is accepted. It gives no more than the
+//! CA key beside it does.
+
+use super::authority::{self, Authority, Kind};
+use super::{Admitted, Security, channel, seconds};
+use crate::storage::datadir;
+use dfs_core::access::{Reach, Speaker};
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::call::answer;
+use dfs_proto::v1::paths_client::PathsClient;
+use dfs_proto::v1::{self, Rights};
+use dfs_tls::{Connector, Identity, Key, Pin, Place, SERVER_NAME};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+use tokio::io::AsyncWriteExt;
+use tokio::net::UnixListener;
+
+/// The owner's name in logs and listings. No member can have it.
+pub const NAME: &str = "@owner";
+/// The directory of the identity, in `security`.
+const IDENTITY: &str = "owner";
+/// The file in `security` with a TCP address of the server.
+const LOCAL_ADDRESS: &str = "local-address";
+/// Longest wait of a command for the server.
+const REPLY_WAIT: Duration = Duration::from_secs(10);
+/// Pause after a failed `accept`.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Replaces the identity. Returns what its certificate permits.
+pub fn issue(folder: &Path, authority: &Authority) -> Result<Admitted> {
+    let (key, until) = (Key::generate()?, SystemTime::now() + authority::LASTS);
+    let public = authority::key_of(&key.request()?)?;
+    let certificate = authority.certify((NAME, Kind::Client), &public, until)?;
+    let pin = Pin::of(&certificate);
+    let identity = Identity::new(SERVER_NAME, authority.certificate().clone(), certificate, key);
+    Place::new(folder.join(IDENTITY)).put(&identity)?;
+    Ok(Admitted {
+        name: NAME.into(),
+        rights: Rights { root: true, admin: true, ..Rights::default() },
+        pin,
+        until: seconds(until),
+        speaker: Speaker::Everybody,
+        reach: Reach::default(),
+    })
+}
+
+impl Security {
+    /// Tells local clients of this TCP address where the identity is, until the runtime ends.
+    /// Other clients do not depend on it, so a failure is only logged.
+    pub fn announce_owner(&self, address: SocketAddr) {
+        let noted = datadir::replace(&self.folder, LOCAL_ADDRESS, address.to_string().as_bytes());
+        if let Err(error) = noted {
+            tracing::warn!(%error, "cannot record the address for `dfs-server invite`");
+        }
+        let bound = std::path::absolute(self.folder.join(IDENTITY)).and_then(|identity| {
+            let listener = UnixListener::bind(dfs_tls::owner::socket_name(address))?;
+            Ok((listener, dfs_tls::owner::announcement(&identity)))
+        });
+        match bound {
+            Ok((listener, announcement)) => drop(tokio::spawn(announce(listener, announcement))),
+            Err(error) => tracing::warn!(%error, %address, "cannot announce the owner's identity"),
+        }
+    }
+}
+
+async fn announce(listener: UnixListener, announcement: Vec<u8>) {
+    loop {
+        match listener.accept().await {
+            // It fits into the buffer of a new socket. A client that has left does not need it.
+            Ok((mut stream, _)) => drop(stream.write_all(&announcement).await),
+            Err(error) => {
+                // No event signals that a descriptor is free again.
+                tracing::warn!(%error, "cannot accept a request for the owner's identity");
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Asks the running server whether a path is a directory. Must not be called inside a runtime.
+pub fn is_directory(folder: &Path, path: &[u8]) -> Result<bool> {
+    let never_started = || FsError::new(Code::Unavailable, "the server has not been started");
+    let address =
+        std::fs::read_to_string(folder.join(LOCAL_ADDRESS)).map_err(|_| never_started())?;
+    let identity = Place::new(folder.join(IDENTITY)).find()?.ok_or_else(never_started)?;
+    let request = v1::StatReq {
+        user: Some(v1::User { client: "dfs-server invite".into(), ..v1::User::default() }),
+        place: Some(v1::Place { at: Some(v1::place::At::RawPath(path.to_vec().into())) }),
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let found =
+        runtime.map_err(|e| crate::storage::disk::failed("start a runtime", &e))?.block_on(async {
+            let channel = channel::once(&address, &Connector::of(&identity)?).await?;
+            answer(REPLY_WAIT, PathsClient::new(channel).stat(request)).await
+        });
+    match found.map(|reply| reply.node.and_then(|node| node.attr)) {
+        Ok(attr) => Ok(attr.is_some_and(|attr| attr.kind() == v1::Kind::Directory)),
+        Err(error) if matches!(error.code, Code::NotFound | Code::NotDirectory) => Ok(false),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,205 @@
+//! Finds lost, unavailable and under-replicated data, for `dfs health` and metrics.
+//!
+//! A scan reads the footer of each replica of each referenced object. It runs only on request. It
+//! holds no objects: one that looks affected counts only if a file still refers to it afterwards.
+
+use super::check::paths_of;
+use super::storage::{Storage, intact};
+use crate::cluster::Cluster;
+use crate::nameserver::NameServer;
+use crate::storage::metadata::{MetaStore, Row};
+use crate::storage::objects::Depth;
+use crate::storeserver::VERIFY_BATCH_MAX;
+use dfs_core::extent::{ObjectName, Source};
+use dfs_core::{Code, FsError, Ino, Result};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// Most paths that are listed for each kind of problem.
+pub const PATHS_MAX: usize = 10;
+/// A scan is repeated for a request that can wait for this multiple of its duration.
+const WAIT_FACTOR: u32 = 4;
+/// A slower scan is reused for this multiple of its duration.
+const REUSE_FACTOR: u32 = 20;
+
+/// The data that has one kind of problem.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Affected {
+    /// Number of objects.
+    pub objects: u64,
+    /// Number of files that refer to them.
+    pub files: u64,
+    /// Paths of at most [`PATHS_MAX`] of the files, relative to the root.
+    pub paths: Vec<Vec<u8>>,
+}
+
+/// The result of a scan.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Objects that files refer to.
+    pub objects: u64,
+    /// No intact replica exists, and every store was checked.
+    pub lost: Affected,
+    /// No intact replica is reachable, and some store was not checked.
+    pub unavailable: Affected,
+    /// Some intact replica is reachable, but fewer than there should be.
+    pub under_replicated: Affected,
+    /// Replicas that all these objects lack.
+    pub missing_replicas: u64,
+    /// Registered stores that did not respond.
+    pub unresponsive: BTreeSet<String>,
+}
+
+/// A finished scan.
+#[derive(Debug)]
+pub struct Scan {
+    /// Its result.
+    pub report: Result<Report>,
+    /// When it started.
+    pub began: Instant,
+    took: Duration,
+}
+
+/// Runs one scan at a time and keeps the last result.
+#[derive(Default)]
+pub struct Monitor {
+    last: watch::Sender<Option<Arc<Scan>>>,
+    scanning: Arc<tokio::sync::Mutex<()>>,
+    corrupt: Mutex<BTreeSet<ObjectName>>,
+}
+
+impl Monitor {
+    /// Records the objects in which the last scrub found corrupt data without an intact replica. A
+    /// scan reads no data, so it would miss them.
+    pub fn set_corrupt(&self, objects: BTreeSet<ObjectName>) {
+        *self.corrupt() = objects;
+    }
+
+    fn corrupt(&self) -> MutexGuard<'_, BTreeSet<ObjectName>> {
+        self.corrupt.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A current scan. If that takes longer than `wait`, it continues in the background and the
+    /// previous one is returned; `None` if there is none.
+    pub async fn scan(
+        self: &Arc<Self>,
+        server: &Arc<NameServer>,
+        cluster: Option<&Arc<Cluster>>,
+        wait: Duration,
+    ) -> Option<Arc<Scan>> {
+        let requested = Instant::now();
+        let is_current = |scan: &Arc<Scan>| {
+            let is_slow = scan.took * WAIT_FACTOR >= wait;
+            let is_reusable = is_slow && scan.began.elapsed() < scan.took * REUSE_FACTOR;
+            scan.began >= requested || is_reusable && scan.report.is_ok()
+        };
+        let refresh = async {
+            let exclusive = self.scanning.clone().lock_owned().await;
+            if self.last.borrow().as_ref().is_some_and(is_current) {
+                return;
+            }
+            let (monitor, store) = (self.clone(), server.store.clone());
+            let storage = Storage::of(server, cluster);
+            let task = server.beside(async move {
+                let (began, corrupt) = (Instant::now(), monitor.corrupt().clone());
+                let report = scan(&*store, storage, &corrupt).await;
+                let scan = Scan { report, began, took: began.elapsed() };
+                monitor.last.send_replace(Some(Arc::new(scan)));
+                drop(exclusive);
+            });
+            if task.await.is_err() {
+                let report = Err(FsError::new(Code::Io, "the scan was interrupted"));
+                let scan = Scan { report, began: requested, took: Duration::ZERO };
+                self.last.send_replace(Some(Arc::new(scan)));
+            }
+        };
+        // The caller sees the age of what it gets instead.
+        let _ = timeout(wait, refresh).await;
+        self.last.borrow().clone()
+    }
+}
+
+async fn scan(
+    store: &dyn MetaStore,
+    mut storage: Storage,
+    corrupt: &BTreeSet<ObjectName>,
+) -> Result<Report> {
+    let mut objects = Vec::new();
+    store.each_object(&mut |object| objects.push(object))?;
+    objects.sort_unstable();
+    objects.dedup();
+    let wanted = storage.replicas_wanted();
+    // The number of intact replicas of each object that has too few.
+    let mut lacking = BTreeMap::new();
+    for batch in objects.chunks(VERIFY_BATCH_MAX) {
+        for (object, replicas) in batch.iter().zip(storage.probe(batch, Depth::Footers).await?) {
+            let count = if corrupt.contains(object) { 0 } else { intact(&replicas).count() };
+            if count < wanted {
+                lacking.insert(*object, count);
+            }
+        }
+    }
+    let mut report = Report { objects: objects.len() as u64, ..Report::default() };
+    if !lacking.is_empty() {
+        let [unreadable, degraded] = references(store, &lacking)?;
+        let all = unreadable.objects.iter().chain(&degraded.objects);
+        report.missing_replicas = all.map(|object| (wanted - lacking[object]) as u64).sum();
+        report.under_replicated = degraded.summary(store)?;
+        match storage.is_complete() {
+            true => report.lost = unreadable.summary(store)?,
+            false => report.unavailable = unreadable.summary(store)?,
+        }
+    }
+    if let Storage::Cluster(prober) = storage {
+        report.unresponsive = prober.failed.into_keys().collect();
+    }
+    Ok(report)
+}
+
+/// Objects and the files that refer to them.
+#[derive(Default)]
+struct References {
+    objects: BTreeSet<ObjectName>,
+    files: BTreeSet<Ino>,
+}
+
+impl References {
+    fn summary(&self, store: &dyn MetaStore) -> Result<Affected> {
+        let paths = paths_of(store, self.files.iter().copied().take(PATHS_MAX).collect())?;
+        let (objects, files) = (self.objects.len() as u64, self.files.len() as u64);
+        Ok(Affected { objects, files, paths: paths.into_values().collect() })
+    }
+}
+
+/// The current references to objects without an intact replica, and to those with too few.
+fn references(
+    store: &dyn MetaStore,
+    lacking: &BTreeMap<ObjectName, usize>,
+) -> Result<[References; 2]> {
+    let mut found = <[References; 2]>::default();
+    // A removed file keeps its rows for a while. Inodes come before stripes.
+    let mut removed = BTreeSet::new();
+    store.each_row(&mut |row| {
+        let (ino, extents) = match row {
+            Ok(Row::Stripe(ino, _, extents)) if !removed.contains(&ino) => (ino, extents),
+            Ok(Row::Inode(row)) if row.attr.nlink == 0 => {
+                removed.insert(row.attr.ino);
+                return;
+            }
+            _ => return,
+        };
+        for extent in extents {
+            if let Source::Object(object, _) = extent.source
+                && let Some(count) = lacking.get(&object)
+            {
+                let references = &mut found[usize::from(*count > 0)];
+                references.objects.insert(object);
+                references.files.insert(ino);
+            }
+        }
+    })?;
+    Ok(found)
+}

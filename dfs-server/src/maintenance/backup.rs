@@ -1,0 +1,210 @@
+//! The server's side of a backup: the files of a single server's data directory, as of one
+//! snapshot, whatever the configuration is.
+//!
+//! Objects are listed first, so a client that installs the files in order has a complete tree at
+//! all times. The CA key never leaves the server: unlike a certificate, it cannot be revoked.
+
+use super::check::{add_paths, read_rows};
+use super::contents::Found;
+use super::storage::{Storage, intact};
+use crate::cluster::Prober;
+use crate::nameserver::NameServer;
+use crate::nameserver::moment::Moment;
+use crate::storage::metadata::MetaStore;
+use crate::storage::objects::{Depth, Health, ObjectStore, Temp};
+use crate::storeserver::VERIFY_BATCH_MAX;
+use dfs_core::extent::ObjectName;
+use dfs_core::fsck::Damage;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::backup::{self as layout, object_path};
+use dfs_proto::object_file;
+use dfs_proto::v1::BackupFile;
+use std::fs::File;
+use std::io::{self, Cursor, Read};
+use std::sync::Arc;
+
+/// The contents of a file to send, and a description if it is corrupt.
+pub type Opened = (Box<dyn Read + Send>, Option<String>);
+
+/// A backup in progress. The server keeps its objects until it is dropped.
+pub struct Backup {
+    _moment: Moment,
+    storage: Storage,
+    metadata: Temp,
+    /// With the lengths of their files.
+    objects: Vec<(ObjectName, u64)>,
+    others: Vec<Other>,
+    /// Corrupt metadata and missing objects, as `BackupRep.damaged` describes them.
+    pub damaged: Vec<String>,
+}
+
+/// A file that is not an object.
+enum Other {
+    Metadata,
+    Text(&'static str, &'static str),
+    /// A file whose transfer fails. See [`Backup::prevent_pruning`].
+    Stop,
+}
+
+impl Backup {
+    /// Collects the changes that clients have deferred, and takes the snapshot. Fails with `Grace`,
+    /// `NoSpace` (for the copy of the metadata) or `Io`.
+    pub async fn begin(
+        server: &Arc<NameServer>,
+        storage: Storage,
+        secured: bool,
+    ) -> Result<Backup> {
+        server.hear_all().await?;
+        // The client recognizes a later rollback by this checkpoint. A server whose disk is full
+        // must still be backed up, so the previous checkpoint has to do then.
+        if let Err(error) = server.checkpoint().await {
+            tracing::warn!(%error, "cannot record a checkpoint for the backup");
+        }
+        let metadata = server.objects.local().temp();
+        let copy = server.moment(move |store| {
+            let mut names = Vec::new();
+            store.copy_to(metadata.path(), &mut |name| names.push(name))?;
+            names.sort_unstable();
+            names.dedup();
+            Ok((metadata, names, metadata_losses(store)?))
+        });
+        let (_moment, (metadata, names, damaged)) = copy.await?;
+        let others = match secured {
+            false => vec![Other::Metadata, Other::Text(layout::FORMAT, layout::FORMAT_OPEN)],
+            true => vec![
+                Other::Text(layout::SECURED_MARKER, layout::SECURED_MARKER_TEXT),
+                Other::Metadata,
+                Other::Text(layout::FORMAT, layout::FORMAT_SECURED),
+            ],
+        };
+        let objects = Vec::with_capacity(names.len());
+        let mut backup = Backup { _moment, storage, metadata, objects, others, damaged };
+        for batch in names.chunks(VERIFY_BATCH_MAX) {
+            backup.list(batch).await?;
+        }
+        Ok(backup)
+    }
+
+    async fn list(&mut self, names: &[ObjectName]) -> Result<()> {
+        let lengths: Vec<_> = match &mut self.storage {
+            Storage::Local(store) => {
+                names.iter().map(|name| store.file_len(*name)).collect::<Result<_>>()?
+            }
+            Storage::Cluster(prober) => {
+                let probed = prober.probe(names, Depth::Footers).await?;
+                let lengths = probed.iter().map(|found| Some(intact(found).next()?.health.len));
+                lengths.map(|len| len.map(object_file::file_len)).collect()
+            }
+        };
+        let fault = if self.storage.is_complete() { Health::MISSING } else { "is unavailable" };
+        for (name, len) in names.iter().zip(lengths) {
+            match len {
+                Some(len) => self.objects.push((*name, len)),
+                None => self.damaged.push(describe(*name, fault)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Protects the backup of a client that deletes every object that is not listed, including its
+    /// last copy of a missing one. Such a client installs files one by one and deletes only after
+    /// the last, so a final file that fails leaves the backup updated and complete.
+    pub fn prevent_pruning(&mut self) {
+        self.others.push(Other::Stop);
+    }
+
+    /// All files, in the order of their numbers.
+    pub fn files(&self) -> Result<impl Iterator<Item = BackupFile>> {
+        let objects = self.objects.iter().map(|(name, bytes)| BackupFile {
+            path: object_path(*name),
+            bytes: *bytes,
+            fixed: true,
+        });
+        let metadata = std::fs::metadata(self.metadata.path()).map_err(|e| unread(&e))?.len();
+        let others = self.others.iter().map(move |other| {
+            let (path, bytes) = match other {
+                Other::Metadata => (layout::METADATA, metadata),
+                Other::Text(path, text) => (*path, text.len() as u64),
+                Other::Stop => ("incomplete", 0),
+            };
+            BackupFile { path: path.into(), bytes, fixed: false }
+        });
+        Ok(objects.chain(others))
+    }
+
+    /// Opens the file with this number. An object that cannot be read is empty. Fails with
+    /// `Invalid` if there is no such file, or `Io`.
+    pub async fn open(&self, number: u64) -> Result<Opened> {
+        let number = usize::try_from(number).unwrap_or(usize::MAX);
+        if let Some(&(name, file_len)) = self.objects.get(number) {
+            let opened = match &self.storage {
+                Storage::Local(store) => open_local(store, name),
+                Storage::Cluster(prober) => open_remote(prober, name, file_len).await,
+            };
+            return Ok(opened.unwrap_or_else(|error| {
+                (Box::new(io::empty()), Some(describe(name, &format!("cannot be read: {error}"))))
+            }));
+        }
+        match self.others.get(number - self.objects.len()) {
+            Some(Other::Metadata) => {
+                Ok((Box::new(File::open(self.metadata.path()).map_err(|e| unread(&e))?), None))
+            }
+            Some(Other::Text(_, text)) => Ok((Box::new(Cursor::new(*text)), None)),
+            Some(Other::Stop) => {
+                let text = "data is missing or corrupt at the server (see `dfs fsck`); the rest \
+                            was copied, and nothing was removed from the backup";
+                Err(FsError::new(Code::Io, text))
+            }
+            None => Err(FsError::new(Code::Invalid, format!("there is no file {number}"))),
+        }
+    }
+}
+
+/// Describes the corruption of metadata that loses data; wrong counts lose none.
+fn metadata_losses(store: &dyn MetaStore) -> Result<Vec<String>> {
+    let (checked, mut found) = read_rows(store)?;
+    let is_harmless = |damage: &Damage| {
+        use Damage::{Entries, Kind, Links, Parent};
+        matches!(damage, Links { .. } | Entries { .. } | Kind { .. } | Parent { .. })
+    };
+    found.extend(checked.damages.into_iter().filter(|d| !is_harmless(d)).map(Found::from));
+    add_paths(store, &mut found)?;
+    let describe = |Found { path, what, .. }| match path {
+        Some(path) => format!("/{}: {what}", path.escape_ascii()),
+        None => format!("metadata: {what}"),
+    };
+    Ok(found.into_iter().map(describe).collect())
+}
+
+fn open_local(store: &ObjectStore, name: ObjectName) -> Result<Opened> {
+    let health = store.examine(name, Depth::Content);
+    let fault = health.lost.or((!health.bad.is_empty()).then_some("is damaged"));
+    let (file, _) = store.file(name)?.ok_or(FsError::from(Code::NotFound))?;
+    Ok((Box::new(file), fault.map(|fault| describe(name, fault))))
+}
+
+async fn open_remote(prober: &Prober, name: ObjectName, file_len: u64) -> Result<Opened> {
+    let cluster = prober.cluster();
+    let len = object_file::content_len(file_len).unwrap_or_default();
+    // Replicas may have moved since the listing. Stores that failed then come last.
+    let mut stores = cluster.find(name).unwrap_or_default();
+    let others = cluster.membership().registered.into_iter();
+    stores.extend(others.filter(|store| !stores.contains(store)).collect::<Vec<_>>());
+    stores.sort_by_key(|store| prober.failed.contains_key(store));
+    let mut failure = None;
+    for store in stores {
+        match cluster.read_replica(&store, name, len).await {
+            Ok(data) => return Ok((Box::new(Cursor::new(object_file::seal(name, data))), None)),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    Err(failure.unwrap_or_else(|| FsError::new(Code::Unavailable, "no file store is registered")))
+}
+
+fn describe(name: ObjectName, fault: &str) -> String {
+    format!("{} {fault}", ObjectStore::place(name))
+}
+
+fn unread(error: &io::Error) -> FsError {
+    crate::storage::disk::failed("read the copy of the metadata", error)
+}

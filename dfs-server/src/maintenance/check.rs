@@ -1,0 +1,122 @@
+//! `fsck` and `scrub` (`dfs_core::fsck`): all rows of one snapshot, then the objects they refer to.
+
+use super::contents::{Contents, Found};
+use super::repair::repair;
+use super::storage::Storage;
+use crate::nameserver::NameServer;
+use crate::nameserver::moment::Moment;
+use crate::paths;
+use crate::storage::metadata::{MetaStore, Row};
+use crate::storage::objects::Depth;
+use dfs_core::fsck::{Checked, Damage, Tree};
+use dfs_core::{Ino, Result};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The options of a check.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Read all file data.
+    pub data: bool,
+    /// Repair the tree where that loses nothing. Only one check at a time may do so, because a
+    /// count is corrected by the difference that the check saw.
+    pub repair: bool,
+    /// Rewrite corrupt replicas from intact ones.
+    pub repair_replicas: bool,
+    /// Most bytes of file data to read per second; 0: no limit.
+    pub rate: u64,
+}
+
+/// A check of a running server.
+pub struct Check {
+    moment: Moment,
+    options: Options,
+    /// Findings in the metadata, which are reported first.
+    first: Option<Vec<Found>>,
+    /// The check of the objects.
+    pub contents: Contents,
+    /// Number of inodes.
+    pub inodes: u64,
+}
+
+impl Check {
+    /// Reads a snapshot of the tree without blocking clients.
+    pub async fn begin(
+        server: &Arc<NameServer>,
+        storage: Storage,
+        options: Options,
+    ) -> Result<Check> {
+        let (moment, (checked, mut first)) = server.moment(read_rows).await?;
+        // An unreadable inode looks like a name without one, which a repair would remove.
+        let options = Options { repair: options.repair && first.is_empty(), ..options };
+        let mut damages = checked.damages;
+        for ino in checked.removed {
+            if server.is_forgotten(ino).await? {
+                damages.push(Damage::Removed { ino });
+            }
+        }
+        // Repairs of names change counts, which must be right by then.
+        let is_count =
+            |damage: &Damage| matches!(damage, Damage::Links { .. } | Damage::Entries { .. });
+        damages.sort_by_key(|damage| !is_count(damage));
+        first.extend(damages.into_iter().map(Found::from));
+        let depth = if options.data { Depth::Content } else { Depth::Footers };
+        let mut contents = Contents::new(storage, depth, checked.uses, options.rate);
+        contents.repairs_replicas = options.repair_replicas;
+        Ok(Check { moment, options, first: Some(first), contents, inodes: checked.inodes })
+    }
+
+    /// Checks some more and returns the findings; `None` at the end. Blocks on the disk.
+    pub async fn next(&mut self) -> Result<Option<Vec<Found>>> {
+        let server = &self.moment.server;
+        let mut found = match self.first.take() {
+            Some(first) => first,
+            None => match self.contents.next().await? {
+                Some(found) => found,
+                None => return Ok(None),
+            },
+        };
+        add_paths(&*server.store, &mut found)?;
+        if self.options.repair {
+            for found in &mut found {
+                let Some(damage) = &found.damage else { continue };
+                match repair(server, damage).await {
+                    Ok(done) => found.repaired = done,
+                    Err(error) => found.what += &format!("; not repaired: {error}"),
+                }
+            }
+        }
+        Ok(Some(found))
+    }
+}
+
+/// Reads all rows. The second result lists the unreadable ones. Fails with `Io` if the store cannot
+/// be scanned.
+pub fn read_rows(store: &dyn MetaStore) -> Result<(Checked, Vec<Found>)> {
+    let (mut tree, mut unreadable) = (Tree::default(), Vec::new());
+    store.each_row(&mut |row| match row {
+        Ok(Row::Inode(row)) => tree.inode(&row.attr, row.unit),
+        Ok(Row::Name(entry)) => tree.name(entry.dir, entry.name, entry.ino, entry.kind),
+        Ok(Row::Stripe(ino, index, extents)) => tree.stripe(ino, index, &extents),
+        Err(error) => unreadable.push(Found { what: error.message, ..Found::default() }),
+    })?;
+    Ok((tree.finish(), unreadable))
+}
+
+/// Fills in the path of each finding. Scans all names unless no finding concerns an inode.
+pub fn add_paths(store: &dyn MetaStore, found: &mut [Found]) -> Result<()> {
+    let paths = paths_of(store, found.iter().filter_map(|found| found.ino).collect())?;
+    for found in found {
+        found.path = found.ino.and_then(|ino| paths.get(&ino).cloned());
+    }
+    Ok(())
+}
+
+/// One path, relative to the root, for each inode that has any.
+pub fn paths_of(store: &dyn MetaStore, inos: BTreeSet<Ino>) -> Result<BTreeMap<Ino, Vec<u8>>> {
+    if inos.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let found = paths::paths_to(store, inos, Ino::ROOT)?.into_iter();
+    Ok(found.map(|(ino, names)| (ino, paths::Place::Path(names).path())).collect())
+}

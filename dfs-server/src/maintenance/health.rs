@@ -1,0 +1,134 @@
+//! The server's part of `dfs health`. To add a check, write a function and add it to [`CHECKS`]:
+//! the command prints whatever the server reports.
+
+use super::availability::{Affected, Monitor, Report, Scan};
+use crate::cluster::Cluster;
+use crate::gc::Collector;
+use crate::nameserver::NameServer;
+use crate::storage::objects::Totals;
+use dfs_proto::v1::HealthCheck;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longest wait for a scan of the replicas.
+const SCAN_WAIT: Duration = Duration::from_secs(20);
+/// The age of a scan is shown from this age on.
+const STALE: Duration = Duration::from_secs(30);
+
+/// All checks, in display order. One returns `None` if it does not apply to this server. A check
+/// must not block.
+const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] = &[stores, data, replicas, collection];
+
+/// The inputs of the checks.
+pub struct Context<'a> {
+    /// The name server.
+    pub server: &'a Arc<NameServer>,
+    /// The cluster, if the server has separate file stores.
+    pub cluster: Option<&'a Arc<Cluster>>,
+    collector: &'a Collector,
+    scan: Option<Arc<Scan>>,
+}
+
+impl Context<'_> {
+    fn report(&self) -> Option<&Report> {
+        self.scan.as_ref()?.report.as_ref().ok()
+    }
+}
+
+/// Runs all checks.
+pub async fn run(
+    server: &Arc<NameServer>,
+    cluster: Option<&Arc<Cluster>>,
+    monitor: &Arc<Monitor>,
+    collector: &Collector,
+) -> Vec<HealthCheck> {
+    // The other checks would wait for the database.
+    if let Err(error) = server.store.check_available() {
+        return vec![failed("metadata", error.message, "check PostgreSQL and the server's log")];
+    }
+    let scan = monitor.scan(server, cluster, SCAN_WAIT).await;
+    let context = Context { server, cluster, collector, scan };
+    CHECKS.iter().filter_map(|check| check(&context)).collect()
+}
+
+fn passed(name: &str, found: String) -> HealthCheck {
+    HealthCheck { name: name.into(), ok: true, found, ..HealthCheck::default() }
+}
+
+fn failed(name: &str, found: String, hint: &str) -> HealthCheck {
+    HealthCheck { name: name.into(), found, hint: hint.into(), ..HealthCheck::default() }
+}
+
+fn with_paths(check: HealthCheck, affected: &Affected) -> HealthCheck {
+    let paths = affected.paths.iter().map(|path| [b"/", &path[..]].concat().into());
+    HealthCheck { paths: paths.collect(), ..check }
+}
+
+fn collection(context: &Context<'_>) -> Option<HealthCheck> {
+    let quarantine = match context.collector.quarantine_totals() {
+        Ok(Totals { objects: 0, .. }) => "the quarantine is empty".to_owned(),
+        Ok(Totals { objects, bytes }) => {
+            format!("{objects} objects in quarantine, {} MiB", bytes.div_ceil(1 << 20))
+        }
+        Err(error) => return Some(failed("gc", error.message, "check the object directory")),
+    };
+    Some(match context.collector.obstacle() {
+        None => passed("gc", quarantine),
+        Some((why, remedy)) => failed("gc", format!("suspended: {why}; {quarantine}"), remedy),
+    })
+}
+
+fn stores(context: &Context<'_>) -> Option<HealthCheck> {
+    let membership = context.cluster?.membership();
+    let unresponsive = context.report().map(|report| report.unresponsive.clone());
+    let unresponsive = &unresponsive.unwrap_or_default() & &membership.registered;
+    let up = membership.registered.len() - unresponsive.len();
+    let mut found = format!("{up} of {} up", membership.expected);
+    if up >= membership.expected {
+        return Some(passed("stores", found));
+    }
+    let down: Vec<_> = membership.absent.union(&unresponsive).map(String::as_str).collect();
+    if !down.is_empty() {
+        found += &format!(", down: {}", down.join(" "));
+    }
+    let hint = "start the missing file stores, or give one up with `dfs stores drain`";
+    Some(failed("stores", found, hint))
+}
+
+fn data(context: &Context<'_>) -> Option<HealthCheck> {
+    let Some(scan) = &context.scan else {
+        return Some(failed("data", "the first scan is still running".into(), "try again later"));
+    };
+    let report = match &scan.report {
+        Ok(report) => report,
+        Err(error) => {
+            return Some(failed("data", format!("the scan failed: {error}"), "run `dfs fsck`"));
+        }
+    };
+    let age = Some(scan.began.elapsed()).filter(|age| *age >= STALE);
+    let age = age.map(|age| format!(" (as of {} s ago)", age.as_secs())).unwrap_or_default();
+    let (affected, state, hint) = if report.lost.objects > 0 {
+        (&report.lost, "lost", "`dfs scrub` lists all files; restore them from a backup")
+    } else if report.unavailable.objects > 0 {
+        (&report.unavailable, "unavailable", "start the missing file stores")
+    } else {
+        return Some(passed("data", format!("{} objects, all available{age}", report.objects)));
+    };
+    let found =
+        format!("{} objects of {} files are {state}{age}", affected.objects, affected.files);
+    Some(with_paths(failed("data", found, hint), affected))
+}
+
+fn replicas(context: &Context<'_>) -> Option<HealthCheck> {
+    let (wanted, report) = (context.cluster?.membership().replicas, context.report()?);
+    if report.missing_replicas == 0 {
+        return Some(passed("replicas", format!("every object has {wanted}")));
+    }
+    let affected = &report.under_replicated;
+    let found = format!(
+        "{} missing, {} objects of {} files are under-replicated",
+        report.missing_replicas, affected.objects, affected.files
+    );
+    let hint = "replication needs enough file stores; `dfs scrub` repairs corrupt replicas";
+    Some(with_paths(failed("replicas", found, hint), affected))
+}

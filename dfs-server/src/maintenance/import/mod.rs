@@ -1,0 +1,275 @@
+//! `--import`: takes in all files of a plain directory before anybody is served.
+//!
+//! Each file comes with all its content and attributes in one change, so a start that was killed leaves none
+//! half, and the next one goes on with those that are missing. Directories get their own attributes last,
+//! because what is made in them changes their times.
+
+mod note;
+mod source;
+
+use crate::nameserver::NameServer;
+use crate::nameserver::guests::Guest;
+use crate::paths::{Filter, Paths, Place, Storing, User};
+use crate::storage::datadir::DataDir;
+use dfs_core::access::Credentials;
+use dfs_core::attr::{Attr, Kind, SetTime};
+use dfs_core::name::Name;
+use dfs_core::{Code, FsError, Result};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use note::Note;
+use source::{Content, Item, attributes, failed};
+use std::collections::{BTreeMap, HashMap};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Files at a time: they share the flushes of the disk. Each has up to 8 MiB in memory.
+const AT_ONCE: usize = 48;
+/// Directories whose content is known at a time.
+const DIRECTORIES: usize = 256;
+/// After so many files it is said how far it is.
+const REPORT: u64 = 10_000;
+
+/// Takes in the files of `wanted`, unless that was done before. Errors: those of [`note::imports`]; what cannot
+/// be read, or stored, with its path.
+pub async fn run(server: &Arc<NameServer>, data: &DataDir, wanted: Option<&Path>) -> Result<()> {
+    let note = data.import()?.map(|bytes| Note::decode(&bytes)).transpose()?;
+    let absolute = |path| std::path::absolute(path).map_err(|error| failed(path, &error));
+    let wanted = wanted.map(absolute).transpose()?;
+    let user = User { who: Credentials::root(), client: "import".into() };
+    let import = Import { paths: Paths::own(server.clone()), user };
+    let is_empty = wanted.is_none() || import.inside(&Vec::new()).await?.is_empty();
+    let imports = note::imports(note.as_ref(), wanted.as_deref(), is_empty)?;
+    let Some(source) = wanted.filter(|_| imports) else { return Ok(()) };
+    check_apart(&source, data.path())?;
+    let mut note = Note { done: false, source };
+    data.note_import(&note.encode())?;
+    tracing::info!("taking in the files of {}", note.source.display());
+    let files = import.all(&note.source).await?;
+    let guest = Guest::enter_as_is(server, import.user.who.clone(), &import.user.client)?;
+    server.flush_for(&guest.caller()).await?;
+    note.done = true;
+    data.note_import(&note.encode())?;
+    tracing::info!(files, "took in the files of {}", note.source.display());
+    Ok(())
+}
+
+/// Neither is in the other, or what is taken in would never end.
+fn check_apart(source: &Path, data: &Path) -> Result<()> {
+    let real = |path: &Path| path.canonicalize().map_err(|error| failed(path, &error));
+    let (source, data) = (real(source)?, real(data)?);
+    if source.starts_with(&data) || data.starts_with(&source) {
+        let text = format!("--import {}: the data folder must be elsewhere", source.display());
+        return Err(FsError::new(Code::Invalid, text));
+    }
+    match source.is_dir() {
+        true => Ok(()),
+        false => {
+            let text = format!("--import {} is not a directory", source.display());
+            Err(FsError::new(Code::NotDirectory, text))
+        }
+    }
+}
+
+struct Import {
+    paths: Paths,
+    user: User,
+}
+
+/// Something to take in.
+struct Offer {
+    from: PathBuf,
+    to: Vec<Name>,
+    item: Item,
+    /// What an earlier start has made of it.
+    there: Option<Attr>,
+}
+
+impl Offer {
+    fn place(&self) -> Place {
+        Place::Path(self.to.clone())
+    }
+
+    /// Whether the file, or the link, is there as it should be, but for its extended attributes.
+    fn is_there(&self) -> bool {
+        let Some(there) = &self.there else { return false };
+        let (meta, set) = (&self.item.meta, attributes(&self.item.meta));
+        let kind = if meta.is_symlink() { Kind::Symlink } else { Kind::File };
+        (there.kind, there.size) == (kind, meta.len())
+            && (Some(there.uid), Some(there.gid)) == (set.uid, set.gid)
+            && set.mode.is_none_or(|mode| mode == there.mode)
+            && set.mtime == Some(SetTime::To(there.mtime))
+    }
+}
+
+impl Import {
+    /// Takes in a tree; answers how many files it has.
+    async fn all(&self, source: &Path) -> Result<u64> {
+        let (mut left, mut files) = (vec![(source.to_path_buf(), Vec::new())], 0);
+        let (mut dirs, mut linked) = (Vec::new(), BTreeMap::<_, Vec<Offer>>::new());
+        while !left.is_empty() {
+            let some = left.split_off(left.len().saturating_sub(DIRECTORIES));
+            let found: Vec<Vec<Offer>> = stream::iter(some)
+                .map(|(from, to)| self.offers(from, to))
+                .buffered(AT_ONCE)
+                .try_collect()
+                .await?;
+            let (links, others): (Vec<Offer>, Vec<Offer>) = found
+                .into_iter()
+                .flatten()
+                .partition(|offer| offer.item.meta.is_file() && offer.item.meta.nlink() > 1);
+            for offer in links {
+                let file = (offer.item.meta.dev(), offer.item.meta.ino());
+                linked.entry(file).or_default().push(offer);
+            }
+            let mut taken = stream::iter(others)
+                .map(async |offer| self.take(&offer).await.map(|()| offer))
+                .buffer_unordered(AT_ONCE);
+            while let Some(offer) = taken.next().await.transpose()? {
+                if offer.item.meta.is_dir() {
+                    left.push((offer.from.clone(), offer.to.clone()));
+                    dirs.push(offer);
+                } else {
+                    files += 1;
+                    if files % REPORT == 0 {
+                        tracing::info!(files, "taking in files");
+                    }
+                }
+            }
+        }
+        let mut taken = stream::iter(linked.into_values())
+            .map(async |names| self.take_linked(&names).await)
+            .buffer_unordered(AT_ONCE);
+        while taken.next().await.transpose()?.is_some() {
+            files += 1;
+        }
+        let dirs = stream::iter(dirs).map(Ok).try_for_each_concurrent(AT_ONCE, async |dir| {
+            self.dress(&dir.from, &dir.place(), &dir.item).await
+        });
+        dirs.await?;
+        let meta = source.metadata().map_err(|error| failed(source, &error))?;
+        let xattrs = source::xattrs(source).map_err(|error| failed(source, &error))?;
+        let root = Item { name: Default::default(), meta, xattrs };
+        self.dress(source, &Place::Path(Vec::new()), &root).await?;
+        Ok(files)
+    }
+
+    /// What is in a directory of the source, and what is there of it.
+    async fn offers(&self, from: PathBuf, to: Vec<Name>) -> Result<Vec<Offer>> {
+        let dir = from.clone();
+        let items = self.paths.server().beside(async move { source::inside(&dir) });
+        let cut = |_| FsError::new(Code::Io, "reading a directory was cut off");
+        let (items, mut there) = (items.await.map_err(cut)??, self.inside(&to).await?);
+        let offer = |item: Item| {
+            let (mut to, name) = (to.clone(), item.name.as_bytes());
+            to.push(Name::new(name)?);
+            Ok(Offer { from: from.join(&item.name), to, there: there.remove(name), item })
+        };
+        items.into_iter().map(offer).collect()
+    }
+
+    /// What is in a directory of the tree.
+    async fn inside(&self, dir: &[Name]) -> Result<HashMap<Vec<u8>, Attr>> {
+        let (place, filter) = (Place::Path(dir.to_vec()), Filter::new(false, "")?);
+        let (mut found, mut after) = (HashMap::new(), Vec::new());
+        loop {
+            let page = self.paths.list(&self.user, &place, &filter, 0, after).await?;
+            let named = page.found.into_iter().filter_map(|(name, attr)| Some((name, attr?)));
+            found.extend(named);
+            after = page.next;
+            if after.is_empty() {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// Takes in one thing; of a directory no more than that it is there.
+    async fn take(&self, offer: &Offer) -> Result<()> {
+        let (kind, place) = (offer.item.meta.file_type(), offer.place());
+        let taken = async {
+            if kind.is_dir() {
+                if offer.there.as_ref().is_none_or(|there| there.kind != Kind::Directory) {
+                    self.paths.make_dir(&self.user, &place, 0o700, false).await?;
+                }
+            } else if kind.is_symlink() {
+                if offer.there.is_none() {
+                    let target = offer.from.read_link().map_err(|e| failed(&offer.from, &e))?;
+                    let target = target.as_os_str().as_bytes().to_vec();
+                    self.paths.make_link(&self.user, &place, target).await?;
+                }
+                if !offer.is_there() {
+                    let set = attributes(&offer.item.meta);
+                    self.paths.set(&self.user, &place, set).await?;
+                }
+            } else if kind.is_file() {
+                self.store(offer, &place).await?;
+            } else {
+                tracing::warn!("{} is left out: it is a special file", offer.from.display());
+            }
+            Ok(())
+        };
+        taken.await.map_err(|error| about(&offer.from, error))
+    }
+
+    async fn store(&self, offer: &Offer, place: &Place) -> Result<()> {
+        if !offer.is_there() {
+            let (server, meta) = (self.paths.server().clone(), &offer.item.meta);
+            let set = attributes(meta);
+            let mtime = match set.mtime {
+                Some(SetTime::To(mtime)) => Some(mtime),
+                _ => None,
+            };
+            let how = Storing { mode: 0o600, mtime, set, ..Storing::default() };
+            let mut content = Content::new(server, offer.from.clone(), meta.len());
+            Box::pin(self.paths.store(&self.user, place, how, &mut content)).await?;
+        }
+        self.set_xattrs(place, &offer.item).await
+    }
+
+    /// Takes in a file with several names.
+    async fn take_linked(&self, names: &[Offer]) -> Result<()> {
+        let Some((first, others)) = names.split_first() else { return Ok(()) };
+        self.take(first).await?;
+        let file = first.place();
+        let ino = self.paths.stat(&self.user, &file).await?.ino;
+        for other in others {
+            let place = other.place();
+            let linked = async {
+                match &other.there {
+                    Some(there) if there.ino == ino => return Ok(()),
+                    Some(_) => drop(self.paths.remove(&self.user, &place, false).await?),
+                    None => {}
+                }
+                self.paths.link(&self.user, &file, &place).await.map(drop)
+            };
+            linked.await.map_err(|error| about(&other.from, error))?;
+        }
+        Ok(())
+    }
+
+    /// Gives a directory its attributes.
+    async fn dress(&self, from: &Path, place: &Place, item: &Item) -> Result<()> {
+        let dressed = async {
+            self.paths.set(&self.user, place, attributes(&item.meta)).await?;
+            self.set_xattrs(place, item).await
+        };
+        dressed.await.map_err(|error| about(from, error))
+    }
+
+    async fn set_xattrs(&self, place: &Place, item: &Item) -> Result<()> {
+        for xattr in &item.xattrs {
+            self.paths.set_xattr(&self.user, place, xattr.clone()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The same error with the path it is about.
+fn about(path: &Path, error: FsError) -> FsError {
+    let named = path.display().to_string();
+    if error.message.contains(&named) {
+        return error;
+    }
+    FsError::new(error.code, format!("{named}: {}", error.message))
+}

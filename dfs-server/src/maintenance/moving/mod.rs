@@ -1,0 +1,181 @@
+//! Moves the metadata between a data directory and PostgreSQL, while no server uses it.
+//!
+//! The destination gets all of it or nothing, so a failed move can be repeated. The source keeps
+//! its rows and is marked as moved: a server on that stale copy would fork the file system.
+
+use crate::storage::datadir::{self, DataDir};
+use crate::storage::disk;
+use crate::storage::metadata::number_names::MOVED;
+use crate::storage::metadata::{
+    self, Batch, Durability, MetaStore, PostgresStore, Read, SqliteStore,
+};
+use dfs_core::data_folder::{LOCK, LOST_FOUND};
+use dfs_core::identity::FileSystemId;
+use dfs_core::{Code, FsError, Result, Seq};
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+/// The name of the copy until it is complete. SQLite adds suffixes to it.
+const PARTIAL: &str = "meta.db.partial";
+/// PostgreSQL takes a moment to notice that a name server has exited.
+const DISCONNECT_CHECKS: u32 = 20;
+const DISCONNECT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Moves the metadata of a data directory into a database, and returns the message for the user.
+/// Fails with `NotEmpty` if the database holds a file system, or `NotFound` if the directory has
+/// none.
+pub fn to_database(data: &Path, url: &str) -> Result<String> {
+    let data = open_existing(data)?;
+    metadata::open(&data.meta_db())?.finish()?;
+    let source = SqliteStore::open(&data.meta_db())?;
+    let (found, seq, was_moved) = (source.recover()?, source.last_commit()?, is_moved(&source)?);
+    if found.inodes == 0 {
+        return Err(no_file_system(data.path()));
+    }
+    let target = PostgresStore::open(url)?;
+    let there = target.recover()?;
+    // An earlier run may have been interrupted after its commit.
+    let is_copied = !was_moved
+        && (there.cookie_key, there.inodes) == (found.cookie_key, found.inodes)
+        && (target.epoch()?, target.last_commit()?) == (source.epoch()?, seq);
+    if there.inodes == 0 {
+        target.import(&source)?;
+    } else if !is_copied {
+        let text = format!(
+            "cannot move file system {}: the database already holds file system {}; nothing was \
+             changed\nhint: name an empty database",
+            FileSystemId::of_key(&found.cookie_key),
+            FileSystemId::of_key(&there.cookie_key)
+        );
+        return Err(FsError::new(Code::NotEmpty, text));
+    }
+    drop(source);
+    mark_directory(&data, true)?;
+    let warning = match was_moved {
+        true => "warning: this metadata had been moved before and lacks all changes since then\n",
+        false => "",
+    };
+    Ok(format!(
+        "{warning}{} files and directories are in the database: start `dfs-server --role name \
+         --metadata`, and `--role store` with this data directory\n",
+        found.inodes
+    ))
+}
+
+/// Moves the metadata of a database into a new data directory, and returns the message for the
+/// user. Fails with `NotEmpty` (the directory), `NotFound` (no file system) or `Busy` (in use).
+pub fn from_database(url: &str, data: &Path) -> Result<String> {
+    let source = open_unused(url)?;
+    let inodes = source.inodes()?;
+    remove_interrupted_move(data)?;
+    let data = DataDir::begin(data)?;
+    // From here on no earlier name server can commit, and a later one makes the move fail.
+    let epoch = source.raise_epoch()?;
+    let partial = data.path().join(PARTIAL);
+    source.copy_to(&partial, &mut |_| {})?;
+    mark(&source, epoch, source.last_commit()?, true)?;
+    fs::rename(&partial, data.meta_db()).map_err(|e| disk::failed("rename the copy", &e))?;
+    data.complete()?;
+    Ok(format!("{inodes} files and directories are in {}\n", data.path().display()))
+}
+
+/// Lets servers use the source of a move again: a data directory, or a connection string.
+pub fn reactivate(source: &str) -> Result<String> {
+    if Path::new(source).is_dir() || !source.contains(['=', ':']) {
+        mark_directory(&open_existing(Path::new(source))?, false)?;
+    } else {
+        let store = open_unused(source)?;
+        if !is_moved(&store)? {
+            return Ok("the metadata was not moved; nothing was changed\n".into());
+        }
+        mark(&store, store.raise_epoch()?, store.last_commit()?, false)?;
+    }
+    Ok("the metadata can be served again; it lacks all changes since the move\n".into())
+}
+
+/// Fails with `Invalid` if this metadata is the source of a move.
+pub fn check_not_moved(store: &dyn Read) -> Result<()> {
+    if !is_moved(store)? {
+        return Ok(());
+    }
+    let text = "this metadata is out of date: `dfs-server metadata` has moved it elsewhere; serve \
+                the new copy, or undo the move with `dfs-server metadata --reactivate DIR|URL`";
+    Err(FsError::new(Code::Invalid, text))
+}
+
+fn is_moved(store: &dyn Read) -> Result<bool> {
+    Ok(store.number(MOVED)?.is_some_and(|flag| flag != 0))
+}
+
+fn mark(store: &dyn MetaStore, epoch: u16, last: Seq, is_moved: bool) -> Result<()> {
+    let mut batch = Batch::default();
+    batch.numbers.insert(MOVED.into(), is_moved.into());
+    store.commit(epoch, Seq(last.0 + 1), &batch, Durability::Strict)?;
+    store.finish()
+}
+
+fn mark_directory(data: &DataDir, is_moved: bool) -> Result<()> {
+    let last = SqliteStore::open(&data.meta_db())?.last_commit()?;
+    let store = metadata::open(&data.meta_db())?;
+    mark(&store, store.epoch()?, last, is_moved)
+}
+
+fn no_file_system(data: &Path) -> FsError {
+    FsError::new(Code::NotFound, format!("{} holds no metadata", data.display()))
+}
+
+fn open_existing(data: &Path) -> Result<DataDir> {
+    match data.join(datadir::META).exists() {
+        true => DataDir::open(data),
+        false => Err(no_file_system(data)),
+    }
+}
+
+/// Opens a database that holds a file system and that no name server is connected to.
+fn open_unused(url: &str) -> Result<PostgresStore> {
+    let store = PostgresStore::open(url)?;
+    for _ in 0..DISCONNECT_CHECKS {
+        if !store.has_other_clients()? {
+            return match store.inodes()? {
+                0 => Err(FsError::new(Code::NotFound, "the database holds no file system")),
+                _ => Ok(store),
+            };
+        }
+        std::thread::sleep(DISCONNECT_PAUSE);
+    }
+    let text = "a name server is connected to the database; nothing was changed\n\
+                hint: stop all name servers first, or use `dfs backup` for a copy";
+    Err(FsError::new(Code::Busy, text))
+}
+
+/// Empties a directory that holds nothing but what an interrupted [`from_database`] leaves.
+fn remove_interrupted_move(data: &Path) -> Result<()> {
+    let Ok(entries) = fs::read_dir(data) else { return Ok(()) };
+    let fail = |e| disk::failed(format_args!("clean up {}", data.display()), &e);
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<std::io::Result<Vec<_>>>().map_err(fail)?;
+    names.retain(|name| name != LOST_FOUND);
+    let is_leftover = |name: &String| match &**name {
+        datadir::OBJECTS => fs::read_dir(data.join(name)).is_ok_and(|mut all| all.next().is_none()),
+        other => other == LOCK || other.starts_with(PARTIAL),
+    };
+    if names.is_empty() || !names.iter().all(is_leftover) {
+        return Ok(());
+    }
+    // Another move may be running.
+    let lock = fs::File::options().create(true).append(true).open(data.join(LOCK)).map_err(fail)?;
+    if lock.try_lock().is_err() {
+        let text = format!("{} is in use by another process", data.display());
+        return Err(FsError::new(Code::Busy, text));
+    }
+    for name in names.iter().filter(|name| *name != LOCK) {
+        let path = data.join(name);
+        if name == datadir::OBJECTS { fs::remove_dir(path) } else { fs::remove_file(path) }
+            .map_err(fail)?;
+    }
+    fs::remove_file(data.join(LOCK)).map_err(fail)
+}
+
+#[cfg(test)]
+mod tests;

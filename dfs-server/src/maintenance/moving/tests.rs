@@ -1,0 +1,93 @@
+//! Moves between a data directory and a real PostgreSQL.
+
+use super::*;
+use crate::storage::metadata::postgres::server::{Server, sql};
+use crate::storage::metadata::suite;
+use dfs_core::Ino;
+
+/// Creates a data directory at leader epoch 3 and commit 40.
+fn file_system(path: &Path) {
+    let data = DataDir::open(path).unwrap();
+    let store = metadata::open(&data.meta_db()).unwrap();
+    let epoch = (0..3).map(|_| store.raise_epoch().unwrap()).max().unwrap();
+    let mut batch = suite::whole_tree();
+    batch.numbers.extend([("ino_limit".into(), 77), ("history.5".into(), 39)]);
+    store.commit(epoch, Seq(40), &batch, Durability::Strict).unwrap();
+}
+
+fn open(path: &Path) -> impl MetaStore {
+    metadata::open(&path.join(datadir::META)).unwrap()
+}
+
+#[test]
+fn round_trip_keeps_id_position_and_rows_and_retires_each_source() {
+    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let ([old, new], url) = (["old", "new"].map(|it| directory.path().join(it)), server.database());
+    file_system(&old);
+    to_database(&old, &url).unwrap();
+    assert_eq!(sql(&url, "SELECT epoch || ' ' || seq FROM leader"), "3 40");
+    assert!(check_not_moved(&open(&old)).unwrap_err().message.contains("--reactivate"));
+    assert_eq!(to_database(&old, &url).unwrap_err().code, Code::NotEmpty);
+    let running = PostgresStore::open(&url).unwrap();
+    check_not_moved(&running).unwrap();
+    assert_eq!(from_database(&url, &new).unwrap_err().code, Code::Busy);
+    drop(running);
+
+    from_database(&url, &new).unwrap();
+    assert!(check_not_moved(&PostgresStore::open(&url).unwrap()).is_err());
+    let (before, after) = (open(&old), open(&new));
+    check_not_moved(&after).unwrap();
+    suite::assert_equal(&before, &after);
+    assert_eq!(before.recover().unwrap().cookie_key, after.recover().unwrap().cookie_key);
+    assert_eq!(before.xattrs(Ino(5)), after.xattrs(Ino(5)));
+    assert_eq!(
+        (after.number("ino_limit"), after.number("history.5")),
+        (Ok(Some(77)), Ok(Some(39)))
+    );
+    assert!(after.epoch().unwrap() >= 3);
+    drop((before, after));
+    assert_eq!(from_database(&url, &new).unwrap_err().code, Code::NotEmpty);
+
+    reactivate(old.to_str().unwrap()).unwrap();
+    check_not_moved(&open(&old)).unwrap();
+    reactivate(&url).unwrap();
+    check_not_moved(&PostgresStore::open(&url).unwrap()).unwrap();
+}
+
+#[test]
+fn failed_move_changes_nothing_and_can_be_repeated() {
+    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let [one, other, new] = ["one", "other", "new"].map(|name| directory.path().join(name));
+    let url = server.database();
+    assert_eq!(to_database(&one, &url).unwrap_err().code, Code::NotFound);
+    assert_eq!(from_database(&url, &new).unwrap_err().code, Code::NotFound);
+    assert!(!one.exists() && !new.exists());
+    file_system(&one);
+    file_system(&other);
+
+    PostgresStore::open(&url).unwrap().raise_epoch().unwrap();
+    sql(&url, "ALTER TABLE number ADD CONSTRAINT broken CHECK (value < 0)");
+    assert!(to_database(&one, &url).unwrap_err().message.contains("broken"));
+    assert_eq!(sql(&url, "SELECT count(*) FROM inode"), "0");
+    check_not_moved(&open(&one)).unwrap();
+    sql(&url, "ALTER TABLE number DROP CONSTRAINT broken");
+    // A move that ended between its commit and the mark on its source.
+    open(&one).finish().unwrap();
+    let source = SqliteStore::open(&one.join(datadir::META)).unwrap();
+    PostgresStore::open(&url).unwrap().import(&source).unwrap();
+    drop(source);
+    to_database(&one, &url).unwrap();
+    assert!(check_not_moved(&open(&one)).is_err());
+    assert_eq!(to_database(&other, &url).unwrap_err().code, Code::NotEmpty);
+    check_not_moved(&open(&other)).unwrap();
+
+    // What a killed move leaves, and a file that is not its own.
+    drop(DataDir::begin(&new).unwrap());
+    for name in [PARTIAL, "meta.db.partial-wal", "objects/mine"] {
+        fs::write(new.join(name), "x").unwrap();
+    }
+    assert_eq!(from_database(&url, &new).unwrap_err().code, Code::NotEmpty);
+    fs::remove_file(new.join("objects/mine")).unwrap();
+    from_database(&url, &new).unwrap();
+    suite::assert_equal(&open(&one), &open(&new));
+}

@@ -1,0 +1,206 @@
+//! Restores a backup into a new data directory, or verifies it in place. Both check every byte, and
+//! neither writes to the backup.
+
+use super::check::{add_paths, read_rows};
+use super::contents::{Contents, Found};
+use super::storage::Storage;
+use crate::storage::datadir::{self, DataDir};
+use crate::storage::disk;
+use crate::storage::metadata::{self, Durability, MetaStore};
+use crate::storage::objects::{Depth, ObjectStore, Options};
+use dfs_core::data_folder::BACKUP;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::backup::{self as layout, METADATA, Manifest, OBJECTS, SECURITY};
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
+use std::path::Path;
+
+/// The result of checking a backup.
+#[derive(Debug)]
+pub struct Restored {
+    /// Files, directories and other inodes.
+    pub inodes: u64,
+    /// The damage in the backup. Everything else is intact.
+    pub found: Vec<Found>,
+}
+
+/// Restores and prints the result. Returns whether everything is intact.
+pub fn run(from: &Path, to: &Path) -> Result<bool> {
+    let restored = block_on(restore(from, to))?;
+    let path = to.display();
+    let is_intact = restored.print(&format!("are in {path}"));
+    if !datadir::is_secured(to)? {
+        println!("authentication is disabled; `dfs-server secure --data {path}` enables it");
+    } else if !to.join(SECURITY).is_dir() {
+        println!(
+            "authentication is required, and a backup has no keys: copy the server's 'security' \
+             directory into {path}, or run `dfs-server secure --data {path}`"
+        );
+    }
+    Ok(is_intact)
+}
+
+/// Verifies a backup and prints the result. Returns whether everything is intact.
+pub fn run_verify(backup: &Path) -> Result<bool> {
+    let is_intact = block_on(verify(backup))?.print("were verified");
+    if !is_intact {
+        eprintln!("hint: `dfs backup --repair {}` copies it from the server", backup.display());
+    }
+    Ok(is_intact)
+}
+
+fn block_on(work: impl Future<Output = Result<Restored>>) -> Result<Restored> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    runtime.map_err(|e| disk::failed("start", &e))?.block_on(work)
+}
+
+impl Restored {
+    fn print(&self, outcome: &str) -> bool {
+        for Found { what, path, ino, .. } in &self.found {
+            match (path, ino) {
+                (Some(path), _) => eprintln!("/{}: {what}", path.escape_ascii()),
+                (None, Some(ino)) => eprintln!("inode {ino}: {what}"),
+                (None, None) => eprintln!("metadata: {what}"),
+            }
+        }
+        println!("{} files and directories {outcome}", self.inodes);
+        if !self.found.is_empty() {
+            eprintln!("damage found in the backup: {}", self.found.len());
+        }
+        self.found.is_empty()
+    }
+}
+
+/// Copies the backup or stopped data directory `from` to the empty directory `to`, which becomes a
+/// data directory only at the end. Fails with `NotEmpty`, `Invalid` (not a backup), `Busy`,
+/// `NoSpace` and as [`DataDir::open`].
+pub async fn restore(from: &Path, to: &Path) -> Result<Restored> {
+    let _held = datadir::hold(from)?;
+    require_metadata(from)?;
+    let data = DataDir::begin(to)?;
+    copy_files(from, to)?;
+    let is_secured = datadir::is_secured(from)? || data.security().is_dir();
+    let restored = check(from, to).await?;
+    if is_secured {
+        // This directory keeps the result closed if the process dies before `set_secured`.
+        make_dir(&data.security()).map_err(cannot("create", &data.security()))?;
+        disk::sync_folder(to)?;
+    }
+    data.complete()?;
+    if is_secured {
+        data.set_secured()?;
+        crate::auth::remove_backup_marker(&data)?;
+    }
+    Ok(restored)
+}
+
+/// Checks a backup as [`restore`] does. Opening a database writes to it, so the metadata is copied
+/// to a temporary directory; the objects are read in place through symbolic links.
+pub async fn verify(backup: &Path) -> Result<Restored> {
+    let _held = datadir::hold(backup)?;
+    require_metadata(backup)?;
+    let backup = &std::path::absolute(backup).map_err(cannot("resolve", backup))?;
+    let private = Permissions::from_mode(0o700);
+    let temp = tempfile::Builder::new().prefix("dfs-verify-").permissions(private).tempdir();
+    let temp = temp.map_err(cannot("create a directory in", &std::env::temp_dir()))?;
+    let objects = temp.path().join(OBJECTS);
+    make_dir(&objects).map_err(cannot("create", &objects))?;
+    for name in names_in(backup)?.iter().filter(|name| name.starts_with(METADATA)) {
+        let copy = temp.path().join(name);
+        copy_file(&backup.join(name), &copy).map_err(cannot("copy the metadata to", &copy))?;
+    }
+    // Two hexadecimal digits: opening the store would empty a linked `tmp`.
+    for name in names_in(&backup.join(OBJECTS))?.iter().filter(|name| name.len() == 2) {
+        let link = objects.join(name);
+        symlink(backup.join(OBJECTS).join(name), &link).map_err(cannot("create", &link))?;
+    }
+    check(backup, temp.path()).await
+}
+
+/// Without this check, a backup that lost its database would restore as an empty file system.
+fn require_metadata(backup: &Path) -> Result<()> {
+    let path = backup.join(METADATA);
+    match fs::metadata(&path) {
+        Ok(found) if found.len() > 0 => Ok(()),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(cannot("read", &path)(error)),
+        _ => Err(FsError::new(Code::Invalid, format!("{} is missing or empty", path.display()))),
+    }
+}
+
+/// Checks the metadata and objects in `copy`, which were taken from `backup`.
+async fn check(backup: &Path, copy: &Path) -> Result<Restored> {
+    let metadata = copy.join(METADATA);
+    let mismatch = check_manifest(backup, &metadata)?;
+    let store = metadata::open(&metadata)?;
+    let options = Options { durability: Durability::Strict, reserve: 0 };
+    let (objects, _) = ObjectStore::open(&copy.join(OBJECTS), options)?;
+    let (checked, mut found) = read_rows(&store)?;
+    found.extend(mismatch.map(|what| Found { what: what.into(), ..Found::default() }));
+    found.extend(checked.damages.into_iter().map(Found::from));
+    let mut contents = Contents::new(Storage::Local(objects), Depth::Content, checked.uses, 0);
+    while let Some(more) = contents.next().await? {
+        found.extend(more);
+    }
+    add_paths(&store, &mut found)?;
+    store.finish()?;
+    Ok(Restored { inodes: checked.inodes, found })
+}
+
+/// Compares the metadata with its checksum in the manifest. Earlier releases wrote no manifest.
+fn check_manifest(backup: &Path, metadata: &Path) -> Result<Option<&'static str>> {
+    let path = backup.join(layout::MANIFEST);
+    let manifest = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        bytes => Manifest::decode(&bytes.map_err(cannot("read", &path))?),
+    };
+    let Some(manifest) = manifest else { return Ok(Some("backup/manifest is corrupt")) };
+    let crc = File::open(metadata).and_then(layout::checksum).map_err(cannot("read", metadata))?;
+    Ok((crc != manifest.metadata_crc).then_some("meta.db does not match its checksum"))
+}
+
+fn copy_files(from: &Path, to: &Path) -> Result<()> {
+    // Anything else in a backup is the operator's own, or a previous generation.
+    let is_backup = from.join(BACKUP).is_dir();
+    let is_data = |path: &Path| [METADATA, OBJECTS, SECURITY].iter().any(|n| path.starts_with(n));
+    let mut folders = vec![to.to_path_buf()];
+    datadir::each_file(from, &mut |path, is_dir| {
+        if is_backup && !is_data(path) {
+            return Ok(());
+        }
+        let (old, new) = (from.join(path), to.join(path));
+        let copied = match is_dir {
+            true => make_dir(&new),
+            false => copy_file(&old, &new).and_then(|()| File::open(&new)?.sync_all()),
+        };
+        folders.extend(is_dir.then(|| new.clone()));
+        copied.map_err(|e| {
+            disk::failed(format_args!("copy {} to {}", old.display(), new.display()), &e)
+        })
+    })?;
+    folders.iter().try_for_each(|folder| disk::sync_folder(folder))
+}
+
+/// The copy is writable even if the backup was made read-only.
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    fs::copy(from, to)?;
+    fs::set_permissions(to, Permissions::from_mode(0o600))
+}
+
+fn names_in(dir: &Path) -> Result<Vec<String>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(cannot("list", dir))?,
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.collect::<io::Result<_>>().map_err(cannot("list", dir))
+}
+
+fn make_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).recursive(true).create(path)
+}
+
+fn cannot(attempt: &str, path: &Path) -> impl Fn(io::Error) -> FsError + use<> {
+    let attempt = format!("{attempt} {}", path.display());
+    move |error| disk::failed(&attempt, &error)
+}

@@ -1,0 +1,450 @@
+//! The folder that holds everything durable of a server.
+//!
+//! ```text
+//! DIR/lock      held with flock(2) by the one process that uses the folder; its process id as text
+//! DIR/format    "dfs 1\n": layout of this folder; "dfs 2\n": the same with `security`
+//! DIR/meta.db   metadata (metastore/sqlite), with meta.db-wal and the log (metastore/logged) beside it
+//! DIR/delegations  who has which directory to itself (nameserver/delegations.rs)
+//! DIR/objects/  content (filestore)
+//! DIR/security/ whom the server lets in (security); absent: everybody
+//! DIR/copies.db numbers of the copies of a file store (stores/copies.rs)
+//! DIR/minver, DIR/maxver  which numbers copies may have (oracle)
+//! DIR/free-space.reserve  released when the disk is full (server/ballast.rs)
+//! DIR/import    whose files were taken in, if any were (import/note.rs)
+//! DIR/backup/   only of a backup: what arrives of the next one
+//! ```
+//!
+//! `format` is written last when the folder is made, so a folder without it was never in use. A
+//! newer format than ours is refused, as is a folder with files that are not ours.
+
+use crate::storage::disk::{self, Space};
+use dfs_core::data_folder::{BACKUP, LOCK, LOST_FOUND};
+use dfs_core::{Code, FsError, Result};
+use nix::fcntl::{Flock, FlockArg};
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// Layout of the folder as written by this program.
+pub const FORMAT: u32 = 1;
+/// The same layout with a folder that says whom the server lets in: a program that does not know it must
+/// not serve the files to everybody.
+const SECURED: u32 = 2;
+/// A new data directory needs this many available bytes.
+pub const FREE_MIN: u64 = 4 * 1024 * 1024;
+
+/// The file that says the layout; written last.
+pub const FORMAT_FILE: &str = "format";
+/// How the name of a file ends that is being written.
+pub(crate) const NEW: &str = ".new";
+const FORMAT_TEMP: &str = "format.new";
+/// The file of the metadata store.
+pub const META: &str = "meta.db";
+const DELEGATIONS: &str = "delegations";
+/// The folder of the file store.
+pub const OBJECTS: &str = "objects";
+const IMPORT: &str = "import";
+/// The folder that says whom the server lets in.
+pub const SECURITY: &str = "security";
+
+/// A data folder in use by this process, locked as long as the value lives.
+#[derive(Debug)]
+pub struct DataDir {
+    path: PathBuf,
+    _lock: Flock<File>,
+}
+
+impl DataDir {
+    /// Locks the folder at `path`; makes it and its layout if it is missing (its parent must
+    /// exist). The message of a failure names the folder and what to do about it.
+    ///
+    /// Fails with `Busy` (in use by another process), `NotFound` (no parent), `NotDirectory`,
+    /// `AccessDenied`, `ReadOnly`, `NoSpace` (less than [`FREE_MIN`]), `NotSupported` (a newer
+    /// format), `Invalid` (files of somebody else) or `Io`.
+    pub fn open(path: &Path) -> Result<DataDir> {
+        make_folder(path)?;
+        let lock = lock(path)?;
+        let space = Space::of(path)?;
+        // An existing directory must open on a full disk: only a running server can delete files.
+        if space.available < FREE_MIN && !path.join(FORMAT_FILE).exists() {
+            let text = format!(
+                "data folder {} has {} bytes left, a start needs {FREE_MIN}",
+                path.display(),
+                space.available
+            );
+            return Err(FsError::new(Code::NoSpace, text));
+        }
+        if !has_format(path)? {
+            make_layout(path)?;
+        }
+        if path.join(BACKUP).is_dir() {
+            // It has only what is not empty.
+            make_objects(path)?;
+            fs::remove_dir_all(path.join(BACKUP))
+                .map_err(|e| refused(path, "take its folder 'backup' away", &e))?;
+        }
+        let data = DataDir { path: path.to_path_buf(), _lock: lock };
+        if data.security().is_dir() {
+            // A copy of a secured folder.
+            data.set_secured()?;
+        }
+        Ok(data)
+    }
+
+    /// The folder that says whom the server lets in.
+    pub fn security(&self) -> PathBuf {
+        self.path.join(SECURITY)
+    }
+
+    /// Whether the server lets in only whom it knows.
+    pub fn is_secured(&self) -> Result<bool> {
+        is_secured(&self.path)
+    }
+
+    /// From now on the folder is nothing for a program that would let everybody in.
+    pub fn set_secured(&self) -> Result<()> {
+        match self.is_secured()? {
+            true => Ok(()),
+            false => replace(&self.path, FORMAT_FILE, format!("dfs {SECURED}\n").as_bytes()),
+        }
+    }
+
+    /// Locks a folder that nothing is in, to be filled with what a data folder has and then
+    /// [completed](DataDir::complete). Fails as [`open`](DataDir::open), and with `NotEmpty`.
+    pub fn begin(path: &Path) -> Result<DataDir> {
+        make_folder(path)?;
+        for entry in fs::read_dir(path).map_err(|e| refused(path, "list it", &e))? {
+            let name = entry.map_err(|e| refused(path, "list it", &e))?.file_name();
+            if name != LOST_FOUND {
+                let text = format!(
+                    "{} is not empty (it holds '{}'): name a new folder",
+                    path.display(),
+                    name.display()
+                );
+                return Err(FsError::new(Code::NotEmpty, text));
+            }
+        }
+        let lock = lock(path)?;
+        make_objects(path)?;
+        Ok(DataDir { path: path.to_path_buf(), _lock: lock })
+    }
+
+    /// Makes a folder that has everything else a data folder.
+    pub fn complete(&self) -> Result<()> {
+        make_layout(&self.path)
+    }
+
+    /// The folder.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The file of the metadata store.
+    pub fn meta_db(&self) -> PathBuf {
+        self.path.join(META)
+    }
+
+    /// The numbers of copies.
+    pub fn copies(&self) -> PathBuf {
+        self.path.join("copies.db")
+    }
+
+    /// The file of delegations.
+    pub fn delegations(&self) -> PathBuf {
+        self.path.join(DELEGATIONS)
+    }
+
+    /// The folder of the file store.
+    pub fn objects(&self) -> PathBuf {
+        self.path.join(OBJECTS)
+    }
+
+    /// What is noted of an import, if there was one.
+    pub fn import(&self) -> Result<Option<Vec<u8>>> {
+        match fs::read(self.path.join(IMPORT)) {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(err) => Err(refused(&self.path, "read its file 'import'", &err)),
+        }
+    }
+
+    /// Notes that; it survives a power loss.
+    pub fn note_import(&self, bytes: &[u8]) -> Result<()> {
+        replace(&self.path, IMPORT, bytes)
+    }
+
+    /// Bytes of the file system below.
+    pub fn space(&self) -> Result<Space> {
+        Space::of(&self.path)
+    }
+}
+
+/// A failure at start: nobody but the person who starts the server sees the code, so it may be the
+/// errno's own.
+fn refused(path: &Path, attempt: &str, err: &io::Error) -> FsError {
+    let code = err.raw_os_error().map_or(Code::Io, dfs_core::errno::code_of);
+    FsError::new(code, format!("data folder {}: cannot {attempt}: {err}", path.display()))
+}
+
+fn make_folder(path: &Path) -> Result<()> {
+    match DirBuilder::new().mode(0o700).create(path) {
+        Ok(()) => {
+            let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
+            disk::sync_folder(parent.unwrap_or(Path::new(".")))
+        }
+        Err(err) if err.kind() == io::ErrorKind::AlreadyExists => {
+            let meta = fs::metadata(path).map_err(|e| refused(path, "look at it", &e))?;
+            if meta.is_dir() {
+                return Ok(());
+            }
+            let text = format!("data folder {} is not a folder", path.display());
+            Err(FsError::new(Code::NotDirectory, text))
+        }
+        Err(err) => Err(refused(path, "create it", &err)),
+    }
+}
+
+fn lock(path: &Path) -> Result<Flock<File>> {
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path.join(LOCK))
+        .map_err(|e| refused(path, "open its file 'lock'", &e))?;
+    let mut lock = take(file, path, FlockArg::LockExclusiveNonblock)?;
+    let text = format!("process {}\n", std::process::id());
+    lock.set_len(0)
+        .and_then(|()| lock.write_all(text.as_bytes()))
+        // The text only decorates a message.
+        .or_else(|e| if e.kind() == io::ErrorKind::StorageFull { Ok(()) } else { Err(e) })
+        .map_err(|e| refused(path, "write its file 'lock'", &e))?;
+    Ok(lock)
+}
+
+fn take(file: File, path: &Path, how: FlockArg) -> Result<Flock<File>> {
+    match Flock::lock(file, how) {
+        Ok(lock) => Ok(lock),
+        Err((mut file, nix::Error::EWOULDBLOCK)) => {
+            let mut holder = String::new();
+            // Only decorates the message.
+            let _ = file.read_to_string(&mut holder);
+            let text = format!(
+                "data folder {} is in use by another process ({})",
+                path.display(),
+                holder.trim()
+            );
+            Err(FsError::new(Code::Busy, text))
+        }
+        Err((_, errno)) => Err(refused(path, "lock it", &errno.into())),
+    }
+}
+
+/// What the file [`FORMAT_FILE`] says.
+pub fn format() -> String {
+    format!("dfs {FORMAT}\n")
+}
+
+/// Whether the folder is a data folder, of a format that this program knows; else it is a new one.
+fn has_format(path: &Path) -> Result<bool> {
+    match read_format(path)? {
+        None => Ok(false),
+        Some(FORMAT | SECURED) => Ok(true),
+        Some(newer) => {
+            let text = format!(
+                "data folder {} has format {newer}, this program knows {SECURED}: use a newer dfs-server",
+                path.display()
+            );
+            Err(FsError::new(Code::NotSupported, text))
+        }
+    }
+}
+
+/// Keeps servers and backups off a data folder that is only read, as long as the value lives. Fails with
+/// `Invalid` (it is none), `Busy`, `NotSupported` or `Io`.
+pub fn hold(path: &Path) -> Result<Option<Flock<File>>> {
+    if !has_format(path)? {
+        let text = format!("{} is neither a backup nor a data folder", path.display());
+        return Err(FsError::new(Code::Invalid, text));
+    }
+    match File::open(path.join(LOCK)) {
+        Ok(file) => take(file, path, FlockArg::LockSharedNonblock).map(Some),
+        // A copy that somebody else made.
+        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(err) => Err(refused(path, "open its file 'lock'", &err)),
+    }
+}
+
+/// Calls `each` for all files in a data folder but those that make it one, and whether it is a directory,
+/// which comes before what is in it. Paths begin in the folder.
+pub fn each_file(path: &Path, each: &mut dyn FnMut(&Path, bool) -> Result<()>) -> Result<()> {
+    let mut folders = vec![PathBuf::new()];
+    while let Some(folder) = folders.pop() {
+        let listed = fs::read_dir(path.join(&folder)).map_err(|e| refused(path, "list it", &e))?;
+        for entry in listed {
+            let entry = entry.map_err(|e| refused(path, "list it", &e))?;
+            let place = folder.join(entry.file_name());
+            if [LOCK, FORMAT_FILE, BACKUP, LOST_FOUND].iter().any(|own| place == Path::new(own)) {
+                continue;
+            }
+            let is_dir = entry.file_type().map_err(|e| refused(path, "list it", &e))?.is_dir();
+            each(&place, is_dir)?;
+            folders.extend(is_dir.then_some(place));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the server of a data folder lets in only whom it knows.
+pub fn is_secured(data: &Path) -> Result<bool> {
+    Ok(read_format(data)? == Some(SECURED))
+}
+
+/// The format number, `None` if the folder is new. Numbers below [`FORMAT`] do not exist yet.
+fn read_format(path: &Path) -> Result<Option<u32>> {
+    match fs::read(path.join(FORMAT_FILE)) {
+        Ok(bytes) => {
+            let number = std::str::from_utf8(&bytes)
+                .ok()
+                .and_then(|text| text.strip_prefix("dfs ")?.strip_suffix('\n')?.parse().ok());
+            match number {
+                Some(number) if number >= FORMAT => Ok(Some(number)),
+                _ => {
+                    let text = format!(
+                        "data folder {}: its file 'format' does not read 'dfs {FORMAT}'",
+                        path.display()
+                    );
+                    Err(FsError::new(Code::Invalid, text))
+                }
+            }
+        }
+        Err(err) if err.kind() == io::ErrorKind::NotFound => check_new(path).map(|()| None),
+        Err(err) => Err(refused(path, "read its file 'format'", &err)),
+    }
+}
+
+/// Refuses a folder that holds anything a half-made data folder would not, but for the authority of another server.
+fn check_new(path: &Path) -> Result<()> {
+    for entry in fs::read_dir(path).map_err(|e| refused(path, "list it", &e))? {
+        let name = entry.map_err(|e| refused(path, "list it", &e))?.file_name();
+        let ours = [LOCK, FORMAT_TEMP, OBJECTS, LOST_FOUND, SECURITY].iter().any(|n| name == *n);
+        if !ours {
+            let text = format!(
+                "{} is not a data folder: it has no file 'format' but holds '{}'",
+                path.display(),
+                name.display()
+            );
+            return Err(FsError::new(Code::Invalid, text));
+        }
+    }
+    Ok(())
+}
+
+fn make_objects(path: &Path) -> Result<()> {
+    let made = DirBuilder::new().mode(0o700).recursive(true).create(path.join(OBJECTS));
+    made.map_err(|e| refused(path, "create 'objects' in it", &e))
+}
+
+fn make_layout(path: &Path) -> Result<()> {
+    make_objects(path)?;
+    replace(path, FORMAT_FILE, format().as_bytes())
+}
+
+/// Writes a file that is there whole or not at all.
+pub(crate) fn replace(path: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+    let temp = path.join(format!("{name}{NEW}"));
+    File::create(&temp)
+        .and_then(|mut file| {
+            file.write_all(bytes)?;
+            file.sync_all()
+        })
+        .and_then(|()| fs::rename(&temp, path.join(name)))
+        .map_err(|e| refused(path, &format!("write its file '{name}'"), &e))?;
+    disk::sync_folder(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn code_and_text(path: &Path) -> (Code, String) {
+        let err = DataDir::open(path).unwrap_err();
+        assert!(!err.message.contains('\n'), "{err}");
+        assert!(err.message.contains(path.to_str().unwrap()), "{err}");
+        (err.code, err.message)
+    }
+
+    #[test]
+    fn datadir_is_made_and_opened_again() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("data");
+        for _ in 0..2 {
+            let dir = DataDir::open(&path).unwrap();
+            assert!(dir.objects().is_dir());
+            assert!(dir.space().unwrap().total > 0);
+            fs::write(dir.meta_db(), "").unwrap();
+        }
+        assert_eq!(fs::read_to_string(path.join("format")).unwrap(), "dfs 1\n");
+    }
+
+    #[test]
+    fn datadir_in_use_is_refused_with_the_holder() {
+        let temp = tempfile::tempdir().unwrap();
+        let held = DataDir::open(temp.path()).unwrap();
+        let (code, text) = code_and_text(temp.path());
+        assert_eq!(code, Code::Busy);
+        assert!(text.contains(&format!("process {}", std::process::id())), "{text}");
+        drop(held);
+        DataDir::open(temp.path()).unwrap();
+    }
+
+    #[test]
+    fn datadir_of_a_newer_format_is_refused() {
+        let temp = tempfile::tempdir().unwrap();
+        fs::write(temp.path().join("format"), "dfs 3\n").unwrap();
+        assert_eq!(code_and_text(temp.path()).0, Code::NotSupported);
+        fs::write(temp.path().join("format"), "junk").unwrap();
+        assert_eq!(code_and_text(temp.path()).0, Code::Invalid);
+    }
+
+    /// A program that does not know whom it may let in refuses the folder.
+    #[test]
+    fn datadir_that_is_secured_has_another_format() {
+        let temp = tempfile::tempdir().unwrap();
+        let data = DataDir::open(temp.path()).unwrap();
+        assert!(!data.is_secured().unwrap());
+        fs::create_dir(data.security()).unwrap();
+        drop(data);
+        assert!(DataDir::open(temp.path()).unwrap().is_secured().unwrap());
+        assert_eq!(fs::read(temp.path().join("format")).unwrap(), b"dfs 2\n");
+        // The next name server of a cluster begins with a copy of that folder.
+        let next = tempfile::tempdir().unwrap();
+        fs::create_dir(next.path().join(SECURITY)).unwrap();
+        assert!(DataDir::open(next.path()).unwrap().is_secured().unwrap());
+    }
+
+    #[test]
+    fn datadir_refuses_folders_that_are_not_its_own() {
+        let temp = tempfile::tempdir().unwrap();
+        assert_eq!(code_and_text(&temp.path().join("no/parent")).0, Code::NotFound);
+        let file = temp.path().join("file");
+        fs::write(&file, "").unwrap();
+        assert_eq!(code_and_text(&file).0, Code::NotDirectory);
+        assert_eq!(code_and_text(&file.join("below")).0, Code::NotDirectory);
+        let (code, text) = code_and_text(temp.path());
+        assert_eq!(code, Code::Invalid);
+        assert!(text.contains("'file'"), "{text}");
+    }
+
+    #[test]
+    fn datadir_half_made_is_completed() {
+        let temp = tempfile::tempdir().unwrap();
+        fs::write(temp.path().join("format.new"), "df").unwrap();
+        fs::create_dir(temp.path().join("objects")).unwrap();
+        fs::create_dir(temp.path().join("lost+found")).unwrap();
+        DataDir::open(temp.path()).unwrap();
+        DataDir::open(temp.path()).unwrap();
+    }
+}

@@ -1,0 +1,250 @@
+//! Turns a batch into one statement that is conditional on the position of the database.
+//!
+//! Each column is one array parameter, so neither the text nor the number of parameters grows with
+//! the batch. A single statement also never leaves a transaction open when its client disappears.
+
+use super::connection::Query;
+use super::position::Position;
+use super::table::{self, Kind, Table, Value};
+use crate::storage::metadata::codec::{attr, stripe};
+use crate::storage::metadata::rows::object_key;
+use crate::storage::metadata::sqlite::schema::{kind_number, runs, stored};
+use crate::storage::metadata::{Batch, Durability};
+use dfs_core::{Code, FsError, Result, Seq};
+use prost::Message;
+use std::collections::BTreeMap;
+
+/// PostgreSQL closes the connection on a message of 1 GiB, and that would be retried forever.
+const BYTES_MAX: usize = 900 << 20;
+
+/// The value of `synchronous_commit` for a durable commit: it must wait for a synchronous standby,
+/// whatever default the server has.
+pub(super) const SYNCHRONOUS: &str = "CASE WHEN current_setting('synchronous_commit') IN \
+    ('off', 'local') THEN 'on' ELSE current_setting('synchronous_commit') END";
+
+/// Row changes, as the parts of a `WITH` clause. No two of them may change the same row.
+pub(super) struct Changes {
+    query: Query,
+    parts: Vec<String>,
+    /// An expression for the change of the number of inodes.
+    inodes: String,
+    bytes: usize,
+}
+
+impl Changes {
+    pub(super) fn none() -> Changes {
+        Changes { query: Query::new(""), parts: Vec::new(), inodes: "0".into(), bytes: 0 }
+    }
+
+    /// Fails with `Invalid` (a stripe out of order) or `Io` (too large).
+    pub(super) fn of(batch: &Batch) -> Result<Changes> {
+        batch.check()?;
+        let mut changes = Changes::none();
+        changes.add_tree(batch);
+        changes.add_sessions(batch);
+        let counts = |count: &dfs_core::refcount::RefCount| {
+            vec![Value::Int(count.refs), Value::Int(count.released_s)]
+        };
+        let key = |name: &_| vec![Value::Bytes(object_key(*name))];
+        changes.apply(&table::OBJECT, &batch.counts, key, counts);
+        let numbers = batch.numbers.iter();
+        changes.put(
+            &table::NUMBER,
+            numbers.map(|(name, n)| vec![Value::Text(name.to_string()), Value::unsigned(*n)]),
+        );
+        if changes.bytes > BYTES_MAX {
+            let text = format!("cannot commit {} bytes in one PostgreSQL statement", changes.bytes);
+            return Err(FsError::new(Code::Io, text));
+        }
+        Ok(changes)
+    }
+
+    /// The statement that applies the changes and moves the database from `from` to `epoch` and
+    /// `seq`. It divides by zero if the database is not at `from`. Its first column is the number
+    /// of inodes.
+    pub(super) fn fenced(
+        self,
+        from: &Position,
+        (epoch, seq): (u16, Seq),
+        durability: Durability,
+    ) -> Query {
+        let Changes { mut query, parts, inodes, .. } = self;
+        let [table, old_epoch, old_seq, epoch, seq] =
+            [from.table, from.epoch.into(), stored(from.seq.0), epoch.into(), stored(seq.0)]
+                .map(|number| query.bind(number));
+        let synchronous = if durability == Durability::Strict { SYNCHRONOUS } else { "'off'" };
+        let parts = parts.iter().enumerate().map(|(n, part)| format!(", part{n} AS ({part})"));
+        // Parts that the main query does not read run after it, so the fence is first.
+        query.sql = format!(
+            "WITH fence AS (
+               UPDATE leader SET epoch = {epoch}, seq = {seq}, inodes = inodes + {inodes},
+                 checksum_epoch = CASE WHEN checksum_epoch = epoch THEN {epoch} END
+               WHERE id = 0 AND tableoid::bigint = {table} AND epoch = {old_epoch}
+                 AND seq = {old_seq}
+               RETURNING inodes){}
+             SELECT max(inodes), 1 / count(*), set_config('synchronous_commit', {synchronous}, true)
+             FROM fence",
+            parts.collect::<String>()
+        );
+        query
+    }
+
+    /// Inserts or replaces whole rows, and computes their checksums.
+    pub(super) fn put(&mut self, table: &Table, rows: impl IntoIterator<Item = Vec<Value>>) {
+        let rows: Vec<_> = rows.into_iter().collect();
+        if rows.is_empty() {
+            return;
+        }
+        let checksums: Vec<i64> = rows.iter().map(|row| table.checksum(row).into()).collect();
+        let (arrays, checksums) = (self.arrays(table.columns, rows), self.query.bind(checksums));
+        let values = table.columns[table.key..].iter().map(|(name, _)| *name).chain(["checksum"]);
+        let set: Vec<_> = values.map(|name| format!("{name} = excluded.{name}")).collect();
+        self.parts.push(format!(
+            "INSERT INTO {} ({}, checksum) SELECT * FROM unnest({arrays}, {checksums})
+             ON CONFLICT ({}) DO UPDATE SET {}",
+            table.name,
+            table.names(table.columns.len()),
+            table.names(table.key),
+            set.join(", ")
+        ));
+    }
+
+    /// Deletes the rows whose first columns have these values.
+    fn delete(&mut self, table: &Table, keys: Vec<Vec<Value>>) {
+        let Some(count) = keys.first().map(Vec::len) else { return };
+        let (names, arrays) = (table.names(count), self.arrays(&table.columns[..count], keys));
+        let name = table.name;
+        self.parts.push(format!(
+            "DELETE FROM {name} WHERE ({names}) IN (SELECT * FROM unnest({arrays}))"
+        ));
+    }
+
+    /// Puts or deletes each row of a map.
+    fn apply<K, V>(
+        &mut self,
+        table: &Table,
+        rows: &BTreeMap<K, Option<V>>,
+        key: impl Fn(&K) -> Vec<Value>,
+        values: impl Fn(&V) -> Vec<Value>,
+    ) {
+        let (mut put, mut deleted) = (Vec::new(), Vec::new());
+        for (id, row) in rows {
+            match row {
+                Some(row) => put.push(key(id).into_iter().chain(values(row)).collect()),
+                None => deleted.push(key(id)),
+            }
+        }
+        self.put(table, put);
+        self.delete(table, deleted);
+    }
+
+    /// Binds one array for each column, and returns the placeholders.
+    fn arrays(&mut self, columns: &[(&str, Kind)], rows: Vec<Vec<Value>>) -> String {
+        let mut rows: Vec<_> = rows.into_iter().map(Vec::into_iter).collect();
+        let mut placeholders = Vec::new();
+        for (_, kind) in columns {
+            let (mut ints, mut bools, mut bytes, mut texts) = (vec![], vec![], vec![], vec![]);
+            for value in rows.iter_mut().filter_map(Iterator::next) {
+                match value {
+                    Value::Int(value) => ints.push(value),
+                    Value::Bool(value) => bools.push(value),
+                    Value::Bytes(value) => bytes.push(value),
+                    Value::Text(value) => texts.push(value),
+                }
+            }
+            // An element takes 4 bytes for its length, and a number 8 more.
+            self.bytes += 12 * rows.len() + bytes.iter().map(Vec::len).sum::<usize>();
+            placeholders.push(match kind {
+                Kind::Int => self.query.bind(ints),
+                Kind::Bool => self.query.bind(bools),
+                Kind::Bytes => self.query.bind(bytes),
+                Kind::Text => self.query.bind(texts),
+            });
+        }
+        placeholders.join(", ")
+    }
+
+    fn add_tree(&mut self, batch: &Batch) {
+        use Value::{Bytes, Int};
+        let unsigned = Value::unsigned;
+        if !batch.inodes.is_empty() {
+            let after = self.query.bind(batch.inodes.values().flatten().count() as i64);
+            let all: Vec<i64> = batch.inodes.keys().map(|ino| stored(ino.0)).collect();
+            let all = self.query.bind(all);
+            self.inodes = format!("{after} - (SELECT count(*) FROM inode WHERE ino = ANY({all}))");
+        }
+        self.apply(
+            &table::INODE,
+            &batch.inodes,
+            |ino| vec![unsigned(ino.0)],
+            |row| {
+                let attr = attr::store(&row.attr).encode_to_vec();
+                vec![Int(row.attr.nlink.into()), unsigned(row.unit), Bytes(attr)]
+            },
+        );
+        self.apply(
+            &table::DENTRY,
+            &batch.dentries,
+            |(dir, cookie)| vec![unsigned(dir.0), unsigned(*cookie)],
+            |row| {
+                let name = Bytes(row.name.as_bytes().into());
+                vec![name, unsigned(row.ino.0), Int(kind_number(row.kind))]
+            },
+        );
+        self.apply(
+            &table::XATTR,
+            &batch.xattrs,
+            |(ino, name)| vec![unsigned(ino.0), Bytes(name.clone())],
+            |value| vec![Bytes(value.clone())],
+        );
+        self.apply(
+            &table::STRIPE,
+            &batch.stripes,
+            |(ino, index)| vec![unsigned(ino.0), unsigned(*index)],
+            |row| vec![Int(stripe::objects(row).count() as i64), Bytes(stripe::encode(row))],
+        );
+    }
+
+    /// What the batch forgets stays forgotten, also if the batch adds to it.
+    fn add_sessions(&mut self, batch: &Batch) {
+        use Value::{Bool, Bytes, Int, Text};
+        let (unsigned, forgotten) = (Value::unsigned, &batch.forget_sessions);
+        self.apply(
+            &table::SESSION,
+            &batch.sessions,
+            |sid| vec![unsigned(sid.0)],
+            |row| {
+                let (uuid, verifier) = (Bytes(row.uuid.into()), Bytes(row.verifier.into()));
+                let text = Text(row.description.replace('\0', " "));
+                let (epoch, floor) = (unsigned(row.epoch), unsigned(row.floor));
+                vec![epoch, uuid, verifier, text, floor, Bool(row.absent)]
+            },
+        );
+        let lost = batch.lost.iter().filter(|row| !forgotten.contains(&row.sid)).map(|row| {
+            let fence = unsigned(row.fence.unwrap_or_default().0);
+            vec![unsigned(row.sid.0), unsigned(row.ino.0), Bool(row.fence.is_none()), fence]
+        });
+        self.put(&table::LOST, lost);
+        self.delete(&table::LOST, forgotten.iter().map(|sid| vec![unsigned(sid.0)]).collect());
+
+        let answers = batch.answers.iter().filter(|((sid, op), _)| !batch.forgets(*sid, *op));
+        let answers = answers.map(|((sid, op), answer)| {
+            vec![unsigned(sid.0), unsigned(op.0), Bytes(answer.clone())]
+        });
+        self.put(&table::ANSWER, answers);
+        let done = batch.answers_done.iter();
+        let done = done.filter_map(|(sid, kept)| Some((sid, kept.0.checked_sub(1)?)));
+        let ranges = done.chain(forgotten.iter().map(|sid| (sid, u64::MAX)));
+        let ranges = ranges.flat_map(|(sid, last)| {
+            runs(0, last).map(move |(first, last)| vec![unsigned(sid.0), Int(first), Int(last)])
+        });
+        let ranges: Vec<_> = ranges.collect();
+        if !ranges.is_empty() {
+            let arrays = self.arrays(&[("", Kind::Int); 3], ranges);
+            self.parts.push(format!(
+                "DELETE FROM answer USING unnest({arrays}) AS done (sid, low, high)
+                 WHERE answer.sid = done.sid AND op BETWEEN low AND high"
+            ));
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Opening and making the database file.
+
+use super::connect::{connect, connect_reader, not_ours, open_failed};
+use super::{Readers, SqliteStore, counts, failed, schema, tables, write::Writer};
+use crate::storage::disk;
+use dfs_core::{Code, FsError, Result};
+use rand::TryRng;
+use rusqlite::{Connection, params};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+
+/// Connections that read; more callers than this wait for each other, microseconds each.
+const READERS: usize = 4;
+/// Page cache of the writer. Kept across its own commits.
+const WRITER_CACHE_KIB: i64 = 256 * 1024;
+impl SqliteStore {
+    /// Opens the database at `path`, makes it if it is missing. The caller holds the lock of the
+    /// folder. Fails with `NotSupported` (a newer format), `Invalid` (not a dfs database),
+    /// `NoSpace` or `Io`.
+    pub fn open(path: &Path) -> Result<SqliteStore> {
+        let writer = connect(path, WRITER_CACHE_KIB)?;
+        check_or_make(&writer, path)?;
+        set_up_writer(&writer).map_err(|e| failed("set up the write connection", &e))?;
+        // The names of the database and its log, new or not.
+        disk::sync_folder(path.parent().filter(|p| *p != Path::new("")).unwrap_or(Path::new(".")))?;
+        let mut readers = Vec::with_capacity(READERS);
+        for _ in 0..READERS {
+            readers.push(connect_reader(path)?);
+        }
+        Ok(SqliteStore {
+            syncing: Mutex::new(open_log(path)?),
+            path: path.to_path_buf(),
+            readers: Readers::new(readers),
+            writer: Mutex::new(Writer::new(writer)),
+            // A process that was killed may have left commits that no sync has covered.
+            unsynced: AtomicBool::new(true),
+            broken: AtomicBool::new(false),
+        })
+    }
+}
+
+impl SqliteStore {
+    /// Takes over the key behind the cookies of another store, whose names are to be kept here.
+    pub fn set_cookie_key(&self, key: [u8; 16]) -> Result<()> {
+        let conn = connect(&self.path, 0)?;
+        let put = conn.prepare("REPLACE INTO config VALUES (?1, ?2, ?3)");
+        let set = put.and_then(|mut put| tables::CONFIG.put(&mut put, params!["cookie_key", key]));
+        set.map(drop).map_err(|e| failed("set the key of cookies", &e))
+    }
+}
+
+fn open_log(path: &Path) -> Result<File> {
+    let mut name = path.as_os_str().to_owned();
+    name.push("-wal");
+    let log = PathBuf::from(name);
+    File::open(&log).map_err(|e| disk::failed(format_args!("open {}", log.display()), &e))
+}
+
+fn set_up_writer(conn: &Connection) -> rusqlite::Result<()> {
+    conn.pragma_update(None, "wal_autocheckpoint", 1000)?;
+    conn.pragma_update(None, "synchronous", "FULL")?;
+    // A corrupt cell pointer must not lead to an old version of a row, whose checksum is valid.
+    conn.pragma_update_and_check(None, "secure_delete", "FAST", |_| Ok(()))?;
+    // Opens the log, which `open_log` expects.
+    conn.query_row("SELECT epoch FROM leader", (), |_| Ok(()))
+}
+
+pub(super) fn check_or_make(conn: &Connection, path: &Path) -> Result<()> {
+    let pragma = |name| conn.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
+    let tables = conn.query_row("SELECT count(*) FROM sqlite_schema", (), |r| r.get::<_, i64>(0));
+    let tables = tables.map_err(|e| open_failed(path, &e))?;
+    let read = |e: rusqlite::Error| failed("read the format number", &e);
+    let id = pragma("application_id").map_err(read)?;
+    if tables == 0 && id == 0 {
+        return make(conn, path);
+    }
+    if id != schema::APPLICATION_ID {
+        return Err(not_ours(path));
+    }
+    let format = pragma("user_version").map_err(read)?;
+    if (1..schema::FORMAT).contains(&format) {
+        tracing::info!(from = format, to = schema::FORMAT, "adding checksums to the metadata");
+        let run = || {
+            let txn = conn.unchecked_transaction()?;
+            migrate(&txn)?;
+            txn.commit()?;
+            // The write-ahead log has grown to the size of the database.
+            conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |_| Ok(()))
+        };
+        let attempt = format!("migrate {} to format {}", path.display(), schema::FORMAT);
+        return run().map_err(|e| failed(&attempt, &e));
+    }
+    if format != schema::FORMAT {
+        let text = format!(
+            "metadata store {} has format {format}, this program knows {}: use a newer dfs-server",
+            path.display(),
+            schema::FORMAT
+        );
+        return Err(FsError::new(Code::NotSupported, text));
+    }
+    Ok(())
+}
+
+/// Turns the tables of formats 1 and 2 into the current ones. The caller's transaction makes that
+/// atomic: after a crash or on a full disk the old format is intact.
+fn migrate(txn: &Connection) -> rusqlite::Result<()> {
+    txn.execute_batch(counts::TABLE)?;
+    txn.execute("REPLACE INTO config (name, value) VALUES ('format', ?1)", [schema::FORMAT])?;
+    tables::ALL.iter().try_for_each(|table| table.migrate(txn))?;
+    txn.pragma_update(None, "user_version", schema::FORMAT)
+}
+
+fn make(conn: &Connection, path: &Path) -> Result<()> {
+    let mut cookie_key = [0; 16];
+    rand::rngs::SysRng
+        .try_fill_bytes(&mut cookie_key)
+        .map_err(|e| FsError::new(Code::Io, format!("cannot draw random numbers: {e}")))?;
+    let start_log = || -> rusqlite::Result<String> {
+        conn.pragma_update(None, "page_size", 4096)?;
+        conn.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))
+    };
+    if start_log().map_err(|e| failed("start the log", &e))? != "wal" {
+        let text = format!("{} is not on a local disk: SQLite refuses a log", path.display());
+        return Err(FsError::new(Code::NotSupported, text));
+    }
+    let run = || -> rusqlite::Result<()> {
+        conn.pragma_update(None, "synchronous", "FULL")?;
+        let txn = conn.unchecked_transaction()?;
+        txn.execute_batch(schema::TABLES)?;
+        txn.execute("INSERT INTO config VALUES ('cookie_key', ?1)", [&cookie_key])?;
+        txn.execute("INSERT INTO leader VALUES (0, 0, 0, 0)", ())?;
+        txn.pragma_update(None, "application_id", schema::APPLICATION_ID)?;
+        migrate(&txn)?;
+        txn.commit()
+    };
+    run().map_err(|e| failed("make the tables", &e))
+}
