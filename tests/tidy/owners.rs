@@ -63,7 +63,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "nix",
         &[
-            "dfs-server/src/app/cli.rs",
+            "dfs-server/src/app/cli/values.rs",
             "dfs-server/src/clock.rs",
             "dfs-server/src/storage/datadir.rs",
             "dfs-server/src/storage/disk/mod.rs",
