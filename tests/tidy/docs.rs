@@ -5,8 +5,10 @@ use crate::assert_none;
 use crate::rows::function_names;
 use crate::source::{File, files, line_of, read, root};
 
-const SEMANTICS: &str = "docs/SEMANTICS.md";
-const PROTOCOL: &str = "docs/PROTOCOL.md";
+const SEMANTICS: &str = "docs/reference/semantics.md";
+const PROTOCOL: &str = "docs/internals/protocol.md";
+/// The last heading of the semantics page. A paragraph for each promise follows it.
+const TEST_INDEX: &str = "\n## Test index\n";
 
 #[test]
 fn docs_links_lead_somewhere() {
@@ -69,17 +71,23 @@ fn docs_promises_name_their_tests() {
     let text = read(SEMANTICS);
     let names: Vec<String> = files(".rs").iter().flat_map(|f| function_names(&f.text)).collect();
     let mut findings = Vec::new();
-    let promises = promises(&text);
+    let (body, index) = text.split_once(TEST_INDEX).expect("the semantics page has a test index");
+    let promises = numbered(body, "**P", '.');
+    let entries = numbered(index, "P", ':');
     assert!(promises.len() >= 20, "{SEMANTICS} holds {} promises", promises.len());
-    for (at, (number, paragraph)) in promises.iter().enumerate() {
+    for (at, (number, _)) in promises.iter().enumerate() {
         if *number != at + 1 {
             findings.push(format!("P{number}: should be P{}", at + 1));
         }
-        let Some((_, tests)) = paragraph.rsplit_once("Test") else {
-            findings.push(format!("P{number}: names no test"));
-            continue;
-        };
-        let tests: Vec<&str> = tests.split('`').skip(1).step_by(2).collect();
+        if !entries.iter().any(|entry| entry.0 == *number) {
+            findings.push(format!("P{number}: is not in the test index"));
+        }
+    }
+    for (number, entry) in &entries {
+        if !promises.iter().any(|promise| promise.0 == *number) {
+            findings.push(format!("P{number}: is in the test index, but is not a promise"));
+        }
+        let tests: Vec<&str> = entry.split('`').skip(1).step_by(2).collect();
         if tests.is_empty() {
             findings.push(format!("P{number}: names no test"));
         }
@@ -90,14 +98,14 @@ fn docs_promises_name_their_tests() {
     assert_none("every promise has a test", findings);
 }
 
-/// Number and text of each paragraph that begins with `**P<number>.**`.
-fn promises(text: &str) -> Vec<(usize, String)> {
+/// Number and remaining text of each paragraph that begins with `prefix`, a number and `end`.
+fn numbered(text: &str, prefix: &str, end: char) -> Vec<(usize, String)> {
     let paragraphs = text.split("\n\n").map(|p| p.replace('\n', " "));
-    let numbered = paragraphs.filter_map(|p| {
-        let (number, rest) = p.trim_start().strip_prefix("**P")?.split_once(".")?;
+    let found = paragraphs.filter_map(|p| {
+        let (number, rest) = p.trim_start().strip_prefix(prefix)?.split_once(end)?;
         Some((number.parse().ok()?, rest.to_owned()))
     });
-    numbered.collect()
+    found.collect()
 }
 
 #[test]
