@@ -47,7 +47,7 @@ pub enum Counts {
     Pending,
     /// It agreed with the stored counts.
     Verified,
-    /// So many stored counts are wrong.
+    /// This many stored counts are wrong.
     Wrong(usize),
     /// The metadata could not be read.
     Failed(FsError),

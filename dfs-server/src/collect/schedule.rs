@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// The interval between checks while garbage is held, or waits for its delay.
 const RECHECK: Duration = Duration::from_secs(3);
-/// Repeated passes take at most one part in so many of the time.
+/// Repeated passes use at most 1/`DUTY` of the time.
 const DUTY: u32 = 20;
 
 /// The times at which work is due.

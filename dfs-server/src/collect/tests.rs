@@ -90,7 +90,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn collector_removes_only_what_nothing_holds() {
+async fn collector_removes_only_objects_without_references_or_holds() {
     let fixture = Fixture::start(uncounted(&[1]), false);
     let live = name(fixture.server.reserve_version(SessionId(1), None).await.unwrap());
     let (referenced, unexplained) = (name(1), name(2));

@@ -271,7 +271,7 @@ async fn gather(
         bytes.extend_from_slice(&data);
     }
     if bytes.len() as u64 != len {
-        let text = format!("object {name} of {len} bytes got {}", bytes.len());
+        let text = format!("object {name}: expected {len} bytes, received {}", bytes.len());
         return Err(FsError::new(Code::Invalid, text));
     }
     Ok(bytes.freeze())

@@ -1,7 +1,6 @@
-//! Input and output past the page cache (open(2), `O_DIRECT`), and memory that is fit for it.
+//! Direct I/O (`O_DIRECT`, see open(2)) and the aligned buffers it needs.
 //!
-//! Whether a file system can do that shows when it is asked. One that cannot is used through its page
-//! cache; nothing else changes.
+//! Support is detected on use. A file system without it falls back to the page cache.
 
 use crate::disk::{self, Aligned, BLOCK};
 use dfs_core::limits::{DIRECT_BUFFERS, DIRECT_STEP};
@@ -13,20 +12,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 const _: () = assert!(DIRECT_STEP.is_multiple_of(BLOCK), "buffers are written as a whole");
 
-/// Buffers between two uses: memory that was used a moment ago is faster than new one.
+/// A pool of idle buffers. Recently used memory is faster than a fresh allocation.
 #[derive(Clone, Default)]
 pub(super) struct Pool {
     free: Arc<Mutex<Vec<Aligned>>>,
 }
 
-/// [`DIRECT_STEP`] bytes of aligned memory, of any content.
+/// [`DIRECT_STEP`] bytes of aligned memory with unspecified contents.
 pub(super) struct Buffer {
     memory: Aligned,
     pool: Pool,
 }
 
 impl Pool {
-    /// A buffer, which comes back when it is dropped.
+    /// Takes a buffer, which returns to the pool on drop.
     pub(super) fn take(&self) -> Buffer {
         let kept = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let memory = kept.unwrap_or_else(|| Aligned::new(DIRECT_STEP));
@@ -63,24 +62,24 @@ impl AsRef<[u8]> for Buffer {
     }
 }
 
-/// A new file that is written from front to back.
+/// A new file that is written sequentially.
 pub(super) struct Output {
     file: File,
-    /// Where the next write to the file goes.
+    /// The file offset of the next write.
     at: u64,
-    /// What comes before the next write, so far `filled` bytes; none: the page cache is used.
+    /// Holds `filled` pending bytes for direct I/O; `None` if the page cache is used.
     buffer: Option<Buffer>,
     filled: usize,
 }
 
 impl Output {
-    /// Writes to `file`, past the page cache if there is a buffer.
+    /// Writes to `file`, with direct I/O if a buffer is given.
     pub(super) fn new(file: File, buffer: Option<Buffer>) -> Output {
         let buffer = buffer.filter(|_| disk::set_direct(&file, true).is_ok());
         Output { file, at: 0, buffer, filled: 0 }
     }
 
-    /// Takes the next bytes.
+    /// Appends `bytes`.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut rest = bytes;
         while let Some(buffer) = self.buffer.as_mut().filter(|_| !rest.is_empty()) {
@@ -99,8 +98,8 @@ impl Output {
         Ok(())
     }
 
-    /// What is not whole blocks goes through the page cache, and so does all that follows. Answers
-    /// the file.
+    /// Flushes the complete blocks and returns the file. The remainder and all later writes go
+    /// through the page cache.
     pub(super) fn end_direct(&mut self) -> io::Result<&File> {
         let whole = self.filled - self.filled % BLOCK;
         self.write_out(whole)?;
@@ -111,7 +110,7 @@ impl Output {
         Ok(&self.file)
     }
 
-    /// The file, to which nothing is written any more.
+    /// Returns the file once writing has ended.
     pub(super) fn into_file(self) -> File {
         self.file
     }
@@ -120,7 +119,7 @@ impl Output {
         let Some(bytes) = self.buffer.as_ref().map(|buffer| &buffer[..len]) else { return Ok(()) };
         let mut written = self.file.write_all(bytes);
         if written.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::InvalidInput) {
-            // This disk wants larger blocks, or its file system took the flag and cannot do it.
+            // The disk needs larger blocks, or the file system accepts the flag but lacks support.
             disk::set_direct(&self.file, false)?;
             self.file.seek(SeekFrom::Start(self.at))?;
             written = self.file.write_all(bytes);
@@ -130,8 +129,8 @@ impl Output {
     }
 }
 
-/// Reads `len` bytes from `at`, a multiple of [`BLOCK`], of a file for which `O_DIRECT` was set; at
-/// most a buffer full. Through the page cache if it cannot be done past it.
+/// Reads `len` bytes (at most one buffer) at `at`, a multiple of [`BLOCK`], from a file with
+/// `O_DIRECT` set. Falls back to the page cache if the direct read fails.
 pub(super) fn read(file: &File, pool: &Pool, at: u64, len: usize) -> io::Result<Buffer> {
     let mut buffer = pool.take();
     let whole = len.next_multiple_of(BLOCK);
@@ -150,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn output_writes_what_it_was_given_in_any_pieces() {
+    fn output_is_independent_of_write_sizes() {
         let pool = Pool::default();
         let bytes: Vec<u8> = (0..2 * DIRECT_STEP + 5000).map(|i| (i % 251) as u8).collect();
         for piece in [777, 4096, DIRECT_STEP, bytes.len()] {
@@ -175,7 +174,7 @@ mod tests {
         let bytes: Vec<u8> = (0..3 * BLOCK + 100).map(|i| (i % 251) as u8).collect();
         file.write_all_at(&bytes, 0).unwrap();
         for direct in [true, false] {
-            // Where that is refused the answer is the same.
+            // The result is the same if the file system rejects the flag.
             let _ = disk::set_direct(&file, direct);
             for (at, len) in [(0, 5), (BLOCK, BLOCK), (2 * BLOCK, BLOCK + 100), (3 * BLOCK, 100)] {
                 let read = read(&file, &pool, at as u64, len).unwrap();

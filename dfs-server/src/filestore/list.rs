@@ -1,4 +1,4 @@
-//! Walking all objects: listing and checking them.
+//! Listing and verification of all objects.
 
 use super::read::Sealed;
 use super::{ObjectStore, name};
@@ -10,23 +10,23 @@ use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-/// Something in a folder of objects.
+/// An entry of an object directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
-    /// A sealed object, not looked into.
+    /// A sealed object. Its contents have not been checked.
     Object {
         /// Its name.
         name: ObjectName,
-        /// Bytes of its file.
+        /// The file size in bytes.
         bytes: u64,
         /// Wall time since it was written; 0 if the clock went back.
         age: Duration,
     },
-    /// A file nobody here has made. Left alone.
+    /// A file that the store did not create. It is never modified.
     Foreign(PathBuf),
 }
 
-/// How closely to look at objects.
+/// How thoroughly objects are verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
     /// Length, footer and checksum table: one small read per object.
@@ -35,21 +35,21 @@ pub enum Depth {
     Content,
 }
 
-/// What a check has seen.
+/// The totals of a check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// Objects found, damaged ones too.
+    /// Objects found, including corrupt ones.
     pub objects: u64,
-    /// Bytes of their files.
+    /// Their total file size in bytes.
     pub bytes: u64,
     /// Objects that cannot be served.
     pub damaged: u64,
-    /// Files that are no objects.
+    /// Files that are not objects.
     pub foreign: u64,
 }
 
 impl ObjectStore {
-    /// Everything in the folders, one folder at a time. Objects sealed or removed meanwhile may or
+    /// Lists all entries, one directory at a time. Objects sealed or removed concurrently may or
     /// may not appear. Items fail with `Io`.
     pub fn list(&self) -> Listing {
         Listing { store: self.clone(), next_leaf: 0, folder: None }
@@ -60,9 +60,8 @@ impl ObjectStore {
         Sealed::open(&self.path_of(name), name)?.verify()
     }
 
-    /// Verifies all objects and calls `bad` for each that cannot be served (the message names it),
-    /// and for each foreign file. Slow: run it in the background. Fails with `Io` if a folder
-    /// cannot be read.
+    /// Verifies all objects and calls `bad` for each corrupt object (the message names it) and each
+    /// foreign file. Slow: run it in the background. Fails with `Io` if a directory cannot be read.
     pub fn check(&self, depth: Depth, bad: &mut dyn FnMut(&FsError)) -> Result<Checked> {
         let mut checked = Checked::default();
         for entry in self.list() {
@@ -111,7 +110,7 @@ impl Iterator for Listing {
                 match folder.next() {
                     Some(item) => match item.and_then(|item| entry_of(*leaf, &item)) {
                         Ok(entry) => return Some(Ok(entry)),
-                        // Removed since the folder was read.
+                        // Removed since the directory was read.
                         Err(err) if err.kind() == io::ErrorKind::NotFound => continue,
                         Err(err) => return Some(Err(disk::failed("list objects", &err))),
                     },

@@ -6,20 +6,20 @@
 //! ```
 //!
 //! `aa` and `bb` are two hexadecimal digits each, 00 to 3f: the top and the next 6 bits of the
-//! CRC-32C of the inode number (8 bytes, little-endian). So the objects of a file share a folder,
-//! and 4096 folders hold some millions of objects comfortably. Folders are made when needed. What
-//! an object's bytes are stands in [`format`].
+//! CRC-32C of the inode number (8 bytes, little-endian). The objects of a file therefore share a
+//! directory, and the 4096 directories, created on demand, hold several million objects. [`format`]
+//! defines the layout of an object.
 //!
-//! A sealed object is durable: its bytes are synced before the name appears, the name before
-//! `finish` returns. Nothing groups these syncs here, for the journal of the file system below
-//! already does: syncs that wait at the same time share one journal commit.
+//! A sealed object is durable: its data is synced before the name appears, and the name before
+//! `finish` returns. The store does not batch these syncs, because concurrent syncs already share
+//! one journal commit in the underlying file system.
 //!
-//! Large objects are written past the page cache, and read past it the first time: they must be on
-//! disk before anybody is told, and who reads them keeps them ([`direct`], docs/design/data-path.md).
+//! Large objects use direct I/O for the write and for the first read: they must reach the disk
+//! before the reply, and clients cache what they read ([`direct`], docs/design/data-path.md).
 //!
-//! Every method may block on the disk. A read never trusts the disk: footer, checksum table and
-//! every touched block are verified each time, so a damaged object is refused (`BadChecksum`), not
-//! served. [`ObjectStore::check`] finds damage before a reader does.
+//! Every method may block on the disk. Each read verifies the footer, the checksum table and every
+//! block it touches, so a corrupt object fails with `BadChecksum` and is never served.
+//! [`ObjectStore::check`] detects corruption before a reader does.
 //!
 //! Lock order: `sealing`, `folders` and `unsynced` are never held together; `flushing` is taken
 //! before `unsynced`.
@@ -53,17 +53,17 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Longest object in bytes: 16 times the usual stripe unit. Reads hold as much in memory.
+/// Maximum object size in bytes: 16 default stripe units. A read may buffer this much.
 pub const OBJECT_MAX: u64 = 16 * dfs_core::limits::STRIPE_UNIT;
-/// Bytes of the disk that objects leave free by default. The metadata store lives beside them and
-/// needs room for the very commits that remove files.
+/// Default disk space, in bytes, that objects leave free. The metadata store shares the disk and
+/// needs space even for commits that remove files.
 pub const RESERVE: u64 = 64 * 1024 * 1024;
-/// Objects that `Relaxed` mode leaves unsynced at most; each holds a file descriptor.
+/// Maximum number of unsynced objects in `Relaxed` mode; each holds a file descriptor.
 pub const UNSYNCED_MAX: usize = 256;
 
 const TEMP: &str = "tmp";
 
-/// How a store behaves.
+/// Object store settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// `Strict`: a sealed object survives a power loss. `Relaxed`: only after `flush`.
@@ -72,16 +72,16 @@ pub struct Options {
     pub reserve: u64,
 }
 
-/// What opening a store found and removed.
+/// The temporary files that were removed when the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Repair {
     /// Objects that were being written when the last process ended.
     pub temps_removed: u64,
-    /// Their bytes.
+    /// Their total size in bytes.
     pub bytes_freed: u64,
 }
 
-/// A folder of objects. Clones are the same store.
+/// A directory of objects. Clones refer to the same store.
 #[derive(Clone)]
 pub struct ObjectStore {
     inner: Arc<Inner>,
@@ -91,19 +91,19 @@ struct Inner {
     dir: PathBuf,
     options: Options,
     next_temp: AtomicU64,
-    /// Memory for what goes past the page cache.
+    /// Buffers for direct I/O.
     buffers: direct::Pool,
-    /// What was read lately.
+    /// Recent reads.
     read_once: once::ReadOnce,
-    /// Held from "does the name exist" to "now it does".
+    /// Held from the check that a name is free until the rename that creates it.
     sealing: Mutex<()>,
-    /// Leaf folders known to exist durably.
+    /// Leaf directories known to be durable.
     folders: Mutex<Vec<bool>>,
-    /// One flush at a time: a second must not return before the first.
+    /// Serializes flushes: a second one must not return before the first.
     flushing: Mutex<()>,
-    /// Sealed but not synced objects, with their leaf folder.
+    /// Sealed but unsynced objects, with their leaf directory.
     unsynced: Mutex<Vec<(File, u16)>>,
-    /// Whether a flush has failed: nobody knows what reached the disk.
+    /// Whether a flush has failed, which leaves the on-disk state unknown.
     broken: AtomicBool,
     /// The cached size of the quarantine. Held while the quarantine changes.
     quarantine: Mutex<Option<Totals>>,
@@ -146,8 +146,8 @@ impl ObjectStore {
         Writer::new(self.clone(), name, len)
     }
 
-    /// Removes an object; whether it was there. Not synced: if a power loss brings it back, it is
-    /// collected again. Fails with `Io`.
+    /// Removes an object and returns whether it existed. Not synced: if a power loss restores it,
+    /// it is collected again. Fails with `Io`.
     pub fn remove(&self, name: ObjectName) -> Result<bool> {
         match fs::remove_file(self.path_of(name)) {
             Ok(()) => Ok(true),
@@ -156,9 +156,9 @@ impl ObjectStore {
         }
     }
 
-    /// Makes every sealed object survive a power loss. In `Strict` mode there is nothing to do.
-    /// In `Relaxed` mode flush objects before the metadata that refers to them. Fails with `Io`,
-    /// then forever: what was lost is unknown.
+    /// Makes every sealed object durable; a no-op in `Strict` mode. In `Relaxed` mode, flush
+    /// objects before the metadata that refers to them. An `Io` failure is permanent, because the
+    /// extent of the loss is unknown.
     pub fn flush(&self) -> Result<()> {
         let _one = self.inner.flushing.lock().unwrap_or_else(PoisonError::into_inner);
         if self.inner.broken.load(Ordering::Acquire) {
@@ -186,12 +186,12 @@ impl ObjectStore {
         leaves.into_iter().try_for_each(|leaf| disk::sync_folder(&self.leaf_path(leaf)))
     }
 
-    /// Bytes that further objects may take. Fails with `Io`.
+    /// Bytes available for new objects. Fails with `Io`.
     pub fn room(&self) -> Result<u64> {
         Ok(self.statfs()?.available.saturating_sub(self.inner.options.reserve))
     }
 
-    /// Bytes of the file system the objects are on. Fails with `Io`.
+    /// The capacity of the underlying file system. Fails with `Io`.
     pub fn statfs(&self) -> Result<Space> {
         Space::of(&self.inner.dir)
     }
@@ -204,8 +204,8 @@ impl ObjectStore {
         self.leaf_path(name::leaf(name.ino)).join(name::text(name))
     }
 
-    /// Makes sure that a leaf folder exists and survives a power loss. Checked once per process: a
-    /// folder that is there may still be unsynced by the process that made it.
+    /// Ensures that a leaf directory exists and is durable. Checked once per process, because the
+    /// process that created an existing directory may not have synced it.
     fn ensure_leaf(&self, leaf: u16) -> Result<()> {
         let mut folders = self.inner.folders.lock().unwrap_or_else(PoisonError::into_inner);
         if folders[usize::from(leaf)] {

@@ -1,5 +1,5 @@
-//! What was read once: clients keep what they have read, so only what is asked for again is worth a
-//! place in the page cache.
+//! Tracks recent reads. Clients cache what they read, so only data that is requested a second time
+//! is worth keeping in the page cache.
 
 use dfs_core::extent::ObjectName;
 use dfs_core::limits::READ_ONCE;
@@ -16,7 +16,7 @@ impl ReadOnce {
         ReadOnce(Mutex::new(most.map_or_else(LruCache::unbounded, LruCache::new)))
     }
 
-    /// Whether nobody has read the object from `off` on lately; takes note that somebody does now.
+    /// Records a read of the object at `off`. Returns true if there was no such read recently.
     pub(super) fn is_first(&self, name: ObjectName, off: u64) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).put((name, off), ()).is_none()
     }
@@ -28,7 +28,7 @@ mod tests {
     use dfs_core::Ino;
 
     #[test]
-    fn read_once_knows_the_last_reads() {
+    fn read_once_remembers_recent_reads() {
         let once = ReadOnce::new();
         let name = |n| ObjectName { ino: Ino(1), born: 1, n };
         assert!(once.is_first(name(0), 0) && once.is_first(name(0), 1));

@@ -1,4 +1,4 @@
-//! Reading sealed objects, verified.
+//! Verified reads of sealed objects.
 
 use super::direct::{self, Pool};
 use super::format::{self, BadFooter, Footer};
@@ -15,15 +15,15 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// Bytes read at once where a whole object is walked.
+/// Bytes per read when scanning a whole object.
 const STEP: u64 = 16 * CHECKSUM_BLOCK;
 const _: () = assert!(DIRECT_STEP as u64 == STEP && STEP.is_multiple_of(CHUNK as u64));
 
 impl ObjectStore {
     /// Reads `len` bytes from `off`, verified against the checksums of the blocks they are in.
     ///
-    /// Fails with `NotFound`, `Invalid` (not within the object), `BadChecksum` (this copy is
-    /// damaged; the message names object and block) or `Io`.
+    /// Fails with `NotFound`, `Invalid` (not within the object), `BadChecksum` (this replica is
+    /// corrupt; the message names the object and block) or `Io`.
     pub fn read(&self, name: ObjectName, off: u64, len: u64) -> Result<Bytes> {
         self.sealed(name)?.read(off, len)
     }
@@ -38,9 +38,9 @@ impl ObjectStore {
         Sealed::open(&self.path_of(name), name)
     }
 
-    /// Hands `len` bytes from `off`, verified, to `sink`, with their CRC-32C and in pieces of at most
-    /// [`CHUNK`], until it is false. Bytes of a large object go past the page cache, unless they were
-    /// asked for before: one client wants them once and keeps them, others may follow it.
+    /// Passes `len` verified bytes from `off` to `sink`, in pieces of at most [`CHUNK`] with their
+    /// CRC-32C, until `sink` returns false. A large object is read with direct I/O unless it was
+    /// read recently: a single client caches the data itself, but a second reader suggests more.
     ///
     /// Fails as [`read`](ObjectStore::read).
     pub async fn stream<Taken: Future<Output = bool>>(
@@ -74,7 +74,7 @@ impl ObjectStore {
         Ok(())
     }
 
-    /// Bytes in the sealed object of this name; none: there is no such object. Fails with `Io`.
+    /// The content length of a sealed object; `None` if it does not exist. Fails with `Io`.
     pub fn content_len(&self, name: ObjectName) -> Result<Option<u64>> {
         Ok(self.file_len(name)?.and_then(format::content_len))
     }
@@ -109,7 +109,7 @@ impl Sealed {
         let footer = Footer::decode(footer).map_err(|bad| match bad {
             BadFooter::Damaged => damaged(name, "footer"),
             BadFooter::Format(format) => {
-                let text = format!("object {} has format {format}, newer", name::text(name));
+                let text = format!("object {} has newer format {format}", name::text(name));
                 FsError::new(Code::Io, text)
             }
         })?;
@@ -123,7 +123,7 @@ impl Sealed {
         Ok(Sealed { file, name, len, table })
     }
 
-    /// Bytes of content.
+    /// The content length in bytes.
     pub(super) fn len(&self) -> u64 {
         self.len
     }
@@ -146,8 +146,8 @@ impl Sealed {
         Ok(Bytes::from(bytes).slice((off - blocks.start) as usize..(end - blocks.start) as usize))
     }
 
-    /// As [`read`](Sealed::read), past the page cache; at most [`STEP`] bytes, which end no later
-    /// than the next multiple of it.
+    /// Like [`read`](Sealed::read), with direct I/O. The range must not cross a multiple of
+    /// [`STEP`].
     fn read_direct(&self, off: u64, len: u64, pool: &Pool) -> Result<Bytes> {
         let end = self.within(off, len)?;
         let blocks = self.blocks(off, end);
@@ -159,16 +159,16 @@ impl Sealed {
         Ok(Bytes::from_owner(buffer).slice(inside))
     }
 
-    /// The end of `len` bytes from `off`.
+    /// Checks that `len` bytes from `off` lie within the object, and returns the end offset.
     fn within(&self, off: u64, len: u64) -> Result<u64> {
         off.checked_add(len).filter(|end| *end <= self.len).ok_or_else(|| {
             let object = name::text(self.name);
-            let text = format!("{len} bytes at {off} of object {object} of {}", self.len);
+            let text = format!("cannot read {len} bytes at {off}: object {object} has {}", self.len);
             FsError::new(Code::Invalid, text)
         })
     }
 
-    /// The bytes of all blocks with a byte of `off..end`.
+    /// Extends `off..end` to checksum block boundaries.
     fn blocks(&self, off: u64, end: u64) -> Range {
         Range::new(off, end).align_out(CHECKSUM_BLOCK).intersect(Range::new(0, self.len))
     }
@@ -183,7 +183,7 @@ impl Sealed {
         Ok(())
     }
 
-    /// The checksum of verified bytes at `off`: that of whole blocks is known.
+    /// The checksum of verified bytes at `off`. For whole blocks it is derived from the table.
     fn sum(&self, off: u64, bytes: &[u8]) -> u32 {
         let range = Range::of_len(off, bytes.len() as u64);
         if self.blocks(range.start, range.end) != range {
@@ -205,8 +205,7 @@ impl Sealed {
             .try_for_each(|at| self.read(at, STEP.min(self.len - at)).map(drop))
     }
 
-    /// The content that is not as it was written, as whole blocks. Read past the page cache where that works:
-    /// what is on the disk counts.
+    /// The corrupt blocks. Uses direct I/O where supported, to check the disk instead of the cache.
     pub(super) fn bad_blocks(&self, pool: &Pool) -> Vec<Range> {
         let direct = disk::set_direct(&self.file, true).is_ok();
         let read = |part: &Range| match direct {
@@ -218,7 +217,7 @@ impl Sealed {
         blocks.filter(|block| read(block).is_err()).collect()
     }
 
-    /// Whether `other` starts with the same content, which is all of `other_len` bytes.
+    /// Whether the first `other_len` bytes of `other` equal the whole content of this object.
     pub(super) fn is_equal(&self, other: &File, other_len: u64) -> Result<bool> {
         self.verify()?;
         if self.len != other_len {

@@ -1,4 +1,4 @@
-//! What a disk may do to objects, and what the store must do about it.
+//! Tests of the object store, including disk corruption and failures.
 
 use super::*;
 use crate::disk::tests::TinyDisk;
@@ -21,7 +21,7 @@ fn new_store(options: Options) -> (ObjectStore, TempDir) {
     (store, temp)
 }
 
-/// Bytes that repeat with no power of two.
+/// Test data whose period is not a power of two.
 fn content(len: u64) -> Vec<u8> {
     (0..len).map(|i| (i % 251) as u8 ^ (i / 65_521) as u8).collect()
 }
@@ -76,8 +76,7 @@ proptest! {
         prop_assert_eq!(temps(&store), 0);
     }
 
-    /// Whatever bit flips, a read of all never returns other bytes; a read of the blocks that are
-    /// whole still works.
+    /// After any bit flip, a full read never returns wrong data; intact blocks remain readable.
     #[test]
     fn object_with_a_flipped_bit_is_refused(bit in any::<prop::sample::Index>()) {
         let (store, _temp) = new_store(RELAXED);
@@ -93,14 +92,14 @@ proptest! {
     }
 }
 
-/// What waits for nothing.
+/// Runs a future that never suspends.
 fn now<T>(work: impl Future<Output = T>) -> T {
     work.now_or_never().expect("nothing to wait for")
 }
 
-/// Past the page cache, and through it when it is asked for again.
+/// Covers direct I/O (first read) and the page cache (second read).
 #[test]
-fn object_streams_what_a_read_answers() {
+fn stream_returns_the_same_bytes_as_read() {
     let (store, _temp) = new_store(STRICT);
     let len = 2 * DIRECT_STEP as u64 + 3 * CHECKSUM_BLOCK + 77;
     put(&store, NAME, &content(len)).unwrap();
@@ -137,7 +136,7 @@ fn object_streams_what_a_read_answers() {
 }
 
 #[test]
-fn object_damage_is_named_by_its_place() {
+fn corruption_error_names_its_location() {
     let (store, _temp) = new_store(STRICT);
     let len = 2 * CHECKSUM_BLOCK;
     put(&store, NAME, &content(len)).unwrap();
@@ -163,7 +162,7 @@ fn object_damage_is_named_by_its_place() {
 }
 
 #[test]
-fn object_cut_short_or_misplaced_is_refused() {
+fn truncated_or_misplaced_object_is_rejected() {
     let (store, _temp) = new_store(STRICT);
     put(&store, NAME, &content(70_000)).unwrap();
     let path = store.path_of(NAME);
@@ -192,7 +191,7 @@ fn read_outside_the_object_is_invalid() {
 }
 
 #[test]
-fn create_refuses_what_was_not_announced() {
+fn create_rejects_wrong_length_or_checksum() {
     let (store, _temp) = new_store(STRICT);
     for len in [0, OBJECT_MAX + 1] {
         assert_eq!(store.create(NAME, len).err().unwrap().code, Code::Invalid);
@@ -221,7 +220,7 @@ fn create_again_accepts_equal_content_only() {
         }
         assert_eq!(store.read(NAME, 0, 150_000).unwrap(), bytes);
         assert_eq!(temps(&store), 0);
-        // A damaged copy is no copy.
+        // A corrupt replica is replaced.
         fs::write(store.path_of(NAME), b"junk").unwrap();
         put(&store, NAME, &bytes).unwrap();
         assert_eq!(store.read(NAME, 0, 150_000).unwrap(), bytes);
@@ -229,7 +228,7 @@ fn create_again_accepts_equal_content_only() {
 }
 
 #[test]
-fn create_of_one_name_at_once_has_one_winner() {
+fn concurrent_creates_of_one_name_have_one_winner() {
     let (store, _temp) = new_store(STRICT);
     let results: Vec<bool> = std::thread::scope(|scope| {
         let run = |i: u64| {
@@ -246,7 +245,7 @@ fn create_of_one_name_at_once_has_one_winner() {
 }
 
 #[test]
-fn open_removes_what_was_half_written() {
+fn open_removes_partially_written_objects() {
     let (store, temp) = new_store(STRICT);
     put(&store, NAME, &content(100)).unwrap();
     let mut writer = store.create(ObjectName { n: 9, ..NAME }, 50).unwrap();
@@ -279,7 +278,7 @@ fn list_and_remove_agree() {
 }
 
 #[test]
-fn check_reports_damaged_and_foreign_files() {
+fn check_reports_corrupt_and_foreign_files() {
     let (store, _temp) = new_store(STRICT);
     let names: Vec<_> = (0..4).map(|n| ObjectName { n, ..NAME }).collect();
     names.iter().for_each(|name| put(&store, *name, &content(1000)).unwrap());
@@ -311,21 +310,21 @@ fn flush_makes_relaxed_objects_durable_in_bounded_groups() {
     assert_eq!(unsynced(), 3);
     store.flush().unwrap();
     assert_eq!(unsynced(), 0);
-    // A pipe cannot be synced, as a broken disk.
+    // A pipe cannot be synced, which simulates a failed disk.
     let (_read, write) = nix::unistd::pipe().unwrap();
     store.inner.unsynced.lock().unwrap().push((File::from(write), 0));
     assert_eq!(store.flush().unwrap_err().code, Code::Io);
     assert_eq!(store.flush().unwrap_err().code, Code::Io);
 }
 
-/// What a commit names is durable, because the answer to the upload that comes before it is.
+/// An upload is acknowledged only once it is durable, so commits refer to durable objects.
 #[test]
 fn strict_object_has_no_name_before_its_bytes_are_durable() {
     let (store, _temp) = new_store(STRICT);
     let bytes = content(1000);
     let mut writer = store.create(NAME, 1000).unwrap();
     writer.write(&bytes, crc32c::crc32c(&bytes)).unwrap();
-    // A pipe takes the footer and cannot be synced, as a broken disk.
+    // A pipe accepts the footer but cannot be synced, which simulates a failed disk.
     let (_read, write) = nix::unistd::pipe().unwrap();
     let good = std::mem::replace(&mut writer.out, direct::Output::new(File::from(write), None));
     assert_eq!(writer.finish().unwrap_err().code, Code::Io);
@@ -341,9 +340,9 @@ fn full_disk_leaves_no_trace() {
     let (store, _) = ObjectStore::open(disk.path(), STRICT).unwrap();
     put(&store, NAME, &content(300_000)).unwrap();
     let two = ObjectName { n: 2, ..NAME };
-    // Announced: refused at once.
+    // The declared length does not fit: rejected immediately.
     assert_eq!(put(&store, two, &content(1 << 20)).unwrap_err().code, Code::NoSpace);
-    // Others take the space meanwhile.
+    // Another writer uses up the space during the upload.
     let mut writer = store.create(two, 600_000).unwrap();
     fs::write(disk.path().join("filler"), vec![0; 500_000]).unwrap();
     let bytes = content(600_000);
@@ -364,6 +363,6 @@ fn reserve_is_kept_free() {
     put(&store, NAME, &content(500_000)).unwrap();
     let err = put(&store, ObjectName { n: 2, ..NAME }, &content(700_000)).unwrap_err();
     assert_eq!(err.code, Code::NoSpace);
-    assert!(err.message.contains("kept back"), "{err}");
+    assert!(err.message.contains("reserved"), "{err}");
     assert_eq!(temps(&store), 0);
 }

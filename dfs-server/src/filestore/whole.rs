@@ -1,4 +1,4 @@
-//! Objects as a whole: whether they are as they were written, and their files, to be copied.
+//! Operations on whole objects: integrity checks, and access to their files for copying.
 
 use super::read::Sealed;
 use super::{Depth, ObjectStore, name};
@@ -9,14 +9,14 @@ use dfs_core::{Code, Result};
 use std::fs::{self, File};
 use std::io;
 
-/// How an object is.
+/// The result of checking an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
-    /// Bytes of content that are there.
+    /// The content length in bytes.
     pub len: u64,
-    /// Those that are not as they were written.
+    /// The corrupt ranges.
     pub bad: Vec<Range>,
-    /// Why nothing of it can be read.
+    /// Why the whole object is unreadable, if it is.
     pub lost: Option<&'static str>,
 }
 
@@ -37,7 +37,7 @@ impl Health {
 }
 
 impl ObjectStore {
-    /// Looks at one object.
+    /// Checks the integrity of one object.
     pub fn examine(&self, name: ObjectName, depth: Depth) -> Health {
         let lost = |why| Health { len: 0, bad: Vec::new(), lost: Some(why) };
         let sealed = match Sealed::open(&self.path_of(name), name) {
@@ -53,22 +53,22 @@ impl ObjectStore {
         Health { len: sealed.len(), bad, lost: None }
     }
 
-    /// An object's name in words: `INO.BORN.N`.
+    /// Formats an object name as `INO.BORN.N`.
     pub fn text(name: ObjectName) -> String {
         name::text(name)
     }
 
-    /// The object of such a name.
+    /// Parses an object name of the form `INO.BORN.N`.
     pub fn named(text: &str) -> Option<ObjectName> {
         name::parse(text)
     }
 
-    /// Where the file of an object is, from the store's folder on.
+    /// The path of an object's file, relative to the store directory.
     pub fn place(name: ObjectName) -> String {
         format!("{}/{}", name::leaf_folder(name::leaf(name.ino)), name::text(name))
     }
 
-    /// The file of an object as it is, and its length; none: there is none. Fails with `Io`.
+    /// Opens an object's file unverified, with its length; `None` if missing. Fails with `Io`.
     pub fn file(&self, name: ObjectName) -> Result<Option<(File, u64)>> {
         let path = self.path_of(name);
         let opened = File::open(&path).and_then(|file| {
@@ -82,13 +82,13 @@ impl ObjectStore {
         }
     }
 
-    /// Bytes on disk of an object; none: there is no such object. Fails with `Io`.
+    /// The size of an object's file; `None` if it does not exist. Fails with `Io`.
     pub fn file_len(&self, name: ObjectName) -> Result<Option<u64>> {
         let path = self.path_of(name);
         match fs::metadata(&path) {
             Ok(found) => Ok(Some(found.len())),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(disk::failed(format_args!("look at {}", path.display()), &e)),
+            Err(e) => Err(disk::failed(format_args!("stat {}", path.display()), &e)),
         }
     }
 }

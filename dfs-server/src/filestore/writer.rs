@@ -1,4 +1,4 @@
-//! Writing one object: temp file, checks, sync, name.
+//! Writes one object: fills a temporary file, verifies checksums, syncs, and renames.
 
 use super::direct::Output;
 use super::read::Sealed;
@@ -30,14 +30,14 @@ pub struct Writer {
     block_crc: u32,
 }
 
-/// The place of a temp file; removed when dropped, unless it was renamed.
+/// The path of a temporary file, which is removed on drop unless it was renamed.
 pub struct Temp {
     path: PathBuf,
     renamed: bool,
 }
 
 impl Temp {
-    /// Where to make the file.
+    /// The path at which to create the file.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -55,7 +55,7 @@ impl Drop for Temp {
 }
 
 impl ObjectStore {
-    /// A place for a file that is gone after the next start.
+    /// Allocates a path for a temporary file. Leftovers are removed at the next start.
     pub fn temp(&self) -> Temp {
         let number = self.inner.next_temp.fetch_add(1, Ordering::Relaxed);
         Temp { path: self.inner.dir.join(TEMP).join(number.to_string()), renamed: false }
@@ -65,14 +65,14 @@ impl ObjectStore {
 impl Writer {
     pub(super) fn new(store: ObjectStore, name: ObjectName, len: u64) -> Result<Writer> {
         if len == 0 || len > OBJECT_MAX {
-            let text = format!("object {} of {len} bytes, 1 to {OBJECT_MAX}", name::text(name));
+            let text = format!("object {} size {len} is not in 1..={OBJECT_MAX}", name::text(name));
             return Err(FsError::new(Code::Invalid, text));
         }
         let available = store.statfs()?.available;
         let reserve = store.inner.options.reserve;
         if available < len.saturating_add(reserve) {
             let text = format!(
-                "object {} of {len} bytes: {available} are available, {reserve} are kept back",
+                "object {} of {len} bytes: {available} are available, {reserve} are reserved",
                 name::text(name)
             );
             return Err(FsError::new(Code::NoSpace, text));
@@ -96,9 +96,9 @@ impl Writer {
         self.name
     }
 
-    /// Writes the next bytes; `crc` is their CRC-32C as the sender has computed it. After a failure
-    /// drop the writer. Fails with `BadChecksum` (damaged on the way), `Invalid` (more bytes than
-    /// announced), `NoSpace` or `Io`.
+    /// Appends a chunk; `crc` is its CRC-32C as computed by the sender. Drop the writer after a
+    /// failure. Fails with `BadChecksum` (corrupted in transit), `Invalid` (more bytes than
+    /// declared), `NoSpace` or `Io`.
     pub fn write(&mut self, chunk: &[u8], crc: u32) -> Result<()> {
         let (blocks, last, sum) = self.sums(chunk);
         if sum != crc {
@@ -120,12 +120,12 @@ impl Writer {
     }
 
     fn wrong_length(&self, got: u64) -> FsError {
-        let text = format!("object {} of {} bytes got {got}", name::text(self.name), self.len);
+        let text = format!("object {}: expected {} bytes, got {got}", name::text(self.name), self.len);
         FsError::new(Code::Invalid, text)
     }
 
-    /// Checksums of the blocks that the next bytes complete, of the block they end in so far, and of
-    /// the bytes themselves; each byte is looked at once.
+    /// Computes, in one pass, the checksums of the blocks that `chunk` completes, of the trailing
+    /// partial block, and of `chunk` itself.
     fn sums(&self, mut chunk: &[u8]) -> (Vec<u32>, u32, u32) {
         let (mut blocks, mut block, mut sum) = (Vec::new(), self.block_crc, 0);
         let mut at = self.written;
@@ -143,12 +143,13 @@ impl Writer {
         (blocks, block, sum)
     }
 
-    /// Seals the object: after it returns, the object can be read and (in `Strict` mode) survives a
-    /// power loss. If an object of this name exists with equal content, that is the result: this is
-    /// a repeated call. A damaged one is replaced.
+    /// Seals the object, which makes it readable and (in `Strict` mode) durable. An existing object
+    /// with the same name and content counts as success, so the call is idempotent. A corrupt one
+    /// is replaced.
     ///
-    /// Fails with `Invalid` (fewer bytes than announced), `Exists` (with other content), `NoSpace`
-    /// or `Io`; nothing is kept then, unless the last sync failed: then the object may be there.
+    /// Fails with `Invalid` (fewer bytes than declared), `Exists` (different content), `NoSpace` or
+    /// `Io`. A failure leaves nothing behind, except that the object may exist if the last sync
+    /// failed.
     pub fn finish(mut self) -> Result<()> {
         if self.written != self.len {
             return Err(self.wrong_length(self.written));
@@ -184,7 +185,7 @@ impl Writer {
         self.out.end_direct()
     }
 
-    /// Gives the object its name; returns the file that has it.
+    /// Renames the temporary file to the object's name, and returns the file with that name.
     fn seal(self) -> Result<File> {
         let Writer { store, name, len, out, mut temp, .. } = self;
         let file = out.into_file();
@@ -192,7 +193,7 @@ impl Writer {
         let _alone = store.inner.sealing.lock().unwrap_or_else(PoisonError::into_inner);
         match Sealed::open(&path, name).and_then(|old| Ok((old.is_equal(&file, len)?, old))) {
             Ok((true, old)) => {
-                // It may stem from a process that did not sync.
+                // The process that wrote the existing object may not have synced it.
                 let strict = store.inner.options.durability == Durability::Strict;
                 let old = old.into_file();
                 if strict {
@@ -203,17 +204,17 @@ impl Writer {
                 return Ok(old);
             }
             Ok((false, _)) => {
-                let text = format!("object {} with other content", name::text(name));
+                let text = format!("object {} has different content", name::text(name));
                 return Err(FsError::new(Code::Exists, text));
             }
             Err(err) if err.code == Code::NotFound => {}
             Err(err) if err.code == Code::BadChecksum => {
-                tracing::warn!(%err, "a damaged object is written anew");
+                tracing::warn!(%err, "replacing a corrupt object");
             }
             Err(err) => return Err(err),
         }
         fs::rename(&temp.path, &path)
-            .map_err(|e| disk::failed(format_args!("name {}", path.display()), &e))?;
+            .map_err(|e| disk::failed(format_args!("rename to {}", path.display()), &e))?;
         temp.renamed = true;
         Ok(file)
     }

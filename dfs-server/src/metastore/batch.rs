@@ -1,4 +1,4 @@
-//! A batch of row changes, and a view of the store with a batch laid over it.
+//! A batch of row changes, and a view of the store with a batch overlaid.
 
 use super::Read;
 use super::rows::{Dentry, Inode, LostRow, SessionRow, Stripe, check_stripe};
@@ -8,9 +8,9 @@ use dfs_core::{Ino, OpId, Result, SessionId};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Row changes that become visible and durable together. `None` deletes the row. A later change of
-/// the same row replaces the earlier one. What the batch forgets stays forgotten, also if the same
-/// batch adds to it.
+/// Row changes that become visible and durable atomically. `None` deletes the row. A later change
+/// of a row replaces the earlier one. `forget_sessions` and `answers_done` also apply to rows that
+/// the same batch adds.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     /// Inodes.
@@ -25,15 +25,15 @@ pub struct Batch {
     pub counts: BTreeMap<ObjectName, Option<RefCount>>,
     /// Open sessions.
     pub sessions: BTreeMap<SessionId, Option<SessionRow>>,
-    /// Losses to record.
+    /// Records of revoked leases and locks to add.
     pub lost: BTreeSet<LostRow>,
-    /// Sessions whose losses and answers are forgotten.
+    /// Sessions whose revocation records and stored replies are deleted.
     pub forget_sessions: BTreeSet<SessionId>,
-    /// Answers to keep.
+    /// Replies to store.
     pub answers: BTreeMap<(SessionId, OpId), Vec<u8>>,
-    /// Answers below this number are forgotten.
+    /// Stored replies with an operation ID below this one are deleted.
     pub answers_done: BTreeMap<SessionId, OpId>,
-    /// Numbers of the configuration table.
+    /// Values of the configuration table.
     pub numbers: BTreeMap<Cow<'static, str>, u64>,
 }
 
@@ -56,15 +56,15 @@ impl Batch {
         self.numbers.extend(later.numbers);
     }
 
-    /// Whether `later` can be [appended](Batch::append) though it comes later: it adds nothing of what
-    /// is forgotten here.
+    /// Whether `later` can be [appended](Batch::append) without changing its effect: it must not
+    /// add replies or revocation records that this batch deletes.
     pub(super) fn takes(&self, later: &Batch) -> bool {
         let forgotten = |sid| self.forget_sessions.contains(sid);
         !later.answers.keys().any(|(sid, op)| self.forgets(*sid, *op))
             && !later.lost.iter().any(|row| forgotten(&row.sid))
     }
 
-    /// Leaves out the answers of these sessions that the batch forgets.
+    /// Removes the stored replies of these sessions that the batch itself deletes.
     pub(super) fn prune<'a>(&mut self, sids: impl IntoIterator<Item = &'a SessionId>) {
         for &sid in sids {
             let of_session = self.answers.range((sid, OpId(0))..=(sid, OpId(u64::MAX)));
@@ -90,7 +90,7 @@ impl Batch {
             && self.numbers.is_empty()
     }
 
-    /// Refuses rows that no store may hold, with `Invalid`. Such a row is a fault of the caller.
+    /// Rejects malformed rows with `Invalid`. Such a row is a bug in the caller.
     pub(super) fn check(&self) -> Result<()> {
         for ((ino, index), stripe) in &self.stripes {
             if let Some(stripe) = stripe {
@@ -100,7 +100,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Whether the answer of this operation is forgotten.
+    /// Whether the batch deletes the stored reply of this operation.
     pub(super) fn forgets(&self, sid: SessionId, op: OpId) -> bool {
         self.forget_sessions.contains(&sid)
             || self.answers_done.get(&sid).is_some_and(|first_kept| op < *first_kept)
@@ -109,9 +109,9 @@ impl Batch {
 
 /// The store as it will be when `batch` is committed.
 pub struct Overlay<'a> {
-    /// The store, perhaps with other batches over it.
+    /// The underlying store, which may itself be an overlay.
     pub store: &'a dyn Read,
-    /// What is laid over it.
+    /// The overlaid changes.
     pub batch: &'a Batch,
 }
 
@@ -128,7 +128,7 @@ impl Read for Overlay<'_> {
             return Ok(Vec::new());
         }
         let over: Vec<_> = self.batch.dentries.range((dir, first)..=(dir, last)).collect();
-        // Each row laid over can hide at most one row of the store.
+        // Each overlaid row hides at most one row of the store.
         let below = self.store.dentries(dir, first, last, limit.saturating_add(over.len()))?;
         let mut rows: BTreeMap<u64, Dentry> = below.into_iter().map(|d| (d.cookie, d)).collect();
         for ((_, cookie), row) in over {

@@ -1,4 +1,4 @@
-//! A metadata store in memory, for tests: the same rules, and a power loss when a test wants one.
+//! An in-memory metadata store for tests.
 
 use super::rows::{Dentry, Inode, LostRow, Row, SessionRow, Stripe};
 use super::{Batch, Durability, MetaStore, Read, Recovered, Reference};
@@ -9,11 +9,11 @@ use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// See the module.
+/// An in-memory [`MetaStore`] that can simulate a power loss.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
     tables: Mutex<Tables>,
-    /// What a power loss leaves for certain, and the batches that came later. Locked after `tables`.
+    /// The durable tables, and the batches committed since. Locked after `tables`.
     synced: Mutex<(Tables, Vec<Batch>)>,
 }
 
@@ -51,8 +51,8 @@ impl MemoryStore {
         MemoryStore { tables: Mutex::new(tables.clone()), synced: Mutex::new((tables, Vec::new())) }
     }
 
-    /// Loses the power, and with it the last batches that were not flushed: all but a share between 0
-    /// and 1 of them.
+    /// Simulates a power loss. Only the oldest fraction `keep` (0 to 1) of the unflushed batches
+    /// survives.
     pub fn lose_power(&self, keep: f64) {
         let (mut tables, mut synced) = (self.tables(), self.synced());
         let (durable, late) = &mut *synced;
@@ -162,7 +162,7 @@ impl MetaStore for MemoryStore {
         batch.check()?;
         let mut tables = self.tables();
         if tables.epoch != epoch {
-            let text = format!("commit {seq} of leader epoch {epoch}, now it is {}", tables.epoch);
+            let text = format!("commit {seq} has leader epoch {epoch}, expected {}", tables.epoch);
             return Err(FsError::new(Code::StaleLeader, text));
         }
         tables.apply(batch);
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn power_loss_takes_the_last_batches_that_were_not_flushed() {
+    fn power_loss_discards_the_latest_unflushed_batches() {
         let store = MemoryStore::new();
         let commit = |n, durability| {
             let numbers = BTreeMap::from([("n".into(), n)]);
@@ -250,7 +250,7 @@ mod tests {
         (2..=5).for_each(|n| commit(n, Durability::Relaxed));
         assert_eq!(lose(0.5), Some(3));
         commit(6, Durability::Relaxed);
-        assert_eq!(lose(0.0), Some(3), "what a power loss has left stays");
+        assert_eq!(lose(0.0), Some(3), "survivors of a power loss are durable");
         commit(7, Durability::Relaxed);
         store.flush().unwrap();
         assert_eq!(lose(0.0), Some(7));

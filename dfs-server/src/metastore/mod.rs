@@ -1,8 +1,11 @@
-//! Durable metadata: typed rows, read one by one and changed in atomic batches.
+//! Durable metadata: typed rows that are read individually and changed in atomic batches.
 //!
-//! The name server is the only writer. Its unit is [`MetaStore::commit`]: one batch, conditional on
-//! the leader epoch, applied whole or not at all (PROTOCOL 6.6). Reads see the last applied batch.
-//! Nothing here knows the rules of a file system; those are in `nameserver/op`.
+//! The name server is the only writer. [`MetaStore::commit`] applies one batch atomically,
+//! conditional on the leader epoch (PROTOCOL 6.6). Reads see the last applied batch. File system
+//! rules are in `nameserver/op`, not here.
+//!
+//! On a single server, a commit passes through [`Recent`] (cache) and [`Logged`] (write-ahead log)
+//! to [`SqliteStore`]. [`PostgresStore`] keeps the rows in an external database.
 
 mod batch;
 pub mod checksum;
@@ -39,25 +42,24 @@ use std::path::Path;
 const WAY_OUT: &str =
     "restore a backup, or run `dfs-server salvage --data DIR` to give up what cannot be read";
 
-/// The store of a server: a log, the database at `path` behind it, and what was used lately in
-/// memory. The caller holds the lock of the folder. Errors: those of [`SqliteStore::open`]; `Io` for a
-/// damaged log.
+/// Opens the store of a single server: a cache, a log, and the database at `path`. The caller holds
+/// the data directory lock. Fails as [`SqliteStore::open`], or with `Io` if the log is corrupt.
 pub fn open(path: &Path) -> Result<Recent<Logged<SqliteStore>>> {
     Ok(Recent::new(Logged::open(SqliteStore::open(path)?, path, logged::APPLY_BYTES)?))
 }
 
-/// When a commit may be answered.
+/// When a commit may be acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// After it survives a power loss.
+    /// Once it would survive a power loss.
     Strict,
-    /// After it survives the death of this process; `flush` makes it survive a power loss.
+    /// Once it would survive a process crash; `flush` makes it survive a power loss.
     Relaxed,
 }
 
-/// Reads of single rows and short runs of them.
+/// Reads of single rows and short ranges.
 pub trait Read {
-    /// An inode, also one without names that is still held open.
+    /// An inode, including an unlinked one that is still open.
     fn inode(&self, ino: Ino) -> Result<Option<Inode>>;
     /// These inodes, in the same order. A remote store reads them in one round trip.
     fn inode_batch(&self, inos: &[Ino]) -> Result<Vec<Option<Inode>>> {
@@ -65,66 +67,66 @@ pub trait Read {
     }
     /// The entries of `dir` with a cookie in `first..=last`, by cookie, at most `limit`.
     fn dentries(&self, dir: Ino, first: u64, last: u64, limit: usize) -> Result<Vec<Dentry>>;
-    /// The entries that lead to an inode, in no particular order. Slow in a large store until
-    /// [`MetaStore::index_names`].
+    /// The directory entries that refer to an inode, in no particular order. Slow in a large store
+    /// until [`MetaStore::index_names`] has run.
     fn names_of(&self, ino: Ino) -> Result<Vec<Dentry>>;
     /// All extended attributes of an inode, by name.
     fn xattrs(&self, ino: Ino) -> Result<Vec<(Vec<u8>, Vec<u8>)>>;
     /// The stripes of an inode with an index in `first..=last`, by index; holes have none.
     fn stripes(&self, ino: Ino, first: u64, last: u64) -> Result<Vec<(u64, Stripe)>>;
-    /// The stored answer of an operation (PROTOCOL 2.7).
+    /// The stored reply of an operation (PROTOCOL 2.7).
     fn answer(&self, sid: SessionId, op: OpId) -> Result<Option<Vec<u8>>>;
-    /// A number kept under a name in the configuration table.
+    /// A named value of the configuration table.
     fn number(&self, name: &str) -> Result<Option<u64>>;
 }
 
-/// What a name server must know before it serves.
+/// The state that a name server loads before it serves.
 #[derive(Debug, Default)]
 pub struct Recovered {
     /// Sessions whose closing is not recorded.
     pub sessions: Vec<SessionRow>,
-    /// What was taken from them by force.
+    /// The leases and locks that were revoked from those sessions.
     pub lost: Vec<LostRow>,
-    /// Inodes without names: held open when the server stopped.
+    /// Unlinked inodes that were open when the server stopped.
     pub orphans: Vec<Ino>,
-    /// Key of the hash behind directory cookies, made when the store was.
+    /// The hash key for directory cookies, generated when the store was created.
     pub cookie_key: [u8; 16],
     /// Number of inodes.
     pub inodes: u64,
 }
 
-/// A store of metadata. Every method may block: on the disk for a moment, on a database server for
-/// as long as that is unreachable.
+/// A metadata store. Every method may block: briefly on the disk, or on a database server for as
+/// long as it is unreachable.
 pub trait MetaStore: Read + Send + Sync {
     /// Fails with `Retry` while other calls would wait for a database server. Never blocks.
     fn check_available(&self) -> Result<()> {
         Ok(())
     }
-    /// The present leader epoch.
+    /// The current leader epoch.
     fn epoch(&self) -> Result<u16>;
     /// Raises the leader epoch durably and returns the new one; every later commit with an older
     /// epoch fails with `StaleLeader`.
     fn raise_epoch(&self) -> Result<u16>;
-    /// Reads what a new leader must know.
+    /// Reads the state that a new leader needs.
     fn recover(&self) -> Result<Recovered>;
-    /// Number of inodes now. Cheap: every commit keeps it.
+    /// The current number of inodes. Cheap, because every commit maintains it.
     fn inodes(&self) -> Result<u64>;
-    /// Applies a batch whole or not at all. Fails with `StaleLeader` (`epoch` is not the present
-    /// one), `NoSpace`, `Invalid` (a stripe out of order) or `Io`; after a failure nothing of it is
-    /// visible. After `Io` it may still turn up when the store is opened again: whether it reached
-    /// the disk is unknown, and the store may refuse all further changes until then.
+    /// Applies a batch atomically. Fails with `StaleLeader` (`epoch` is not current), `NoSpace`,
+    /// `Invalid` (a stripe out of order) or `Io`; a failed batch is not visible. After `Io` it is
+    /// unknown whether the batch reached the disk: it may appear when the store is reopened, and
+    /// the store may reject all changes until then.
     fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, durability: Durability) -> Result<()>;
     /// Makes every applied batch survive a power loss.
     fn flush(&self) -> Result<()>;
-    /// Makes every applied batch survive a power loss and leaves nothing to do for the next start.
+    /// Makes every applied batch durable and leaves no recovery work for the next start.
     fn finish(&self) -> Result<()> {
         self.flush()
     }
-    /// Makes [`Read::names_of`] fast from now on, for which every change of a name takes a little longer.
+    /// Creates the index that makes [`Read::names_of`] fast, at a small cost per entry change.
     fn index_names(&self) -> Result<()> {
         Ok(())
     }
-    /// Calls `each` for every object that a stripe refers to, as of one moment.
+    /// Calls `each` for every object that a stripe refers to, in one read snapshot.
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()>;
     /// The reference counts of these objects, in the same order.
     fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>>;
@@ -136,48 +138,48 @@ pub trait MetaStore: Read + Send + Sync {
     ) -> Result<Vec<(ObjectName, RefCount)>>;
     /// Calls `each` for every extent in an object and every reference count, in one read snapshot.
     fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()>;
-    /// Calls `each` for every name of every directory, as of one moment.
+    /// Calls `each` for every directory entry, in one read snapshot.
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()>;
-    /// Calls `each` for every row of the tree, as of one moment: inodes, then names, then stripes. One
-    /// that cannot be read is an error in its place.
+    /// Calls `each` for all inodes, then entries, then stripes, in one read snapshot. An unreadable
+    /// row is passed as an error.
     fn each_row(&self, each: &mut dyn FnMut(Result<Row>)) -> Result<()>;
-    /// Writes what the store holds at one moment into a new file, which [`open`] takes for a store that
-    /// never had a client, and calls `each` for every object that a stripe of it refers to. Fails with
-    /// `NotSupported` if the store is in no file, `NoSpace` or `Io`.
+    /// Writes a snapshot without client sessions to a new file that [`open`] accepts, and calls
+    /// `each` for every object that the snapshot refers to. Fails with `NotSupported` if the store
+    /// is not file-based, `NoSpace` or `Io`.
     fn copy_to(&self, path: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
         let _ = each;
-        let text = format!("the metadata is not in a file, to be copied to {}", path.display());
+        let text = format!("cannot copy metadata to {}: it is not in a file", path.display());
         Err(FsError::new(Code::NotSupported, text))
     }
 }
 
-/// Rows as bytes, in the form that the log has.
+/// Encodes rows in the log record format.
 pub fn pack(rows: &Batch) -> Vec<u8> {
     codec::encode(Seq(0), rows, |_| None)
 }
 
-/// The rows of such bytes. Fails with `Io` if no rows have them.
+/// The inverse of [`pack`]. Fails with `Io` if the bytes are malformed.
 pub fn unpack(bytes: &[u8]) -> Result<Batch> {
     Ok(codec::decode(bytes)?.batch)
 }
 
-/// How the halves of the key of cookies are called among numbers.
+/// The configuration table names of the two halves of the cookie key.
 const KEY: [&str; 2] = ["cookie_key.0", "cookie_key.1"];
 
-/// Notes the key behind the cookies of the names in a batch.
+/// Records in a batch the key from which its directory cookies were computed.
 pub fn note_key(batch: &mut Batch, key: [u8; 16]) {
     for (name, half) in KEY.into_iter().zip(key.as_chunks().0) {
         batch.numbers.insert(name.into(), u64::from_le_bytes(*half));
     }
 }
 
-/// That key, if it was noted.
+/// The key recorded by [`note_key`], if any.
 pub fn key_of(batch: &Batch) -> Option<[u8; 16]> {
     let halves = KEY.map(|name| batch.numbers.get(name).map(|half| half.to_le_bytes()));
     <[u8; 16]>::try_from([halves[0]?, halves[1]?].concat()).ok()
 }
 
-/// A row that no version of this program has written.
+/// The error for a row that no release could have written.
 fn damaged(row: impl std::fmt::Display) -> FsError {
     FsError::new(Code::Io, format!("metadata store: {row} is damaged"))
 }

@@ -1,10 +1,10 @@
-//! The names of the numbers that a store must treat specially when it is copied or rolled back.
+//! Names of configuration values that need special handling when a store is copied or rolled back.
 
 /// Inode numbers below this one may be in use.
 pub const INO_LIMIT: &str = "ino_limit";
 /// Content versions below this one may be in use.
 pub const VER_LIMIT: &str = "maxver";
-/// Exists as soon as a persistent lock was ever taken.
+/// Set once the first persistent lock has been taken.
 pub const EVER_STOOD: &str = "standing";
 /// The last leader epoch whose reference counts were complete.
 pub const COUNTED_EPOCH: &str = "counted_epoch";

@@ -1,8 +1,8 @@
-//! Rows used lately, in memory, in front of a store: a lookup or a change reads the same few rows
-//! again and again, and a read of the store costs a transaction of its own.
+//! An LRU cache of rows in front of a store. Lookups and changes read the same few rows repeatedly,
+//! and each read of the store costs a transaction.
 //!
-//! Only this process writes. A commit takes what it changes out before it begins and puts it back
-//! when it succeeded; what was read meanwhile, and may be old, is not kept.
+//! Only this process writes. A commit evicts the rows it changes before it starts, and caches the
+//! new ones on success. Rows read during a commit may be stale and are not cached.
 
 use super::rows::{COOKIES_PER_HASH, Dentry, Inode, Row, Stripe};
 use super::{Batch, Durability, MetaStore, Read, Recovered, Reference};
@@ -18,13 +18,13 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 
-/// Rows of each kind that are kept: some ten megabytes.
+/// Cache capacity for each kind of row; on the order of 10 MB.
 const KEPT: NonZeroUsize = NonZeroUsize::new(32 * 1024).unwrap();
 
-/// Stripes that are kept, each with at most [`INLINE_MAX`] inline bytes: some 16 megabytes.
+/// Cached stripes, each with at most [`INLINE_MAX`] inline bytes; about 16 MB.
 const STRIPES: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 
-/// Names of directories of which all names are known; the directories used last stay.
+/// Maximum number of name hashes for fully known directories, which are evicted in LRU order.
 const WHOLE_NAMES: usize = 1024 * 1024;
 
 /// A store with its recently used rows in memory.
@@ -35,22 +35,22 @@ pub struct Recent<S> {
 
 struct Rows {
     inodes: LruCache<Ino, Option<Inode>>,
-    /// The entries of a directory whose names have one hash, by the first cookie of the hash.
+    /// The entries of a directory that share a name hash, keyed by the hash's first cookie.
     names: LruCache<(Ino, u64), Vec<Dentry>>,
-    /// A file that is appended to is committed to the same stripe again and again.
+    /// Appends to a file commit to the same stripe repeatedly.
     stripes: LruCache<(Ino, u64), Option<Stripe>>,
-    /// Directories made lately: at least the hashes that names in them have. What is not there does
-    /// not exist, and a new name is nearly always that.
+    /// For recently created directories, a superset of their name hashes. A name whose hash is
+    /// missing does not exist, which saves the store read for nearly every create.
     whole: LruCache<Ino, HashSet<u64>>,
-    /// Hashes in `whole`, and one more for each directory.
+    /// The number of hashes in `whole`, plus one per directory.
     whole_names: usize,
-    /// Commits that have begun; while one runs nothing that was read is kept.
+    /// The number of commits started. Reads are not cached while one is running.
     begun: u64,
     ended: u64,
 }
 
 impl<S> Recent<S> {
-    /// Over `store`, which nobody else changes.
+    /// Wraps `store`, which must have no other writer.
     pub fn new(store: S) -> Recent<S> {
         let rows = Rows {
             inodes: LruCache::new(KEPT),
@@ -68,8 +68,8 @@ impl<S> Recent<S> {
         self.rows.lock().expect("no panic under this lock")
     }
 
-    /// The value of `key`: the one kept, else the one that `read` finds, which is kept if no commit
-    /// ran meanwhile and it is one to keep.
+    /// Returns the cached value of `key`, or else the result of `read`. That result is cached if
+    /// `is_kept` accepts it and no commit ran concurrently.
     fn get<K: Eq + Hash, V: Clone>(
         &self,
         of: impl Fn(&mut Rows) -> &mut LruCache<K, V>,
@@ -94,7 +94,7 @@ impl<S> Recent<S> {
 }
 
 impl Rows {
-    /// A commit of `batch` begins: what it changes is not known until it has ended.
+    /// Starts a commit of `batch` by evicting the rows that it changes.
     fn begin(&mut self, batch: &Batch) {
         self.begun += 1;
         for ino in batch.inodes.keys() {
@@ -111,8 +111,8 @@ impl Rows {
         }
     }
 
-    /// A name with this hash is about to be in `dir`. Should that fail nothing is wrong: the store is
-    /// asked.
+    /// Records that `dir` is about to get a name with this hash. If the commit fails, the extra
+    /// hash only costs a store read.
     fn named(&mut self, dir: Ino, hash: u64) {
         let Some(hashes) = self.whole.get_mut(&dir) else { return };
         self.whole_names += usize::from(hashes.insert(hash));
@@ -123,7 +123,7 @@ impl Rows {
         }
     }
 
-    /// A directory without names is there, or the inode is something else, or gone.
+    /// Starts tracking the names of a new, empty directory, or stops tracking a deleted one.
     fn made(&mut self, ino: Ino, row: Option<&Inode>) {
         let is_empty = |row: &Inode| row.attr.kind == Kind::Directory && row.attr.dir_ver == 0;
         if row.is_some_and(is_empty) {
@@ -140,7 +140,7 @@ impl Rows {
         self.whole.get(&dir).is_some_and(|hashes| !hashes.contains(&hash))
     }
 
-    /// Whether it is known that no name ever was in `dir`.
+    /// Whether `dir` is known to have never had an entry.
     fn is_empty(&mut self, dir: Ino) -> bool {
         self.whole.get(&dir).is_some_and(HashSet::is_empty)
     }
@@ -159,12 +159,12 @@ impl Rows {
     }
 }
 
-/// Whether a stripe is small enough to be kept.
+/// Whether a stripe is small enough to cache.
 fn is_small(stripe: &Stripe) -> bool {
     stripe.iter().map(Extent::inline_len).sum::<u64>() <= INLINE_MAX
 }
 
-/// The first cookie of those that names of the same hash have.
+/// The first cookie of the hash bucket that contains `cookie`.
 fn first_of(cookie: u64) -> u64 {
     cookie - cookie % COOKIES_PER_HASH
 }
@@ -321,7 +321,7 @@ mod tests {
         suite::run(|| (Box::new(Recent::new(MemoryStore::new())), ()));
     }
 
-    /// A store that is asked neither for names nor for stripes.
+    /// A store that fails all reads of directory entries and stripes.
     struct Unasked(MemoryStore);
 
     impl Read for Unasked {
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_a_new_directory_does_not_have_are_known() {
+    fn negative_lookups_in_a_new_directory_are_cached() {
         let recent = Recent::new(Unasked(MemoryStore::new()));
         let epoch = recent.raise_epoch().unwrap();
         let commit = |n, batch: &Batch| recent.commit(epoch, Seq(n), batch, Durability::Strict);
@@ -410,7 +410,7 @@ mod tests {
         assert_eq!(look(new, 1), Ok(Vec::new()));
         assert!(look(old, 1).is_err(), "it may have names");
         let list = |dir| recent.dentries(dir, 0, u64::MAX, 1);
-        assert_eq!(list(new), Ok(Vec::new()), "what rmdir asks");
+        assert_eq!(list(new), Ok(Vec::new()), "the emptiness check of rmdir");
         assert!(list(old).is_err());
         let mut batch = Batch::default();
         let name = dfs_core::name::Name::new(b"a").unwrap();
@@ -424,12 +424,12 @@ mod tests {
         let mut batch = Batch::default();
         batch.inodes.insert(new, None);
         commit(3, &batch).unwrap();
-        assert!(look(new, 2).is_err(), "nothing is known of what is gone");
+        assert!(look(new, 2).is_err(), "a deleted directory is not tracked");
         assert_eq!(recent.rows().whole_names, 0);
     }
 
     #[test]
-    fn stripes_committed_lately_are_known_unless_they_are_large() {
+    fn committed_stripes_are_cached_unless_large() {
         let recent = Recent::new(Unasked(MemoryStore::new()));
         let epoch = recent.raise_epoch().unwrap();
         let stripe = |len: u64| {
@@ -448,9 +448,9 @@ mod tests {
         assert!(recent.stripes(Ino(5), 7, 8).is_err() && recent.stripes(Ino(5), 6, 6).is_err());
     }
 
-    /// What a reader read before a commit must not stand for what the commit made of it.
+    /// A row read before a commit must not be cached in place of the committed one.
     #[test]
-    fn old_row_read_beside_a_commit_is_not_kept() {
+    fn row_read_during_a_commit_is_not_cached() {
         let recent = Recent::new(MemoryStore::new());
         let epoch = recent.raise_epoch().unwrap();
         let ino = Ino(5);

@@ -26,7 +26,7 @@ pub struct Dentry {
     pub cookie: u64,
     /// The name.
     pub name: Name,
-    /// What it names.
+    /// The inode that the entry refers to.
     pub ino: Ino,
     /// What kind of inode that is.
     pub kind: Kind,
@@ -72,8 +72,8 @@ pub(super) fn object_of_key(key: &[u8]) -> Result<ObjectName> {
     parse().ok_or_else(|| super::damaged("the key of a reference count"))
 }
 
-/// Whether `stripe` is what [`Stripe`] says, without holes and with all inline bytes there. Fails
-/// with `Invalid`.
+/// Checks that the extents are ordered, disjoint, non-empty and not holes, and that inline data has
+/// the right length. Fails with `Invalid`.
 pub(super) fn check_stripe(ino: Ino, index: u64, stripe: &Stripe) -> Result<()> {
     let in_order = stripe.windows(2).all(|w| w[0].range.end <= w[1].range.start);
     let whole = stripe.iter().all(|extent| {
@@ -87,7 +87,7 @@ pub(super) fn check_stripe(ino: Ino, index: u64, stripe: &Stripe) -> Result<()> 
     if in_order && whole {
         return Ok(());
     }
-    let text = format!("stripe {index} of inode {ino} is not a list of extents in order");
+    let text = format!("stripe {index} of inode {ino} has invalid or unordered extents");
     Err(FsError::new(Code::Invalid, text))
 }
 
@@ -98,19 +98,19 @@ pub struct SessionRow {
     pub sid: SessionId,
     /// Its fencing number.
     pub epoch: u64,
-    /// Identity of the mount.
+    /// Identifies the mount.
     pub uuid: [u8; 16],
-    /// Identity of the daemon start.
+    /// Identifies one run of the client daemon.
     pub verifier: [u8; 16],
-    /// What the client said of itself.
+    /// The client's description of itself.
     pub description: String,
-    /// Grants with a fence up to this were lost in a reclaim window it missed.
+    /// Grants with a fence up to this were lost because the session missed a reclaim window.
     pub floor: u64,
-    /// It missed the last reclaim window and has not come back since.
+    /// The session missed the last reclaim window and has not reconnected since.
     pub absent: bool,
 }
 
-/// Something taken from a session by force.
+/// A record of a grant or of record locks revoked from a session.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LostRow {
     /// The session.
@@ -121,7 +121,7 @@ pub struct LostRow {
     pub fence: Option<Fence>,
 }
 
-/// Names that share a hash sit in this many neighbouring cookies.
+/// Names with the same hash share this many consecutive cookies.
 pub const COOKIES_PER_HASH: u64 = 256;
 
 /// The first cookie a name may have: a keyed 54-bit hash of it, as a multiple of

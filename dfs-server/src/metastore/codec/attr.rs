@@ -1,4 +1,4 @@
-//! Attributes as bytes: in stored answers and in the log. Fields are only added.
+//! The encoding of attributes in stored replies and in the log. Fields may only be added.
 
 use dfs_core::Ino;
 use dfs_core::attr::{Attr, Kind};
@@ -74,7 +74,7 @@ fn load_time(time: StoredTime) -> Timestamp {
     Timestamp { seconds: time.seconds, nanos: time.nanos }
 }
 
-/// As it is stored.
+/// Converts attributes to their stored form.
 pub(crate) fn store(attr: &Attr) -> StoredAttr {
     let kind = KINDS.iter().position(|kind| *kind == attr.kind).expect("every kind is listed");
     StoredAttr {
@@ -100,7 +100,7 @@ pub(crate) fn store(attr: &Attr) -> StoredAttr {
     }
 }
 
-/// What [`store`] made; none if its kind is unknown.
+/// The inverse of [`store`]; `None` if the kind is unknown.
 pub(crate) fn load(attr: StoredAttr) -> Option<Attr> {
     Some(Attr {
         ino: Ino(attr.ino),
@@ -135,7 +135,7 @@ pub(crate) mod tests {
             .prop_map(|(seconds, nanos)| Timestamp { seconds, nanos })
     }
 
-    /// Any attributes.
+    /// Generates arbitrary attributes.
     pub(crate) fn attr() -> impl Strategy<Value = Attr> {
         let words = any::<[u32; 5]>();
         let longs = any::<[u64; 7]>();

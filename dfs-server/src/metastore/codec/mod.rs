@@ -1,7 +1,7 @@
-//! Row changes as bytes: what the log keeps of a batch. A protocol-buffer message; fields are only
-//! added. A row without its inner message is deleted.
+//! The encoding of a batch as a log record. It is a protocol buffer message whose fields may only
+//! be added. A row without its inner message is a deletion.
 //!
-//! A stripe whose last row is at hand is kept as what differs from it (`docs/design/durability.md`).
+//! A stripe whose previous row is in memory is stored as a patch (`docs/design/durability.md`).
 
 pub(crate) mod attr;
 mod count;
@@ -94,12 +94,12 @@ struct StoredStripe {
     index: u64,
     #[prost(bytes = "vec", optional, tag = "3")]
     extents: Option<Vec<u8>>,
-    /// In place of `extents`, which then is [`NOT_ALONE`].
+    /// Replaces `extents`, which is then [`NOT_ALONE`].
     #[prost(message, optional, tag = "4")]
     patch: Option<StoredPatch>,
 }
 
-/// What is in the range gives way to the extents.
+/// The extents replace the contents of the range.
 #[derive(Clone, PartialEq, Message)]
 struct StoredPatch {
     #[prost(uint64, tag = "1")]
@@ -110,7 +110,7 @@ struct StoredPatch {
     extents: Vec<u8>,
 }
 
-/// No stripe: a program that knows no patches refuses the record.
+/// An invalid stripe encoding, so that a release without patch support rejects the record.
 const NOT_ALONE: [u8; 1] = [0];
 
 #[derive(Clone, PartialEq, Message)]
@@ -177,17 +177,18 @@ fn store_kind(kind: Kind) -> u32 {
     KINDS.iter().position(|known| *known == kind).expect("every kind is listed") as u32
 }
 
-/// A commit as the log has it.
+/// A decoded log record.
 #[derive(Debug)]
 pub(super) struct Record {
     pub(super) seq: Seq,
     /// All rows but those of `patches`.
     pub(super) batch: Batch,
-    /// Stripes by what makes them of their last row.
+    /// Stripes that are stored as patches to their previous row.
     pub(super) patches: Vec<((Ino, u64), Patch)>,
 }
 
-/// The bytes of a commit that [`Batch::check`] accepts; `last` has last rows of stripes, those at hand.
+/// Encodes a commit that passes [`Batch::check`]. `last` returns the previous row of a stripe, if
+/// it is in memory.
 pub(super) fn encode<'a>(
     seq: Seq,
     batch: &Batch,
@@ -295,9 +296,9 @@ fn store_session((sid, row): (&SessionId, &Option<SessionRow>)) -> StoredSession
     StoredSession { sid: sid.0, row }
 }
 
-/// The commit of these bytes. Fails with `Io` if no commit has them.
+/// Decodes a commit. Fails with `Io` if the bytes are malformed.
 pub(super) fn decode(bytes: &[u8]) -> Result<Record> {
-    let bad = || damaged("a record of the log");
+    let bad = || damaged("a log record");
     let stored = StoredBatch::decode(bytes).map_err(|_| bad())?;
     let mut batch = Batch::default();
     for StoredInode { ino, attr, unit } in stored.inodes {
@@ -370,7 +371,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn logged_batch_is_read_back_as_it_was(batch in suite::batch(), seq in any::<u64>()) {
+        fn logged_batch_round_trips(batch in suite::batch(), seq in any::<u64>()) {
             let back = decode(&encode(Seq(seq), &batch, |_| None)).unwrap();
             prop_assert_eq!(back.seq, Seq(seq));
             prop_assert_eq!(format!("{:?}", back.batch), format!("{batch:?}"));
@@ -378,7 +379,7 @@ mod tests {
         }
 
         #[test]
-        fn logged_stripe_is_what_differs_from_the_last(len in 1..3000usize, more in 1..200usize) {
+        fn appended_stripe_is_logged_as_a_patch(len in 1..3000usize, more in 1..200usize) {
             let stripe = |len: usize| {
                 let source = Source::Inline((0..len).map(|n| n as u8).collect());
                 vec![Extent { range: Range::of_len(5, len as u64), source }]
@@ -393,13 +394,13 @@ mod tests {
             prop_assert_eq!(back.patches.len(), 1);
             let (of, patch) = &back.patches[0];
             prop_assert_eq!((*of, patch.apply(&last)), (key, row));
-            // What a program that knows no patches makes of it.
+            // A release without patch support must reject the record.
             let known = StoredBatch::decode(&bytes[..]).unwrap().stripes.remove(0).extents;
             prop_assert!(stripe::decode(key.0, key.1, &known.unwrap()).is_err());
         }
 
         #[test]
-        fn foreign_record_is_an_error_and_no_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_record_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             drop(decode(&bytes));
         }
     }

@@ -1,4 +1,4 @@
-//! Who has locked a file, as a row beside its extended attributes.
+//! The encoding of a file's persistent lock holders, stored as a row of the xattr table.
 
 use dfs_core::standing::{Holder, Holders, Owner};
 use dfs_core::{Code, FsError, Result};
@@ -22,7 +22,7 @@ struct RowOfHolder {
     count: u32,
 }
 
-/// The bytes to keep.
+/// Encodes the holders.
 pub fn store(holders: Holders) -> Vec<u8> {
     let holders = holders.0.into_iter().map(|Holder { owner, write, count }| RowOfHolder {
         uid: owner.uid,
@@ -33,10 +33,10 @@ pub fn store(holders: Holders) -> Vec<u8> {
     Row { holders: holders.collect() }.encode_to_vec()
 }
 
-/// What [`store`] kept. `Io` for bytes that it did not write.
+/// The inverse of [`store`]. Fails with `Io` if the bytes are malformed.
 pub fn load(row: &[u8]) -> Result<Holders> {
     let row = Row::decode(row)
-        .map_err(|error| FsError::new(Code::Io, format!("who has locked a file: {error}")))?;
+        .map_err(|error| FsError::new(Code::Io, format!("cannot decode lock holders: {error}")))?;
     let holder = |RowOfHolder { uid, client, write, count }| Holder {
         owner: Owner { uid, client },
         write,
@@ -46,7 +46,7 @@ pub fn load(row: &[u8]) -> Result<Holders> {
 }
 
 #[test]
-fn holders_are_read_as_they_were_written() {
+fn lock_holders_round_trip() {
     let mut holders = Holders::default();
     for (uid, client) in [(0, ""), (7, "a"), (7, "b")] {
         let owner = Owner { uid, client: client.into() };

@@ -1,8 +1,8 @@
-//! The extents of a stripe as bytes.
+//! The encoding of a stripe's extents.
 //!
-//! A protocol-buffer message, fields numbered as below: `1` repeated extent; of each extent `1`
-//! first byte in the file, `2` length, then either `7` the bytes themselves, or the object's `3`
-//! ino, `4` born, `5` n and `6` offset in it. Zero numbers are left out, as the encoding does.
+//! It is a protocol buffer message with the repeated extent as field `1`. An extent has `1` file
+//! offset and `2` length, then either `7` inline data, or the object's `3` ino, `4` born, `5` n and
+//! `6` offset within it. Zero values are omitted, as usual in protocol buffers.
 
 use crate::metastore::damaged;
 use crate::metastore::rows::{Stripe, check_stripe};
@@ -44,7 +44,7 @@ pub(in crate::metastore) fn objects(stripe: &Stripe) -> impl Iterator<Item = Obj
     })
 }
 
-/// The bytes of a stripe that `check_stripe` accepts.
+/// Encodes a stripe that passes `check_stripe`.
 pub(in crate::metastore) fn encode(stripe: &Stripe) -> Vec<u8> {
     let extents = stripe.iter().map(|extent| {
         let (start, len) = (extent.range.start, extent.range.len());
@@ -67,7 +67,7 @@ pub(in crate::metastore) fn encode(stripe: &Stripe) -> Vec<u8> {
     StoredStripe { extents: extents.collect() }.encode_to_vec()
 }
 
-/// The stripe of these bytes. Fails with `Io` if no stripe has them.
+/// Decodes a stripe. Fails with `Io` if the bytes are malformed.
 pub(in crate::metastore) fn decode(ino: Ino, index: u64, bytes: &[u8]) -> Result<Stripe> {
     let bad = || damaged(format_args!("stripe {index} of inode {ino}"));
     let stored = StoredStripe::decode(bytes).map_err(|_| bad())?;
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn stripe_bytes_damaged_are_refused() {
+    fn corrupt_stripe_bytes_are_rejected() {
         let bytes = encode(&stripe());
         let mut cut = bytes.clone();
         cut.pop();

@@ -1,4 +1,4 @@
-//! A corrupt, missing or mismatched log never loses or reverts commits in silence.
+//! A corrupt, missing or mismatched log never silently loses or reverts commits.
 
 use super::tests::{copy_of, one_inode, open};
 use super::*;

@@ -1,4 +1,4 @@
-//! The bytes of a log file, and how its end is told from corruption.
+//! The format of a log file, and how its end is distinguished from corruption.
 //!
 //! ```text
 //! file    header record* 0:u64

@@ -1,16 +1,17 @@
-//! A log in front of a store (`docs/design/durability.md`): a commit is a record in the log and rows in memory;
-//! a thread brings the rows of many commits into the store at a time.
+//! A write-ahead log in front of a store (`docs/design/durability.md`). A commit appends a log
+//! record and keeps its rows in memory; a background thread applies many commits to the store at a
+//! time.
 //!
-//! What the log holds is the truth, what the store holds lags behind. Rows that the store may not have
-//! yet are laid over it for every read. When the store is opened the log is brought into it first.
+//! The log is authoritative and the store lags behind it. Every read overlays the unapplied rows on
+//! the store. Opening the store replays the log first.
 //!
-//! * A strict commit is answered when its record is synced, a relaxed one when it is written: then it
-//!   survives the death of the process.
-//! * The store gets rows only after their records are synced: it never has what the log may lose.
-//! * A file of the log is begun anew only after the store has synced what the file held.
+//! * A strict commit returns once its record is synced. A relaxed commit returns once it is
+//!   written, and then survives a process crash.
+//! * Rows are applied only after their records are synced, so the store is never ahead of the log.
+//! * A log file is reused only after the store has synced everything that the file held.
 //! * The store records whether the log is in use and which generations it holds (`recovery.rs`).
-//! * Rows are put or deleted whole, or say what is in a part of them, so bringing records into the store
-//!   twice, in their order, does no harm.
+//! * A record replaces or deletes a row, or replaces a range of it, so in-order replay is
+//!   idempotent.
 //!
 //! Lock order: `applying`, `log`, `state`.
 
@@ -39,16 +40,16 @@ use std::sync::{
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Rows wait at most so long for the store.
+/// Maximum delay before rows are applied to the store.
 const APPLY_WITHIN: Duration = Duration::from_secs(1);
-/// Records of so many bytes are brought into the store at once.
+/// Log size at which rows are applied immediately.
 pub(super) const APPLY_BYTES: u64 = 4 * 1024 * 1024;
-/// With so many the next commit waits for that.
+/// Log size at which the next commit waits for the rows to be applied.
 const FULL_BYTES: u64 = 32 * 1024 * 1024;
-/// Pause after the store could not take them.
+/// Delay before retrying after the store rejected the rows.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// See the module. Dropping it brings everything into the store.
+/// A store with a write-ahead log in front of it. Dropping it applies all pending rows.
 pub struct Logged<S: MetaStore + 'static> {
     shared: Arc<Shared<S>>,
     thread: Option<JoinHandle<()>>,
@@ -56,20 +57,20 @@ pub struct Logged<S: MetaStore + 'static> {
 
 struct Shared<S> {
     store: S,
-    /// Held by who brings rows into the store.
+    /// Held while rows are applied to the store.
     applying: Mutex<()>,
     log: Mutex<Log>,
     state: RwLock<State>,
     wish: Mutex<Wish>,
     wished: Condvar,
-    /// A write or sync has failed, nobody knows what reached the disk (fsync(2), "EIO").
+    /// A write or sync has failed, so the on-disk state is unknown (fsync(2), "EIO").
     broken: AtomicBool,
 }
 
-/// What is laid over the store.
+/// The rows that are overlaid on the store.
 struct State {
     epoch: u16,
-    /// Rows being brought into the store, and the number of the last commit among them.
+    /// Rows being applied to the store, and the sequence number of their last commit.
     under_way: Option<Arc<(Seq, Batch)>>,
     /// Rows of later commits.
     fresh: Batch,
@@ -77,38 +78,38 @@ struct State {
 }
 
 impl State {
-    /// The last row of a stripe, if it is laid over the store.
+    /// The latest row of a stripe, if it is in the overlay.
     fn stripe(&self, of: &(Ino, u64)) -> Option<&Stripe> {
         let under_way = || self.under_way.as_deref()?.1.stripes.get(of);
         self.fresh.stripes.get(of).or_else(under_way)?.as_ref()
     }
 
-    /// The change of a reference count, if one is laid over the store.
+    /// The change of a reference count, if it is in the overlay.
     fn count(&self, name: &ObjectName) -> Option<Option<RefCount>> {
         let under_way = || self.under_way.as_deref()?.1.counts.get(name);
         self.fresh.counts.get(name).or_else(under_way).copied()
     }
 }
 
-/// What the thread is to do.
+/// Pending work for the background thread.
 #[derive(Default)]
 struct Wish {
-    /// Since when there are rows.
+    /// When the oldest pending rows were committed.
     rows_since: Option<Instant>,
     now: bool,
     closed: bool,
 }
 
 impl Wish {
-    /// There are no rows that nobody brings into the store.
+    /// Records that all pending rows are being applied.
     fn done(&mut self) {
         (self.rows_since, self.now) = (None, false);
     }
 }
 
 impl<S: MetaStore + 'static> Logged<S> {
-    /// Opens the log beside `base` in front of the store, and brings what it holds into the store. A new
-    /// log has `room` bytes, twice, which it can fill without growing.
+    /// Opens the log next to `base` and replays it into the store. Each of the two files of a new
+    /// log is preallocated to `room` bytes.
     pub fn open(store: S, base: &Path, room: u64) -> Result<Logged<S>> {
         let log = Log::open(base, room, recovery::recover(&store, base)?)?;
         let epoch = store.epoch()?;
@@ -134,7 +135,7 @@ impl<S: MetaStore + 'static> Drop for Logged<S> {
         self.shared.wish().closed = true;
         self.shared.wished.notify_one();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread of the metadata store panicked");
+            tracing::error!("the metadata store thread panicked");
         }
     }
 }
@@ -163,7 +164,7 @@ impl<S: MetaStore> Shared<S> {
         }
     }
 
-    /// Notes a failure after which the disk may hold anything. A full disk holds what it held.
+    /// Marks the store as broken, except after `NoSpace`, which leaves the disk contents intact.
     fn broken_by(&self, error: FsError) -> FsError {
         if error.code != Code::NoSpace {
             self.broken.store(true, Ordering::Release);
@@ -189,7 +190,7 @@ impl<S: MetaStore> Shared<S> {
         Ok(())
     }
 
-    /// Reads the store with what is laid over it.
+    /// Reads the store through the overlay.
     fn read<T>(&self, read: impl FnOnce(&dyn Read) -> Result<T>) -> Result<T> {
         let state = self.seen();
         match state.under_way.as_deref() {
@@ -214,7 +215,7 @@ impl<S: MetaStore> Shared<S> {
         };
         self.check_usable()?;
         if now != epoch {
-            let text = format!("commit {seq} of leader epoch {epoch}, now it is {now}");
+            let text = format!("commit {seq} has leader epoch {epoch}, but the current one is {now}");
             return Err(FsError::new(Code::StaleLeader, text));
         }
         self.open_log(&mut log)?;
@@ -232,7 +233,7 @@ impl<S: MetaStore> Shared<S> {
         Ok(())
     }
 
-    /// Tells the thread of rows; it need not be woken for more of them, unless they are many.
+    /// Notifies the thread of pending rows. It is woken again only if there are `many`.
     fn has_rows(&self, many: bool) {
         let mut wish = self.wish();
         let news = wish.rows_since.is_none() || many && !wish.now;
@@ -244,17 +245,17 @@ impl<S: MetaStore> Shared<S> {
         }
     }
 
-    /// Brings everything committed so far into the store.
+    /// Applies everything committed so far to the store.
     fn apply(&self) -> Result<()> {
         let _alone = self.applying.lock().unwrap_or_else(PoisonError::into_inner);
         self.check_usable()?;
-        // What failed the last time comes first.
+        // Retry the rows of a failed attempt first.
         if self.state().under_way.is_some() {
             self.finish()?;
         }
         {
             let mut log = self.log();
-            // Whoever commits next has to ask for the thread again.
+            // The next commit must wake the thread again.
             self.wish().done();
             if self.state().fresh.is_empty() {
                 return Ok(());
@@ -269,7 +270,7 @@ impl<S: MetaStore> Shared<S> {
         self.finish()
     }
 
-    /// Brings everything into the store, which then is complete without the log.
+    /// Applies all rows and closes the log, so that the store is complete without it.
     fn empty(&self) -> Result<()> {
         self.apply()?;
         let mut log = self.log();
@@ -285,7 +286,7 @@ impl<S: MetaStore> Shared<S> {
         log.restart(last).map_err(|error| self.broken_by(error))
     }
 
-    /// Brings the rows that are under way into the store, by the holder of `applying`.
+    /// Writes the in-flight rows to the store. The caller holds `applying`.
     fn finish(&self) -> Result<()> {
         let (epoch, rows) = {
             let state = self.state();
@@ -300,13 +301,13 @@ impl<S: MetaStore> Shared<S> {
         Ok(())
     }
 
-    /// The thread.
+    /// The main loop of the background thread.
     fn run(&self) {
         loop {
             let closed = self.wait();
             let applied = if closed { self.empty() } else { self.apply() };
             if let Err(error) = &applied {
-                tracing::error!(%error, "rows of the log cannot be brought into the metadata store");
+                tracing::error!(%error, "cannot apply the log to the metadata store");
             }
             if closed {
                 return;
@@ -317,7 +318,7 @@ impl<S: MetaStore> Shared<S> {
         }
     }
 
-    /// Waits until rows are due. True: all ends.
+    /// Waits until rows are due. Returns true on shutdown.
     fn wait(&self) -> bool {
         let mut wish = self.wish();
         loop {
@@ -338,7 +339,7 @@ impl<S: MetaStore> Shared<S> {
         }
     }
 
-    /// After a failure: for a while, unless all ends.
+    /// Sleeps after a failure, until the retry is due or the store shuts down.
     fn pause(&self) {
         let open = |wish: &mut Wish| !wish.closed;
         let waited = self.wished.wait_timeout_while(self.wish(), RETRY, open);

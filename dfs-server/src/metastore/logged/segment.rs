@@ -1,8 +1,8 @@
-//! Writes the log: two files, used by turns. A file holds the commits of one generation
-//! (`format.rs`); it is reused when all that it held is durable in the store.
+//! Writes the log, which alternates between two files. A file holds the commits of one generation
+//! (`format.rs`) and is reused once they are all durable in the store.
 //!
-//! Whole blocks are written, zeros behind the last record. A record that is to be durable at once goes
-//! past the page cache, which is one step instead of two (`docs/design/durability.md`).
+//! Writes cover whole blocks, padded with zeros. A record that must be durable immediately uses
+//! direct I/O, which saves the separate sync (`docs/design/durability.md`).
 
 use super::format::{self, DURABLE, HEAD, HEADER};
 use crate::disk::{self, Aligned, BLOCK};
@@ -13,22 +13,22 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Memory for a record that is kept for the next one.
+/// Maximum size of the write buffer that is retained between records.
 const TAIL_MAX: usize = 1 << 20;
 
 /// Both files.
 pub(super) struct Log {
     paths: [PathBuf; 2],
     files: [File; 2],
-    /// The same files past the page cache, what is written is durable; none where that cannot be done.
+    /// The same files opened for synchronous direct I/O; `None` where that is unsupported.
     direct: [Option<File>; 2],
-    /// How long they are: a direct write does not make them longer.
+    /// The file lengths. Direct writes never extend a file.
     rooms: [u64; 2],
-    /// Which of them is written, and from where on.
+    /// The index of the file being written; `end` is the write offset.
     present: usize,
     end: u64,
     generation: u64,
-    /// Begins with the block that the end is in.
+    /// The write buffer, starting with the block that contains `end`.
     tail: Aligned,
     /// Something was written that may not have reached the disk.
     unsynced: bool,
@@ -57,7 +57,7 @@ impl Log {
         };
         let files = [open(&paths[0])?, open(&paths[1])?];
         let make = |n: usize| {
-            let failed = |e| disk::failed(format_args!("make {}", paths[n].display()), &e);
+            let failed = |e| disk::failed(format_args!("extend {}", paths[n].display()), &e);
             make_room(&files[n], room).map_err(failed)
         };
         let rooms = [make(0)?, make(1)?];
@@ -86,17 +86,17 @@ impl Log {
         Ok(())
     }
 
-    /// Goes on in the other file, whose commits are durable in the store. Both are synced.
+    /// Switches to the other file, whose commits must be durable in the store. Syncs both.
     pub(super) fn turn(&mut self) -> Result<()> {
         self.sync()?;
         let last =
-            || FsError::new(Code::Io, "metadata store: the log is damaged: it has the last number");
+            || FsError::new(Code::Io, "metadata store: the log is damaged: its generation overflows");
         let generation = self.generation.checked_add(1).ok_or_else(last)?;
         let mut begin = Aligned::new(BLOCK);
         begin[..HEADER].copy_from_slice(&format::header(generation));
         let other = 1 - self.present;
         let begun = self.files[other].write_all_at(&begin, 0);
-        begun.map_err(|e| self.failed("begin", other, &e))?;
+        begun.map_err(|e| self.failed("initialize", other, &e))?;
         self.durable = self.end;
         (self.present, self.end, self.tail) = (other, HEADER as u64, begin);
         (self.generation, self.unsynced) = (generation, true);
@@ -104,10 +104,10 @@ impl Log {
         self.sync()
     }
 
-    /// Appends a record. After a failure it is not there. `durable`: it will be [synced](Log::sync) at
-    /// once, which then may have nothing left to do.
+    /// Appends a record, or nothing on failure. `durable` means that [`sync`](Log::sync) follows
+    /// immediately; the write may then make that sync unnecessary.
     pub(super) fn append(&mut self, payload: &[u8], durable: bool) -> Result<()> {
-        let too_long = |_| FsError::new(Code::Invalid, "a commit of more than 4 GiB");
+        let too_long = |_| FsError::new(Code::Invalid, "the commit exceeds 4 GiB");
         let len = u32::try_from(DURABLE + payload.len()).map_err(too_long)?;
         if !self.unsynced && self.end > HEADER as u64 {
             self.durable = self.end;
@@ -138,11 +138,11 @@ impl Log {
         Ok(())
     }
 
-    /// Writes so much of `tail` in its place, past the page cache if that makes it durable.
+    /// Writes the first `len` bytes of `tail`, with direct I/O if that makes them durable.
     fn write(&mut self, len: usize, durable: bool) -> Result<()> {
         let (file, start) = (self.present, self.end - self.end % BLOCK as u64);
         let blocks = &self.tail[..len];
-        // What the page cache has comes first.
+        // A direct write must not overtake unsynced buffered writes.
         if durable
             && !self.unsynced
             && start + len as u64 <= self.rooms[file]
@@ -150,10 +150,10 @@ impl Log {
         {
             match direct.write_all_at(blocks, start) {
                 Ok(()) => return Ok(()),
-                // It cannot be done here after all, or the other way has the same error.
+                // Direct I/O is unsupported after all, or the buffered write will fail too.
                 Err(error) => {
                     let path = self.paths[file].display();
-                    tracing::warn!(%path, %error, "written through the page cache from now on");
+                    tracing::warn!(%path, %error, "direct I/O failed; using buffered writes");
                     self.direct[file] = None;
                 }
             }
@@ -194,12 +194,12 @@ impl Log {
     }
 }
 
-/// Written at a time: the kernel keeps the pages of such a piece together, and looks at all of them for
-/// each record in one.
+/// Bytes per preallocation write. The kernel caches each write as one group of pages, and processes
+/// the whole group for every record written into it.
 const PIECE: usize = 16 << 10;
 
-/// Writes what a new file shall hold without growing: a sync of a file that grew takes half as long
-/// again. A disk that is nearly full is left alone. Answers how long the file is.
+/// Preallocates the file with zeros, because syncing a file that has grown takes 50% longer.
+/// Skipped if the disk is nearly full. Returns the file length.
 fn make_room(file: &File, room: u64) -> io::Result<u64> {
     let (start, zeros) = (file.metadata()?.len(), [0; PIECE]);
     let mut at = start;
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn log_files_are_written_by_turns_and_read_in_order() {
+    fn log_files_alternate_and_are_read_in_order() {
         let temp = tempfile::tempdir().unwrap();
         let mut log = started(temp.path(), 100);
         log.append(b"one", false).unwrap();
@@ -251,15 +251,15 @@ mod tests {
         log.append(b"three", false).unwrap();
         assert_eq!(reopened(temp.path()), [&b"one"[..], b"two", b"three"]);
         log.turn().unwrap();
-        assert_eq!(reopened(temp.path()), [b"three"], "the first file is begun anew");
+        assert_eq!(reopened(temp.path()), [b"three"], "the first file is reused");
         log.append(b"4", false).unwrap();
-        assert_eq!(reopened(temp.path()), [&b"three"[..], b"4"], "behind it lies `one`");
+        assert_eq!(reopened(temp.path()), [&b"three"[..], b"4"], "stale `one` is ignored");
         log.restart(log.generation).unwrap();
         assert!(reopened(temp.path()).is_empty());
     }
 
     #[test]
-    fn log_past_the_page_cache_is_the_same() {
+    fn direct_and_buffered_writes_produce_the_same_log() {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let open = |dir: &Path| started(dir, 1 << 18);
         let (mut log, mut through) = (open(one.path()), open(two.path()));
@@ -267,7 +267,7 @@ mod tests {
         let can = |log: &Log| log.direct.iter().flatten().count();
         let could = can(&log);
         let mut expected = Found::new();
-        // From records of some bytes to some that are longer than what is kept for them, and than the room.
+        // Record sizes range from a few bytes to more than `TAIL_MAX` and the preallocated size.
         for n in 0..200u32 {
             let len = [30, 700, 4096 - HEAD - DURABLE, 13_000, TAIL_MAX + 5]
                 [(n % 41).min(4) as usize]
@@ -284,14 +284,14 @@ mod tests {
         assert!(reopened(one.path()) == expected && reopened(two.path()) == expected);
         let content = |log: &Log| std::fs::read(&log.paths[log.present]).unwrap();
         assert!(content(&log) == content(&through));
-        assert_eq!(can(&log), could, "no such write failed");
+        assert_eq!(can(&log), could, "no direct write failed");
     }
 
     #[test]
-    fn log_that_cannot_go_past_the_page_cache_goes_through_it() {
+    fn log_falls_back_to_buffered_writes() {
         let temp = tempfile::tempdir().unwrap();
         let mut log = started(temp.path(), 1 << 18);
-        // Refuses every write.
+        // Read-only descriptors reject every write.
         log.direct = [0, 1].map(|n: usize| Some(File::open(&log.paths[n]).unwrap()));
         log.append(b"one", true).unwrap();
         assert!(log.unsynced && log.direct[log.present].is_none());
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn regression_log_with_the_last_number_is_refused() {
+    fn regression_log_with_maximum_generation_is_rejected() {
         let temp = tempfile::tempdir().unwrap();
         assert_eq!(started(temp.path(), 100).restart(u64::MAX - 1).unwrap_err().code, Code::Io);
     }

@@ -1,5 +1,5 @@
-//! What the log must do: keep every commit across a kill, a prefix of them across a power loss, and
-//! serve while the store behind it takes nothing.
+//! The log keeps every commit across a kill and a prefix of them across a power loss, and keeps
+//! serving while the underlying store rejects writes.
 
 use super::*;
 use crate::metastore::{MemoryStore, SqliteStore, suite};
@@ -41,8 +41,8 @@ fn logged_store_passes_the_suite() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 16, ..Default::default() })]
 
-    /// As a killed process leaves it after each commit, whether the rows are in memory, in the store or
-    /// on their way, every commit is there; and so after a clean end.
+    /// Every commit survives a kill or a clean shutdown, whether its rows are in memory, being
+    /// applied, or in the store.
     #[test]
     fn logged_store_keeps_every_commit(
         batches in prop::collection::vec((suite::batch(), any::<bool>(), 0..4u8), 1..7),
@@ -61,7 +61,7 @@ proptest! {
             model.commit(1, Seq(n as u64), batch, durability).unwrap();
             let copy = copy_of(temp.path());
             suite::assert_equal(&open(copy.path()), &model);
-            // Opened once more: what was brought into the store is not taken for new.
+            // A second open must not replay the applied records as new ones.
             suite::assert_equal(&open(copy.path()), &model);
             match then {
                 0 => store.shared.apply().unwrap(),
@@ -76,14 +76,14 @@ proptest! {
     }
 }
 
-/// The log has what was added to a stripe, not the stripe again: wherever the rest is when the process is
-/// killed, in the log or in the store, and however often it is read.
+/// The log records only the change to a stripe. Recovery is correct whether the rest is in the log
+/// or in the store, and can be repeated.
 #[test]
-fn logged_store_adds_to_a_stripe_what_was_added() {
+fn logged_store_records_and_replays_stripe_patches() {
     let temp = tempfile::tempdir().unwrap();
     let (store, model) = (open(temp.path()), MemoryStore::new());
     let (epoch, _) = (store.raise_epoch().unwrap(), model.raise_epoch().unwrap());
-    // Time does not bring the log into the store meanwhile.
+    // Prevent the background thread from applying the log.
     let mut alone = Some(store.shared.applying.lock().unwrap());
     let mut bytes: Vec<u8> = (0..20_000u32).map(|n| (n / 5) as u8).collect();
     for n in 0..12u64 {
@@ -106,7 +106,7 @@ fn logged_store_adds_to_a_stripe_what_was_added() {
         store.commit(epoch, Seq(n), &batch, Durability::Strict).unwrap();
         model.commit(1, Seq(n), &batch, Durability::Strict).unwrap();
         let logged = store.shared.log().len() - before;
-        // From the first byte that differs on; nothing is at hand at first and behind an `apply`.
+        // A patch starts at the first changed byte. There is no base row at first or after `apply`.
         let whole = [0, 3, 9].contains(&n);
         assert_eq!(logged > bytes.len() as u64, whole, "commit {n} of {logged} bytes");
         let copy = copy_of(temp.path());
@@ -116,8 +116,8 @@ fn logged_store_adds_to_a_stripe_what_was_added() {
     }
 }
 
-/// A log cut at any byte is a power loss without a sync: what is left is a prefix of the commits, some
-/// of which are in the store already.
+/// Truncating the log simulates a power loss without a sync. A prefix of the commits remains, some
+/// of which are already in the store.
 #[test]
 fn logged_store_with_a_torn_log_holds_a_prefix() {
     let temp = tempfile::tempdir().unwrap();
@@ -130,7 +130,7 @@ fn logged_store_with_a_torn_log_holds_a_prefix() {
             store.shared.apply().unwrap();
         }
         if ino == 12 {
-            // The thread would bring in the rest, had it the time.
+            // Prevent the background thread from applying the rest.
             alone = Some(store.shared.applying.lock().unwrap());
         }
     }
@@ -139,7 +139,7 @@ fn logged_store_with_a_torn_log_holds_a_prefix() {
         let names = ["meta.db.log-a", "meta.db.log-b"].map(|name| copy.path().join(name));
         (copy, names)
     };
-    // The one that is written now is the shorter one, or the longer: by what it holds.
+    // The current file is the one with the newer generation.
     let present: PathBuf = {
         let (_copy, names) = copies();
         let generation =
@@ -164,7 +164,7 @@ fn logged_store_with_a_torn_log_holds_a_prefix() {
     drop(alone);
 }
 
-/// A store that takes nothing while told so.
+/// A store that rejects commits while its flag is set.
 struct Full(MemoryStore, AtomicBool);
 
 impl Read for Full {
@@ -262,7 +262,7 @@ fn logged_store_serves_while_the_store_behind_it_is_full() {
 }
 
 #[test]
-fn rows_reach_the_store_by_themselves() {
+fn rows_are_applied_in_the_background() {
     let temp = tempfile::tempdir().unwrap();
     let store = Logged::open(MemoryStore::new(), &temp.path().join("m"), 0).unwrap();
     let epoch = store.raise_epoch().unwrap();
@@ -289,11 +289,11 @@ fn finished_store_is_complete_without_the_log() {
     store.commit(epoch, Seq(2), &one_inode(3), Durability::Relaxed).unwrap();
     drop(store);
     let alone = SqliteStore::open(&temp.path().join("meta.db")).unwrap();
-    assert!(alone.inode(Ino(3)).unwrap().is_some(), "a clean end finishes, too");
-    // What somebody changes in the database of a stopped server stands.
+    assert!(alone.inode(Ino(3)).unwrap().is_some(), "a clean shutdown applies the log");
+    // Changes to the database of a stopped server persist.
     let mut gone = Batch::default();
     gone.inodes.insert(Ino(3), None);
     alone.commit(epoch, Seq(3), &gone, Durability::Strict).unwrap();
     drop(alone);
-    assert!(open(temp.path()).inode(Ino(3)).unwrap().is_none(), "nothing is brought in again");
+    assert!(open(temp.path()).inode(Ino(3)).unwrap().is_none(), "nothing is replayed");
 }

@@ -205,7 +205,7 @@ impl Changes {
         );
     }
 
-    /// What the batch forgets stays forgotten, also if the batch adds to it.
+    /// The batch's deletions of session state also apply to rows that it adds.
     fn add_sessions(&mut self, batch: &Batch) {
         use Value::{Bool, Bytes, Int, Text};
         let (unsigned, forgotten) = (Value::unsigned, &batch.forget_sessions);

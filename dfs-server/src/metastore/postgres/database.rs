@@ -17,7 +17,7 @@ use tokio_postgres::Row;
 const READERS: usize = 6;
 /// Pause before a statement is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// One of so many failed attempts of a statement is logged as a warning.
+/// Every this many failed attempts of a statement, a warning is logged.
 const WARN_EVERY: u64 = 100;
 /// Clients repeat a request after this time while the database is unavailable.
 const CLIENT_PAUSE: Duration = Duration::from_millis(250);

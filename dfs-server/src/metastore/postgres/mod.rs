@@ -273,7 +273,7 @@ fn objects_in(snapshot: &Snapshot, each: &mut dyn FnMut(ObjectName)) -> Result<(
     })
 }
 
-/// A server of its own for tests, if PostgreSQL is installed.
+/// A private PostgreSQL server for tests, if PostgreSQL is installed.
 #[allow(dead_code, reason = "the end-to-end tests use all of it")]
 #[cfg(test)]
 pub(crate) mod server;

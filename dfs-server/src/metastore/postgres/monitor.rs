@@ -121,7 +121,7 @@ async fn reconcile(database: &Database, expected: &Expected) -> Divergence {
     }
 }
 
-/// Writes down what only this process still knows, for whichever name server leads next.
+/// Persists the state that only this process still has, for the next leader.
 ///
 /// The epoch must not repeat, or clients would keep their caches and leases. Inode and version
 /// numbers must not repeat, because clients and file stores still use those of the lost commits.

@@ -1,6 +1,6 @@
 //! A real PostgreSQL for tests, with its files and its socket in a temporary directory.
 //!
-//! Other tests of the workspace take it in by its path and need `postgres` and `tempfile`.
+//! Other tests in the workspace include this file by path; they need `postgres` and `tempfile`.
 
 use postgres::NoTls;
 use std::ffi::OsString;
@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// Where Debian has the programs.
+/// The directory in which Debian installs the programs.
 const FOLDER: &str = "/usr/lib/postgresql";
 const USER: &str = "postgres";
 const PORT: u16 = 5432;
@@ -26,12 +26,12 @@ pub struct Server {
     databases: AtomicU32,
 }
 
-/// A host of its own: its network namespace, and its address.
+/// A simulated host: a network namespace and an address.
 #[derive(Clone)]
 pub struct Host {
     /// The path of the namespace.
     pub net: String,
-    /// Where it listens, at the usual port.
+    /// The address to listen on, at the default port.
     pub ip: String,
 }
 
@@ -81,7 +81,7 @@ impl Server {
         Server::start_on(None)
     }
 
-    /// The same on a host of its own.
+    /// Like [`start`](Server::start), on a simulated host.
     pub fn start_on(host: Option<Host>) -> Server {
         Server::create(host, None)
     }
@@ -100,7 +100,7 @@ impl Server {
         let made = make.args(["--no-sync", "--auth=trust", &user, "-D"]).arg(&data).status();
         assert!(made.unwrap().success());
         let access = std::fs::OpenOptions::new().append(true).open(data.join("pg_hba.conf"));
-        // Only who is in the same network gets there.
+        // Only processes in the same network can connect.
         let anybody = b"host all all all trust\nhost replication all all trust\n";
         access.unwrap().write_all(anybody).unwrap();
         Server::serve(folder, host, loopback)
@@ -137,7 +137,7 @@ impl Server {
         self.server.id()
     }
 
-    /// Another one that follows this one: from now on nothing is committed here that it does not have.
+    /// Starts a synchronous standby. Every later commit on this server also reaches the standby.
     pub fn standby(&self, host: Host) -> Server {
         let (folder, leader) = (folder(), &self.host.as_ref().expect("it has a host").ip);
         let copied = as_user("pg_basebackup", Some(&host))
@@ -150,19 +150,19 @@ impl Server {
         client.batch_execute("ALTER SYSTEM SET synchronous_standby_names = '*'").unwrap();
         client.batch_execute("SELECT pg_reload_conf()").unwrap();
         let follows = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'";
-        until("the standby follows", || {
+        until("the standby is synchronous", || {
             client.query_one(follows, &[]).unwrap().get::<_, i64>(0) == 1
         });
         standby
     }
 
-    /// It leads from now on.
+    /// Promotes this standby to primary.
     pub fn promote(&self) {
         let mut client = postgres::Client::connect(&self.local("postgres"), NoTls).unwrap();
         client.batch_execute("SELECT pg_promote()").unwrap();
     }
 
-    /// The address of a database for who is on this machine.
+    /// The connection string of a database over the Unix socket.
     fn local(&self, database: &str) -> String {
         let (directory, port) = (self.directory().display(), self.port());
         format!("host={directory} port={port} user={USER} dbname={database}")
@@ -204,7 +204,7 @@ impl Server {
         self.local(&name)
     }
 
-    /// Ends all other connections, as a server does that goes.
+    /// Terminates all other connections, as a server shutdown does.
     pub fn cut_connections(&self) {
         let cut = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datname LIKE 't%'";
         let mut client = postgres::Client::connect(&self.local("postgres"), NoTls).unwrap();
@@ -214,7 +214,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.server.kill();
         let _ = self.server.wait();
     }
@@ -225,7 +225,7 @@ pub struct Pooler(Child);
 
 impl Drop for Pooler {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -276,7 +276,7 @@ pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_so() {
         assert!(begun.elapsed() < Duration::from_secs(30), "{what}");
-        // Looks again soon.
+        // Polling interval.
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -42,7 +42,7 @@ impl Value {
 #[derive(Debug)]
 pub(super) struct Table {
     pub name: &'static str,
-    /// The primary key is the first so many columns.
+    /// The number of leading columns that form the primary key.
     pub key: usize,
     pub columns: &'static [(&'static str, Kind)],
 }

@@ -18,7 +18,7 @@ use dfs_core::{Code, FsError, Ino, Result, Seq};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A batch of a copy is written when it has so many rows or bytes.
+/// A batch is written when it reaches this many rows, or `BATCH_BYTES`.
 const BATCH_ROWS: usize = 2000;
 const BATCH_BYTES: u64 = 16 << 20;
 /// Bytes of the disk that an export leaves free for the server.

@@ -1,4 +1,4 @@
-//! Taking the lead and committing.
+//! Becoming the leader, and committing.
 //!
 //! A commit is conditional on the position after the previous one. That makes it idempotent: if its
 //! connection breaks, it is sent again, and at most one of the attempts takes effect.
@@ -135,7 +135,7 @@ impl PostgresStore {
                 }
                 _ => {
                     let text =
-                        format!("cannot commit: leader epoch {epoch} is not the present one");
+                        format!("cannot commit: leader epoch {epoch} is not current");
                     return Err(FsError::new(Code::StaleLeader, text));
                 }
             };

@@ -6,12 +6,12 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use std::path::Path;
 
-/// Page cache of a reader. SQLite empties it after every commit of the writer: more is no use.
+/// Page cache of a reader. SQLite clears it after every commit, so a larger one does not help.
 const READER_CACHE_KIB: i64 = 16 * 1024;
-/// SQLite's access to files for one process alone: it locks the database once and not around each
-/// transaction, which costs more system calls than the reads.
+/// The single-process VFS. It locks the database once instead of around each transaction, where
+/// locking would cost more system calls than the reads.
 const VFS: &str = "unix-excl";
-/// Prepared statements a connection keeps: all there are.
+/// Capacity of the prepared statement cache; enough for all statements.
 const STATEMENTS: usize = 64;
 
 /// A connection that cannot write.
@@ -30,8 +30,8 @@ pub(super) fn connect(path: &Path, cache_kib: i64) -> Result<Connection> {
     let set_up = || -> rusqlite::Result<Connection> {
         let conn = Connection::open_with_flags_and_vfs(path, flags, VFS)?;
         conn.set_prepared_statement_cache_capacity(STATEMENTS);
-        // Else SQLite, built with STAT4 as here, plans a statement anew whenever the value of a
-        // parameter changes: several times the cost of a lookup.
+        // Otherwise SQLite, built with STAT4, replans a statement whenever a parameter changes,
+        // which costs several times as much as a lookup.
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         conn.pragma_update(None, "cache_size", -cache_kib)?;
         // Reads through a mapping turn I/O errors into SIGBUS.

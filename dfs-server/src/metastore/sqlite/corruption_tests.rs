@@ -101,7 +101,7 @@ fn regression_flipped_bit_in_inline_data_is_reported_and_can_be_salvaged() {
 
 /// Half of the flips hit page headers and cell pointers, which hide rows instead of changing them.
 #[test]
-fn no_flipped_bit_changes_or_hides_a_row_in_silence() {
+fn flipped_bit_never_silently_changes_or_hides_a_row() {
     const PAGE: usize = 4096;
     let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
     println!("SEED={seed}");

@@ -1,33 +1,30 @@
 //! The metadata store in one SQLite file.
 //!
-//! Owns the connections. One writes and is the only one that checkpoints; a few read, each call in
-//! a transaction of its own, so that no reader keeps the log from starting over for long. The
-//! caller holds the [`DataDir`](crate::datadir::DataDir): SQLite's own locks would let a second
-//! process in.
+//! Owns the connections: one writer, which alone checkpoints, and a few readers. Each read is its
+//! own transaction, so no reader delays a WAL reset for long. The caller holds the
+//! [`DataDir`](crate::datadir::DataDir) lock, because SQLite's own locks would admit a second
+//! process.
 //!
-//! Lock order: `syncing` is never taken while `writer` is held, nor the other way round.
+//! Lock order: `syncing` and `writer` are never held together.
 //!
 //! # Durability
 //!
-//! A commit appends pages to the log `meta.db-wal`. `Strict` commits run with `synchronous=FULL`:
-//! SQLite syncs the log before the commit returns. `Relaxed` ones run with `NORMAL`: the pages are
-//! in the kernel, so they survive the death of the process, and `flush` syncs the log itself
-//! through a descriptor of its own. That is enough, for every page of a commit is either
-//! * in the log file, which the sync makes durable (fsync(2) works on the inode, not on the
-//!   descriptor); or
-//! * in the log no more: SQLite starts the log over only if all of it was copied to the database
-//!   (`walRestartLog` wants `nBackfill == mxFrame`), and it counts pages as copied only after it
-//!   synced the log, copied them and synced the database (`walCheckpoint`); `NORMAL` leaves those
-//!   two syncs in.
+//! A commit appends pages to the log `meta.db-wal`. `Strict` commits use `synchronous=FULL`, so
+//! SQLite syncs the log before returning. `Relaxed` commits use `NORMAL`: the pages are in the
+//! kernel and survive a process crash, and `flush` syncs the log through its own descriptor. That
+//! suffices, because every page of a commit is either
+//! * in the log file, which the sync makes durable (fsync(2) acts on the inode); or
+//! * durable in the database: SQLite resets the log only after copying all of it (`walRestartLog`
+//!   requires `nBackfill == mxFrame`), and counts pages as copied only after syncing the log and
+//!   then the database (`walCheckpoint`). `NORMAL` keeps both syncs.
 //!
-//! While a connection is open the log file is neither replaced nor removed, so the descriptor stays
-//! the right one. An empty commit would not do: without a changed page SQLite writes and syncs
-//! nothing. Closing the descriptor drops this process's POSIX locks of that file, but SQLite locks
-//! only `meta.db`.
+//! The log file is not replaced or removed while a connection is open, so the descriptor stays
+//! valid. An empty commit cannot replace the sync, because SQLite syncs nothing if no page changed.
+//! Closing the descriptor drops this process's POSIX locks on that file, but SQLite locks only
+//! `meta.db`.
 //!
-//! After a failed sync nobody knows what reached the disk, and a second try may succeed without it
-//! (fsync(2), "EIO"). So the store then refuses every further commit and flush until it is opened
-//! again.
+//! After a failed sync the on-disk state is unknown, and a retry may succeed without writing the
+//! data (fsync(2), "EIO"). The store then rejects all commits and flushes until it is reopened.
 
 mod connect;
 #[cfg(test)]
@@ -53,10 +50,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 
-/// See the module.
+/// A [`MetaStore`](crate::metastore::MetaStore) in a single SQLite database.
 pub struct SqliteStore {
     path: PathBuf,
-    // Closed in this order: the writer is last, since the last to close checkpoints.
+    // Drop order matters: the last connection to close checkpoints, and that must be the writer.
     readers: Readers,
     writer: Mutex<write::Writer>,
     /// The log, for `flush`. One at a time: a second flush must not return before the first.
@@ -78,11 +75,11 @@ impl SqliteStore {
     }
 }
 
-/// A failed call of SQLite: `NoSpace` if the disk is full, else `Io`.
+/// Converts a SQLite error: `NoSpace` if the disk is full, otherwise `Io`.
 fn failed(attempt: &str, err: &rusqlite::Error) -> FsError {
     let full = match err {
         rusqlite::Error::SqliteFailure(e, _) => {
-            // The second: the log's index is a file too, and grows first.
+            // The WAL index is also a file, and it grows first.
             e.code == ErrorCode::DiskFull || e.extended_code == ffi::SQLITE_IOERR_SHMSIZE
         }
         _ => false,
@@ -95,8 +92,8 @@ fn failed(attempt: &str, err: &rusqlite::Error) -> FsError {
     FsError::new(code, text)
 }
 
-/// A transaction, rolled back if it is dropped. That of rusqlite parses its statements each time,
-/// which is a tenth of a small commit.
+/// A transaction that rolls back on drop. The rusqlite type parses its statements every time, which
+/// is a tenth of the cost of a small commit.
 struct Transaction<'a> {
     conn: &'a Connection,
 }
@@ -121,12 +118,12 @@ impl Drop for Transaction<'_> {
         }
         let rolled_back = self.conn.prepare_cached("ROLLBACK").and_then(|mut s| s.execute(()));
         if let Err(error) = rolled_back {
-            tracing::error!(%error, "a transaction of the metadata store cannot be rolled back");
+            tracing::error!(%error, "cannot roll back a metadata transaction");
         }
     }
 }
 
-/// The read connections, lent to one caller each; further callers wait.
+/// A pool of read connections. Callers wait while all are in use.
 struct Readers {
     state: Mutex<ReadersState>,
     returned: Condvar,
@@ -134,7 +131,7 @@ struct Readers {
 
 struct ReadersState {
     idle: Vec<Connection>,
-    /// Callers that wait. Without any there is no need for the system call that wakes them.
+    /// The number of waiting callers. If there are none, the wake-up system call is skipped.
     waiting: usize,
 }
 
@@ -157,7 +154,7 @@ impl Readers {
     }
 }
 
-/// A lent connection; goes back when dropped.
+/// A connection borrowed from the pool; returned on drop.
 struct Lent<'a> {
     connection: Option<Connection>,
     readers: &'a Readers,

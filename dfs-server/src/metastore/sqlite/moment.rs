@@ -1,7 +1,7 @@
-//! All of the store as of one moment, while others change it: walked, or copied into a file.
+//! Scans or copies a read snapshot of the whole store while commits continue.
 //!
-//! One long read each, on a connection of its own. SQLite's log cannot start over meanwhile: it grows
-//! with what is written.
+//! Each is one long read on a dedicated connection. SQLite cannot reset its WAL meanwhile, so the
+//! WAL grows with every write.
 
 use super::connect::{connect, connect_reader};
 use super::{SqliteStore, WAY_OUT, failed, read, schema, tables};
@@ -16,13 +16,13 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Page cache of a connection that goes through everything once.
+/// Page cache of a connection that makes a single pass.
 const CACHE_KIB: i64 = 8 * 1024;
-/// Bytes of the disk that a copy leaves free: changes need room.
+/// Disk space in bytes that a copy leaves free for ongoing changes.
 const LEFT_FREE: u64 = 64 * 1024 * 1024;
 /// SQLite's own check stops after this many findings.
 const FINDINGS_MAX: i64 = 20;
-/// What only concerns the clients of this server: those of a copy begin anew.
+/// Deletes client state, because clients of a copy open new sessions.
 const FORGET_CLIENTS: &str = "DELETE FROM session; DELETE FROM lost; DELETE FROM answer;";
 
 /// See [`MetaStore::each_row`](crate::metastore::MetaStore::each_row).
@@ -70,11 +70,11 @@ pub(super) fn walk(conn: &Connection, each: &mut dyn FnMut(Result<Row>)) -> Resu
 /// See [`MetaStore::copy_to`](crate::metastore::MetaStore::copy_to).
 pub(super) fn copy(store: &SqliteStore, to: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
     let len =
-        std::fs::metadata(&store.path).map_err(|e| disk::failed("look at meta.db", &e))?.len();
+        std::fs::metadata(&store.path).map_err(|e| disk::failed("stat meta.db", &e))?.len();
     let available = Space::of(to.parent().unwrap_or(Path::new(".")))?.available;
     if available < len.saturating_add(LEFT_FREE) {
         let text = format!(
-            "a copy of the metadata takes up to {len} bytes for a while, and {available} are left"
+            "a copy of the metadata needs up to {len} bytes, but only {available} are free"
         );
         return Err(FsError::new(Code::NoSpace, text));
     }
@@ -86,7 +86,7 @@ pub(super) fn copy(store: &SqliteStore, to: &Path, each: &mut dyn FnMut(ObjectNa
         conn.execute_batch(FORGET_CLIENTS)?;
         // The copy is complete without a log.
         conn.execute("DELETE FROM number WHERE name = ?1", [logged::IS_OPEN])?;
-        // A store is opened with a log; the last connection takes it away again.
+        // Stores use WAL mode. Closing the last connection removes the WAL file.
         conn.pragma_update_and_check(None, "journal_mode", "WAL", |_| Ok(()))
     };
     prepare().map_err(|e| failed("prepare the copy of the metadata", &e))?;

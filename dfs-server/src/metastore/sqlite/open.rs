@@ -1,4 +1,4 @@
-//! Opening and making the database file.
+//! Opening, creating and migrating the database file.
 
 use super::connect::{connect, connect_reader, not_ours, open_failed};
 use super::{Readers, SqliteStore, counts, failed, schema, tables, write::Writer};
@@ -11,19 +11,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
-/// Connections that read; more callers than this wait for each other, microseconds each.
+/// The number of read connections. Further callers wait, typically for microseconds.
 const READERS: usize = 4;
 /// Page cache of the writer. Kept across its own commits.
 const WRITER_CACHE_KIB: i64 = 256 * 1024;
 impl SqliteStore {
-    /// Opens the database at `path`, makes it if it is missing. The caller holds the lock of the
-    /// folder. Fails with `NotSupported` (a newer format), `Invalid` (not a dfs database),
-    /// `NoSpace` or `Io`.
+    /// Opens or creates the database at `path`. The caller holds the data directory lock. Fails
+    /// with `NotSupported` (a newer format), `Invalid` (not a dfs database), `NoSpace` or `Io`.
     pub fn open(path: &Path) -> Result<SqliteStore> {
         let writer = connect(path, WRITER_CACHE_KIB)?;
         check_or_make(&writer, path)?;
         set_up_writer(&writer).map_err(|e| failed("set up the write connection", &e))?;
-        // The names of the database and its log, new or not.
+        // Make the directory entries of the database and its WAL durable.
         disk::sync_folder(path.parent().filter(|p| *p != Path::new("")).unwrap_or(Path::new(".")))?;
         let mut readers = Vec::with_capacity(READERS);
         for _ in 0..READERS {
@@ -42,12 +41,12 @@ impl SqliteStore {
 }
 
 impl SqliteStore {
-    /// Takes over the key behind the cookies of another store, whose names are to be kept here.
+    /// Adopts the directory cookie key of another store whose entries will be copied here.
     pub fn set_cookie_key(&self, key: [u8; 16]) -> Result<()> {
         let conn = connect(&self.path, 0)?;
         let put = conn.prepare("REPLACE INTO config VALUES (?1, ?2, ?3)");
         let set = put.and_then(|mut put| tables::CONFIG.put(&mut put, params!["cookie_key", key]));
-        set.map(drop).map_err(|e| failed("set the key of cookies", &e))
+        set.map(drop).map_err(|e| failed("set the directory cookie key", &e))
     }
 }
 
@@ -122,7 +121,7 @@ fn make(conn: &Connection, path: &Path) -> Result<()> {
         conn.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))
     };
     if start_log().map_err(|e| failed("start the log", &e))? != "wal" {
-        let text = format!("{} is not on a local disk: SQLite refuses a log", path.display());
+        let text = format!("{} is not on a local disk: SQLite cannot use WAL", path.display());
         return Err(FsError::new(Code::NotSupported, text));
     }
     let run = || -> rusqlite::Result<()> {
@@ -135,5 +134,5 @@ fn make(conn: &Connection, path: &Path) -> Result<()> {
         migrate(&txn)?;
         txn.commit()
     };
-    run().map_err(|e| failed("make the tables", &e))
+    run().map_err(|e| failed("create the tables", &e))
 }

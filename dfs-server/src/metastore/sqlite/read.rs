@@ -142,8 +142,8 @@ pub(super) fn cookie_key(conn: &Connection) -> Result<[u8; 16]> {
     found.pop().ok_or_else(|| damaged("the table config"))
 }
 
-/// Calls `each` for every object in one long read on a connection of its own. The log cannot start
-/// over meanwhile: it grows with what is written during the walk.
+/// Calls `each` for every object, in one long read on a dedicated connection. The WAL cannot be
+/// reset meanwhile and grows with every write.
 pub(super) fn each_object(store: &SqliteStore, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
     objects_in(&connect_reader(&store.path)?, each)
 }

@@ -1,7 +1,7 @@
 //! Tables, keys and values of the database: the one place that knows the format.
 //!
-//! The format number is `PRAGMA user_version`, once more in `config('format')` for people who look
-//! with `sqlite3`. `PRAGMA application_id` is "dfs1" in ASCII.
+//! The format number is `PRAGMA user_version`, repeated in `config('format')` for users of
+//! `sqlite3`. `PRAGMA application_id` is "dfs1" in ASCII.
 //!
 //! Unsigned 64-bit numbers are stored as the signed number with the same 64 bits, so that those
 //! from 2^63 on are negative and sort first; [`runs`] splits a range accordingly. Kinds are the
@@ -93,12 +93,12 @@ CREATE TABLE answer (
 ) STRICT, WITHOUT ROWID;
 ";
 
-/// An unsigned number as it is stored.
+/// Converts an unsigned number to its stored form.
 pub(in crate::metastore) fn stored(number: u64) -> i64 {
     number.cast_signed()
 }
 
-/// An unsigned number as it was stored.
+/// Reads a column as an unsigned number.
 pub(super) fn loaded(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
     row.get::<_, i64>(column).map(i64::cast_unsigned)
 }

@@ -1,5 +1,4 @@
-//! What only a store on a disk must do: outlive its process, refuse what it does not know, and
-//! stay whole when the disk is full.
+//! Tests specific to an on-disk store: durability, unknown formats, and a full disk.
 
 use super::*;
 use crate::datadir::DataDir;
@@ -23,7 +22,7 @@ fn one_inode(ino: u64) -> Batch {
 }
 
 #[test]
-fn copy_of_a_store_has_all_but_its_clients() {
+fn store_copy_omits_client_state() {
     let (store, temp) = new_store();
     let epoch = store.raise_epoch().unwrap();
     let mut batch = one_inode(7);
@@ -40,7 +39,7 @@ fn copy_of_a_store_has_all_but_its_clients() {
     store.copy_to(&path, &mut |_| objects += 1).unwrap();
     assert_eq!(objects, 1);
     assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 3, "store, log and copy");
-    // What comes later is not in it.
+    // Later commits are not in the copy.
     store.commit(epoch, Seq(3), &one_inode(8), Durability::Strict).unwrap();
     let model = MemoryStore::new();
     model.commit(model.raise_epoch().unwrap(), Seq(1), &batch, Durability::Strict).unwrap();
@@ -61,8 +60,7 @@ fn sqlite_store_passes_the_suite() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 16, ..Default::default() })]
 
-    /// Opened again after a clean end, and opened as a killed process leaves it (the files copied
-    /// while the store is open), every commit is there.
+    /// Every commit survives a clean shutdown and a kill (simulated by copying the open files).
     #[test]
     fn sqlite_store_keeps_every_commit(
         batches in prop::collection::vec((suite::batch(), any::<bool>()), 1..6),
@@ -99,7 +97,7 @@ fn copy_of(dir: &Path) -> TempDir {
     copy
 }
 
-/// A log cut at any byte is a power loss without a sync: what is left is a prefix of the commits.
+/// Truncating the WAL simulates a power loss without a sync. A prefix of the commits remains.
 #[test]
 fn sqlite_store_with_a_torn_log_holds_a_prefix() {
     let (store, temp) = new_store();
@@ -139,7 +137,7 @@ fn sqlite_store_of_a_newer_format_is_refused() {
 }
 
 #[test]
-fn sqlite_store_refuses_files_of_others() {
+fn sqlite_store_rejects_foreign_files() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("meta.db");
     fs::write(&path, "x".repeat(9000)).unwrap();

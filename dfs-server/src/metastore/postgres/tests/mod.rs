@@ -11,7 +11,7 @@ use dfs_core::{Code, Ino};
 use relay::Relay;
 use std::sync::atomic::Ordering;
 
-/// A store that leads, and its epoch.
+/// Opens a store as leader, and returns it with its epoch.
 fn leader(url: &str) -> (PostgresStore, u16) {
     let store = PostgresStore::open(url).unwrap();
     let epoch = store.raise_epoch().unwrap();
@@ -31,7 +31,7 @@ fn commit(store: &PostgresStore, epoch: u16, n: u64) -> Result<()> {
 #[test]
 fn postgres_store_passes_the_suite() {
     let server = Server::start();
-    // Each read asks another process.
+    // Few cases, because each read is a round trip to another process.
     suite::run_with(2, || (Box::new(PostgresStore::open(&server.database()).unwrap()), ()));
 }
 
