@@ -1,4 +1,4 @@
-//! Where the client gets its time from, so that tests decide what time it is.
+//! The client's time source, which tests can replace.
 
 use dfs_core::BootTime;
 use dfs_core::time::Timestamp;
@@ -25,17 +25,16 @@ pub trait Clock: Send + Sync {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
-/// A virtual machine that is paused does not know: its boot-time clock stands still, too. When it goes on
-/// somebody sets its wall clock, which then leaps ahead of the other.
+/// Detects pauses of a virtual machine. Its boot-time clock stops during a pause, but its wall
+/// clock is stepped forward when it resumes.
 #[derive(Debug)]
 struct Pauses {
-    /// Wall time less boot time when they were read last, and what they have leapt apart so far, in
-    /// nanoseconds.
+    /// Wall time minus boot time at the last reading, and the sum of its jumps, in nanoseconds.
     apart: AtomicI64,
     paused: AtomicI64,
 }
 
-/// Less is a clock that is being corrected.
+/// Minimum jump that counts as a pause. A smaller one is a clock correction.
 const LEAP: i64 = 1_000_000_000;
 
 static PAUSES: Pauses = Pauses::new();
@@ -78,7 +77,7 @@ fn since_boot() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has a boot-time clock").into()
 }
 
-/// A clock that stands still until it is moved.
+/// A clock that advances only when told to.
 #[derive(Debug)]
 pub struct ManualClock(Mutex<Duration>);
 
@@ -117,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn regression_time_of_a_pause_is_counted_when_the_wall_clock_tells() {
+    fn regression_vm_pause_is_detected_from_a_wall_clock_jump() {
         let pauses = Pauses::new();
         let paused = |boot: u64, wall: u64| {
             let since_1970 = Duration::from_millis(1_000_000 + wall);
@@ -131,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn manual_clock_moves_when_told() {
+    fn manual_clock_advances_on_request() {
         let clock = ManualClock::new(Duration::from_secs(5));
         clock.advance(Duration::from_secs(2));
         assert_eq!(clock.now(), BootTime(Duration::from_secs(7)));

@@ -1,4 +1,4 @@
-//! How a client is set up. Parsed from a mount line by `dfs-fuse`; this file knows no syntax.
+//! Client configuration. `dfs-fuse` parses it from the mount options.
 
 use dfs_core::name::Name;
 use dfs_threads::Threads;
@@ -18,14 +18,14 @@ pub enum Address {
     Tcp(String),
     /// Path of a Unix socket.
     Unix(PathBuf),
-    /// Wherever this leads.
+    /// A custom transport.
     Through(Dialer),
     /// As `Through`, for a cluster on a network other than TCP.
     Network(Dialer, StoreDialer),
 }
 
 impl Address {
-    /// That of a server as `dfs_core::source` has it.
+    /// Parses a server address in the form that `dfs_core::source` produces.
     pub fn of(server: &str) -> Address {
         match server.strip_prefix("unix:") {
             Some(socket) => Address::Unix(socket.into()),
@@ -34,15 +34,15 @@ impl Address {
     }
 }
 
-/// A connection that somebody else has opened.
+/// A connection of a custom transport.
 pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
 
-/// A connection on its way.
+/// A connection attempt in progress.
 pub type Dialing = Pin<Box<dyn Future<Output = io::Result<Box<dyn Wire>>> + Send>>;
 
-/// Opens connections to a server that no socket leads to.
+/// Opens connections to a server over a custom transport.
 #[derive(Clone)]
 pub struct Dialer(pub Arc<dyn Fn() -> Dialing + Send + Sync>);
 
@@ -82,10 +82,10 @@ impl fmt::Display for Address {
     }
 }
 
-/// What to do while the server does not answer.
+/// The retry policy for an unresponsive server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Patience {
-    /// Wait until it does; a signal ends the wait.
+    /// Retry indefinitely; a signal interrupts the wait.
     Hard,
     /// Fail with EIO after this time.
     Soft(Duration),
@@ -112,37 +112,37 @@ pub enum RdwrLease {
     UntilClose,
 }
 
-/// Everything a client needs to know.
+/// The configuration of a client.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The server.
     pub server: Address,
     /// Directory of the server's tree that becomes the root, as names from the real root.
     pub subtree: Vec<Name>,
-    /// Folder of the cache on disk; one daemon each.
+    /// The cache directory, used by one daemon at a time.
     pub cache_dir: PathBuf,
-    /// Bound of the cache in bytes on disk.
+    /// The cache size limit in bytes on disk.
     pub cache_bytes: u64,
     /// Refuse every change with EROFS.
     pub read_only: bool,
-    /// Each user acts by his own Kerberos ticket, and is nobody without one.
+    /// Each user authenticates with their own Kerberos ticket, and is `nobody` without one.
     pub multiuser: bool,
-    /// What to do while the server does not answer.
+    /// The retry policy for an unresponsive server.
     pub patience: Patience,
     /// What open readers see.
     pub reads: Reads,
-    /// Nothing is kept of files: reads and writes go to the server.
+    /// File data is not cached: reads and writes go to the server.
     pub strict: bool,
     /// When read-write opens take the lease.
     pub rdwr_lease: RdwrLease,
     /// Opens for reading take a read lease too.
     pub rwlock: bool,
-    /// The kernel may read files of the cache by itself.
+    /// The kernel may read cache files directly.
     pub passthrough: bool,
     /// Longest wait for a lease.
     pub lease_wait: Duration,
-    /// Where work beside the calls is done.
+    /// The threads for blocking work.
     pub threads: Threads,
-    /// What the server shows of this client: host, mount point, process.
+    /// The description that the server lists for this client: host, mount point, process.
     pub description: String,
 }

@@ -1,12 +1,13 @@
-//! Whether a file of the cache is nobody else's, mappings included.
+//! Detects whether another process has a cache file open or mapped.
 
 use nix::libc;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 
-/// Whether nobody else has the file open or mapped: only then a lease on it is given (fcntl(2),
-/// `F_SETLEASE`), and goes back at once. False where the file system has none. Whoever opens the file in
-/// that moment waits for that, and this process gets a SIGIO: whoever lends files blocks it in all threads.
+/// Whether this is the only open or mapping of the file, tested by taking and releasing a write
+/// lease (fcntl(2), `F_SETLEASE`). False if the file system has no leases. A concurrent open waits
+/// and sends this process a SIGIO, so a daemon that uses passthrough blocks that signal in all
+/// threads.
 #[allow(unsafe_code)]
 pub fn is_ours_alone(file: &File) -> bool {
     let lease = |kind: libc::c_int| {

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-/// The pool takes one part in so many of the limit, and at most so many descriptors.
+/// The pool holds at most 1/`POOL_PART` of the descriptor limit, capped at `POOL_MAX`.
 const POOL_PART: usize = 4;
 const POOL_MAX: usize = 8192;
 

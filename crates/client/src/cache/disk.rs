@@ -1,4 +1,4 @@
-//! The few calls to the cache's own file system, and how their failures read.
+//! I/O helpers for the cache's local file system, and their error messages.
 
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, errno};
@@ -10,21 +10,21 @@ use std::io::{self, IoSlice, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-/// Room is given back in pieces of this many bytes by every file system we know.
+/// Granularity in bytes at which all known file systems free space.
 pub const DISK_BLOCK: u64 = 4096;
-/// Bytes of a program are written so many at a time, from one multiple to the next. On ext4 (Linux 6.18)
-/// 4 KiB written into a file take 2.5 us if it was written by 256 KiB, 3.4 by 512 KiB, 6.2 by 1 MiB; by
-/// 64 KiB it is read more slowly.
+/// Size and alignment of the steps in which application data is written. On ext4 (Linux 6.18) a
+/// later 4 KiB overwrite takes 2.5 us with steps of 256 KiB, 3.4 us with 512 KiB and 6.2 us with 1
+/// MiB. Steps of 64 KiB make reads slower.
 pub const WRITE_STEP: u64 = 256 * 1024;
-/// Fetched bytes are written at least so many at a time: they are to be read, and mapping them takes a
-/// fault for each (docs/design/client-cache.md).
+/// Write step for fetched data. It is larger because the data is about to be read, and a mapping
+/// takes one page fault per step (docs/design/client-cache.md).
 pub const FILL_STEP: u64 = 512 * 1024;
-/// Most buffers of one call (writev(2), "C library/kernel differences").
+/// Maximum number of buffers per call (writev(2), "C library/kernel differences").
 const IOV_MAX: usize = 1024;
 /// Unit of `st_blocks` (stat(2)).
 const STAT_BLOCK: u64 = 512;
 
-/// The failure of an operating system call on a file of the cache. Where a quota ends the disk is full.
+/// Converts a failed system call on a cache file. An exceeded quota is reported as a full disk.
 pub fn io_error(what: &str, path: &Path, e: &io::Error) -> FsError {
     let code = match e.raw_os_error().map_or(Code::Io, errno::code_of) {
         Code::QuotaExceeded => Code::NoSpace,
@@ -38,7 +38,7 @@ pub fn is_out_of_descriptors(e: &io::Error) -> bool {
     matches!(e.raw_os_error().map(Errno::from_raw), Some(Errno::EMFILE | Errno::ENFILE))
 }
 
-/// Reads `range` into `buf`, replacing what was there; bytes behind the end of the file are zero.
+/// Reads `range` into `buf`, replacing its contents. Bytes past the end of the file are zero.
 pub fn read_zero_filled(file: &File, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
     buf.clear();
     let len =
@@ -56,9 +56,8 @@ pub fn read_zero_filled(file: &File, range: Range, buf: &mut Vec<u8>) -> io::Res
     Ok(())
 }
 
-/// Writes pieces one behind the other from an offset on, up to each multiple of `step`: what is written at
-/// once a file system keeps as one piece of memory, and looks at all of it for each small write that
-/// follows.
+/// Writes `pieces` consecutively from `start`, splitting at each multiple of `step`. A file system
+/// keeps the data of one write in one folio, and each later small write scans the whole folio.
 pub fn write_in_steps(file: &File, mut start: u64, pieces: &[&[u8]], step: u64) -> io::Result<()> {
     let mut together = Vec::with_capacity(pieces.len());
     let mut end = start;
@@ -95,8 +94,8 @@ fn write_all_vectored(file: &File, mut at: u64, mut left: &mut [IoSlice<'_>]) ->
     Ok(())
 }
 
-/// Appends the bytes of `range` to `buf`; those behind the end of the file are zero. Moves the file's
-/// own offset, which nothing else uses; memory is not cleared first, unlike for a read at an offset.
+/// Appends `range` to `buf`; bytes past the end of the file are zero. Uses the file offset, which
+/// nothing else needs, because a positional read would have to zero the buffer first.
 pub fn append_zero_filled(mut file: &File, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
     let len =
         usize::try_from(range.len()).map_err(|_| io::Error::from(io::ErrorKind::OutOfMemory))?;
@@ -108,8 +107,8 @@ pub fn append_zero_filled(mut file: &File, range: Range, buf: &mut Vec<u8>) -> i
     Ok(())
 }
 
-/// Gives the room of `range` back; the file keeps its length. A file system without holes is left
-/// as it is: nobody reads punched bytes from it.
+/// Punches a hole over `range`, keeping the file length. Does nothing on a file system without
+/// holes, which is safe because punched bytes are never read.
 pub fn punch(file: &File, range: Range) -> io::Result<()> {
     let Ok(start) = i64::try_from(range.start) else { return Ok(()) };
     let len = range.len().min(i64::MAX as u64 - range.start);
@@ -123,7 +122,7 @@ pub fn punch(file: &File, range: Range) -> io::Result<()> {
     }
 }
 
-/// Gives the room of `range` back; whether this file system can do that.
+/// Punches a hole over `range`. Returns whether the file system supports that.
 pub fn can_punch(file: &File, range: Range) -> io::Result<bool> {
     let how = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     let (Ok(start), Ok(len)) = (i64::try_from(range.start), i64::try_from(range.len())) else {
@@ -141,14 +140,14 @@ pub fn allocated(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.blocks() * STAT_BLOCK)
 }
 
-/// Writes a whole small file so that a crash leaves the old or the new one.
+/// Replaces a small file atomically: a crash leaves the old or the new version.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), FsError> {
     let temp = path.with_extension("tmp");
     std::fs::write(&temp, bytes).map_err(|e| io_error("write", &temp, &e))?;
     std::fs::rename(&temp, path).map_err(|e| io_error("rename to", path, &e))
 }
 
-/// Removes a file; one that is not there is fine.
+/// Removes a file if it exists.
 pub fn remove(path: &Path) -> Result<(), FsError> {
     match std::fs::remove_file(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(io_error("remove", path, &e)),
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn more_pieces_than_one_call_takes_are_written() {
+    fn write_in_steps_handles_more_than_iov_max_pieces() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let bytes = [7; 3 * IOV_MAX + 1];
         let pieces: Vec<&[u8]> = bytes.chunks(1).collect();
@@ -178,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_written_one_behind_the_other_across_steps() {
+    fn write_in_steps_writes_pieces_consecutively_across_steps() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let bytes: Vec<u8> = (0..2 * FILL_STEP + 70_000).map(|at| (at % 251) as u8).collect();

@@ -1,4 +1,4 @@
-//! Making room: carries out the plans of [`dfs_core::cache`].
+//! Eviction: executes the plans of [`dfs_core::cache`].
 
 use super::{Cache, Files, disk};
 use dfs_core::cache::{self, Entry, Parts, Plan, bytes_to_free};
@@ -7,42 +7,42 @@ use nix::sys::statvfs::statvfs;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Plans carried out for one request: what a plan frees on disk may be a little less than it says.
+/// Maximum number of plans per request. A plan may free slightly less disk space than estimated.
 const ROUNDS: usize = 3;
-/// Room on the cache's file system that is left to the index, journals and others.
+/// Space on the cache's file system reserved for the index, journals and other programs.
 const DISK_RESERVE: u64 = 1024 * 1024;
 
-/// Of the room that was seen this part is given out before anybody looks again, up to so many bytes.
+/// Up to 1/`SEEN_PART` of the measured free space, capped at `SEEN_MAX` bytes, is granted before
+/// the next measurement.
 const SEEN_PART: u64 = 8;
 const SEEN_MAX: u64 = 64 * 1024 * 1024;
 
-/// What asking for room led to.
+/// The result of a request for cache space.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoomOutcome {
-    /// Whether there is room now.
+    /// Whether enough space is available now.
     pub ok: bool,
-    /// Files to commit: all that is left in the cache, or nearly, is unsaved. If there is no room
-    /// and nothing to commit, the request fails with `NoSpace`.
+    /// Files to commit, because (nearly) all remaining data is unsaved. If there is no space and
+    /// nothing to commit, the request fails with `NoSpace`.
     pub flush: Vec<Ino>,
 }
 
-/// Room for the files of the cache at one moment, in bytes.
+/// A measurement of the space for cache files, in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Space {
-    /// What they take.
+    /// Current usage.
     used: u64,
-    /// What they should take at most, so that the reserve stays free.
+    /// Target maximum, which leaves the reserve free.
     aim: u64,
-    /// What they can take at most.
+    /// Hard maximum.
     most: u64,
 }
 
 impl Cache {
-    /// Gives up clean content, the least recently used first, until `bytes` more fit below the limit
-    /// and on the cache's file system. Call it before bytes are written or filled. Room is not
-    /// reserved: threads that write at the same time may pass the limit by as much as they write, and
-    /// others may fill the disk until somebody looks again, after a second at the latest.
-    /// The reserve is used up when nothing is left to give up.
+    /// Evicts clean data in LRU order until `bytes` more fit below the limit and on the cache's
+    /// file system. Call it before a write or fill. Space is not reserved: concurrent writers may
+    /// exceed the limit by the amount they write, and other programs may fill the disk until the
+    /// next measurement, at most a second later. The reserve is used when nothing is left to evict.
     ///
     /// Errors: those of the cache's file system.
     pub fn make_room(&self, bytes: u64) -> Result<RoomOutcome> {
@@ -68,20 +68,20 @@ impl Cache {
         Ok(RoomOutcome { ok: used.saturating_add(bytes) <= most, flush })
     }
 
-    /// Whether there is room for `bytes` more by what was seen lately, which they take up. If not,
-    /// [`make_room`](Cache::make_room) looks.
+    /// Takes `bytes` from the recently measured free space, if enough is left. Otherwise call
+    /// [`make_room`](Cache::make_room), which measures again.
     pub fn has_room(&self, bytes: u64) -> bool {
         let take = |seen: u64| seen.checked_sub(bytes);
         self.seen.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
-    /// Somebody else may have filled the disk meanwhile.
+    /// Discards the free space measurement, since another program may have filled the disk.
     pub(super) fn look_again(&self) {
         self.seen.store(0, Ordering::Relaxed);
     }
 
-    /// As [`make_room`](Cache::make_room), after a write was refused with `NoSpace`: gives up
-    /// `bytes` of clean content whatever the file system says it has left.
+    /// Like [`make_room`](Cache::make_room), for use after a write failed with `NoSpace`: evicts
+    /// `bytes` of clean data regardless of the reported free space.
     pub fn squeeze(&self, bytes: u64) -> Result<RoomOutcome> {
         self.look_again();
         let plan = self.give_up(bytes)?;
@@ -97,7 +97,7 @@ impl Cache {
 
     fn space(&self) -> Result<Space> {
         let root = self.shared.folder.root();
-        let totals = || statvfs(root).map_err(|e| disk::io_error("look at", root, &e.into()));
+        let totals = || statvfs(root).map_err(|e| disk::io_error("get the free space of", root, &e.into()));
         let fs = self.shared.retry_if_lost(totals)?;
         let free = fs.blocks_available() * fs.fragment_size();
         let used = self.shared.used.load(Ordering::Relaxed);
@@ -106,7 +106,7 @@ impl Cache {
         Ok(Space { used, aim, most })
     }
 
-    /// What of a file can be given up.
+    /// The evictable parts of a file.
     pub(super) fn parts(&self, files: &Files, ino: Ino) -> Parts {
         if let Some(file) = files.warm.get(&ino) {
             let (clean, read_at) = file.clean_parts();

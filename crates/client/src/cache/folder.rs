@@ -1,15 +1,15 @@
-//! The layout of the cache folder, and who may use it.
+//! Layout and locking of the cache directory.
 //!
 //! ```text
-//! lock                  held while a daemon uses the folder
+//! lock                  held while a daemon uses the directory
 //! uuid                  of this mount, 32 hexadecimal digits
-//! index.db              what is known about clean content
+//! index.db              versions and checksums of clean data
 //! data/XX/<ino>         working files; XX are the last two digits
 //! unsaved/<ino>         journals of unsaved work; an empty one means none
-//! mapped/<ino>          the boot in which somebody may store into the working file past the daemon
-//! slots                 writes that were answered and not carried out (slots.rs)
-//! pins                  files that are to stay: inode and size of each
-//! deferred              files that the server has not heard of (pending/creates/journal.rs)
+//! mapped/<ino>          ID of the boot in which the working file has a passthrough mapping
+//! slots                 writes that are acknowledged but not yet applied (slots.rs)
+//! pins                  pinned files: inode and size of each
+//! deferred              creates not yet sent to the server (pending/creates/journal.rs)
 //! fresh/                files about to replace working files; emptied at start
 //! overwritten/          earlier bytes of files with passthrough mappings (overwritten.rs)
 //! recovered/            the recovery area
@@ -28,15 +28,15 @@ use std::time::{Duration, Instant};
 
 /// The subdirectories that always exist.
 const DIRECTORIES: [&str; 5] = ["data", "fresh", "unsaved", "mapped", "recovered"];
-/// Number of folders in `data`.
+/// Number of subdirectories of `data`.
 pub const DATA_FOLDERS: u64 = 256;
-/// The kernel's number of this boot (random(4)).
+/// The kernel's boot ID (random(4)).
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// Longest wait for a daemon that ends, and how often is looked.
+/// Timeout and poll interval for waiting on an exiting daemon.
 const ENDING: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(10);
 
-/// A cache folder in the hands of this process.
+/// A cache directory that this process has locked.
 #[derive(Debug)]
 pub struct Folder {
     root: PathBuf,
@@ -49,8 +49,8 @@ pub struct Folder {
     displaced: AtomicBool,
 }
 
-/// Takes the lock of a folder. A daemon that ends lets go of what announces it before it lets go of
-/// this, also when it is killed.
+/// Locks the directory. Waits briefly, because an exiting or killed daemon stops being visible as
+/// running before it releases this lock.
 fn wait_for(lock: &File, root: &Path, path: &Path) -> Result<()> {
     let until = Instant::now() + ENDING;
     loop {
@@ -58,7 +58,7 @@ fn wait_for(lock: &File, root: &Path, path: &Path) -> Result<()> {
             Ok(()) => return Ok(()),
             Err(TryLockError::WouldBlock) if Instant::now() < until => std::thread::sleep(POLL),
             Err(TryLockError::WouldBlock) => {
-                let text = format!("another daemon uses the cache folder {}", root.display());
+                let text = format!("another daemon uses the cache directory {}", root.display());
                 return Err(FsError::new(Code::Busy, text));
             }
             Err(TryLockError::Error(e)) => return Err(io_error("lock", path, &e)),
@@ -67,9 +67,9 @@ fn wait_for(lock: &File, root: &Path, path: &Path) -> Result<()> {
 }
 
 impl Folder {
-    /// Takes the folder, making it with mode 0700 if it is not there.
+    /// Locks the directory, creating it with mode 0700 if necessary.
     ///
-    /// Errors: `Busy` if another daemon has it and keeps it.
+    /// Errors: `Busy` if another daemon holds the lock and does not release it in time.
     pub fn open(root: &Path) -> Result<Folder> {
         make_dir(root)?;
         let path = root.join("lock");
@@ -96,22 +96,23 @@ impl Folder {
         })
     }
 
-    /// The mount's number, the same after a restart.
+    /// The mount's ID, stable across restarts.
     pub fn uuid(&self) -> [u8; 16] {
         self.uuid
     }
 
-    /// This daemon's number, new after a restart.
+    /// This daemon's ID, which changes with every restart.
     pub fn verifier(&self) -> [u8; 16] {
         self.verifier
     }
 
-    /// The number of the machine's boot.
+    /// The machine's boot ID.
     pub fn boot(&self) -> [u8; 16] {
         self.boot
     }
 
-    /// The folder itself. While another daemon has it, a path below which every operation fails.
+    /// The cache directory. If another daemon has taken it, a path below which every operation
+    /// fails.
     pub fn root(&self) -> &Path {
         if self.displaced.load(Ordering::Relaxed) { Path::new("/dev/null") } else { &self.root }
     }
@@ -121,12 +122,12 @@ impl Folder {
         self.root().join("index.db")
     }
 
-    /// Where earlier versions had the content of small files.
+    /// The file in which earlier versions stored the data of small files.
     pub fn small(&self) -> PathBuf {
         self.root().join("small")
     }
 
-    /// One of the folders with working files, `n` below [`DATA_FOLDERS`]; made when it is needed.
+    /// Subdirectory `n` (below [`DATA_FOLDERS`]) for working files; created on demand.
     pub fn data_dir(&self, n: u64) -> PathBuf {
         self.root().join("data").join(format!("{n:02x}"))
     }
@@ -136,7 +137,7 @@ impl Folder {
         self.data_dir(ino.0 % DATA_FOLDERS).join(format!("{:016x}", ino.0))
     }
 
-    /// The folder of journals.
+    /// The directory of journals.
     pub fn unsaved_dir(&self) -> PathBuf {
         self.root().join("unsaved")
     }
@@ -146,12 +147,12 @@ impl Folder {
         self.unsaved_dir().join(format!("{:016x}", ino.0))
     }
 
-    /// The folder of marks of files that somebody may store into past the daemon.
+    /// The directory of markers for files that a passthrough mapping may modify.
     pub fn mapped_dir(&self) -> PathBuf {
         self.root().join("mapped")
     }
 
-    /// The mark of an inode.
+    /// The passthrough marker of an inode.
     pub fn mapped(&self, ino: Ino) -> PathBuf {
         self.mapped_dir().join(format!("{:016x}", ino.0))
     }
@@ -161,22 +162,22 @@ impl Folder {
         self.root().join("fresh").join(format!("{:016x}", ino.0))
     }
 
-    /// A file that loses its name as soon as it is made, the `number`th of this daemon.
+    /// Path of this daemon's `number`th temporary file, which is unlinked right after creation.
     pub fn nameless(&self, number: usize) -> PathBuf {
         self.root().join("fresh").join(format!("nameless-{number}"))
     }
 
-    /// Writes that were answered and not carried out.
+    /// The file of writes that are acknowledged but not yet applied.
     pub fn slots(&self) -> PathBuf {
         self.root().join("slots")
     }
 
-    /// Files that are to stay.
+    /// The list of pinned files.
     pub fn pins(&self) -> PathBuf {
         self.root().join("pins")
     }
 
-    /// Files that the server has not heard of.
+    /// The journal of creates not yet sent to the server.
     pub fn deferred(&self) -> PathBuf {
         self.root().join("deferred")
     }
@@ -258,13 +259,13 @@ pub fn ino_of(name: &std::ffi::OsStr) -> Option<Ino> {
     u64::from_str_radix(name, 16).ok().map(Ino)
 }
 
-/// Makes a folder that only this user may look into; an existing one is fine.
+/// Creates a directory with mode 0700 unless it exists.
 pub fn make_dir(path: &Path) -> Result<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(|e| io_error("make folder", path, &e))
+        .map_err(|e| io_error("create directory", path, &e))
 }
 
 fn read_or_make_uuid(path: &Path) -> Result<[u8; 16]> {
@@ -288,7 +289,7 @@ fn boot_id() -> Result<[u8; 16]> {
     let path = Path::new(BOOT_ID);
     let text = std::fs::read_to_string(path).map_err(|e| io_error("read", path, &e))?;
     parse_id(&text.trim().replace('-', ""))
-        .ok_or_else(|| FsError::new(Code::Io, format!("{BOOT_ID} is not a number")))
+        .ok_or_else(|| FsError::new(Code::Io, format!("{BOOT_ID} does not contain a valid boot ID")))
 }
 
 fn parse_id(text: &str) -> Option<[u8; 16]> {
@@ -299,7 +300,7 @@ fn random_id() -> Result<[u8; 16]> {
     let mut id = [0; 16];
     rand::rngs::SysRng
         .try_fill_bytes(&mut id)
-        .map_err(|e| FsError::new(Code::Io, format!("no random numbers: {e}")))?;
+        .map_err(|e| FsError::new(Code::Io, format!("cannot generate a random ID: {e}")))?;
     Ok(id)
 }
 
@@ -308,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folder_is_refused_to_a_second_daemon() {
+    fn cache_directory_in_use_is_refused_to_a_second_daemon() {
         let dir = tempfile::tempdir().unwrap();
         let first = Folder::open(dir.path()).unwrap();
         let refused = Folder::open(dir.path()).unwrap_err();
@@ -322,21 +323,21 @@ mod tests {
     }
 
     #[test]
-    fn regression_folder_of_a_daemon_that_ends_is_waited_for() {
+    fn regression_open_waits_for_an_exiting_daemon() {
         let dir = tempfile::tempdir().unwrap();
         let first = Folder::open(dir.path()).unwrap();
         let second = std::thread::spawn({
             let root = dir.path().to_owned();
             move || Folder::open(&root).map(drop)
         });
-        // There is nothing to wait on: the other one tries meanwhile, and is not refused.
+        // There is no event to wait for: the other thread must keep retrying during this time.
         std::thread::sleep(POLL * 10);
         drop(first);
         second.join().unwrap().unwrap();
     }
 
     #[test]
-    fn folder_names_of_inodes_round_trip() {
+    fn inode_file_names_round_trip() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         let path = folder.data(Ino(0x1234));

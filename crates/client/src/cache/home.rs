@@ -1,5 +1,5 @@
-//! The caches of a user on this machine, seen from outside: where they are, who had one last, and which of
-//! them no mount uses.
+//! Inspects a user's cache directories from outside a mount: their location, their last holder, and
+//! which of them are unused.
 
 use dfs_core::holder::{FILE, Holder};
 use nix::unistd::geteuid;
@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// The folder that holds the caches of this user, unless the options of a mount say otherwise.
+/// The default parent directory of this user's caches.
 pub fn caches() -> PathBuf {
     if geteuid().is_root() {
         return PathBuf::from("/var/cache/dfs");
@@ -19,34 +19,34 @@ pub fn caches() -> PathBuf {
     base.unwrap_or_else(std::env::temp_dir).join("dfs")
 }
 
-/// A path that a variable of the environment has.
+/// The value of an environment variable, if it is an absolute path.
 pub fn absolute_env(name: &str) -> Option<PathBuf> {
     std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
-/// Who has a cache, or had it last; `None` for other folders.
+/// The current or last holder of a cache; `None` if the directory is not a cache.
 pub fn holder(cache: &Path) -> Option<Holder> {
     Some(Holder::from_bytes(&std::fs::read(cache.join(FILE)).ok()?))
 }
 
 /// A cache that no mount uses.
 pub struct Unused {
-    /// Its folder.
+    /// The cache directory.
     pub folder: PathBuf,
     /// What was mounted.
     pub source: String,
-    /// Bytes it takes on disk.
+    /// Disk usage in bytes.
     pub bytes: u64,
-    /// How long it has not been used.
+    /// Time since the last use.
     pub idle: Duration,
-    /// It has bytes that are nowhere else, or may have them.
+    /// It may hold the only copy of some data.
     pub precious: bool,
-    /// No mount begins to use it as long as this lives.
+    /// Prevents a mount from using the cache while this value exists.
     _lock: File,
 }
 
-/// The caches in a folder that no mount uses, by name. Errors: those of the folder; one that is not there
-/// has none.
+/// Lists the unused caches in a directory, sorted by name. A missing directory has none; other I/O
+/// errors are returned.
 pub fn unused(caches: &Path) -> io::Result<Vec<Unused>> {
     let entries = match std::fs::read_dir(caches) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -57,7 +57,7 @@ pub fn unused(caches: &Path) -> io::Result<Vec<Unused>> {
     Ok(found)
 }
 
-/// The cache in a folder; none if a mount has it, or it is none.
+/// Inspects a directory. `None` if it is in use or is not a cache.
 fn look_at(folder: PathBuf) -> Option<Unused> {
     let lock = OpenOptions::new().read(true).write(true).open(folder.join(FILE)).ok()?;
     lock.try_lock().ok()?;
@@ -67,7 +67,7 @@ fn look_at(folder: PathBuf) -> Option<Unused> {
         let entries = std::fs::read_dir(folder.join(name));
         entries.map_or(true, |mut entries| entries.next().is_none())
     };
-    // A daemon that was killed said nothing of its end.
+    // A killed daemon has not recorded its exit.
     let ended = holder.mountpoint.is_none() && holder.left.is_none();
     Some(Unused {
         source: holder.source,
@@ -89,8 +89,8 @@ fn disk_bytes(folder: &Path) -> u64 {
 }
 
 impl Unused {
-    /// Removes it if it has not been used for so many days and has nothing that may be nowhere else; whether it
-    /// did.
+    /// Removes the cache if it has been idle for `days` days and cannot hold the only copy of any
+    /// data. Returns whether it was removed.
     pub fn remove_after(&self, days: u64) -> io::Result<bool> {
         let old = self.days() >= days && !self.precious;
         if old {
@@ -99,7 +99,7 @@ impl Unused {
         Ok(old)
     }
 
-    /// How long it has not been used, in whole days.
+    /// Time since the last use, in whole days.
     pub fn days(&self) -> u64 {
         self.idle.as_secs() / (24 * 3600)
     }

@@ -1,10 +1,11 @@
-//! The index: what is known about the clean content of each working file, in SQLite.
+//! The SQLite index of the clean data in each working file.
 //!
-//! Written lazily, so after a crash a row may be older than its file. That is safe: a row is
-//! believed for the version it names only, holes are served from the row and not from the file, and
-//! every other byte must match its checksum. A damaged index is thrown away.
+//! The index is written lazily, so after a crash a row may be older than its file. That is safe: a
+//! row is trusted only for the version it names, holes are served from the row rather than the
+//! file, and every other byte must match its checksum. A corrupt index is discarded.
 //!
-//! It also has the content of small files, which have no working file (docs/design/client-cache.md).
+//! It also stores the data of small files, which have no working file
+//! (docs/design/client-cache.md).
 
 use super::folder::Folder;
 use super::sums::Sums;
@@ -19,16 +20,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Format of the tables; another one is thrown away, but for the one before, which is taken over.
+/// Schema version. The previous version is migrated; any other is discarded.
 const FORMAT: i64 = 4;
-/// It had the contents in a file beside the index, and in the index where.
+/// The previous version, which kept small files in a separate file and their offsets here.
 const BEFORE: i64 = 3;
-/// SQLite's access to files for one process alone, which the lock of the folder makes sure of: it locks
-/// the database once and not around each transaction.
+/// SQLite's single-process VFS, which locks the database once rather than per transaction. The lock
+/// on the cache directory guarantees exclusive access.
 const VFS: &str = "unix-excl";
-/// Longest wait of one connection for the other.
+/// Maximum time that one connection waits for the other.
 const BUSY_WAIT: Duration = Duration::from_secs(5);
-/// The content of files up to this size is in the index, and until then in memory.
+/// Files up to this size are stored in the index, and in memory until it is written.
 pub const SMALL_MAX: u64 = CHECKSUM_BLOCK;
 const TABLES: &str = "
     CREATE TABLE file (ino INTEGER PRIMARY KEY, ver INTEGER NOT NULL, size INTEGER NOT NULL,
@@ -37,20 +38,20 @@ const TABLES: &str = "
         PRIMARY KEY (ino, chunk)) WITHOUT ROWID;
     CREATE TABLE content (ino INTEGER PRIMARY KEY, bytes BLOB NOT NULL);";
 
-/// One file, as far as the list of all files needs it.
+/// The summary of a file that is loaded at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Which.
+    /// Inode number.
     pub ino: Ino,
-    /// Version its content belongs to.
+    /// Version of the cached data.
     pub ver: u64,
     /// Size of that version.
     pub size: u64,
-    /// Bytes it takes on disk.
+    /// Disk usage in bytes.
     pub disk: u64,
-    /// Grows with every use of any file.
+    /// Logical time of the last use, for LRU order.
     pub used: u64,
-    /// Its content is with the index, and in no file of its own.
+    /// The data is stored in the index rather than in a working file.
     pub kept: bool,
 }
 
@@ -63,20 +64,20 @@ pub struct Row {
     pub holes: RangeSet,
     /// Changed rows of checksums; an empty one is removed.
     pub chunks: Vec<(u64, Vec<u8>)>,
-    /// Rows of checksums that are not in `chunks` are void.
+    /// Checksum rows that are not in `chunks` are obsolete.
     pub whole: bool,
-    /// The content, if it is in no file of its own.
+    /// The data, if there is no working file.
     pub content: Option<Vec<u8>>,
 }
 
-/// The clean content of a file.
+/// The index's record of a file's clean data.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
     /// Bytes that are zero.
     pub holes: RangeSet,
-    /// Checksums of the others.
+    /// Checksums of the other bytes.
     pub sums: Sums,
-    /// The bytes, if they are in no file of their own.
+    /// The data, if there is no working file.
     pub content: Option<Vec<u8>>,
 }
 
@@ -87,7 +88,7 @@ pub struct Batch {
     pub gone: Vec<Ino>,
     /// Files whose content changed.
     pub rows: Vec<Row>,
-    /// Files that were only used.
+    /// Files of which only the time of last use changed.
     pub used: Vec<(Ino, u64)>,
 }
 
@@ -102,8 +103,8 @@ pub struct Index {
 }
 
 impl Index {
-    /// Opens the index and lists its files, the least recently used first. One that is damaged, or
-    /// of another format, is replaced by an empty one.
+    /// Opens the index and lists its files, least recently used first. An index that is corrupt or
+    /// has an unknown format is replaced by an empty one.
     pub fn open(folder: &Folder) -> Result<(Index, Vec<Listed>)> {
         let path = folder.index();
         match try_open(folder) {
@@ -135,8 +136,8 @@ impl Index {
         Ok(())
     }
 
-    /// The clean content known of version `ver` of a file; nothing if the row is of another version
-    /// or damaged.
+    /// Loads the record for version `ver` of a file. `None` if the row is for another version or is
+    /// corrupt.
     pub fn load(&self, ino: Ino, ver: u64, size: u64) -> Result<Option<Known>> {
         let known = load(&lock(&self.read), ino, ver, size);
         known.map_err(|e| sql_error("read", &self.path, &e))
@@ -181,7 +182,7 @@ fn try_open(folder: &Folder) -> Result<(Index, Vec<Listed>)> {
     if format == BEFORE {
         format = take_over(&write, &folder.small()).map_err(failed)?;
     }
-    // Contents of the format before.
+    // Left over from the previous format.
     disk::remove(&folder.small())?;
     if format != FORMAT {
         let text = format!("{} has format {format}, not {FORMAT}", path.display());
@@ -192,8 +193,8 @@ fn try_open(folder: &Folder) -> Result<(Index, Vec<Listed>)> {
     Ok((Index { path, write: Mutex::new(write), read: Mutex::new(read), file }, files))
 }
 
-/// Brings the contents of the format before into the index. Bytes that cannot be read are zeros, which do
-/// not match their checksums: they are fetched again.
+/// Migrates small files from the previous format into the index. Unreadable bytes become zeros,
+/// fail their checksums and are fetched again.
 fn take_over(db: &Connection, small: &Path) -> rusqlite::Result<i64> {
     let file = File::open(small);
     let bytes = |place: Range| {
@@ -227,7 +228,7 @@ fn take_over(db: &Connection, small: &Path) -> rusqlite::Result<i64> {
     Ok(FORMAT)
 }
 
-/// The format of the tables, which are made if there are none.
+/// Returns the schema version, creating the tables if there are none.
 fn format(db: &Connection) -> rusqlite::Result<i64> {
     let format = db.query_row("PRAGMA user_version", [], |row| row.get(0))?;
     if format != 0 {
@@ -244,8 +245,8 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
         | OpenFlags::SQLITE_OPEN_CREATE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let db = Connection::open_with_flags_and_vfs(path, flags, VFS)?;
-    // Else SQLite, built with STAT4 as here, plans a statement anew whenever the value of a parameter
-    // changes: several times the cost of a read.
+    // Otherwise SQLite, built with STAT4, replans a statement whenever a parameter changes, which
+    // costs several times as much as a read.
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     db.busy_timeout(BUSY_WAIT)?;
     db.pragma_update(None, "journal_mode", "wal")?;
@@ -273,8 +274,8 @@ fn list(db: &Connection) -> rusqlite::Result<Vec<Listed>> {
     Ok(files)
 }
 
-/// What a row knows, and the content, if that is in no file of its own. One statement, so that all it reads
-/// is of one moment, without beginning and ending a transaction.
+/// Loads a row with its checksums and inline data. A single statement reads a consistent snapshot
+/// without the cost of an explicit transaction.
 fn load(db: &Connection, ino: Ino, ver: u64, size: u64) -> rusqlite::Result<Option<Known>> {
     let mut query = db.prepare_cached(
         "SELECT f.sum, f.holes, c.bytes, s.chunk, s.pieces
@@ -287,7 +288,7 @@ fn load(db: &Connection, ino: Ino, ver: u64, size: u64) -> rusqlite::Result<Opti
         if known.is_none() {
             let holes = row.get_ref(1)?.as_blob()?;
             if row.get::<_, i64>(0)? != row_sum(ino, ver, size, holes) {
-                tracing::warn!(%ino, "row of the cache index is damaged: its content is fetched again");
+                tracing::warn!(%ino, "corrupt cache index row: the data will be fetched again");
                 return Ok(None);
             }
             let (holes, content) = (decode_ranges(holes), row.get(2)?);
@@ -418,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn index_row_with_a_wrong_hole_is_not_believed() {
+    fn index_row_with_corrupt_holes_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         let (index, _) = Index::open(&folder).unwrap();
@@ -429,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn index_that_is_damaged_is_replaced() {
+    fn corrupt_index_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         std::fs::write(folder.index(), [0x5a; 10_000]).unwrap();
@@ -439,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn index_of_the_format_before_is_taken_over_with_its_contents() {
+    fn index_of_previous_format_is_migrated_with_its_data() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         let (index, _) = Index::open(&folder).unwrap();

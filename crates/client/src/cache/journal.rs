@@ -1,15 +1,14 @@
-//! The journal of unsaved work on one file: which bytes of the working file are not committed yet.
+//! The per-file journal, which records the uncommitted ranges of a working file.
 //!
-//! A record is appended before the bytes go to the working file, without a flush: it survives the
-//! death of the daemon, not that of the machine (the header says which boot it belongs to). Only
-//! the last record can describe a write that did not happen. Such a record carries the checksum of
-//! its bytes, and is believed only if they are in the working file.
+//! A record is appended, without a flush, before the data goes to the working file. It survives a
+//! daemon crash but not a machine crash (the header has the boot ID). Only the last record can
+//! describe a write that did not happen; it is trusted only if its checksum matches the file.
 //!
-//! A working file that is in memory only has its unsaved bytes here, behind the records of their
-//! writes, until it is on disk.
+//! While a working file exists only in memory, its unsaved data is stored here, as the payload of
+//! the write records.
 //!
-//! The checksum of a record depends on the header, so what an earlier journal in the same file has
-//! left behind the end is never taken for a record.
+//! Record checksums are salted with the header, so leftovers of an earlier journal in the same file
+//! are never mistaken for records.
 
 mod corruption;
 mod record;
@@ -32,46 +31,46 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"dfsjrnl2";
-/// A journal of before records had a salt and bytes behind them.
+/// The previous format, whose records had no salt and no payload.
 const MAGIC_1: &[u8; 8] = b"dfsjrnl1";
 /// Magic and length of the header's body.
 const PREFIX: usize = 12;
 /// Fixed part of the header's body; the path follows.
 const BODY_MIN: usize = 8 * 5 + 4 + 4 + 16 * 3;
-/// Longest header body that is believed.
+/// Maximum valid length of a header body.
 const BODY_MAX: usize = 64 * 1024;
-/// Bytes of the working file that are checked at a time.
+/// Number of bytes of the working file that are verified at a time.
 const CHECK_STEP: u64 = 1024 * 1024;
 
-/// Who works on a file: set when a write lease is obtained, kept for `Rescue` after a crash.
+/// The writer of a file. Set when a write lease is obtained, and kept for `Rescue` after a crash.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owner {
     /// Fence of the write lease.
     pub fence: Fence,
-    /// Path of the file when the lease was given, as far as it was known, as bytes.
+    /// Path of the file when the lease was granted, if known.
     pub path: Vec<u8>,
     /// User who opened it.
     pub uid: u32,
 }
 
-/// What a journal says before its records.
+/// The header of a journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The file.
     pub ino: Ino,
-    /// Version the work builds on.
+    /// Version that the changes are based on.
     pub base_ver: u64,
     /// Size of that version.
     pub base_size: u64,
-    /// Who works.
+    /// The writer.
     pub owner: Owner,
-    /// When the work began.
+    /// Time of the first change.
     pub time: Timestamp,
     /// The mount (`EstablishReq.uuid`).
     pub uuid: [u8; 16],
     /// The daemon (`EstablishReq.verifier`).
     pub verifier: [u8; 16],
-    /// The machine's boot; after another one unflushed bytes may be gone.
+    /// The boot ID. Unflushed data may be lost after a reboot.
     pub boot: [u8; 16],
 }
 
@@ -80,32 +79,32 @@ pub struct Header {
 pub struct Journal {
     file: Descriptor,
     path: PathBuf,
-    /// Of the header, for the checksums of the records.
+    /// Checksum of the header, which salts the checksums of the records.
     salt: u32,
     len: u64,
     /// Length before the last record.
     before: u64,
-    /// The last record is a write that nothing after it confirms.
+    /// The last record is a write that no later record confirms.
     unconfirmed: bool,
 }
 
-/// A journal as it was found.
+/// A journal as read from disk.
 #[derive(Debug)]
 pub struct Found {
     /// Its header.
     pub header: Header,
-    /// All whole records, each with the bytes behind it.
+    /// All complete records with their payloads.
     records: Vec<(Record, Vec<u8>)>,
     salt: u32,
-    /// Where the last of them begins, and where it ends.
+    /// Start and end offsets of the last record.
     before: u64,
     end: u64,
     path: PathBuf,
 }
 
 impl Journal {
-    /// Starts a journal in a file without work, with its first records; `bytes` stand behind the last
-    /// one. A crash in between leaves no whole header, and so no work.
+    /// Starts a journal in an idle file with the records `first`; `bytes` is the payload of the
+    /// last. A crash during this call leaves an incomplete header, which means no unsaved work.
     pub fn start(
         path: PathBuf,
         file: File,
@@ -116,7 +115,7 @@ impl Journal {
         let (mut all, salt) = header.encode();
         let before = write_records(&mut all, salt, first, bytes);
         if let Err(e) = file.write_all_at(&all, 0) {
-            // What is left has no whole record.
+            // If the removal fails, the remainder has no complete record.
             let _ = disk::remove(&path);
             return Err(io_error("write", &path, &e));
         }
@@ -126,7 +125,7 @@ impl Journal {
         Ok(Journal { file, path, salt, len, before: before as u64, unconfirmed })
     }
 
-    /// Starts a journal, replacing an older one in one step.
+    /// Starts a journal, atomically replacing an older one.
     pub fn create(path: &Path, header: &Header, records: &[Record]) -> Result<Journal> {
         let (mut all, salt) = header.encode();
         write_records(&mut all, salt, records, &[]);
@@ -137,7 +136,7 @@ impl Journal {
         Ok(Journal { file, path: path.to_owned(), salt, len, before: len, unconfirmed: false })
     }
 
-    /// Bytes it takes.
+    /// Length in bytes.
     pub fn len(&self) -> u64 {
         self.len
     }
@@ -147,7 +146,7 @@ impl Journal {
         self.file.is_at_its_path()
     }
 
-    /// Appends records; `bytes` stand behind the last one. On failure the journal is as before.
+    /// Appends records; `bytes` is the payload of the last. On failure the journal is unchanged.
     pub fn append(&mut self, records: &[Record], bytes: &[u8]) -> Result<()> {
         let Some(last) = records.last() else { return Ok(()) };
         let mut all = Vec::with_capacity(records.len() * record::LEN + bytes.len());
@@ -164,36 +163,36 @@ impl Journal {
         Ok(())
     }
 
-    /// Says that the last write happened, because its bytes are about to change again.
+    /// Confirms the last write, because its bytes are about to change again.
     pub fn confirm(&mut self) -> Result<()> {
         if self.unconfirmed { self.append(&[Record::Done], &[]) } else { Ok(()) }
     }
 
-    /// Takes the last record back, which has no bytes behind it: what it announced failed. It is
-    /// overwritten and not cut off, because the record before it must not be in doubt again: bytes of
-    /// it may have been changed.
+    /// Cancels the last record, which has no payload, because its operation failed. The record is
+    /// overwritten rather than truncated: the previous record must stay confirmed, since its bytes
+    /// may have changed.
     pub fn undo(&mut self) -> Result<()> {
         let done = Record::Done.encode(self.salt);
         self.file
             .get()
             .and_then(|file| file.write_all_at(&done, self.before))
-            .map_err(|e| io_error("take back a record of", &self.path, &e))?;
+            .map_err(|e| io_error("cancel a record in", &self.path, &e))?;
         self.unconfirmed = false;
         Ok(())
     }
 
-    /// The work is saved or given up: its path, the file if that is open, and its length.
+    /// Ends the journal after a commit or discard. Returns its path, open file (if any) and length.
     pub fn end(self) -> (PathBuf, Option<File>, u64) {
         (self.path, self.file.into_file(), self.len)
     }
 }
 
-/// Makes a file hold no work, whatever else is in it.
+/// Marks a journal file as idle, regardless of its other contents.
 pub fn void(file: &File) -> io::Result<()> {
     file.write_all_at(&[0; MAGIC.len()], 0)
 }
 
-/// Adds records to `all`, with `bytes` behind the last one. Answers where that begins.
+/// Appends records to `all`, with `bytes` as the last payload. Returns the last record's offset.
 fn write_records(all: &mut Vec<u8>, salt: u32, records: &[Record], bytes: &[u8]) -> usize {
     let mut last = all.len();
     all.reserve(records.len() * record::LEN + bytes.len());
@@ -206,7 +205,7 @@ fn write_records(all: &mut Vec<u8>, salt: u32, records: &[Record], bytes: &[u8])
 }
 
 impl Found {
-    /// Reads a journal; none if there is no whole header, and so no work.
+    /// Reads a journal. `None` if the header is incomplete, which means no unsaved work.
     pub fn read(path: &Path) -> Result<Option<Found>> {
         let all = match std::fs::read(path) {
             Ok(all) => all,
@@ -224,7 +223,7 @@ impl Found {
         Ok(Some(Found { header, records, salt, before, end, path: path.to_owned() }))
     }
 
-    /// Whether the work was given up: the working file is another one than it was done on.
+    /// Whether the work was abandoned and its working file has been replaced.
     pub fn is_void(&self, working: &Metadata) -> bool {
         let last = self.records.last();
         matches!(last, Some((Record::Abandon(number), _)) if *number != working.ino())
@@ -236,14 +235,13 @@ impl Found {
         is(Record::InMemory) && !is(Record::Stored)
     }
 
-    /// Whether there is work, and its bytes are in the working file.
+    /// Whether there is unsaved work whose data is in the working file.
     pub fn needs_file(&self) -> bool {
         !self.records.is_empty() && !self.has_its_bytes()
     }
 
-    /// Applies the work to the clean content in `map`, puts the bytes that are here into the working
-    /// file, checks the last record against that, and opens the journal to go on behind the last
-    /// record that holds.
+    /// Replays the journal onto the clean data in `map`, copies payloads into the working file and
+    /// verifies the last record. Opens the journal for appending after the last valid record.
     pub fn resume(&self, map: &mut FileMap, working: &File) -> Result<Journal> {
         let err = |e: io::Error| io_error("open", &self.path, &e);
         let file = OpenOptions::new().write(true).open(&self.path).map_err(err)?;
@@ -269,7 +267,7 @@ impl Found {
             last => last.apply(map),
         }
         for (record, _) in &self.records {
-            // They are of one block, and will be read at once.
+            // Each range is at most one block and is read immediately.
             if let Record::Kept(range, crc) = *record
                 && range.len() <= CHECKSUM_BLOCK
                 && map.may_keep(range)
@@ -288,14 +286,14 @@ impl Found {
         for (record, bytes) in &self.records {
             if let Record::Bytes(range, _) = record {
                 let written = working.write_all_at(bytes, range.start);
-                written.map_err(|e| io_error("put back the work of", &self.path, &e))?;
+                written.map_err(|e| io_error("restore unsaved data from", &self.path, &e))?;
             }
         }
         Ok(())
     }
 
-    /// Whether the working file has bytes with this checksum there. Behind its end are zeros, however many the
-    /// record speaks of.
+    /// Whether `range` of the working file has this checksum. Bytes past the end count as zeros,
+    /// however long the range is.
     fn happened(&self, range: Range, crc: u32, working: &File) -> Result<bool> {
         Ok(self.checksum(range, working)? == crc)
     }
@@ -318,12 +316,12 @@ impl Found {
             let behind = range.len() - inside.len();
             Ok(checksum::joined(sum, checksum::of_zeros(behind), behind))
         };
-        sum().map_err(|e| io_error("check the work of", &self.path, &e))
+        sum().map_err(|e| io_error("verify the unsaved data of", &self.path, &e))
     }
 }
 
 impl Header {
-    /// With the salt of the records' checksums.
+    /// Returns the encoded header and the salt for the record checksums.
     fn encode(&self) -> (Vec<u8>, u32) {
         let path = &self.owner.path[..self.owner.path.len().min(BODY_MAX - BODY_MIN)];
         let mut bytes = Vec::with_capacity(PREFIX + BODY_MIN + path.len() + 4);
@@ -344,7 +342,7 @@ impl Header {
         (bytes, sum)
     }
 
-    /// The header, the salt of the records' checksums, and where it ends.
+    /// Returns the header, the salt for the record checksums, and the header's length.
     fn decode(bytes: &[u8]) -> Option<(Header, u32, usize)> {
         let mut prefix = Input(bytes);
         let magic = prefix.take::<8>()?;
@@ -373,7 +371,7 @@ impl Header {
     }
 }
 
-/// Bytes that are read from the front.
+/// A cursor that consumes a byte slice.
 pub(super) struct Input<'a>(pub(super) &'a [u8]);
 
 impl<'a> Input<'a> {
@@ -392,19 +390,19 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Work that was found when the cache was opened, for `Rescue` or the recovery area.
+/// Unsaved work found when the cache was opened, for `Rescue` or the recovery area.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unsaved {
-    /// What the journal says about its origin.
+    /// The journal's header.
     pub header: Header,
-    /// Size of the file with the work.
+    /// File size including the changes.
     pub size: u64,
-    /// The base's content behind this is gone.
+    /// Data of the base version past this offset was truncated.
     pub min_size: u64,
     /// Unsaved bytes.
     pub ranges: Vec<Range>,
-    /// Whether the machine was not restarted since. If it was, bytes that were never flushed may be
-    /// zero in the working file: fit for the recovery area, not for a commit that nobody looks at.
+    /// Whether the machine has not rebooted since. After a reboot, unflushed bytes may read as
+    /// zero, so the work goes to the recovery area instead of being committed automatically.
     pub same_boot: bool,
 }
 
@@ -417,7 +415,7 @@ impl Unsaved {
     }
 }
 
-/// Failure of work on a file that is gone from the cache.
+/// The error for an operation on a file that was removed from the cache.
 pub fn gone(ino: Ino) -> FsError {
     FsError::new(dfs_core::Code::Stale, format!("inode {ino} was removed from the cache"))
 }
@@ -426,7 +424,7 @@ pub fn gone(ino: Ino) -> FsError {
 mod tests {
     use super::*;
 
-    /// What a journal whose last record is this write makes of a working file of 100 sevens.
+    /// Replays a journal that ends with this write onto a working file of 100 sevens.
     fn resumed(written: Range, crc: u32) -> FileMap {
         let dir = tempfile::tempdir().unwrap();
         let working = dir.path().join("working");
@@ -454,7 +452,7 @@ mod tests {
         let sum = crc32c::crc32c(&[&[7; 10][..], &[0; 100]].concat());
         assert!(resumed(written, sum).dirty.covers(written));
         assert!(!resumed(written, sum ^ 1).has_work());
-        // More than there is memory for.
+        // Larger than available memory.
         assert!(!resumed(Range::new(5, 1 << 62), sum).has_work());
     }
 }

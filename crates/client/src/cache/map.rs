@@ -1,9 +1,8 @@
-//! What is known about the bytes of one working file: which are here, which are unsaved.
+//! Tracks which ranges of a working file are cached and which are unsaved.
 //!
-//! Pure bookkeeping, used alike by the live file and by the replay of its journal. Invariants:
-//! `present` is the disjoint union of unsaved bytes that are not holes, holes, loose bytes and
-//! checksummed pieces; nothing lies behind `size`; every byte from `min_size` to `size` is present,
-//! because the base has nothing to say about it.
+//! Pure bookkeeping, shared by the live file and journal replay. Invariants: `present` is the
+//! disjoint union of unsaved data, holes, loose bytes and checksummed pieces; nothing lies past
+//! `size`; every byte from `min_size` to `size` is present, because the base version lacks it.
 
 use super::sums::{Known, Mismatch, Sums};
 use dfs_core::limits::CHECKSUM_BLOCK;
@@ -13,11 +12,11 @@ use std::collections::BTreeMap;
 /// The state of the bytes of one file.
 #[derive(Clone, Debug, Default)]
 pub struct FileMap {
-    /// Committed version the content builds on.
+    /// The committed version that the data is based on.
     pub base_ver: u64,
     /// Size of that version.
     pub base_size: u64,
-    /// Smallest size since then: the base's content behind it is gone.
+    /// Smallest size since then. Data of the base past this offset was truncated.
     pub min_size: u64,
     /// Size now.
     pub size: u64,
@@ -27,10 +26,10 @@ pub struct FileMap {
     pub dirty: RangeSet,
     /// Bytes known to be zero; they are never read from disk.
     pub holes: RangeSet,
-    /// Clean bytes beside unsaved ones, without checksum until the next commit.
+    /// Clean bytes adjacent to unsaved ones, which have no entry in `sums` until the next commit.
     pub loose: RangeSet,
-    /// What some of them are, as they were when a write left them over, by their first byte. Never
-    /// joined: the next write cuts few.
+    /// Checksums of loose remainders, computed at the write that left them and keyed by offset.
+    /// They are never merged, so that the next write invalidates few.
     pub left: BTreeMap<u64, Known>,
     /// Checksums of the other clean bytes.
     pub sums: Sums,
@@ -41,12 +40,12 @@ pub struct FileMap {
 }
 
 impl FileMap {
-    /// A file of which nothing is here.
+    /// A file with no cached data.
     pub fn new(ver: u64, size: u64) -> FileMap {
         FileMap { base_ver: ver, base_size: size, min_size: size, size, ..FileMap::default() }
     }
 
-    /// The clean content that was stored, as far as it fits the version's size.
+    /// A map of stored clean data, clipped to the version's size.
     pub fn with_content(ver: u64, size: u64, holes: RangeSet, sums: Sums) -> FileMap {
         let mut map = FileMap { holes, sums, ..FileMap::new(ver, size) };
         map.holes.remove(Range::new(size, u64::MAX));
@@ -77,7 +76,7 @@ impl FileMap {
         grown.iter().flat_map(|r| self.present.gaps(r.intersect(self.extent()))).collect()
     }
 
-    /// `range`, grown so that it cuts no bytes that share a checksum.
+    /// Extends `range` to checksum boundaries.
     pub fn uncut(&self, range: Range) -> Range {
         let left = self.left_in(range).into_iter().map(|known| known.range);
         left.chain([self.fresh.uncut(range)]).fold(self.sums.uncut(range), |all, part| {
@@ -107,7 +106,7 @@ impl FileMap {
         self.dirty.insert(range);
     }
 
-    /// As [`wrote`](FileMap::wrote), with the checksums of the bytes and of what they leave over.
+    /// Like [`wrote`](FileMap::wrote), with checksums of the data and of the loose remainders.
     pub fn wrote_known(&mut self, range: Range, bytes: &[Known], left: Vec<Known>) {
         self.wrote(range);
         self.fresh.add_known(bytes);
@@ -162,7 +161,7 @@ impl FileMap {
         self.sums.add(start, bytes);
     }
 
-    /// Loose bytes get the checksum they are known to have.
+    /// Moves the known checksums of loose bytes into `sums`.
     pub fn sum_left_over(&mut self) {
         for known in std::mem::take(&mut self.left).into_values() {
             self.loose.remove(known.range);
@@ -170,8 +169,8 @@ impl FileMap {
         }
     }
 
-    /// Clean bytes of `range`, and the rest of the pieces they are in, are not here any more.
-    /// Unsaved bytes, and holes that come after `min_size`, stay.
+    /// Drops the clean bytes of `range` and the rest of their pieces. Unsaved bytes and holes past
+    /// `min_size` stay.
     pub fn forget(&mut self, range: Range) {
         let base = range.intersect(Range::new(0, self.min_size));
         for part in self.dirty.gaps(base) {
@@ -186,13 +185,13 @@ impl FileMap {
         }
     }
 
-    /// Clean bytes that are not here any more, but are still what is known of them, are here again.
+    /// Marks dropped clean bytes as present again; they still match their checksums.
     pub fn keep(&mut self, parts: &[Known]) {
         parts.iter().for_each(|known| self.present.insert(known.range));
         self.sums.add_known(parts);
     }
 
-    /// Forgets the pieces that `range` cuts: nobody can verify them before it is written.
+    /// Drops the pieces that `range` overlaps partly, which cannot be verified before the write.
     pub fn forget_cut(&mut self, range: Range) {
         for piece in self.sums.partly(range) {
             self.forget(piece);
@@ -218,19 +217,19 @@ impl FileMap {
         self.min_size = min_size;
     }
 
-    /// Whether bytes of the base can be taken over beside unsaved ones: nothing is known of them.
+    /// Whether an absent range of the base can be adopted next to unsaved data.
     pub fn may_keep(&self, range: Range) -> bool {
         self.has_work() && range.end <= self.min_size && !self.present.overlaps(range)
     }
 
-    /// Bytes of the base that [`may_keep`](FileMap::may_keep) allows are here.
+    /// Adopts a range of the base that [`may_keep`](FileMap::may_keep) allows.
     pub fn kept(&mut self, known: Known) {
         self.present.insert(known.range);
         self.loose.insert(known.range);
         self.left_over(vec![known]);
     }
 
-    /// Clean ranges that take room and can be given up, in order.
+    /// The evictable clean ranges, in order.
     pub fn clean(&self) -> Vec<Range> {
         let mut ranges: Vec<Range> = Vec::new();
         for piece in self.sums.iter() {
@@ -242,7 +241,7 @@ impl FileMap {
         ranges
     }
 
-    /// Bytes of zero that belong to the base, as they may be stored.
+    /// The holes of the base version, for storing in the index.
     pub fn base_holes(&self) -> RangeSet {
         let inside = Range::new(0, self.min_size);
         let holes = self.holes.within(inside);
@@ -260,7 +259,7 @@ impl FileMap {
         self.dirty.within(range).map(|part| part.len() - holes(part)).sum()
     }
 
-    /// Takes the pieces under `range` away; what they cover outside of it becomes loose.
+    /// Removes the checksummed pieces that overlap `range`; their parts outside it become loose.
     fn unsum(&mut self, range: Range) {
         for piece in self.sums.partly(range) {
             self.loose.insert(piece);
@@ -296,7 +295,7 @@ impl FileMap {
         let unsaved = self.dirty.iter().flat_map(|r| self.holes.gaps(r));
         let parts = unsaved.chain(self.holes.iter()).chain(self.loose.iter());
         for part in parts.chain(self.sums.iter()) {
-            assert!(!all.overlaps(part), "{part:?} is two things at once: {self:?}");
+            assert!(!all.overlaps(part), "{part:?} is in two categories: {self:?}");
             all.insert(part);
         }
         assert_eq!(all, self.present, "{self:?}");

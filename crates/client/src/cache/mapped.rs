@@ -1,4 +1,4 @@
-//! Files that somebody could store into past a daemon that was killed.
+//! Recovery of files that had passthrough mappings when the previous daemon was killed.
 
 use super::disk::{self, io_error};
 use super::folder::ino_of;
@@ -7,9 +7,9 @@ use dfs_core::Result;
 use std::sync::Arc;
 
 impl Cache {
-    /// The files that somebody could store into past the daemon when an earlier life of it ended: what
-    /// is not as it was is unsaved work. To be called once. After a restart of the machine nobody knows
-    /// what of it reached the disk: those are as any other.
+    /// Returns the files that had writable passthrough mappings when the previous daemon ended; any
+    /// difference from their checksums is unsaved work. Call it once. Markers from an earlier boot
+    /// are ignored, because it is unknown which stores reached the disk.
     ///
     /// Errors: those of the cache's file system.
     pub fn mapped_before(&self) -> Result<Vec<Arc<WorkingFile>>> {

@@ -1,11 +1,11 @@
 //! The whole-file cache on the client's disk (PROTOCOL 4.2, 4.3, 5.6).
 //!
-//! One sparse working file per inode, an index of what is known about their clean content, and a
-//! journal for each file with unsaved work. The cache never asks a server: callers fetch what a file
-//! says is missing, commit what it says is unsaved, and ask for room before they write.
+//! It owns one sparse working file per inode, an index of their clean data, and a journal for each
+//! file with unsaved work. The cache never contacts a server: callers fetch the ranges a file
+//! reports missing, commit those it reports unsaved, and request space before they write.
 //!
-//! Lock order: writer of the index, list of files, one file, reader of the index. A method of a
-//! [`WorkingFile`] never calls the [`Cache`].
+//! Lock order: index writer, file list, one file, index reader. A method of a [`WorkingFile`] never
+//! calls the [`Cache`].
 
 mod alone;
 mod descriptors;
@@ -65,12 +65,12 @@ use write_buffer::{Answered, Slots};
 pub struct Cache {
     shared: Arc<Shared>,
     limit: u64,
-    /// How many files may be open on disk.
+    /// Limits on the number of open working files.
     warmth: Warmth,
-    /// Room that was there when somebody looked and was not asked for since.
+    /// Measured free space that has not been requested since.
     seen: AtomicU64,
     files: Mutex<Files>,
-    /// Held by whoever writes the index.
+    /// Held while the index is written.
     persisting: Mutex<()>,
 }
 
@@ -79,43 +79,43 @@ pub struct Cache {
 struct Files {
     /// Every file, in order of last use.
     entries: LruCache<Ino, Entry>,
-    /// Those whose working file is open, or is in memory only.
+    /// Files whose working file is open or exists only in memory.
     warm: BTreeMap<Ino, Arc<WorkingFile>>,
-    /// With so many files open on disk the next open has idle ones looked for.
+    /// Number of open files at which the next open triggers the closing of idle ones.
     crowd: usize,
     /// Files whose row in the index has an old `used`.
     touched: BTreeSet<Ino>,
-    /// Files whose row in the index is void.
+    /// Files whose index row must be deleted.
     gone: BTreeSet<Ino>,
-    /// Files that are to stay.
+    /// Pinned files.
     pins: Pins,
     /// Files whose journal was found at start.
     found: Vec<Ino>,
     /// Work that was found at start and cannot be replayed.
     unusable: Vec<Unusable>,
-    /// The last `used` that was given out.
+    /// The last `used` value assigned.
     clock: u64,
 }
 
-/// What is known of a file without opening it.
+/// The attributes of a file that are known without opening it.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    /// Version and size of the clean content; while the file is warm, it knows better.
+    /// Version and size of the clean data. Stale while the file is warm.
     ver: u64,
     size: u64,
-    /// Bytes on disk; while the file is warm, it knows better.
+    /// Bytes on disk. Stale while the file is warm.
     disk: u64,
-    /// When it was used last, in uses of any file.
+    /// Logical time of the last use.
     used: u64,
-    /// Its content is in the index and in no file; while the file is warm, it knows better.
+    /// The data is in the index rather than in a working file. Stale while the file is warm.
     kept: bool,
     /// Whether a handle is open.
     open: bool,
-    /// Whether its working file is lent; while the file is warm, it knows better.
+    /// The working file is in passthrough mode. Stale while the file is warm.
     lent: bool,
 }
 
-/// Counts for people and tests.
+/// Cache statistics, for status output and tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Files in the cache.
@@ -128,16 +128,15 @@ pub struct Stats {
     pub dirty_bytes: u64,
     /// Bytes on disk.
     pub used_bytes: u64,
-    /// Most bytes on disk.
+    /// The cache size limit.
     pub limit_bytes: u64,
 }
 
 impl Cache {
-    /// Opens the cache in a folder, which is made if it is not there, for at most `limit_bytes` of
-    /// file content on disk. Returns before stray files are looked for: see
-    /// [`sweep`](Cache::sweep).
+    /// Opens or creates the cache in `dir`, limited to `limit_bytes` of file data on disk. Does not
+    /// scan for stray files; see [`sweep`](Cache::sweep).
     ///
-    /// Errors: `Busy` if another daemon uses the folder. A damaged index costs the clean content
+    /// Errors: `Busy` if another daemon uses the directory. A corrupt index loses the clean data
     /// but no unsaved work.
     pub fn open(dir: &Path, limit_bytes: u64) -> Result<Cache> {
         let folder = Folder::open(dir)?;
@@ -184,30 +183,30 @@ impl Cache {
         Ok(cache)
     }
 
-    /// The mount's number (`EstablishReq.uuid`), the same after a restart.
+    /// The mount's ID (`EstablishReq.uuid`), stable across restarts.
     pub fn uuid(&self) -> [u8; 16] {
         self.shared.folder.uuid()
     }
 
-    /// Makes the next mount choose a new number. There is no session left to take over, and copies
-    /// of this directory must not share one.
+    /// Makes the next mount choose a new ID. There is no session left to take over, and copies of
+    /// this directory must not share an ID.
     pub fn retire_uuid(&self) {
         if let Err(error) = disk::remove(&self.shared.folder.root().join("uuid")) {
             tracing::warn!(%error, "the next mount keeps the client ID");
         }
     }
 
-    /// This daemon's number (`EstablishReq.verifier`), new with every start; journals name it.
+    /// This daemon's ID (`EstablishReq.verifier`), new at every start and recorded in journals.
     pub fn verifier(&self) -> [u8; 16] {
         self.shared.folder.verifier()
     }
 
-    /// The folder of the recovery area.
+    /// The directory of the recovery area.
     pub fn recovered_dir(&self) -> PathBuf {
         self.shared.folder.recovered()
     }
 
-    /// The file that lists what the server has not heard of.
+    /// The journal of creates not yet sent to the server.
     pub fn deferred_file(&self) -> PathBuf {
         self.shared.folder.deferred()
     }
@@ -221,8 +220,8 @@ impl Cache {
         }
     }
 
-    /// The working file of an inode; one that is not there begins with version `ver` of `size` bytes.
-    /// One that is there may have another version, which somebody may be about to use or to commit.
+    /// The working file of an inode, created for version `ver` of `size` bytes if there is none. An
+    /// existing one keeps its version, since another thread may be about to use or commit it.
     pub fn open_file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<WorkingFile>> {
         self.make_way();
         let mut files = self.lock();
@@ -237,8 +236,8 @@ impl Cache {
         Ok(file)
     }
 
-    /// Says whether a handle is open: such a file keeps its place, but not all of its clean bytes.
-    /// Counts as a use.
+    /// Records whether a handle is open. An open file stays in the cache, but its clean data may be
+    /// evicted. Counts as a use.
     pub fn set_open(&self, ino: Ino, open: bool) {
         let mut files = self.lock();
         files.touch(ino);
@@ -247,8 +246,8 @@ impl Cache {
         }
     }
 
-    /// Drops a file with all its content, unsaved work included: for an inode that is gone. Its pin goes on
-    /// disk with the next change of pins: no inode number is used again.
+    /// Removes a deleted inode, including unsaved work. The removal of its pin is persisted with
+    /// the next pin change, which is safe because inode numbers are never reused.
     pub fn remove(&self, ino: Ino) -> Result<()> {
         let mut files = self.lock();
         files.pins.remove(ino);
@@ -258,17 +257,17 @@ impl Cache {
         }
     }
 
-    /// Whether there is a working file of an inode, of whatever version.
+    /// Whether an inode has a working file of any version.
     pub fn knows(&self, ino: Ino) -> bool {
         self.lock().entries.contains(&ino)
     }
 
-    /// Removes the journals that are kept for later work: the client stops.
+    /// Removes the spare journals at shutdown.
     pub fn clear_spares(&self) {
         self.shared.spares.clear();
     }
 
-    /// Most bytes on disk.
+    /// The cache size limit in bytes.
     pub fn limit(&self) -> u64 {
         self.limit
     }
@@ -288,7 +287,7 @@ impl Cache {
         std::mem::take(&mut self.lock().unusable)
     }
 
-    /// What is in the cache now.
+    /// Current cache statistics.
     pub fn stats(&self) -> Stats {
         let files = self.lock();
         let dirty = files.warm.values().map(|file| file.dirty_bytes());
@@ -329,7 +328,7 @@ impl Cache {
         Ok(file)
     }
 
-    /// Takes a file out of the cache and off the disk.
+    /// Removes a file from the cache and the disk.
     fn drop_file(&self, files: &mut Files, ino: Ino, entry: Entry) -> Result<()> {
         match files.warm.remove(&ino) {
             Some(file) => file.retire()?,
@@ -344,7 +343,7 @@ impl Cache {
         Ok(())
     }
 
-    /// Opens every file that has a journal, and clears the folder of journals of anything else.
+    /// Opens every file that has a journal, and removes other entries of the journal directory.
     fn find_unsaved(&self) -> Result<()> {
         let dir = self.shared.folder.unsaved_dir();
         let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
@@ -371,7 +370,7 @@ impl Cache {
         Ok(())
     }
 
-    /// Hands what was answered before to the files with unsaved work.
+    /// Passes the previous daemon's acknowledged writes to the files with unsaved work.
     fn take_answered(&self, answered: Vec<Answered>) {
         let files = self.lock();
         for write in answered {
@@ -381,7 +380,7 @@ impl Cache {
                 None => Some(write),
             };
             if let Some(write) = refused {
-                tracing::error!(%ino, "a write that was answered is of work that is gone");
+                tracing::error!(%ino, "dropping a buffered write: its journal no longer exists");
                 self.shared.slots.free(&write.slot);
             }
         }
@@ -412,7 +411,7 @@ impl Cache {
         if file.has_work() {
             files.found.push(ino);
         }
-        // What the index says may be of another version than the journal.
+        // The index row may be for a different version than the journal.
         file.row_not_saved();
         files.warm.insert(ino, file);
         Ok(())
@@ -429,7 +428,7 @@ impl Files {
         Some(*entry)
     }
 
-    /// Puts a file into the list as the one used last.
+    /// Adds a file as the most recently used.
     fn add(&mut self, ino: Ino, entry: Entry) {
         self.clock += 1;
         self.entries.push(ino, Entry { used: self.clock, ..entry });

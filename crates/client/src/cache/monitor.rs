@@ -1,4 +1,4 @@
-//! What is known about the state of the cache directory; `health.rs` finds it out.
+//! The recorded health of the cache directory, which `health.rs` checks.
 
 use dfs_core::FsError;
 use std::fmt;

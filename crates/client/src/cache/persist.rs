@@ -1,4 +1,4 @@
-//! Writing the index, and closing files that nobody uses.
+//! Writes the index and closes idle working files.
 
 use super::index::Batch;
 use super::working::WorkingFile;
@@ -10,23 +10,22 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, Weak};
 use tokio::sync::Notify;
 
-/// How many working files may be open on disk.
+/// Limits on the number of open working files.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Warmth {
-    /// Though nobody uses them.
+    /// Maximum number of idle files.
     idle: usize,
-    /// From so many on the index is to be written soon, which closes idle ones.
+    /// At this count an early index write is requested, which closes idle files.
     pub(super) many: usize,
-    /// With so many it is written before the next one is opened: bounds the descriptors of a burst of
-    /// opens.
+    /// At this count the index is written before the next open, to bound descriptors in a burst.
     pub(super) most: usize,
-    /// So many more may be opened before that is tried again, if it left too many open because they are
-    /// in use: looking at all of them for each one would cost more than the opens.
+    /// Further opens before the next attempt, if too many files were still in use. Scanning all
+    /// files at every open would cost more than the opens.
     step: usize,
 }
 
 impl Warmth {
-    /// For a process that may open so many files.
+    /// The limits for a descriptor limit of `allowed`.
     fn of(allowed: usize) -> Warmth {
         let most = (allowed / 4).min(4096);
         Warmth { idle: 256.min(most / 2), many: 1024.min(most), most, step: 256.min(most / 2) }
@@ -39,11 +38,10 @@ impl Warmth {
 }
 
 impl Cache {
-    /// Writes what changed since the last time into the index, with the content that is in memory; whether
-    /// anything did. To be called every second while something does, and before the program ends; what is
-    /// lost by not calling it is fetched again.
+    /// Writes pending changes and in-memory data to the index. Returns whether there were any. Call
+    /// it every second while there are changes, and at exit; unwritten data is fetched again.
     ///
-    /// Errors: those of the index; the changes are kept for the next time.
+    /// Errors: those of the index; the changes are kept for the next call.
     pub fn persist(&self) -> Result<bool> {
         self.look_again();
         let saved = self.save();
@@ -51,8 +49,8 @@ impl Cache {
         saved
     }
 
-    /// Writes what changed since the last time into the index, in one transaction, and closes files
-    /// that are not used. The list of files is locked for moments only.
+    /// Writes pending changes to the index in one transaction and closes idle files. The file list
+    /// is locked only briefly.
     pub(super) fn save(&self) -> Result<bool> {
         let _one = self.persisting.lock().unwrap_or_else(PoisonError::into_inner);
         let (batch, warm) = self.changes();
@@ -70,7 +68,7 @@ impl Cache {
         saved.map(|()| !nothing)
     }
 
-    /// What changed for the index, and all warm files.
+    /// The pending index changes, and all warm files.
     fn changes(&self) -> (Batch, Vec<Warm>) {
         let (gone, mut touched, warm) = self.lock().take_changes();
         let mut batch = Batch { gone: gone.into_iter().collect(), ..Batch::default() };
@@ -84,8 +82,7 @@ impl Cache {
         (batch, warm)
     }
 
-    /// A file is about to be opened: closes idle ones, or has that done soon, if the burst of opens has
-    /// grown enough.
+    /// Called before an open. If many files are open, closes idle ones or schedules that.
     pub(super) fn make_way(&self) {
         let open = self.shared.open.load(Ordering::Relaxed);
         {
@@ -102,14 +99,14 @@ impl Cache {
         }
     }
 
-    /// Told when [`persist`](Cache::persist) is to be called before its time: much is in memory, or
-    /// open.
+    /// Notified when [`persist`](Cache::persist) should run early, because much data is in memory
+    /// or many files are open.
     pub fn full(&self) -> Arc<Notify> {
         Arc::clone(&self.shared.full)
     }
 
-    /// Leaves content that the index has to it, of the files without handle used least recently, if
-    /// much of it is in memory: also of files that somebody may use again, say under a lease.
+    /// If much data is in memory, frees the persisted data of the least recently used files that
+    /// have no handle, even if they are still referenced (for example by a lease).
     fn let_go(&self, mut warm: Vec<Warm>) {
         if self.shared.held() <= HELD_IDLE {
             return;
@@ -127,7 +124,7 @@ impl Cache {
     }
 }
 
-/// A file of [`Files::warm`], with what the list knew of it a moment ago. Does not count as a use.
+/// A snapshot of an entry of [`Files::warm`]. Does not count as a use.
 struct Warm {
     ino: Ino,
     file: Weak<WorkingFile>,
@@ -136,13 +133,12 @@ struct Warm {
 }
 
 impl Files {
-    /// Idle files were looked for: not again before the burst of opens has grown. `open`: files that
-    /// are open on disk.
+    /// Sets the threshold for the next scan for idle files. `open` is the number of open files.
     fn rest(&mut self, open: usize, warmth: &Warmth) {
         self.crowd = warmth.many.max(open + warmth.step);
     }
 
-    /// Files that went, those used since the last time and when, and all warm ones.
+    /// Takes the removed files and the use times since the last call, and lists all warm files.
     fn take_changes(&mut self) -> (BTreeSet<Ino>, BTreeMap<Ino, u64>, Vec<Warm>) {
         let touched = std::mem::take(&mut self.touched);
         let used = |ino: Ino| Some((ino, self.entries.peek(&ino)?.used));

@@ -1,4 +1,4 @@
-//! Files that stay in the cache because a user wants it so, kept in a file of the cache folder.
+//! Pinned files, which are exempt from eviction. The list is stored in the cache directory.
 
 use super::{Cache, disk, io_error};
 use dfs_core::cache::pins::{Pins, TooLarge};
@@ -6,7 +6,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Those that an earlier daemon left.
+/// Reads the stored list of pins.
 pub(super) fn read(path: &Path) -> Result<Pins> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Pins::from_text(&text)),
@@ -16,10 +16,11 @@ pub(super) fn read(path: &Path) -> Result<Pins> {
 }
 
 impl Cache {
-    /// Takes pins off files, and pins others of these sizes: all of it, here and on disk, or nothing. What of a
-    /// pinned file is here stays, and what comes.
+    /// Atomically unpins `unpin` and pins `pin` (with sizes), in memory and on disk. Neither
+    /// present nor later data of a pinned file is evicted.
     ///
-    /// Errors: `NoSpace` if all pinned files would take too much of the cache; those of its file system.
+    /// Errors: `NoSpace` if pinned files would exceed their limit; those of the cache's file
+    /// system.
     pub fn change_pins(&self, pin: &[(Ino, u64)], unpin: &[Ino]) -> Result<()> {
         let mut files = self.lock();
         let mut pins = files.pins.clone();
@@ -28,7 +29,7 @@ impl Cache {
         }
         pins.add(pin, self.limit).map_err(|TooLarge { wanted, most }| {
             let text = format!(
-                "pinned files would take {} MiB, and may take {} MiB of this cache",
+                "pinned files would take {} MiB, but the limit for this cache is {} MiB",
                 wanted.div_ceil(1 << 20),
                 most >> 20
             );

@@ -1,9 +1,9 @@
-//! Journals without work, kept for the next work: a file system takes longer to make and remove a
-//! file than to write a journal into it, and every small write would need one.
+//! A pool of idle journal files. Creating and removing a file takes longer than writing a journal
+//! into it, and every small write would need one.
 //!
-//! A spare journal is a file without header under the name of the inode it was for. A crash leaves it
-//! there; without header it means no work. It is handed out under this lock together with its name, so
-//! no two files ever go by the same one.
+//! A spare has no header and keeps the name of its last inode, so one left by a crash means no
+//! unsaved work. A spare is renamed and handed out under the pool's lock, so no two files ever
+//! share a name.
 
 use super::descriptors;
 use super::disk::{self, io_error};
@@ -17,14 +17,14 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Most spare journals; each is an open file. More than files whose commits are under way at a time.
+/// Maximum number of spares, each an open file. Exceeds the number of commits in flight.
 const SPARES_MAX: usize = 2 * AHEAD_CALLS;
-/// They take at most one part in so many of the descriptors that the process may have.
+/// Spares use at most 1/`SPARES_PART` of the descriptor limit.
 const SPARES_PART: usize = 16;
-/// Larger ones give their room back.
+/// Larger spares are truncated.
 const SPARE_BYTES: u64 = 128 * 1024;
 
-/// See the module.
+/// The pool of idle journal files.
 #[derive(Debug, Default)]
 pub struct Spares(Mutex<VecDeque<Spare>>);
 
@@ -36,7 +36,7 @@ struct Spare {
 }
 
 impl Spares {
-    /// A journal without work for an inode that has none, under its name.
+    /// Returns an idle journal file at the path for `ino`, which must not have a journal.
     pub fn take(&self, folder: &Folder, ino: Ino) -> Result<File> {
         let path = folder.unsaved(ino);
         let mut spares = self.lock();
@@ -47,16 +47,15 @@ impl Spares {
         if let Some(other) = spares.pop_back() {
             match std::fs::rename(&other.path, &path) {
                 Ok(()) => return Ok(other.file),
-                Err(error) => tracing::debug!(path = %other.path.display(), %error, "not reused"),
+                Err(error) => tracing::debug!(path = %other.path.display(), %error, "cannot reuse spare"),
             }
         }
         let options =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).clone();
-        descriptors::open(&options, &path).map_err(|e| io_error("make", &path, &e))
+        descriptors::open(&options, &path).map_err(|e| io_error("create", &path, &e))
     }
 
-    /// The work of this journal of `len` bytes is saved or given up: keeps it without header, or
-    /// removes it.
+    /// Takes an ended journal of `len` bytes: clears its header and keeps it, or removes it.
     pub fn keep(&self, ino: Ino, (path, file, len): (PathBuf, Option<File>, u64)) -> Result<()> {
         let Some(file) = file else { return disk::remove(&path) };
         let emptied = if len > SPARE_BYTES { file.set_len(0) } else { journal::void(&file) };
@@ -68,20 +67,20 @@ impl Spares {
         if spares.len() <= capacity() {
             return Ok(());
         }
-        let oldest = spares.pop_front().expect("there are too many");
+        let oldest = spares.pop_front().expect("the pool is over capacity");
         disk::remove(&oldest.path)
     }
 
-    /// A journal under the name of `ino` replaces what was there.
+    /// Forgets the spare of `ino`, because a new journal has replaced it.
     pub fn replaced(&self, ino: Ino) {
         self.lock().retain(|spare| spare.ino != ino);
     }
 
-    /// Removes them all.
+    /// Removes all spares.
     pub fn clear(&self) {
         for spare in self.lock().drain(..) {
             if let Err(error) = disk::remove(&spare.path) {
-                tracing::debug!(%error, "an empty journal stays");
+                tracing::debug!(%error, "cannot remove a spare journal");
             }
         }
     }
@@ -107,7 +106,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     #[test]
-    fn spare_journal_goes_on_under_the_next_name_and_two_never_share_one() {
+    fn spare_journal_is_renamed_for_reuse_and_never_shared() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         let spares = Spares::default();
@@ -118,7 +117,7 @@ mod tests {
         let (first, second) = (number(1), number(2));
         give(1, one);
         give(2, two.unwrap());
-        // Its own, although another was given back later.
+        // An inode gets its own spare, although another was returned later.
         let one = spares.take(&folder, Ino(1)).unwrap();
         assert_eq!((one.metadata().unwrap().ino(), number(1)), (first, first));
         let three = spares.take(&folder, Ino(3)).unwrap();

@@ -107,7 +107,7 @@ impl Sums {
         self.add_known(&Known::of(start, bytes, CHECKSUM_BLOCK));
     }
 
-    /// Adds checksums of bytes that have none yet; none reaches over a border of blocks.
+    /// Adds checksums for bytes that have none. No range may cross a block boundary.
     pub fn add_known(&mut self, sums: &[Known]) {
         for known in sums {
             let piece = Piece { len: known.range.len() as u32, crc: known.crc };
@@ -115,7 +115,7 @@ impl Sums {
         }
     }
 
-    /// Takes out every piece with a byte in `range`; those wholly inside are the answer.
+    /// Removes every piece that overlaps `range`. Returns those entirely inside it.
     pub fn take(&mut self, range: Range) -> Vec<Known> {
         let inside = self.overlapping(range).into_iter().filter(|piece| range.covers(*piece));
         let known = inside
@@ -145,7 +145,7 @@ impl Sums {
         self.changed.insert(start / CHUNK);
     }
 
-    /// Takes out every piece that has a byte in `range`.
+    /// Removes every piece that overlaps `range`.
     pub fn remove(&mut self, range: Range) {
         for piece in self.overlapping(range) {
             self.pieces.remove(&piece.start);
@@ -172,7 +172,7 @@ impl Sums {
         pieces
     }
 
-    /// `range` grown so that it cuts no piece.
+    /// Extends `range` to piece boundaries.
     pub fn uncut(&self, range: Range) -> Range {
         let cut = self.partly(range);
         Range {
@@ -181,7 +181,7 @@ impl Sums {
         }
     }
 
-    /// The pieces wholly inside `bytes` (read from `start`) whose bytes are not what they were.
+    /// The pieces entirely inside `bytes` (read from `start`) that fail their checksum.
     pub fn broken(&self, start: u64, bytes: &[u8]) -> Vec<Range> {
         self.mismatches(start, bytes).into_iter().map(|mismatch| mismatch.range).collect()
     }
@@ -202,12 +202,12 @@ impl Sums {
         self.pieces.iter().map(|(&start, piece)| Range::of_len(start, u64::from(piece.len)))
     }
 
-    /// Takes everything out.
+    /// Removes all pieces.
     pub fn clear(&mut self) {
         self.remove(Range::ALL);
     }
 
-    /// The chunks changed since this was asked last, each with its row.
+    /// The chunks changed since the last call, each with its row.
     pub fn take_changed(&mut self) -> Vec<(u64, Vec<u8>)> {
         let changed = std::mem::take(&mut self.changed);
         changed.into_iter().map(|chunk| (chunk, self.encode(chunk))).collect()
@@ -229,7 +229,7 @@ impl Sums {
         row
     }
 
-    /// Puts a stored row back. Entries that make no sense are left out: their bytes are fetched.
+    /// Loads a stored row. Invalid entries are skipped, so their bytes are fetched again.
     pub fn decode(&mut self, chunk: u64, row: &[u8]) {
         let Some(from) = chunk.checked_mul(CHUNK) else { return };
         for stored in row.chunks_exact(STORED_PIECE) {
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_of_neighbours_join_into_the_sum_of_both() {
+    fn adjacent_checksums_merge_into_the_checksum_of_both() {
         let bytes: Vec<u8> = (0..200_000u32).map(|i| (i % 251) as u8).collect();
         let mut whole = Sums::default();
         whole.add(10, &bytes);
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_decode_takes_any_bytes() {
+    fn sums_decode_accepts_arbitrary_bytes() {
         for seed in 0..200u8 {
             let row: Vec<u8> = (0..60u8).map(|i| i.wrapping_mul(seed).wrapping_add(seed)).collect();
             let mut sums = Sums::default();

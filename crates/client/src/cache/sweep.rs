@@ -1,4 +1,4 @@
-//! Looking for what a crash left behind: files without a row, rows without a file.
+//! Cleans up after a crash: files without an index row, and rows without a file.
 
 use super::folder::{DATA_FOLDERS, ino_of};
 use super::{Cache, disk, io_error};
@@ -9,15 +9,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// What a sweep found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Swept {
-    /// Files on disk that nothing knew; they were deleted.
+    /// Files on disk without an entry; they were deleted.
     pub strays: usize,
-    /// Files known that were not on disk; they were forgotten.
+    /// Entries without a file on disk; they were dropped.
     pub lost: usize,
 }
 
 impl Cache {
-    /// Compares the folders with the list of files once. For a thread of its own after the cache was
-    /// opened: the list is locked for one file at a time, and it ends early when `stop` is set.
+    /// Compares the data directories with the file list once. Meant for a background thread after
+    /// startup: it locks the list for one file at a time and returns early when `stop` is set.
     pub fn sweep(&self, stop: &AtomicBool) -> Result<Swept> {
         let before = self.lock().clock;
         let mut swept = Swept::default();
@@ -44,7 +44,7 @@ impl Cache {
         Ok(swept)
     }
 
-    /// Deletes the strays of one folder and notes the files that belong there.
+    /// Deletes the stray files of one directory and adds the others to `on_disk`.
     fn sweep_folder(&self, n: u64, on_disk: &mut HashSet<Ino>) -> Result<usize> {
         let dir = self.shared.folder.data_dir(n);
         let list = match std::fs::read_dir(&dir) {
@@ -54,7 +54,7 @@ impl Cache {
         let mut strays = 0;
         for name in list {
             let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
-            // Working files are made and listed under this lock.
+            // Working files are created and listed under this lock.
             let files = self.lock();
             match ino_of(&name) {
                 Some(ino) if files.entries.contains(&ino) => {

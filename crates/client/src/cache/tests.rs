@@ -1,4 +1,4 @@
-//! The cache as a whole: limits, restarts, stray files, speed of starting.
+//! Tests of the whole cache: limits, restarts, stray files, startup time.
 
 mod small;
 mod upkeep;
@@ -42,12 +42,12 @@ fn is_local(cache: &Cache, ino: u64, len: u64) -> bool {
 }
 
 #[test]
-fn cache_never_passes_its_limit_and_keeps_the_warmest() {
+fn cache_stays_within_limit_and_keeps_recently_used_files() {
     let (_dir, cache) = new_cache(2 * MIB);
     for ino in 100..200 {
         fetch(&cache, ino, 64 * KIB);
         assert!(cache.stats().used_bytes <= 2 * MIB);
-        assert!(is_local(&cache, 100, 64 * KIB), "used all the time");
+        assert!(is_local(&cache, 100, 64 * KIB), "the most recently used file was evicted");
     }
     assert!(cache.stats().used_bytes > MIB);
     assert!(is_local(&cache, 199, 64 * KIB));
@@ -55,13 +55,13 @@ fn cache_never_passes_its_limit_and_keeps_the_warmest() {
 }
 
 #[test]
-fn what_is_filled_in_pieces_is_all_there() {
+fn file_filled_in_pieces_is_complete() {
     let (_dir, cache) = new_cache(32 * MIB);
     let len = 9 * MIB + 70_000;
     let bytes = content(5, len);
     let file = cache.open_file(Ino(5), 1, len).unwrap();
     assert!(cache.make_room(len).unwrap().ok);
-    // Whole pieces, the rest, and one that is partly here.
+    // Whole pieces, the remainder, and one piece that is partly cached.
     assert!(file.fill(1, 5 * MIB, &bytes[5 * MIB as usize..][..100_000]).unwrap());
     for at in (0..len).step_by(2 * MIB as usize) {
         let part = &bytes[at as usize..len.min(at + 2 * MIB) as usize];
@@ -82,13 +82,13 @@ fn cache_reads_and_writes_files_larger_than_itself() {
 
 /// `mount -t tmpfs -o size=4m tmpfs DIR; DFS_SMALL_DISK=DIR cargo test -- --ignored small_disk`
 #[test]
-#[ignore = "needs DFS_SMALL_DISK, a folder on a file system of a few MiB"]
-fn cache_on_a_small_disk_takes_its_end_for_the_limit() {
-    let disk = std::env::var("DFS_SMALL_DISK").expect("DFS_SMALL_DISK names a folder");
+#[ignore = "needs DFS_SMALL_DISK, a directory on a file system of a few MiB"]
+fn cache_on_a_small_disk_is_limited_by_free_space() {
+    let disk = std::env::var("DFS_SMALL_DISK").expect("DFS_SMALL_DISK names a directory");
     let dir = tempfile::tempdir_in(disk).unwrap();
     let cache = Cache::open(dir.path(), 1000 * MIB).unwrap();
     larger_than_the_cache(&cache, 1000 * MIB);
-    // Someone else fills the disk behind our back.
+    // Another program fills the disk.
     let file = cache.open_file(Ino(10), 1, 0).unwrap();
     let hog = dir.path().join("hog");
     let filled = std::fs::write(&hog, vec![1; 100 * MIB as usize]).unwrap_err();
@@ -96,7 +96,7 @@ fn cache_on_a_small_disk_takes_its_end_for_the_limit() {
     let refused = file.write(0, &content(10, MIB)).unwrap_err();
     assert_eq!(refused.code, dfs_core::Code::NoSpace);
     assert!(!file.has_work() && file.size() == 0);
-    // Clean content makes way.
+    // Clean data is evicted.
     assert!(cache.make_room(MIB).unwrap().ok);
     file.write(0, &content(10, MIB)).unwrap();
     assert!(is_local(&cache, 10, MIB));
@@ -138,7 +138,7 @@ fn larger_than_the_cache(cache: &Cache, limit: u64) {
 }
 
 #[test]
-fn cache_full_of_unsaved_work_says_so_and_loses_nothing() {
+fn cache_full_of_unsaved_work_requests_commits_and_loses_nothing() {
     let (_dir, cache) = new_cache(MIB);
     for ino in 1..=4 {
         let file = cache.open_file(Ino(ino), 1, 0).unwrap();
@@ -156,7 +156,7 @@ fn cache_full_of_unsaved_work_says_so_and_loses_nothing() {
 }
 
 #[test]
-fn cache_large_closed_file_loses_parts_also_when_it_is_not_open() {
+fn large_closed_file_is_evicted_partially() {
     const SIZE: u64 = 80 * MIB;
     let (dir, cache) = new_cache(100 * MIB);
     let file = cache.open_file(Ino(1), 1, SIZE).unwrap();
@@ -190,7 +190,7 @@ fn cache_content_survives_a_restart_once_persisted() {
     }
     let file = cache.open_file(Ino(3), 2, 500).unwrap();
     let found = (file.version(), file.size(), file.present().bytes());
-    assert_eq!(found, (1, 100 * KIB, 100 * KIB), "another one stays as it is");
+    assert_eq!(found, (1, 100 * KIB, 100 * KIB), "opening keeps the cached version");
     file.begin_with(2, 500).unwrap();
     assert_eq!((file.version(), file.size(), file.present().bytes()), (2, 500, 0));
     assert!(cache.stats().used_bytes < used);
@@ -223,7 +223,7 @@ fn cache_forgets_files_that_are_gone_from_disk() {
 }
 
 #[test]
-fn cache_damaged_index_costs_no_unsaved_work() {
+fn corrupt_index_loses_no_unsaved_work() {
     let (dir, cache) = new_cache(100 * MIB);
     fetch(&cache, 1, 100 * KIB);
     let file = cache.open_file(Ino(2), 1, 1000).unwrap();
@@ -251,7 +251,7 @@ fn cache_damaged_index_costs_no_unsaved_work() {
 fn cache_closes_idle_files_but_keeps_their_content() {
     let (_dir, mut cache) = new_cache(1000 * MIB);
     cache.warmth.most = cache.warmth.many;
-    // What is larger than this is on disk at once.
+    // Files larger than `SMALL_MAX` go to disk immediately.
     let len = SMALL_MAX + 1;
     for ino in 1..=1500 {
         fetch(&cache, ino, len);
@@ -269,21 +269,21 @@ fn cache_closes_idle_files_but_keeps_their_content() {
 }
 
 #[test]
-fn cache_does_not_look_at_all_files_in_use_for_each_open() {
+fn cache_does_not_scan_all_open_files_at_each_open() {
     let (_dir, mut cache) = new_cache(100 * MIB);
     cache.warmth.most = cache.warmth.many;
     let opened = cache.warmth.most as u64 + 2;
     let in_use: Vec<_> =
         (1..=opened).map(|ino| cache.open_file(Ino(ino), 1, SMALL_MAX + 1).unwrap()).collect();
-    // Written before the last but one of them was opened, and not before the last.
+    // The index was written before the second-to-last open, but not before the last.
     let unwritten = in_use.iter().filter(|file| file.take_row(0).is_some()).count();
     assert_eq!(unwritten, 2);
 }
 
 #[test]
-fn cache_says_that_its_index_is_to_be_written_when_much_is_open_or_in_memory() {
+fn cache_requests_index_write_at_open_file_or_memory_threshold() {
     let (_dir, cache) = new_cache(1000 * MIB);
-    assert!(cache.warmth.most > cache.warmth.many, "few descriptors are allowed here");
+    assert!(cache.warmth.most > cache.warmth.many, "the descriptor limit is too low");
     let full = cache.full();
     let is_full = || pin!(full.notified()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
     let open = |ino| cache.open_file(Ino(ino), 1, SMALL_MAX + 1).unwrap();
@@ -293,12 +293,12 @@ fn cache_says_that_its_index_is_to_be_written_when_much_is_open_or_in_memory() {
     open(opened + 1);
     assert!(is_full(), "many files are open");
     open(opened + 2);
-    assert!(!is_full(), "that is known");
+    assert!(!is_full(), "notified only once");
     let (many, first) = (HELD_MANY / SMALL_MAX, 2 * opened);
     (first..first + many - 1).for_each(|ino| fetch(&cache, ino, SMALL_MAX));
     assert!(!is_full());
     fetch(&cache, first + many, SMALL_MAX);
-    assert!(is_full(), "much is in memory");
+    assert!(is_full(), "much data is in memory");
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn cache_serves_several_threads_under_pressure() {
             });
         }
     });
-    // Each thread may be ahead of the limit by what it wrote last.
+    // Each thread may exceed the limit by its last write.
     assert!(cache.stats().used_bytes <= MIB + 4 * LEN);
     assert!(cache.make_room(0).unwrap().ok);
 }
@@ -381,5 +381,5 @@ fn cache_with_100_000_files_opens_in_well_under_a_second() {
     assert!(took < Duration::from_secs(1));
     let start = Instant::now();
     assert!(cache.make_room(1).unwrap().ok);
-    println!("plan over {FILES} files carried out in {:?}", start.elapsed());
+    println!("plan over {FILES} files executed in {:?}", start.elapsed());
 }

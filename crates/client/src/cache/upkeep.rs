@@ -1,4 +1,4 @@
-//! What people do with the cache: look into it, give up what is clean, and check what is there.
+//! Cache administration: listing files and evicting clean data on request.
 
 use super::working::WorkingFile;
 use super::{Cache, Files};
@@ -9,20 +9,20 @@ use std::sync::Arc;
 /// A file of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cached {
-    /// Which.
+    /// Inode number.
     pub ino: Ino,
     /// Its size.
     pub size: u64,
-    /// Bytes here.
+    /// Cached bytes.
     pub bytes: u64,
-    /// Those of them that no version holds yet.
+    /// Cached bytes that are not committed yet.
     pub unsaved_bytes: u64,
-    /// Whether a user wants it to stay.
+    /// Whether the file is pinned.
     pub pinned: bool,
 }
 
 impl Cache {
-    /// All files of which anything is here, the one used last first, and behind them what is pinned and unknown.
+    /// All files with cached data, most recently used first, followed by uncached pinned files.
     pub fn list(&self) -> Vec<Cached> {
         let files = self.lock();
         let here = files.entries.iter().map(|(&ino, entry)| {
@@ -47,7 +47,7 @@ impl Cache {
         here.chain(absent).collect()
     }
 
-    /// Gives up the clean content of a file, unless that is pinned; says how many bytes that were.
+    /// Evicts the clean data of a file unless it is pinned. Returns the number of bytes freed.
     pub fn give_up_clean(&self, ino: Ino) -> Result<u64> {
         let mut files = self.lock();
         let entry = files.entries.peek(&ino).map(|entry| files.for_plan(ino, entry));
@@ -60,7 +60,7 @@ impl Cache {
 }
 
 impl Files {
-    /// A file as the plans of [`dfs_core::cache`] know it.
+    /// Describes a file for the eviction planner in [`dfs_core::cache`].
     pub(super) fn for_plan(&self, ino: Ino, entry: &super::Entry) -> cache::Entry {
         let warm = self.warm.get(&ino);
         let is_used =

@@ -1,10 +1,10 @@
-//! Writes that were answered and are not in their working file yet (`docs/design/client-cache.md`).
+//! Storage for writes that are acknowledged but not yet applied (`docs/design/client-cache.md`).
 //!
-//! Before the first byte of clean content may change, what stays of it has to be verified, summed up
-//! and journaled. A small write is put into a slot of one file here instead, the program goes on, and
-//! the thread that answered it does the rest. A slot survives the death of the daemon as a working file
-//! does: the next one finds what was not carried out. Nothing is flushed; the work of an earlier boot of
-//! the machine is for people to judge, and its slots say nothing about it.
+//! Before clean data may change, the rest of its block must be verified, checksummed and journaled.
+//! A small write is instead stored in a slot of one shared file and acknowledged; the same thread
+//! then applies it. Like a working file, a slot survives a daemon crash, and the next daemon
+//! applies it. Nothing is flushed, so slots from an earlier boot are ignored; the work of that boot
+//! needs manual recovery anyway.
 
 use super::descriptors;
 use super::disk::{self, io_error};
@@ -20,34 +20,33 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Longest write that fits.
+/// Maximum length of a buffered write.
 pub const SLOT_DATA: usize = 16 * 1024;
 const SLOTS: u16 = 128;
-/// From one slot to the next: whole pages.
+/// Distance between slots, in whole pages.
 const STRIDE: u64 = 20 * 1024;
 const MAGIC: &[u8; 8] = b"dfsslot1";
-/// Magic; number, inode, version, place; length; boot; checksums of the bytes and of all before it.
+/// Magic; sequence number, inode, version, offset; length; boot ID; data and header checksums.
 const HEADER: usize = 8 + 4 * 8 + 4 + 16 + 4 + 4;
 
-/// The file of slots, in memory as in `slots`.
+/// The `slots` file and its allocation state.
 #[derive(Debug)]
 pub struct Slots {
     file: File,
     boot: [u8; 16],
-    /// Those that are free; the one used last comes first, as its pages are in memory.
+    /// Free slots. The most recently used is reused first, since its pages are cached.
     free: Mutex<Vec<u16>>,
-    /// Number of the last write: of one file, they are carried out in this order.
+    /// Sequence number of the last write. The writes of a file are applied in this order.
     last: AtomicU64,
     /// The file has lost its path, so the next daemon would not find a slot.
     disabled: AtomicBool,
 }
 
-/// A slot in use, and what is in it. It stays so, for the next daemon too, until it is given to
-/// [`Slots::free`].
+/// An occupied slot. It stays occupied, even across restarts, until [`Slots::free`].
 #[derive(Debug)]
 pub struct Slot {
     place: u16,
-    /// Where in the file the write goes.
+    /// File offset of the write.
     pub off: u64,
     /// Header and bytes.
     all: Vec<u8>,
@@ -60,18 +59,18 @@ impl Slot {
     }
 }
 
-/// A write that an earlier daemon answered and did not carry out.
+/// A write that an earlier daemon acknowledged but did not apply.
 #[derive(Debug)]
 pub struct Answered {
     pub slot: Slot,
     pub ino: Ino,
-    /// Version that the unsaved work of the file builds on.
+    /// Version that the file's unsaved work is based on.
     pub base_ver: u64,
     number: u64,
 }
 
 impl Slots {
-    /// Opens the file, and finds what is still to be carried out, in order.
+    /// Opens the file and returns the writes still to be applied, in order.
     ///
     /// Errors: those of the cache's file system.
     pub fn open(folder: &Folder) -> Result<(Slots, Vec<Answered>)> {
@@ -106,7 +105,7 @@ impl Slots {
         Ok((slots, found))
     }
 
-    /// Keeps a write for whoever carries it out; none: there is no slot for it, or no room, or it is none.
+    /// Stores a write. `None` if no slot is free, the write does not fit, or storing fails.
     pub fn put(&self, ino: Ino, base_ver: u64, off: u64, data: &[u8]) -> Option<Slot> {
         if !fits(off, data.len()) || self.disabled.load(Ordering::Relaxed) {
             return None;
@@ -127,7 +126,7 @@ impl Slots {
         match self.file.write_all_at(&slot.all, start_of(place)) {
             Ok(()) => Some(slot),
             Err(error) => {
-                tracing::debug!(%error, "a write is not put into a slot");
+                tracing::debug!(%error, "cannot buffer a write");
                 self.free(&slot);
                 None
             }
@@ -141,11 +140,11 @@ impl Slots {
         }
     }
 
-    /// The write of the slot is carried out, or void.
+    /// Frees a slot whose write is applied or discarded.
     pub fn free(&self, slot: &Slot) {
         if let Err(error) = self.file.write_all_at(&[0; MAGIC.len()], start_of(slot.place)) {
-            // It would be carried out once more, over what came later: nothing is put there again.
-            tracing::error!(%error, "a slot cannot be emptied");
+            // The slot is not reused. A restart would replay its write over later data.
+            tracing::error!(%error, "cannot clear a write buffer slot");
             return;
         }
         self.lock().push(slot.place);
@@ -160,13 +159,13 @@ fn start_of(place: u16) -> u64 {
     u64::from(place) * STRIDE
 }
 
-/// Whether a slot can have such a write: one of no bytes would leave a longer file.
+/// Whether a write fits a slot. An empty write is refused because it would extend the file.
 fn fits(off: u64, len: usize) -> bool {
     let end = off.checked_add(len as u64);
     (1..=SLOT_DATA).contains(&len) && end.is_some_and(|end| end <= FILE_SIZE_MAX)
 }
 
-/// What is in a slot, of which `all` has at least the header.
+/// Decodes a slot. `all` must contain at least the header.
 fn decode(place: u16, mut all: Vec<u8>, boot: &[u8; 16]) -> Option<Answered> {
     let (header, data) = all.split_at_checked(HEADER)?;
     let mut input = Input(header);
@@ -208,7 +207,7 @@ mod tests {
         assert!(slots.put(Ino(7), 3, FILE_SIZE_MAX, b"x").is_none());
         let want = [(8, 4, 0, vec![2; SLOT_DATA]), (7, 3, 1, b"three".to_vec())];
         assert_eq!(found(&folder), want);
-        // What was found stays in use, and later ones come after it.
+        // Recovered slots stay occupied, and new writes are ordered after them.
         let (slots, before) = Slots::open(&folder).unwrap();
         slots.put(Ino(9), 1, 0, b"four").unwrap();
         assert_eq!((before.len(), found(&folder).len()), (2, 3));
@@ -216,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn slot_that_is_half_written_or_of_another_boot_says_nothing() {
+    fn torn_slot_or_slot_of_another_boot_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         let (slots, _) = Slots::open(&folder).unwrap();
@@ -239,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_so_many_and_no_more() {
+    fn number_of_slots_is_bounded() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         let (slots, _) = Slots::open(&folder).unwrap();

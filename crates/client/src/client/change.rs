@@ -1,4 +1,4 @@
-//! A change of the tree made here, followed to its end (PROTOCOL 2.7, 3.2, 3.3).
+//! Runs a metadata change to completion (PROTOCOL 2.7, 3.2, 3.3).
 
 use crate::client::Client;
 use crate::interrupt;
@@ -12,11 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// An answer that took longer counts as a wait for something that may never come; so does any wait
-/// while the server does not answer.
+/// After this time, or as soon as the server is unresponsive, a signal can interrupt the wait.
 const PATIENT: Duration = Duration::from_secs(2);
 
-/// The keys that a running change touches: nothing is answered about them while this lives.
+/// Marks the keys that a running change touches. They are not served from the cache meanwhile.
 struct Running {
     client: Arc<Client>,
     touched: Vec<Key>,
@@ -28,10 +27,10 @@ impl Drop for Running {
     }
 }
 
-/// See [`Client::change`].
+/// Implements [`Client::change`].
 ///
-/// The change is a task of its own, for the caller may be interrupted: the server tells us
-/// nothing of changes that are our own, so somebody must be there to hear the answer.
+/// The change runs as its own task because the caller may be interrupted. The server sends no
+/// invalidations for our own changes, so the reply must always be processed.
 pub(crate) async fn run<Q: Call>(
     client: &Arc<Client>,
     who: &Credentials,
@@ -74,11 +73,11 @@ pub(crate) async fn run<Q: Call>(
         joined = &mut task => joined,
         () = patience => interrupt::wait(task).await?,
     };
-    joined.unwrap_or_else(|e| Err(FsError::new(Code::Io, format!("a change did not end: {e}"))))
+    joined.unwrap_or_else(|e| Err(FsError::new(Code::Io, format!("metadata change task failed: {e}"))))
 }
 
-/// A change failed. A plain refusal changed nothing; but should the refusal contradict what is known
-/// here, the next question goes to the server. After any other failure the change may have happened.
+/// Handles a failed change. Its keys are dropped, in case the refusal contradicts the cache. After
+/// any failure but a plain refusal the change may have happened, so the kernel is invalidated too.
 fn settle(client: &Client, touched: &[Key], error: &FsError) {
     client.metadata.forget(touched);
     if matches!(error.code, Code::Io | Code::Unavailable | Code::SessionExpired) {

@@ -1,6 +1,6 @@
-//! Changes that are answered when they are sent (`docs/design/delegated-directories.md`): in directories
-//! that are delegated to this client, where nobody else can tell whether the server has carried them out
-//! yet.
+//! Changes that are acknowledged as soon as they are sent (`docs/design/delegated-directories.md`).
+//! This is limited to directories delegated to this client, where no other client can observe
+//! whether the server has executed them yet.
 
 use crate::client::Client;
 use crate::config::Patience;
@@ -18,38 +18,38 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// A change that is known here and not at the server; if it is refused, the next `fsync` fails.
+/// A change applied locally but not yet on the server. A refusal fails the next `fsync`.
 pub(crate) trait EarlyChange<Reply>: Debug + Send + 'static {
-    /// The server has carried it out; it was known here since `asked`. Errors: a reply without sense.
+    /// Handles the reply; the change was applied locally at `asked`. Fails on an invalid reply.
     fn told(&self, client: &Client, asked: Asked, reply: Reply) -> Result<()>;
 
-    /// The server did not do what a program believes to be done: it is undone here.
+    /// Undoes the change locally, because the server refused it.
     fn refused(&self, client: &Client);
 
-    /// Returns when nothing else must happen before the directories may be given back.
+    /// Returns when nothing else must happen before the delegations may be released.
     fn settled(&self, _: &Arc<Client>) -> impl Future<Output = ()> + Send {
         async {}
     }
 }
 
-/// Whom a change of names is about.
+/// The inodes that a namespace change involves.
 pub(crate) struct About {
-    /// Directories that must not be given back before it is over.
+    /// Directories whose delegation must be kept until the change completes.
     pub(crate) dirs: Vec<Ino>,
-    /// What gets or loses a name.
+    /// The inode that gains or loses a name.
     pub(crate) of: Ino,
-    /// The change follows the last one of this.
+    /// The change is ordered after the last change of this inode.
     pub(crate) follows: Ino,
-    /// And all that is under way in that.
+    /// It is also ordered after all changes in flight inside `follows`.
     pub(crate) follows_within: bool,
 }
 
 impl Client {
-    /// Makes a change of names known here, and lets the server hear of it. True: that is on its way, and
-    /// will happen. False: nothing was done, the server must be asked.
+    /// Applies a namespace change locally and sends it to the server. Returns true if it is in
+    /// flight, and false if nothing was done and the caller must make a synchronous request.
     ///
-    /// `known_here` makes it known as of this time, if that is possible, and answers how the server is
-    /// told. Errors: those of waiting for a lost server.
+    /// `known_here` applies the change with the given time, if possible, and returns the request.
+    /// Errors: those of waiting for an unreachable server.
     pub(crate) async fn answer_early<Q: Call, A: EarlyChange<Q::Reply>>(
         self: &Arc<Self>,
         who: &Credentials,
@@ -57,7 +57,7 @@ impl Client {
         known_here: impl FnOnce(Timestamp) -> Option<(Q, A)>,
     ) -> Result<bool> {
         let delegated = dirs.iter().all(|dir| self.metadata.is_delegated(*dir));
-        // A soft mount gives up, and the change would be undone.
+        // A soft mount can time out, which would undo the change.
         if !delegated || self.config.patience != Patience::Hard || self.session.root_squash() {
             return Ok(false);
         }
@@ -67,7 +67,7 @@ impl Client {
         let sent = Sent::default();
         let (step, end) = Step::begin(sent.clone());
         let concerned = [dirs.as_slice(), &[of]].concat();
-        // Before it is seen: who is asked for the directory back finds it.
+        // Registered before the change is visible, so that a recall of the directory finds it.
         let begun = self.pending.in_flight.begin(dirs, step.clone());
         let under_way = interrupt::wait(begun).await?;
         if self.session.lease_left().is_none() || !self.rpc.is_answering() {
@@ -75,18 +75,18 @@ impl Client {
         }
         let after = self.pending.order.last(follows);
         let possible = match &after {
-            // One that is not on its way yet may first have to ask something, which waits for this one.
+            // An unsent predecessor may first need a request that waits for this change.
             Some(step) => {
                 let on_its_way = step.sent().is_set() || planted(Fault::RenamedBeforeClose);
                 self.session.ordered_calls() && on_its_way
             }
-            // Of a file that is not told there is nothing to follow.
+            // A file whose create is still deferred has no step to follow.
             None => !self.pending.creates.has(of),
         };
         let asked = self.metadata.asked();
         let known_here = possible.then(|| known_here(self.session.server_time())).flatten();
         let Some((request, change)) = known_here else { return Ok(false) };
-        // Not before: what is known here now was under way already.
+        // Only now, so that everything visible locally is already in flight.
         let within = if follows_within { self.within(follows, &step) } else { Vec::new() };
         let after = after.into_iter().chain(within).collect();
         let step = self.pending.order.follow(of, step, end);
@@ -101,7 +101,7 @@ impl Client {
                 change.refused(&client);
                 // A caller that still waits returns the error itself.
                 if is_answered.await == Ok(true) {
-                    tracing::warn!(?change, %error, "the server refused a change that was answered: it is undone");
+                    tracing::warn!(?change, %error, "the server refused an acknowledged change: undoing it");
                     client.pending.refusals.add(&concerned, error);
                 }
             }
@@ -114,13 +114,13 @@ impl Client {
         // The task may have ended already.
         let _ = answer.send(is_sent);
         if !is_sent {
-            let cut = |e| Err(FsError::new(Code::Io, format!("a change did not end: {e}")));
+            let cut = |e| Err(FsError::new(Code::Io, format!("metadata change task failed: {e}")));
             interrupt::wait(task).await?.unwrap_or_else(cut)?;
         }
         Ok(true)
     }
 
-    /// The changes under way in a directory, beside that step.
+    /// The changes in flight in a directory, other than `step`.
     fn within(&self, dir: Ino, step: &Step) -> Vec<Step> {
         let files = self.pending.creates.within(dir);
         let told = files.iter().filter_map(|file| self.pending.order.last(file.drawn.ino));

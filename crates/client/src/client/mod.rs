@@ -1,5 +1,8 @@
-//! What all parts of one client share: the session, calls, what is known under promises, and what was answered
-//! before the server did.
+//! The state shared by all parts of a client: the session, the RPC layer, the metadata cache, and
+//! the changes acknowledged ahead of the server.
+//!
+//! Cached metadata is served only while the session lease is valid. Pending changes are sent before
+//! any request whose reply could depend on them.
 
 pub(crate) mod change;
 pub(crate) mod early;
@@ -31,36 +34,36 @@ use tokio::runtime::Handle;
 use tokio::sync::RwLock;
 use tokio::task::JoinHandle;
 
-/// One machine's relation to one server.
+/// One client's connection to one file system.
 pub struct Client {
-    /// How it was set up.
+    /// The configuration.
     pub config: Config,
-    /// Time.
+    /// The time source.
     pub clock: Arc<dyn Clock>,
     /// Counters.
     pub metrics: Arc<Metrics>,
     /// The session and its lease.
     pub session: Arc<Session>,
-    /// Calls.
+    /// The RPC layer.
     pub rpc: Rpc,
-    /// What is known under promises.
+    /// Metadata cached under callback promises.
     pub metadata: Metadata,
     /// Record locks held here.
     pub locks: HeldLocks,
     /// The kernel's caches.
     pub kernel: Arc<dyn KernelCache>,
-    /// Changes that were answered before the server did.
+    /// Changes acknowledged locally that the server has not confirmed yet.
     pub(crate) pending: Pending,
     /// Shared by every moved directory that the kernel is about to look up.
     pub(crate) following: Arc<RwLock<()>>,
-    /// Runtime of the calls.
+    /// The runtime for RPCs.
     pub runtime: Handle,
     pub(crate) hooks: OnceLock<Weak<dyn ContentHooks>>,
 }
 
 impl Client {
-    /// Opens a session. Nothing runs yet: the content layer is tied in first. Errors: those of
-    /// [`Session::establish`].
+    /// Opens a session without starting it, so that the content layer can be attached first.
+    /// Errors: those of [`Session::establish`].
     pub async fn connect(
         config: Config,
         mount: MountId,
@@ -101,13 +104,13 @@ impl Client {
         }))
     }
 
-    /// Starts the control thread: from now on the lease lives and pushes arrive. Once.
+    /// Starts the control thread, which renews the lease and receives invalidations. Call once.
     pub fn run(self: &Arc<Self>) -> Result<()> {
         let me: Weak<Client> = Arc::downgrade(self);
         self.session.run(me)
     }
 
-    /// Saves everything, gives back what is held and ends the session.
+    /// Commits all work, releases all grants and ends the session.
     pub async fn shutdown(&self) {
         if let Some(hooks) = self.hooks() {
             hooks.shutdown().await;
@@ -115,19 +118,19 @@ impl Client {
         self.session.close().await;
     }
 
-    /// Ties the content layer in, once, before the session runs. It refers to the client, so the
-    /// client holds it only weakly.
+    /// Attaches the content layer, once, before the session runs. The reference is weak because the
+    /// content layer refers to the client.
     pub fn set_hooks(&self, hooks: Arc<dyn ContentHooks>) {
         let tied = self.hooks.set(Arc::downgrade(&hooks));
-        assert!(tied.is_ok(), "the content layer is tied in once");
+        assert!(tied.is_ok(), "the content layer is attached only once");
     }
 
-    /// The content layer. None only in tests that run without one, and while everything ends.
+    /// The content layer. `None` only during shutdown and in tests without one.
     pub fn hooks(&self) -> Option<Arc<dyn ContentHooks>> {
         self.hooks.get()?.upgrade()
     }
 
-    /// Does work that waits for the disk, beside the calls.
+    /// Runs work that blocks on the disk on a background thread.
     pub(crate) fn beside<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -135,7 +138,7 @@ impl Client {
         self.config.threads.blocking(&self.runtime, work)
     }
 
-    /// Whether the server does not answer, as far as is known.
+    /// Whether the server is believed to be unreachable.
     pub(crate) fn is_away(&self) -> bool {
         self.session.lease_left().is_none() || !self.rpc.is_answering()
     }
@@ -145,8 +148,8 @@ impl Client {
         self.hooks().is_some_and(|hooks| hooks.is_open(ino))
     }
 
-    /// Sends a call that changes nothing this side caches (reads, grants, uploads), follows the
-    /// fixed reactions, and returns the reply. Errors: PROTOCOL appendix A.
+    /// Sends a call that changes no cached metadata (reads, grants, uploads), with the standard
+    /// retry handling. Errors: PROTOCOL appendix A.
     pub async fn call<Q: Call>(&self, who: &Credentials, request: Q) -> Result<Q::Reply> {
         if !Q::VERB.tells_itself() {
             interrupt::wait(self.tell_all()).await?;
@@ -154,8 +157,8 @@ impl Client {
         self.rpc.call(who, request).await
     }
 
-    /// As [`call`](Client::call), for what is asked about the content of some files: of those that were
-    /// made here only these matter to the answer.
+    /// Like [`call`](Client::call), for a request about the data of `inos`. Only their deferred
+    /// creates are sent first.
     pub(crate) async fn call_about<Q: Call>(
         &self,
         inos: &[Ino],
@@ -167,8 +170,7 @@ impl Client {
         self.rpc.call(who, request).await
     }
 
-    /// Before anything is asked, the server hears of the files that were made here and of the names
-    /// that were removed: the answer shows them.
+    /// Completes all deferred creates and removals, so that the next reply reflects them.
     pub(crate) async fn tell_all(&self) {
         self.tell_of(|| self.pending.creates.all()).await;
     }
@@ -180,7 +182,7 @@ impl Client {
         }
     }
 
-    /// Returns when no removal is under way in any of these directories.
+    /// Returns when no removal is in flight in any of these directories.
     pub(crate) async fn removals_over(&self, dirs: &[Ino]) {
         if self.pending.in_flight.touch(dirs) {
             self.rpc.hurry();
@@ -188,8 +190,8 @@ impl Client {
         }
     }
 
-    /// Begins to tell the server of these files, all at a time; the future waits for it. One that is refused stays or is given up; the
-    /// commit of its content says so.
+    /// Sends these deferred creates concurrently; the future waits for them. A refused file is kept
+    /// or abandoned, and the commit of its data reports the error.
     pub(crate) fn tell(&self, files: Vec<Arc<PendingCreate>>) -> impl Future<Output = ()> + use<> {
         if !files.is_empty() {
             self.rpc.hurry();
@@ -199,7 +201,7 @@ impl Client {
         let tasks: Vec<_> = files.into_iter().filter_map(tell).collect();
         async move {
             for task in tasks {
-                // One that was cut off told nothing, like one that failed.
+                // A cancelled task is treated like a failed one.
                 let _ = task.await;
             }
         }
@@ -221,8 +223,8 @@ impl Client {
         crate::client::change::run(self, who, touched, (request, Order::default()), apply).await
     }
 
-    /// Waits for a task that saves something. A signal ends that only while the server does not answer: what
-    /// a program has written is there for everybody when it is over, also if it was killed.
+    /// Waits for a task that saves data. A signal interrupts the wait only while the server is
+    /// unresponsive, so that a program's writes are visible once it has exited, even if killed.
     pub(crate) async fn followed<T>(&self, mut task: impl Future<Output = T> + Unpin) -> Result<T> {
         let interrupted = match interrupt::wait(&mut task).await {
             Ok(output) => return Ok(output),
@@ -236,7 +238,7 @@ impl Client {
         }
     }
 
-    /// Attributes as the server knows them: from the cache, else asked.
+    /// The server's attributes of an inode, from the cache if possible.
     pub async fn attr(&self, ino: Ino) -> Result<Attr> {
         self.session.gate().await?;
         if let Some(attr) = self.metadata.attr(ino) {
@@ -252,13 +254,13 @@ impl Client {
         Ok(self.metadata.store_attr(asked, &reply.mark.unwrap_or_default(), attr))
     }
 
-    /// Returns when every change answered so far survives a power loss of the server: at once unless
-    /// it runs `--durability relaxed` or one was answered before its flush. Errors: `Io` if it cannot
-    /// say so.
+    /// Returns when every acknowledged change survives a power loss of the server. That is
+    /// immediate unless the server runs `--durability relaxed` or acknowledged a change before
+    /// flushing it. Errors: `Io` if the server cannot confirm it.
     pub async fn flush(&self) -> Result<()> {
         interrupt::wait(self.tell_all()).await?;
         let answered = self.pending.unflushed.answered();
-        // What was answered was answered by a server that had said which it is.
+        // The server that acknowledged these changes had already announced its durability mode.
         if !self.session.relaxed() && self.pending.unflushed.is_flushed() {
             return Ok(());
         }
@@ -267,14 +269,14 @@ impl Client {
         Ok(())
     }
 
-    /// Lifetime the kernel may give to something promised now (PROTOCOL 5.2); zero while the lease
-    /// is not live.
+    /// The time for which the kernel may cache promised metadata (PROTOCOL 5.2); zero without a
+    /// valid lease.
     pub fn ttl(&self) -> Duration {
         self.session.ttl()
     }
 
-    /// Attributes for the kernel: local unsaved changes laid over them, with a lifetime if they are
-    /// promised (and then the newest ones known, at least as new as `attr`).
+    /// Attributes for the kernel, overlaid with unsaved changes. Under a callback promise they are
+    /// the newest known (at least as new as `attr`) and have a TTL.
     pub fn entry(&self, attr: Attr) -> Entry {
         let ttl = self.ttl();
         let (mut attr, ttl) = match self.metadata.lend_attr(attr.ino, ttl) {
@@ -282,7 +284,7 @@ impl Client {
             _ => (attr, Duration::ZERO),
         };
         let unsaved = self.hooks().is_some_and(|hooks| hooks.overlay(&mut attr));
-        // Nobody would tell the kernel what the commit makes of them (ctime, above all).
+        // No invalidation would follow the commit, which changes them (ctime in particular).
         Entry { attr, ttl: if unsaved { Duration::ZERO } else { ttl } }
     }
 
@@ -291,7 +293,7 @@ impl Client {
         self.session.outbox.orphan_done(ino);
     }
 
-    /// An inode is open without a promise on it: keeps it alive (PROTOCOL 3.6).
+    /// Keeps an inode alive that is open without a callback promise (PROTOCOL 3.6).
     pub fn open_hold(&self, ino: Ino) {
         self.session.outbox.open_hold(ino);
     }

@@ -1,4 +1,4 @@
-//! What happens without a caller: commits, idle leases, the index of the cache.
+//! Background work: timed commits, release of idle leases, and writing the cache index.
 
 use super::Content;
 use crate::cache::Cache;
@@ -16,14 +16,14 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
-/// How often deadlines are looked at while there are any.
+/// Interval between deadline checks, while there are deadlines.
 const TICK: Duration = Duration::from_millis(250);
-/// How often the index of the cache is written; sooner when much waits for it, and later when nothing does.
+/// Interval between index writes; shorter with many pending changes, longer with none.
 const PERSIST_EVERY: Duration = Duration::from_secs(1);
 const PERSIST_IDLE: Duration = Duration::from_secs(4);
-/// Leases that a stopping client gives back at a time.
+/// Number of leases released concurrently at shutdown.
 const STOP_AT_ONCE: usize = 16;
-/// Longest wait for a server that takes a lease back. It takes those that are left with the session.
+/// Timeout for releasing a lease. The server releases the remaining ones with the session.
 const GIVE_BACK: Duration = Duration::from_secs(1);
 
 enum Due {
@@ -32,16 +32,16 @@ enum Due {
     Mapped,
 }
 
-/// What wakes the housekeeping of a client that rests.
+/// Wake-up signals for the idle background task.
 #[derive(Debug, Default)]
 pub(super) struct Wakes {
-    /// There are deadlines to look at.
+    /// A deadline was set.
     pub(super) deadlines: Rest,
     /// A file was opened.
     pub(super) opened: Rest,
 }
 
-/// Looks after deadlines as long as the content layer lives.
+/// The background task, which runs as long as the content layer exists.
 async fn look_after(content: Weak<Content>, full: Arc<Notify>, wakes: Arc<Wakes>) {
     let mut tick = interval(TICK);
     let mut mapped = interval(COMMIT_EVERY);
@@ -73,8 +73,8 @@ async fn look_after(content: Weak<Content>, full: Arc<Notify>, wakes: Arc<Wakes>
 }
 
 impl Content {
-    /// The content layer of a client over its cache, tied to it as its hooks. Takes up the unsaved
-    /// work of an earlier life.
+    /// Creates the content layer, attaches it to the client and recovers the unsaved work of an
+    /// earlier daemon.
     ///
     /// Errors: those of the cache's file system.
     pub fn start(client: &Arc<Client>, cache: Arc<Cache>) -> Result<Arc<Content>> {
@@ -88,7 +88,7 @@ impl Content {
         content.files().conflicts.extend(known);
         client.set_hooks(Arc::<Content>::clone(&content));
         let left = client.pending.creates.keep_in(&content.cache.deferred_file())?;
-        *content.left_over.try_lock().expect("nobody has it yet") = left;
+        *content.left_over.try_lock().expect("not shared yet") = left;
         let (creates, list) = (Arc::clone(&client.pending.creates), content.cache.deferred_file());
         content.cache.on_recreated(move || match creates.keep_in(&list) {
             Ok(_) => creates.note_anew(),
@@ -105,19 +105,19 @@ impl Content {
         Ok(content)
     }
 
-    /// Looks for what a crash left in the cache folder, on a thread of its own.
+    /// Removes crash leftovers from the cache directory, on a background thread.
     fn sweep(&self) {
         let cache = Arc::clone(&self.cache);
         self.client.beside(async move {
             match cache.sweep(&AtomicBool::new(false)) {
-                Ok(swept) => tracing::debug!(?swept, "cache folder looked through"),
-                Err(error) => tracing::warn!(%error, "cannot look through the cache folder"),
+                Ok(swept) => tracing::debug!(?swept, "scanned the cache directory"),
+                Err(error) => tracing::warn!(%error, "cannot scan the cache directory"),
             }
         });
     }
 
-    /// Does what is due now: commits, returns of leases, the end of removed files. False: nothing will be
-    /// due before a wake.
+    /// Runs the commits, lease releases and cleanups that are due. Returns false if nothing will be
+    /// due before the next wake-up.
     pub(crate) fn tick(&self) -> bool {
         let removed = std::mem::take(&mut self.files().removed);
         if !removed.is_empty() {
@@ -149,14 +149,14 @@ impl Content {
             self.files().active.remove(&file.ino);
         }
         match effect {
-            // One that still runs will find what is dirty now, too.
+            // A running commit also picks up the current dirty data.
             Some(Effect::Commit) if file.commit_queue.try_lock().is_err() => {}
             Some(effect) => self.carry_out(file, effect),
             None => {}
         }
     }
 
-    /// Writes the index of the cache; whether there was anything to write.
+    /// Writes the cache index. Returns whether there was anything to write.
     pub(super) async fn persist(&self) -> bool {
         let cache = Arc::clone(&self.cache);
         let written = self.client.beside(async move { cache.persist() }).await;
@@ -170,7 +170,7 @@ impl Content {
         true
     }
 
-    /// Commits everything and gives all leases back, some files at a time.
+    /// Commits all work and releases all leases, several files at a time.
     pub(crate) async fn stop(&self) {
         self.client.tell_all().await;
         let files: Vec<Arc<File>> = self.files().known.values().cloned().collect();
@@ -194,7 +194,7 @@ impl Content {
             return;
         }
         if let Err(error) = file.view().working.end_stores() {
-            tracing::warn!(path = self.client.metadata.named(file.ino), %error, "the next mount looks for stores in vain");
+            tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot remove the passthrough marker");
         }
         let leases = {
             let state = file.lock();

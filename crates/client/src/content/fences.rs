@@ -1,5 +1,5 @@
-//! What record locks and changes of attributes need of the content of a file: unsaved bytes are committed
-//! before a lock is given back, and who is given one reads the newest version (PROTOCOL 4.6).
+//! Cache coherence for record locks and attribute changes: unsaved bytes are committed before a
+//! lock is released, and a new lock holder reads the newest version (PROTOCOL 4.6).
 
 use super::Content;
 use super::file::pages::Pages;
@@ -10,8 +10,8 @@ use dfs_core::inode_state::Event;
 use dfs_core::{Code, Ino, Result};
 
 impl Content {
-    /// Commits what is unsaved before a record lock is given back, and before a change of attributes that is
-    /// not left to the next commit.
+    /// Commits unsaved work before a record lock is released, or before an attribute change that is
+    /// not staged for the next commit.
     pub(crate) async fn save(&self, ino: Ino) -> Result<()> {
         match self.find(ino) {
             Some(file) => self.commit(&file).await,
@@ -47,22 +47,23 @@ impl Content {
         self.collect_stores(&file).await
     }
 
-    /// A record lock was given back: whoever wrote under it has finished.
+    /// Signals that a record lock was released, so the writes under it are finished.
     pub(crate) fn rest(&self, ino: Ino) {
         if let Some(file) = self.find(ino) {
             self.step(&file, Event::Rested);
         }
     }
 
-    /// A record lock was given: clean handles move to this version, and the kernel has no older pages when
-    /// this returns.
+    /// After a record lock is granted, moves clean handles to this version. On return the kernel
+    /// has no older pages.
     pub(crate) async fn advance(&self, attr: &Attr) {
         let Some(file) = self.find(attr.ino) else { return };
         {
             let mut state = file.lock();
             if state.view.working.version() < attr.content_ver {
                 state.must_reach = attr.content_ver;
-                // Nobody else can commit under our lease: the answer to a commit of ours is on its way.
+                // No other client can commit under our lease, so the reply to our own commit is
+                // due.
                 if state.machine.writable().is_none() {
                     self.announce(&file, &mut state);
                 }
@@ -78,7 +79,7 @@ impl Content {
             // must not read them.
             state.pages = Pages::Mixed;
         }
-        // Whoever reads tries again, and hears of a failure.
+        // A reader retries and gets the error itself.
         if let Err(error) = self.catch_up(&file).await {
             tracing::debug!(ino = %file.ino, %error, "cannot catch up with a record lock");
         }
@@ -86,15 +87,15 @@ impl Content {
         self.told(&file).await;
     }
 
-    /// As [`advance`](Self::advance), every open file to the newest version: of a lock that stands for other
-    /// files too. Fails if one cannot.
+    /// Like [`advance`](Self::advance) for every open file, after a lock that also guards other
+    /// files. Fails if any file cannot be advanced.
     pub(crate) async fn advance_all(&self) -> Result<()> {
         for file in self.all() {
             if file.lock().open == 0 {
                 continue;
             }
             match self.current(&system(), file.ino, true, 0).await {
-                // Nobody commits to what is gone.
+                // A deleted file gets no new versions.
                 Err(error) if !matches!(error.code, Code::NotFound | Code::Stale) => {
                     return Err(error);
                 }
@@ -104,8 +105,8 @@ impl Content {
         Ok(())
     }
 
-    /// Keeps an attribute change for the next commit. True: kept, because the inode is open for writing under
-    /// a grant here. `size` is never passed.
+    /// Stages an attribute change for the next commit, if the inode is open for writing under a
+    /// grant. Returns whether it did. `size` is never passed.
     pub(crate) fn stage_attrs(&self, ino: Ino, set: &SetAttr) -> bool {
         let Some(file) = self.find(ino) else { return false };
         let mut state = file.lock();

@@ -66,7 +66,7 @@ impl Found {
             let mut sums = Vec::new();
             for part in range.cut(super::CHECK_STEP) {
                 let read = read_zero_filled(working, part, &mut bytes);
-                read.map_err(|e| io_error("check the work of", &self.path, &e))?;
+                read.map_err(|e| io_error("verify the unsaved data of", &self.path, &e))?;
                 sums.extend(Known::of(part.start, &bytes, CHECKSUM_BLOCK));
             }
             if Known::of_all(&sums) != crc {

@@ -1,4 +1,4 @@
-//! One step of unsaved work, as the journal has it.
+//! Journal records and their encoding.
 
 use super::Input;
 use crate::cache::map::FileMap;
@@ -7,7 +7,7 @@ use dfs_core::range::Range;
 /// Kind, two numbers, checksum of the data, checksum of the record.
 pub(super) const LEN: usize = 1 + 8 + 8 + 4 + 4;
 
-/// One step of work.
+/// One change to a working file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record {
     /// These bytes are about to be written; the CRC-32C of the new bytes.
@@ -18,23 +18,23 @@ pub enum Record {
     Resize(u64),
     /// These bytes are about to become zero.
     Zero(Range),
-    /// The record before this one happened.
+    /// The previous record's operation completed.
     Done,
-    /// Clean bytes that the next change leaves beside it without a checksum of the index; theirs.
+    /// Clean bytes whose index checksum the next change invalidates, with their own checksum.
     Kept(Range, u32),
     /// The working file with this inode number (on the cache's file system) is about to be replaced
-    /// by an empty one; the work is given up or moved.
+    /// by an empty one; the work is discarded or moved.
     Abandon(u64),
-    /// The working file is in memory only. The first record of such work.
+    /// The working file exists only in memory. This is the first record of such a journal.
     InMemory,
-    /// These bytes are written and stand behind the record; their CRC-32C.
+    /// A write whose data follows the record as its payload, with the data's CRC-32C.
     Bytes(Range, u32),
-    /// What stands behind records so far is in the working file, which is on disk from now on.
+    /// All earlier payloads are in the working file, which is on disk from now on.
     Stored,
 }
 
 impl Record {
-    /// What the record does to the state of the file, when nobody can verify the bytes around it.
+    /// Applies the record to `map` during replay, when the adjacent bytes cannot be verified.
     pub(super) fn apply(self, map: &mut FileMap) {
         match self {
             Record::Write(range, _) | Record::Unsaved(range) | Record::Bytes(range, _) => {
@@ -49,7 +49,7 @@ impl Record {
                 map.forget_cut(Range::new(size, u64::MAX));
                 map.resized(size);
             }
-            // Whether bytes are still the kept ones shows in the end.
+            // `Kept` ranges are verified at the end of the replay.
             Record::Done
             | Record::Kept(..)
             | Record::Abandon(_)
@@ -72,7 +72,7 @@ impl Record {
         records
     }
 
-    /// As it stands in a journal, without the bytes behind it.
+    /// Encodes the record without its payload.
     pub(super) fn encode(self, salt: u32) -> [u8; LEN] {
         let (kind, a, b, crc) = match self {
             Record::Write(r, crc) => (1, r.start, r.end, crc),
@@ -96,7 +96,7 @@ impl Record {
         bytes
     }
 
-    /// The record at the front of `all` and the bytes behind it, if both are whole.
+    /// Reads the first record of `all` and its payload, if both are intact.
     pub(super) fn read(all: &[u8], salt: u32) -> Option<(Record, &[u8])> {
         let (bytes, rest) = all.split_first_chunk::<LEN>()?;
         let record = Record::decode(bytes, salt)?;

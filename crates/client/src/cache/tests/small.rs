@@ -1,9 +1,9 @@
-//! Contents that are in the index and in no file of their own (`docs/design/client-cache.md`).
+//! Tests of small files, whose data is stored in the index (`docs/design/client-cache.md`).
 
 use super::*;
 
 #[test]
-fn cache_reads_small_contents_from_the_index_when_somebody_wants_them() {
+fn small_file_data_is_loaded_from_the_index_on_demand() {
     let (dir, cache) = new_cache(100 * MIB);
     (1..=2).for_each(|ino| fetch(&cache, ino, 100));
     cache.persist().unwrap();
@@ -20,7 +20,7 @@ fn cache_reads_small_contents_from_the_index_when_somebody_wants_them() {
         assert!(one.is_in_index() && two.is_in_index());
     }
     assert!(is_local(&cache, 1, 100) && !one.is_in_index());
-    // Without what the index had it is fetched again.
+    // If the index row is lost, the data is fetched again.
     let gone = index::Batch { gone: vec![Ino(2)], ..Default::default() };
     cache.shared.index.save(&gone).unwrap();
     assert!(!is_local(&cache, 2, 100) && !two.is_in_index());
@@ -45,7 +45,7 @@ fn cache_keeps_small_contents_in_the_index() {
         fetch(&cache, ino, 100);
         assert!(is_local(&cache, ino, 100));
     }
-    // Asked for, and nothing came.
+    // Opened but never filled.
     (1001..=1400).for_each(|ino| drop(cache.open_file(Ino(ino), 1, 100).unwrap()));
     let used = cache.stats().used_bytes;
     assert_eq!((on_disk(), cache.stats().warm, used), (0, 0, 1000 * 4096));
@@ -57,7 +57,7 @@ fn cache_keeps_small_contents_in_the_index() {
     assert_eq!((cache.stats().files, cache.stats().used_bytes), (1000, used));
     assert!((1..=1000).all(|ino| is_local(&cache, ino, 100)));
     assert_eq!(cache.sweep(&false.into()).unwrap(), Swept::default());
-    // What outgrows the index has a file, and a newer version leaves nothing of the old one.
+    // A file that outgrows the index gets a working file, and a new version drops the old data.
     let large = content(1, 100 * KIB);
     let file = cache.open_file(Ino(1), 1, 100).unwrap();
     file.write(0, &large).unwrap();
@@ -78,7 +78,7 @@ fn cache_keeps_small_contents_in_the_index() {
 }
 
 #[test]
-fn cache_does_not_believe_small_contents_that_changed_on_disk() {
+fn corrupt_small_file_data_is_not_served() {
     let (dir, cache) = new_cache(100 * MIB);
     (1..=3).for_each(|ino| fetch(&cache, ino, 5000));
     cache.persist().unwrap();
@@ -113,7 +113,7 @@ fn cache_unsaved_small_content_survives_in_its_journal() {
     }
     assert!(!cache.shared.folder.data(Ino(1)).exists());
     drop((file, cache));
-    // Twice: what was put back once is in the working file.
+    // Twice, because the first replay moves the data into the working file.
     for _ in 0..2 {
         let cache = Cache::open(dir.path(), 100 * MIB).unwrap();
         assert_eq!(cache.unsaved().unwrap()[0].ranges.iter().map(|r| r.len()).sum::<u64>(), 650);
@@ -145,7 +145,7 @@ fn cache_holds_a_bounded_amount_in_memory() {
         fetch(&cache, ino, SMALL_MAX);
     }
     assert_eq!(cache.stats().warm as u64, files / 2);
-    // Those that are dropped make room again.
+    // Removing files frees their memory.
     (1..=files / 2).for_each(|ino| cache.remove(Ino(ino)).unwrap());
     fetch(&cache, files + 1, SMALL_MAX);
     assert_eq!(cache.stats().warm as u64, files / 2);
@@ -153,7 +153,7 @@ fn cache_holds_a_bounded_amount_in_memory() {
 }
 
 #[test]
-fn regression_content_that_the_index_has_leaves_memory_though_the_file_is_in_use() {
+fn regression_persisted_data_leaves_memory_while_the_file_is_in_use() {
     let (_dir, cache) = new_cache(1000 * MIB);
     let half = HELD_MAX / SMALL_MAX / 2;
     let open = |ino| {
@@ -164,7 +164,7 @@ fn regression_content_that_the_index_has_leaves_memory_though_the_file_is_in_use
     for round in 0..6 {
         in_use.extend((1..=half).map(|n| open(round * half + n)));
         cache.persist().unwrap();
-        // What changes now stays.
+        // Modified data stays in memory.
         in_use.last().unwrap().write(0, b"new").unwrap();
         cache.persist().unwrap();
         assert!(cache.shared.held() <= HELD_IDLE);
@@ -183,7 +183,7 @@ fn regression_content_that_the_index_has_leaves_memory_though_the_file_is_in_use
 }
 
 #[test]
-fn cache_gives_up_small_contents_that_have_no_file_yet() {
+fn cache_evicts_small_files_that_are_only_in_memory() {
     let (_dir, cache) = new_cache(MIB);
     for ino in 1..=1000 {
         fetch(&cache, ino, 10_000);
@@ -195,7 +195,7 @@ fn cache_gives_up_small_contents_that_have_no_file_yet() {
 }
 
 #[test]
-fn cache_small_content_that_is_gone_is_written_without_a_name() {
+fn removed_small_file_is_written_to_an_unlinked_file() {
     let (dir, cache) = new_cache(100 * MIB);
     fetch(&cache, 5, 100);
     let gone = cache.get(Ino(5)).unwrap().unwrap();

@@ -1,11 +1,11 @@
-//! Pins, and what else people do with the cache.
+//! Tests of pinning and other cache administration.
 
 use super::*;
 use dfs_core::Code;
 use std::os::unix::fs::FileExt;
 
 #[test]
-fn cache_keeps_what_is_pinned_over_a_restart() {
+fn pins_survive_a_restart() {
     let (dir, cache) = new_cache(4 * MIB);
     let refused = cache.change_pins(&[(Ino(1), 3 * MIB + 1)], &[]).unwrap_err();
     assert_eq!(refused.code, Code::NoSpace);
@@ -14,7 +14,7 @@ fn cache_keeps_what_is_pinned_over_a_restart() {
     drop(cache);
     let cache = Cache::open(dir.path(), 4 * MIB).unwrap();
     let pinned: Vec<_> = cache.list().iter().map(|f| (f.ino, f.bytes > 0, f.pinned)).collect();
-    // The index was not written: the bytes of the first are unknown, and both are still wanted.
+    // The index was not written, so the first file's data is lost, but both are still pinned.
     assert_eq!(pinned, [(Ino(1), false, true), (Ino(2), false, true)]);
     fetch(&cache, 1, MIB);
     (100..200).for_each(|ino| fetch(&cache, ino, 100 * KIB));
@@ -22,13 +22,13 @@ fn cache_keeps_what_is_pinned_over_a_restart() {
     cache.change_pins(&[], &[Ino(1)]).unwrap();
     (200..300).for_each(|ino| fetch(&cache, ino, 100 * KIB));
     assert!(!is_local(&cache, 1, MIB));
-    // An inode that is gone takes its pin along.
+    // Removing an inode removes its pin.
     cache.remove(Ino(2)).unwrap();
     assert!(cache.list().iter().all(|file| !file.pinned));
 }
 
 #[test]
-fn cache_gives_up_what_is_clean_and_nothing_else() {
+fn manual_eviction_drops_only_clean_unpinned_data() {
     let (_dir, cache) = new_cache(100 * MIB);
     (1..=3).for_each(|ino| fetch(&cache, ino, MIB));
     cache.change_pins(&[(Ino(1), MIB)], &[]).unwrap();

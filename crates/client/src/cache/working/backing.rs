@@ -1,11 +1,10 @@
-//! A working file that the kernel reads by itself (passthrough, `docs/design/kernel.md`).
+//! Passthrough mode, in which the kernel reads a working file directly (`docs/design/kernel.md`).
 //!
-//! Nobody stands between its bytes and whoever reads them then: no checksum is looked at, and no byte
-//! may be missing. So a file is *lent* only when all of it is here and was seen to be right in this
-//! life of the daemon. From then on, until it is dropped from the cache or nobody has it open or mapped
-//! when a writer comes, nothing is punched, emptied or replaced under its readers, for a mapping lives
-//! longer than the handle it was made with: what a newer version changed stays as it was until the new
-//! bytes are written over it.
+//! Such reads bypass checksums and cannot fetch missing bytes. A file therefore enters passthrough
+//! mode (is *lent*) only when it is complete and this daemon has verified it. A mapping outlives
+//! its handle, so the file is then never punched, emptied or replaced: ranges changed by a newer
+//! version keep their old bytes until the new ones overwrite them. This lasts until the file leaves
+//! the cache, or a writer arrives while no process has it open or mapped.
 
 use super::{State, WorkingFile};
 use crate::cache::alone::is_ours_alone;
@@ -21,14 +20,14 @@ use std::time::SystemTime;
 /// Bytes copied at a time.
 const COPY_STEP: u64 = 1024 * 1024;
 
-/// See the module.
+/// The passthrough state of a working file.
 #[derive(Debug, Default)]
 pub(in crate::cache::working) struct Backing {
-    /// Content of an earlier life that nobody has looked at since.
+    /// Data cached by an earlier daemon that has not been verified since.
     unread: RangeSet,
-    /// The kernel reads the file, or did, and somebody may have it mapped.
+    /// The file is or was in passthrough mode, and may still be mapped.
     pub(in crate::cache::working) out: bool,
-    /// Somebody may store into it through a mapping ([`crate::cache::working::mapped_writes`]).
+    /// A program may store through a mapping ([`crate::cache::working::mapped_writes`]).
     pub(in crate::cache::working) mapped: bool,
     /// A modification time at which the file is known to contain no undetected store.
     pub(in crate::cache::working) compared: Option<SystemTime>,
@@ -37,25 +36,24 @@ pub(in crate::cache::working) struct Backing {
 }
 
 impl Backing {
-    /// For a file with what an earlier life knew about it.
+    /// The state of a file whose data an earlier daemon cached.
     pub(in crate::cache::working) fn unread(map: &FileMap) -> Backing {
         Backing { unread: map.sums.iter().chain(map.holes.iter()).collect(), ..Backing::default() }
     }
 
-    /// Whether the file is lent.
+    /// Whether the file is in passthrough mode.
     pub(in crate::cache::working) fn is_out(&self) -> bool {
         self.out
     }
 
-    /// What is in `range` is right: it was verified, or written just now.
+    /// Marks `range` as verified or freshly written.
     pub(in crate::cache::working) fn seen(&mut self, range: Range) {
         self.unread.remove(range);
     }
 }
 
 impl WorkingFile {
-    /// Lends the file, if all of it is here and right: whoever opens it reads the current version as
-    /// it is here. False: it is not.
+    /// Enters passthrough mode if the file is complete and verified, and returns whether it did.
     ///
     /// Errors: those of the cache's file system.
     pub fn lend(&self) -> Result<bool> {
@@ -72,7 +70,7 @@ impl WorkingFile {
         Ok(true)
     }
 
-    /// Is this daemon's alone again, if nobody has it open or mapped any more.
+    /// Leaves passthrough mode if no other process has the file open or mapped.
     pub fn take_back(&self) {
         let mut state = self.look();
         let may = state.lent.out && !state.lent.mapped;
@@ -81,27 +79,27 @@ impl WorkingFile {
         }
     }
 
-    /// Whether the file is lent.
+    /// Whether the file is in passthrough mode.
     pub fn is_lent(&self) -> bool {
         self.look().lent.out
     }
 
-    /// It was lent before it was closed in between.
+    /// Restores passthrough mode after the working file was closed and reopened.
     pub(in crate::cache) fn stay_lent(&self) {
         self.lock().lent.out = true;
     }
 
-    /// The file on disk for whoever registers it with the kernel; none if it is not there.
+    /// A descriptor to register with the kernel; `None` if the file is not on disk.
     ///
     /// Errors: `TooManyFiles` and others of the operating system.
     pub fn on_disk(&self) -> Result<Option<File>> {
         let state = self.lock();
         let copy = state.file.file().and_then(|file| file.map(|file| file.try_clone()).transpose());
-        copy.map_err(|e| state.err("share", &e))
+        copy.map_err(|e| state.err("duplicate the descriptor of", &e))
     }
 
-    /// A lent file moves to a version that differs in `changed`: that is missing from now on, but
-    /// stays on disk until it is filled. Only what lies behind the new end goes.
+    /// Moves a passthrough file to a version that differs in `changed`. Those ranges become missing
+    /// but stay on disk until they are filled. Only bytes past the new end are removed.
     pub(in crate::cache::working) fn follow(
         &self,
         state: &mut State,
@@ -116,8 +114,8 @@ impl WorkingFile {
         self.account(state)
     }
 
-    /// As [`abandon`](WorkingFile::abandon) for a lent file: its readers keep the old bytes until the
-    /// new ones are here. Version 0 is not known yet, nor is its size.
+    /// [`abandon`](WorkingFile::abandon) for a passthrough file: readers see the old bytes until
+    /// the new ones arrive. A `ver` of 0 means that version and size are not known yet.
     pub(in crate::cache::working) fn abandon_in_place(
         &self,
         state: &mut State,
@@ -139,31 +137,31 @@ impl State {
         if self.lent.unread.is_empty() {
             return;
         }
-        // What is on disk in a hole nobody has looked at.
+        // The on-disk bytes of holes have not been verified.
         self.map.holes.gaps(range).into_iter().for_each(|part| self.lent.seen(part));
     }
 
-    /// Makes the bytes on disk what they are for readers of the map; false if that is not known.
+    /// Makes the bytes on disk match the map. Returns false if that cannot be guaranteed.
     fn clear_for_others(&mut self) -> Result<bool> {
         let whole = self.map.extent();
         let unread = |hole: &Range| self.lent.unread.overlaps(*hole);
         let holes: Vec<Range> = self.map.holes.iter().filter(unread).collect();
         for hole in holes {
-            self.file.punch(hole).map_err(|e| self.err("punch", &e))?;
+            self.file.punch(hole).map_err(|e| self.err("punch a hole in", &e))?;
             self.lent.seen(hole);
         }
         if self.lent.unread.overlaps(whole) {
             return Ok(false);
         }
         let Some(file) = self.disk_file()? else { return Ok(false) };
-        // Behind the end: whether this file system can punch at all.
+        // A range past the end, to test whether the file system can punch holes.
         let behind = Range::of_len(whole.end.next_multiple_of(DISK_BLOCK), DISK_BLOCK);
         // The read detects a failed disk, which passthrough readers cannot bypass.
         let looked = file
             .read_at(&mut [0], 0)
             .and_then(|_| disk::can_punch(&file, behind))
             .and_then(|can| Ok((can, file.metadata()?.len())))
-            .map_err(|e| self.err("look at", &e))?;
+            .map_err(|e| self.err("inspect", &e))?;
         let (can_punch, len) = looked;
         if len != whole.end {
             self.file.set_len(whole.end).map_err(|e| self.err("set the size of", &e))?;
@@ -171,7 +169,7 @@ impl State {
         Ok(can_punch)
     }
 
-    /// Cuts a lent file off at `size`, if it is longer.
+    /// Truncates a passthrough file to `size` if it is longer.
     fn shorten(&mut self, size: u64) -> Result<()> {
         let Some(file) = self.disk_file()? else { return Ok(()) };
         let cut =
@@ -179,7 +177,7 @@ impl State {
         cut.map_err(|e| self.err("set the size of", &e))
     }
 
-    /// Lets a lent file reach to `end`: it grows with what is filled.
+    /// Extends a passthrough file to `end` as it is filled.
     pub(in crate::cache::working) fn reach_to(&mut self, end: u64) -> Result<()> {
         let Some(file) = self.disk_file()?.filter(|_| self.lent.out) else { return Ok(()) };
         let grown =
@@ -187,7 +185,7 @@ impl State {
         grown.map_err(|e| self.err("set the size of", &e))
     }
 
-    /// Copies what is local to a new file; zeros wherever nothing is.
+    /// Copies the cached bytes to a new file, with zeros elsewhere.
     pub(in crate::cache::working) fn copy_out(&self, to: &Path) -> Result<()> {
         let err = |e: std::io::Error| io_error("copy to", to, &e);
         let copy =

@@ -1,9 +1,9 @@
-//! Writes that are answered before they are carried out (`docs/design/client-cache.md`).
+//! Buffered writes, which are acknowledged before they are applied (`docs/design/client-cache.md`).
 //!
-//! They wait in order, each in a slot that survives the daemon. Whoever takes the lock of the file
-//! carries out what waits first, so that nobody sees a file without them. Only such writes wait that
-//! cannot fail for want of room for their bytes: over bytes that are on disk, of a file that has unsaved
-//! work and is nobody else's to read.
+//! They are queued in order, each in a slot that survives a daemon crash. A thread that takes the
+//! file's lock applies the queue first, so the file is never seen without them. Only writes that
+//! cannot run out of space are buffered: overwrites of on-disk bytes in a file that has unsaved
+//! work and is not in passthrough mode.
 //!
 //! Lock order: the state, then the queue.
 
@@ -16,11 +16,11 @@ use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
-/// What waits for one file.
+/// The buffered writes of one file.
 #[derive(Debug, Default)]
 pub(in crate::cache::working) struct Buffered {
     queue: Mutex<Queue>,
-    /// How many wait, for those who may not take the lock. Falls when a write is carried out.
+    /// Queue length, readable without the lock. Decremented after a write is applied.
     waiting: AtomicUsize,
 }
 
@@ -28,18 +28,18 @@ pub(in crate::cache::working) struct Buffered {
 struct Queue {
     terms: Terms,
     writes: VecDeque<Slot>,
-    /// Why the first one could not be carried out.
+    /// The error with which the first write failed.
     stuck: Option<FsError>,
 }
 
-/// What may wait: writes that end below `end`, in work on version `base_ver`.
+/// The condition for buffering: the write ends at or below `end`, on version `base_ver`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::cache::working) struct Terms {
     end: u64,
     base_ver: u64,
 }
 
-/// The lock of a file, with all that waited carried out. The end of it says what may wait from now on.
+/// The file's lock, taken with the queue applied. Dropping it updates the buffering condition.
 #[derive(Debug)]
 pub(in crate::cache::working) struct Locked<'a> {
     file: &'a WorkingFile,
@@ -65,7 +65,7 @@ impl Drop for Locked<'_> {
         let terms = self.state.terms();
         if std::mem::replace(&mut self.state.terms, terms) != terms {
             self.file.soon.lock().terms = terms;
-            // What came meanwhile came under the terms of before.
+            // Writes queued meanwhile were accepted under the old condition.
             self.file.carry_out(&mut self.state);
         }
     }
@@ -76,16 +76,16 @@ impl Buffered {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether anything waits. Takes no lock.
+    /// Whether any write is queued. Takes no lock.
     pub(in crate::cache::working) fn is_waiting(&self) -> bool {
         self.waiting.load(Ordering::SeqCst) > 0
     }
 }
 
 impl WorkingFile {
-    /// As [`write`](WorkingFile::write), but may return before it is carried out: the caller calls
-    /// [`settle_soon`](WorkingFile::settle_soon) then. What waits survives this process. It counts as
-    /// unsaved, and is seen by everybody. Errors as there.
+    /// Like [`write`](WorkingFile::write), but may only queue the write, so the caller must call
+    /// [`settle_soon`](WorkingFile::settle_soon) afterwards. A queued write survives this process,
+    /// counts as unsaved and is visible to all readers.
     pub fn write_soon(&self, off: u64, data: &[u8]) -> Result<()> {
         let range = Range::of_len(off, data.len() as u64);
         match !self.is_cheap(range) && self.put_soon(range, data) {
@@ -94,7 +94,7 @@ impl WorkingFile {
         }
     }
 
-    /// Whether the write waits now. Nobody is held up while its slot is written.
+    /// Tries to queue a write. No lock is held while its slot is written.
     fn put_soon(&self, range: Range, data: &[u8]) -> bool {
         let terms = {
             let queue = self.soon.lock();
@@ -118,13 +118,13 @@ impl WorkingFile {
         true
     }
 
-    /// Whether a write has nothing to do but to write, and nobody is at work here.
+    /// Whether a direct write needs neither a journal record nor a wait for the lock.
     fn is_cheap(&self, range: Range) -> bool {
         !self.soon.is_waiting()
             && self.try_state().is_some_and(|state| state.map.dirty.covers(range))
     }
 
-    /// The state, as it is, unless somebody is at work on it.
+    /// Tries to lock the state, without applying the queue.
     fn try_state(&self) -> Option<MutexGuard<'_, State>> {
         match self.state.try_lock() {
             Ok(state) => Some(state),
@@ -133,10 +133,10 @@ impl WorkingFile {
         }
     }
 
-    /// Carries out what waits, unless somebody else is at it.
+    /// Applies the queued writes, unless another thread holds the lock.
     ///
-    /// Errors: why it could not be carried out. It goes on waiting; reads and commits of the file fail
-    /// until it can.
+    /// Errors: that of the failed write. It stays queued, and reads and commits of the file fail
+    /// until it succeeds.
     pub fn settle_soon(&self) -> Result<()> {
         while self.soon.is_waiting()
             && let Some(state) = self.try_state()
@@ -147,7 +147,7 @@ impl WorkingFile {
         Ok(())
     }
 
-    /// The lock, if all that waited is carried out.
+    /// Takes the lock; fails if a queued write cannot be applied.
     pub(in crate::cache::working) fn settled(&self) -> Result<Locked<'_>> {
         let state = self.lock();
         self.unstuck().map(|()| state)
@@ -165,7 +165,7 @@ impl WorkingFile {
         Locked { file: self, state }
     }
 
-    /// Carries out what waits now; of the rest, the first one keeps its error.
+    /// Applies the queued writes up to the first failure, whose error is recorded.
     fn carry_out(&self, state: &mut State) {
         for _ in 0..self.soon.waiting.load(Ordering::SeqCst) {
             let next = {
@@ -185,7 +185,7 @@ impl WorkingFile {
         }
     }
 
-    /// Takes over a write of an earlier daemon; gives it back if it is of other work than what is here.
+    /// Queues a write of an earlier daemon. Returns it if it does not belong to the current work.
     pub(in crate::cache) fn take_answered(&self, answered: Answered) -> Option<Answered> {
         let state = self.look();
         if !state.map.has_work() || state.map.base_ver != answered.base_ver {
@@ -196,7 +196,7 @@ impl WorkingFile {
         None
     }
 
-    /// Nothing of the file is wanted any more.
+    /// Discards all queued writes.
     pub(in crate::cache::working) fn drop_waiting(&self) {
         let mut queue = self.soon.lock();
         queue.stuck = None;
@@ -208,7 +208,7 @@ impl WorkingFile {
 }
 
 impl State {
-    /// Nothing waits while somebody reads the file past the daemon, or where a write could need room.
+    /// Writes are not buffered in passthrough mode or where they could need more space.
     fn terms(&self) -> Terms {
         let map = &self.map;
         let ours = self.journal.is_some() && map.has_work() && !self.gone;

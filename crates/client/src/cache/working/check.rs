@@ -16,7 +16,7 @@ impl WorkingFile {
         let pieces = self.lock().map.sums.overlapping(range);
         let (mut bytes, mut damaged) = (0, 0);
         for piece in pieces {
-            // Readers and writers get their turn in between.
+            // Locks per piece, so that readers and writers can proceed.
             let mut state = self.settled()?;
             if !state.map.sums.overlapping(piece).contains(&piece) {
                 continue;

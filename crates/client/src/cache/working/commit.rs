@@ -1,4 +1,4 @@
-//! Committing the work on a file, taking over newer versions, giving content up.
+//! Committing a working file, moving it to a newer version, and discarding its data.
 
 use super::{State, WorkingFile, busy};
 use crate::cache::descriptors;
@@ -12,12 +12,12 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-/// What one commit uploads.
+/// The changes that one commit uploads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Version the work builds on.
+    /// Version that the changes are based on.
     pub base_ver: u64,
-    /// The base's content behind this is gone; it is a hole unless `ranges` say otherwise.
+    /// The base was truncated here. Later bytes are a hole unless they are in `ranges`.
     pub min_size: u64,
     /// Size of the new version.
     pub size: u64,
@@ -25,27 +25,27 @@ pub struct Snapshot {
     pub ranges: Vec<Range>,
     /// The parts of `ranges` that are zero and can be committed as holes.
     pub holes: Vec<Range>,
-    /// Parts of `ranges` that were read for an upload before and are the same now.
+    /// Parts of `ranges` that were read for an early upload and are unchanged since.
     pub ahead: Vec<Sent>,
-    /// Which snapshot of the file this is.
+    /// Sequence number of this snapshot within the file.
     serial: u64,
 }
 
 /// Bytes that were read for an upload ahead of the commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
-    /// Which.
+    /// The byte range.
     pub range: Range,
-    /// Number of the reading, never used again for this file.
+    /// ID of the read, unique within this file.
     pub id: u64,
 }
 
-/// What [`WorkingFile::link_out`] put aside.
+/// Describes the data that [`WorkingFile::link_out`] preserved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PutAside {
-    /// Version the work builds on.
+    /// Version that the changes are based on.
     pub base_ver: u64,
-    /// Size with the work.
+    /// File size including the changes.
     pub size: u64,
     /// Unsaved bytes.
     pub dirty: Vec<Range>,
@@ -65,13 +65,13 @@ impl PutAside {
 }
 
 impl WorkingFile {
-    /// What is to be committed now. A newer snapshot makes the older ones void.
+    /// Takes a snapshot of the unsaved changes, invalidating older snapshots.
     ///
-    /// Errors: why a write that was answered cannot be carried out.
+    /// Errors: that of a buffered write that cannot be applied.
     pub fn dirty_snapshot(&self) -> Result<Snapshot> {
         let mut state = self.settled()?;
         if let Err(error) = state.sum_for_commit() {
-            tracing::warn!(ino = %self.ino, %error, "stores of a mapping may be saved late");
+            tracing::warn!(ino = %self.ino, %error, "cannot checksum mapped stores; commit may lag");
         }
         state.snapshot += 1;
         state.rewritten.clear();
@@ -89,14 +89,15 @@ impl WorkingFile {
         })
     }
 
-    /// The snapshot is committed as version `ver`: what was not written again meanwhile is clean.
+    /// Records that the snapshot is committed as version `ver`. Bytes not rewritten since are
+    /// clean.
     ///
-    /// Errors: `Invalid` for a void snapshot, nothing changes; those of the cache's file system: the
-    /// version is taken over, and a journal that could not be rewritten names too much.
+    /// Errors: `Invalid` for an outdated snapshot, and nothing changes. After an error of the
+    /// cache's file system the version is adopted, but the journal may list too many ranges.
     pub fn committed(&self, snapshot: &Snapshot, ver: u64) -> Result<()> {
         let mut state = self.lock();
         if snapshot.serial != state.snapshot {
-            let text = format!("snapshot {} of {} is void", snapshot.serial, state.path.display());
+            let text = format!("snapshot {} of {} is obsolete", snapshot.serial, state.path.display());
             return Err(FsError::new(Code::Invalid, text));
         }
         let kept = snapshot.ranges.iter().flat_map(|r| state.map.dirty.within(*r));
@@ -111,8 +112,8 @@ impl WorkingFile {
         journal.and(summed)
     }
 
-    /// Goes on with version `ver`, before anybody uses the file: nothing of the content of another one
-    /// is kept, unless there is unsaved work on it.
+    /// Switches to version `ver` before the file is used. Data of another version is dropped,
+    /// unless there is unsaved work.
     ///
     /// Errors: those of the cache's file system.
     pub fn begin_with(&self, ver: u64, size: u64) -> Result<()> {
@@ -122,7 +123,7 @@ impl WorkingFile {
         }
     }
 
-    /// Another version is current: nothing of the old content is kept.
+    /// Switches to version `ver` and drops all cached data.
     ///
     /// Errors: `Busy` while there is unsaved work.
     pub fn reset(&self, ver: u64, size: u64) -> Result<()> {
@@ -139,15 +140,15 @@ impl WorkingFile {
         if state.lent.is_out() {
             return self.follow(state, ver, size, &[Range::ALL]);
         }
-        state.file.set_len(0).map_err(|e| state.err("empty", &e))?;
+        state.file.set_len(0).map_err(|e| state.err("truncate", &e))?;
         state.start_over(ver, size);
         self.fit(state, size)?;
         state.file.set_len(size).map_err(|e| state.err("set the size of", &e))?;
         self.account(state)
     }
 
-    /// Another version is current, which differs from the one here in `changed` only. Bytes behind
-    /// the smaller of both sizes count as changed.
+    /// Switches to version `ver`, which differs from the cached one only in `changed`. Bytes past
+    /// the smaller of the two sizes count as changed.
     ///
     /// Errors: `Busy` while there is unsaved work.
     pub fn advance(&self, ver: u64, size: u64, changed: &[Range]) -> Result<()> {
@@ -175,26 +176,26 @@ impl WorkingFile {
         for range in changed.iter().chain([&tail]) {
             state.map.forget(*range);
             let gone = range.intersect(state.map.extent());
-            state.file.punch(gone).map_err(|e| state.err("punch", &e))?;
+            state.file.punch(gone).map_err(|e| state.err("punch a hole in", &e))?;
         }
         state.file.set_len(size).map_err(|e| state.err("set the size of", &e))?;
         state.moved_to(ver, size);
         self.account(state)
     }
 
-    /// Gives all content up, unsaved work included, and goes on with an empty file for version
-    /// `ver`. The old file is not touched: it lives on where it was linked or is open.
+    /// Discards all data, including unsaved work, and continues with an empty file for version
+    /// `ver`. The old file is left unchanged for its other links and open descriptors.
     pub fn abandon(&self, ver: u64, size: u64) -> Result<()> {
         let mut state = self.lock();
         if state.lent.is_out() {
             return self.abandon_in_place(&mut state, ver, size);
         }
         if state.journal.is_some() {
-            // What makes the journal void is another working file.
+            // Only replacing the working file on disk invalidates the journal.
             self.to_disk(&mut state)?;
         }
         let fresh = self.shared.folder.fresh(self.ino);
-        let err = |e: std::io::Error| io_error("make", &fresh, &e);
+        let err = |e: std::io::Error| io_error("create", &fresh, &e);
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
         let file = descriptors::open(&options, &fresh).map_err(err)?;
@@ -210,9 +211,8 @@ impl WorkingFile {
         self.account(&state)
     }
 
-    /// Gives the file a second name, ready for the recovery area: zeros wherever nothing is local.
-    /// Both names share their bytes until [`abandon`](WorkingFile::abandon). Of a file that is lent it
-    /// is a copy.
+    /// Hard-links the file for the recovery area, with zeros in uncached ranges. Both names share
+    /// their data until [`abandon`](WorkingFile::abandon). A passthrough file is copied instead.
     pub(crate) fn link_out(&self, to: &Path) -> Result<PutAside> {
         let mut state = self.settled()?;
         if state.gone {
@@ -226,14 +226,14 @@ impl WorkingFile {
         let state = &mut *state;
         let map = &state.map;
         for zero in map.present.gaps(map.extent()).into_iter().chain(map.holes.iter()) {
-            state.file.punch(zero).map_err(|e| state.err("punch", &e))?;
+            state.file.punch(zero).map_err(|e| state.err("punch a hole in", &e))?;
         }
         state.file.set_len(map.size).map_err(|e| state.err("set the size of", &e))?;
         std::fs::hard_link(&state.path, to).map_err(|e| io_error("link to", to, &e))?;
         Ok(PutAside::of(map))
     }
 
-    /// What eviction may take of this file, and where the last read ended.
+    /// The evictable ranges, and the offset at which the last read ended.
     pub(in crate::cache) fn clean_parts(&self) -> (Vec<Range>, u64) {
         let state = self.lock();
         if state.lent.is_out() {
@@ -242,7 +242,7 @@ impl WorkingFile {
         (state.map.clean(), state.read_at)
     }
 
-    /// Gives the room of clean bytes in `range` back; the others stay.
+    /// Evicts the clean bytes in `range`.
     pub(in crate::cache) fn evict(&self, range: Range) -> Result<()> {
         let mut state = self.lock();
         let done = state.evict(range);
@@ -252,7 +252,7 @@ impl WorkingFile {
 }
 
 impl State {
-    /// Nothing is local, and no snapshot is valid.
+    /// Resets the state to an uncached file and invalidates snapshots.
     pub(super) fn start_over(&mut self, ver: u64, size: u64) {
         let mut sums = std::mem::take(&mut self.map.sums);
         sums.clear();
@@ -262,11 +262,11 @@ impl State {
         self.void_snapshot();
     }
 
-    /// Puts another file in the place of the working file. If the program dies after that, the
-    /// journal is known to be void by its last record.
+    /// Replaces the working file. After a crash, the last record shows that the journal is
+    /// obsolete.
     pub(super) fn replace_by(&mut self, fresh: &Path) -> Result<()> {
         let old = self.disk_file()?.map(|file| file.metadata()).transpose();
-        let old = old.map_err(|e| self.err("look at", &e))?;
+        let old = old.map_err(|e| self.err("inspect", &e))?;
         if let (Some(journal), Some(old)) = (&mut self.journal, old) {
             journal.append(&[Record::Abandon(old.ino())], &[])?;
         }
@@ -279,7 +279,7 @@ impl State {
         Ok(())
     }
 
-    /// The map is about version `ver` from now on.
+    /// Sets the map's base version to `ver`.
     pub(super) fn moved_to(&mut self, ver: u64, size: u64) {
         let map = &mut self.map;
         (map.base_ver, map.base_size, map.min_size, map.size) = (ver, size, size, size);

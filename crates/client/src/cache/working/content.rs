@@ -14,31 +14,31 @@ use dfs_core::{Code, FsError, Result};
 /// Bytes read under one lock for an upload ahead of a commit.
 const AHEAD_STEP: u64 = 1024 * 1024;
 
-/// The answer to a read.
+/// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadOutcome {
-    /// This many bytes are in the buffer; fewer than asked for at the end of the file.
+    /// The number of bytes in the buffer; fewer than requested at the end of the file.
     Bytes(usize),
     /// These ranges must be filled first.
     Missing(Vec<Range>),
 }
 
 impl WorkingFile {
-    /// What must be fetched before `range` can be read: nothing if all of it is local or a hole,
-    /// else the gaps, grown to whole blocks. Never reaches behind the end of the file.
+    /// The ranges to fetch before `range` can be read: its gaps, extended to whole blocks and
+    /// clipped to the file size.
     pub fn missing(&self, range: Range) -> Vec<Range> {
         self.lock().map.missing(range)
     }
 
-    /// Takes over fetched bytes of version `ver` from offset `start`, where nothing is local yet.
-    /// False: the file has another version by now and nothing was taken over.
+    /// Stores fetched bytes of version `ver` from offset `start` in the uncached ranges. Returns
+    /// false, storing nothing, if the file's version has changed.
     ///
     /// Errors: `NoSpace` for any failure of the cache's file system; the bytes stay missing.
     pub fn fill(&self, ver: u64, start: u64, bytes: &[u8]) -> Result<bool> {
         self.fill_pieces(ver, start, &[bytes])
     }
 
-    /// As [`fill`](WorkingFile::fill), with bytes that lie in pieces.
+    /// Like [`fill`](WorkingFile::fill), for consecutive buffers.
     pub fn fill_pieces(&self, ver: u64, start: u64, pieces: &[&[u8]]) -> Result<bool> {
         self.store_fetched(ver, start, pieces).map_err(|error| self.shared.not_cached(error))
     }
@@ -58,8 +58,8 @@ impl WorkingFile {
         filled.map(|()| true)
     }
 
-    /// Takes over that `range` is a hole of version `ver`, where nothing is local yet. False as for
-    /// [`fill`](WorkingFile::fill).
+    /// Records the uncached parts of `range` as a hole of version `ver`. Returns false as
+    /// [`fill`](WorkingFile::fill) does.
     pub fn fill_hole(&self, ver: u64, range: Range) -> Result<bool> {
         self.store_hole(ver, range).map_err(|error| self.shared.not_cached(error))
     }
@@ -71,7 +71,7 @@ impl WorkingFile {
         }
         let range = range.intersect(state.map.extent());
         for gap in state.map.present.gaps(range) {
-            state.file.punch(gap).map_err(|e| state.err("punch", &e))?;
+            state.file.punch(gap).map_err(|e| state.err("punch a hole in", &e))?;
             state.reach_to(gap.end)?;
             state.map.filled_hole(gap);
             state.lent.seen(gap);
@@ -81,10 +81,10 @@ impl WorkingFile {
         Ok(true)
     }
 
-    /// Reads into `buf`, replacing what was there. All bytes are of one moment. Bytes that do not
-    /// match their checksum are not served: they become missing.
+    /// Reads atomically into `buf`, replacing its contents. Bytes that fail their checksum are not
+    /// served but become missing.
     ///
-    /// Memory: `range` and up to two blocks more.
+    /// Memory: `range` and up to two more blocks.
     pub fn read(&self, range: Range, buf: &mut Vec<u8>) -> Result<ReadOutcome> {
         buf.clear();
         let mut state = self.settled()?;
@@ -122,8 +122,8 @@ impl WorkingFile {
         Ok(ReadOutcome::Bytes(buf.len()))
     }
 
-    /// Lays what is not committed over `base`, the bytes of `range` of version `ver`, and cuts or
-    /// grows it to what of `range` lies in the file. False: the file has another version by now.
+    /// Overlays the unsaved changes on `base`, which holds `range` of version `ver`, and resizes it
+    /// to the part of `range` inside the file. Returns false if the file's version has changed.
     pub fn overlay(&self, ver: u64, range: Range, base: &mut Vec<u8>) -> Result<bool> {
         let state = self.settled()?;
         if ver != state.map.base_ver {
@@ -149,7 +149,7 @@ impl WorkingFile {
         Ok(true)
     }
 
-    /// Writes `data` at `off`; a gap behind the old end reads as zeros.
+    /// Writes `data` at `off`; a gap past the old end reads as zeros.
     ///
     /// Errors: `FileTooBig`; `NoSpace` and others of the cache's file system: what was unsaved
     /// before stays unsaved, and the size stays.
@@ -164,7 +164,7 @@ impl WorkingFile {
         self.write_under(&mut *self.settled()?, off, data)
     }
 
-    /// As [`write`](WorkingFile::write), of some bytes, with the lock held.
+    /// Like [`write`](WorkingFile::write), for non-empty data and with the lock held.
     pub(super) fn write_under(&self, state: &mut State, off: u64, data: &[u8]) -> Result<()> {
         let range = Range::of_len(off, data.len() as u64);
         let sums = Known::of(off, data, CHECKSUM_BLOCK);
@@ -189,7 +189,7 @@ impl WorkingFile {
         self.account(state)
     }
 
-    /// Journals a write before it happens. True: there was no need, all of it is unsaved already.
+    /// Journals a write in advance. Returns true if no record was needed: the range is unsaved.
     pub(super) fn record_write(
         &self,
         state: &mut State,
@@ -214,7 +214,7 @@ impl WorkingFile {
         Ok(false)
     }
 
-    /// Sets the size; bytes behind the old end read as zeros.
+    /// Sets the size; bytes past the old end read as zeros.
     ///
     /// Errors: `FileTooBig`, and those of the cache's file system.
     pub fn truncate(&self, size: u64) -> Result<()> {
@@ -226,8 +226,8 @@ impl WorkingFile {
         self.account(&state)
     }
 
-    /// Sets `range` to zero and gives its room back. With `keep_size` it is cut at the end of the
-    /// file, else the file grows to hold it.
+    /// Zeroes `range` and frees its space. With `keep_size` the range is clipped to the file;
+    /// otherwise the file grows to contain it.
     ///
     /// Errors: as for [`truncate`](WorkingFile::truncate).
     pub fn punch(&self, range: Range, keep_size: bool) -> Result<()> {
@@ -244,7 +244,7 @@ impl WorkingFile {
             records.push(Record::Zero(range));
             self.record(&mut state, &records, &[])?;
             if let Err(e) = self.own_write(&mut state, |state| state.file.punch(range)) {
-                let e = state.err("punch", &e);
+                let e = state.err("punch a hole in", &e);
                 state.write_failed(range, false)?;
                 return Err(e);
             }
@@ -257,8 +257,8 @@ impl WorkingFile {
         self.account(&state)
     }
 
-    /// fallocate(2) without flags: the file grows to hold `range`; bytes stay as they are. Room is
-    /// not reserved, because it is needed at the servers and not here.
+    /// fallocate(2) without flags: extends the file to contain `range`. No space is reserved,
+    /// because it is needed on the servers rather than here.
     pub fn allocate(&self, range: Range, keep_size: bool) -> Result<()> {
         let mut state = self.settled()?;
         if !keep_size && range.end > state.map.size && !range.is_empty() {
@@ -267,10 +267,10 @@ impl WorkingFile {
         self.account(&state)
     }
 
-    /// Bytes for an upload, as they are now: zeros in holes and behind the end. The ranges must be
-    /// local, as those of a snapshot are until they are cut off.
+    /// Reads the current bytes for an upload, with zeros in holes and past the end. The ranges must
+    /// be cached, as those of a snapshot are unless the file was truncated.
     ///
-    /// Errors: `Io` if they are corrupt; [`is_corrupt`](WorkingFile::is_corrupt) says so then.
+    /// Errors: `Io` if they are corrupt, which sets [`is_corrupt`](WorkingFile::is_corrupt).
     pub fn read_dirty(&self, ranges: &[Range]) -> Result<Vec<u8>> {
         let len: u64 = ranges.iter().map(|range| range.len()).sum();
         let mut all = Vec::with_capacity(usize::try_from(len).unwrap_or(0));
@@ -287,8 +287,8 @@ impl WorkingFile {
         Ok(all)
     }
 
-    /// Bytes for an upload before the commit that will name it; a snapshot lists those that are the
-    /// same then. None: not all of `range` is unsaved, or it changes now.
+    /// Reads bytes for an upload ahead of their commit; the snapshot lists those still unchanged.
+    /// `None` if `range` is not entirely unsaved or changes during the read.
     pub fn read_ahead(&self, range: Range) -> Result<Option<(u64, Vec<u8>)>> {
         let id = {
             let mut state = self.settled()?;
@@ -302,7 +302,7 @@ impl WorkingFile {
         };
         let mut bytes = Vec::with_capacity(usize::try_from(range.len()).unwrap_or(0));
         for at in (range.start..range.end).step_by(AHEAD_STEP as usize) {
-            // Writers get their turn in between.
+            // Locks per step, so that writers can proceed.
             let mut state = self.settled()?;
             if !state.ahead.iter().any(|sent| sent.id == id) {
                 return Ok(None);
@@ -344,7 +344,7 @@ impl WorkingFile {
         state.min_since = state.min_since.min(size);
         match state.map.has_work() {
             true => Ok(()),
-            // A size that was all that was unsaved is what it was: nothing is kept apart any more.
+            // The only unsaved change was the size, which is restored, so no bytes stay loose.
             false => state.sum_loose(),
         }
     }
@@ -367,7 +367,7 @@ impl State {
         Ok(())
     }
 
-    /// Zeroes what is known to be a hole, whatever the disk says. `buf` starts at `range.start`.
+    /// Zeroes known holes regardless of the bytes on disk. `buf` starts at `range.start`.
     fn clear_holes(&self, range: Range, buf: &mut [u8]) {
         if self.map.holes.overlaps(range) && self.may_have_stores() {
             return;
@@ -378,7 +378,7 @@ impl State {
         }
     }
 
-    /// A write to `range` failed half way: bytes that were clean may be anything now.
+    /// Handles a partially failed write: the formerly clean bytes of `range` are undefined.
     fn write_failed(&mut self, range: Range, known: bool) -> Result<()> {
         self.map.forget(range);
         self.map.fresh.remove(range);
@@ -388,19 +388,19 @@ impl State {
         if known { Ok(()) } else { self.undo() }
     }
 
-    /// The bytes of `range` are not what they were.
+    /// Records that the bytes of `range` have changed.
     pub(super) fn changed(&mut self, range: Range) {
         self.rewritten.insert(range);
         self.spoil(range);
     }
 
-    /// What was read of `range` ahead of a commit is of no use to it.
+    /// Invalidates the early uploads that overlap `range`.
     fn spoil(&mut self, range: Range) {
         self.ahead.retain(|sent| !sent.range.overlaps(range));
         self.row_changed = true;
     }
 
-    /// Whether a write of `range` takes no room on disk that is not taken already.
+    /// Whether writing `range` needs no additional disk space.
     fn has_room(&self, range: Range) -> bool {
         if self.from_index {
             return false;
@@ -411,12 +411,12 @@ impl State {
             || block.len() == DISK_BLOCK && self.map.present.within(block).any(is_stored)
     }
 
-    /// A journal that is idle by that is found when the file settles.
+    /// Cancels the last record. If that leaves the journal idle, `settle` removes it.
     fn undo(&mut self) -> Result<()> {
         self.journal.as_mut().map_or(Ok(()), |journal| journal.undo())
     }
 
-    /// Gives the room of clean bytes in `range` back.
+    /// Evicts the clean bytes in `range`.
     pub(super) fn evict(&mut self, range: Range) -> Result<()> {
         if self.lent.is_out() {
             return Ok(());
@@ -427,14 +427,14 @@ impl State {
             let at_end = piece.end == self.map.size;
             let end = if at_end { piece.end.next_multiple_of(DISK_BLOCK) } else { piece.end };
             let piece = Range::new(piece.start, end);
-            self.file.punch(piece).map_err(|e| self.err("punch", &e))?;
+            self.file.punch(piece).map_err(|e| self.err("punch a hole in", &e))?;
             self.row_changed = true;
         }
         Ok(())
     }
 }
 
-/// The bytes of `range` of `pieces`, which lie one behind the other from `start` on.
+/// The parts inside `range` of the consecutive `pieces`, which begin at `start`.
 fn within<'a>(range: Range, mut start: u64, pieces: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let mut parts = Vec::with_capacity(pieces.len());
     for piece in pieces {

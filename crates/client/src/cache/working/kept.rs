@@ -1,4 +1,4 @@
-//! What is known of a block that unsaved writes have cut, after the daemon died.
+//! Tests of partially overwritten checksum blocks after a daemon crash.
 
 use crate::cache::{Cache, Owner};
 use dfs_core::Ino;
@@ -14,7 +14,7 @@ fn base() -> Vec<u8> {
     (0..SIZE).map(|i| (i % 251) as u8).collect()
 }
 
-/// A daemon that dies with writes on a file that is wholly here.
+/// Simulates a daemon that is killed after writes to a fully cached file.
 fn killed(
     dir: &Path,
     writes: &[(u64, usize)],
@@ -38,9 +38,9 @@ fn read_dirty(cache: &Cache, range: Range) -> Vec<u8> {
 }
 
 #[test]
-fn rest_of_a_cut_block_is_known_after_a_crash() {
+fn rest_of_a_partly_written_block_stays_cached_after_a_crash() {
     let dir = tempfile::tempdir().unwrap();
-    // The second and third write cut what the first has left over; the last reaches over a border.
+    // Writes 2 and 3 split the remainders of write 1; write 4 crosses a block boundary.
     let writes = [(70_000, 5), (80_000, 100), (70_003, 50), (130_000, 3000), (0, 1)];
     let want = killed(dir.path(), &writes, |_| {});
     let cache = Cache::open(dir.path(), u64::MAX / 2).unwrap();
@@ -48,7 +48,7 @@ fn rest_of_a_cut_block_is_known_after_a_crash() {
     assert!(file.present().covers(WHOLE), "{:?}", file.present());
     assert!(read_dirty(&cache, WHOLE) == want);
     assert_eq!(file.unsaved().unwrap().ranges.iter().map(|r| r.len()).sum::<u64>(), 3154);
-    // A new owner states the journal anew; nothing is lost by that.
+    // A new owner rewrites the journal, which must lose nothing.
     file.set_owner(Owner { uid: 7, ..Owner::default() }).unwrap();
     drop((file, cache));
     let cache = Cache::open(dir.path(), u64::MAX / 2).unwrap();
@@ -61,7 +61,7 @@ fn rest_of_a_cut_block_is_known_after_a_crash() {
 }
 
 #[test]
-fn rest_of_a_cut_block_that_rots_is_not_believed() {
+fn corrupt_rest_of_a_partly_written_block_is_dropped() {
     let dir = tempfile::tempdir().unwrap();
     killed(dir.path(), &[(70_000, 5)], |file| {
         let disk = std::fs::OpenOptions::new().write(true).open(file.path()).unwrap();
@@ -72,7 +72,7 @@ fn rest_of_a_cut_block_that_rots_is_not_believed() {
     let part = Range::new(98_304, 102_400);
     assert_eq!(file.missing(part), [part], "{:?}", file.present());
     assert!(file.present().gaps(WHOLE) == [part], "{:?}", file.present());
-    // Nor by whoever writes into it.
+    // A write into the block also detects the corruption.
     assert!(file.fill(1, part.start, &base()[98_304..102_400]).unwrap());
     file.write(99_000, &[0xee; 5]).unwrap();
     file.write(110_000, &[0xee; 5]).unwrap();
@@ -84,7 +84,7 @@ fn rest_of_a_cut_block_that_rots_is_not_believed() {
 }
 
 #[test]
-fn rest_of_a_cut_block_ends_with_the_file() {
+fn rest_of_a_partly_written_block_is_clipped_by_truncate() {
     let dir = tempfile::tempdir().unwrap();
     let mut want = killed(dir.path(), &[(70_000, 5)], |file| {
         file.truncate(100_000).unwrap();

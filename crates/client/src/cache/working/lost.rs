@@ -36,7 +36,7 @@ impl WorkingFile {
             }
         }
         state.file = Store::Memory(Vec::new());
-        self.account(state).expect("what is in memory is counted without asking the disk");
+        self.account(state).expect("accounting for an in-memory file does no I/O");
     }
 
     /// Recreates the working file and the journal if they have lost their paths. Only unsaved work

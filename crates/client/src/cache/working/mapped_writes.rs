@@ -21,7 +21,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Bytes compared under one lock; a multiple of [`CHECKSUM_BLOCK`].
 const STEP: u64 = 16 * CHECKSUM_BLOCK;
-/// A file that changed so lately may change again without another time.
+/// A file modified within this time may change again without getting a new timestamp.
 const CLOCK_STEP: Duration = Duration::from_secs(1);
 
 impl WorkingFile {
@@ -77,7 +77,7 @@ impl WorkingFile {
         result
     }
 
-    /// What was stored is saved, and the daemon ends: the next one need not look for more.
+    /// Removes the marker at shutdown, once all stores are committed.
     ///
     /// Errors: those of the cache's file system.
     pub fn end_stores(&self) -> Result<()> {
@@ -106,7 +106,7 @@ impl WorkingFile {
         Ok(true)
     }
 
-    /// Whether somebody may store into the file past the daemon.
+    /// Whether a program may store into the file through a mapping.
     pub fn expects_stores(&self) -> bool {
         self.look().lent.mapped
     }
@@ -144,8 +144,7 @@ impl WorkingFile {
         }
     }
 
-    /// Makes what is stored in `ranges` unsaved work, with a record of it in the journal. To be called
-    /// under the lease, like a write.
+    /// Journals the stores in `ranges` as unsaved work. Like a write, it requires the lease.
     ///
     /// Errors: those of the cache's file system.
     pub fn take_stores(&self, ranges: &[Range]) -> Result<()> {
@@ -163,7 +162,7 @@ impl WorkingFile {
         for at in (range.start..range.end).step_by(STEP as usize) {
             for (part, bytes) in state.stored_in(Range::of_len(at, STEP).intersect(range))? {
                 self.record(state, &[Record::Unsaved(part)], &[])?;
-                // What is stored from now on differs from this, and is found once it is saved.
+                // Later stores differ from these checksums and are found after the commit.
                 state.map.wrote_known(
                     part,
                     &Known::of(part.start, &bytes, CHECKSUM_BLOCK),
@@ -175,8 +174,8 @@ impl WorkingFile {
         Ok(())
     }
 
-    /// Before a change of `range` cuts clean bytes and asks whether they are right: what was stored
-    /// into the ones that it leaves over is unsaved work.
+    /// Marks stores in the pieces that a change of `range` splits as unsaved work, before those
+    /// pieces are verified.
     pub(in crate::cache::working) fn take_cut(
         &self,
         state: &mut State,
@@ -252,8 +251,7 @@ impl State {
         Ok(found.into_iter().map(|part| (part, bytes[place(part)].to_vec())).collect())
     }
 
-    /// Unsaved bytes get their checksum before they are read for a commit: what is stored into them
-    /// after that differs from it.
+    /// Checksums unsaved bytes before a commit reads them, so that later stores are detected.
     pub(in crate::cache::working) fn sum_for_commit(&mut self) -> Result<()> {
         if !self.lent.mapped {
             return Ok(());
@@ -272,9 +270,9 @@ impl State {
         Ok(())
     }
 
-    /// Forgets `range`, which a newer version changed. What of a piece lies outside stays, so that
-    /// nothing that was stored there is fetched over: with a checksum that it does not have, it
-    /// counts as stored.
+    /// Drops exactly `range`, which a newer version changed. The rest of each piece stays, so that
+    /// a fetch does not overwrite stores there; a deliberately wrong checksum keeps them
+    /// detectable.
     pub(in crate::cache::working) fn forget_exactly(&mut self, range: Range) -> Result<()> {
         let mut rest = Vec::new();
         if self.lent.mapped {

@@ -1,12 +1,11 @@
-//! One working file: the local bytes of one inode, shared by all its handles (PROTOCOL 4.2).
+//! A working file: the cached data of one inode, shared by all its handles (PROTOCOL 4.2).
 //!
-//! A sparse file with the bytes at their own offsets, a map that says which are here and which are
-//! unsaved, and a journal as long as there is unsaved work. Everything is done under one lock per
-//! file, held over reads and writes of the cache's file system and never over the network. Clean
-//! bytes are checked against their checksum whenever they are read from disk. Unsaved work is never
+//! It consists of a sparse file, a map of the cached and unsaved ranges, and a journal while there
+//! is unsaved work. One lock per file is held across local I/O but never across network calls.
+//! Clean bytes are verified against their checksum on every read from disk. Unsaved work is never
 //! reverted in place: it is committed, or the working file is replaced.
 //!
-//! Lock order: the lock of the cache, then that of one file.
+//! Lock order: the cache, then one file.
 
 mod backing;
 mod buffered;
@@ -47,18 +46,18 @@ pub use content::ReadOutcome;
 pub(super) use open::Start;
 pub use shared::Shared;
 
-/// The local content of one inode.
+/// The cached data of one inode.
 #[derive(Debug)]
 pub struct WorkingFile {
     ino: Ino,
     shared: Arc<Shared>,
-    /// Unsaved bytes, at least 1 while there is unsaved work; for those who may not take the lock.
+    /// Unsaved bytes, at least 1 while there is unsaved work. Readable without the lock.
     dirty_bytes: AtomicU64,
-    /// Bytes on disk, likewise.
+    /// Bytes on disk. Readable without the lock.
     disk_bytes: AtomicU64,
-    /// Those of them that are in memory only, yet.
+    /// The part of `disk_bytes` that is still only in memory.
     held_bytes: AtomicU64,
-    /// Writes that are answered already.
+    /// Writes that are acknowledged but not yet applied.
     soon: Buffered,
     state: Mutex<State>,
 }
@@ -68,17 +67,16 @@ struct State {
     path: PathBuf,
     file: Store,
     map: FileMap,
-    /// Version and size are known; what else there is of it is in the index, where nobody looked yet:
-    /// who only opens a file may find what he reads in the kernel's memory.
+    /// Only version and size are loaded; the rest is still in the index. Loading is lazy because
+    /// the kernel's page cache may serve all reads.
     in_index: bool,
-    /// The map came from the index: a daemon that was killed may have given room back since that was
-    /// written.
+    /// The map came from the index, and a killed daemon may have freed space since it was written.
     from_index: bool,
     journal: Option<Journal>,
     owner: Owner,
-    /// When the present work began.
+    /// Time of the first unsaved change.
     since: Timestamp,
-    /// Daemon and boot it belongs to.
+    /// IDs of the daemon and the boot that the work belongs to.
     verifier: [u8; 16],
     boot: [u8; 16],
     /// Number of the last snapshot; an older one cannot be committed.
@@ -87,23 +85,23 @@ struct State {
     rewritten: RangeSet,
     /// Smallest size since then.
     min_since: u64,
-    /// What was read for uploads ahead of the next commit and is the same now.
+    /// Ranges read for uploads ahead of the next commit and unchanged since.
     ahead: Vec<Sent>,
-    /// Number of the last of them.
+    /// ID of the last such read.
     last_ahead: u64,
     /// Where the last read ended.
     read_at: u64,
-    /// What is known for those who read the file past the daemon.
+    /// Passthrough state.
     lent: Backing,
     /// Unsaved bytes do not match their checksums.
     corrupt: bool,
     /// The index row is out of date.
     row_changed: bool,
-    /// All of it, also what is not known to have changed.
+    /// The whole row must be rewritten, not only the known changes.
     whole_row: bool,
     /// Removed from the cache: nothing is accounted or journaled any more.
     gone: bool,
-    /// Which writes may be answered before they are carried out, as the queue has it.
+    /// The condition for buffering writes, as last published to the queue.
     terms: Terms,
 }
 
@@ -113,7 +111,7 @@ impl WorkingFile {
         self.ino
     }
 
-    /// Committed version that the content builds on.
+    /// The committed version that the data is based on.
     pub fn version(&self) -> u64 {
         self.look().map.base_ver
     }
@@ -138,7 +136,7 @@ impl WorkingFile {
         self.disk_bytes.load(Ordering::Relaxed)
     }
 
-    /// Where the file is.
+    /// Path of the working file.
     pub fn path(&self) -> PathBuf {
         self.lock().path.clone()
     }
@@ -148,7 +146,7 @@ impl WorkingFile {
         self.lock().map.present.clone()
     }
 
-    /// Names who works on the file from now on, and under which fence; known to the journal.
+    /// Sets the writer of the file and its fence, and records them in the journal.
     pub fn set_owner(&self, owner: Owner) -> Result<()> {
         let mut state = self.lock();
         if state.owner != owner {
@@ -168,7 +166,7 @@ impl WorkingFile {
         state.map.has_work().then(|| Unsaved::of(self.header(&state), &state.map, boot))
     }
 
-    /// The state, with what the index knows.
+    /// Locks the state, loading it from the index if necessary.
     fn lock(&self) -> Locked<'_> {
         let mut state = self.look();
         if std::mem::take(&mut state.in_index) {
@@ -177,13 +175,12 @@ impl WorkingFile {
         state
     }
 
-    /// The state as far as it is here: for version, size, and whatever is not so of clean content in
-    /// the index.
+    /// Locks the state without loading from the index. Enough for anything but the clean data.
     fn look(&self) -> Locked<'_> {
         self.locked(self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Brings the content from the index. Without it, it is fetched again.
+    /// Loads the data from the index. If it is not there, it will be fetched again.
     fn load(&self, state: &mut State) {
         let (ver, size) = (state.map.base_ver, state.map.base_size);
         if let Some((map, Some(bytes))) = self.shared.known(self.ino, ver, size) {
@@ -192,24 +189,24 @@ impl WorkingFile {
         } else {
             (state.row_changed, state.whole_row) = (true, true);
         }
-        self.account(state).expect("what is in memory is counted without asking the disk");
+        self.account(state).expect("accounting for an in-memory file does no I/O");
     }
 
-    /// Whether there is clean content that nobody asked for since it went to the index.
+    /// Whether the clean data is in the index and has not been loaded since.
     pub fn is_in_index(&self) -> bool {
         self.look().in_index
     }
 
-    /// Takes over how much is unsaved now. Enough after a change that took no room on disk.
+    /// Updates the count of unsaved bytes. Sufficient after a change that used no disk space.
     fn count_unsaved(&self, state: &State) {
         let dirty = if state.map.has_work() { state.map.dirty_bytes.max(1) } else { 0 };
         self.dirty_bytes.store(dirty, Ordering::Relaxed);
     }
 
-    /// Takes over what the file takes on disk now. Call after every change.
+    /// Updates the file's disk usage. Call after every change.
     fn account(&self, state: &State) -> Result<()> {
         self.count_unsaved(state);
-        let now = state.file.allocated().map_err(|e| state.err("look at", &e))?;
+        let now = state.file.allocated().map_err(|e| state.err("inspect", &e))?;
         self.hold(if state.file.on_disk().is_some() { 0 } else { now });
         if !state.gone {
             self.count_disk(now);
@@ -235,14 +232,14 @@ impl WorkingFile {
         }
     }
 
-    /// The work is this daemon's from now on.
+    /// Marks the unsaved work as belonging to this daemon.
     fn adopt(&self, state: &mut State) {
         let folder = &self.shared.folder;
         (state.verifier, state.boot) = (folder.verifier(), folder.boot());
     }
 
-    /// Puts records into the journal, which is started if there is none; `bytes` belong to the last
-    /// one.
+    /// Appends records to the journal, starting one if necessary. `bytes` is the last one's
+    /// payload.
     fn record(&self, state: &mut State, records: &[Record], bytes: &[u8]) -> Result<()> {
         if state.gone {
             return Ok(());
@@ -268,10 +265,10 @@ impl WorkingFile {
         Ok(())
     }
 
-    /// Writes the journal anew from what is unsaved now, or removes it.
+    /// Rewrites the journal from the current unsaved ranges, or removes it.
     fn restate(&self, state: &mut State) -> Result<()> {
         if state.map.has_work() && !state.gone {
-            // The new one would not have the bytes.
+            // The new journal has no payloads.
             self.to_disk(state)?;
             let path = self.shared.folder.unsaved(self.ino);
             let mut records = state.all_kept()?;
@@ -293,8 +290,8 @@ impl WorkingFile {
         Ok(())
     }
 
-    /// What changed for the index since this was asked last: of a file in memory with its content, as
-    /// soon as that is clean.
+    /// The index changes since the last call. An in-memory file's row includes its data and is
+    /// returned only once that is clean.
     pub(super) fn take_row(&self, used: u64) -> Option<Row> {
         let mut state = self.look();
         if !state.row_changed || state.gone || state.is_blank() {
@@ -314,15 +311,15 @@ impl WorkingFile {
         Some(row)
     }
 
-    /// The last row was not saved: all of it is due again.
+    /// Marks the whole row as changed, because the last one was not saved.
     pub(super) fn row_not_saved(&self) {
         let mut state = self.lock();
         (state.row_changed, state.whole_row) = (true, true);
         state.map.sums.mark_changed();
     }
 
-    /// Whether the file can be closed: no work, and the index has all there is to know. A journal of
-    /// work that was undone, say by truncating again, is removed.
+    /// Whether the file can be closed: it has no unsaved work and its index row is current. Removes
+    /// a journal whose changes were undone, for example by a second truncation.
     pub(super) fn settle(&self) -> bool {
         let mut state = self.look();
         if state.lent.mapped {
@@ -332,8 +329,8 @@ impl WorkingFile {
         !state.map.has_work() && known && self.drop_idle_journal(&mut state).is_ok()
     }
 
-    /// Takes the file and its journal off the disk. Whoever still has it may read and write, but
-    /// nothing of that survives.
+    /// Removes the file and its journal from the disk. Remaining references can still read and
+    /// write, but nothing is persisted.
     pub(super) fn retire(&self) -> Result<()> {
         let mut state = self.look();
         if let Some(Err(error)) = state.file.on_disk().map(Descriptor::pin) {
@@ -370,7 +367,7 @@ fn wall_time() -> Timestamp {
     Timestamp::from_unix(since)
 }
 
-/// Refuses what may only be done to a file without unsaved work.
+/// The error for an operation that requires a file without unsaved work.
 fn busy(path: &Path) -> FsError {
     FsError::new(Code::Busy, format!("{} has unsaved work", path.display()))
 }

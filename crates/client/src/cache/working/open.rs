@@ -18,21 +18,20 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// How a working file starts.
+/// The initial state of a working file.
 pub(in crate::cache) enum Start {
-    /// Empty, for this version and size. Nothing is on disk; nothing is made there yet for a small
-    /// file.
+    /// Empty, with this version and size. No file exists, and none is created yet for a small file.
     New(u64, u64),
-    /// The same, and what is on disk is void.
+    /// Like `New`, but an obsolete file exists on disk.
     Void(u64, u64),
-    /// The same, and nothing is made on disk whatever the size.
+    /// Like `New`, but no file is created whatever the size.
     Diskless(u64, u64),
-    /// With clean content as the index has it.
+    /// With the clean data that the index describes.
     Known(FileMap),
-    /// With clean content of this version and size that is in the index itself, and in no file.
+    /// With clean data of this version and size, stored in the index itself.
     Kept(u64, u64),
-    /// With clean content as the index has it, and unsaved work on it; and with the bytes of that
-    /// content, if they are in no file.
+    /// With the clean data that the index describes plus a journal, and the clean bytes themselves
+    /// if they are stored in the index.
     Unsaved(FileMap, Box<Found>, Option<Vec<u8>>),
 }
 
@@ -71,8 +70,8 @@ impl Content {
 }
 
 impl WorkingFile {
-    /// Opens the file on disk, if there shall be one. `counted` are the bytes already counted as
-    /// used for it. A clean file that cannot be opened starts empty and in memory.
+    /// Opens the working file. `counted` is the disk usage already accounted for it. A clean file
+    /// that cannot be opened starts empty and in memory.
     pub(in crate::cache) fn open(
         shared: &Arc<Shared>,
         ino: Ino,
@@ -139,7 +138,7 @@ impl WorkingFile {
         Ok(working)
     }
 
-    /// Takes over what the file takes on disk when it is opened. `new`: it was made or emptied.
+    /// Accounts for the disk usage at open. `new` means that the file was created or emptied.
     fn count_first(&self, new: bool) -> Result<()> {
         let state = self.look();
         if new {
@@ -164,7 +163,7 @@ impl WorkingFile {
 }
 
 fn set_size(file: &File, path: &Path, size: u64) -> Result<()> {
-    let len = file.metadata().map_err(|e| io_error("look at", path, &e))?.len();
+    let len = file.metadata().map_err(|e| io_error("inspect", path, &e))?.len();
     if len == size {
         return Ok(());
     }

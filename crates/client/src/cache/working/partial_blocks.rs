@@ -1,5 +1,5 @@
-//! Clean bytes that stay beside a change: they are verified before the checksum that covers them is
-//! given up, and get one of their own.
+//! Partially overwritten checksum blocks. The remaining clean bytes are verified before the block's
+//! checksum is dropped, and get their own checksums.
 
 use super::State;
 use crate::cache::journal::Record;
@@ -8,11 +8,11 @@ use dfs_core::Result;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
 
-/// Bytes that one checksum of what a change has left over covers.
+/// Number of bytes per checksum in the remainder of a block.
 const LEFT_PART: u64 = 4096;
 
 impl State {
-    /// Whether the bytes of a piece are what they were; if not, the piece is forgotten.
+    /// Returns the bytes of a piece if they match its checksum; otherwise drops the piece.
     pub(in crate::cache::working) fn verify(&mut self, piece: Range) -> Result<Option<Vec<u8>>> {
         let bytes = self.bytes_of(piece)?;
         if self.map.sums.broken(piece.start, &bytes).is_empty() {
@@ -30,8 +30,8 @@ impl State {
         self.row_changed = true;
     }
 
-    /// Verifies the clean bytes that a change of `range` cuts, before their checksum is given up, and
-    /// sums up what is left of them: in parts so small that the next change cuts few of them.
+    /// Verifies the clean pieces that a change of `range` splits, and checksums their remainders in
+    /// small parts, so that the next change has little to verify.
     pub(in crate::cache::working) fn verify_cut(&mut self, range: Range) -> Result<Vec<Known>> {
         let mut left = Vec::new();
         let whole = self.map.sums.partly(range);
@@ -57,12 +57,12 @@ impl State {
         Ok(bytes)
     }
 
-    /// The record that bytes are here and clean.
+    /// A `Kept` record for the clean bytes of `range`.
     pub(in crate::cache::working) fn kept(&self, range: Range) -> Result<Record> {
         Ok(Record::Kept(range, crc32c::crc32c(&self.bytes_of(range)?)))
     }
 
-    /// The records of all clean bytes without a checksum of the index, block by block.
+    /// `Kept` records for all loose bytes, one per block.
     pub(in crate::cache::working) fn all_kept(&self) -> Result<Vec<Record>> {
         let mut records = Vec::new();
         for loose in self.map.loose.iter() {
@@ -87,7 +87,7 @@ pub(in crate::cache::working) fn left_of(piece: Range, bytes: &[u8], range: Rang
     [before, behind].into_iter().filter(|part| !part.is_empty()).flat_map(sums).collect()
 }
 
-/// The records that bytes are here and clean.
+/// `Kept` records for these remainders.
 pub(in crate::cache::working) fn kept_records(left: &[Known]) -> Vec<Record> {
     left.iter().map(|known| Record::Kept(known.range, known.crc)).collect()
 }

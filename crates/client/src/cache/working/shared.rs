@@ -1,4 +1,4 @@
-//! What all working files of a cache share.
+//! State shared by all working files of a cache.
 
 use crate::cache::disk;
 use crate::cache::folder::Folder;
@@ -13,33 +13,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::Notify;
 
-/// See the module.
+/// The directory, index and counters shared by all working files.
 #[derive(Debug)]
 pub struct Shared {
-    /// Where the files are.
+    /// The cache directory.
     pub folder: Folder,
-    /// What is known of their clean content.
+    /// The index of clean data.
     pub index: Index,
-    /// Bytes that all files take on disk.
+    /// Total disk usage in bytes.
     pub used: AtomicU64,
-    /// Those of them that are in memory only, yet.
+    /// The part of `used` that is still only in memory.
     pub(super) held: AtomicU64,
-    /// Files that are open on disk.
+    /// Number of open working files.
     pub open: AtomicUsize,
-    /// Files that never had a lasting name.
+    /// Counter for the names of temporary files that are unlinked immediately.
     pub(super) nameless: AtomicUsize,
-    /// Told when the index is to be written soon.
+    /// Notified when the index should be written soon.
     pub(in crate::cache) full: Arc<Notify>,
-    /// Writes that are answered and not carried out.
+    /// Writes that are acknowledged but not yet applied.
     pub(in crate::cache) slots: Slots,
-    /// Journals for the next unsaved work.
+    /// Idle journal files for reuse.
     pub(in crate::cache) spares: Spares,
     /// Whether the directory can be used.
     pub(in crate::cache) monitor: Monitor,
 }
 
 impl Shared {
-    /// For the files of a folder, which take so many bytes now.
+    /// Creates the state for a directory whose files take `used` bytes.
     pub fn new(folder: Folder, index: Index, slots: Slots, used: u64) -> Shared {
         Shared {
             folder,
@@ -96,15 +96,15 @@ impl Shared {
         }
     }
 
-    /// What the index knows about this version, and its bytes if they are in no file; a failure costs
-    /// a fetch, no more.
+    /// The index's map for this version, and the data if it is stored there. An error only costs a
+    /// fetch.
     pub fn known(&self, ino: Ino, ver: u64, size: u64) -> Option<(FileMap, Option<Vec<u8>>)> {
         match self.index.load(ino, ver, size) {
             Ok(known) => known.map(|Known { holes, sums, content }| {
                 (FileMap::with_content(ver, size, holes, sums), content)
             }),
             Err(e) => {
-                tracing::warn!(%ino, error = %e, "content is fetched again");
+                tracing::warn!(%ino, error = %e, "cannot read the cache index: refetching data");
                 None
             }
         }

@@ -1,9 +1,9 @@
-//! Where the bytes of a working file are: in a file of the cache, or, for a small file, in memory.
+//! Storage of a working file's bytes: on disk or, for a small file, in memory.
 //!
-//! To make a file takes a file system longer than to fetch what shall go into it, or to write it. What
-//! is clean goes into the index instead, once a second; until then a crash loses what can be fetched
-//! again. What is unsaved stands in the journal, whole. A file is made as soon as there is too much
-//! for either. A large file is in memory, and empty, only while the disk cannot be used.
+//! Creating a file takes longer than fetching or writing a small file's data. Clean data goes into
+//! the index instead, once a second; a crash before that loses only what can be refetched. Unsaved
+//! data is stored entirely in the journal. A file is created once the data outgrows either. A large
+//! file is in memory, and empty, only while the disk cannot be used.
 
 use super::{Shared, State, WorkingFile};
 use crate::cache::descriptors::{self, Descriptor};
@@ -22,24 +22,24 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Bytes of all files together that may be in memory.
+/// Maximum total bytes of file data in memory.
 pub const HELD_MAX: u64 = 32 * 1024 * 1024;
-/// With so many bytes of content in memory the index is to be written soon.
+/// Bytes in memory at which an early index write is requested.
 pub const HELD_MANY: u64 = HELD_MAX / 2;
-/// Bytes of content that stay in memory although the index has them.
+/// Bytes that may stay in memory after they were written to the index.
 pub const HELD_IDLE: u64 = HELD_MAX / 4;
-/// A journal with the bytes of its writes does not grow from this length on.
+/// Maximum length of a journal with payloads.
 const JOURNAL_MAX: u64 = 256 * 1024;
 
-/// From so many bytes on it pays to read into memory that was not cleared.
+/// Read size from which it pays to skip zeroing the buffer.
 const LARGE: u64 = CHECKSUM_BLOCK;
 
-/// See the module.
+/// The storage of a working file's bytes.
 #[derive(Debug)]
 pub enum Store {
     /// A file of the cache.
     Disk(Descriptor),
-    /// There is no file. Bytes behind the end are zero.
+    /// There is no file. Bytes past the end are zero.
     Memory(Vec<u8>),
 }
 
@@ -57,7 +57,7 @@ impl Store {
         self.on_disk().map(Descriptor::get).transpose()
     }
 
-    /// Reads `range` into `buf`, replacing what was there; bytes behind the end are zero.
+    /// Reads `range` into `buf`, replacing its contents. Bytes past the end are zero.
     pub fn read(&self, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
         match self {
             Store::Disk(file) if range.len() < LARGE => {
@@ -74,7 +74,7 @@ impl Store {
         }
     }
 
-    /// Appends the bytes of `range` to `buf`; those behind the end are zero.
+    /// Appends the bytes of `range` to `buf`; those past the end are zero.
     pub fn append(&self, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
         match self {
             Store::Disk(file) => disk::append_zero_filled(&*file.get()?, range, buf),
@@ -89,13 +89,12 @@ impl Store {
         }
     }
 
-    /// Writes all of `data` of a program at `off`.
+    /// Writes application data at `off`.
     pub fn write_all_at(&mut self, data: &[u8], off: u64) -> io::Result<()> {
         self.write_pieces(&[data], off, WRITE_STEP)
     }
 
-    /// Writes all of `pieces`, one behind the other, from `off` on, up to each multiple of `step` at
-    /// once.
+    /// Writes `pieces` consecutively from `off`, splitting at each multiple of `step`.
     pub fn write_pieces(&mut self, pieces: &[&[u8]], off: u64, step: u64) -> io::Result<()> {
         match self {
             Store::Disk(file) => disk::write_in_steps(&*file.get()?, off, pieces, step),
@@ -113,7 +112,7 @@ impl Store {
         }
     }
 
-    /// Sets the length; bytes behind the old end are zero.
+    /// Sets the length; bytes past the old end are zero.
     pub fn set_len(&mut self, len: u64) -> io::Result<()> {
         match self {
             Store::Disk(file) => file.get()?.set_len(len),
@@ -124,7 +123,7 @@ impl Store {
         }
     }
 
-    /// Gives the room of `range` back, in which nobody is interested any more.
+    /// Frees the space of `range`, whose bytes are no longer needed.
     pub fn punch(&mut self, range: Range) -> io::Result<()> {
         match self {
             Store::Disk(file) => disk::punch(&*file.get()?, range),
@@ -140,7 +139,7 @@ impl Store {
         }
     }
 
-    /// Bytes it takes on disk, or will take.
+    /// Current or future disk usage in bytes.
     pub fn allocated(&self) -> io::Result<u64> {
         match self {
             Store::Disk(file) => disk::allocated(&*file.get()?),
@@ -155,14 +154,14 @@ impl Shared {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Whether so many bytes more may wait in memory for their file.
+    /// Whether `bytes` more may be held in memory.
     pub(super) fn may_hold(&self, bytes: u64) -> bool {
         self.held().saturating_add(bytes) <= HELD_MAX
     }
 }
 
 impl WorkingFile {
-    /// So many bytes are in memory only.
+    /// Records that `now` bytes of this file are only in memory.
     pub(super) fn hold(&self, now: u64) {
         let before = self.held_bytes.swap(now, Ordering::Relaxed);
         let more = now.wrapping_sub(before);
@@ -172,7 +171,7 @@ impl WorkingFile {
         }
     }
 
-    /// Forgets the bytes in memory, if the index has them: whoever wants them brings them back.
+    /// Frees the in-memory data if the index has it. It is reloaded on demand.
     pub(in crate::cache) fn leave_to_index(&self) {
         let mut state = self.look();
         let in_use = state.file.on_disk().is_some() || state.map.has_work();
@@ -186,16 +185,16 @@ impl WorkingFile {
         self.hold(0);
     }
 
-    /// Writes what is in memory only into the file on disk, which is made for it.
+    /// Creates the file on disk and writes the in-memory data to it.
     ///
-    /// Errors: those of the cache's file system; the bytes stay in memory.
+    /// Errors: those of the cache's file system; the data stays in memory.
     pub fn store(&self) -> Result<()> {
         self.to_disk(&mut self.lock())
     }
 
     pub(super) fn to_disk(&self, state: &mut State) -> Result<()> {
         let Store::Memory(bytes) = &state.file else { return Ok(()) };
-        // One that is gone keeps no name: it may be another's by now.
+        // A removed file must not use its path, which may belong to a new working file.
         let path = match state.gone {
             true => {
                 self.shared.folder.nameless(self.shared.nameless.fetch_add(1, Ordering::Relaxed))
@@ -217,12 +216,12 @@ impl WorkingFile {
         self.account(state)
     }
 
-    /// Whether the content is in no file.
+    /// Whether the data has no file on disk.
     pub(in crate::cache) fn is_kept(&self) -> bool {
         self.look().file.on_disk().is_none()
     }
 
-    /// The bytes are in `file` from now on.
+    /// Switches the storage to `file`.
     pub(super) fn put(&self, state: &mut State, file: File) {
         if state.file.on_disk().is_none() {
             self.shared.open.fetch_add(1, Ordering::Relaxed);
@@ -230,16 +229,16 @@ impl WorkingFile {
         state.file = Store::Disk(Descriptor::new(&state.path, file));
     }
 
-    /// What is in memory only goes to disk if it is to be larger than that may be.
+    /// Moves the data to disk if `size` is too large for memory.
     pub(super) fn fit(&self, state: &mut State, size: u64) -> Result<()> {
         if size > SMALL_MAX { self.to_disk(state) } else { Ok(()) }
     }
 
-    /// Whether `range` can be written in memory; if not, the file is on disk now.
+    /// Whether `range` can be written in memory. If not, moves the data to disk.
     pub(super) fn takes_in_memory(&self, state: &mut State, range: Range) -> Result<bool> {
         let journal = state.journal.as_ref().map_or(0, |journal| journal.len());
         let fits = range.end.max(state.map.size) <= SMALL_MAX && journal < JOURNAL_MAX;
-        // Clean bytes beside the new ones are in the index, if not yet in a journal's work.
+        // Adjacent clean bytes must be in the index, unless a journal already covers the file.
         let known = journal > 0 || !state.row_changed || state.map.present.is_empty();
         if !fits || !known || !self.shared.may_hold(range.len()) {
             self.to_disk(state)?;
@@ -247,13 +246,13 @@ impl WorkingFile {
         Ok(state.file.on_disk().is_none())
     }
 
-    /// Whether there is nothing to know of it: no content is here, and nothing is on disk.
+    /// Whether the file has neither cached data nor a file on disk.
     pub(in crate::cache) fn is_blank(&self) -> bool {
         self.look().is_blank()
     }
 }
 
-/// The folder is made when its first file is. `empty`: whatever was in the file goes.
+/// Opens or creates a working file, and its directory if necessary. `empty` truncates it.
 pub(super) fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) -> Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(empty).mode(0o600);

@@ -1,4 +1,4 @@
-//! One working file against plain byte arrays, through crashes, bit flips and failing disks.
+//! Model-based tests of a working file, with crashes, bit flips and failing disks.
 
 mod buffered;
 mod torn;
@@ -81,7 +81,7 @@ fn any_op() -> impl Strategy<Value = Op> {
 /// The file as the program sees it, and every version as the server has it.
 struct Model {
     dir: TempDir,
-    /// The running daemon: none only while it is dead.
+    /// The running daemon; `None` only during a simulated crash.
     alive: Option<(Cache, Arc<WorkingFile>)>,
     versions: BTreeMap<u64, Vec<u8>>,
     view: Vec<u8>,
@@ -297,7 +297,7 @@ impl Model {
         self.versions.insert(ver, version);
     }
 
-    /// Flips a bit on disk where the cache has a way to notice.
+    /// Flips a bit on disk, if a checksum covers it.
     fn flip(&self, at: u64) {
         let file = self.file();
         let mut state = file.lock();
@@ -356,7 +356,7 @@ impl Model {
     }
 }
 
-/// Restarts flush the index, so that a case takes a while; `PROPTEST_CASES` asks for more.
+/// Each case is slow because restarts flush the index. Set `PROPTEST_CASES` to run more.
 fn config() -> ProptestConfig {
     let cases = std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok());
     ProptestConfig { cases: cases.unwrap_or(64), ..ProptestConfig::default() }
@@ -440,7 +440,7 @@ fn journal_of_abandoned_work_is_void_after_a_crash() {
 }
 
 #[test]
-fn unsaved_work_names_its_origin() {
+fn unsaved_work_records_its_owner_and_base_version() {
     let mut model = Model::new(1000);
     let owner = Owner { fence: dfs_core::Fence(42), path: b"dir/name".to_vec(), uid: 7 };
     model.file().set_owner(owner.clone()).unwrap();

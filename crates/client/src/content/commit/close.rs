@@ -1,4 +1,5 @@
-//! Closing a new file when its commit is sent (`docs/design/delegated-directories.md`).
+//! Returns from the close of a new file once its commit is sent
+//! (`docs/design/delegated-directories.md`).
 
 use crate::config::Patience;
 use crate::content::Content;
@@ -12,7 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 impl Aim {
-    /// What a close waits for, if that is less than an answer.
+    /// The signal that a close waits for, if it need not wait for the reply.
     pub(crate) fn sent(&self) -> Option<Sent> {
         match self {
             Aim::Close(sent) => Some(sent.clone()),
@@ -22,21 +23,21 @@ impl Aim {
 }
 
 impl Content {
-    /// What close(2) of a handle has to wait for. To be sent is enough for a file that the server has not
-    /// heard of, since nobody else can look for it before; unless the server may refuse it.
+    /// What close(2) must wait for. For a deferred create, sending is enough because no other
+    /// client can look the file up earlier, unless the server might refuse it.
     pub(crate) fn aim_of_close(&self, fh: u64) -> Aim {
         let client = &self.client;
         let untold = |ino| client.pending.creates.has(ino);
         let enough = sending::may()
             && self.handles.get(fh).is_ok_and(|handle| untold(handle.file.ino))
-            // A soft mount gives up.
+            // A soft mount can time out.
             && client.config.patience == Patience::Hard
             && client.session.lease_left().is_some()
             && client.pending.creates.has_room(self.now());
         if enough { Aim::Close(Sent::default()) } else { Aim::Show }
     }
 
-    /// When a file was last changed, as programs here have seen it.
+    /// The ctime of a file as local programs see it.
     pub(crate) fn changed_at(&self, ino: Ino) -> Option<Timestamp> {
         let mut attr = self.client.metadata.attr(ino)?;
         let file = self.find(ino)?;
@@ -44,8 +45,8 @@ impl Content {
         Some(attr.ctime)
     }
 
-    /// Begins `work` for a close, and waits for its end; or only until it is `sent`, and then it is
-    /// followed to its end in the background. None: it is sent.
+    /// Starts `work` for a close. Returns `None` if it is `sent` immediately and continues in the
+    /// background; otherwise waits for its result.
     pub(crate) async fn begin_to_close<T: Send + 'static>(
         &self,
         file: &Arc<File>,
@@ -61,7 +62,7 @@ impl Content {
             file.lock().closing = false;
             if its.is_set() {
                 if let Err(error) = &result {
-                    tracing::warn!(path = content.client.metadata.named(file.ino), %error, "a file that was closed is not saved yet");
+                    tracing::warn!(path = content.client.metadata.named(file.ino), %error, "cannot commit a closed file yet");
                 }
                 content.look_after_closed(&file);
             }
@@ -70,11 +71,11 @@ impl Content {
         if sent.is_set() {
             return Ok(None);
         }
-        let cut = |e| Err(FsError::new(Code::Io, format!("a close did not end: {e}")));
+        let cut = |e| Err(FsError::new(Code::Io, format!("close task failed: {e}")));
         self.client.followed(task).await?.unwrap_or_else(cut).map(Some)
     }
 
-    /// Returns when the server knows a file, or, if that is enough, when it is told.
+    /// Returns when a deferred create is confirmed or, with `sent`, when it is sent.
     pub(crate) async fn tell_to_close(&self, file: &Arc<File>, sent: Option<Sent>) -> Result<()> {
         let ino = file.ino;
         let Some(sent) = sent.filter(|_| self.client.pending.creates.has(ino)) else {

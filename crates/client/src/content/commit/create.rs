@@ -1,4 +1,5 @@
-//! Making files before the server hears of them, and telling it (`docs/design/delegated-directories.md`).
+//! Deferred creates: files created locally and sent to the server later
+//! (`docs/design/delegated-directories.md`).
 
 use crate::content::Content;
 use crate::content::file::File;
@@ -20,12 +21,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// Pause before a server that refused is told again.
+/// Delay before a refused create is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
 impl Content {
-    /// Makes a file and opens it for writing, if that needs no question; none: it was not made. The
-    /// caller has looked at the session's lease.
+    /// Creates a file and opens it for writing, if that needs no request; otherwise `None`. The
+    /// caller has checked the session lease.
     pub(crate) fn make_here(
         &self,
         who: &Credentials,
@@ -44,7 +45,7 @@ impl Content {
         let at = self.server_time();
         let place = (dir, name.clone());
         let file = Arc::new(PendingCreate::new(drawn, place, who.clone(), mode, (at, now)));
-        // Before it is seen: who is asked for the directory back finds it.
+        // Registered before the file is visible, so that a recall of the directory finds it.
         creates.add(Arc::clone(&file));
         let child =
             |dir: &Attr| Some(birth::plain_child(drawn.ino, Kind::File, mode, dir, who, at));
@@ -60,14 +61,14 @@ impl Content {
         Some(self.open_new(who, &attr, held, flags).map(|opened| (attr, opened)))
     }
 
-    /// Asks for more numbers when few are left.
+    /// Reserves more inode numbers when few are left.
     pub(crate) fn draw_more(&self) {
         let Some(age) = self.client.pending.creates.runs_low() else { return };
         let client = Arc::clone(&self.client);
         self.client.runtime.spawn(async move {
             let request = v1::ReserveReq { caller: None, count: RESERVED_AT_ONCE };
             let reply = client.call(&Credentials::root(), request).await;
-            let reply = reply.inspect_err(|error| tracing::debug!(%error, "no numbers"));
+            let reply = reply.inspect_err(|error| tracing::debug!(%error, "cannot reserve inodes"));
             let v1::ReserveRep { count, first_ino, first_grant, .. } = reply.unwrap_or_default();
             let numbers = (0..u64::from(count))
                 .map(|n| Drawn { ino: Ino(first_ino + n), fence: Fence(first_grant + n) });
@@ -75,7 +76,7 @@ impl Content {
         });
     }
 
-    /// Sees to it that files which stay open are told, too.
+    /// Starts the timer that sends the creates of files that stay open.
     fn tell_in_time(&self) {
         if self.client.pending.creates.watched.swap(true, Ordering::AcqRel) {
             return;
@@ -91,7 +92,8 @@ impl Content {
                 content.client.tell(due.collect()).await;
                 if creates.is_empty() {
                     creates.watched.store(false, Ordering::Release);
-                    // One may have been made since, by somebody who saw that we look.
+                    // A file may have been created meanwhile by a thread that saw the timer
+                    // running.
                     if creates.is_empty() || creates.watched.swap(true, Ordering::AcqRel) {
                         return;
                     }
@@ -100,24 +102,24 @@ impl Content {
         });
     }
 
-    /// Returns when the server knows a file, at once if it does. Errors: why it does not.
+    /// Returns when the server has created the file. Errors: those of the create.
     pub(crate) async fn tell(&self, ino: Ino) -> Result<()> {
         if self.client.pending.creates.is_empty() {
             return Ok(());
         }
         self.client.rpc.hurry();
-        let cut = |e| Err(FsError::new(Code::Io, format!("a file could not be told: {e}")));
+        let cut = |e| Err(FsError::new(Code::Io, format!("deferred create task failed: {e}")));
         crate::interrupt::wait(self.begin_telling(ino)).await?.unwrap_or_else(cut)
     }
 
-    /// Tells in the background: goes on if nobody waits.
+    /// Sends a deferred create in a task that continues if the caller stops waiting.
     pub(crate) fn begin_telling(&self, ino: Ino) -> JoinHandle<Result<()>> {
         let content = self.arc();
         self.client.runtime.spawn(async move { content.tell_alone(ino, None).await })
     }
 
-    /// The name of a file is to be removed. True: the server could not be told of it, and now never will
-    /// be; its unsaved bytes go to the recovery area.
+    /// Prepares the removal of a file's name. Returns true if its create failed and is abandoned;
+    /// its unsaved bytes then go to the recovery area.
     pub(crate) async fn remove_untold(&self, ino: Ino) -> Result<bool> {
         match self.tell(ino).await {
             Ok(()) => return Ok(false),
@@ -130,7 +132,7 @@ impl Content {
         Ok(true)
     }
 
-    /// Tells of a file without its content: that of a later commit.
+    /// Sends a deferred create without the data, which a later commit sends.
     pub(crate) async fn tell_alone(&self, ino: Ino, sent: Option<Sent>) -> Result<()> {
         let Some(telling) = self.client.pending.creates.begin(ino).await else { return Ok(()) };
         let request = telling.file.telling();
@@ -138,8 +140,8 @@ impl Content {
         self.send_telling(ino, known.as_ref(), Some(telling), (request, sent)).await.map(drop)
     }
 
-    /// Returns when the server was told of what an earlier daemon made and did not tell. Numbers that it
-    /// did use are refused.
+    /// Sends the deferred creates left by an earlier daemon. The server refuses those whose inode
+    /// numbers were already used.
     pub(crate) async fn tell_left_over(&self) {
         let mut left = self.left_over.lock().await;
         while let Some(request) = left.last().cloned() {
@@ -147,15 +149,15 @@ impl Content {
             request.create.iter_mut().for_each(|file| file.left_over = true);
             let ino = request.ino;
             match self.client.call(&system(), request).await {
-                Ok(_) => tracing::info!(ino, "a new file of an earlier life is told"),
-                Err(error) => tracing::debug!(ino, %error, "told before, or refused"),
+                Ok(_) => tracing::info!(ino, "sent a deferred create of the previous daemon"),
+                Err(error) => tracing::debug!(ino, %error, "deferred create already sent or refused"),
             }
             left.pop();
         }
     }
 
-    /// The server refused to make a file. If it always will, nobody here has the file any more: what
-    /// was written goes to the recovery area.
+    /// Handles a refused create. If the refusal is final, the file is removed locally and its data
+    /// goes to the recovery area.
     pub(crate) fn not_made(
         &self,
         made: &PendingCreate,
@@ -176,7 +178,7 @@ impl Content {
         FsError::new(Code::Io, format!("the new file {name} was refused: {error}"))
     }
 
-    /// A file that was made here will never be known to the server.
+    /// Abandons a deferred create.
     fn give_up_making(&self, made: &PendingCreate, file: Option<&Arc<File>>) {
         let PendingCreate { drawn, dir, name, .. } = made;
         self.client.metadata.unmade(*dir, name, drawn.ino);

@@ -1,4 +1,7 @@
-//! Making unsaved work a new version (PROTOCOL 4.2).
+//! Commits unsaved work as a new version (PROTOCOL 4.2).
+//!
+//! A commit takes a snapshot under the write lease, uploads large ranges as objects, and sends the
+//! extents with small ranges inline. Commits of one file run one at a time.
 
 pub(super) mod close;
 pub(super) mod create;
@@ -30,46 +33,46 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
-/// What a commit is made for.
+/// The purpose of a commit, which determines what it waits for.
 #[derive(Clone, Debug)]
 pub(crate) enum Aim {
-    /// That others see it: the server answers as it is set.
+    /// Visibility to other clients, with the server's configured durability.
     Show,
-    /// As `Show`, but to be sent is enough (`docs/design/delegated-directories.md`).
+    /// Like `Show`, but sending is enough (`docs/design/delegated-directories.md`).
     Close(Sent),
-    /// As `Show`, and the lease goes back with it.
+    /// Like `Show`, and also releases the lease.
     Return,
-    /// fsync(2) or a synchronous write: it survives a power loss when it is answered.
+    /// fsync(2) or a synchronous write: the data survives a power loss once acknowledged.
     Sync,
 }
 
-/// What one commit is about.
+/// The inputs of one commit.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) held: Held,
     pub(crate) view: Arc<View>,
     pub(crate) snapshot: Snapshot,
-    /// The content changes; else only attributes do.
+    /// Whether the data changes, rather than only attributes.
     content: bool,
     staged: SetAttr,
     written_at: Option<Timestamp>,
-    /// How the changes travel that were not uploaded before.
+    /// How the changes that are not yet uploaded will be sent.
     pub(crate) pieces: Vec<Piece>,
-    /// Uploads that were begun before.
+    /// Uploads started ahead of the commit.
     pub(crate) ahead: Option<Taken>,
-    /// What of them the snapshot has as it was.
+    /// The extents of those uploads that are unchanged in the snapshot.
     uploaded: Vec<Extent>,
-    /// Changes that travel in the message, with their bytes.
+    /// Changes sent inline, with their bytes.
     inline: Vec<Extent>,
     /// Offset of the first change that did not fit into this commit.
     rest: Option<u64>,
 }
 
 impl Content {
-    /// Commits what is unsaved and returns when everybody sees it; at once if nothing is. Calls at the
-    /// same time share a commit. An interrupted caller leaves the commit running, if the server is away.
+    /// Commits the unsaved work, if any, and returns when it is visible to all clients. Concurrent
+    /// calls share a commit. If the server is unreachable, an interrupted caller leaves it running.
     ///
-    /// Errors: why the bytes are still unsaved, or `Io` if they had to be put aside.
+    /// Errors: the cause of the failure, or `Io` if the data was moved to the recovery area.
     pub(crate) async fn commit(&self, file: &Arc<File>) -> Result<()> {
         self.commit_for(file, Aim::Show).await.map(drop)
     }
@@ -91,21 +94,21 @@ impl Content {
         self.commit_task(file, aim).await
     }
 
-    /// The commit before a lease goes back; gives it back at the same time. False: there was nothing
-    /// to commit any more, so the lease is still here.
+    /// Commits and releases the lease in one request. Returns false if there was nothing left to
+    /// commit, in which case the lease is still held.
     pub(crate) async fn commit_for_return(&self, file: &Arc<File>) -> Result<bool> {
         self.commit_task(file, Aim::Return).await
     }
 
-    /// A commit that nobody waits for; its failure is reported by the next fsync or close, unless the
-    /// file was removed and there is none.
+    /// Commits without a waiting caller. The next fsync or close reports a failure, unless the file
+    /// was removed.
     pub(crate) async fn commit_in_background(&self, file: &Arc<File>) {
         if let Err(error) = self.commit(file).await
             && !self.buried(file).await
             && !(lacks_room(&error) && std::mem::replace(&mut file.lock().told_full, true))
         {
             let path = self.client.metadata.named(file.ino);
-            tracing::warn!(path, %error, "cannot be saved yet, trying again");
+            tracing::warn!(path, %error, "commit failed, will retry");
         }
     }
 
@@ -146,7 +149,7 @@ impl Content {
         let losses = file.lock().losses;
         let mut from = 0;
         loop {
-            // Unsaved bytes without lease: their rescue is under way.
+            // Unsaved bytes without a lease are being rescued.
             file.wait_until(|s| s.machine.committable().is_some() || !s.machine.is_dirty()).await;
             let ahead = self.end_uploads(file).await;
             let Some(job) = self.prepare(file, ahead, from).await? else {
@@ -239,7 +242,7 @@ impl Content {
         Ok(Some(job))
     }
 
-    /// Uploads, then commits. Answers the inode after it and what changed.
+    /// Uploads, then commits. Returns the new attributes and the changed extents.
     async fn send(&self, file: &Arc<File>, job: &Job, aim: &Aim) -> Result<(Attr, Vec<Extent>)> {
         let uploads = job.pieces.iter().any(|piece| matches!(piece, Piece::Object(_)));
         let ver = match &job.ahead {
@@ -291,7 +294,7 @@ impl Content {
         Ok((convert::need_attr(reply.attr)?, extents))
     }
 
-    /// Sends a commit; the first one of a file that the server does not know makes it.
+    /// Sends a commit, including the file's create if that is still deferred.
     async fn send_commit(
         &self,
         file: &Arc<File>,
@@ -302,7 +305,7 @@ impl Content {
         self.send_telling(file.ino, Some(file), telling, (request, aim.sent())).await
     }
 
-    /// Sends a commit that tells of a new file, or of none.
+    /// Sends a commit, with the deferred create `telling` if there is one.
     pub(super) async fn send_telling(
         &self,
         ino: Ino,
@@ -315,9 +318,9 @@ impl Content {
             made.go_along(&mut request, self.changed_at(ino));
         }
         let sent = sent.filter(|_| made.is_some() && sending::may());
-        // Its directory may have been made here, too.
+        // The creation of its directory may still be in flight.
         let after = made.as_ref().and_then(|made| self.client.pending.order.last(made.dir));
-        // Of what nobody else knows, what is known here stays true.
+        // No other client knows the file, so the cached attributes stay valid.
         let touched = if sent.is_some() { Vec::new() } else { vec![Key::Attr(ino)] };
         let order = Order { sent, after: Vec::from_iter(after) };
         let now = self.now();
@@ -353,8 +356,8 @@ impl Content {
         answer
     }
 
-    /// Who commits: the lease is proof enough. But times that ride along are the owner's to set, and
-    /// where the superuser is nobody only the owner itself may say so.
+    /// The credentials for a commit. The lease authorizes the data, but only the owner may set the
+    /// timestamps sent with it, so with root squashing the owner's IDs are used.
     async fn committer(&self, ino: Ino) -> Result<Credentials> {
         if !self.client.session.root_squash() {
             return Ok(system());
@@ -363,25 +366,25 @@ impl Content {
         Ok(Credentials::new(attr.uid, attr.gid, Vec::new()))
     }
 
-    /// The base moved although the lease is ours. That is our own doing if an earlier commit has no
-    /// known outcome: the same changes are valid on the version it made. Else somebody broke the
-    /// rules (row I12).
+    /// Handles a base version that changed under our lease. If an earlier commit had an unknown
+    /// outcome, it created that version, and the same changes apply to it. Otherwise this is a
+    /// protocol violation (row I12).
     async fn own_newer_base(&self, file: &Arc<File>, job: &Job, error: FsError) -> Result<u64> {
         if !file.lock().unsure {
-            let text = format!("the base of inode {} moved under its lease: {error}", file.ino);
+            let text = format!("the version of inode {} changed under its lease: {error}", file.ino);
             return Err(FsError::new(Code::Fenced, text));
         }
         let wanted = Wanted { have_ver: job.snapshot.base_ver, data_max: 0, from: 0, opened: true };
         Ok(self.get_content(&system(), file.ino, wanted).await?.attr.content_ver)
     }
 
-    /// Takes the new version over.
+    /// Adopts the new version.
     async fn committed(&self, file: &Arc<File>, job: &Job, attr: &Attr, extents: &[Extent]) {
         let _gate = file.gate.write().await;
         let (view, ver) = (&job.view, attr.content_ver);
         if job.content {
             if let Err(error) = view.working.committed(&job.snapshot, ver) {
-                tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot note a commit on disk");
+                tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot record a commit in the cache");
             }
             let mut manifest = view.manifest();
             if manifest.ver() != job.snapshot.base_ver {
@@ -426,7 +429,7 @@ impl State {
         unless_newer(&mut now.atime, then.atime);
         unless_newer(&mut now.mtime, then.mtime);
         unless_newer(&mut self.written_at, job.written_at);
-        // A write since then says so again at its own commit.
+        // A later write needs the flag again in its own commit.
         now.drop_suid &= self.written_at.is_some();
     }
 }
@@ -438,7 +441,7 @@ impl Content {
     }
 }
 
-/// The extents of the pieces that travel in the message.
+/// The extents of the holes and inline pieces.
 fn read_inline(view: &View, pieces: &[Piece]) -> Result<Vec<Extent>> {
     let mut inline = Vec::new();
     for piece in pieces {
@@ -460,7 +463,7 @@ fn lacks_room(error: &FsError) -> bool {
     matches!(error.code, Code::NoSpace | Code::QuotaExceeded)
 }
 
-/// `told`, or the default of a server that told nothing.
+/// The server's value `told`, or `default` if it sent none.
 fn or(told: u64, default: u64) -> u64 {
     if told == 0 { default } else { told }
 }

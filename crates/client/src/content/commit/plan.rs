@@ -1,11 +1,11 @@
-//! How the unsaved bytes of a file travel in a commit (PROTOCOL 4.2): inside the message, or as
-//! objects of at most one stripe each.
+//! Decides how a commit sends unsaved bytes (PROTOCOL 4.2): inline, or as objects of at most one
+//! stripe each.
 
 use crate::cache::Snapshot;
 use dfs_core::limits::{COMMIT_INLINE_MAX, COMPACT_EXTENTS, COMPACT_INLINE};
 use dfs_core::range::{Range, RangeSet};
 
-/// What an extent costs in a message beside its bytes.
+/// Message overhead per extent, in bytes.
 const OVERHEAD: u64 = 64;
 /// A commit has one extent for this many bytes of the message limit. That leaves room for inline
 /// data and for the extents of early uploads.
@@ -14,9 +14,9 @@ const MESSAGE_BYTES_PER_EXTENT: u64 = 4 * OVERHEAD;
 /// The bytes of one stripe that changed, as they will be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
-    /// Every range travels in the message.
+    /// Every range is sent inline.
     Inline(Vec<Range>),
-    /// All ranges, one behind the other, are one object.
+    /// The ranges are concatenated into one object.
     Object(Vec<Range>),
     /// Zeros, across any number of stripes.
     Hole(Range),
@@ -149,7 +149,7 @@ mod tests {
             let mut seen = Vec::new();
             for piece in plan(&data, &[], 256, 64) {
                 let (Piece::Inline(ranges) | Piece::Object(ranges)) = &piece else {
-                    panic!("a hole out of nothing")
+                    panic!("unexpected hole")
                 };
                 let stripe = ranges[0].start / 256;
                 prop_assert!(ranges.iter().all(|r| (r.end - 1) / 256 == stripe && r.start / 256 == stripe));

@@ -1,5 +1,5 @@
-//! Unsaved bytes whose lease is gone: asking for it again, else putting them aside (PROTOCOL 2.3,
-//! 2.4).
+//! Rescues unsaved bytes whose lease was lost: reacquires the lease, or else moves them to the
+//! recovery area (PROTOCOL 2.3, 2.4).
 
 use crate::cache::Unsaved;
 use crate::config::RdwrLease;
@@ -16,15 +16,15 @@ use dfs_core::{Code, Fence, FsError, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause before the server is asked again, or the recovery area is tried again.
+/// Delay before a request to the server or a move to the recovery area is retried.
 const RETRY: Duration = Duration::from_secs(5);
 
 const CORRUPT: &str = "unsaved bytes in the cache do not match their checksum";
 
 impl Content {
-    /// Takes up the unsaved work of an earlier life, before anybody opens a file: in the background
-    /// each file is committed if its base is still current, else put aside. Whoever wants to write
-    /// to such a file waits for that.
+    /// Recovers the unsaved work of an earlier daemon, before any file is opened. In the
+    /// background, each file is committed if its base is still current, and otherwise moved to the
+    /// recovery area. Writers of such a file wait for that.
     pub(crate) fn recover(&self) -> Result<()> {
         for work in self.cache.unsaved()? {
             let Some(working) = self.cache.get(work.header.ino)? else { continue };
@@ -49,7 +49,7 @@ impl Content {
             self.rescue(file, work.header.owner.fence).await;
             return self.commit_in_background(file).await;
         }
-        // Bytes that were never flushed may be zero now: only people can tell.
+        // Unflushed bytes may read as zero now, so the user must inspect the file.
         file.lock().loss_reason = match work.same_boot {
             true => CORRUPT,
             false => "the machine stopped before the work was committed",
@@ -74,8 +74,8 @@ impl Content {
         self.disown(file.ino, held.grant, held.fence).await;
     }
 
-    /// Asks for the lost lease on the same base (rows I9, I10); the server's refusal puts the bytes
-    /// aside. Asks until it gets an answer.
+    /// Requests the lost lease on the same base (rows I9, I10), retrying until the server replies.
+    /// A refusal moves the bytes to the recovery area.
     pub(crate) async fn rescue(&self, file: &Arc<File>, fence: Fence) {
         loop {
             if !file.lock().machine.in_transit() {
@@ -85,7 +85,7 @@ impl Content {
             match self.ask_rescue(file.ino, base_ver, fence).await {
                 Ok((held, _)) => {
                     if let Err(error) = self.own(file, &system(), held) {
-                        tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot note the new lease");
+                        tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot record the new lease");
                     }
                     tracing::info!(
                         path = self.client.metadata.named(file.ino),
@@ -100,15 +100,15 @@ impl Content {
                     return;
                 }
                 Err(error) => {
-                    tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot ask for a lost lease");
+                    tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot reacquire a lost lease");
                     tokio::time::sleep(RETRY).await;
                 }
             }
         }
     }
 
-    /// Puts the unsaved bytes into the recovery area and goes on with the newest version. While the
-    /// area is full they stay in the cache, and their handles fail all the same.
+    /// Moves the unsaved bytes to the recovery area and switches to the newest version. While the
+    /// area is full they stay in the cache, but their handles still fail.
     pub(crate) async fn save_aside(&self, file: &Arc<File>) {
         loop {
             let saved = self.try_save_aside(file).await;
@@ -117,7 +117,7 @@ impl Content {
             match saved {
                 Ok(()) => break,
                 Err(error) => {
-                    tracing::error!(path = self.client.metadata.named(file.ino), %error, "cannot put unsaved work aside");
+                    tracing::error!(path = self.client.metadata.named(file.ino), %error, "cannot move unsaved work to the recovery area");
                     tokio::time::sleep(RETRY).await;
                 }
             }
@@ -128,7 +128,7 @@ impl Content {
     }
 
     async fn try_save_aside(&self, file: &Arc<File>) -> Result<()> {
-        // Without an answer the old version will do: the next reader learns of the newest.
+        // Without a reply the old version suffices; the next reader fetches the newest.
         let saved = self.saved_as(file).await;
         let target = self.newest(file).await;
         let _gate = file.gate.write().await;
@@ -137,7 +137,7 @@ impl Content {
             tracing::info!(
                 path = self.client.metadata.named(file.ino),
                 ver,
-                "unsaved work was saved, and the answer lost"
+                "unsaved work was already committed; the reply was lost"
             );
             *view.manifest() = crate::content::file::manifest::Manifest::new(ver, size);
             return view.working.abandon(ver, size);
@@ -145,7 +145,7 @@ impl Content {
         let Some(work) = view.working.unsaved() else { return Ok(()) };
         let known = self.client.metadata.last_path(file.ino);
         let meta = Meta {
-            // This life knows better where the file is, or it knows nothing.
+            // A path known to this daemon is more recent than the journal's.
             path: if known.starts_with(b"/") { known } else { work.header.owner.path },
             uid: work.header.owner.uid,
             reason: file.lock().loss_reason.to_owned(),
@@ -157,8 +157,8 @@ impl Content {
         Ok(())
     }
 
-    /// The newest version of a small file, if it has what is unsaved here: our own commit made it, and
-    /// nobody heard the answer.
+    /// The newest version of a small file if it equals the unsaved work, which means that our
+    /// commit succeeded and its reply was lost.
     async fn saved_as(&self, file: &File) -> Option<Target> {
         let working = Arc::clone(&file.view().working);
         let work = working.dirty_snapshot().ok()?;
@@ -187,7 +187,7 @@ impl Content {
     }
 }
 
-/// Whether the server has decided.
+/// Whether the error is a definitive refusal by the server.
 fn is_refusal(error: &FsError) -> bool {
     matches!(
         error.code,

@@ -1,4 +1,4 @@
-//! Writing changed bytes as new objects, some at a time.
+//! Uploads changed bytes as new objects, several at a time.
 
 use super::plan::Piece;
 use crate::content::Content;
@@ -17,9 +17,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Objects written at a time; each is in memory as a whole meanwhile.
+/// Number of concurrent object uploads. Each object is held entirely in memory.
 const AT_ONCE: usize = 4;
-/// How often a recalled holder says how far it is.
+/// Interval between progress reports during a recall.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 impl Content {
@@ -29,14 +29,14 @@ impl Content {
         self.reserve_number(file, job.held, bytes).await
     }
 
-    /// A version number for objects of so many bytes.
+    /// Reserves a version number for objects totalling `bytes`.
     pub(crate) async fn reserve_number(
         &self,
         file: &Arc<File>,
         held: Held,
         bytes: u64,
     ) -> Result<u64> {
-        // It grants nothing for a file that it does not know.
+        // The server grants nothing for a file whose create is still deferred.
         self.tell(file.ino).await?;
         let request = v1::NewUploadReq {
             caller: None,
@@ -53,7 +53,7 @@ impl Content {
         Ok(ver)
     }
 
-    /// Writes the objects of a commit under the version number `ver`. Answers the extents they make.
+    /// Uploads the objects of a commit under version number `ver`. Returns their extents.
     pub(crate) async fn upload(
         &self,
         file: &Arc<File>,
@@ -111,7 +111,7 @@ impl Content {
         let n = match self.client.rpc.stripes().await {
             None => count,
             Some(stripes) => {
-                // Unknown, it is as wide as others.
+                // If the attributes cannot be read, the default stripe width applies.
                 let own = self.client.xattrs(ino).await.unwrap_or_default();
                 stripes.of_file(&*own).number(count, off)
             }
@@ -134,7 +134,7 @@ impl Content {
         Ok(())
     }
 
-    /// Runs work on many bytes where it keeps no request waiting.
+    /// Runs bulk work on a background thread, so that it delays no request.
     pub(crate) async fn off_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -145,7 +145,7 @@ impl Content {
         }
     }
 
-    /// Tells the server every second how many bytes were sent: only a recall makes it listen.
+    /// Reports the bytes sent every second. The server uses the reports only during a recall.
     pub(crate) fn report_progress(
         &self,
         grant: GrantId,
@@ -166,7 +166,7 @@ impl Content {
     }
 }
 
-/// The extents of an object that holds `ranges` one behind the other.
+/// The extents of an object that is the concatenation of `ranges`.
 fn packed(name: ObjectName, ranges: &[Range]) -> Vec<Extent> {
     let mut off = 0;
     let mut extents = Vec::new();

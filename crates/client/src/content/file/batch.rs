@@ -1,4 +1,4 @@
-//! Objects that were uploaded before the commit that will name them.
+//! Objects uploaded ahead of the commit that will reference them.
 
 use super::State;
 use super::view::View;
@@ -14,9 +14,9 @@ use tokio::sync::{Notify, OnceCell};
 pub(crate) struct Batch {
     pub(crate) held: Held,
     pub(crate) view: Arc<View>,
-    /// The version number they are written under, asked for with the first.
+    /// Their version number, requested with the first upload.
     pub(crate) ver: OnceCell<u64>,
-    /// Bytes stored, for the server that waits for the lease.
+    /// Bytes uploaded, for progress reports during a recall.
     pub(crate) sent: Arc<AtomicU64>,
     pub(crate) progress: Mutex<Progress>,
     pub(crate) ended: Notify,
@@ -27,31 +27,31 @@ pub(crate) struct Progress {
     pub(crate) running: usize,
     pub(crate) next: u32,
     pub(crate) done: Vec<Uploaded>,
-    /// The server does not know the version number, or may not.
+    /// The version number may be unknown to the server.
     pub(crate) void: bool,
 }
 
 /// An object of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Uploaded {
-    /// What it holds.
+    /// The range it holds.
     pub(crate) sent: Sent,
     /// Its name.
     pub(crate) name: ObjectName,
 }
 
-/// What a commit takes over of a batch.
+/// The part of a batch that a commit takes over.
 #[derive(Debug)]
 pub(crate) struct Taken {
     /// The lease they were written under.
     pub(crate) held: Held,
-    /// The version number of the objects, good for further ones.
+    /// The version number of the objects, also valid for further ones.
     pub(crate) ver: u64,
-    /// The number of the next one.
+    /// The number of the next object.
     pub(crate) next: u32,
-    /// Those that are stored.
+    /// The completed uploads.
     pub(crate) done: Vec<Uploaded>,
-    /// Their bytes; counts on.
+    /// The running count of uploaded bytes.
     pub(crate) sent: Arc<AtomicU64>,
 }
 
@@ -71,7 +71,7 @@ impl Batch {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns when no upload is under way.
+    /// Returns when no upload is in flight.
     pub(crate) async fn wait(&self) {
         loop {
             let ended = self.ended.notified();
@@ -86,7 +86,7 @@ impl Batch {
 }
 
 impl Taken {
-    /// What is in `snapshot` as it was uploaded.
+    /// The extents of the uploads that are unchanged in `snapshot`.
     pub(crate) fn unchanged(&self, snapshot: &Snapshot) -> Vec<Extent> {
         let same = self.done.iter().filter(|uploaded| snapshot.ahead.contains(&uploaded.sent));
         same.map(|uploaded| Extent {
@@ -98,20 +98,20 @@ impl Taken {
 }
 
 impl State {
-    /// A commit has looked at what was written: the next uploads are for the next one.
+    /// A commit has taken its snapshot, so further uploads belong to the next commit.
     pub(crate) fn taken_up(&mut self, unit: u64) {
         self.committing = false;
         self.ahead.committed(unit);
     }
 
-    /// The lease of the batch is gone, and with it the right to name what was uploaded.
+    /// Drops the batch after its lease is lost, since its objects can no longer be committed.
     pub(crate) fn forget_batch(&mut self) {
         if let Some(ver) = self.batch.take().and_then(|batch| batch.ver.get().copied()) {
             self.uploading.remove(&ver);
         }
     }
 
-    /// Nobody will name what was uploaded.
+    /// Abandons uploads that no commit will reference.
     pub(crate) fn give_up(&mut self, taken: Option<Taken>) -> Option<Taken> {
         if let Some(taken) = taken {
             self.uploading.remove(&taken.ver);

@@ -1,4 +1,4 @@
-//! What becomes of files that nobody has open any more.
+//! Cleanup of files that are no longer open.
 
 use crate::content::Content;
 use crate::content::file::File;

@@ -1,4 +1,4 @@
-//! What others than the daemon see of a working file, and what they store into it.
+//! Tests of passthrough reads and of stores through mappings.
 
 use crate::cache::{Cache, ReadOutcome, WorkingFile};
 use dfs_core::Ino;
@@ -27,7 +27,7 @@ fn full(cache: &Cache) -> Arc<WorkingFile> {
     file
 }
 
-/// As somebody who has the file mapped does it.
+/// Simulates a store through a mapping.
 fn store(file: &WorkingFile, at: u64, bytes: &[u8]) {
     OpenOptions::new().write(true).open(file.path()).unwrap().write_all_at(bytes, at).unwrap();
 }
@@ -43,48 +43,48 @@ fn read(file: &WorkingFile) -> Vec<u8> {
 }
 
 #[test]
-fn lent_is_taken_back_when_nobody_has_it_open_any_more() {
+fn passthrough_ends_when_no_process_has_the_file_open() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
     assert!(file.lend().unwrap());
     let reader = std::fs::File::open(file.path()).unwrap();
     file.take_back();
-    assert!(file.is_lent(), "somebody reads it");
+    assert!(file.is_lent(), "a reader has it open");
     drop(reader);
     let registered = file.on_disk().unwrap();
     file.take_back();
-    assert!(!file.is_lent(), "a copy of our own descriptor is nobody else");
+    assert!(!file.is_lent(), "a duplicate of our descriptor does not count");
     drop(registered);
     assert!(file.lend().unwrap());
     file.expect_stores().unwrap();
     file.take_back();
-    assert!(file.is_lent(), "somebody may store into it");
+    assert!(file.is_lent(), "stores are expected");
 }
 
 #[test]
-fn lent_is_only_what_is_whole_and_was_looked_at_in_this_life() {
+fn passthrough_requires_a_complete_file_verified_by_this_daemon() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = cache.open_file(INO, 1, SIZE).unwrap();
-    assert!(!file.lend().unwrap(), "nothing is here");
+    assert!(!file.lend().unwrap(), "nothing is cached");
     file.fill(1, 0, &base()[..1000]).unwrap();
-    assert!(!file.lend().unwrap(), "a part is here");
+    assert!(!file.lend().unwrap(), "only a part is cached");
     file.fill(1, 0, &base()[..]).unwrap();
     assert!(file.lend().unwrap() && file.is_lent());
     cache.persist().unwrap();
     drop((file, cache));
     let cache = open(dir.path());
     let file = cache.get(INO).unwrap().unwrap();
-    assert!(!file.lend().unwrap(), "nobody has looked at it in this life");
+    assert!(!file.lend().unwrap(), "not verified since the restart");
     let mut bytes = Vec::new();
     file.read(Range::new(0, 3 * CHECKSUM_BLOCK), &mut bytes).unwrap();
-    assert!(!file.lend().unwrap(), "a part was looked at");
+    assert!(!file.lend().unwrap(), "only a part is verified");
     assert!(read(&file) == base() && file.lend().unwrap());
 }
 
 #[test]
-fn lent_file_has_zeros_on_disk_where_the_map_has_holes() {
+fn passthrough_file_has_zeros_on_disk_in_holes() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = cache.open_file(INO, 1, SIZE).unwrap();
@@ -101,7 +101,7 @@ fn lent_file_has_zeros_on_disk_where_the_map_has_holes() {
 }
 
 #[test]
-fn lent_file_keeps_its_bytes_until_newer_ones_are_written_over_them() {
+fn passthrough_file_keeps_old_bytes_until_they_are_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
@@ -110,8 +110,8 @@ fn lent_file_keeps_its_bytes_until_newer_ones_are_written_over_them() {
     assert!(file.missing(WHOLE).is_empty(), "it is not evicted");
     let changed = Range::new(70_000, 71_000);
     file.advance(2, SIZE + 500, &[changed]).unwrap();
-    assert!(on_disk(&file) == base(), "nothing new is here");
-    assert!(!file.lend().unwrap(), "nor is it whole");
+    assert!(on_disk(&file) == base(), "the old bytes stay");
+    assert!(!file.lend().unwrap(), "the file is incomplete");
     for gap in file.missing(Range::ALL) {
         let mut newer = base();
         newer.resize(SIZE as usize + 500, 9);
@@ -122,12 +122,12 @@ fn lent_file_keeps_its_bytes_until_newer_ones_are_written_over_them() {
     let now = on_disk(&file);
     assert!(now.len() as u64 == SIZE + 500 && now[70_000] == 8 && now[SIZE as usize] == 9);
     file.reset(3, 1000).unwrap();
-    assert!(on_disk(&file) == base()[..1000], "cut, not emptied");
+    assert!(on_disk(&file) == base()[..1000], "truncated, not emptied");
     assert_eq!(file.missing(Range::ALL), [Range::new(0, 1000)]);
 }
 
 #[test]
-fn stores_into_a_mapped_file_are_unsaved_work_and_not_rot() {
+fn stores_into_a_mapped_file_are_unsaved_work_not_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
@@ -148,7 +148,7 @@ fn stores_into_a_mapped_file_are_unsaved_work_and_not_rot() {
     file.take_stores(&found).unwrap();
     let snapshot = file.dirty_snapshot().unwrap();
     assert_eq!(snapshot.ranges, [Range::new(0, 2 * CHECKSUM_BLOCK)]);
-    // Stored while the commit is under way, so maybe not in it.
+    // A store during the commit, which may miss it.
     store(&file, 70_100, b"late");
     want[70_100..70_104].copy_from_slice(b"late");
     file.committed(&snapshot, 2).unwrap();
@@ -158,7 +158,7 @@ fn stores_into_a_mapped_file_are_unsaved_work_and_not_rot() {
     drop((file, cache));
     let cache = open(dir.path());
     let file = cache.get(INO).unwrap().unwrap();
-    assert_eq!(file.unsaved().unwrap().ranges, found, "the journal knows");
+    assert_eq!(file.unsaved().unwrap().ranges, found, "the store is journaled");
     assert!(file.read_dirty(&found).unwrap() == want[65_536..131_072]);
 }
 
@@ -181,7 +181,7 @@ fn stores_are_expected_until_the_file_is_unused_and_all_are_found() {
 }
 
 #[test]
-fn stores_beside_a_change_of_a_newer_version_stay() {
+fn stores_next_to_a_range_changed_by_a_newer_version_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
@@ -216,5 +216,5 @@ fn stores_that_a_killed_daemon_has_not_seen_are_found_by_the_next() {
     assert_eq!(read(&mapped[0])[70_000..70_006], *b"stored");
     mapped[0].end_stores().unwrap();
     drop((mapped, cache));
-    assert!(open(dir.path()).mapped_before().unwrap().is_empty(), "a daemon that ended well");
+    assert!(open(dir.path()).mapped_before().unwrap().is_empty(), "after a clean shutdown");
 }

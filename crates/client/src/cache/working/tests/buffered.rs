@@ -1,4 +1,4 @@
-//! Writes that are answered before they are carried out.
+//! Tests of buffered writes, which are acknowledged before they are applied.
 
 use super::*;
 use crate::cache::write_buffer::SLOT_DATA;
@@ -6,7 +6,7 @@ use crate::cache::write_buffer::SLOT_DATA;
 const BLOCK: u64 = 4096;
 
 impl Model {
-    /// All of the file is here and clean, but for a byte: what comes next may wait.
+    /// Makes the file fully cached and clean except for one byte, so that writes are buffered.
     fn make_ready(&mut self) {
         self.view.resize(SPACE as usize, 0);
         self.file().truncate(SPACE).unwrap();
@@ -22,7 +22,7 @@ impl Model {
         put(&mut self.view, at, &bytes);
     }
 
-    /// Writes that are answered; then the daemon dies, or carries them out.
+    /// Buffers writes, then kills the daemon or applies them.
     pub(in crate::cache::working::tests) fn soon(
         &mut self,
         writes: Vec<(u64, u64, u8)>,
@@ -54,7 +54,7 @@ fn ready() -> Model {
 }
 
 #[test]
-fn answered_writes_survive_the_daemon_in_their_order() {
+fn buffered_writes_survive_a_crash_in_order() {
     let mut model = ready();
     let ver = model.file().version();
     for (at, len) in [(BLOCK, BLOCK), (5, 100), (BLOCK + 7, 1), (9 * BLOCK, SLOT_DATA as u64)] {
@@ -70,7 +70,7 @@ fn answered_writes_survive_the_daemon_in_their_order() {
 }
 
 #[test]
-fn answered_writes_are_seen_by_every_look_at_the_file() {
+fn buffered_writes_are_visible_to_every_access() {
     let looks: [fn(&mut Model); 6] = [
         |model| model.check_bytes(Range::new(0, SPACE)),
         |model| model.commit(None, None),
@@ -87,14 +87,14 @@ fn answered_writes_are_seen_by_every_look_at_the_file() {
         model.write_soon(BLOCK, 100, 1);
         assert!(model.is_waiting());
         look(&mut model);
-        assert!(!model.is_waiting(), "look {n}");
+        assert!(!model.is_waiting(), "access {n}");
         model.check_bytes(Range::new(0, SPACE));
         model.kill_and_compare();
         model.check_bytes(Range::new(0, SPACE));
     }
 }
 
-/// Whether a write of `len` bytes at `at` waits after `before`.
+/// Whether a write of `len` bytes at `at` is buffered after `before`.
 fn waits(before: fn(&mut Model), at: u64, len: u64) -> bool {
     let mut model = ready();
     before(&mut model);
@@ -105,27 +105,27 @@ fn waits(before: fn(&mut Model), at: u64, len: u64) -> bool {
 }
 
 #[test]
-fn write_waits_only_where_nothing_but_work_is_left_to_do() {
+fn write_is_buffered_only_if_it_cannot_fail() {
     assert!(waits(|_| {}, 0, BLOCK));
     assert!(!waits(|_| {}, 0, SLOT_DATA as u64 + 1), "too long");
     assert!(!waits(|_| {}, SPACE - 1, 2), "the file grows");
     assert!(!waits(|model| model.write(0, BLOCK, 2), 0, BLOCK), "unsaved already");
     assert!(!waits(|model| model.commit(None, None), 0, BLOCK), "nothing is unsaved");
-    assert!(!waits(|model| assert!(model.file().lend().unwrap()), 0, BLOCK), "others read it");
+    assert!(!waits(|model| assert!(model.file().lend().unwrap()), 0, BLOCK), "passthrough mode");
     let punch = |model: &mut Model| {
         let hole = Range::of_len(CHECKSUM_BLOCK, CHECKSUM_BLOCK);
         model.file().punch(hole, true).unwrap();
         put(&mut model.view, hole.start, &vec![0; hole.len() as usize]);
     };
-    assert!(!waits(punch, 0, BLOCK), "it may need room");
+    assert!(!waits(punch, 0, BLOCK), "it may need space");
     let evicted = |model: &mut Model| {
         model.file().evict(Range::of_len(CHECKSUM_BLOCK, 1)).unwrap();
     };
-    assert!(!waits(evicted, 0, BLOCK), "not all is here");
+    assert!(!waits(evicted, 0, BLOCK), "not fully cached");
 }
 
 #[test]
-fn write_that_cannot_be_carried_out_waits_and_is_not_overlooked() {
+fn failed_buffered_write_stays_queued_and_fails_later_operations() {
     let mut model = ready();
     let path = model.file().path();
     let ver = model.file().version();
@@ -149,7 +149,7 @@ fn write_that_cannot_be_carried_out_waits_and_is_not_overlooked() {
 }
 
 #[test]
-fn answered_writes_of_a_removed_file_leave_no_slot() {
+fn buffered_writes_of_a_removed_file_free_their_slots() {
     let mut model = ready();
     model.write_soon(BLOCK, BLOCK, 1);
     model.cache().remove(INO).unwrap();
@@ -160,7 +160,7 @@ fn answered_writes_of_a_removed_file_leave_no_slot() {
 }
 
 #[test]
-fn writers_answered_side_by_side_lose_nothing() {
+fn concurrent_buffered_writers_lose_nothing() {
     let mut model = ready();
     let file = model.file();
     std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! Journals cut off at every byte.
+//! Tests of journals truncated at every byte.
 
 use super::*;
 
@@ -36,7 +36,7 @@ fn journal_torn_at_every_byte_keeps_what_came_before() {
         assert_eq!(found.header.owner, owner);
         let mut map = FileMap::new(1, 0);
         found.resume(&mut map, &file.lock().disk_file().unwrap().unwrap()).unwrap();
-        // The write at 300 was partly punched away, so as the last record it is not believed.
+        // The write at 300 was partly punched, so it fails verification as the last record.
         let want = states.iter().rev().find(|s| s.0 <= cut as u64).map(|s| &s.1);
         let want = want.cloned().unwrap_or_else(|| FileMap::new(1, 0));
         let believed = want.dirty != map.dirty;
@@ -49,7 +49,7 @@ fn journal_torn_at_every_byte_keeps_what_came_before() {
 }
 
 #[test]
-fn journal_with_bytes_torn_at_every_byte_keeps_what_came_before() {
+fn journal_with_payloads_torn_at_every_byte_keeps_earlier_records() {
     let model = Model::new(0);
     let file = model.file();
     let path = model.dir.path().join("unsaved").join(format!("{:016x}", INO.0));
@@ -72,7 +72,7 @@ fn journal_with_bytes_torn_at_every_byte_keeps_what_came_before() {
     assert!(file.is_kept());
     let whole = std::fs::read(&path).unwrap();
     let header = Found::read(&path).unwrap().unwrap().header;
-    // An earlier journal in the same file, of the same shape, has left its end.
+    // The tail of an earlier, similar journal remains in the same file.
     let left = {
         let other = Model::new(0);
         (0..5).for_each(|_| other.file().write(0, &[4; 100]).unwrap());
