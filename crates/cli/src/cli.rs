@@ -1,4 +1,4 @@
-//! The command line. The arguments of a command stand beside what carries it out.
+//! The command line. Each command's arguments are defined next to its implementation.
 
 use crate::backup::{Backup, Restore};
 use crate::command::cache::Cache;
@@ -28,18 +28,18 @@ use crate::txn::{self, Txn};
 use clap::{Parser, Subcommand};
 
 const ABOUT: &str = "\
-The server is that of --server, else of $DFS_SERVER, else that of the mount that the current
-directory is in, else 127.0.0.1:7440. Paths there begin at the root of its tree; in a mount of
-that server, those without a leading / begin in the current directory.
+The server is taken from --server, then $DFS_SERVER, then the mount that contains the current
+directory, and defaults to 127.0.0.1:7440. Remote paths start at the server's root. Inside a mount
+of that server, paths without a leading / are relative to the current directory.
 
-`dfs SOURCE DIR -o OPTIONS` mounts, as mount(8) asks for it: see dfs-fuse --help.";
+`dfs SOURCE DIR -o OPTIONS` mounts the file system, as called by mount(8): see dfs-fuse --help.";
 
 const AGAIN: &str = "\
-What is there with the same size and time is skipped, so a copy that was cut off goes on with the
-next one. DIR/. stands for what is in DIR: it goes into a directory that is there.";
+Files with the same size and modification time are skipped, so repeating an interrupted copy
+resumes it. Use DIR/. to copy the contents of DIR into an existing directory.";
 
 const STEP: &str = "\
-It runs until it is stopped. A file that was changed on both sides is kept twice: the server's
+Sync runs until it is stopped. If a file changed on both sides, both versions are kept: the server's
 version keeps the name, and the local one becomes NAME.conflict-HOST-TIME. DIR/.dfsignore lists the
 paths to ignore, in the syntax of .gitignore. Deleting more than half of the files needs --confirm.
 Local files that sync deletes or replaces are kept for 30 days: see --kept and --restore.";
@@ -48,23 +48,23 @@ const ANEW: &str = "\
 Running it again updates the backup; it exits with 1 if anything was skipped or is corrupt.
 `dfs restore` creates a data directory from a backup.";
 
-/// Copy and manage the files of a dfs server without a mount, and see who uses them
+/// Copy and manage files on a dfs server without mounting it, and monitor and maintain the server
 #[derive(Debug, Parser)]
 #[command(name = "dfs", version = dfs_core::VERSION.as_str(), after_help = ABOUT)]
 #[command(arg_required_else_help = true, disable_help_subcommand = true)]
 pub struct Cli {
-    /// Ask this server: HOST, HOST:PORT or unix:/path
+    /// Server to connect to: HOST, HOST:PORT or unix:/path
     #[arg(long, global = true, value_name = "SERVER", help_heading = "Server")]
     pub server: Option<String>,
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What the program can do.
+/// The subcommands of `dfs`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Use an invitation: from then on the server knows this user, or this machine if root does it
+    /// Log in with an invitation, as this user or (when run as root) as this machine
     Login(Login),
     /// Copy files and directories from the server
     #[command(after_help = AGAIN)]
@@ -72,12 +72,12 @@ pub enum Command {
     /// Copy files and directories to the server
     #[command(after_help = AGAIN)]
     Put(Put),
-    /// List a directory, or what matches a pattern
+    /// List a directory, or the paths that match a pattern
     Ls(Ls),
-    /// Keep a local directory and one of the server in step, both ways
+    /// Synchronize a local directory with a directory on the server, in both directions
     #[command(after_help = STEP)]
     Sync(Sync),
-    /// Print files
+    /// Print the contents of files
     Cat(Cat),
     /// Show the attributes of files and directories
     Stat(Stat),
@@ -88,58 +88,58 @@ pub enum Command {
     Mv(Mv),
     /// Remove files
     Rm(Rm),
-    /// Make directories
+    /// Create directories
     Mkdir(Mkdir),
-    /// Make many changes at one moment, or none of them
+    /// Apply several changes atomically
     #[command(after_help = txn::LINES)]
     Txn(Txn),
-    /// List what matches a pattern, however deep
+    /// Search recursively for paths that match a pattern
     Find(Find),
-    /// Show the space that each entry of a directory takes, the largest last
+    /// Show the disk usage of each entry in a directory, largest last
     Du(Du),
-    /// Show the space of the server
+    /// Show the server's used and free space
     Df(Table),
-    /// Print the changes of a directory with all below it, or of a file, as they happen
+    /// Print changes to a file or directory tree as they happen
     Watch(Watch),
-    /// List who was given a file and is told of its changes, with the version that each has
+    /// List the clients that cache a file, and the version that each has
     WhoHas(WhoHas),
-    /// Show who makes how many calls, and reads and writes how much
+    /// Show request rates and read and write throughput per client
     Top(Top),
-    /// Show how the server and this machine's mounts are, and what is not saved yet
+    /// Show the status of the server and of local mounts, including unsaved data
     Status(Status),
-    /// Say what blocked programs wait for, and on whom
+    /// Show what blocked processes are waiting for, and which client holds it
     Why(Why),
-    /// Look into the caches of mounts, and keep files there
+    /// Inspect and manage the caches of local mounts
     Cache(Cache),
-    /// Look after work of mounts that could not be saved
+    /// List, restore or discard data that a mount could not save
     Recovered(Recovered),
-    /// List the machines that mount the tree
+    /// List the clients that have the file system mounted
     Clients(Table),
-    /// List who may write which file, and how many wait for it
+    /// List write leases and the number of clients waiting for each
     Leases(Held),
-    /// List record locks, and who waits for them
+    /// List record locks and waiting lock requests
     Locks(Held),
-    /// List the file stores of a cluster, or empty one
+    /// List the file stores of a cluster, or drain one
     Stores(Stores),
-    /// Copy all that the server stores, as of one moment, while it serves
+    /// Create or update a consistent backup of a running server
     #[command(after_help = ANEW)]
     Backup(Backup),
-    /// Make a new data folder from a backup, and check every byte of it
+    /// Create a data directory from a backup, verifying all checksums
     Restore(Restore),
-    /// Look for damage while the server serves; exit with 1 if there is any
+    /// Check a running server for corruption; exit with 1 if any is found
     Fsck(Fsck),
-    /// Compare all stored content with its checksums; exit with 1 if something is damaged
+    /// Verify the checksums of all file data; exit with 1 if any is corrupt
     Scrub(Scrub),
-    /// Remove stored content that no file has any more
+    /// Remove stored objects that no file refers to
     Gc(Gc),
-    /// Check the server and this machine's mounts, and say what to do; exit with 1 if something is wrong
+    /// Check the server and local mounts, and suggest fixes; exit with 1 if there is a problem
     Health(Health),
-    /// Write manual pages and shell completions below a directory, for packages
+    /// Write manual pages and shell completions to a directory, for packaging
     #[command(hide = true)]
     Manual(Manual),
 }
 
-/// A mistake on the command line in one line, and what to do about it, from what clap says at length.
+/// Condenses clap's multi-line error into a one-line message and a hint.
 pub fn brief(long: &str) -> (String, String) {
     let mut paragraphs = long
         .trim()

@@ -1,4 +1,4 @@
-//! What goes wrong, in one line, with what to do about it in a second one.
+//! Errors of the command: a one-line message and an optional hint.
 
 use crate::progress::Progress;
 use crate::text;
@@ -12,7 +12,7 @@ use tokio::task::JoinError;
 pub const FAILED: u8 = 1;
 /// Exit code: the command line is wrong.
 pub const MISUSED: u8 = 2;
-/// Exit code of a program that SIGINT ended, as shells have it.
+/// Exit code after SIGINT, by shell convention.
 const INTERRUPTED: u8 = 130;
 
 /// Shorthand for results that fail with [`Failure`].
@@ -21,47 +21,47 @@ pub type Result<T, E = Failure> = std::result::Result<T, E>;
 /// Why a command ends early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// To be said.
+    /// An error that has yet to be printed.
     Said(Box<Said>),
-    /// Everything has been said.
+    /// All errors have already been printed.
     Told,
-    /// A command that was run has failed so, and said why.
+    /// A child command failed with this exit code and printed its own error.
     Ended(u8),
     /// The command line is wrong, and the help has been printed.
     Misused,
-    /// Nobody reads the output any more.
+    /// The reader of standard output has exited.
     Unread,
-    /// The user has had enough.
+    /// The user interrupted the command.
     Interrupted,
 }
 
-/// A failure in words.
+/// An error message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Said {
-    /// `PATH: what is wrong`, one line.
+    /// One line of the form `PATH: cause`.
     line: String,
-    /// What to do about it.
+    /// A suggested fix.
     hint: Option<String>,
-    /// Whatever else is tried fails as well.
+    /// Whether all further operations would fail too.
     ends_all: bool,
     /// The exit code.
     code: u8,
 }
 
 impl Said {
-    /// What is wrong, without the hint.
+    /// The message without the hint.
     pub fn line(&self) -> &str {
         &self.line
     }
 }
 
 impl Failure {
-    /// A failure that concerns one thing.
+    /// An error about one subject, usually a path.
     pub fn new(subject: impl fmt::Display, what: impl fmt::Display) -> Failure {
         Failure::line(format!("{subject}: {what}"))
     }
 
-    /// A failure that concerns nothing in particular.
+    /// An error without a subject.
     pub fn line(line: impl Into<String>) -> Failure {
         let said = Said { line: line.into(), hint: None, ends_all: false, code: FAILED };
         Failure::Said(Box::new(said))
@@ -73,30 +73,30 @@ impl Failure {
         Failure::Said(Box::new(said))
     }
 
-    /// What the server said of one thing.
+    /// Converts a server error, adding a hint for common causes.
     pub fn of_server(subject: impl fmt::Display, error: &FsError) -> Failure {
         let failure = Failure::new(subject, explain(error));
         match error.code {
             Code::Unavailable => {
-                failure.final_for_all().hint("`dfs health` says how the server is")
+                failure.final_for_all().hint("`dfs health` checks the server")
             }
             Code::TooOld => {
-                failure.final_for_all().hint("dfs and dfs-server are of different versions")
+                failure.final_for_all().hint("dfs and dfs-server have different versions")
             }
             Code::NoSpace => {
-                failure.final_for_all().hint("`dfs df` shows the space, `dfs du` who has it")
+                failure.final_for_all().hint("`dfs df` shows the free space, `dfs du` what uses it")
             }
             Code::Grace(_) => {
-                failure.hint("the server has just started: try again in some seconds")
+                failure.hint("the server has just started: try again in a few seconds")
             }
             Code::Busy | Code::WouldBlock | Code::TextBusy => {
-                failure.hint("`dfs leases` shows who writes which file")
+                failure.hint("`dfs leases` shows which client is writing each file")
             }
             _ => failure,
         }
     }
 
-    /// What this machine said of one thing.
+    /// Converts an operating system error.
     pub fn of_system(subject: impl fmt::Display, error: &io::Error) -> Failure {
         let failure = match error.raw_os_error().map(errno::code_of) {
             None | Some(Code::Other(_)) => Failure::new(subject, error),
@@ -108,12 +108,12 @@ impl Failure {
         }
     }
 
-    /// What this machine said of one of its files.
+    /// Converts an operating system error about a local path.
     pub fn of_local(path: &Path, error: &io::Error) -> Failure {
         Failure::of_system(text::shown(path), error)
     }
 
-    /// The same with what to do about it.
+    /// Adds a hint.
     pub fn hint(mut self, hint: impl Into<String>) -> Failure {
         if let Failure::Said(said) = &mut self {
             said.hint = Some(hint.into());
@@ -121,7 +121,7 @@ impl Failure {
         self
     }
 
-    /// The same, and all further attempts would fail like this one.
+    /// Marks the error as fatal: all further operations would fail the same way.
     pub fn final_for_all(mut self) -> Failure {
         if let Failure::Said(said) = &mut self {
             said.ends_all = true;
@@ -129,12 +129,12 @@ impl Failure {
         self
     }
 
-    /// Whether to try nothing else.
+    /// Whether the command must stop.
     pub fn ends_all(&self) -> bool {
         !matches!(self, Failure::Said(said) if !said.ends_all)
     }
 
-    /// What is wrong in one line, without the hint.
+    /// The one-line message without the hint.
     pub fn brief(&self) -> &str {
         match self {
             Failure::Said(said) => said.line(),
@@ -142,7 +142,7 @@ impl Failure {
         }
     }
 
-    /// What to write to stderr, with the last newline.
+    /// The text for stderr, including the final newline.
     pub fn text(&self) -> String {
         match self {
             Failure::Said(said) => match &said.hint {
@@ -153,7 +153,7 @@ impl Failure {
         }
     }
 
-    /// What the program ends with.
+    /// The exit code of the process.
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Said(said) => said.code,
@@ -166,7 +166,7 @@ impl Failure {
     }
 }
 
-/// Only output fails so: everything else names its subject.
+/// For errors on standard output only. All other errors must name their subject.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         match error.kind() {
@@ -176,7 +176,7 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Where the code says it all, its text; else the server's words, too.
+/// The text of the error code, plus the server's message unless the code is self-explanatory.
 fn explain(error: &FsError) -> String {
     let is_plain = matches!(
         error.code,
@@ -198,12 +198,12 @@ fn explain(error: &FsError) -> String {
     }
 }
 
-/// What a task came to; its panic is ours.
+/// Returns a task's result, or propagates its panic.
 pub fn joined<T>(ended: std::result::Result<T, JoinError>) -> T {
     ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-/// Failures of single things among many: they are said at once, and the command goes on.
+/// Reports errors on individual items immediately, so that the command can continue.
 pub struct Complaints {
     progress: Progress,
     any: bool,
@@ -211,23 +211,23 @@ pub struct Complaints {
 }
 
 impl Complaints {
-    /// None yet.
+    /// Starts with no errors.
     pub fn new() -> Complaints {
         Complaints { progress: Progress::none(), any: false, last_hint: None }
     }
 
-    /// From now on they are said without damage to this bar.
+    /// Prints later errors without garbling this progress bar.
     pub fn beside(&mut self, progress: Progress) {
         self.progress = progress;
     }
 
-    /// Says a failure, or gives it back if nothing else is worth trying.
+    /// Prints an error, or returns it if it is fatal.
     pub fn add(&mut self, mut failure: Failure) -> Result<()> {
         if failure.ends_all() {
             return Err(failure);
         }
         if let Failure::Said(said) = &mut failure {
-            // The same advice a hundred times helps nobody.
+            // Do not repeat the previous hint.
             match said.hint == self.last_hint {
                 true => said.hint = None,
                 false => self.last_hint.clone_from(&said.hint),
@@ -238,12 +238,12 @@ impl Complaints {
         Ok(())
     }
 
-    /// As [`Complaints::add`] if something failed.
+    /// Calls [`Complaints::add`] if `result` is an error.
     pub fn take(&mut self, result: Result<()>) -> Result<()> {
         result.or_else(|failure| self.add(failure))
     }
 
-    /// Fails if there was any.
+    /// Fails if any error was reported.
     pub fn end(self) -> Result<()> {
         if self.any { Err(Failure::Told) } else { Ok(()) }
     }
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failure_is_one_line_with_a_hint_behind_it() {
+    fn failure_is_one_line_followed_by_a_hint() {
         let error = FsError::new(Code::NotFound, "lookup of 'b' in 7");
         let failure = Failure::of_server("a/b", &error);
         assert_eq!(failure.text(), "dfs: a/b: no such file or directory\n");
@@ -267,13 +267,13 @@ mod tests {
     }
 
     #[test]
-    fn failure_of_a_reader_that_left_is_silent() {
+    fn broken_pipe_is_silent() {
         let failure = Failure::from(io::Error::from(io::ErrorKind::BrokenPipe));
         assert_eq!((failure.text().as_str(), failure.exit_code()), ("", 0));
     }
 
     #[test]
-    fn complaints_go_on_until_all_would_fail() {
+    fn errors_are_collected_until_one_is_fatal() {
         let mut complaints = Complaints::new();
         complaints.add(Failure::new("a", "b")).unwrap();
         let lost = Failure::line("gone").final_for_all();

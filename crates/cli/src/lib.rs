@@ -1,5 +1,9 @@
 //! The `dfs` command: file operations and administration without a mount.
 //!
+//! [`main`] parses the arguments (`cli`), selects the server (`source`) and runs one subcommand on
+//! a single-threaded runtime. Subcommands reach the server through `client`, and local mounts
+//! through the daemons' sockets (`mounts`). Every error is a `Failure`, which sets the exit code.
+//!
 //! This library exists for the program and the simulator. It is not a stable interface.
 
 mod backup;
@@ -38,7 +42,7 @@ pub use sync::{Daemon, Host, NextEvents};
 use transfer::{cp, get, put};
 use txn::{Run, Txn};
 
-/// How long files that are not whole may take to be removed, after a command was cut off.
+/// Time allowed for removing partial files after a command was interrupted.
 const CLEANED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Runs the command with the arguments of this process.
@@ -46,7 +50,7 @@ pub fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // Nobody can be told that stderr is gone.
+            // There is nowhere to report a failure to write to stderr.
             let _ = std::io::stderr().write_all(failure.text().as_bytes());
             ExitCode::from(failure.exit_code())
         }
@@ -77,7 +81,7 @@ fn run() -> Result<()> {
     let result = runtime.block_on(async {
         let (source, named) = Box::pin(source(&cli)).await?;
         let result = Box::pin(carry_out(&cli, &name, &source, named)).await;
-        // Tasks that were cut off end in their next turn, and who writes files for them after that.
+        // Let cancelled tasks finish, which in turn stops the threads that write their files.
         tokio::task::yield_now().await;
         result
     });
@@ -85,11 +89,11 @@ fn run() -> Result<()> {
     result
 }
 
-/// Nothing was asked for.
+/// The clap error for a command line without a subcommand.
 const HELP: clap::error::ErrorKind =
     clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
 
-/// What the arguments say, and the name of the command.
+/// Returns the parsed arguments and the name of the subcommand.
 fn parse(definition: clap::Command, args: &[OsString]) -> clap::error::Result<(Cli, String)> {
     let said = definition.clone().try_get_matches_from(args);
     let said = said.or_else(|error| {
@@ -114,7 +118,7 @@ enum Named {
     Directory,
 }
 
-/// The server that is meant, and how the user has named it.
+/// Selects the server, and returns how the user specified it.
 async fn source(cli: &Cli) -> Result<(Source, Named)> {
     let variable = std::env::var("DFS_SERVER").ok();
     let mounted = mounts::source_at(&mounts::table(), &mounts::current_dir());

@@ -1,4 +1,4 @@
-//! What this machine knows: who calls, how users are called, and where files have holes.
+//! Local system queries: the caller's identity, user and group names, and holes in files.
 
 use dfs_core::{Code, errno};
 use nix::fcntl::OFlag;
@@ -12,8 +12,7 @@ use std::path::{Path, PathBuf};
 /// The state of this process (proc(5)).
 const STATUS: &str = "/proc/self/status";
 
-/// Who runs this program, as requests have it. `command` is what the program is doing, for those who
-/// wait for it.
+/// The credentials for requests. `command` identifies this process to clients that wait for it.
 pub fn caller(command: &str) -> dfs_proto::v1::User {
     let host = match host() {
         host if host.is_empty() => "unknown host".to_owned(),
@@ -27,17 +26,17 @@ pub fn caller(command: &str) -> dfs_proto::v1::User {
     }
 }
 
-/// Who runs this program.
+/// The effective user ID.
 pub fn user() -> u32 {
     nix::unistd::geteuid().as_raw()
 }
 
-/// The group that what it makes gets.
+/// The effective group ID.
 pub fn group() -> u32 {
     nix::unistd::getegid().as_raw()
 }
 
-/// Whether this program may give files to others.
+/// Whether this process runs as root, and so can change the owner of files.
 pub fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
@@ -56,14 +55,14 @@ pub fn temporary_dir() -> PathBuf {
     std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty()).unwrap_or("/var/tmp".into()).into()
 }
 
-/// What has a name, whatever it is, to look at and to change its attributes: neither its content nor, for a link,
-/// what that leads to.
+/// Opens a path of any type with `O_PATH`, for access to its attributes only. Does not follow a
+/// symbolic link.
 pub fn reach(path: &Path) -> io::Result<File> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
     OpenOptions::new().read(true).custom_flags(flags.bits()).open(path)
 }
 
-/// The name of this machine; empty if it has none.
+/// The host name; empty if there is none.
 pub fn host() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     host.trim().to_owned()
@@ -77,7 +76,7 @@ pub struct Names {
 }
 
 impl Names {
-    /// The name of a user; its number if it has none here.
+    /// The name of a user, or the numeric ID if it has no local name.
     pub fn user(&mut self, uid: u32) -> &str {
         self.users.entry(uid).or_insert_with(|| match User::from_uid(Uid::from_raw(uid)) {
             Ok(Some(user)) => user.name,
@@ -85,7 +84,7 @@ impl Names {
         })
     }
 
-    /// The name of a group; its number if it has none here.
+    /// The name of a group, or the numeric ID if it has no local name.
     pub fn group(&mut self, gid: u32) -> &str {
         self.groups.entry(gid).or_insert_with(|| match Group::from_gid(Gid::from_raw(gid)) {
             Ok(Some(group)) => group.name,
@@ -94,13 +93,13 @@ impl Names {
     }
 }
 
-/// The next stretch of `file` that holds data: where it begins at or behind `from`, and where it ends.
-/// `None`: nothing but a hole follows. File systems that know no holes say that all is data.
+/// The start and end of the next data extent at or after `from`, or `None` if only a hole follows.
+/// File systems without hole support report the whole file as data.
 pub fn next_data(file: &File, from: u64) -> io::Result<Option<(u64, u64)>> {
     let seek = |at: u64, whence| lseek(file, at as i64, whence).map(|at| at as u64);
     match seek(from, Whence::SeekData) {
         Ok(start) => Ok(Some((start, seek(start, Whence::SeekHole)?))),
-        // How the call says so (lseek(2)).
+        // `ENXIO` means that no data follows (lseek(2)).
         Err(error) if errno::code_of(error as i32) == Code::NoDevice => Ok(None),
         Err(error) => Err(error.into()),
     }

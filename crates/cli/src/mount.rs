@@ -1,5 +1,5 @@
-//! `dfs SOURCE DIR -o OPTIONS`: mount.fuse(8) calls a program of this name for the type `fuse.dfs`. And the
-//! other programs of dfs.
+//! Runs the other dfs programs. This includes `dfs SOURCE DIR -o OPTIONS`, which mount.fuse(8)
+//! calls for the file system type `fuse.dfs`.
 
 use crate::failure::{Failure, Result};
 use std::ffi::{OsStr, OsString};
@@ -10,7 +10,7 @@ use std::process::Command;
 /// The program that mounts.
 pub const FUSE: &str = "dfs-fuse";
 
-/// Whether the arguments behind the program's name ask for a mount. `commands` win.
+/// Whether the arguments after the program name request a mount. `commands` take precedence.
 pub fn is_asked<'a>(args: &[OsString], mut commands: impl Iterator<Item = &'a str>) -> bool {
     let is_option = |arg: &OsString| arg.as_bytes().starts_with(b"-");
     match args {
@@ -24,24 +24,24 @@ pub fn is_asked<'a>(args: &[OsString], mut commands: impl Iterator<Item = &'a st
     }
 }
 
-/// Becomes another program of dfs. Returns if there is none.
+/// Replaces this process with another dfs program. Returns only on failure.
 pub fn become_it(name: &str, args: &[OsString]) -> Result<()> {
     let error = program(name).args(args).exec();
-    let hint = "it does this: install it beside dfs or into PATH";
+    let hint = "this command needs it: install it next to dfs or in PATH";
     Err(Failure::of_system(name, &error).hint(hint))
 }
 
-/// What another program of dfs says when it is asked with an option.
+/// Runs another dfs program with one option and returns its output.
 pub fn ask(name: &str, option: &str) -> Result<String> {
     let said = program(name).arg(option).output();
     let said = said.map_err(|error| Failure::of_system(name, &error))?;
     match said.status.success() {
         true => Ok(String::from_utf8_lossy(&said.stdout).into_owned()),
-        false => Err(Failure::new(name, format_args!("{option} ends with {}", said.status))),
+        false => Err(Failure::new(name, format_args!("{option} failed with {}", said.status))),
     }
 }
 
-/// A program of dfs: the one beside this one, else that in `PATH`.
+/// Finds a dfs program next to this executable, or else in `PATH`.
 fn program(name: &str) -> Command {
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name(name));
     Command::new(beside.filter(|path| path.is_file()).unwrap_or_else(|| name.into()))
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mount_is_asked_for_by_source_directory_and_options() {
+    fn source_directory_and_options_request_a_mount() {
         let is_asked = |line: &str| {
             let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
             is_asked(&args, ["ls", "get"].into_iter())

@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::borrow::Cow;
 use std::io::{BufWriter, IsTerminal, Stdout, Write};
 
-/// How to print what is a table.
+/// The output format of commands that print a table.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Table {
     /// Print JSON
@@ -15,7 +15,7 @@ pub struct Table {
     pub json: bool,
 }
 
-/// Where results go. What is not flushed is lost, so that a reader that left is noticed.
+/// Buffered standard output. Call [`Output::flush`]: only that reports a closed pipe.
 pub struct Output {
     stdout: BufWriter<Stdout>,
     terminal: bool,
@@ -38,7 +38,7 @@ impl Output {
         Output { stdout: BufWriter::new(stdout), terminal }
     }
 
-    /// A name: made safe for a terminal, and as it is for programs.
+    /// Escapes a name on a terminal, and leaves it unchanged otherwise.
     pub fn name<'n>(&self, name: &'n [u8]) -> Cow<'n, [u8]> {
         match self.terminal {
             true => match text::safe(name) {
@@ -49,7 +49,7 @@ impl Output {
         }
     }
 
-    /// A line that is a name.
+    /// Prints a name on a line of its own.
     pub fn name_line(&mut self, name: &[u8]) -> Result<()> {
         let name = self.name(name);
         self.stdout.write_all(&name)?;
@@ -71,12 +71,12 @@ impl Output {
         Ok(writeln!(self.stdout, "{value}")?)
     }
 
-    /// Whether a person looks at it.
+    /// Whether standard output is a terminal.
     pub fn is_terminal(&self) -> bool {
         self.terminal
     }
 
-    /// Rows below each other. Their last column should be the one with names of any length.
+    /// Prints a table. Names of arbitrary length belong in the last column.
     pub fn table(&mut self, aligns: &[Align], rows: &[Vec<Vec<u8>>]) -> Result<()> {
         for line in lay_out(aligns, rows) {
             self.stdout.write_all(&line)?;
@@ -84,19 +84,19 @@ impl Output {
         Ok(())
     }
 
-    /// Sends what was written.
+    /// Flushes the buffer.
     pub fn flush(&mut self) -> Result<()> {
         Ok(self.stdout.flush()?)
     }
 }
 
-/// The cells of a row from anything that is text or bytes.
+/// Builds a table row from strings or byte strings.
 #[macro_export]
 macro_rules! row {
     ($($cell:expr),* $(,)?) => { vec![$(Vec::<u8>::from($cell)),*] };
 }
 
-/// The lines of a table: columns two spaces apart, none behind the last.
+/// Lays out a table with two spaces between columns and no trailing padding.
 fn lay_out(aligns: &[Align], rows: &[Vec<Vec<u8>>]) -> Vec<Vec<u8>> {
     let width = |cell: &Vec<u8>| String::from_utf8_lossy(cell).chars().count();
     let widest = |column: usize| rows.iter().map(|row| width(&row[column])).max().unwrap_or(0);

@@ -1,20 +1,20 @@
-//! Paths in the tree: what the user wrote, and where it leads.
+//! Paths on the server, both as the user wrote them and in normalized form.
 
 use dfs_proto::v1::{Place, place};
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
 
-/// Something in the tree. No symbolic link is ever followed, so `..` is taken off the text.
+/// A path on the server. Symbolic links are never followed, so `..` is resolved lexically.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TreePath {
-    /// As the user wrote it, or found below that: for output and messages.
+    /// The path as the user wrote it, plus any components added since. Used in output and messages.
     pub written: Vec<u8>,
-    /// From the root of the tree, without slashes at its ends; empty: the root.
+    /// Relative to the root, without leading or trailing slashes; empty for the root.
     full: Vec<u8>,
 }
 
 impl TreePath {
-    /// Where `written` leads from the directory `here`; from the root if it begins with `/`.
+    /// Resolves `written` against the directory `here`, or against the root if it starts with `/`.
     pub fn new(here: &[u8], written: &[u8]) -> TreePath {
         let start = if written.starts_with(b"/") { b"" } else { here };
         let mut names: Vec<&[u8]> = Vec::new();
@@ -28,17 +28,17 @@ impl TreePath {
         TreePath { written: written.to_vec(), full: names.join(&b'/') }
     }
 
-    /// The same, where what is below it is called by its name from there.
+    /// Clears the written form, so that descendants are displayed relative to this path.
     pub fn unnamed(self) -> TreePath {
         TreePath { written: Vec::new(), ..self }
     }
 
-    /// The same, where what is in the current directory is called by its name there.
+    /// Clears the written form if it is `.`, so that descendants are displayed without `./`.
     pub fn without_dot(self) -> TreePath {
         if self.written == b"." { self.unnamed() } else { self }
     }
 
-    /// What is below it under the relative path `below`; itself if that is empty.
+    /// Appends the relative path `below`, which may be empty.
     pub fn below(&self, below: &[u8]) -> TreePath {
         TreePath { written: join(&self.written, below), full: join(&self.full, below) }
     }
@@ -60,12 +60,12 @@ impl TreePath {
         [b"/", self.full.as_slice()].concat()
     }
 
-    /// Its own name, also if it was written as `..`; empty: the root.
+    /// The last component after normalization; empty for the root.
     pub fn name(&self) -> &[u8] {
         split(&self.full).1
     }
 
-    /// As requests have it.
+    /// The wire form of the path.
     pub fn place(&self) -> Place {
         let at = match String::from_utf8(self.full.clone()) {
             Ok(path) => place::At::Path(path),
@@ -84,13 +84,13 @@ impl fmt::Display for TreePath {
     }
 }
 
-/// `above/below`, with one slash between them if both are there.
+/// Joins two paths, with one slash between them if neither is empty.
 pub fn join(above: &[u8], below: &[u8]) -> Vec<u8> {
     let slash = !above.is_empty() && !above.ends_with(b"/") && !below.is_empty();
     [above, if slash { b"/" } else { b"" }, below].concat()
 }
 
-/// Where a path of this machine leads from `cwd`, by its text: no file system is asked.
+/// Resolves a local path against `cwd` lexically, without accessing the file system.
 pub fn lexical(cwd: &Path, path: &Path) -> PathBuf {
     let mut full = PathBuf::new();
     for part in cwd.join(path).components() {
@@ -103,8 +103,8 @@ pub fn lexical(cwd: &Path, path: &Path) -> PathBuf {
     full
 }
 
-/// The name that a copy of what was written gets in a directory; none of `/`, `.` and `..`, whose content
-/// is copied into the directory itself.
+/// The name that a copy of this argument gets in a destination directory. `None` for `/`, `.` and
+/// `..`, whose contents are copied into the destination itself.
 pub fn last_name(written: &[u8]) -> Option<&[u8]> {
     let end = written.iter().rposition(|byte| *byte != b'/')? + 1;
     let name = written[..end].rsplit(is_slash).next()?;
@@ -122,17 +122,16 @@ pub fn traversed_directories(written: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Where copies go.
+/// How the destination of a copy or move is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Landing {
-    /// Into the directory, under the names that they have.
+    /// Sources go into the destination directory and keep their names.
     Inside,
-    /// There: the one copy gets that name.
+    /// The destination is the new path of the single source.
     There,
 }
 
-/// Where `sources` things go that are copied or moved to `to`, as cp(1) has it; `None` if there should be a
-/// directory and is none.
+/// Interprets the destination `to` as cp(1) does. `None` if it must be a directory and is not.
 pub fn landing(
     sources: usize,
     from_directory: bool,
@@ -147,14 +146,14 @@ pub fn landing(
     }
 }
 
-/// The name of a copy of `from` in the directory `to`; `None`: it becomes `to` itself. That is so for what is
-/// in `from` if it is written as `from/.`, and for an `only` directory that has the name of `to`: it is
-/// copied once more.
+/// The name of a copy of `from` in the directory `to`, or `None` if the copy is `to` itself. That
+/// applies to `from/.`, and to an `only` directory with the same name as `to`, which is taken as a
+/// repeated copy.
 pub fn name_inside<'a>(to: &[u8], from: &'a [u8], only: bool) -> Option<&'a [u8]> {
     last_name(from).filter(|name| !only || last_name(to) != Some(name))
 }
 
-/// The directory and the name in it of a relative path.
+/// Splits a relative path into its directory and last component.
 pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
     match path.iter().rposition(|byte| *byte == b'/') {
         Some(at) => (&path[..at], &path[at + 1..]),
@@ -162,8 +161,8 @@ pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// The directory where a search for a pattern begins, and what is to match below it. `None` if no
-/// character of it stands for others.
+/// Splits a pattern into the directory to search and the pattern below it. `None` if it has no
+/// wildcard.
 pub fn split_glob(written: &[u8]) -> Option<(&[u8], &[u8])> {
     let first = written.iter().position(|byte| b"*?[{".contains(byte))?;
     let slash = written[..first].iter().rposition(|byte| *byte == b'/');
@@ -179,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn path_leads_from_here_or_from_the_root() {
+    fn path_resolves_against_current_directory_or_root() {
         for (here, written, full) in [
             ("", "a/b", "a/b"),
             ("a/b", "c", "a/b/c"),
@@ -206,14 +205,14 @@ mod tests {
     }
 
     #[test]
-    fn path_that_is_no_text_is_sent_as_bytes() {
+    fn non_utf8_path_is_sent_as_bytes() {
         let at = |path: &[u8]| TreePath::new(b"", path).place().at;
         assert_eq!(at(b"/a"), Some(place::At::Path("a".into())));
         assert_eq!(at(b"\xff"), Some(place::At::RawPath(vec![0xff].into())));
     }
 
     #[test]
-    fn last_name_is_none_where_the_content_is_meant() {
+    fn last_name_is_none_for_root_and_dot_components() {
         for (written, name) in [
             ("a", Some("a")),
             ("a/b//", Some("b")),
@@ -237,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_that_is_copied_again_goes_where_it_went() {
+    fn repeated_directory_copy_has_the_same_destination() {
         let name = |to: &str, from, only| name_inside(to.as_bytes(), from, only);
         assert_eq!(name("/backup", b"src", true), Some(&b"src"[..]));
         assert_eq!(name("/src", b"work/src/", true), None);

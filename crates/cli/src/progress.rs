@@ -1,4 +1,4 @@
-//! How far a transfer is, on a terminal, once it takes longer than a moment.
+//! A progress bar for long transfers, shown only on a terminal.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::Write;
@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Transfers that are done by then show nothing.
+/// Shorter transfers show no bar.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 const STYLE: &str =
     "{wide_bar} {percent}%  {bytes} of {total_bytes}, {binary_bytes_per_sec}, {eta} left";
 
-/// A bar on stderr; clones are the same bar. Shows nothing if stderr is no terminal.
+/// A progress bar on stderr, shared by its clones. It is hidden if stderr is not a terminal.
 #[derive(Clone)]
 pub struct Progress {
     bar: ProgressBar,
@@ -19,10 +19,10 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Over so many bytes.
+    /// A bar for this many bytes.
     pub fn over(bytes: u64) -> Progress {
         let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::hidden());
-        let style = ProgressStyle::with_template(STYLE).expect("the template is right");
+        let style = ProgressStyle::with_template(STYLE).expect("the template is valid");
         bar.set_style(style);
         Progress { bar, shown: Arc::default() }
     }
@@ -32,7 +32,7 @@ impl Progress {
         Progress { bar: ProgressBar::hidden(), shown: Arc::new(true.into()) }
     }
 
-    /// So many bytes more are done.
+    /// Advances the bar.
     pub fn add(&self, bytes: u64) {
         let is_late = self.bar.elapsed() >= SHOWN_AFTER;
         if is_late && !self.shown.swap(true, Ordering::Relaxed) {
@@ -41,18 +41,18 @@ impl Progress {
         self.bar.inc(bytes);
     }
 
-    /// Writes to stderr without damage to the bar.
+    /// Writes to stderr without garbling the bar.
     pub fn say(&self, text: &str) {
-        // Nobody can be told that stderr is gone.
+        // There is nowhere to report a failure to write to stderr.
         self.aside(|| drop(std::io::stderr().write_all(text.as_bytes())));
     }
 
-    /// Does something that writes to the terminal, without damage to the bar.
+    /// Hides the bar while `write` uses the terminal.
     pub fn aside<T>(&self, write: impl FnOnce() -> T) -> T {
         self.bar.suspend(write)
     }
 
-    /// Takes the bar away.
+    /// Removes the bar.
     pub fn end(&self) {
         self.bar.finish_and_clear();
     }

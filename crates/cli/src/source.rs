@@ -1,37 +1,37 @@
-//! Which server is asked, and where in its tree relative paths begin.
+//! Selects the server, and the directory on it that relative paths start from.
 
 use crate::failure::{Failure, Result};
 
-/// The server that is meant if nothing says which.
+/// The default server.
 const THIS_MACHINE: &str = "127.0.0.1:7440";
 
-/// A server and a directory there.
+/// A server and a directory on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
     /// `HOST:PORT` or `unix:/path`.
     pub server: String,
-    /// The directory that relative paths begin in, without slashes at its ends.
+    /// The base of relative paths, without leading or trailing slashes.
     pub here: Vec<u8>,
 }
 
-/// What is mounted, or meant by a user who names a server.
+/// Parses a mount source, or the value of `--server` or `DFS_SERVER`.
 pub fn parse(text: &str) -> Result<Source, String> {
     let source = dfs_core::source::parse(text)?;
     Ok(Source { here: source.path(), server: source.server })
 }
 
-/// What there is to choose from, in this order.
+/// The settings that select a source, in order of precedence.
 pub struct Hints<'a> {
     /// `--server`.
     pub flag: Option<&'a str>,
     /// `$DFS_SERVER`.
     pub variable: Option<&'a str>,
-    /// What the current directory shows, if it lies in a mount.
+    /// The server directory of the current directory, if that is in a mount.
     pub mounted: Option<Source>,
 }
 
 impl<'a> Hints<'a> {
-    /// How the user names the server, and how it is called.
+    /// The name and value of the setting with which the user specified a server.
     pub fn named(&self) -> Option<(&'static str, &'a str)> {
         let variable = self.variable.map(dfs_core::text::trim).filter(|text| !text.is_empty());
         let by_flag = self.flag.map(|flag| ("--server", flag));
@@ -48,11 +48,11 @@ impl<'a> Hints<'a> {
     }
 }
 
-/// The source that the hints lead to; this machine if there is none.
+/// Selects the source. The default is the server on this machine.
 ///
-/// In a mount, relative paths begin in the current directory, unless `--server` names a directory.
-/// The second result is the mount's server if it is not spelled like the named one: then the named
-/// server may have another tree, which `same_tree` finds out.
+/// In a mount, relative paths start in the current directory, unless `--server` names a directory.
+/// The second result is the mount's server if it is spelled differently from the named one: the
+/// named server may then have another tree, which `same_tree` checks.
 pub fn choose(hints: &Hints<'_>) -> Result<(Source, Option<String>)> {
     let Some(named) = hints.named_source()? else {
         let this_machine = || Source { server: THIS_MACHINE.into(), here: Vec::new() };
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn source_is_the_first_that_is_said() {
+    fn source_follows_the_order_of_precedence() {
         let source = |server: &str, here: &str| (server.to_owned(), here.to_owned());
         let inside = "/mnt/a b/c/d";
         assert_eq!(chosen(Some("x"), Some("y"), inside), source("x:7440", "home/c/d"));

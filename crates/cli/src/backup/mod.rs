@@ -18,13 +18,13 @@ use tokio::runtime::Handle;
 /// `dfs backup`
 #[derive(Clone, Debug, Args)]
 pub struct Backup {
-    /// A local directory: a new one, or that of an earlier backup
+    /// Local backup directory: a new one, or an existing backup to update
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
-    /// Only check every byte of the backup; this needs no running server
+    /// Only verify the backup's checksums; needs no running server
     #[arg(long, conflicts_with_all = ["repair", "force"])]
     pub verify: bool,
-    /// Also check the data that the backup has, and copy again what is corrupt
+    /// Also verify the data already in the backup, and replace corrupt objects
     #[arg(long)]
     pub repair: bool,
     /// Accept another file system or an earlier state; the old backup is kept in DIR/previous-N
@@ -35,9 +35,9 @@ pub struct Backup {
 /// `dfs restore`
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// The directory of a backup; it is only read
+    /// Backup directory; it is not modified
     pub backup: PathBuf,
-    /// The new data folder, for `dfs-server --data`
+    /// Data directory to create, for `dfs-server --data`
     #[arg(value_name = "NEW_DIR")]
     pub dir: PathBuf,
 }

@@ -1,4 +1,4 @@
-//! Care of a server: checks, and its files as of one moment.
+//! Maintenance calls: consistency checks, garbage collection and backup snapshots.
 
 use super::{Client, patiently};
 use crate::failure::{Failure, Result};
@@ -14,43 +14,43 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-/// Files that one message asks for.
+/// Maximum number of files requested in one message.
 const ASKED_AT_ONCE: usize = 1000;
 
-/// The files of a server's data folder as of one moment, which lasts as long as this.
+/// A consistent snapshot of a server's data directory. The server keeps it until this is dropped.
 pub struct Snapshot {
     ask: mpsc::Sender<BackupReq>,
     replies: Streaming<BackupRep>,
-    /// All of them; the server knows them by their places here.
+    /// All files of the snapshot. Requests identify a file by its index in this list.
     pub files: Vec<BackupFile>,
-    /// What the server itself has no more, in words.
+    /// Descriptions of the data that is missing or corrupt on the server.
     pub damaged: Vec<String>,
 }
 
-/// A part of a file.
+/// A chunk of a file.
 #[derive(Debug)]
 pub struct Part {
-    /// Its next bytes.
+    /// The next bytes of the file.
     pub data: Bytes,
-    /// The file ends here.
+    /// Whether this is the last chunk.
     pub end: bool,
 }
 
-/// What the server says while it checks itself.
+/// The stream of results of a running consistency check.
 pub struct Check(Streaming<CheckRep>);
 
 impl Check {
-    /// What it has found since, and how far it is.
+    /// Returns the progress, and the findings since the previous call.
     pub async fn next(&mut self) -> Result<CheckRep> {
         let reply = self.0.message().await.map_err(|s| status::to_error(&s));
-        let cut_off = || FsError::new(Code::Unavailable, "the check was cut off");
+        let cut_off = || FsError::new(Code::Unavailable, "the check was interrupted");
         let reply = reply.and_then(|reply| reply.ok_or_else(cut_off)?.into_result());
         reply.map_err(|error| Failure::of_server("check", &error))
     }
 }
 
 impl Client {
-    /// Has the server check itself. Who asks is filled in here.
+    /// Starts a consistency check on the server. Fills in the caller's credentials.
     pub async fn check(&self, request: CheckReq) -> Result<Check> {
         let request = CheckReq { user: Some(self.user.clone()), ..request };
         let reply = self.care.clone().check(request).await;
@@ -58,7 +58,7 @@ impl Client {
         Ok(Check(reply.into_inner()))
     }
 
-    /// Removes stored objects that nothing refers to, or says what would go.
+    /// Removes unreferenced objects or, in a dry run, only reports them.
     pub async fn clean(&self, request: CleanReq) -> Result<CleanRep> {
         let reply = patiently(|| async {
             let request = CleanReq { user: Some(self.user.clone()), ..request.clone() };
@@ -80,7 +80,7 @@ impl Client {
         }
     }
 
-    /// Takes a snapshot, as soon as the server knows what its clients have changed.
+    /// Takes a snapshot, retrying until the server's grace period has ended.
     pub async fn snapshot(&self) -> Result<Snapshot> {
         let begun = patiently(|| async {
             let (ask, asked) = mpsc::channel(1);
@@ -106,13 +106,13 @@ impl Client {
 impl Snapshot {
     async fn next(&mut self) -> dfs_core::Result<BackupRep> {
         let reply = self.replies.message().await.map_err(|s| status::to_error(&s))?;
-        let cut_off = || FsError::new(Code::Unavailable, "the backup was cut off");
+        let cut_off = || FsError::new(Code::Unavailable, "the backup was interrupted");
         let mut reply = reply.ok_or_else(cut_off)?.into_result()?;
         self.damaged.append(&mut reply.damaged);
         Ok(reply)
     }
 
-    /// Asks for files; their parts follow in this order.
+    /// Requests files. Their chunks arrive in the same order.
     pub fn request(&self, files: Vec<u64>) {
         let ask = self.ask.clone();
         tokio::spawn(async move {
@@ -125,11 +125,11 @@ impl Snapshot {
         });
     }
 
-    /// The next part of what was asked for.
+    /// Receives the next chunk of the requested files.
     pub async fn part(&mut self) -> Result<Part> {
         let BackupRep { data, crc, end, .. } = self.next().await.map_err(|error| failed(&error))?;
         if crc32c::crc32c(&data) != crc {
-            let error = FsError::new(Code::BadChecksum, "bytes were damaged on their way");
+            let error = FsError::new(Code::BadChecksum, "data was corrupted in transit");
             return Err(failed(&error));
         }
         Ok(Part { data, end })

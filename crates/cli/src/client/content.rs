@@ -1,4 +1,4 @@
-//! The content of files on its way to and from the server.
+//! Streams file data to and from the server.
 
 use super::{Client, Entry, entry_of, patiently};
 use crate::failure::{Failure, Result};
@@ -14,48 +14,48 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::codegen::Bytes;
 
-/// A part of a file, from its first byte to its last.
+/// One piece of a file. Pieces are sent in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
     /// The next bytes.
     Data(Bytes),
-    /// So many zeros that are stored nowhere.
+    /// A hole of this many bytes.
     Hole(u64),
-    /// That was all. Without it the file is not whole.
+    /// The end of the file. A stream without it is incomplete.
     End,
 }
 
-/// What a new content comes with.
+/// The attributes and preconditions of an upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// Permissions, if the file is new.
     pub mode: u32,
-    /// When the content was changed last.
+    /// Modification time.
     pub mtime: Timestamp,
-    /// The version that is replaced; 0: there is no file yet. `None`: whatever is there.
+    /// The version to replace: 0 if the file must not exist, `None` for any version.
     pub if_version: Option<u64>,
-    /// The inode number of a file that is there and never had any content.
+    /// The inode number of an existing file that has never had any data.
     pub empty: Option<u64>,
 }
 
-/// A file that is being received, as it was at one moment.
+/// A download of one consistent version of a file.
 pub struct Content {
-    /// The file at that moment.
+    /// The attributes of that version.
     pub entry: Entry,
     path: TreePath,
     stream: Streaming<FetchRep>,
-    /// What came with `entry`.
+    /// The first reply, which carried `entry` and may also carry data.
     first: Option<FetchRep>,
     ended: bool,
 }
 
 impl Client {
-    /// Begins to receive a file.
+    /// Starts downloading a file.
     pub async fn fetch(&self, path: &TreePath) -> Result<Content> {
         self.content(path).await.map_err(|error| Failure::of_server(path, &error))
     }
 
-    /// The same with the server's error.
+    /// Like [`Client::fetch`], but returns the server's error.
     pub async fn content(&self, path: &TreePath) -> dfs_core::Result<Content> {
         let (user, place) = (Some(self.user.clone()), Some(path.place()));
         let request = FetchReq { user, place, ..FetchReq::default() };
@@ -73,8 +73,8 @@ impl Client {
         Ok(Content { entry, path: path.clone(), stream, first: Some(first), ended: false })
     }
 
-    /// Gives a file the content that comes through `pieces`, all at once when [`Piece::End`] came. If they
-    /// end before, nothing changes.
+    /// Replaces a file's data with `pieces`, atomically when [`Piece::End`] arrives. If the channel
+    /// closes before that, the file is unchanged.
     pub async fn store(
         &self,
         path: &TreePath,
@@ -100,12 +100,12 @@ impl Client {
 }
 
 impl Content {
-    /// The next piece, whose checksum is right. [`Piece::End`] comes last and stays.
+    /// Returns the next piece after verifying its checksum. Repeats [`Piece::End`] at the end.
     pub async fn next(&mut self) -> Result<Piece> {
         self.piece().await.map_err(|error| Failure::of_server(&self.path, &error))
     }
 
-    /// The same with the server's error.
+    /// Like [`Content::next`], but returns the server's error.
     pub async fn piece(&mut self) -> dfs_core::Result<Piece> {
         while !self.ended {
             let reply = match self.first.take() {
@@ -127,14 +127,14 @@ impl Content {
 
 async fn message(stream: &mut Streaming<FetchRep>) -> dfs_core::Result<FetchRep> {
     let message = stream.message().await.map_err(|s| status::to_error(&s))?;
-    let cut = || FsError::new(Code::Unavailable, "the file ended before its end");
+    let cut = || FsError::new(Code::Unavailable, "the download ended prematurely");
     message.ok_or_else(cut)?.into_result()
 }
 
 fn check(data: &[u8], crc: u32) -> dfs_core::Result<()> {
     match crc32c::crc32c(data) == crc {
         true => Ok(()),
-        false => Err(FsError::new(Code::BadChecksum, "damaged on its way")),
+        false => Err(FsError::new(Code::BadChecksum, "data was corrupted in transit")),
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn piece_that_was_damaged_is_refused() {
+    fn corrupt_piece_is_rejected() {
         let sent = to_wire(Piece::Data(Bytes::from_static(b"abc")));
         check(&sent.data, sent.crc.unwrap()).unwrap();
         assert_eq!(check(b"abd", sent.crc.unwrap()).unwrap_err().code, Code::BadChecksum);

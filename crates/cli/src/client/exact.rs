@@ -1,4 +1,4 @@
-//! Calls for a program that does one thing after one error and another after the next.
+//! Calls that return the server's error code, for callers that handle specific errors.
 
 use super::path_of;
 use super::{Client, Entry, entry_of};
@@ -16,7 +16,7 @@ use dfs_proto::{convert, status};
 use tonic::Streaming;
 
 impl Client {
-    /// What is there, if anything is.
+    /// Returns the entry at `path`, or `None` if it does not exist.
     pub async fn look(&self, path: &TreePath) -> Result<Option<Entry>> {
         match self.node(path.place()).await {
             Ok(entry) => Ok(Some(entry)),
@@ -25,7 +25,7 @@ impl Client {
         }
     }
 
-    /// Makes a directory in one that is there.
+    /// Creates a directory whose parent exists.
     pub async fn make_one(&self, path: &TreePath, mode: u32) -> Result<Entry> {
         let (user, place) = (Some(self.user.clone()), Some(path.place()));
         let request = MakeDirReq { user, place, mode: Some(mode), parents: false };
@@ -36,7 +36,7 @@ impl Client {
         entry_of(reply.await?.node)
     }
 
-    /// Gives `from` the name `to`, which nothing else may have.
+    /// Renames `from` to `to`, which must not exist.
     pub async fn move_aside(&self, from: &TreePath, to: &TreePath) -> Result<()> {
         let request = MoveReq {
             user: Some(self.user.clone()),
@@ -51,7 +51,8 @@ impl Client {
         reply.await.map(drop)
     }
 
-    /// Removes a file, a link or an empty directory, if it is still this one: `StaleVersion` if not.
+    /// Removes a file, symlink or empty directory. Fails with `StaleVersion` if it differs from
+    /// `seen`.
     pub async fn remove(&self, path: &TreePath, seen: &Stored) -> Result<()> {
         let is_file = matches!(seen.state.thing, Thing::File { .. });
         let request = DeleteReq {
@@ -68,7 +69,7 @@ impl Client {
         reply.await.map(drop)
     }
 
-    /// Makes a symbolic link.
+    /// Creates a symbolic link.
     pub async fn make_link(&self, path: &TreePath, target: &[u8]) -> Result<Entry> {
         let (user, place) = (Some(self.user.clone()), Some(path.place()));
         let request = MakeLinkReq { user, place, target: target.to_vec().into() };
@@ -79,7 +80,7 @@ impl Client {
         entry_of(reply.await?.node)
     }
 
-    /// The extended attributes that users gave a file; first others, if `replace` has some.
+    /// Returns a file's user extended attributes, after replacing them if `replace` is given.
     pub async fn user_xattrs(
         &self,
         path: &TreePath,
@@ -88,7 +89,7 @@ impl Client {
         self.xattrs_at(path.place(), replace).await
     }
 
-    /// The extended attributes that users gave what has these attributes, whatever its name is by now.
+    /// Returns the user extended attributes of an inode, even if it has been renamed.
     pub async fn xattrs_of(&self, attr: &Attr) -> Result<Xattrs> {
         match attr.has_xattrs {
             true => self.xattrs_at(place_of(attr), None).await,
@@ -96,7 +97,7 @@ impl Client {
         }
     }
 
-    /// Gives it these, too.
+    /// Adds extended attributes, overwriting those with the same names.
     pub async fn add_xattrs(&self, attr: &Attr, more: &Xattrs) -> Result<()> {
         let mut all = self.xattrs_of(attr).await?;
         if more.iter().all(|xattr| all.contains(xattr)) {
@@ -105,7 +106,7 @@ impl Client {
         all.retain(|(name, _)| !more.iter().any(|(new, _)| new == name));
         all.extend_from_slice(more);
         let mode = |mode| SetAttr { mode: Some(mode), ..SetAttr::default() };
-        // Its owner may have taken the permission to write from himself.
+        // The owner may have removed their own write permission.
         let writable = attr.mode | 0o200;
         if writable != attr.mode {
             self.set_at(place_of(attr), mode(writable)).await?;
@@ -122,7 +123,7 @@ impl Client {
         self.set_at(path.place(), SetAttr { mode: Some(mode), ..SetAttr::default() }).await
     }
 
-    /// Gives it to a user and a group.
+    /// Changes the owner and group.
     pub async fn change_owner(&self, attr: &Attr, (uid, gid): (u32, u32)) -> Result<()> {
         let set = SetAttr { uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
         self.set_at(place_of(attr), set).await
@@ -151,7 +152,7 @@ impl Client {
         Ok(all.map(|xattr| (xattr.name.into(), xattr.value.into())).collect())
     }
 
-    /// Gives something other permissions and another time, where they differ from those that it has.
+    /// Sets the mode and modification time, where `to` differs from `from`.
     pub async fn change(&self, path: &TreePath, from: Kept, to: Kept) -> Result<()> {
         if (from.mode, from.mtime) == (to.mode, to.mtime) {
             return Ok(());
@@ -174,7 +175,7 @@ impl Client {
         reply.await.map(drop)
     }
 
-    /// Begins to tell of all below a directory; if `flat`, only of what is in it.
+    /// Starts watching a directory tree or, if `flat`, only the directory's own entries.
     pub async fn watch(&self, dir: &TreePath, flat: bool) -> Result<Watch> {
         let (user, place) = (Some(self.user.clone()), Some(dir.place()));
         let request = WatchTableReq { user, place, flat };
@@ -187,29 +188,29 @@ fn place_of(attr: &Attr) -> Place {
     Place { at: Some(place::At::FileId(attr.ino.0)) }
 }
 
-/// What the server tells of a directory.
+/// A stream of a directory's entries, followed by its changes.
 pub struct Watch {
     stream: Streaming<TableRep>,
 }
 
-/// A part of it.
+/// One message of a [`Watch`].
 #[derive(Debug, Default)]
 pub struct Told {
-    /// What was told before does not count: the table begins.
+    /// A full listing starts here; discard all earlier state.
     pub begins: bool,
-    /// What is there now.
+    /// Entries that exist, with their current attributes.
     pub found: Vec<Entry>,
-    /// Paths that lead nowhere any more, nor does what was below them.
+    /// Paths that were removed, including everything below them.
     pub gone: Vec<Vec<u8>>,
-    /// All that is there was told; what follows are changes.
+    /// The full listing is complete; later messages are changes.
     pub complete: bool,
 }
 
 impl Watch {
-    /// The next part.
+    /// Receives the next message.
     pub async fn next(&mut self) -> Result<Told> {
         let message = self.stream.message().await.map_err(|s| status::to_error(&s))?;
-        let cut = || FsError::new(Code::Unavailable, "the server has stopped telling");
+        let cut = || FsError::new(Code::Unavailable, "the server closed the watch stream");
         let TableRep { begins, nodes, gone, complete, .. } =
             message.ok_or_else(cut)?.into_result()?;
         let found = nodes.into_iter().map(|node| entry_of(Some(node))).collect::<Result<_>>()?;

@@ -17,7 +17,7 @@ impl Client {
         self.all_sessions().await.map_err(admin_failure)
     }
 
-    /// The same; `None` if this user is not an operator.
+    /// Like [`Client::sessions`], but returns `None` if this user is not an operator.
     pub async fn sessions_if_shown(&self) -> Result<Option<Vec<SessionInfo>>> {
         match self.all_sessions().await {
             Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(None),

@@ -1,4 +1,7 @@
-//! The connection to a server, and the calls that have one answer.
+//! The connection to a server and its unary calls. Submodules have the streaming calls.
+//!
+//! This client has no session and no cache. It addresses files by path, retries calls during the
+//! server's grace period, and validates every path that the server returns.
 
 mod care;
 mod content;
@@ -33,51 +36,51 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 
-/// Time to connect, once the address is known.
+/// Connection timeout, excluding name resolution.
 const CONNECT_MAX: Duration = Duration::from_secs(4);
-/// Time to get a new certificate, about once a month.
+/// Timeout for renewing the certificate, which happens about once a month.
 const RENEW_MAX: Duration = Duration::from_secs(2);
-/// A server that is silent for so long is asked whether it is there.
+/// Idle time after which a keep-alive ping is sent.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// It is given up after this time without a reply or progress.
+/// The connection fails after this long without a reply or progress.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// Bytes that may be under way of one file, and of all.
+/// Flow control windows in bytes: per file, and for the whole connection.
 const WINDOW_OF_ONE: u32 = 4 * 1024 * 1024;
 const WINDOW_OF_ALL: u32 = 4 * WINDOW_OF_ONE;
-/// A server that has just started takes changes after that time at the latest.
+/// Longest time after a server start until it accepts changes.
 const GRACE_MAX: Duration = GRACE.saturating_add(Duration::from_secs(5));
-/// What to do where a directory is missing.
-pub const MAKE_PARENTS: &str = "`dfs mkdir -p` makes directories with those above";
+/// The hint for a missing parent directory.
+pub const MAKE_PARENTS: &str = "`dfs mkdir -p` creates missing parent directories";
 /// Shortest pause before a call is repeated.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
-/// A server that answers. Clones share the connection.
+/// A connection to a server. Clones share it.
 #[derive(Clone)]
 pub struct Client {
     server: Channel,
     paths: PathsClient<Channel>,
     admin: AdminClient<Channel>,
     names: Box<NameServerClient<Channel>>,
-    // On the heap: each copy under way has this.
+    // Boxed, because every transfer in flight holds a clone of this struct.
     care: Box<CareClient<Channel>>,
     user: User,
 }
 
-/// Something that has a name.
+/// A path and its attributes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Below the directory that was listed, or from the root.
+    /// Relative to the listed directory, or to the root.
     pub path: Vec<u8>,
     /// Its attributes.
     pub attr: Attr,
 }
 
-/// What to list.
+/// Listing options.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Filter<'a> {
-    /// Everything below, too.
+    /// Include all descendants.
     pub recursive: bool,
-    /// Only what matches; empty: all.
+    /// List only paths that match this pattern; empty matches all.
     pub glob: &'a str,
 }
 
@@ -85,21 +88,21 @@ pub struct Filter<'a> {
 pub struct Pages {
     client: Client,
     dir: TreePath,
-    /// `None`: the last page was there.
+    /// The request for the next page; `None` after the last.
     request: Option<ListReq>,
 }
 
-/// A part of a listing.
+/// One page of a listing.
 #[derive(Default)]
 pub struct Page {
-    /// What is there, in no particular order; a directory stands before what is in it.
+    /// The entries, unordered except that a directory precedes its contents.
     pub entries: Vec<Entry>,
-    /// What is there, too, but hidden from this user: directories that may not be listed, and what is in
-    /// those that may not be searched.
+    /// Paths that exist but are inaccessible to this user: directories without read permission, and
+    /// the entries of directories without search permission.
     pub closed: Vec<Vec<u8>>,
 }
 
-/// The error is the reason for the user.
+/// On failure, returns a message for the user.
 async fn open_channel(address: Address) -> std::result::Result<Channel, String> {
     let endpoint = Endpoint::from_static("http://dfs")
         .http2_keep_alive_interval(SILENCE_MAX)
@@ -115,11 +118,11 @@ async fn open_channel(address: Address) -> std::result::Result<Channel, String> 
 fn unreachable(server: &str, why: &str) -> Failure {
     Failure::new(format_args!("server {server}"), why)
         .final_for_all()
-        .hint("is dfs-server running there? Name another with --server HOST:PORT")
+        .hint("is dfs-server running there? Select another server with --server HOST:PORT")
 }
 
 impl Client {
-    /// Connects to `HOST:PORT` or `unix:/path` within some seconds. `command` says what for.
+    /// Connects to `HOST:PORT` or `unix:/path`. `command` identifies this client to the server.
     pub async fn connect(server: &str, command: &str) -> Result<Client> {
         let failure = |why: &str| unreachable(server, why);
         let is_local = server.starts_with("unix:");
@@ -132,7 +135,7 @@ impl Client {
         };
         let channel = open_channel(address).await.map_err(|why| failure(&why))?;
         if !is_local {
-            // What cannot be renewed today can be tomorrow; some commands run for months.
+            // A failed renewal is retried later; some commands run for months.
             let _ = timeout(RENEW_MAX, Box::pin(transport::renew(server))).await;
             let server = Address::Tcp(server.to_owned());
             tokio::spawn(async move { transport::keep(&server).await });
@@ -158,12 +161,12 @@ impl Client {
         }
     }
 
-    /// What is there.
+    /// Returns the entry at `path`, or fails if it does not exist.
     pub async fn stat(&self, path: &TreePath) -> Result<Entry> {
         self.find(path).await?.ok_or_else(|| Failure::of_server(path, &Code::NotFound.into()))
     }
 
-    /// What is there, if anything is.
+    /// Returns the entry at `path`, or `None` if it does not exist.
     pub async fn find(&self, path: &TreePath) -> Result<Option<Entry>> {
         match self.node(path.place()).await {
             Ok(entry) => Ok(Some(entry)),
@@ -172,7 +175,7 @@ impl Client {
         }
     }
 
-    /// The names of inodes, as far as this user may see them; a file may have several.
+    /// Returns the paths of inodes that are visible to this user. A file may have several.
     pub async fn names(&self, inos: Vec<Ino>) -> dfs_core::Result<Vec<Entry>> {
         let file_ids = inos.into_iter().map(|ino| ino.0).collect();
         let request = NamesReq { user: Some(self.user.clone()), file_ids };
@@ -192,7 +195,7 @@ impl Client {
         entry_of(reply.await?.node)
     }
 
-    /// What is in a directory, page by page.
+    /// Lists a directory page by page.
     pub fn pages(&self, dir: &TreePath, filter: Filter<'_>) -> Pages {
         let request = ListReq {
             user: Some(self.user.clone()),
@@ -205,7 +208,7 @@ impl Client {
         Pages { client: self.clone(), dir: dir.clone(), request: Some(request) }
     }
 
-    /// Makes a directory. With `parents` those above it, too, and it may be there.
+    /// Creates a directory. With `parents`, behaves like `mkdir -p`.
     pub async fn make_dir(
         &self,
         path: &TreePath,
@@ -225,7 +228,7 @@ impl Client {
         })
     }
 
-    /// Removes a name, and with `recursive` all below it.
+    /// Removes a path and, with `recursive`, everything below it.
     pub async fn delete(&self, path: &TreePath, recursive: bool) -> Result<()> {
         if path.name().is_empty() {
             return Err(Failure::new(path, "the root directory cannot be removed"));
@@ -238,12 +241,12 @@ impl Client {
         });
         reply.await.map(drop).map_err(|error| match error.code {
             Code::IsDirectory | Code::NotEmpty if !recursive => Failure::of_server(path, &error)
-                .hint("`dfs rm -r` removes a directory with all that is in it"),
+                .hint("`dfs rm -r` removes a directory and its contents"),
             _ => Failure::of_server(path, &error),
         })
     }
 
-    /// Gives `from` the name `to`, in place of what has it.
+    /// Renames `from` to `to`, replacing an existing `to`.
     pub async fn rename(&self, from: &TreePath, to: &TreePath) -> Result<()> {
         let request = MoveReq {
             user: Some(self.user.clone()),
@@ -259,7 +262,7 @@ impl Client {
         reply.await.map(drop).map_err(|error| Failure::of_server(subject(), &error))
     }
 
-    /// Makes `to` a copy of a file or a symbolic link, in place of a file that has the name.
+    /// Copies a file or symbolic link to `to`, replacing an existing file.
     pub async fn copy(&self, from: &TreePath, to: &TreePath) -> Result<Entry> {
         let request = CopyReq {
             user: Some(self.user.clone()),
@@ -281,13 +284,13 @@ impl Client {
         Box::pin(all.submit(self.server.clone(), self.user.clone())).await
     }
 
-    /// How the server is.
+    /// Returns the server's status.
     pub async fn status(&self) -> Result<StatusRep> {
         let reply = self.admin.clone().status(StatusReq {}).await.map_err(admin_failure)?;
         reply.into_inner().into_result().map_err(|error| Failure::of_server("status", &error))
     }
 
-    /// Programs without a mount that have locked a file by its number; none if the server does not say.
+    /// Lists the path API clients that hold a lock on an inode. Returns none if the call fails.
     pub async fn lockers(&self, file_id: u64) -> Vec<String> {
         let request = HoldersReq { user: Some(self.user.clone()), file_id };
         let reply = LocksClient::new(self.server.clone()).holders(request).await;
@@ -295,13 +298,13 @@ impl Client {
         holders.into_iter().map(|holder| holder.client).collect()
     }
 
-    /// Its file stores.
+    /// Lists the server's file stores.
     pub async fn stores(&self) -> Result<StoresRep> {
         let reply = self.names.clone().stores(StoresReq {}).await.map_err(admin_failure)?;
         reply.into_inner().into_result().map_err(|error| Failure::of_server("stores", &error))
     }
 
-    /// Moves everything away from a store, or lets it have new things again.
+    /// Starts draining a store or, with `undo`, lets it accept new objects again.
     pub async fn drain(&self, store: &str, undo: bool) -> Result<()> {
         let request = DrainReq { store: store.into(), undo };
         let reply = self.names.clone().drain(request).await.map_err(admin_failure)?;
@@ -313,7 +316,7 @@ impl Client {
         })
     }
 
-    /// What each client has done so far.
+    /// Returns the cumulative traffic counters of each client.
     pub async fn traffic(&self) -> Result<TrafficRep> {
         let reply = self.admin.clone().traffic(TrafficReq {}).await.map_err(admin_failure)?;
         Ok(reply.into_inner())
@@ -334,14 +337,14 @@ impl Client {
     }
 }
 
-/// Tries, and again as long as the server asks for it because it has just started.
+/// Runs `attempt`, retrying for up to `GRACE_MAX` while the server replies `Grace` or `Retry`.
 pub async fn patiently<R, F>(attempt: impl Fn() -> F) -> dfs_core::Result<R>
 where
     F: Future<Output = dfs_core::Result<R>>,
 {
     let give_up = Instant::now() + GRACE_MAX;
     loop {
-        // On the heap: a call takes kilobytes, which would add up in all who wait for it.
+        // Boxed: the future takes kilobytes, which would inflate every caller's future.
         let result = Box::pin(attempt()).await;
         match result.as_ref().map_err(|error| error.code) {
             Err(Code::Grace(pause) | Code::Retry(pause)) if Instant::now() < give_up => {
@@ -353,7 +356,7 @@ where
 }
 
 impl Pages {
-    /// The next page; `None` behind the last.
+    /// Returns the next page, or `None` after the last.
     pub async fn next(&mut self) -> Result<Option<Page>> {
         let Some(request) = self.request.take() else { return Ok(None) };
         let reply = self.client.ask(|mut paths| {
@@ -376,21 +379,21 @@ impl Pages {
         Ok(Some(page))
     }
 
-    /// All that follows, ordered by path.
+    /// Returns all remaining entries, sorted by path.
     pub async fn rest(mut self) -> Result<Page> {
         let mut all = Page::default();
         while let Some(page) = self.next().await? {
             all.entries.extend(page.entries);
             all.closed.extend(page.closed);
         }
-        // By names, not by bytes: so all below a directory follows it at once.
+        // Compare by component, so that a directory's descendants directly follow it.
         let is_slash = |byte: &u8| *byte == b'/';
         all.entries.sort_by(|a, b| a.path.split(is_slash).cmp(b.path.split(is_slash)));
         Ok(all)
     }
 }
 
-/// A node from the wire. Its path may become one of this machine, so it must not lead elsewhere.
+/// Decodes a node. Its path may be used locally, so it must not escape its directory.
 fn entry_of(node: Option<Node>) -> dfs_core::Result<Entry> {
     let mut node = node.unwrap_or_default();
     let attr = node.attr.take();
@@ -404,7 +407,7 @@ fn path_of(node: Node) -> dfs_core::Result<Vec<u8>> {
     };
     let leads_away = |name: &[u8]| matches!(name, b"" | b"." | b"..") || name.contains(&0);
     if !path.is_empty() && path.split(|byte| *byte == b'/').any(leads_away) {
-        return Err(FsError::new(Code::Invalid, "the server sent a wrong path"));
+        return Err(FsError::new(Code::Invalid, "the server sent an invalid path"));
     }
     Ok(path)
 }
@@ -424,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_never_leads_out_of_its_directory() {
+    fn entry_path_cannot_escape_its_directory() {
         for path in ["a", "a/..b/c", ""] {
             assert_eq!(entry(path).unwrap().path, path.as_bytes());
         }

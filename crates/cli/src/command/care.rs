@@ -9,10 +9,10 @@ use clap::Args;
 use dfs_proto::v1::{CheckReq, CleanRep, CleanReq, Finding};
 use serde_json::json;
 
-/// How fast content is read.
+/// The rate limit for reading file data.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Pace {
-    /// Read so many bytes of content in a second at most; 0: as fast as it goes
+    /// Maximum bytes of file data to read per second; 0 means unlimited
     #[arg(long, value_name = "BYTES", default_value = "64M", value_parser = text::bytes)]
     pub rate: u64,
 }
@@ -20,16 +20,16 @@ pub struct Pace {
 /// `dfs fsck`
 #[derive(Debug, Args)]
 pub struct Fsck {
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub table: Table,
-    /// Read all content, too, and compare it with its checksums, as `dfs scrub` does
+    /// Also verify the checksums of all file data, as `dfs scrub` does
     #[arg(long)]
     pub data: bool,
-    /// Repair what can be repaired without losing anything
+    /// Repair the problems that can be fixed without data loss
     #[arg(long)]
     pub repair: bool,
-    /// How fast.
+    /// Rate limit.
     #[command(flatten)]
     pub pace: Pace,
 }
@@ -37,10 +37,10 @@ pub struct Fsck {
 /// `dfs scrub`
 #[derive(Debug, Args)]
 pub struct Scrub {
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub table: Table,
-    /// How fast.
+    /// Rate limit.
     #[command(flatten)]
     pub pace: Pace,
 }
@@ -48,10 +48,10 @@ pub struct Scrub {
 /// `dfs gc`
 #[derive(Debug, Args)]
 pub struct Gc {
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub table: Table,
-    /// Remove nothing, only say what would go
+    /// Only report what would be removed
     #[arg(long)]
     pub dry_run: bool,
     /// Also delete all quarantined objects that no file refers to
@@ -62,13 +62,13 @@ pub struct Gc {
     pub accept_history: bool,
 }
 
-/// Checks everything, all content included.
+/// Checks the metadata and all file data.
 pub async fn scrub(client: &Client, args: &Scrub) -> Result<()> {
     let Scrub { table, pace } = *args;
     fsck(client, &Fsck { table, data: true, repair: false, pace }).await
 }
 
-/// Checks the tree. Fails if something is wrong, after it has said what.
+/// Checks the file system, prints the findings, and fails if there are any.
 pub async fn fsck(client: &Client, args: &Fsck) -> Result<()> {
     let request = CheckReq {
         user: None,
@@ -87,7 +87,7 @@ pub async fn fsck(client: &Client, args: &Fsck) -> Result<()> {
         progress.add(news.done_bytes - done);
         done = news.done_bytes;
         if !news.findings.is_empty() && !args.table.json {
-            // Whoever waits for hours hears at once.
+            // A check can take hours, so print findings immediately.
             progress.aside(|| {
                 news.findings.iter().try_for_each(|finding| say(&mut out, finding))?;
                 out.flush()
@@ -122,7 +122,7 @@ fn path_of(finding: &Finding) -> Option<Vec<u8>> {
     Some([&b"/"[..], path].concat())
 }
 
-/// `PATH: what is wrong (what was done)`
+/// Prints a finding as `PATH: problem (repair)`.
 fn say(out: &mut Output, finding: &Finding) -> Result<()> {
     let who = path_of(finding).unwrap_or_else(|| match finding.file_id {
         0 if !finding.store.is_empty() => format!("store {}", finding.store).into_bytes(),

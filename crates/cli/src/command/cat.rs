@@ -18,7 +18,7 @@ pub struct Cat {
     pub paths: Vec<OsString>,
 }
 
-/// Prints files one after the other.
+/// Prints the files in order.
 pub async fn run(client: &Client, here: &[u8], args: &Cat) -> Result<()> {
     let mut complaints = Complaints::new();
     for written in &args.paths {
@@ -31,13 +31,13 @@ pub async fn run(client: &Client, here: &[u8], args: &Cat) -> Result<()> {
 async fn print(client: &Client, path: &TreePath) -> Result<()> {
     let mut content = client.fetch(path).await?;
     let (pieces, mut received) = mpsc::channel(PIECES_AHEAD);
-    // A reader that takes its time must not keep the connection from being answered.
+    // Write on another thread, so that a slow reader cannot stall the connection's keep-alives.
     let writing = tokio::task::spawn_blocking(move || write(|| received.blocking_recv()));
     let received = receive(&mut content, pieces, &Progress::none()).await;
     joined(writing.await).map_err(Failure::from).and(received)
 }
 
-/// Prints pieces until the last one.
+/// Writes pieces to standard output until the end of the file.
 pub fn write(mut next: impl FnMut() -> Option<Piece>) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     while let Some(piece) = next() {

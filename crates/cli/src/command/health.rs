@@ -15,12 +15,12 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Below this part of the disk, one in so many, too little space is left.
+/// The space check fails if less than 1/N of the disk is free.
 const SPACE_PART: u64 = 20;
-/// A lock that was waited for so long may have been forgotten.
+/// A wait this long suggests that the lock was never released.
 const LOCK_LONG: Duration = Duration::from_secs(60);
 
-/// Work that is on this machine only for so long does not wait for its turn any more.
+/// Data that stays unsaved this long is stuck, not just queued for write-back.
 const UNSAVED_LONG: Duration = Duration::from_secs(60);
 
 /// The result of a check that this command makes itself.
@@ -29,14 +29,14 @@ fn check(name: &str, ok: bool, found: String, hint: Option<&str>) -> HealthCheck
     HealthCheck { name, ok, found, hint, paths: Vec::new() }
 }
 
-/// What the server says of itself.
+/// The server's replies to the health queries.
 #[derive(Default)]
 struct Answers {
     after: Duration,
     status: StatusRep,
     /// The checks that the server makes itself; `None` from an earlier release.
     reported: Option<Vec<HealthCheck>>,
-    /// The rest is shown to operators only.
+    /// Whether the user is an operator. The fields below are filled only for operators.
     operator: bool,
     sessions: Vec<SessionInfo>,
     grants: Vec<GrantInfo>,
@@ -47,17 +47,17 @@ struct Answers {
 /// `dfs health`
 #[derive(Debug, Args)]
 pub struct Health {
-    /// Check the mount that has this path [default: that of the current directory, else all]
+    /// Check the mount that contains this path [default: the current directory's mount, or all]
     pub path: Option<PathBuf>,
     #[command(flatten)]
     table: Table,
 }
 
-/// Checks a server, and the mounts that are meant. Fails if something is wrong, after it has said what.
-/// `named`: the server that the user names.
+/// Checks a server and the selected mounts, prints the results, and fails if a check failed.
+/// `named` is the server that the user specified, if any.
 pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()> {
     let mut mounts = mounts::meant(args.path.as_deref(), named);
-    // Those of other users say nothing, and that is no fault of theirs.
+    // Other users' mounts refuse the query, which is not a failure.
     mounts.retain(|mount| args.path.is_some() || local::is_root() || mount.uid == local::user());
     let which = (args.path.as_deref(), named);
     let (server, must_answer) = mounts::server_beside(&mounts, server, which);
@@ -68,7 +68,7 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
         Ok(answers) => checks(&answers),
         Err(Failure::Said(said)) => {
             let found = said.line().trim_start_matches("server ").to_owned();
-            let hint = "see whether dfs-server runs, and its log; --server names another";
+            let hint = "check that dfs-server is running and read its log, or use --server";
             vec![check("server", false, found, Some(hint))]
         }
         Err(other) => return Err(other),
@@ -123,12 +123,12 @@ async fn answers(server: &str) -> Result<Answers> {
     })
 }
 
-/// The file stores of a server of an earlier release, if it has any.
+/// Checks the file stores of a server of an earlier release, if it has any.
 fn of_stores(stores: &StoresRep) -> Option<HealthCheck> {
     let count = stores.stores.len();
     let few = count < stores.planned as usize || stores.missing > 0;
-    let found = format!("{count} of {} there, {} copies missing", stores.planned, stores.missing);
-    let hint = few.then_some("`dfs stores` names those that are there");
+    let found = format!("{count} of {} online, {} replicas missing", stores.planned, stores.missing);
+    let hint = few.then_some("`dfs stores` lists the online stores");
     (count > 0 || stores.planned > 1).then(|| check("stores", !few, found, hint))
 }
 
@@ -147,7 +147,7 @@ fn checks(answers: &Answers) -> Vec<HealthCheck> {
         check(
             "server",
             true,
-            format!("version {}, answers within {}", status.version, text::duration(*after)),
+            format!("version {}, replied in {}", status.version, text::duration(*after)),
             when(
                 other,
                 concat!("this is dfs ", env!("CARGO_PKG_VERSION"), ": update the older one"),
@@ -156,21 +156,21 @@ fn checks(answers: &Answers) -> Vec<HealthCheck> {
         check(
             "access",
             true,
-            if status.secured { "only who was invited" } else { "everybody who reaches it" }.into(),
-            when(!status.secured, "for a trusted network; `dfs-server secure` changes that"),
+            if status.secured { "authentication required" } else { "no authentication" }.into(),
+            when(!status.secured, "for trusted networks only; see `dfs-server secure`"),
         ),
         check(
             "changes",
             !status.recovering,
-            if status.recovering { "waits for clients of before its start" } else { "taken" }
+            if status.recovering { "waiting for clients to reconnect" } else { "accepted" }
                 .into(),
-            when(status.recovering, "look again in 15 s: then it goes on without them"),
+            when(status.recovering, "the grace period after a restart ends within 15 s"),
         ),
         check(
             "space",
             !full,
             format!("{} free of {}", text::size(free), text::size(total)),
-            when(full, "`dfs du /` shows what takes it"),
+            when(full, "`dfs du /` shows what uses the space"),
         ),
     ];
     checks.extend(reported.clone().unwrap_or_else(|| Vec::from_iter(of_stores(stores))));
@@ -181,58 +181,58 @@ fn checks(answers: &Answers) -> Vec<HealthCheck> {
         check(
             "clients",
             true,
-            format!("{} active, {away} away", sessions.len() - away),
-            when(away > 0, "`dfs clients` names them; what they have not saved is on their disks"),
+            format!("{} active, {away} unreachable", sessions.len() - away),
+            when(away > 0, "`dfs clients` lists them; their unsaved data is on their local disks"),
         ),
         check(
             "leases",
             true,
             format!("{} held, {waiters} waiting", grants.len()),
-            when(waiters > 0, "`dfs leases` shows for whom"),
+            when(waiters > 0, "`dfs leases` shows the holders"),
         ),
         check(
             "locks",
             true,
             format!("{} held, {waiting} waiting", locks.len() - waiting),
-            when(long > 0, "some for over a minute: `dfs locks` shows for whom"),
+            when(long > 0, "some for over a minute: `dfs locks` shows the holders"),
         ),
     ]);
     checks
 }
 
-/// What is to be said of a mount: of each only what is worth a look.
+/// Checks a mount. Apart from reachability, only problems are reported.
 fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> {
     let at = text::shown(&mount.at);
     let status = match answer {
         Ok(status) => status,
         Err(failure) => {
-            let hint = "root, and who mounted it, see more with `dfs status`";
+            let hint = "run `dfs status` as root or as the user who mounted it";
             return vec![check("mount", false, failure.brief().to_owned(), Some(hint))];
         }
     };
     let found = match status.silent_ms {
-        None => format!("{at}: its server answers"),
-        Some(ms) => format!("{at}: heard of its server {} ago", text::millis(ms)),
+        None => format!("{at}: connected to the server"),
+        Some(ms) => format!("{at}: no reply from the server for {}", text::millis(ms)),
     };
-    let hint = "programs wait until it is back; `dfs why` names them";
+    let hint = "processes block until it is back; `dfs why` lists them";
     let away = status.silent_ms.is_some();
     let mut checks = vec![check("mount", !away, found, away.then_some(hint))];
     if !status.refusal.is_empty() {
-        let found = format!("{at}: its server refuses it: {}", status.refusal);
+        let found = format!("{at}: the server refuses this mount: {}", status.refusal);
         let hint = "log in again with `dfs login`; the mount then reconnects";
         checks = vec![check("mount", false, found, Some(hint))];
     }
     let (files, oldest) = (status.unsaved.len(), status.unsaved.first().map_or(0, |f| f.since_ms));
     let late = Duration::from_millis(oldest) >= UNSAVED_LONG;
     if late {
-        let found = format!("{at}: {files} files for up to {}", text::millis(oldest));
+        let found = format!("{at}: {files} files unsaved for up to {}", text::millis(oldest));
         let hint =
-            "`dfs status` names them and says why; leave the machine on until they are saved";
+            "`dfs status` lists them with the cause; keep this machine running until they are saved";
         checks.push(check("unsaved", false, found, Some(hint)));
     }
     if status.recovered > 0 {
         let found = format!("{at}: {} files could not be saved", status.recovered);
-        let hint = "`dfs recovered ls` lists them; put them back, or drop them";
+        let hint = "`dfs recovered ls` lists them; apply or drop each one";
         checks.push(check("recovery", false, found, Some(hint)));
     }
     if !status.cache_failure.is_empty() {
@@ -261,15 +261,15 @@ mod tests {
     }
 
     #[test]
-    fn server_that_is_well_passes_without_a_word_of_advice() {
+    fn healthy_server_passes_without_hints() {
         let seen = checks(&answers());
         assert!(seen.iter().all(|check| check.ok && check.hint.is_empty()));
-        // Others see less.
+        // A user who is not an operator sees fewer checks.
         assert_eq!(checks(&Answers { operator: false, ..answers() }), seen[..4]);
     }
 
     #[test]
-    fn each_trouble_fails_or_says_where_to_look() {
+    fn each_problem_fails_or_gives_a_hint() {
         let mut sick = answers();
         sick.status.available_bytes = 4;
         sick.status.secured = false;
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_is_well_until_work_is_old_or_lost_or_nobody_answers() {
+    fn mount_fails_on_old_unsaved_data_recovered_files_or_no_reply() {
         use crate::source::Source;
         use dfs_proto::v1::UnsavedFile;
         let source = Source { server: "h:7440".into(), here: vec![] };

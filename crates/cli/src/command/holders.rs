@@ -1,4 +1,4 @@
-//! `dfs leases` and `dfs locks`: who holds what, by path.
+//! `dfs leases` and `dfs locks`: list lease and lock holders by path.
 
 use crate::client::Client;
 use crate::failure::Result;
@@ -14,19 +14,19 @@ use dfs_proto::v1::{GrantInfo, LockInfo};
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
 
-/// Files whose paths are asked for; further ones are shown by their numbers.
+/// Maximum number of paths to look up. Further files are shown by inode number.
 const NAMED_MAX: usize = 500;
 
 /// `dfs leases` and `dfs locks`
 #[derive(Debug, Args)]
 pub struct Held {
-    /// Only of this file, or of all below this directory
+    /// List only this file or directory tree
     pub path: Option<OsString>,
     #[command(flatten)]
     table: Table,
 }
 
-/// Lists who may write which file.
+/// Lists leases.
 pub async fn leases(client: &Client, here: &[u8], args: &Held) -> Result<()> {
     let (table, mut grants) = (args.table, client.grants().await?);
     let sessions = client.sessions().await?;
@@ -101,7 +101,7 @@ pub async fn locks(client: &Client, here: &[u8], args: &Held) -> Result<()> {
     out.flush()
 }
 
-/// A range of bytes, both ends included.
+/// Formats an inclusive byte range.
 fn bytes(first: u64, last: u64) -> String {
     match (first, last) {
         (0, last) if last >= i64::MAX as u64 => "all".to_owned(),
@@ -110,11 +110,11 @@ fn bytes(first: u64, last: u64) -> String {
     }
 }
 
-/// What the user wants to see.
+/// The filter that the path argument selects.
 enum Wanted {
     All,
     File(Ino),
-    /// All below a path.
+    /// Everything below a directory.
     Below(Vec<u8>),
 }
 
@@ -140,7 +140,7 @@ impl Wanted {
     }
 }
 
-/// The paths of inodes, as far as this user may know them.
+/// The paths of inodes that are visible to this user.
 struct Paths(HashMap<u64, Vec<u8>>);
 
 impl Paths {
@@ -149,19 +149,19 @@ impl Paths {
         let inos: Vec<Ino> = distinct.into_iter().take(NAMED_MAX).map(Ino).collect();
         let names = match inos.is_empty() {
             true => Vec::new(),
-            // A server that cannot say is no reason to show nothing.
+            // If the lookup fails, fall back to inode numbers.
             false => client.names(inos).await.unwrap_or_default(),
         };
         Paths(names.into_iter().map(|entry| (entry.attr.ino.0, entry.path)).collect())
     }
 
-    /// For programs.
+    /// The path for JSON output.
     fn text(&self, ino: u64) -> Option<String> {
         let path = self.0.get(&ino)?;
         Some(format!("/{}", String::from_utf8_lossy(path)))
     }
 
-    /// For people.
+    /// The path, or else the inode number, for table output.
     fn shown(&self, ino: u64) -> Vec<u8> {
         match self.0.get(&ino) {
             Some(path) => [b"/", path.as_slice()].concat(),
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_of_a_lock_end_where_it_does() {
+    fn lock_range_is_formatted_inclusively() {
         assert_eq!(bytes(0, u64::MAX), "all");
         assert_eq!(bytes(0, i64::MAX as u64), "all");
         assert_eq!(bytes(100, i64::MAX as u64), "100-");

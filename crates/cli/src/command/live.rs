@@ -1,4 +1,4 @@
-//! Commands that go on until somebody ends them.
+//! Support for commands that run until they are stopped.
 
 use crate::failure::{Failure, Result};
 use std::future::pending;
@@ -7,7 +7,7 @@ use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Works until there is a result, a signal, or nobody who reads the output.
+/// Runs `work` until it ends, a signal arrives, or the reader of standard output exits.
 pub async fn until_ended(work: impl Future<Output = Result<()>>) -> Result<()> {
     let ended = |kind| signal(kind).map_err(|error| Failure::of_system("signals", &error));
     let mut interrupt = ended(SignalKind::interrupt())?;
@@ -20,10 +20,10 @@ pub async fn until_ended(work: impl Future<Output = Result<()>>) -> Result<()> {
     }
 }
 
-/// Returns when whoever read standard output has left; never if that is a file.
+/// Returns when the reader of standard output has closed it. Never returns for a file.
 async fn unread() {
     let stdout = std::io::stdout().as_fd().try_clone_to_owned();
-    // Nothing is written through it, so that it may block.
+    // Nothing is written through this handle, so it can stay in blocking mode.
     match stdout.and_then(|stdout| Sender::from_file_unchecked(stdout.into())) {
         Ok(stdout) => drop(stdout.ready(Interest::ERROR).await),
         Err(_) => pending().await,

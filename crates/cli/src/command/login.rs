@@ -12,26 +12,26 @@ use std::path::PathBuf;
 /// `dfs login`
 #[derive(Debug, Args)]
 pub struct Login {
-    /// The line that `dfs-server invite` has printed
+    /// Invitation code printed by `dfs-server invite`
     #[arg(value_name = "INVITATION", required_unless_present_any = ["krb5", "cert"])]
     pub line: Option<String>,
-    /// Show the server a Kerberos ticket instead: that of `kinit`
+    /// Authenticate with the Kerberos ticket from `kinit` instead
     #[arg(long, conflicts_with = "line")]
     pub krb5: bool,
-    /// Show the server a certificate instead, signed by a CA of its --client-ca (PEM, followed by
-    /// its intermediates)
+    /// Authenticate with a certificate instead, signed by a CA in the server's --client-ca (PEM,
+    /// followed by its intermediates)
     #[arg(long, value_name = "FILE", requires_all = ["key", "ca"], conflicts_with_all = ["line", "krb5"])]
     pub cert: Option<PathBuf>,
     /// The private key of --cert (PEM: PKCS #8, EC or RSA)
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// The CA that has signed the server's own certificate, or a bundle with it (PEM)
+    /// The CA that signed the server's certificate, or a bundle that contains it (PEM)
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub ca: Option<PathBuf>,
 }
 
-/// Uses an invitation, a certificate or a ticket, and says who one is now. The server is where the line says,
-/// unless it is `named`.
+/// Logs in with an invitation, a certificate or a ticket, and prints the resulting identity. An
+/// invitation supplies the server address unless the user `named` a server.
 pub async fn run(args: &Login, server: &str, named: bool) -> Result<()> {
     if let (Some(certificate), Some(key), Some(authority)) = (&args.cert, &args.key, &args.ca) {
         let (certificate, key, authority) = (certificate.clone(), key.clone(), authority.clone());
@@ -57,7 +57,7 @@ pub async fn run(args: &Login, server: &str, named: bool) -> Result<()> {
             Code::Unavailable => {
                 failure.hint("is dfs-server running there, and can it be reached?")
             }
-            Code::NotPermitted => failure.hint("`dfs-server invite NAME` makes a new invitation"),
+            Code::NotPermitted => failure.hint("`dfs-server invite NAME` creates a new invitation"),
             _ => failure,
         }
     })?;
@@ -71,6 +71,6 @@ fn known(server: &str, name: &str) -> Result<()> {
     };
     let mut output = Output::new();
     output
-        .line(&format!("{server} knows you as {name}: `{mount}`, or `dfs ls --server {server}`"))?;
+        .line(&format!("logged in to {server} as {name}; try `{mount}` or `dfs ls --server {server}`"))?;
     output.flush()
 }

@@ -20,13 +20,13 @@ pub struct Ls {
     /// Show permissions, owners, sizes and times
     #[arg(short)]
     pub long: bool,
-    /// List directories below, too
+    /// List subdirectories recursively
     #[arg(short = 'R')]
     pub recursive: bool,
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub table: Table,
-    /// A directory, a file, or a pattern with *, ?, [a-z], {a,b} or ** in quotes
+    /// Directory, file, or quoted pattern with *, ?, [a-z], {a,b} or **
     #[arg(default_value = ".", hide_default_value = true)]
     pub path: OsString,
 }
@@ -34,21 +34,21 @@ pub struct Ls {
 /// `dfs find`
 #[derive(Debug, Args)]
 pub struct Find {
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub table: Table,
-    /// A pattern with *, ?, [a-z], {a,b} or ** in quotes; with a / it is held against the path below PATH
+    /// Quoted pattern with *, ?, [a-z], {a,b} or **; one with a / matches the path relative to PATH
     pub glob: String,
-    /// Where to begin
+    /// Directory to search
     #[arg(default_value = ".", hide_default_value = true)]
     pub path: OsString,
 }
 
-/// Prints what is in a directory, or what matches a pattern.
+/// Lists a directory, or the paths that match a pattern.
 pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
     let written = args.path.as_bytes();
     let path = client.resolve(here, &args.path).await?;
-    // A name may hold the characters of patterns itself.
+    // Try the literal name first: it may contain pattern characters.
     let (dir, page) = match (client.find(&path).await?, path::split_glob(written)) {
         (Some(entry), _) if entry.attr.kind == Kind::Directory => {
             let filter = Filter { recursive: args.recursive, glob: "" };
@@ -56,7 +56,7 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
             if args.recursive && !args.table.json {
                 return by_directory(&path, &page, args.long);
             }
-            // As ls(1) has it, the names alone.
+            // Print only the names, as ls(1) does.
             (path.unnamed(), page)
         }
         (Some(entry), _) => {
@@ -85,7 +85,7 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
     closed(&dir, &page)
 }
 
-/// Prints what matches below a directory, in the order in which the server finds it.
+/// Prints the matches below a directory, in the order in which the server finds them.
 pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
     let dir = client.resolve(here, &args.path).await?.without_dot();
     let (mut out, mut complaints) = (Output::new(), Complaints::new());
@@ -110,11 +110,11 @@ pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
 }
 
 fn pattern(glob: &[u8]) -> Result<&str> {
-    let failure = |_| Failure::usage(format!("{}: a pattern is UTF-8", text::safe(glob)));
+    let failure = |_| Failure::usage(format!("{}: a pattern must be valid UTF-8", text::safe(glob)));
     str::from_utf8(glob).map_err(failure)
 }
 
-/// Says which directories could not be listed.
+/// Reports the directories that could not be listed.
 fn closed(dir: &TreePath, page: &Page) -> Result<()> {
     let mut complaints = Complaints::new();
     for path in &page.closed {
@@ -123,7 +123,7 @@ fn closed(dir: &TreePath, page: &Page) -> Result<()> {
     complaints.end()
 }
 
-/// Each directory by itself under its name, as `ls -R` does.
+/// Prints each directory under its own heading, as `ls -R` does.
 fn by_directory(dir: &TreePath, page: &Page, long: bool) -> Result<()> {
     let mut inside: HashMap<&[u8], Vec<(TreePath, &Entry)>> = HashMap::new();
     for entry in &page.entries {

@@ -1,4 +1,4 @@
-//! Manual pages and shell completions, from what the programs say in their help.
+//! Generates manual pages and shell completions from the programs' help.
 
 use crate::failure::{Failure, Result};
 use clap::{Args, Command};
@@ -8,16 +8,16 @@ use clap_mangen::roff::{Inline, Roff, bold, roman};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Programs whose help is a text, and the pages that lead to it.
+/// Programs with plain-text help, and the page names that are aliases for each.
 const PROGRAMS: [(&str, &[&str]); 2] = [("dfs-server", &[]), ("dfs-fuse", &["mount.dfs"])];
 
-/// Pages are those of a version, whenever it was built.
+/// Pages have no date, so that builds are reproducible.
 const NO_DATE: &str = " ";
 
 /// `dfs manual`
 #[derive(Debug, Args)]
 pub struct Manual {
-    /// Where to, as to /usr/share
+    /// Output directory, laid out like /usr/share
     pub dir: PathBuf,
 }
 
@@ -66,8 +66,8 @@ fn save(path: &Path, content: &[u8]) -> Result<()> {
     written.map_err(|error| Failure::of_local(path, &error))
 }
 
-/// A page from a help text: its first line says what the program does, a line that ends in a colon begins a
-/// section, and two spaces or more stand between an option and what it does.
+/// Converts a help text to a manual page. The first line is the summary, a line that ends in a
+/// colon starts a section, and two or more spaces separate an option from its description.
 fn page_from(program: &str, help: &str) -> String {
     let mut page = Roff::new();
     page.control("TH", [program, "8", NO_DATE, &source(), "dfs"]);
@@ -79,7 +79,7 @@ fn page_from(program: &str, help: &str) -> String {
         let is_indented = line.starts_with(' ');
         let mut with_rest = |text: &str| {
             let mut all = text.to_owned();
-            // What goes on is indented further, or as far as a text that stands by itself.
+            // An option continues on further-indented lines; a paragraph on unindented ones.
             while let Some(next) = lines.next_if(|next| match is_indented {
                 true => next.starts_with("        "),
                 false => !next.is_empty() && !next.starts_with(' '),

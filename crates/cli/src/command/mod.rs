@@ -1,4 +1,4 @@
-//! One file for each family of commands.
+//! The subcommands, one module per group. Each defines its arguments and prints its results.
 
 pub mod cache;
 pub mod care;

@@ -16,14 +16,14 @@ pub struct Mv {
     /// Files and directories on the server
     #[arg(required = true)]
     pub from: Vec<OsString>,
-    /// A directory to move them into, or a new name; a file that has it is replaced
+    /// Destination directory or new name; an existing file is replaced
     pub to: OsString,
 }
 
 /// `dfs rm`
 #[derive(Debug, Args)]
 pub struct Rm {
-    /// Remove directories with all that is in them
+    /// Remove directories and their contents recursively
     #[arg(short)]
     pub recursive: bool,
     /// Files and empty directories on the server
@@ -34,7 +34,7 @@ pub struct Rm {
 /// `dfs mkdir`
 #[derive(Debug, Args)]
 pub struct Mkdir {
-    /// Make the directories above, too, and accept one that is there
+    /// Create missing parent directories, and do not fail if the directory exists
     #[arg(short)]
     pub parents: bool,
     /// Directories on the server
@@ -42,7 +42,7 @@ pub struct Mkdir {
     pub paths: Vec<OsString>,
 }
 
-/// Gives things other names, or moves them into a directory.
+/// Renames a file or directory, or moves several into a directory.
 pub async fn mv(client: &Client, here: &[u8], args: &Mv) -> Result<()> {
     let to = client.resolve(here, &args.to).await?;
     let there = client.find(&to).await?;
@@ -98,7 +98,7 @@ fn own_name<'p>(path: &'p TreePath, verb: &str) -> Result<&'p [u8]> {
     })
 }
 
-/// Removes files, and directories if that is asked for.
+/// Removes files and, with `-r`, directory trees.
 pub async fn rm(client: &Client, here: &[u8], args: &Rm) -> Result<()> {
     let mut complaints = Complaints::new();
     for written in &args.paths {
@@ -112,7 +112,7 @@ pub async fn rm(client: &Client, here: &[u8], args: &Rm) -> Result<()> {
     complaints.end()
 }
 
-/// Makes directories.
+/// Creates directories.
 pub async fn mkdir(client: &Client, here: &[u8], args: &Mkdir) -> Result<()> {
     let mut complaints = Complaints::new();
     // As with mkdir(1), the owner can create entries in the directories on the way.

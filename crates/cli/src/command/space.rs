@@ -15,7 +15,7 @@ use std::ffi::OsString;
 /// `dfs du`
 #[derive(Debug, Args)]
 pub struct Du {
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub table: Table,
     /// A directory or a file
@@ -23,7 +23,7 @@ pub struct Du {
     pub path: OsString,
 }
 
-/// What some files take.
+/// The disk usage of a set of files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Space {
     /// Bytes on disk.
@@ -31,13 +31,13 @@ struct Space {
     files: u64,
 }
 
-/// Space by the entries of one directory.
+/// Disk usage per entry of one directory.
 #[derive(Default)]
 struct Usage {
-    /// All below each is included.
+    /// Each entry includes its descendants.
     entries: BTreeMap<Vec<u8>, Space>,
     sum: Space,
-    /// Files that have several names.
+    /// The hard-linked files that have been counted.
     counted: HashSet<Ino>,
 }
 
@@ -63,7 +63,7 @@ impl Usage {
     }
 }
 
-/// Shows what takes the space in a directory.
+/// Shows the disk usage of each entry in a directory.
 pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
     let path = client.resolve(here, &args.path).await?.without_dot();
     let (mut usage, mut complaints) = (Usage::default(), Complaints::new());
@@ -98,14 +98,14 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
             let name = out.name(&path.below(name).written).into_owned();
             rows.push(row![text::size(space.bytes), space.files.to_string(), name]);
         }
-        rows.push(row![text::size(usage.sum.bytes), usage.sum.files.to_string(), "in all"]);
+        rows.push(row![text::size(usage.sum.bytes), usage.sum.files.to_string(), "total"]);
         out.table(&[Align::Right, Align::Right, Align::Left], &rows)?;
     }
     out.flush()?;
     complaints.end()
 }
 
-/// Shows the space of the server's disk.
+/// Shows the server's used and free space.
 pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
     let status = client.status().await?;
     let (total, free) = (status.total_bytes, status.available_bytes);
@@ -143,7 +143,7 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
     out.flush()
 }
 
-/// Rounded up, as by df(1): nothing is full before it is.
+/// Rounds up, as df(1) does.
 fn percent(part: u64, all: u64) -> u128 {
     (u128::from(part) * 100).div_ceil(u128::from(all.max(1)))
 }

@@ -1,4 +1,4 @@
-//! `dfs stat`, and attributes as other commands show them.
+//! `dfs stat`, and the attribute formatting that other commands share.
 
 use crate::client::Client;
 use crate::failure::{Complaints, Result};
@@ -15,7 +15,7 @@ use std::ffi::OsString;
 /// `dfs stat`
 #[derive(Debug, Args)]
 pub struct Stat {
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub table: Table,
     /// Files and directories on the server
@@ -23,7 +23,7 @@ pub struct Stat {
     pub paths: Vec<OsString>,
 }
 
-/// Shows the attributes of some things.
+/// Shows the attributes of each path.
 pub async fn run(client: &Client, here: &[u8], args: &Stat) -> Result<()> {
     let (mut out, mut names) = (Output::new(), Names::default());
     let (mut complaints, mut documents) = (Complaints::new(), Vec::new());
@@ -79,7 +79,7 @@ fn show(out: &mut Output, names: &mut Names, path: &TreePath, attr: &Attr) -> Re
     out.table(&[Align::Left, Align::Left], &rows)
 }
 
-/// Kind and permissions as ls(1) has them: `-rw-r--r--`.
+/// Formats type and permissions as ls(1) does: `-rw-r--r--`.
 pub fn mode(attr: &Attr) -> String {
     let kind = match attr.kind {
         Kind::File => '-',
@@ -105,7 +105,7 @@ pub fn mode(attr: &Attr) -> String {
     text
 }
 
-/// Attributes for programs. A path that is no text comes a second time, as hexadecimal digits.
+/// Formats attributes as JSON. A path that is not UTF-8 is also given in hexadecimal.
 pub fn to_json(path: &TreePath, attr: &Attr) -> Value {
     let path = path.absolute();
     let mut value = json!({
@@ -139,7 +139,7 @@ pub mod tests {
     use dfs_core::Ino;
     use dfs_core::time::Timestamp;
 
-    /// Attributes of something of this kind.
+    /// Returns attributes with this type and mode.
     pub fn attr(kind: Kind, mode: u32) -> Attr {
         Attr { mode, nlink: 1, ..dfs_core::birth::blank(Ino(2), kind, Timestamp::default()) }
     }
@@ -157,7 +157,7 @@ pub mod tests {
     }
 
     #[test]
-    fn path_that_is_no_text_is_whole_in_json() {
+    fn non_utf8_path_is_preserved_in_json() {
         let attr = attr(Kind::File, 0);
         let json = |path: &[u8]| to_json(&TreePath::new(b"", path), &attr);
         assert_eq!(json(b"a\xff")["path_hex"], "2f61ff");

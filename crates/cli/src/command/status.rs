@@ -14,14 +14,14 @@ use std::path::PathBuf;
 /// `dfs status`
 #[derive(Debug, Args)]
 pub struct Status {
-    /// Show the mount that has this path [default: that of the current directory, else all]
+    /// Show the mount that contains this path [default: the current directory's mount, or all]
     pub path: Option<PathBuf>,
     #[command(flatten)]
     table: Table,
 }
 
-/// Shows how the server runs, and the mounts that are meant. `named`: the server that the user names.
-/// Fails if the server does not answer, after it has shown the mounts.
+/// Shows the status of the server and the selected mounts. `named` is the server that the user
+/// specified, if any. If the server is unreachable, shows the mounts and then fails.
 pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<()> {
     let mounts = mounts::meant(args.path.as_deref(), named);
     let which = (args.path.as_deref(), named);
@@ -58,7 +58,7 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
     answers.transpose().map(drop)
 }
 
-/// What the server says, and the number of its clients if it is shown to this user.
+/// Fetches the server's status and, for operators, the number of clients.
 async fn answers(server: &str) -> Result<(StatusRep, Option<usize>)> {
     let client = Client::connect(server, "status").await?;
     let clients = client.sessions_if_shown().await?.map(|sessions| sessions.len());
@@ -66,7 +66,7 @@ async fn answers(server: &str) -> Result<(StatusRep, Option<usize>)> {
 }
 
 fn rows(server: &str, status: &StatusRep, clients: Option<usize>) -> Vec<Vec<Vec<u8>>> {
-    let state = if status.recovering { "waits for clients of before its start" } else { "ready" };
+    let state = if status.recovering { "waiting for clients to reconnect" } else { "ready" };
     let up = text::millis(status.up_ms);
     let squash = if status.root_squash { "is nobody (--root-squash)" } else { "is root" };
     let (free, total) = (text::size(status.available_bytes), text::size(status.total_bytes));

@@ -19,17 +19,17 @@ pub struct Stores {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Move everything away from a store, so that it can be switched off
+    /// Move all data off a store so that it can be shut down
     Drain {
         /// HOST:PORT of the store
         store: String,
-        /// Let it have new things again
+        /// Stop draining, and let the store accept new data again
         #[arg(long)]
         undo: bool,
     },
 }
 
-/// Lists them, or changes one.
+/// Lists the stores, or drains one.
 pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     if let Some(Action::Drain { store, undo }) = &args.action {
         client.drain(store, *undo).await?;
@@ -59,7 +59,7 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     out.table(&[Left, Right, Right, Right, Left, Left], &rows)?;
     match (stores.stores.is_empty(), stores.missing) {
         (true, _) if stores.planned > 0 => out.line("no file store is registered")?,
-        (true, _) => out.line("the server has all files itself")?,
+        (true, _) => out.line("the server stores all data locally")?,
         (_, 0) => {}
         (_, missing) => out.line(&format!(
             "{missing} objects or metadata records have fewer than {} replicas",

@@ -1,4 +1,4 @@
-//! `dfs top`: what each client does now.
+//! `dfs top`: the current activity of each client.
 
 use super::live::until_ended;
 use crate::client::Client;
@@ -11,25 +11,25 @@ use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// What is shown is the mean over this time.
+/// The interval over which rates are averaged.
 const SPAN: Duration = Duration::from_secs(1);
-/// Clients that a terminal shows: the busiest, so that the smallest one has room for them.
+/// Number of clients shown on a terminal, busiest first. They fit a 24-line screen.
 const SHOWN: usize = 20;
-/// Moves to the upper left corner and clears what is there.
+/// Moves the cursor to the top left and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
 /// `dfs top`
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Top {
-    /// Show one second and end; --json does so, too
+    /// Print one sample and exit; implied by --json
     #[arg(long)]
     pub once: bool,
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub table: Table,
 }
 
-/// What a client does in a second.
+/// A client's activity per second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Rate {
     client: String,
@@ -38,7 +38,7 @@ struct Rate {
     written: u64,
 }
 
-/// Shows what clients do, again and again.
+/// Shows the activity of clients, refreshing every second.
 pub async fn run(client: &Client, server: &str, args: Top) -> Result<()> {
     let once = args.once || args.table.json;
     let work = async {
@@ -51,7 +51,7 @@ pub async fn run(client: &Client, server: &str, args: Top) -> Result<()> {
             before = now;
             let is_live = out.is_terminal() && !once;
             if is_live {
-                out.line(&format!("{CLEAR}{server}, each second"))?;
+                out.line(&format!("{CLEAR}{server}, per second"))?;
             }
             show(&mut out, &rates, args.table, if is_live { SHOWN } else { usize::MAX })?;
             out.flush()?;
@@ -72,9 +72,9 @@ fn rates(before: &TrafficRep, now: &TrafficRep) -> Vec<Rate> {
         let before = before.get(&key(now));
         let per_second = |count: fn(&ClientTraffic) -> u64| {
             let (now, before) = (count(now), before.map_or(0, |client| count(client)));
-            // The server may have begun to count anew.
+            // The counters reset when the server restarts.
             let more = now.checked_sub(before).unwrap_or(now);
-            // What has happened is never shown as nothing.
+            // Round up, so that activity never shows as zero.
             (more * 1000).div_ceil(ms)
         };
         Rate {
@@ -104,7 +104,7 @@ fn show(out: &mut Output, rates: &[Rate], table: Table, most: usize) -> Result<(
     }
     let sum = |count: fn(&Rate) -> u64| rates.iter().map(count).sum();
     let all = Rate {
-        client: "in all".into(),
+        client: "total".into(),
         calls: sum(|rate| rate.calls),
         read: sum(|rate| rate.read),
         written: sum(|rate| rate.written),
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_those_of_a_second_and_the_busiest_comes_first() {
+    fn rates_are_per_second_and_sorted_busiest_first() {
         let before = traffic(1000, &[(1, "a", 5, 0), (2, "b", 70, 4000), (3, "idle", 9, 9)]);
         let now = traffic(
             3000,
@@ -147,7 +147,7 @@ mod tests {
         let found = rates(&before, &now);
         let found: Vec<_> = found.iter().map(|r| (r.client.as_str(), r.calls, r.read)).collect();
         assert_eq!(found, [("b", 1, 1000), ("a", 50, 0), ("c", 2, 0)]);
-        // The server was started anew.
+        // The server has restarted.
         let found = rates(&now, &traffic(500, &[(1, "a", 4, 0)]));
         assert!(found.len() == 1 && found[0].calls >= 4, "{found:?}");
     }

@@ -12,14 +12,14 @@ use std::ffi::OsString;
 /// `dfs who-has`
 #[derive(Debug, Args)]
 pub struct WhoHas {
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub table: Table,
     /// A file or a directory on the server
     pub path: OsString,
 }
 
-/// Lists who has a file.
+/// Lists the clients that cache a file.
 pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
     let found = client.who_has(&client.resolve(here, &args.path).await?).await?;
     let state = |holder: &Holder| match holder {

@@ -1,4 +1,4 @@
-//! Questions to the daemons of mounts (`proto/src/mount.rs`). None waits for ever: see [`Question::within`].
+//! Requests to mount daemons (`proto/src/mount.rs`). Each has a timeout: [`Question::within`].
 
 use super::Mount;
 use crate::failure::{Failure, Result};
@@ -15,20 +15,20 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-/// A daemon that lives answers within milliseconds.
+/// Timeout for simple requests. A healthy daemon replies within milliseconds.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// What it does for some megabytes may take longer: on a slow line, or a busy disk.
+/// Timeout for requests that process megabytes, perhaps over a slow link or on a busy disk.
 const WORK_WITHIN: Duration = Duration::from_secs(60);
 
-/// What a daemon can be asked, and what it answers.
+/// A request to a mount daemon.
 pub trait Question: Clone + Send + 'static {
-    /// The answer.
+    /// The reply type.
     type Answer: Send + 'static;
-    /// As it is sent.
+    /// Converts the request to its wire form.
     fn ask(self) -> Ask;
-    /// The answer, if it is that to this question.
+    /// Extracts the reply, if it has the expected type.
     fn answer(answer: Answer) -> Option<Self::Answer>;
-    /// Longest wait for it.
+    /// The timeout.
     fn within() -> Duration;
 }
 
@@ -62,7 +62,7 @@ questions! {
     CacheCheck: CacheCheckReq -> CacheCheckRep within WORK_WITHIN,
 }
 
-/// Asks all of these mounts in the same moment.
+/// Sends a request to all of these mounts concurrently.
 pub async fn ask_all<Q: Question>(
     mounts: Vec<Mount>,
     question: Q,
@@ -84,7 +84,7 @@ pub async fn ask_all<Q: Question>(
     answers
 }
 
-/// Asks the daemon of a mount.
+/// Sends a request to the daemon of a mount.
 pub async fn ask<Q: Question>(mount: &Mount, question: Q) -> Result<Q::Answer> {
     let failure = |what: &str| Failure::new(text::shown(&mount.at), what);
     let table = std::fs::read_to_string(SOCKETS).unwrap_or_default();
@@ -101,7 +101,7 @@ pub async fn ask<Q: Question>(mount: &Mount, question: Q) -> Result<Q::Answer> {
         }),
         Err(_) => {
             let what = format!("its daemon, process {}, does not answer", socket.pid);
-            let hint = "it is stopped or overloaded; `umount -f` ends the calls that wait for it";
+            let hint = "it is stopped or overloaded; `umount -f` aborts the calls that are blocked on it";
             Err(failure(&what).hint(hint))
         }
     }
@@ -114,10 +114,10 @@ async fn converse<Q: Question>(
 ) -> dfs_core::Result<Q::Answer> {
     let lost = |error: io::Error| FsError::new(Code::Io, format!("its daemon is gone: {error}"));
     let mut stream = UnixStream::connect(format!("\0{}", socket.name())).await.map_err(lost)?;
-    // Anybody may take any such name.
+    // Any user can bind an abstract socket name, so check the peer.
     let peer = stream.peer_cred().map_err(lost)?.uid();
     if peer != 0 && peer != mount.uid {
-        let text = format!("user {peer} answers for it, who did not mount it");
+        let text = format!("its socket belongs to user {peer}, who did not mount it");
         return Err(FsError::new(Code::AccessDenied, text));
     }
     let question = MountReq { ask: Some(question.ask()) };
@@ -126,6 +126,6 @@ async fn converse<Q: Question>(
     let mut answer = Vec::new();
     stream.take(ANSWER_MAX).read_to_end(&mut answer).await.map_err(lost)?;
     let answer = from_bytes::<MountRep>(&answer)?.into_result()?.answer;
-    let unknown = || FsError::new(Code::NotSupported, "its daemon gives another answer");
+    let unknown = || FsError::new(Code::NotSupported, "its daemon sent an unexpected reply");
     answer.and_then(Q::answer).ok_or_else(unknown)
 }

@@ -1,4 +1,5 @@
-//! The mounts of this machine, found and asked without touching them: a mount, or its server, may hang.
+//! Finds local dfs mounts in the mount table and queries their daemons. Never accesses a mount
+//! point, because the mount or its server may hang.
 
 mod ask;
 
@@ -16,18 +17,18 @@ const TABLE: &str = "/proc/self/mountinfo";
 /// The source of the overlay mount of `dfs txn run`.
 pub const TXN_VIEW: &str = "dfs-txn";
 
-/// A mount of ours.
+/// A dfs mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
-    /// Where.
+    /// The mount point.
     pub at: PathBuf,
-    /// What: its server, and which directory there.
+    /// The server and the mounted directory on it.
     pub source: Source,
-    /// The directory of its file system that is shown there: `/` but for `mount --bind`.
+    /// The directory within the mounted file system that appears at `at`: `/` unless bind-mounted.
     pub root: PathBuf,
     /// Device number, `major:minor`.
     pub device: String,
-    /// Who mounted it.
+    /// The user who mounted it.
     pub uid: u32,
 }
 
@@ -49,14 +50,14 @@ impl Mount {
         })
     }
 
-    /// Where on this machine a path is that begins at the root of the mount, if it can be seen here.
+    /// Converts a path from the mount's root to a local path, if it is visible here.
     pub fn path_here(&self, path: &[u8]) -> Option<PathBuf> {
         let below = Path::new(OsStr::from_bytes(path)).strip_prefix(&self.root).ok()?;
-        // Without a slash behind the mount point itself.
+        // Avoid a trailing slash on the mount point itself.
         Some(self.at.join(below).components().collect())
     }
 
-    /// The other way: a path from the root of the server's tree as the mount has it. What lies outside is empty.
+    /// Converts a path from the server's root to one from the mount's root; empty if it is outside.
     pub fn path_there(&self, path: &[u8]) -> Vec<u8> {
         let path = Path::new(OsStr::from_bytes(path));
         let below = path.strip_prefix(OsStr::from_bytes(&self.source.here));
@@ -64,26 +65,26 @@ impl Mount {
         below.map_or(Vec::new(), |path| path.into_os_string().into_vec())
     }
 
-    /// The directory of the server's tree that `path` is, which lies in this mount.
+    /// The server directory that corresponds to the local `path`, which must be in this mount.
     pub fn source_of(&self, path: &Path) -> Option<Source> {
         let below = path.strip_prefix(&self.at).ok()?.as_os_str().as_bytes();
         Some(Source { here: path::join(&self.source.here, below), ..self.source.clone() })
     }
 }
 
-/// The directory of a server's tree that a path leads to, by its text, if it lies in one of ours or
-/// in the view that `dfs txn run` has put over one.
+/// The server directory that a local path lexically corresponds to, if the path is in a dfs mount
+/// or in the overlay that `dfs txn run` has put on one.
 pub fn source_at(table: &[u8], path: &Path) -> Option<Source> {
     let mounts = mountinfo::parse(table).filter(|mount| mount.source != TXN_VIEW);
     innermost(mounts, path)?.source_of(path)
 }
 
-/// The mount that a path lies in, by its text, if that is one of ours.
+/// The dfs mount that lexically contains a path.
 pub fn at(table: &[u8], path: &Path) -> Option<Mount> {
     innermost(mountinfo::parse(table), path)
 }
 
-/// The innermost mount counts, and of several on one directory the last.
+/// The innermost mount wins. Among mounts on the same directory, the last one wins.
 fn innermost(mounts: impl Iterator<Item = Mounted>, path: &Path) -> Option<Mount> {
     let innermost = mounts
         .filter(|mount| path.starts_with(&mount.mountpoint))
@@ -91,7 +92,7 @@ fn innermost(mounts: impl Iterator<Item = Mounted>, path: &Path) -> Option<Mount
     Mount::of(innermost)
 }
 
-/// All mounts of ours; one that is shown in several places stands for them.
+/// All dfs mounts. A file system that is mounted in several places is listed once.
 fn all(table: &[u8]) -> Vec<Mount> {
     let mut mounts: Vec<Mount> = Vec::new();
     for mount in mountinfo::parse(table).filter_map(Mount::of) {
@@ -102,15 +103,16 @@ fn all(table: &[u8]) -> Vec<Mount> {
     mounts
 }
 
-/// Which mounts are meant: that of `path`, else that of the current directory, else all. `named`: those of
-/// this server only, wherever one stands.
+/// Selects the mount of `path`, else that of the current directory, else all. With `named` and no
+/// `path`, selects all mounts of that server, regardless of the current directory.
 pub fn meant(path: Option<&Path>, named: Option<&str>) -> Vec<Mount> {
     choose(&table(), &current_dir(), path, named)
 }
 
-/// Which server to look at beside these mounts, `server` if nothing else says so: that of the mount that was
-/// asked for by its path. And whether it has to answer: not if it is that of this machine, nobody named it, and
-/// only others are mounted.
+/// Returns the server to query along with these mounts, and whether it must reply.
+///
+/// The server is that of a mount selected by path, or else `server`. It need not reply if the user
+/// did not name it and only other servers are mounted.
 pub fn server_beside<'a>(
     mounts: &'a [Mount],
     server: &'a str,
@@ -145,12 +147,12 @@ fn choose(table: &[u8], cwd: &Path, path: Option<&Path>, named: Option<&str>) ->
     }
 }
 
-/// The table of mounts; empty if there is none.
+/// The contents of the mount table; empty if it cannot be read.
 pub fn table() -> Vec<u8> {
     std::fs::read(TABLE).unwrap_or_default()
 }
 
-/// The current directory, as the kernel knows it: no file system is asked.
+/// The current directory, obtained without accessing any file system.
 pub fn current_dir() -> PathBuf {
     // The link also shows a directory that was removed, so its mount is still found.
     std::env::current_dir().or_else(|_| std::fs::read_link("/proc/self/cwd")).unwrap_or_default()
@@ -172,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_of_a_path_wins_over_that_one_stands_in() {
+    fn path_argument_takes_precedence_over_current_directory() {
         assert_eq!(chosen("/mnt/a/x", None, None), ["/mnt/a"]);
         assert_eq!(chosen("/mnt/a/x", Some("../../b"), None), ["/mnt/b"]);
         assert_eq!(chosen("/mnt/a", Some("usb/x"), None), [""; 0]);
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn server_of_this_machine_need_not_run_where_others_are_mounted() {
+    fn default_server_is_optional_if_only_others_are_mounted() {
         let (all, here) = (all(TABLE), "127.0.0.1:7440");
         let beside = |mounts, path: Option<&str>, named| {
             server_beside(mounts, here, (path.map(Path::new), named))
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_knows_who_made_it_and_where_its_paths_lead() {
+    fn mount_reports_its_owner_and_translates_paths() {
         let mount = at(TABLE, Path::new("/srv/x")).unwrap();
         assert_eq!((mount.uid, mount.device.as_str()), (1000, "0:40"));
         assert_eq!(mount.source_of(Path::new("/srv/x/y")).unwrap().here, b"home/ann/x/y");

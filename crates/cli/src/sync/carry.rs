@@ -1,4 +1,4 @@
-//! Bringing what one side has to the other.
+//! Copies an entry from one side to the other: downloads and uploads.
 
 use super::content;
 use super::journal::Record;
@@ -20,18 +20,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 
-/// A file in our folder that goes unless it got a name.
+/// A temporary file in the work directory. It is removed on drop unless it was renamed.
 struct Arriving(PathBuf);
 
 impl Drop for Arriving {
     fn drop(&mut self) {
-        // It has its name, as a rule.
+        // Normally the file has already been renamed.
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
 impl Sides {
-    /// Puts here what is at the server, in place of what `here` says.
+    /// Downloads the server's entry, replacing the local entry `here`.
     pub async fn fetch(
         &self,
         path: &[u8],
@@ -70,7 +70,7 @@ impl Sides {
         let spot = self.root.spot(path)?.ok_or(Trouble::Changed)?;
         self.guard_local()?;
         let is_file = matches!(state.thing, Thing::File { .. });
-        // Those that it has here stay until both sides are compared.
+        // Keep the local extended attributes until both sides have been compared.
         let xattrs = match expected {
             Some(_) if is_file => xattrs::read(&spot.at())?,
             _ => Vec::new(),
@@ -81,13 +81,13 @@ impl Sides {
         let new = arriving.0.symlink_metadata()?;
         let (new, new_mode) = (Stamp::of(&new), new.mode() & 0o777);
         self.put_in(&arriving.0, &spot, path, stamp)?;
-        // Its new name has changed its ctime; if anything else has changed, too, it is read again.
+        // The rename changed the ctime. If anything else changed too, the file is read again.
         let placed = spot.meta()?.map(|meta| Stamp::of(&meta));
         let mut stamp = placed.filter(|placed| placed.is_same_content(&new)).unwrap_or(new);
         self.flush_name(spot).await?;
         let before = known.map(|known| known.stored.state.kept);
         let mode = before.map_or(state.kept.mode, |before| before.mode);
-        // What is new here has none yet.
+        // A new local file has no extended attributes yet.
         let agreed = before.filter(|_| expected.is_some()).map_or(0, |before| before.xattrs);
         let has_xattrs = has_xattrs || agreed != 0 || !xattrs.is_empty();
         if has_xattrs {
@@ -124,8 +124,8 @@ impl Sides {
         Ok(())
     }
 
-    /// Writes a file of the server to `to`. What it is, with the attributes at the server, and whether there
-    /// may be extended ones.
+    /// Downloads a file to `to`. Returns its state on the server, and whether it may have extended
+    /// attributes.
     async fn receive(
         &self,
         path: &[u8],
@@ -145,7 +145,7 @@ impl Sides {
                 Err(error) => break Err(error),
             };
             let is_last = piece == Piece::End;
-            // Whoever writes says himself why he has stopped.
+            // A writer that has stopped reports its own error.
             if pieces.send(piece).await.is_err() || is_last {
                 break Ok(());
             }
@@ -162,7 +162,7 @@ impl Sides {
         Ok((Stored { state, ..there }, content.entry.attr.has_xattrs))
     }
 
-    /// Puts at the server what is here, in place of what `there` says.
+    /// Uploads the local entry, replacing the server's entry `there`.
     pub async fn store(
         &self,
         path: &[u8],
@@ -225,7 +225,7 @@ impl Sides {
         });
         let sent = self.client.store(&self.place(path), header, read).await;
         let (sum, spot) = reading.await;
-        // What went wrong here is why the server did not get all.
+        // Report a local error first: it is the cause of an incomplete upload.
         let checksum = sum?;
         let entry = match sent {
             Ok(entry) => entry,
@@ -236,8 +236,8 @@ impl Sides {
         }
         let made = stored(&entry)?;
         let thing = Thing::File { size: stamp.size, checksum: Some(checksum) };
-        // The mode of a file that was there is as it was, and is compared with what was agreed; so are its
-        // extended attributes. One that is new has none.
+        // An existing file keeps its mode and extended attributes, which are then compared with the
+        // last synchronized state. A new file has no extended attributes.
         let before = known.map(|known| known.stored.state.kept);
         let mode = before.map_or(made.state.kept.mode, |before| before.mode);
         let xattrs = before.filter(|_| !is_new).map_or(0, |before| before.xattrs);
@@ -250,19 +250,19 @@ impl Sides {
         }
     }
 
-    /// Whether the file that was stored still has its name: somebody may have removed or replaced that while
-    /// the content was under way, and it would be gone with it.
+    /// Whether the uploaded file is still linked at `path`. If another client removed or replaced
+    /// it during the upload, the data is gone with it.
     async fn has_name(&self, path: &[u8], stored: &Entry) -> Result<bool, Trouble> {
         let found = self.client.look(&self.place(path)).await?;
         let same = |found: Entry| {
             let (found, stored) = (&found.attr, &stored.attr);
-            // Its content may be a newer one already.
+            // It may already have a newer version.
             found.ino == stored.ino && found.content_ver >= stored.content_ver
         };
         Ok(found.is_some_and(same))
     }
 
-    /// Something could not be made at the server, as its directory is missing, for instance.
+    /// Handles a failure to create an entry on the server, such as a missing parent directory.
     async fn not_made(&self, path: &[u8], error: dfs_core::FsError) -> Result<Settled, Trouble> {
         match error.code {
             Code::NotFound => {

@@ -1,4 +1,4 @@
-//! The content of local files: its checksum, on its way out, and on its way in.
+//! Reads, writes and checksums the data of local files.
 
 use super::place::{Spot, Stamp};
 use super::trouble::Trouble;
@@ -15,10 +15,10 @@ use std::path::Path;
 use tokio::sync::mpsc;
 
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
-/// A hole is counted and sent in parts: the server hears that it goes on.
+/// Long holes are hashed and sent in parts of this size, so that the server sees progress.
 const HOLE_MAX: u64 = 64 << 20;
 
-/// The checksum of a whole content, made from its pieces.
+/// The checksum of a whole file, computed from its pieces.
 #[derive(Default)]
 pub struct Sum {
     hasher: SipHasher13,
@@ -94,8 +94,9 @@ fn parts(piece: Piece) -> impl Iterator<Item = Piece> {
     (0..full).map(|_| Piece::Hole(HOLE_MAX)).chain([last])
 }
 
-/// The file, if it is as `stamp` says. All of it is on the disk first: what the server has must not be newer
-/// than what is here after a loss of power, and from then on a change through a mapping shows in its times.
+/// Opens and syncs the file, if it still matches `stamp`. The sync ensures that the server never
+/// has newer data than this disk after a power loss, and that later writes through a memory mapping
+/// update the file's times.
 fn opened(spot: &Spot, stamp: &Stamp) -> Result<File, Trouble> {
     let file = spot.open()?;
     check(&file, stamp)?;
@@ -109,7 +110,7 @@ fn check(file: &File, stamp: &Stamp) -> Result<(), Trouble> {
     if Stamp::of(&file.metadata()?) == *stamp { Ok(()) } else { Err(Trouble::Changed) }
 }
 
-/// Writes a new file from its pieces and makes sure that the disk has it. Its checksum; `None` if they ended
+/// Writes and syncs a new file. Returns its checksum and stamp, or `None` if the pieces ended
 /// before [`Piece::End`].
 pub async fn write(
     path: &Path,
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checksum_is_that_of_the_bytes_however_they_are_cut() {
+    fn checksum_does_not_depend_on_piece_boundaries() {
         let sum = |pieces: &[Piece]| {
             let mut sum = Sum::default();
             pieces.iter().for_each(|piece| sum.add(piece));

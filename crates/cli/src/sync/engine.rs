@@ -1,4 +1,4 @@
-//! Hears of changes on both sides, and has one path after the other decided, several at a time.
+//! Receives the changes of both sides and schedules the paths to synchronize, several at a time.
 
 mod changes;
 
@@ -18,18 +18,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Paths under way at a time.
+/// Maximum number of paths in flight.
 const AT_ONCE: usize = 8;
-/// Until a rename is tried again because something is under way in either place.
+/// Delay before retrying a rename whose source or destination has a step in flight.
 const SOON: Duration = Duration::from_millis(20);
-/// Removals wait for paths that are due so soon: a file that was renamed just now has to be quiet first, and its
-/// old name is not removed before. Shorter than `CALM`, or a file that is written all the time would hold them up.
+/// Deletions wait for paths that are due within this time, so that the old name of a renamed file
+/// is not deleted before the new one is examined. Shorter than `CALM`; otherwise a continuously
+/// written file would block deletions.
 const NEAR: Duration = Duration::from_millis(250);
-/// Pause after the server did not answer.
+/// Delay after the server was unreachable.
 const AWAY: Duration = Duration::from_secs(1);
 /// Delay before the next attempt to remove a directory that still had entries.
 const EMPTYING: Duration = Duration::from_millis(500);
-/// Longest pause before a path is tried again that changes all the time, and that is refused.
+/// Maximum backoff for a path that keeps changing, and for one that is refused.
 const CHANGING_MAX: Duration = Duration::from_secs(10);
 const REFUSED_MAX: Duration = Duration::from_secs(300);
 /// `--once` gives up a path after this many steps and this much time without success.
@@ -49,7 +50,7 @@ struct Attempts {
     tries: u32,
 }
 
-/// What is known of both sides, and what is to be done.
+/// The scheduler: the known state of both sides and the pending work.
 pub struct Engine {
     /// Both sides.
     pub sides: Arc<Sides>,
@@ -57,11 +58,11 @@ pub struct Engine {
     queue: Queue,
     tasks: JoinSet<(Vec<u8>, std::result::Result<Settled, Trouble>)>,
     scans: JoinSet<(Vec<u8>, Below)>,
-    /// What is to be removed.
+    /// The pending deletions.
     pub judge: Judge,
-    /// Paths that get what had another name, and that.
+    /// Renames in flight, from new path to old path.
     renaming: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Paths that wait until something above them is decided.
+    /// Paths that wait until an ancestor is synchronized.
     blocked: BTreeSet<Vec<u8>>,
     attempts: BTreeMap<Vec<u8>, Attempts>,
     problems: BTreeMap<Vec<u8>, Why>,
@@ -76,9 +77,9 @@ pub struct Engine {
     /// Until when `--once` follows new changes; `None` before both sides were read completely.
     follow_until: Option<BootTime>,
     is_watching: bool,
-    /// Conflict copies that were told of.
+    /// Conflict copies that have been reported.
     copies: BTreeSet<Vec<u8>>,
-    /// Paths that the server has told of since the table began.
+    /// Paths received since the server's full listing began.
     told: HashSet<Vec<u8>>,
     scanned: bool,
     complete: bool,
@@ -88,7 +89,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Begins with a look at all that is here.
+    /// Creates the engine and starts a full local scan.
     pub fn new(sides: Arc<Sides>, eyes: Arc<Eyes>, judge: Judge, confirmed: bool) -> Engine {
         let copies = sides.journal().copies().clone();
         let mut engine = Engine {
@@ -123,7 +124,7 @@ impl Engine {
         engine
     }
 
-    /// The time as the rules have it.
+    /// The time since the start, as `dfs_core::sync` measures it.
     pub fn now(&self) -> BootTime {
         BootTime(self.started.elapsed())
     }
@@ -133,17 +134,17 @@ impl Engine {
         self.is_known() && self.queue.is_empty() && self.scans.is_empty() && self.judge.is_idle()
     }
 
-    /// Whether both sides were looked at as a whole.
+    /// Whether both sides have been scanned completely.
     pub fn is_known(&self) -> bool {
         self.scanned && self.complete
     }
 
-    /// For how long the server has not answered.
+    /// How long the server has been unreachable.
     pub fn away(&self) -> Option<Duration> {
         self.away_since.map(|since| since.elapsed())
     }
 
-    /// What cannot be synced.
+    /// The paths that cannot be synced, with the reasons.
     pub fn problems(&self) -> impl Iterator<Item = Failure> {
         let unreadable =
             self.unreadable.iter().filter(|(dir, _)| !self.problems.contains_key(*dir));
@@ -165,7 +166,7 @@ impl Engine {
         }
     }
 
-    /// How it stands.
+    /// The current status.
     pub fn report(&self) -> Report {
         let waiting = self.queue.len() + self.judge.len() + self.scans.len() + self.blocked.len();
         let line = |failure: Failure| failure.brief().to_owned();
@@ -180,7 +181,7 @@ impl Engine {
         }
     }
 
-    /// Begins what is due.
+    /// Starts the steps that are due.
     pub fn begin(&mut self) -> Result<()> {
         let now = self.now();
         if self.is_known() {
@@ -213,7 +214,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Waits until a path or a look is done, or one is due.
+    /// Waits until a step or a scan finishes, or a path becomes due.
     pub async fn next(&mut self) -> Result<(), Trouble> {
         let due = self.queue.next_deadline().filter(|_| self.tasks.len() < AT_ONCE);
         let due = due.map(|due| due.max(self.paused_until).since(self.now()));
@@ -334,7 +335,7 @@ impl Engine {
         true
     }
 
-    /// Names a conflict copy when it is new, whichever machine has made it.
+    /// Reports a new conflict copy, whichever machine created it.
     fn tell_of_copy(&mut self, path: &[u8]) {
         let is_copy = self.sides.journal().copies().contains(path);
         if is_copy && self.copies.insert(path.to_vec()) && !self.judge.once {
@@ -363,7 +364,7 @@ impl Engine {
         self.problems.remove(path).is_some()
     }
 
-    /// Something was decided: has those looked at that waited for it.
+    /// Requeues the paths that were waiting for this ancestor.
     fn unblock(&mut self, path: &[u8]) {
         let waiting: Vec<Vec<u8>> = self.blocked.range(below(path)).cloned().collect();
         for path in waiting {
@@ -372,7 +373,7 @@ impl Engine {
         }
     }
 
-    /// Has the other side rename what was renamed on one.
+    /// Repeats a rename on the other side.
     fn rename(&mut self, path: Vec<u8>, from: Vec<u8>, follow: Follow) {
         self.renaming.insert(path.clone(), from.clone());
         let sides = self.sides.clone();
@@ -383,7 +384,7 @@ impl Engine {
         });
     }
 
-    /// Has a path decided, unless it is left alone.
+    /// Queues a path, unless it is ignored.
     pub fn look_at(&mut self, path: &[u8], due: BootTime) {
         if !path.is_empty() && !self.sides.ignore.has_any_kind(path) {
             self.queue.add(path, due, false);

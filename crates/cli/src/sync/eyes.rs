@@ -1,4 +1,4 @@
-//! Looking at the local directory: once at all of it, and then at what the kernel says has changed.
+//! Scans the local directory, and then follows its changes with inotify.
 
 use super::host::Host;
 use super::ignore::Ignore;
@@ -15,48 +15,48 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
 
-/// Reports that may wait; then the kernel's queue fills, which says so when it is full.
+/// Capacity of the event channel. When it is full, the kernel's queue fills and reports overflow.
 const QUEUE: usize = 64;
 
 /// A local change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// Something may be different at this path.
+    /// The entry at this path may have changed.
     Path(Vec<u8>),
-    /// A directory is new there, or has gone: all below is different.
+    /// A directory appeared or disappeared at this path, so its whole tree has changed.
     Tree(Vec<u8>),
     /// Some changes were missed.
     Missed,
 }
 
-/// Watches on all directories. Each is set before the directory is read, so nothing is missed in between.
+/// The inotify watcher. Each directory is watched before it is read, so that no change is missed.
 pub struct Eyes {
     inotify: Inotify,
     dirs: Mutex<HashMap<WatchDescriptor, Vec<u8>>>,
     blind: AtomicBool,
 }
 
-/// What is below a directory.
+/// The result of a scan.
 #[derive(Default)]
 pub struct Below {
-    /// Paths, each directory before what is in it.
+    /// The entries. A directory precedes its contents.
     pub found: Vec<(Vec<u8>, Metadata)>,
-    /// Directories that cannot be read: what is in them is not known.
+    /// Unreadable directories, whose contents are unknown.
     pub closed: Vec<(Vec<u8>, io::Error)>,
 }
 
 impl Eyes {
-    /// Begins to watch; reports come through the channel.
+    /// Starts the watcher. Events arrive on the returned channel.
     pub fn open(host: Arc<dyn Host>) -> Result<(Arc<Eyes>, mpsc::Receiver<Vec<Seen>>)> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC).map_err(|error| {
-            let failure = Failure::of_system("watching", &error.into());
-            failure.hint("other programs watch too much: raise fs.inotify.max_user_instances")
+            let failure = Failure::of_system("cannot create an inotify instance", &error.into());
+            failure.hint("too many instances are in use: raise fs.inotify.max_user_instances")
         })?;
         let eyes =
             Arc::new(Eyes { inotify, dirs: Mutex::default(), blind: AtomicBool::new(false) });
         let (send, seen) = mpsc::channel(QUEUE);
         let watching = eyes.clone();
-        // It blocks in a read, which only the end of the process ends.
+        // The thread blocks in a read until the process exits.
         let started = host.threads().serve("watching", async move {
             while let Ok(events) = host.read_events(&watching.inotify).await {
                 let seen = events.iter().filter_map(|event| watching.seen(event)).collect();
@@ -65,11 +65,11 @@ impl Eyes {
                 }
             }
         });
-        started.map_err(|error| Failure::of_system("watching", &error))?;
+        started.map_err(|error| Failure::of_system("cannot start the inotify thread", &error))?;
         Ok((eyes, seen))
     }
 
-    /// Whether some directories are not watched, as the kernel has no more room for that.
+    /// Whether some directories are unwatched because the kernel's watch limit was reached.
     pub fn is_blind(&self) -> bool {
         self.blind.load(Ordering::Relaxed)
     }

@@ -35,7 +35,7 @@ pub struct Home {
 }
 
 impl Home {
-    /// That of a directory and a server.
+    /// Locates the state directory for a directory and a server.
     pub fn of(source: &Source, dir: &Path) -> Result<Home> {
         let found = dir.canonicalize().or_else(|_| std::path::absolute(dir));
         let dir = found.map_err(|error| Failure::of_local(dir, &error))?;
@@ -43,7 +43,7 @@ impl Home {
         let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
         let state = state.filter(|path| path.is_absolute()).or_else(home);
         let state = state.filter(|path| path.is_absolute()).ok_or_else(|| {
-            Failure::line("there is no place to keep a journal").hint("set HOME or XDG_STATE_HOME")
+            Failure::line("cannot find a state directory for the sync journal").hint("set HOME or XDG_STATE_HOME")
         })?;
         let mut name = SipHasher13::new();
         name.write(dir.as_os_str().as_bytes());
@@ -111,7 +111,7 @@ impl Home {
         };
         let running = running.is_some();
         let mut output = Output::new();
-        output.line(&if running { line } else { format!("not running; at its end: {line}") })?;
+        output.line(&if running { line } else { format!("not running; last status: {line}") })?;
         for detail in details {
             output.line(&detail)?;
         }

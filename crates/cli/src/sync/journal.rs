@@ -1,6 +1,6 @@
-//! What both sides last agreed on, path by path, and what is on its way out: in SQLite, outside of the
-//! directory. Each change is there after a kill at any moment. After a loss of power the last ones may be
-//! missing; then what they were about is found equal again.
+//! The last synchronized state of each path, and the replacements in progress. It is stored in
+//! SQLite, outside the synced directory. Every change survives a kill. A power loss can lose the
+//! latest changes; their paths are then compared again and found equal.
 
 use super::place::Stamp;
 use crate::failure::{Failure, Result};
@@ -10,7 +10,7 @@ use rusqlite::{Connection, OptionalExtension, Row, params};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Number of this layout (`docs/FORMATS.md`), which `TABLES` writes down.
+/// The format version (`docs/FORMATS.md`). `TABLES` stores it.
 const FORMAT: u32 = 2;
 const TABLES: &str = "
     PRAGMA user_version = 2;
@@ -33,8 +33,8 @@ const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS modes (path BLOB NOT NULL, here INTEGER NOT NULL,
         ino INTEGER NOT NULL, mode INTEGER NOT NULL, PRIMARY KEY (path, here));";
 
-/// What earlier journals lack, of format 1 and without a number: the inode numbers at the server are learned,
-/// and nothing had extended attributes.
+/// Upgrades a journal of format 1 or without a version. The server's inode numbers are filled in
+/// later, and no entry had extended attributes.
 const TO_2: &str = "
     BEGIN;
     ALTER TABLE agreed ADD COLUMN there INTEGER NOT NULL DEFAULT 0;
@@ -42,13 +42,13 @@ const TO_2: &str = "
     PRAGMA user_version = 2;
     COMMIT;";
 
-/// What stands in the name of every conflict copy.
+/// The infix in the name of every conflict copy.
 pub const CONFLICT: &[u8] = b".conflict-";
 
-/// A path on which both sides agreed.
+/// The last synchronized state of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// What it was.
+    /// The entry on the server.
     pub stored: Stored,
     /// The local file at that time.
     pub stamp: Stamp,
@@ -57,13 +57,13 @@ pub struct Record {
 /// A local file on its way from the tree to the kept files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// Its name in the folder that is not synced.
+    /// Its private name in the work directory.
     pub name: String,
-    /// Where it was.
+    /// Its original path.
     pub path: Vec<u8>,
-    /// What it was.
+    /// Its state before the move.
     pub stamp: Stamp,
-    /// The server's file that took its name, and has this one until then.
+    /// The downloaded file that replaces it, and that has the private name until the exchange.
     pub new: Option<Stamp>,
 }
 
@@ -86,16 +86,16 @@ pub struct Journal {
     file: PathBuf,
     db: Connection,
     records: BTreeMap<Vec<u8>, Record>,
-    /// Those of what is no directory.
+    /// The number of records that are not directories.
     files: usize,
-    /// Those of conflict copies.
+    /// The paths of conflict copies.
     copies: BTreeSet<Vec<u8>>,
     watermark: Watermark,
     /// The records have changed since the last checkpoint began.
     pub needs_checkpoint: bool,
 }
 
-/// Whether something is a conflict copy.
+/// Whether a record is that of a conflict copy.
 fn is_copy(path: &[u8], record: &Record) -> bool {
     is_file(record) && path.windows(CONFLICT.len()).any(|part| part == CONFLICT)
 }
@@ -105,14 +105,14 @@ fn is_file(record: &Record) -> bool {
 }
 
 impl Journal {
-    /// Opens it, or begins a new one.
+    /// Opens the journal, creating it if necessary.
     pub fn open(folder: &Path) -> Result<Journal> {
         let file = folder.join("journal.db");
         let about = |db: &Connection| db.query_row("PRAGMA user_version", [], |row| row.get(0));
         let db = Connection::open(&file).and_then(|db| Ok((about(&db)?, db)));
         let (format, db): (u32, _) = db.map_err(|error| failure(&file, &error))?;
         if format > FORMAT {
-            let text = format!("has format {format}, this program knows {FORMAT}");
+            let text = format!("has format {format}, but this program supports only {FORMAT}");
             return Err(Failure::new(crate::text::shown(&file), text).hint("update dfs"));
         }
         let begun = || {
@@ -163,17 +163,17 @@ impl Journal {
         self.watermark
     }
 
-    /// What was agreed on a path.
+    /// The record of a path.
     pub fn get(&self, path: &[u8]) -> Option<&Record> {
         self.records.get(path)
     }
 
-    /// All paths below a directory that were agreed on.
+    /// All records below a directory.
     pub fn below(&self, dir: &[u8]) -> impl Iterator<Item = (&Vec<u8>, &Record)> {
         self.records.range(below(dir))
     }
 
-    /// How many of them are no directories.
+    /// The number of records that are not directories.
     pub fn files(&self) -> usize {
         self.files
     }
@@ -183,7 +183,7 @@ impl Journal {
         &self.copies
     }
 
-    /// Notes what both sides agree on now; `None`: nothing is there.
+    /// Records the synchronized state of a path; `None` if neither side has it.
     pub fn set(&mut self, path: &[u8], record: Option<Record>) -> Result<()> {
         let written = match &record {
             Some(record) => insert(&self.db, path, record),
@@ -220,7 +220,7 @@ impl Journal {
         find().map_err(|error| failure(&self.file, &error))
     }
 
-    /// What was agreed on `from` and all below it is about `to` now.
+    /// Moves the records of `from` and its descendants to `to`.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
         let all = |journal: &Journal, at: &[u8]| {
             let below = journal.below(at).map(|(path, _)| path.clone());
@@ -238,7 +238,7 @@ impl Journal {
         self.run("COMMIT", params![])
     }
 
-    /// Forgets all that was agreed on: the next look is the first one.
+    /// Drops all records, so that the next scan acts like a first run.
     pub fn forget(&mut self) -> Result<()> {
         self.run("DELETE FROM agreed", params![])?;
         self.records.clear();
@@ -310,14 +310,14 @@ impl Journal {
         self.run(sql, params![change.path, change.here])
     }
 
-    /// Something that is noted under a name.
+    /// Reads a value from the key-value table.
     pub fn about(&self, key: &str) -> Result<Option<Vec<u8>>> {
         let found =
             self.db.query_row("SELECT value FROM about WHERE key = ?1", [key], |r| r.get(0));
         found.optional().map_err(|error| failure(&self.file, &error))
     }
 
-    /// Notes something under a name.
+    /// Writes a value to the key-value table.
     pub fn set_about(&self, key: &str, value: &[u8]) -> Result<()> {
         self.run("INSERT OR REPLACE INTO about VALUES (?1, ?2)", params![key, value])
     }
@@ -356,12 +356,12 @@ impl Journal {
         )
     }
 
-    /// It is gone, or has a name again.
+    /// Ends a hold: the file was disposed of, or is back in the tree.
     pub fn let_go(&mut self, name: &str) -> Result<()> {
         self.run("DELETE FROM held WHERE name = ?1", params![name])
     }
 
-    /// Files that were replaced or removed, and not yet looked at again.
+    /// The files whose replacement or removal is not finished.
     pub fn held(&self) -> Result<Vec<Held>> {
         self.list("SELECT * FROM held", |row| {
             let stamp = |first| {
@@ -378,13 +378,13 @@ impl Journal {
         })
     }
 
-    /// It has its name back.
+    /// Drops an entry of [`Journal::aside`] after its name was restored.
     pub fn end_aside(&self, name: &[u8]) -> Result<()> {
         self.run("DELETE FROM aside WHERE name = ?1", params![name])
     }
 
-    /// What an earlier version of this program renamed at the server, to remove it under a name of its own: that,
-    /// and the path.
+    /// The server entries that an earlier release renamed in order to remove them, as pairs of
+    /// temporary name and original path.
     pub fn aside(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         self.list("SELECT * FROM aside", |row| Ok((row.get(0)?, row.get(1)?)))
     }

@@ -1,4 +1,4 @@
-//! Removals wait until everything else is looked at, and many at once wait for somebody to confirm them.
+//! Delays deletions until all other paths are examined, and holds mass deletions for confirmation.
 
 use super::report::{self, Answer};
 use super::sides::Sides;
@@ -9,17 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Removals wait no longer for the rest.
+/// The longest time that deletions wait for other paths.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// When there are more than a few, others may follow: they wait until none has come for so long.
+/// More than a few deletions suggest that others follow, so they wait for a pause this long.
 const QUIET: Duration = Duration::from_secs(1);
-/// Until it is looked whether somebody has confirmed, and until the next turn when nothing is to be done.
+/// Polling intervals: while deletions are pending (and may be confirmed), and while none are.
 const SOON: Duration = Duration::from_millis(250);
 const LATE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
 struct Doomed {
-    /// Where it is to be removed; `None`: it comes back.
+    /// Whether to delete locally or on the server; `None` if the entry is to be restored.
     here: Option<bool>,
     file: bool,
     /// `--confirm` at the start of the process covers it.
@@ -27,25 +27,25 @@ struct Doomed {
     since: BootTime,
 }
 
-/// What is to be removed, and what may be.
+/// The pending deletions, and those that are allowed to proceed.
 pub struct Judge {
     folder: PathBuf,
-    /// Whether the program ends when all is in step.
+    /// Whether the program exits once both sides are synchronized.
     pub once: bool,
     /// `--reject` was given at the start, and still applies.
     pub rejects: bool,
-    /// Why nothing is removed.
+    /// The reason why deletions are stopped.
     pub stopped: Option<String>,
     doomed: BTreeMap<Vec<u8>, Doomed>,
     allowed: BTreeSet<Vec<u8>>,
     bulks: [Bulk; 2],
-    /// How many files there were when somebody was asked about removals here, and at the server: what has come
-    /// since is no reason to go on. 0: nobody was.
+    /// The file count when confirmation was requested, for local and for remote deletions; 0 if it
+    /// was not. Files added since then must not bring the deletions under the threshold.
     asked: [usize; 2],
 }
 
 impl Judge {
-    /// Nothing is to be removed yet.
+    /// Starts with no pending deletions.
     pub fn new(folder: PathBuf, once: bool) -> Judge {
         Judge {
             asked: report::asked(&folder),
@@ -59,22 +59,22 @@ impl Judge {
         }
     }
 
-    /// Whether nothing is to be removed, or nothing may be.
+    /// Whether no deletion is pending, or deletions are stopped.
     pub fn is_idle(&self) -> bool {
         self.doomed.is_empty() || self.stopped.is_some()
     }
 
-    /// What is to be removed.
+    /// The number of pending deletions.
     pub fn len(&self) -> usize {
         self.doomed.len()
     }
 
-    /// When to look again.
+    /// The time until the next check.
     pub fn pause(&self) -> Duration {
         if self.doomed.is_empty() { LATE } else { SOON }
     }
 
-    /// A path is to be removed on one side, or to come back.
+    /// Adds a path that is to be deleted on one side, or restored.
     pub fn add(
         &mut self,
         path: Vec<u8>,
@@ -86,23 +86,23 @@ impl Judge {
         self.doomed.insert(path, Doomed { here, file, confirmed, since: now });
     }
 
-    /// A path was decided anew.
+    /// Drops a path that has been examined again.
     pub fn forget(&mut self, path: &[u8]) {
         self.doomed.remove(path);
     }
 
-    /// A directory has another name now.
+    /// Drops a directory tree that was renamed.
     pub fn forget_tree(&mut self, path: &[u8]) {
         self.doomed.retain(|other, _| other != path && !is_below(other, path));
         self.allowed.retain(|other| other != path && !is_below(other, path));
     }
 
-    /// Whether a path may be removed, which counts once.
+    /// Consumes the permission to delete a path. Returns whether there was one.
     pub fn may_remove(&mut self, path: &[u8]) -> bool {
         self.allowed.remove(path)
     }
 
-    /// Notes what somebody is asked about, also for the next run.
+    /// Records the file counts of a confirmation request, so that they survive a restart.
     fn ask(&mut self, asked: [usize; 2]) -> Result<()> {
         if asked == self.asked {
             return Ok(());
@@ -111,8 +111,9 @@ impl Judge {
         report::ask(&self.folder, asked).map_err(|error| Failure::of_local(&self.folder, &error))
     }
 
-    /// The paths that may be removed now, and whether after all that is below them: a file may be in the way of
-    /// that. `calm`: everything else is looked at.
+    /// Returns the paths that may be deleted now, each with whether it must go after its
+    /// descendants (a file may be blocking those). `calm` means that all other paths have been
+    /// examined.
     pub fn judge(
         &mut self,
         sides: &Sides,
@@ -149,7 +150,7 @@ impl Judge {
                 self.doomed.iter().filter(|(_, one)| one.here == Some(here) && !one.confirmed);
             let more = all.clone().filter(|(_, doomed)| doomed.file).count();
             let left = if *asked > 0 { files.min(*asked) } else { files }.saturating_sub(more);
-            // Nothing at all is left: more likely a disk or a server was exchanged.
+            // If nothing would remain, a disk or server was more likely replaced.
             let emptied = more > 0 && left == 0;
             let is_allowed =
                 answer == Some(Answer::Confirm) || (!emptied && bulk.allows(now, more, left));
@@ -161,14 +162,14 @@ impl Judge {
             }
             if is_allowed || is_rejected {
                 free.extend(all.map(|(path, doomed)| (path.clone(), !doomed.file)));
-                // Others may still be to come.
+                // More deletions may follow.
                 *asked = if calm { 0 } else { *asked };
                 continue;
             }
             *asked = left + more;
             let side = if here { "here" } else { "at the server" };
             self.stopped = Some(format!(
-                "{more} of {} files would be removed {side}; `dfs sync DIR --confirm` lets that happen, `--reject` copies them back",
+                "{more} of {} files would be removed {side}; `dfs sync DIR --confirm` allows it, `--reject` copies them back",
                 left + more
             ));
         }

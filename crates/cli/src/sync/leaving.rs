@@ -18,13 +18,13 @@ use std::path::Path;
 
 /// The prefix of the private names.
 const LEAVING: &str = "left-";
-/// The path for what nobody knows any more.
+/// The path used for a file whose original path is unknown.
 const LOST: &[u8] = b"recovered";
-/// Names that are tried for a conflict copy.
+/// Maximum number of names to try for a conflict copy.
 const ATTEMPTS: usize = 1000;
 
 impl Sides {
-    /// Puts a new file where `expected` is, or nothing. `Changed` if something else is there.
+    /// Installs a new file in place of `expected`, or of nothing. Fails with `Changed` otherwise.
     pub fn put_in(
         &self,
         new: &Path,
@@ -49,7 +49,7 @@ impl Sides {
         if is_replaced { Ok(()) } else { Err(Trouble::Changed) }
     }
 
-    /// Takes a file or a link away. `Changed` if it is not as expected.
+    /// Removes a file or link. Fails with `Changed` if it does not match `expected`.
     pub fn take_out(&self, spot: &Spot, path: &[u8], expected: &Stamp) -> Result<(), Trouble> {
         let held = self.holding(path, expected, None)?;
         let own = self.root.own(&held.name);
@@ -123,13 +123,13 @@ impl Sides {
         self.rename_to_copy(from, path).or_else(|_| self.rename_to_copy(from, split(path).1))
     }
 
-    /// Gives something here the name of a conflict copy of `path`, and returns that.
+    /// Renames a local entry to a conflict copy of `path`, and returns the new path.
     pub fn rename_to_copy(&self, from: &Path, path: &[u8]) -> Result<Vec<u8>, Trouble> {
         for attempt in 0..ATTEMPTS {
             let mut copy = self.copy_of(path, attempt);
             let spot = match self.root.spot(&copy)? {
                 Some(spot) => spot,
-                // Its directory is gone: at the top there is always room.
+                // Its directory is gone, so use the top directory.
                 None => {
                     copy = split(&copy).1.to_vec();
                     self.root.spot(&copy)?.ok_or(Trouble::Changed)?
@@ -148,7 +148,8 @@ impl Sides {
         Err(Trouble::Changed)
     }
 
-    /// After a start: removes what did not arrive, and finds a name for what left and nobody knows of.
+    /// Cleans up after a crash: finishes holds, removes partial downloads, and turns files with an
+    /// unrecorded private name into conflict copies.
     pub fn clean(&self) -> Result<(), Trouble> {
         let held = self.journal().held()?;
         for held in &held {
@@ -166,8 +167,8 @@ impl Sides {
         Ok(())
     }
 
-    /// Gives things at the server their names back that an earlier version of this program had given others,
-    /// to remove them under those.
+    /// Restores the names of server entries that an earlier release renamed in order to remove
+    /// them.
     pub async fn bring_back(&self) -> Result<(), Trouble> {
         let aside = self.journal().aside()?;
         for (aside, path) in aside {

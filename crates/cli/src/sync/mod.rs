@@ -56,15 +56,15 @@ use tokio::signal::unix::{SignalKind, signal};
 /// `dfs sync`
 #[derive(Clone, Debug, Default, Args)]
 pub struct Sync {
-    /// A directory of this machine
+    /// Local directory to synchronize
     pub dir: PathBuf,
-    /// The directory on the server [default: that of the last run, or where relative paths begin]
+    /// Directory on the server [default: the one used last time, or the base of relative paths]
     #[arg(long, value_name = "PATH")]
     pub remote: Option<OsString>,
     /// Exit when both sides are synchronized
     #[arg(long)]
     pub once: bool,
-    /// Show the state of the `dfs sync` that runs for DIR
+    /// Show the status of the `dfs sync` process for DIR
     #[arg(long, conflicts_with_all = ["once", "confirm"])]
     pub status: bool,
     /// Allow the pending deletions, or accept a replaced directory or server
@@ -79,7 +79,7 @@ pub struct Sync {
     /// List the deleted and replaced files that are kept
     #[arg(long, conflicts_with_all = ["once", "status", "confirm", "dry_run"])]
     pub kept: bool,
-    /// Print that list as JSON
+    /// Print the --kept list as JSON
     #[arg(long, requires = "kept")]
     pub json: bool,
     /// Copy a kept file back: a path in DIR, or an ID such as @12
@@ -89,7 +89,7 @@ pub struct Sync {
     /// Days to keep deleted and replaced files
     #[arg(long, value_name = "DAYS", default_value_t = 30)]
     pub keep_days: u32,
-    /// Disk space for them, such as 5G [default: a tenth of the file system]
+    /// Disk space limit for kept files, such as 5G [default: a tenth of the file system]
     #[arg(long, value_name = "SIZE", value_parser = crate::text::bytes)]
     pub keep_size: Option<u64>,
 }

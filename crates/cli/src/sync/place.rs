@@ -1,5 +1,5 @@
-//! The local directory, and what is at a path below it. No symbolic link is ever followed and no other file
-//! system entered: each directory on the way is opened by itself.
+//! Access to the local directory. Each path component is opened separately, so that no symbolic
+//! link is followed and no other file system is entered.
 
 use crate::failure::Failure;
 use crate::xattrs::Xattrs;
@@ -18,7 +18,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The folder in the directory that is not synced: what is on its way in or out, the lock and the mark.
+/// The work directory, which is not synced. It holds files in transit, the lock and the marker.
 pub const FOLDER: &str = ".dfs-sync";
 /// Longest name of a file on Linux.
 const NAME_MAX: usize = 255;
@@ -35,28 +35,28 @@ pub struct Root {
     ino: u64,
 }
 
-/// A name in a directory that is open.
+/// A name in an open directory.
 #[derive(Debug)]
 pub struct Spot {
     dir: File,
     name: OsString,
 }
 
-/// What tells that a file was not changed.
+/// The attributes that show whether a file has changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     /// Inode number.
     pub ino: u64,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// When the content was changed last, as the file says.
+    /// Modification time.
     pub mtime: Timestamp,
-    /// When anything was changed last. A program cannot choose it.
+    /// Status change time, which programs cannot set.
     pub ctime: Timestamp,
 }
 
 impl Stamp {
-    /// That of a file.
+    /// The stamp of a file.
     pub fn of(meta: &Metadata) -> Stamp {
         Stamp {
             ino: meta.ino(),
@@ -66,7 +66,7 @@ impl Stamp {
         }
     }
 
-    /// Whether it is the same file with the same content after it got another name, which changes its ctime.
+    /// Whether this is the same file with the same data. Ignores the ctime, which a rename changes.
     pub fn is_same_content(&self, other: &Stamp) -> bool {
         (self.ino, self.size, self.mtime) == (other.ino, other.size, other.mtime)
     }
@@ -81,7 +81,7 @@ impl Root {
         Ok(Root { path, dev: meta.dev(), ino: meta.ino(), dir })
     }
 
-    /// Whether its path still leads to it: a disk that is not mounted any more leaves an empty directory.
+    /// Whether the path still refers to this directory. An unmounted disk leaves an empty one.
     pub fn is_there(&self) -> bool {
         let found = self.path.metadata();
         found.is_ok_and(|meta| (meta.dev(), meta.ino()) == (self.dev, self.ino))
@@ -93,7 +93,7 @@ impl Root {
             return Ok(());
         }
         let path = crate::text::shown(&self.path);
-        let failure = Failure::new(path, "the directory has gone or was replaced");
+        let failure = Failure::new(path, "the directory was removed or replaced");
         Err(failure.hint("nothing was removed; is its disk mounted?"))
     }
 
@@ -126,13 +126,13 @@ impl Root {
         Ok(self.spot(path)?.map(|spot| spot.meta()).transpose()?.flatten())
     }
 
-    /// A path in the folder that is not synced.
+    /// A path in the work directory.
     pub fn own(&self, name: &str) -> PathBuf {
         reached(&self.dir, OsStr::new(FOLDER)).join(name)
     }
 
-    /// The directory `path` itself, opened; the root if it is empty. Errors: `NotFound` or `NotADirectory`,
-    /// also for a link; `CrossesDevices`.
+    /// Opens the directory `path`, or the root if it is empty. Fails with `NotFound`,
+    /// `NotADirectory` (also for a link) or `CrossesDevices`.
     pub fn dir(&self, path: &[u8]) -> io::Result<File> {
         let mut dir = open_dir(&reached(&self.dir, OsStr::new(".")))?;
         for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
@@ -148,7 +148,7 @@ impl Root {
         Ok(dir)
     }
 
-    /// The place of a path, whether something is there or not; `None` if its directory is not there.
+    /// Opens the parent of a path that need not exist. `None` if the parent is missing.
     pub fn spot(&self, path: &[u8]) -> io::Result<Option<Spot>> {
         let (above, name) = crate::path::split(path);
         match self.dir(above) {
@@ -160,12 +160,12 @@ impl Root {
 }
 
 impl Spot {
-    /// A path that leads there, as long as the spot lives.
+    /// A path to the entry, valid as long as this value lives.
     pub fn at(&self) -> PathBuf {
         reached(&self.dir, &self.name)
     }
 
-    /// What is there, if anything is.
+    /// The entry's metadata, if it exists.
     pub fn meta(&self) -> io::Result<Option<Metadata>> {
         match self.at().symlink_metadata() {
             Ok(meta) => Ok(Some(meta)),
@@ -191,8 +191,8 @@ impl Spot {
         OpenOptions::new().read(true).custom_flags(flags.bits()).open(self.at())
     }
 
-    /// Gives attributes to what is there, unless it is something else than `expected`.
-    /// `xattrs`: those that users gave it, if it is to have others.
+    /// Sets the entry's attributes, or returns `false` if it does not match `expected`. `xattrs`
+    /// replaces the user extended attributes, if given.
     pub fn keep(&self, kept: Kept, xattrs: Option<&Xattrs>, expected: &Stamp) -> io::Result<bool> {
         let thing = crate::local::reach(&self.at())?;
         let meta = thing.metadata()?;
@@ -253,29 +253,29 @@ pub fn set_mtime(path: &Path, time: Timestamp) -> io::Result<()> {
     Ok(utimensat(AT_FDCWD, path, &TimeSpec::UTIME_OMIT, &time, follow)?)
 }
 
-/// Gives `from` the name `to`. `AlreadyExists` if something has it.
+/// Renames `from` to `to`. Fails with `AlreadyExists` if `to` exists.
 pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     Ok(renameat2(AT_FDCWD, from, AT_FDCWD, to, RenameFlags::RENAME_NOREPLACE)?)
 }
 
-/// Each gets the name of the other, in one moment.
+/// Swaps two names atomically.
 pub fn exchange(one: &Path, other: &Path) -> io::Result<()> {
     Ok(renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?)
 }
 
-/// What a file is, as the server calls it.
+/// The type of a local entry; `None` for special files.
 pub fn kind(meta: &Metadata) -> Option<Kind> {
     let kinds = [(meta.is_file(), Kind::File), (meta.is_dir(), Kind::Directory)];
     let others = [(meta.is_symlink(), Kind::Symlink)];
     kinds.into_iter().chain(others).find(|(is_it, _)| *is_it).map(|(_, kind)| kind)
 }
 
-/// Whether an error says that nothing is there.
+/// Whether an error means that the path does not exist.
 pub fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-/// A path that leads to a name in an open directory.
+/// A `/proc/self/fd` path to a name in an open directory.
 pub fn reached(dir: &File, name: &OsStr) -> PathBuf {
     Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()).join(name)
 }
@@ -313,7 +313,7 @@ mod tests {
         let stamp = Stamp::of(&spot.meta().unwrap().unwrap());
         let kept = Kept { mode: 0o600, mtime: Timestamp { seconds: -3, nanos: 7 }, xattrs: 0 };
         assert!(spot.keep(kept, None, &stamp).unwrap());
-        assert!(!spot.keep(kept, None, &stamp).unwrap(), "it is another one now");
+        assert!(!spot.keep(kept, None, &stamp).unwrap(), "the stamp has changed");
         let meta = spot.meta().unwrap().unwrap();
         assert_eq!((meta.mode() & 0o777, Stamp::of(&meta).mtime), (0o600, kept.mtime));
     }

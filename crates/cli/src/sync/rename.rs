@@ -1,4 +1,4 @@
-//! What was renamed on one side is renamed on the other.
+//! Detects a rename on one side and repeats it on the other.
 
 use super::journal::Record;
 use super::place::rename_new;
@@ -8,11 +8,11 @@ use dfs_core::Code;
 use dfs_core::sync::{Follow, Inodes, Stored, Thing, follow};
 use std::os::unix::fs::MetadataExt;
 
-/// Names in a directory that are held against what the journal says of it.
+/// Number of a directory's entries that are compared with the journal to recognize it.
 const KNOWN: usize = 100;
 
 impl Sides {
-    /// Where what is new at a path was before, and who is to follow that.
+    /// If a new entry was renamed, returns its previous path and the side that must follow.
     pub async fn origin(
         &self,
         path: &[u8],
@@ -45,8 +45,8 @@ impl Sides {
         Ok(self.root.meta(path)?.map(|meta| meta.ino()))
     }
 
-    /// Whether what has an inode number here is what had it before, as numbers are used again: a file has the
-    /// same content, a directory something that was in it.
+    /// Whether a local inode is the recorded one, given that inode numbers are reused. A file must
+    /// have the same size and time; a directory must still contain one of its recorded entries.
     fn is_same(&self, here: &Local, record: &Record, old: &[u8], new: &[u8]) -> bool {
         match (&here.state.thing, &record.stored.state.thing) {
             (Thing::Directory, Thing::Directory) => {
@@ -67,7 +67,7 @@ impl Sides {
         }
     }
 
-    /// Has the other side follow a rename, and notes it. Nothing else is under way in either place.
+    /// Repeats a rename on the other side and records it. Neither path may have a step in flight.
     pub async fn rename(&self, from: &[u8], to: &[u8], follow: Follow) -> Result<(), Trouble> {
         self.guard_local()?;
         match follow {

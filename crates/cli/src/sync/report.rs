@@ -1,30 +1,30 @@
-//! What a daemon says of itself, in a file of its state folder, and what it is told.
+//! The files in the state directory through which a daemon reports its status and gets answers.
 
 use crate::failure::{Failure, Result};
 use serde_json::{Value, json};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Problems and conflict copies that are listed; more are counted.
+/// Maximum number of problems, and of conflict copies, that are listed. The rest are only counted.
 const LISTED: usize = 100;
 
-/// How it stands.
+/// The status of a sync.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Paths that are not in step yet.
+    /// The number of paths that are not synchronized yet.
     pub waiting: usize,
     /// Conflict copies that both sides have.
     pub copies: Vec<String>,
-    /// Why nothing is removed until somebody says so.
+    /// The reason why deletions are waiting for confirmation.
     pub stopped: Option<String>,
     /// The server does not answer.
     pub away: bool,
-    /// What cannot be synced, and why.
+    /// The paths that cannot be synced, with the reasons.
     pub problems: Vec<String>,
 }
 
 impl Report {
-    /// In one line, as `--status` begins.
+    /// The summary line, which `--status` prints first.
     pub fn line(&self) -> String {
         let mut parts = Vec::new();
         parts.extend(self.stopped.as_ref().map(|why| format!("stopped: {why}")));
@@ -40,7 +40,7 @@ impl Report {
         parts.join("; ")
     }
 
-    /// Writes it for others; they see the old one or this one.
+    /// Replaces the status file atomically.
     pub fn write(&self, folder: &Path) -> Result<()> {
         let problems: Vec<_> = self.problems.iter().take(LISTED).collect();
         let copies: Vec<_> = self.copies.iter().take(LISTED).collect();
@@ -67,14 +67,15 @@ impl Report {
     }
 }
 
-/// How many files there were when somebody was asked whether some may go, here and at the server; 0: nobody was.
+/// The file counts when confirmation of local and of remote deletions was requested; 0 if it was
+/// not.
 pub fn asked(folder: &Path) -> [usize; 2] {
     let text = std::fs::read_to_string(folder.join("asked")).unwrap_or_default();
     let mut numbers = text.split_whitespace().map(|number| number.parse().unwrap_or_default());
     [numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default()]
 }
 
-/// Notes that.
+/// Stores the counts that [`asked`] returns.
 pub fn ask(folder: &Path, [here, there]: [usize; 2]) -> io::Result<()> {
     std::fs::write(folder.join("asked"), format!("{here} {there}\n"))
 }

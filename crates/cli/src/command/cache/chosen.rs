@@ -1,5 +1,5 @@
-//! The files that a path of this machine stands for. The mount is not touched: the server says what is below
-//! a directory, and the daemon what of it is in the cache.
+//! Resolves a local path to the files that it covers, without accessing the mount. The server lists
+//! directories, and the mount daemon reports which files are cached.
 
 use super::failure;
 use crate::client::{Client, Entry, Filter};
@@ -22,21 +22,21 @@ pub struct Chosen {
 }
 
 impl Chosen {
-    /// What was written.
+    /// Finds the mount that contains a path argument.
     pub fn find(written: &Path) -> Result<Chosen> {
         let path = path::lexical(&mounts::current_dir(), written);
         match mounts::at(&mounts::table(), &path) {
             Some(mount) => Ok(Chosen { mount, path, written: written.to_owned() }),
-            None => Err(failure(written, "not in a mount of dfs")),
+            None => Err(failure(written, "not in a dfs mount")),
         }
     }
 
-    /// What is wrong with it.
+    /// Builds an error about this path.
     pub fn failure(&self, what: impl Display) -> Failure {
         failure(&self.written, what)
     }
 
-    /// All files there, as the server has them.
+    /// Lists all files at or below this path, according to the server.
     pub async fn in_tree(&self) -> Result<Vec<CachedFile>> {
         let source = self.mount.source_of(&self.path).unwrap_or(self.mount.source.clone());
         let client = Client::connect(&source.server, "cache").await?;
@@ -61,7 +61,8 @@ impl Chosen {
         }
     }
 
-    /// The files there that are in the cache, or pinned. For the mount point itself no server is asked.
+    /// Lists the cached or pinned files at or below this path. For the mount point itself, this
+    /// does not contact the server.
     pub async fn in_cache(&self) -> Result<Vec<CachedFile>> {
         let cached = ask(&self.mount, CacheListReq {}).await?.files;
         if self.path == self.mount.at && self.mount.root == Path::new("/") {
@@ -77,8 +78,8 @@ impl Chosen {
     }
 }
 
-/// Finds the names of the first `most` files that the daemon has not seen since it started, if the server
-/// answers.
+/// Asks the server for the paths that the daemon does not know, among the first `most` files. Does
+/// nothing if the server is unreachable.
 pub async fn name(mount: &Mount, files: &mut [CachedFile], most: usize) {
     let nameless = || files.iter().take(most).filter(|file| file.path.is_empty());
     let inos: Vec<Ino> = nameless().map(|file| Ino(file.ino)).collect();

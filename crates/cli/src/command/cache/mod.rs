@@ -1,4 +1,4 @@
-//! `dfs cache`: what mounts keep on this machine's disk.
+//! `dfs cache`: inspects and manages the disk caches of local mounts.
 
 mod chosen;
 mod unused;
@@ -16,36 +16,36 @@ use serde_json::json;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-/// Files that people are shown at most; programs get all.
+/// Maximum number of files in the table. JSON output lists all.
 const SHOWN_MAX: usize = 100;
 
 /// `dfs cache`
 #[derive(Debug, Args)]
 pub struct Cache {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub action: Action,
 }
 
-/// What can be done with caches.
+/// The subcommands of `dfs cache`.
 #[derive(Debug, Subcommand)]
 pub enum Action {
-    /// List what is in the caches of mounts, the file used last first
+    /// List cached files, most recently used first
     Ls {
-        /// Only that file, or what is below that directory
+        /// List only this file or directory tree
         path: Option<PathBuf>,
         #[command(flatten)]
         table: Table,
     },
-    /// Fetch files, or all files below directories, and keep them in the cache
+    /// Download files or directory trees and keep them in the cache
     Pin(Paths),
-    /// Let files go that were pinned; they stay until room is needed
+    /// Unpin files; they stay cached until the space is needed
     Unpin(Paths),
-    /// Fetch files, or all files below directories, before somebody reads them
+    /// Prefetch files or directory trees into the cache
     Warm(Paths),
-    /// Give up the content of files that is saved and not pinned
+    /// Evict cached data, except unsaved data and pinned files
     Drop(Paths),
-    /// Hold what is in the cache against its checksums; exit with 1 if something was damaged
+    /// Verify the checksums of cached data; exit with 1 if any was corrupt
     Check(Paths),
     /// List caches that no mount uses
     Unused(unused::Unused),
@@ -54,12 +54,12 @@ pub enum Action {
 /// Files and directories in mounts.
 #[derive(Debug, Args)]
 pub struct Paths {
-    /// Files and directories in a mount; the mount point stands for all that is in its cache
+    /// Files or directories in a mount; the mount point selects its whole cache
     #[arg(required = true, value_name = "PATH")]
     pub paths: Vec<PathBuf>,
 }
 
-/// Does what is asked for. `named`: the server that the user names.
+/// Runs the subcommand. `named` is the server that the user specified, if any.
 pub async fn run(args: &Cache, named: Option<&str>) -> Result<()> {
     match &args.action {
         Action::Ls { path, table } => ls(path.as_deref(), *table, named).await,
@@ -72,7 +72,7 @@ pub async fn run(args: &Cache, named: Option<&str>) -> Result<()> {
     }
 }
 
-/// Does something with each path, and goes on after failures.
+/// Runs `work` on each path, continuing after failures.
 async fn each(paths: &Paths, work: impl AsyncFn(Chosen) -> Result<()>) -> Result<()> {
     let mut complaints = Complaints::new();
     for path in &paths.paths {
@@ -104,12 +104,12 @@ async fn warm(chosen: Chosen) -> Result<()> {
     let limit = ask(&chosen.mount, dfs_proto::v1::MountStatusReq {}).await?.limit_bytes;
     if wanted > limit {
         let (wanted, limit) = (text::size(wanted), text::size(limit));
-        return Err(chosen.failure(format!("has {wanted}, and the cache takes {limit}")));
+        return Err(chosen.failure(format!("needs {wanted}, but the cache limit is {limit}")));
     }
     fetch(&chosen, &files).await
 }
 
-/// Brings files into the cache, part by part.
+/// Downloads files into the cache, chunk by chunk.
 async fn fetch(chosen: &Chosen, files: &[CachedFile]) -> Result<()> {
     let progress = crate::progress::Progress::over(files.iter().map(|file| file.size).sum());
     for file in files {
@@ -129,15 +129,15 @@ async fn drop_clean(chosen: Chosen) -> Result<()> {
     let pinned = files.iter().filter(|file| file.pinned).count();
     let inos = files.iter().map(|file| file.ino).collect();
     let dropped = ask(&chosen.mount, CacheDropReq { inos }).await?;
-    let stay = if pinned > 0 { format!(", {pinned} pinned stay") } else { String::new() };
+    let stay = if pinned > 0 { format!(", {pinned} pinned files kept") } else { String::new() };
     let mut out = Output::new();
-    out.line(&format!("{} given up{stay}", text::size(dropped.bytes)))?;
+    out.line(&format!("{} evicted{stay}", text::size(dropped.bytes)))?;
     out.flush()
 }
 
 async fn check(chosen: Chosen) -> Result<()> {
     let (mut bytes, mut damaged) = (0, 0);
-    // The file used last comes last: so all keep their order.
+    // Check the most recently used file last, to preserve the LRU order.
     for file in chosen.in_cache().await?.iter().rev().filter(|file| file.bytes > 0) {
         let mut from = Some(0);
         while let Some(at) = from {
@@ -151,8 +151,8 @@ async fn check(chosen: Chosen) -> Result<()> {
     out.flush()?;
     match damaged {
         0 => Ok(()),
-        _ => Err(chosen.failure("bytes on the disk were not those that had been fetched").hint(
-            "they are fetched again when somebody reads them; look at the disk of the cache",
+        _ => Err(chosen.failure("cached data does not match its checksums").hint(
+            "it is downloaded again on the next read; check the disk that holds the cache",
         )),
     }
 }
@@ -221,7 +221,7 @@ fn state(file: &CachedFile) -> &'static str {
     }
 }
 
-/// What is wrong with a path.
+/// Builds an error about a path.
 fn failure(path: &std::path::Path, what: impl std::fmt::Display) -> Failure {
     Failure::new(text::shown(path), what)
 }

@@ -11,14 +11,14 @@ use std::os::unix::ffi::OsStrExt;
 /// `dfs cache unused`
 #[derive(Debug, Args)]
 pub struct Unused {
-    /// Remove those that were not used for so many days, but for those that may hold unsaved work
+    /// Remove caches unused for this many days, except those that may hold unsaved data
     #[arg(long, value_name = "DAYS")]
     remove: Option<u64>,
     #[command(flatten)]
     table: Table,
 }
 
-/// Lists the caches in the default folder of this user that no mount uses, and removes old ones.
+/// Lists the unused caches in this user's default cache directory, and removes old ones.
 pub fn run(args: &Unused) -> Result<()> {
     let caches = home::caches();
     let unused = home::unused(&caches).map_err(|error| Failure::of_local(&caches, &error))?;

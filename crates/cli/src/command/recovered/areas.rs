@@ -18,35 +18,35 @@ use std::path::{Path, PathBuf};
 
 /// A recovered file.
 pub struct Found {
-    /// What is known of it.
+    /// Its record in the recovery area.
     pub entry: Entry,
-    /// The cache that it is in.
+    /// The cache directory that contains it.
     pub cache: PathBuf,
-    /// Where it came from, if the cache still says so.
+    /// The source of the mount, if the cache still records it.
     pub source: Option<Source>,
     area: RecoveryArea,
 }
 
 impl Found {
-    /// Where the file was, from the root of the server's tree.
+    /// The file's original path, from the server's root.
     pub fn path(&self) -> Vec<u8> {
         let here = self.source.as_ref().map_or(&[][..], |source| &source.here);
         let path = self.entry.meta.path.strip_prefix(b"/");
         path.map_or(self.entry.meta.path.clone(), |path| [b"/", &join(here, path)[..]].concat())
     }
 
-    /// Bytes that the server never got.
+    /// The number of bytes that never reached the server.
     pub fn unsaved(&self) -> u64 {
         self.entry.dirty.iter().map(|range| range.len()).sum()
     }
 
-    /// Parts that were not in the cache: those of the version that the work builds on.
+    /// The ranges that were not cached. They must come from the base version.
     pub fn missing(&self) -> Vec<Range> {
         let here = self.entry.local.iter().copied().collect::<dfs_core::range::RangeSet>();
         here.gaps(Range::new(0, self.entry.size))
     }
 
-    /// The file with its bytes.
+    /// The local file that holds the data.
     pub fn data(&self) -> PathBuf {
         self.area.data_path(&self.entry.name)
     }
@@ -57,16 +57,16 @@ impl Found {
         removed.map_err(|error| Failure::of_server(&self.entry.name, &error))
     }
 
-    /// A connection to its server.
+    /// Connects to the file's server.
     pub async fn connect(&self) -> Result<Client> {
         let source = self.source.as_ref().ok_or_else(|| {
-            super::failure(self, "its cache does not say which server it is from")
-                .hint("name it with --server")
+            super::failure(self, "its cache does not record a server")
+                .hint("specify the server with --server")
         })?;
         Client::connect(&source.server, "recovered").await
     }
 
-    /// The file of today, under whatever name it has; none if it is gone.
+    /// Finds the current file on the server, even if it was renamed. `None` if it was deleted.
     pub async fn today(&self, client: &Client) -> Result<Option<(TreePath, crate::client::Entry)>> {
         let path = TreePath::new(b"", &self.path());
         let is_it = |entry: &crate::client::Entry| entry.attr.ino == self.entry.ino;
@@ -84,7 +84,7 @@ impl Found {
 pub async fn find(cache: Option<&Path>, named: Option<&str>) -> Result<Vec<Found>> {
     let caches = match cache {
         Some(cache) if !cache.join("recovered").is_dir() => {
-            return Err(Failure::new(text::shown(cache), "no cache folder of a mount"));
+            return Err(Failure::new(text::shown(cache), "not the cache directory of a mount"));
         }
         Some(cache) => BTreeSet::from([cache.to_owned()]),
         None => caches().await,
@@ -97,7 +97,7 @@ pub async fn find(cache: Option<&Path>, named: Option<&str>) -> Result<Vec<Found
     Ok(all)
 }
 
-/// Those below the default folder, and those of mounts, which may be anywhere.
+/// The caches in the default directory and those of active mounts, which may be anywhere.
 async fn caches() -> BTreeSet<PathBuf> {
     let entries = std::fs::read_dir(home::caches()).into_iter().flatten().flatten();
     let mut caches: BTreeSet<PathBuf> = entries.map(|entry| entry.path()).collect();
@@ -127,17 +127,17 @@ fn in_cache(cache: &Path, named: Option<&str>) -> Result<Vec<Found>> {
     Ok(entries.into_iter().map(found).collect())
 }
 
-/// The one of that name.
+/// Finds the entry with this name.
 pub fn one<'f>(found: &'f [Found], name: &str) -> Result<&'f Found> {
     let mut of_name = found.iter().filter(|found| found.entry.name == name);
     match (of_name.next(), of_name.next()) {
         (Some(one), None) => Ok(one),
         (None, _) => {
-            let hint = "`dfs recovered ls` lists what there is";
+            let hint = "`dfs recovered ls` lists the entries";
             Err(Failure::new(text::safe(name.as_bytes()), "no such recovered file").hint(hint))
         }
         (Some(_), Some(_)) => {
-            Err(Failure::new(name, "several caches have it").hint("say which with --cache"))
+            Err(Failure::new(name, "exists in several caches").hint("select one with --cache"))
         }
     }
 }

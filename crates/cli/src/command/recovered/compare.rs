@@ -14,12 +14,12 @@ use std::path::Path;
 use std::process::Command;
 use tokio::sync::mpsc;
 
-/// Compares a recovered file with that of today, by diff(1).
+/// Compares a recovered file with the current file on the server, using diff(1).
 pub async fn run(found: &Found) -> Result<()> {
     let client = found.connect().await?;
     let Some((path, entry)) = found.today(&client).await? else {
         let hint = format!("`dfs recovered show {}` prints what was recovered", found.entry.name);
-        return Err(failure(found, "the file is gone").hint(hint));
+        return Err(failure(found, "the file no longer exists").hint(hint));
     };
     let folder = tempfile::tempdir().map_err(|error| Failure::of_system("diff", &error))?;
     let (today, recovered) = (folder.path().join("today"), folder.path().join("recovered"));
@@ -39,7 +39,7 @@ pub async fn run(found: &Found) -> Result<()> {
         .status()
         .map_err(|error| Failure::of_system("diff", &error).hint("install diffutils"))?;
     match compared.code() {
-        // Alike, and not.
+        // diff exits with 0 for equal files and with 1 for different ones.
         Some(0 | 1) => Ok(()),
         _ => Err(Failure::new("diff", text::safe(compared.to_string().as_bytes()))),
     }
@@ -49,7 +49,7 @@ async fn pass_on(mut content: Content, to: mpsc::Sender<Piece>) -> Result<()> {
     receive(&mut content, to, &Progress::none()).await
 }
 
-/// Writes what `send` hands on into a file.
+/// Writes the pieces that `send` produces to a file.
 async fn write<F: Future<Output = Result<()>>>(
     path: &Path,
     send: impl FnOnce(mpsc::Sender<Piece>) -> F,

@@ -1,4 +1,4 @@
-//! `dfs recovered`: unsaved work of mounts that could not be saved.
+//! `dfs recovered`: manages data that a mount could not save and moved to its recovery area.
 
 mod areas;
 mod compare;
@@ -17,34 +17,34 @@ use std::path::PathBuf;
 /// `dfs recovered`
 #[derive(Debug, Args)]
 pub struct Recovered {
-    /// Look into this cache folder only [default: those of all mounts, and those that no mount uses]
+    /// Use only this cache directory [default: all caches, mounted or not]
     #[arg(long, global = true, value_name = "DIR")]
     pub cache: Option<PathBuf>,
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub action: Action,
 }
 
-/// What can be done with recovered files.
+/// The subcommands of `dfs recovered`.
 #[derive(Debug, Subcommand)]
 pub enum Action {
-    /// List them
+    /// List recovered files
     Ls(Table),
-    /// Print one
+    /// Print a recovered file
     Show {
-        /// As `ls` calls it
+        /// Entry name, as shown by `ls`
         entry: String,
     },
-    /// Compare one with the file of today
+    /// Compare a recovered file with the current file on the server
     Diff {
-        /// As `ls` calls it
+        /// Entry name, as shown by `ls`
         entry: String,
     },
-    /// Put one back, if the file has not changed since
+    /// Write a recovered file back to the server, unless the file has changed there
     Apply(Apply),
-    /// Remove them: their unsaved bytes are nowhere else
+    /// Delete recovered files; their unsaved data is lost for good
     Drop {
-        /// As `ls` calls them
+        /// Entry names, as shown by `ls`
         #[arg(required = true)]
         entries: Vec<String>,
     },
@@ -53,17 +53,17 @@ pub enum Action {
 /// `dfs recovered apply`
 #[derive(Debug, Args)]
 pub struct Apply {
-    /// As `ls` calls it
+    /// Entry name, as shown by `ls`
     pub entry: String,
-    /// Make this file of it, and leave the other one alone
+    /// Write to this path instead, and leave the original file unchanged
     #[arg(long, value_name = "PATH")]
     pub to: Option<OsString>,
-    /// Put it over what is there, though that is newer
+    /// Overwrite the destination even if it is newer
     #[arg(long)]
     pub force: bool,
 }
 
-/// Does what is asked for. `named`: the server that the user names, in place of that of the mount.
+/// Runs the subcommand. `named` is a server that the user specified instead of the mount's.
 pub async fn run(here: &[u8], args: &Recovered, named: Option<&str>) -> Result<()> {
     let found = areas::find(args.cache.as_deref(), named).await?;
     match &args.action {
@@ -118,7 +118,7 @@ fn ls(found: &[Found], table: Table) -> Result<()> {
     out.flush()
 }
 
-/// What is wrong with an entry, by its name.
+/// Builds an error about an entry.
 fn failure(found: &Found, what: impl std::fmt::Display) -> Failure {
     Failure::new(&found.entry.name, what)
 }

@@ -9,32 +9,32 @@ use crate::transfer::PIECES_AHEAD;
 use dfs_core::Code;
 use tokio::sync::mpsc;
 
-/// Permissions of a file that is made anew.
+/// Permissions of a file that has to be recreated.
 const MODE: u32 = 0o600;
 
-/// What speaks against putting a file back.
+/// A reason not to write a recovered file back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Objection {
     /// The file has a newer version.
     Newer,
-    /// Something else is there.
+    /// A different file exists at the destination.
     Taken,
-    /// A part of the content is no more: it was not in the cache, and the file has changed or is gone.
+    /// Some data is lost: it was not cached, and the file has since changed or been deleted.
     Partial,
 }
 
-/// What there is, as far as it matters.
+/// The state that decides whether a file can be written back.
 #[derive(Clone, Copy, Debug)]
 struct Facts {
-    /// The version that the work builds on.
+    /// The version that the unsaved changes are based on.
     base: u64,
-    /// That of today; none if the file is gone.
+    /// The current version; `None` if the file was deleted.
     today: Option<u64>,
     /// The whole content was in the cache.
     whole: bool,
-    /// The target is the file itself.
+    /// The destination is the original file.
     itself: bool,
-    /// There is a file.
+    /// The destination exists.
     there: bool,
 }
 
@@ -48,7 +48,7 @@ fn objection(facts: Facts) -> Option<Objection> {
     }
 }
 
-/// Puts a recovered file back.
+/// Writes a recovered file back to the server.
 pub async fn run(found: &Found, here: &[u8], args: &Apply) -> Result<()> {
     let client = found.connect().await?;
     let today = found.today(&client).await?;
@@ -76,7 +76,7 @@ pub async fn run(found: &Found, here: &[u8], args: &Apply) -> Result<()> {
     let header = Header {
         mode: today.as_ref().map_or(MODE, |(_, entry)| entry.attr.mode & 0o777),
         mtime: found.entry.meta.time,
-        // What changes from now on is not overwritten, whatever was said.
+        // Never overwrite a concurrent change, even with `--force`.
         if_version: Some(there.as_ref().map_or(0, version)),
         empty: None,
     };
@@ -86,28 +86,28 @@ pub async fn run(found: &Found, here: &[u8], args: &Apply) -> Result<()> {
     sent?;
     stored.map_err(|error| match error.code {
         Code::StaleVersion => {
-            Failure::new(&target, "changed in this moment").hint("look at it, and try again")
+            Failure::new(&target, "was modified concurrently").hint("check it and try again")
         }
         _ => Failure::of_server(&target, &error),
     })?;
     let name = &found.entry.name;
-    eprintln!("{name} is in {target} again; `dfs recovered drop {name}` removes it here");
+    eprintln!("restored {name} to {target}; `dfs recovered drop {name}` removes the local copy");
     Ok(())
 }
 
 fn explain(objection: Objection, found: &Found, target: &TreePath) -> Failure {
     let name = &found.entry.name;
     match objection {
-        Objection::Newer => Failure::new(target, "it has changed since").hint(format!(
-            "`dfs recovered diff {name}` shows how; --to NEW puts the work beside it, --force over it"
+        Objection::Newer => Failure::new(target, "has changed on the server").hint(format!(
+            "`dfs recovered diff {name}` shows the changes; use --to NEW, or --force to overwrite it"
         )),
-        Objection::Taken => Failure::new(target, "there is another file")
-            .hint("--to NEW gives the work another name, --force puts it over that file"),
+        Objection::Taken => Failure::new(target, "a different file exists at this path")
+            .hint("use --to NEW to choose another name, or --force to overwrite that file"),
         Objection::Partial => {
             let bytes = found.missing().iter().map(|range| range.len()).sum();
             let bytes = crate::text::size(bytes);
             failure(found, format!("{bytes} were not in the cache, and the file has changed since"))
-                .hint("--force takes them from the file of today, or leaves zeros if it is gone")
+                .hint("--force takes them from the current file, or writes zeros if it was deleted")
         }
     }
 }
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_is_put_back_only_where_nothing_newer_is_lost() {
+    fn file_is_written_back_only_if_no_newer_data_is_lost() {
         let same = Facts { base: 7, today: Some(7), whole: false, itself: true, there: true };
         assert_eq!(objection(same), None);
         let newer = Facts { today: Some(8), ..same };

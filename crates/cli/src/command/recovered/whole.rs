@@ -1,4 +1,4 @@
-//! The whole content of a recovered file: what was in the cache, and around it what the server has.
+//! Reassembles a recovered file from its cached ranges and the server's data for the rest.
 
 use super::areas::Found;
 use super::failure;
@@ -29,10 +29,10 @@ pub async fn show(found: &Found) -> Result<()> {
     joined(writing.await).map_err(Failure::from).and(sent)
 }
 
-/// The version that the work builds on.
+/// Downloads the version that the unsaved changes are based on.
 async fn base(found: &Found) -> Result<Content> {
-    let hint = format!("what was in the cache is in {}", text::shown(&found.data()));
-    let gone = || failure(found, "only in part in the cache, and the rest has changed since");
+    let hint = format!("the cached part is in {}", text::shown(&found.data()));
+    let gone = || failure(found, "was only partly cached, and the rest has changed since");
     let client = found.connect().await.map_err(|failure| failure.hint(&hint))?;
     let Some((path, _)) = found.today(&client).await? else { return Err(gone().hint(hint)) };
     let content = client.fetch(&path).await?;
@@ -42,8 +42,8 @@ async fn base(found: &Found) -> Result<Content> {
     }
 }
 
-/// Hands on the content of a recovered file, in pieces. What was not in the cache is taken from `theirs`, or is
-/// zeros. Who receives it says itself why if it does not take all.
+/// Sends a recovered file in pieces. Uncached ranges come from `theirs`, or are zeros. A receiver
+/// that stops early reports its own error.
 pub async fn send(found: &Found, theirs: Option<Content>, to: mpsc::Sender<Piece>) -> Result<()> {
     let path = found.data();
     let data = File::open(&path).map_err(|error| Failure::of_local(&path, &error))?;
@@ -70,12 +70,12 @@ pub async fn send(found: &Found, theirs: Option<Content>, to: mpsc::Sender<Piece
             }
         }
     }
-    // Who has gone says itself why.
+    // A receiver that has stopped reports its own error.
     let _ = to.send(Piece::End).await;
     Ok(())
 }
 
-/// The first of a part of a local file.
+/// Reads the first piece of a range of a local file.
 fn piece(data: &File, part: Range) -> io::Result<Piece> {
     let stored = local::next_data(data, part.start)?.map(|(start, end)| Range::new(start, end));
     let stored = stored.map_or(Range::new(part.end, part.end), |stored| stored.intersect(part));
@@ -88,10 +88,10 @@ fn piece(data: &File, part: Range) -> io::Result<Piece> {
     Ok(Piece::Data(bytes.into()))
 }
 
-/// A file of the server of which only some parts are wanted, from the first to the last.
+/// A download from which selected ranges are read in ascending order.
 struct Theirs {
     content: Content,
-    /// The piece at hand, and where it begins.
+    /// The current piece and its offset.
     piece: Piece,
     at: u64,
 }
@@ -101,7 +101,7 @@ impl Theirs {
         Theirs { content, piece: Piece::Hole(0), at: 0 }
     }
 
-    /// The first of `part`, which lies behind all that was asked for before.
+    /// Returns the first piece of `part`, which must follow all earlier ranges.
     async fn next(&mut self, part: Range) -> Result<Piece> {
         while self.piece != Piece::End && self.at + length(&self.piece) <= part.start {
             self.at += length(&self.piece);
@@ -111,8 +111,8 @@ impl Theirs {
     }
 }
 
-/// What of `part` a piece has that begins at `at` and covers the start of the part. Behind the end of the file
-/// there are zeros.
+/// Trims `piece`, which starts at `at` and covers the start of `part`, to `part`. Data past the end
+/// of the file reads as zeros.
 fn cut(piece: &Piece, at: u64, part: Range) -> Piece {
     let here = Range::of_len(at, length(piece)).intersect(part);
     match piece {
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn piece_is_cut_to_what_is_wanted() {
+    fn piece_is_trimmed_to_the_requested_range() {
         let data = Piece::Data("abcdef".into());
         assert_eq!(cut(&data, 10, Range::new(12, 14)), Piece::Data("cd".into()));
         assert_eq!(cut(&data, 10, Range::new(14, 99)), Piece::Data("ef".into()));

@@ -1,4 +1,4 @@
-//! How a mount is, for `dfs status`.
+//! Formats the status of a mount for `dfs status`.
 
 use crate::failure::{Failure, Result};
 use crate::mounts::Mount;
@@ -8,10 +8,10 @@ use dfs_proto::v1::{MountStatusRep, UnsavedFile};
 use serde_json::{Value, json};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-/// Unsaved files that are named to people; programs get all.
+/// Maximum number of unsaved files in the table. JSON output lists all.
 const NAMED_MAX: usize = 20;
 
-/// For programs.
+/// Formats the status as JSON.
 pub fn json((mount, answer): &(Mount, Result<MountStatusRep>)) -> Value {
     let mut about = json!({
         "mountpoint": mount.at.to_string_lossy(),
@@ -55,7 +55,7 @@ fn said(why: &str) -> Option<&str> {
     Some(why).filter(|why| !why.is_empty())
 }
 
-/// For people.
+/// Formats the status as table rows.
 pub fn rows(out: &Output, (mount, answer): &(Mount, Result<MountStatusRep>)) -> Vec<Vec<Vec<u8>>> {
     let mut rows = vec![row!["mount", out.name(mount.at.as_os_str().as_bytes())]];
     let status = match answer {
@@ -118,17 +118,17 @@ fn unsaved(out: &Output, mount: &Mount, files: &[UnsavedFile]) -> Vec<Vec<Vec<u8
         rows.push(row!["", line]);
     }
     if files.len() > NAMED_MAX {
-        rows.push(row!["", format!("and {} more: --json names all", files.len() - NAMED_MAX)]);
+        rows.push(row!["", format!("and {} more: --json lists all", files.len() - NAMED_MAX)]);
     }
     rows
 }
 
-/// Where a file is on this machine, if that is known.
+/// The local path of a file, if it is known.
 fn path(mount: &Mount, file: &UnsavedFile) -> Option<Vec<u8>> {
     Some(mount.path_here(&file.path)?.into_os_string().into_vec())
 }
 
-/// What is wrong with a mount that stands beside it.
+/// The error message without the mount point, which the table already shows.
 fn without_subject(mount: &Mount, failure: &Failure) -> String {
     let line = failure.brief();
     let subject = format!("{}: ", text::shown(&mount.at));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_says_what_is_unsaved_and_for_how_long() {
+    fn status_lists_unsaved_files_with_their_age() {
         let file = |path: &[u8], why: &str| UnsavedFile {
             ino: 7,
             path: path.to_vec().into(),
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_that_does_not_answer_says_so_once() {
+    fn unresponsive_mount_is_reported_once() {
         let failure = Failure::new("/mnt", "its daemon does not answer");
         assert_eq!(lines(Err(failure)), ["mount|/mnt", "daemon|its daemon does not answer"]);
     }

@@ -1,4 +1,4 @@
-//! What has changed, from what the server tells of a tree.
+//! Derives change events from the server's watch stream.
 
 use crate::client::{Entry, Told};
 use dfs_core::Ino;
@@ -6,26 +6,26 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::time::Timestamp;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// What happened to something.
+/// The kind of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// It is new.
+    /// The path was created.
     Created,
-    /// It has another content.
+    /// The data changed.
     Written,
-    /// It has other attributes.
+    /// The attributes changed.
     Changed,
-    /// It has another name, with all below it.
+    /// The path was renamed, with everything below it.
     Moved {
-        /// The one it had.
+        /// The previous path.
         from: Vec<u8>,
     },
-    /// It has gone, with all below it.
+    /// The path was removed, with everything below it.
     Removed,
 }
 
 impl What {
-    /// In a word.
+    /// The name of the change in the output.
     pub fn word(&self) -> &'static str {
         match self {
             What::Created => "created",
@@ -40,34 +40,34 @@ impl What {
 /// A change of one path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// From the watched directory on.
+    /// Relative to the watched directory.
     pub path: Vec<u8>,
-    /// What happened.
+    /// The kind of change.
     pub what: What,
-    /// What is there now, if anything is.
+    /// The current attributes, unless the path was removed.
     pub attr: Option<Attr>,
 }
 
-/// What shows that something is another one, was written or changed.
+/// The attributes that reveal a replacement, a write or an attribute change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
     ino: Ino,
     version: u64,
-    /// Mode and owners; those of a file change its time, and so does all else.
+    /// Mode, owner and group. For a file, `ctime` also covers these and all other attributes.
     access: (u32, u32, u32),
     ctime: Option<Timestamp>,
 }
 
 impl From<&Attr> for Seen {
     fn from(attr: &Attr) -> Seen {
-        // The times of a directory change with each name in it, which is told by itself.
+        // A directory's times change with its entries, which are reported separately.
         let ctime = (attr.kind != Kind::Directory).then_some(attr.ctime);
         let access = (attr.mode, attr.uid, attr.gid);
         Seen { ino: attr.ino, version: attr.content_ver, access, ctime }
     }
 }
 
-/// Things by their paths, and the path of each inode that was found last.
+/// Entries by path, and the most recently seen path of each inode.
 #[derive(Default)]
 struct Tree {
     paths: BTreeMap<Vec<u8>, Seen>,
@@ -80,7 +80,7 @@ impl Tree {
         self.paths.insert(path, seen);
     }
 
-    /// Takes out what a path leads to, with all below it.
+    /// Removes and returns a path and everything below it.
     fn take_out(&mut self, path: &[u8]) -> Vec<(Vec<u8>, Seen)> {
         let taken = take_out(&mut self.paths, path);
         for (path, seen) in &taken {
@@ -93,24 +93,24 @@ impl Tree {
     }
 }
 
-/// What is there, as far as it was told.
+/// The state of the tree according to the messages so far.
 #[derive(Default)]
 pub struct Known {
-    /// Only this name counts.
+    /// If set, all other names are ignored.
     only: Option<Vec<u8>>,
-    /// `None`: the first table is not complete.
+    /// `None` until the first full listing is complete.
     all: Option<Tree>,
-    /// A table that is being told.
+    /// A full listing that is still arriving.
     begun: Option<BTreeMap<Vec<u8>, Attr>>,
 }
 
 impl Known {
-    /// Of one name in a directory.
+    /// Tracks a single name in a directory.
     pub fn of_one(name: &[u8]) -> Known {
         Known { only: Some(name.to_vec()), ..Known::default() }
     }
 
-    /// Takes in what is told, and says what has changed by that. What was there at first is no change.
+    /// Applies a message and returns the resulting changes. The initial listing produces none.
     pub fn learn(&mut self, mut told: Told) -> Vec<Change> {
         if let Some(only) = &self.only {
             told.found.retain(|entry| entry.path == *only);
@@ -144,7 +144,7 @@ impl Known {
         let all = self.all.get_or_insert_default();
         let left: HashSet<&Vec<u8>> = gone.iter().collect();
         let again: HashSet<Vec<u8>> = found.iter().map(|entry| entry.path.clone()).collect();
-        // What something else has replaced may have another name now.
+        // An inode that was replaced at its path may reappear under another name.
         let (mut replaced, mut changes) = (HashMap::new(), Vec::new());
         for Entry { path, attr } in found {
             let seen = Seen::from(&attr);
@@ -167,7 +167,7 @@ impl Known {
                 }
                 (Some(old), _) if old.ino == seen.ino => What::Written,
                 (_, Some(from)) => {
-                    // What was replaced is not there any more.
+                    // A replaced inode has already been removed from the tree.
                     if all.places.contains_key(&seen.ino) {
                         for (old, seen) in all.take_out(&from) {
                             all.insert([&path, &old[from.len()..]].concat(), seen);
@@ -182,7 +182,7 @@ impl Known {
             changes.push(Change { path, what, attr: Some(attr) });
         }
         for path in gone {
-            // What was below something that has gone has gone with it.
+            // Descendants of a removed directory were removed with it.
             if !again.contains(path) && !all.take_out(path).is_empty() {
                 changes.push(Change { path: path.clone(), what: What::Removed, attr: None });
             }
@@ -191,7 +191,7 @@ impl Known {
     }
 }
 
-/// Takes out what a path leads to, with all below it.
+/// Removes and returns a path and everything below it.
 fn take_out<T>(all: &mut BTreeMap<Vec<u8>, T>, path: &[u8]) -> Vec<(Vec<u8>, T)> {
     // `0` follows `/`.
     let [from, to] = [b"/", b"0"].map(|end| [path, end].concat());
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_those_that_a_user_made() {
+    fn changes_match_the_user_operations() {
         for (gone, found, changes) in [
             ("", "f:3:1", ""),
             ("", "f:3:2", "written f"),
@@ -245,13 +245,13 @@ mod tests {
             ("d", "", "removed d"),
             ("d/a d", "", "removed d/a, removed d"),
             ("f", "g:3:1", "f>g"),
-            // A name that is told before the one that it replaces.
+            // The new name arrives before the removal of the old one.
             ("", "a:3:1", "f>a"),
-            // Saved as many programs do, and a directory with what is in it.
+            // Save by rename, then the rename of a non-empty directory.
             ("f", "d/a:3:1", "f>d/a"),
             ("d", "e/:2:0 e/a:4:1 e/b:5:1", "d>e"),
             ("d", "e/:2:0 e/a:4:7", "d>e, written e/a"),
-            // Old ones of a log move on.
+            // Log rotation.
             ("f d/b", "d/a:3:1 d/b:4:1", "f>d/a, d/a>d/b"),
             ("", "f:8:1", "written f"),
         ] {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn table_that_is_told_again_shows_what_has_changed_meanwhile() {
+    fn repeated_listing_reports_the_changes_in_between() {
         let mut known = Known::default();
         known.learn(Told { complete: false, ..table("d/:2:0 d/a:4:1") });
         assert_eq!(known.learn(Told { complete: true, ..told("", "f:3:1") }), []);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn one_name_is_told_alone() {
+    fn watch_of_one_name_ignores_other_names() {
         let mut known = Known::of_one(b"f");
         known.learn(table("f:3:1 g:4:1"));
         assert_eq!(shown(known.learn(told("g f", "f:4:1"))), "written f");

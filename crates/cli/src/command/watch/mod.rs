@@ -18,7 +18,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-/// Pause before a server that has gone is asked again.
+/// Delay before reconnecting to an unreachable server.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// `dfs watch`
@@ -27,16 +27,16 @@ pub struct Watch {
     /// Print each change as a JSON object on a line of its own
     #[arg(long)]
     pub json: bool,
-    /// A directory, with all below it, or a file
+    /// Directory tree or file to watch
     #[arg(default_value = ".", hide_default_value = true)]
     pub path: OsString,
 }
 
-/// Prints changes until it is ended.
+/// Prints changes until it is stopped.
 pub async fn run(client: &Client, here: &[u8], args: &Watch) -> Result<()> {
     let path = client.resolve(here, &args.path).await?.without_dot();
     let is_dir = client.stat(&path).await?.attr.kind == Kind::Directory;
-    // Only directories are watched: of a file, the one that it is in.
+    // The server only watches directories, so for a file, watch its parent.
     let dir = match is_dir {
         true => path.clone(),
         false => TreePath::new(here, &[args.path.as_bytes(), b"/.."].concat()),
@@ -59,7 +59,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Watch) -> Result<()> {
     until_ended(listen(client, (&dir, !is_dir), show)).await
 }
 
-/// Hears what the server tells, also of one that starts anew. `flat`: only of what is in the directory itself.
+/// Reads the watch stream, reconnecting after a server restart. `flat` excludes subdirectories.
 async fn listen(
     client: &Client,
     (dir, flat): (&TreePath, bool),
@@ -76,7 +76,7 @@ async fn listen(
             match told {
                 Ok(told) => {
                     if told.complete && std::mem::take(&mut is_away) {
-                        stderr.say("dfs: the server is back; what has changed meanwhile follows\n");
+                        stderr.say("dfs: the server is back; reporting the changes since the disconnect\n");
                     }
                     show(told)?;
                 }

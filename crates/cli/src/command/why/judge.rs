@@ -1,32 +1,32 @@
-//! What a call waits for, by what its mount and the server say.
+//! Determines what a blocked call is waiting for, from the state of its mount and the server.
 
 use crate::text;
 use dfs_proto::v1::{GrantInfo, LockInfo, SessionInfo, WaitingCall};
 use std::fmt;
 
-/// What the server says.
+/// The server's state, as far as it can be queried.
 #[derive(Clone, Debug)]
 pub enum Insight {
-    /// Nothing.
+    /// The server does not reply.
     Silent {
         /// Its address.
         server: String,
-        /// Milliseconds since it was heard last, if the mount knows.
+        /// Milliseconds since its last reply, if the mount knows.
         ms: Option<u64>,
     },
-    /// Who has what.
+    /// The server's sessions, leases and locks.
     Answers {
         /// The session of the mount.
         session: u64,
-        /// It waits for clients of before its start.
+        /// Whether the server is in its grace period.
         recovering: bool,
         /// Its clients.
         sessions: Vec<SessionInfo>,
-        /// Who may write which file.
+        /// Leases.
         grants: Vec<GrantInfo>,
         /// Record locks.
         locks: Vec<LockInfo>,
-        /// Files that programs without a mount have locked, and who.
+        /// Inodes locked by path API clients, with the holder of each.
         standing: Vec<(u64, String)>,
     },
 }
@@ -34,29 +34,29 @@ pub enum Insight {
 /// What a call waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The server is away.
+    /// The server is unreachable.
     Silence {
         /// Its address.
         server: String,
-        /// Milliseconds since it was heard last.
+        /// Milliseconds since its last reply.
         ms: Option<u64>,
     },
-    /// The server waits for clients of before its start.
+    /// The server is in its grace period after a restart.
     Recovery,
-    /// Others have the file.
+    /// These clients hold a lease on the file.
     Lease(Vec<String>),
-    /// Others have locked what is to be locked.
+    /// These clients hold a conflicting lock.
     Lock(Vec<String>),
-    /// The server has told others of a change, or asked what they have changed, and they are silent.
+    /// These clients have not acknowledged an invalidation or a recall.
     Clients(Vec<String>),
-    /// The server works on it, or this machine does.
+    /// The server or this machine is still processing the call.
     Answer,
 }
 
-/// Calls that may need a file to themselves.
+/// Operations that may need exclusive access to a file.
 const WRITES: [&str; 4] = ["open", "write", "setattr", "fallocate"];
 
-/// What a call waits for.
+/// Determines what a call is waiting for.
 pub fn cause(call: &WaitingCall, insight: &Insight) -> Cause {
     let (ours, recovering, sessions, grants, locks, standing) = match insight {
         Insight::Silent { server, ms } => {
@@ -99,7 +99,7 @@ pub fn cause(call: &WaitingCall, insight: &Insight) -> Cause {
     }
 }
 
-/// Who has the locks that one of `ours` waits for in the file of the call.
+/// The holders of the locks that block session `ours` on the call's file.
 fn lock_holders(call: &WaitingCall, ours: u64, locks: &[LockInfo]) -> Vec<String> {
     let of_file = || locks.iter().filter(|info| info.ino == call.ino);
     let wanted: Vec<_> = of_file()
@@ -123,7 +123,7 @@ fn lock_holders(call: &WaitingCall, ours: u64, locks: &[LockInfo]) -> Vec<String
 }
 
 impl Cause {
-    /// For programs.
+    /// The value of `waits_for` in JSON output.
     pub fn kind(&self) -> &'static str {
         match self {
             Cause::Silence { .. } => "server",
@@ -135,11 +135,11 @@ impl Cause {
         }
     }
 
-    /// Who is waited for.
-    pub fn whom(&self) -> &[String] {
+    /// The server or clients that the call is waiting for.
+    pub fn blockers(&self) -> &[String] {
         match self {
             Cause::Silence { server, .. } => std::slice::from_ref(server),
-            Cause::Lease(whom) | Cause::Lock(whom) | Cause::Clients(whom) => whom,
+            Cause::Lease(names) | Cause::Lock(names) | Cause::Clients(names) => names,
             Cause::Recovery | Cause::Answer => &[],
         }
     }
@@ -147,34 +147,34 @@ impl Cause {
 
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let whom = self.whom().join(" and ");
+        let holders = self.blockers().join(" and ");
         match self {
             Cause::Silence { ms: None, .. } => {
-                write!(f, "for the server {whom}, which does not answer")
+                write!(f, "for the server {holders}, which does not answer")
             }
             Cause::Silence { ms: Some(ms), .. } => {
                 let time = text::millis(*ms);
-                write!(f, "for the server {whom}, which has not answered for {time}")
+                write!(f, "for the server {holders}, which has not answered for {time}")
             }
             Cause::Recovery => {
-                f.write_str("for the server, which waits for clients of before its start")
+                f.write_str("for the server, which is waiting for clients to reconnect")
             }
-            Cause::Lease(_) => write!(f, "for {whom} to give the file back (lease)"),
-            Cause::Lock(_) => write!(f, "for {whom} to unlock it"),
-            Cause::Clients(_) => write!(f, "for {whom} to answer the server"),
-            Cause::Answer => f.write_str("for an answer of the server, which is there"),
+            Cause::Lease(_) => write!(f, "for {holders} to release its lease"),
+            Cause::Lock(_) => write!(f, "for {holders} to unlock it"),
+            Cause::Clients(_) => write!(f, "for {holders} to answer the server"),
+            Cause::Answer => f.write_str("for a reply from the server, which is reachable"),
         }
     }
 }
 
-/// An operation of the FUSE protocol as people say it, before the name of what it is about.
+/// The verb phrase that describes a FUSE operation in the output. The path follows it.
 pub fn does(op: &str) -> &str {
     match op {
         "open" => "opens",
-        "create" | "mkdir" | "mknod" | "symlink" | "link" => "makes a name in",
-        "unlink" | "rmdir" => "removes a name in",
-        "rename" => "renames something in",
-        "lookup" => "looks for a name in",
+        "create" | "mkdir" | "mknod" | "symlink" | "link" => "creates an entry in",
+        "unlink" | "rmdir" => "removes an entry in",
+        "rename" => "renames an entry in",
+        "lookup" => "looks up a name in",
         "opendir" | "readdir" | "readdirplus" => "lists",
         "read" | "readlink" => "reads",
         "write" | "fallocate" => "writes",
@@ -182,7 +182,7 @@ pub fn does(op: &str) -> &str {
         "fsync" | "fsyncdir" => "syncs",
         "setattr" | "setxattr" | "removexattr" => "changes attributes of",
         "setlk" => "locks",
-        _ => "asks about",
+        _ => "accesses",
     }
 }
 
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn call_waits_for_who_has_its_file() {
+    fn call_waits_for_the_holder_of_its_file() {
         assert_eq!(found("open", |_| {}), Cause::Lock(vec!["backup".into()]));
         assert_eq!(found("read", |_| {}), Cause::Answer);
         let wanted = |insight: &mut Insight| {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn call_waits_for_who_has_locked_the_same_bytes() {
+    fn call_waits_for_the_holder_of_an_overlapping_lock() {
         let locked = |held| {
             found("setlk", move |insight| {
                 let Insight::Answers { locks, .. } = insight else { return };
@@ -250,12 +250,12 @@ mod tests {
     }
 
     #[test]
-    fn call_waits_for_clients_that_owe_the_server_an_answer() {
+    fn call_waits_for_clients_with_unacknowledged_messages() {
         let silent = |insight: &mut Insight| {
             let Insight::Answers { sessions, .. } = insight else { return };
             sessions.push(session(3, 2));
         };
-        // Also a question: it may be about a directory that one client had to itself.
+        // A lookup can wait too: another client may have had exclusive use of the directory.
         for op in ["unlink", "lookup"] {
             assert_eq!(found(op, silent), Cause::Clients(vec!["m3".into()]), "{op}");
         }

@@ -1,4 +1,4 @@
-//! `dfs why`: what blocked programs wait for, and on whom.
+//! `dfs why`: shows what blocked processes are waiting for, and which client holds it.
 
 mod judge;
 mod process;
@@ -17,28 +17,27 @@ use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// What takes less is no wait, unless somebody asks about that very program or file.
+/// Shorter waits are shown only if the user names that process or file.
 const MOMENT_MS: u64 = 1000;
 
 /// `dfs why`
 #[derive(Debug, Args)]
 pub struct Why {
-    /// A process by its number, or a file or directory with all below it [default: every call that
-    /// waits for more than a second]
+    /// Process ID, file or directory tree [default: all calls blocked for more than a second]
     #[arg(value_name = "PID|PATH")]
     pub about: Option<PathBuf>,
     #[command(flatten)]
     table: Table,
 }
 
-/// What is asked about.
+/// The subject of the query.
 enum About<'a> {
     Everything,
     Process(u32),
     Path(PathBuf, &'a Path),
 }
 
-/// A call that waits.
+/// A blocked call.
 struct Blocked {
     process: Process,
     call: WaitingCall,
@@ -46,7 +45,7 @@ struct Blocked {
     cause: Cause,
 }
 
-/// Says what blocked programs wait for. `named`: the server that the user names.
+/// Reports blocked processes. `named` is the server that the user specified, if any.
 pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
     let about = match args.about.as_deref() {
         None => About::Everything,
@@ -57,12 +56,12 @@ pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
     };
     let mounts = match &about {
         About::Everything => mounts::meant(None, named),
-        // A program may wait for any mount, wherever somebody asks.
+        // A process can block on any mount, regardless of the current directory.
         About::Process(_) => mounts::everywhere(),
         About::Path(_, path) => mounts::meant(Some(path), named),
     };
     if let (About::Path(_, path), []) = (&about, &mounts[..]) {
-        return Err(Failure::new(text::shown(path), "not in a mount of dfs"));
+        return Err(Failure::new(text::shown(path), "not in a dfs mount"));
     }
     let mut complaints = Complaints::new();
     let mut blocked = Vec::new();
@@ -102,7 +101,7 @@ async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &About<'_>) -> Vec<
     blocked.into_iter().map(judged).collect()
 }
 
-/// What the server says, unless the mount knows that it is silent.
+/// Queries the server, unless the mount already knows that it is unreachable.
 async fn insight(
     mount: &Mount,
     (session, silent_ms): (u64, Option<u64>),
@@ -171,7 +170,7 @@ impl Blocked {
             "inode": self.call.ino,
             "since_ms": self.call.since_ms,
             "waits_for": self.cause.kind(),
-            "whom": self.cause.whom(),
+            "whom": self.cause.blockers(),
             "text": self.cause.to_string(),
         })
     }

@@ -1,18 +1,18 @@
-//! Which program a thread belongs to (proc(5)). Nothing is read that waits for a blocked program.
+//! Maps a thread to its process (proc(5)), reading only files that cannot block on that process.
 
 use std::fmt;
 
-/// A program.
+/// A process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Process {
-    /// Its number; 0: not known.
+    /// The process ID; 0 if unknown.
     pub pid: u32,
-    /// Its name, as the kernel has it.
+    /// The command name from `/proc/PID/comm`.
     pub name: Option<String>,
 }
 
 impl Process {
-    /// That of a thread.
+    /// The process that a thread belongs to.
     pub fn of_thread(tid: u32) -> Process {
         let status = std::fs::read(format!("/proc/{tid}/status")).unwrap_or_default();
         let pid = thread_group(&String::from_utf8_lossy(&status)).unwrap_or(tid);

@@ -52,7 +52,7 @@ impl Engine {
         !self.judge.once || self.follow_until.is_none_or(|until| self.now() < until)
     }
 
-    /// Looks at all below a directory here.
+    /// Starts a scan of a local directory tree.
     pub(super) fn scan(&mut self, from: Vec<u8>) {
         let (sides, eyes) = (self.sides.clone(), self.eyes.clone());
         self.scans.spawn(self.sides.host.blocking(async move {
@@ -61,7 +61,7 @@ impl Engine {
         }));
     }
 
-    /// Has all decided that is not as agreed.
+    /// Queues every path whose scanned state differs from the journal.
     pub(super) fn scanned(&mut self, from: &[u8], below: Below) {
         let now = self.now();
         let mut changed: Vec<Vec<u8>> = Vec::new();
@@ -146,7 +146,8 @@ impl Engine {
         Ok(())
     }
 
-    /// What the server says. Fails if it will not tell, as the directory has gone, for instance.
+    /// Handles a message of the server's watch stream. Fails if the server refuses the watch, for
+    /// example because the directory was removed.
     pub fn told(&mut self, told: dfs_core::Result<Told>) -> Result<(), Trouble> {
         let now = self.now();
         let told = match told {
@@ -205,7 +206,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Whether something at the server is as both sides agreed.
+    /// Whether the server's entry matches the journal.
     fn is_known_there(&self, entry: &Entry) -> bool {
         let journal = self.sides.journal();
         let (Some(record), Ok(there)) = (journal.get(&entry.path), stored(entry)) else {
@@ -222,12 +223,12 @@ impl Engine {
             && is_like(&noted.state.thing, &there.state.thing)
     }
 
-    /// Whether a local file is as both sides agreed.
+    /// Whether a local file matches the journal.
     fn is_known_here(&self, path: &[u8], meta: &Metadata) -> bool {
         let stamp = Stamp::of(meta);
         let (journal, Some(kind)) = (self.sides.journal(), kind(meta)) else { return false };
         let Some(record) = journal.get(path) else { return false };
-        // Others would have changed its ctime.
+        // A change of the extended attributes would have changed the ctime.
         let xattrs = record.stored.state.kept.xattrs;
         let kept = Kept::of(kind, meta.mode(), stamp.mtime, xattrs);
         let is_same = match record.stored.state.thing {
@@ -238,7 +239,7 @@ impl Engine {
     }
 }
 
-/// Whether two things are of one kind; links are compared.
+/// Whether two entries have the same type and, for links, the same target.
 fn is_like(one: &Thing, other: &Thing) -> bool {
     matches!((one, other), (Thing::File { .. }, Thing::File { .. })) || one == other
 }

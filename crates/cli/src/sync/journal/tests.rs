@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn journal_is_the_same_after_it_was_opened_again() {
+fn journal_is_unchanged_after_reopening() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let mtime = Timestamp { seconds: -5, nanos: 9 };
@@ -37,7 +37,7 @@ fn journal_is_the_same_after_it_was_opened_again() {
 }
 
 #[test]
-fn journal_has_what_was_renamed_under_its_new_name() {
+fn rename_moves_records_to_the_new_path() {
     let folder = tempfile::tempdir().unwrap();
     let mut journal = Journal::open(folder.path()).unwrap();
     let record = |ino| {
@@ -65,9 +65,9 @@ fn journal_has_what_was_renamed_under_its_new_name() {
     assert!(paths(Some(4), None).is_empty() && paths(None, None).is_empty());
 }
 
-/// As the first versions wrote it, with and without a number.
+/// Covers the journals of the first releases, with and without a version number.
 #[test]
-fn journals_before_format_2_open_whole() {
+fn journals_before_format_2_open_intact() {
     (0..2).for_each(opens_whole);
 }
 
