@@ -1,23 +1,23 @@
-//! Which stripes of a file that is being written are uploaded before the commit that will name them
+//! Selects the stripes of a file to upload early, before the commit that will refer to them
 //! (PROTOCOL 4.2 "Uploads ahead").
 //!
-//! Only a long run of writes, each of which begins where the last one ended, is believed to leave
-//! its stripes as they are. Who begins anew inside what was uploaded writes the same bytes over and
-//! over: nothing more is uploaded ahead of the next commit then.
+//! Only a long run of sequential writes is expected to leave its stripes unchanged. A run that
+//! starts inside uploaded data indicates repeated overwrites, so early uploads stop until the next
+//! commit.
 
 use crate::limits::{AHEAD_AT_ONCE, AHEAD_STRIPES};
 use crate::range::Range;
 
-/// The writes of one file.
+/// Tracks the write pattern of one file.
 #[derive(Clone, Debug)]
 pub struct Ahead {
-    /// The present run.
+    /// The current run of sequential writes.
     run: Range,
-    /// Its stripes before this byte were taken, or are not whole.
+    /// Stripes of the run before this offset were already taken or are incomplete.
     next: u64,
-    /// Nothing behind this byte was taken since the last commit.
+    /// No stripe past this offset was taken since the last commit.
     taken: u64,
-    /// Uploads under way.
+    /// Number of uploads in flight.
     running: usize,
     stopped: bool,
 }
@@ -29,7 +29,7 @@ impl Default for Ahead {
 }
 
 impl Ahead {
-    /// Takes note of a write. `unit` is the stripe unit.
+    /// Records a write. `unit` is the stripe unit.
     pub fn wrote(&mut self, range: Range, unit: u64) {
         if range.start == self.run.end {
             self.run.end = range.end;
@@ -54,24 +54,24 @@ impl Ahead {
         Some(stripe)
     }
 
-    /// The upload of a stripe taken last cannot begin now.
+    /// Returns the stripe taken last, because its upload cannot start now.
     pub fn put_back(&mut self, stripe: Range) {
         self.next = stripe.start;
         self.ended();
     }
 
-    /// An upload is over.
+    /// Records the end of an upload.
     pub fn ended(&mut self) {
         assert!(self.running > 0, "an upload ended that was never begun");
         self.running -= 1;
     }
 
-    /// Nothing more until the next commit.
+    /// Stops early uploads until the next commit.
     pub fn stop(&mut self) {
         self.stopped = true;
     }
 
-    /// A commit takes up all that was written so far: a stripe it cuts is never whole again.
+    /// Records a commit of all writes so far. A partly committed stripe is never uploaded early.
     pub fn committed(&mut self, unit: u64) {
         let behind = self.run.end.checked_next_multiple_of(unit).unwrap_or(u64::MAX);
         self.next = self.next.max(behind);
@@ -86,7 +86,8 @@ mod tests {
     const UNIT: u64 = 4 << 20;
     const MIB: u64 = 1 << 20;
 
-    /// Writes of 1 MiB each from `from` to `to`; the stripes taken meanwhile, each ending at once.
+    /// Writes 1 MiB at a time from `from` to `to`. Returns the stripes taken; uploads end
+    /// immediately.
     fn write(ahead: &mut Ahead, from: u64, to: u64) -> Vec<u64> {
         let mut taken = Vec::new();
         for at in from..to {
@@ -134,7 +135,7 @@ mod tests {
         ahead.ended();
         assert_eq!(ahead.take(UNIT).unwrap().start, AHEAD_AT_ONCE as u64 * UNIT);
         assert_eq!(ahead.take(UNIT), None);
-        // The last byte of all is in no whole stripe.
+        // The highest offset is not part of a complete stripe.
         ahead.wrote(Range::new(u64::MAX - 4 * UNIT, u64::MAX), UNIT);
         ahead.ended();
         assert!(std::iter::from_fn(|| ahead.take(UNIT)).all(|stripe| stripe.len() == UNIT));

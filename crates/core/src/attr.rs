@@ -3,7 +3,7 @@
 use crate::id::Ino;
 use crate::time::Timestamp;
 
-/// What an inode is.
+/// The file type of an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// Regular file.
@@ -23,7 +23,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// What it is, in a word or two.
+    /// The name of the file type, for messages.
     pub fn name(self) -> &'static str {
         match self {
             Kind::File => "file",
@@ -39,7 +39,7 @@ impl Kind {
 
 /// Permission bits with suid, sgid and sticky.
 pub const MODE_MASK: u32 = 0o7777;
-/// Those that mkdir(2) heeds on Linux: permissions and sticky.
+/// The mode bits that mkdir(2) honors on Linux: permissions and sticky.
 pub const MKDIR_MODE: u32 = 0o1777;
 /// Set-user-id.
 pub const S_ISUID: u32 = 0o4000;
@@ -50,17 +50,17 @@ pub const S_ISVTX: u32 = 0o1000;
 /// Group-execute: with it, set-group-id means a program; without, it once meant mandatory locks.
 pub const S_IXGRP: u32 = 0o010;
 
-/// Permissions asked for something new.
+/// The mode requested for a new inode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NewMode {
     /// Permission bits with suid, sgid and sticky (07777).
     pub mode: u32,
-    /// Bits that go, unless the directory has a default access control list (umask(2)).
+    /// Bits to clear, unless the directory has a default ACL (umask(2)).
     pub umask: u32,
 }
 
 impl NewMode {
-    /// The bits that stay where the umask counts.
+    /// The mode after applying the umask.
     pub fn masked(self) -> u32 {
         self.mode & !(self.umask & 0o777)
     }
@@ -73,12 +73,12 @@ impl From<u32> for NewMode {
     }
 }
 
-/// Attributes of an inode at one moment, as clients see them.
+/// A snapshot of an inode's attributes, as clients see them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attr {
     /// Inode number.
     pub ino: Ino,
-    /// What it is.
+    /// File type.
     pub kind: Kind,
     /// Permission bits (07777).
     pub mode: u32,
@@ -86,7 +86,7 @@ pub struct Attr {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Number of names; 0: unlinked but still open somewhere.
+    /// Number of hard links; 0 if unlinked but still open.
     pub nlink: u32,
     /// Device number of a device inode, as in Linux `st_rdev`.
     pub rdev: u32,
@@ -102,7 +102,7 @@ pub struct Attr {
     pub ctime: Timestamp,
     /// Creation.
     pub btime: Timestamp,
-    /// Grows by one on every visible change.
+    /// Incremented on every visible change.
     pub attr_ver: u64,
     /// Version of the committed content, 0 if there never was any.
     pub content_ver: u64,
@@ -110,7 +110,7 @@ pub struct Attr {
     pub has_xattrs: bool,
     /// Target of a symbolic link, else empty.
     pub link_target: Vec<u8>,
-    /// Directories: grows by one with every change of a name in it.
+    /// For directories: incremented on every change to an entry.
     pub dir_ver: u64,
     /// Directories: the parent; the root's is itself.
     pub parent: Ino,
@@ -119,13 +119,13 @@ pub struct Attr {
 /// A time to set (utimensat(2)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetTime {
-    /// The server's present time.
+    /// The server's current time.
     Now,
     /// This time.
     To(Timestamp),
 }
 
-/// A set of attribute changes; `None` stays as it is.
+/// A set of attribute changes. `None` leaves an attribute unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SetAttr {
     /// New permission bits (07777).
@@ -155,7 +155,7 @@ impl SetAttr {
 pub(crate) mod tests {
     use super::*;
 
-    /// Plain attributes of a kind, for tests to change.
+    /// Default attributes of a file type, for tests to modify.
     pub(crate) fn attr(kind: Kind) -> Attr {
         let blank = crate::birth::blank(Ino(2), kind, Timestamp::default());
         Attr { mode: 0o644, nlink: 1, ..blank }

@@ -1,12 +1,12 @@
-//! What a new inode is like, and its directory after it: the same at the server and at a client that
-//! makes a file before it says so (`docs/design/delegated-directories.md`).
+//! Initial attributes of a new inode, and the update to its directory. Shared by the server and by
+//! clients that create files locally under a delegation (`docs/design/delegated-directories.md`).
 
 use crate::Ino;
 use crate::access::Credentials;
 use crate::attr::{Attr, Kind, MODE_MASK, NewMode, S_ISGID, S_IXGRP};
 use crate::time::Timestamp;
 
-/// Attributes of an inode that nobody owns yet, with the links of its kind.
+/// Attributes of an inode without an owner yet, with the initial link count of its type.
 pub fn blank(ino: Ino, kind: Kind, now: Timestamp) -> Attr {
     Attr {
         ino,
@@ -31,9 +31,9 @@ pub fn blank(ino: Ino, kind: Kind, now: Timestamp) -> Attr {
     }
 }
 
-/// A new inode in a directory. Mode, group and parent are as Linux `inode_init_owner` and
-/// `mode_strip_sgid` give them: a set-group-id directory hands down its group, and to directories
-/// also the bit. Neither a umask nor a default access control list is applied yet.
+/// A new inode in a directory. Mode and group follow Linux `inode_init_owner` and
+/// `mode_strip_sgid`: a set-group-id directory passes on its group, and to subdirectories also the
+/// bit. Neither the umask nor a default ACL is applied yet.
 pub fn child(
     ino: Ino,
     kind: Kind,
@@ -56,13 +56,13 @@ pub fn child(
     if kind == Kind::Directory {
         attr.mode |= S_ISGID;
     } else if mode & S_IXGRP != 0 && !who.keeps_set_gid(dir) {
-        // Else anyone could make programs that run as the directory's group.
+        // Otherwise anyone could create programs that run as the directory's group.
         attr.mode &= !S_ISGID;
     }
     attr
 }
 
-/// As [`child`], in a directory without default access control list: the umask counts.
+/// Like [`child`], for a directory without a default ACL, where the umask applies.
 pub fn plain_child(
     ino: Ino,
     kind: Kind,
@@ -75,8 +75,8 @@ pub fn plain_child(
     Attr { mode: NewMode { mode: attr.mode, ..mode }.masked(), ..attr }
 }
 
-/// A name of the directory changed: times and versions move. Several that took place at about the
-/// same time may be told in any order, so the time does not go back behind another change.
+/// Updates a directory's times and versions after a change to an entry. Concurrent changes may be
+/// reported in any order, so the time never moves before that of an earlier change.
 pub fn named_at(dir: &mut Attr, at: Timestamp) {
     let at = at.max(dir.ctime);
     (dir.mtime, dir.ctime) = (at, at);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn set_group_id_directory_hands_down_group_and_bit() {
+    fn set_group_id_directory_passes_on_group_and_bit() {
         let dir = Attr { mode: 0o2775, gid: 7, ..attr(Kind::Directory) };
         let who = Credentials::new(5, 5, vec![7]);
         let file = child(Ino(9), Kind::File, 0o2750, &dir, &who, at(1));
@@ -109,7 +109,7 @@ mod tests {
     fn directory_time_goes_forward_in_any_order() {
         let mut dir = Attr { mtime: at(90), ctime: at(10), ..attr(Kind::Directory) };
         named_at(&mut dir, at(20));
-        assert_eq!(dir.mtime, at(20), "a time that somebody set is no change of names");
+        assert_eq!(dir.mtime, at(20), "an explicitly set mtime is not a lower bound");
         named_at(&mut dir, at(15));
         assert_eq!((dir.mtime, dir.ctime), (at(20), at(20)));
     }

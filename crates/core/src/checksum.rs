@@ -1,15 +1,14 @@
-//! Arithmetic on CRC-32C sums: the sum of two stretches from the sums of both, without their bytes.
+//! CRC-32C arithmetic: combines the checksums of two byte ranges without reading their data.
 
 /// The polynomial of CRC-32C (Castagnoli), bits reversed (RFC 3720 appendix B.4).
 const POLYNOMIAL: u32 = 0x82F6_3B78;
-/// Lengths of stretches have so many bits.
+/// Number of bits in a length.
 const BITS: usize = u64::BITS as usize;
 
-/// What so many zero bytes do to a register, as images of its bits: entry k is for `1 << k` bytes.
+/// Entry k is the effect of `1 << k` zero bytes on the CRC register, as the image of each bit.
 static ZEROS: [[u32; 32]; BITS] = zeros();
 
-/// The sum of a stretch with the sum `left`, followed by one of `right_len` bytes with the sum
-/// `right`.
+/// The checksum of data with checksum `left` followed by `right_len` bytes with checksum `right`.
 pub fn joined(left: u32, right: u32, right_len: u64) -> u32 {
     let mut sum = left;
     let mut rest = right_len;
@@ -20,7 +19,7 @@ pub fn joined(left: u32, right: u32, right_len: u64) -> u32 {
     sum ^ right
 }
 
-/// The sum of so many zero bytes.
+/// The checksum of `len` zero bytes.
 pub fn of_zeros(len: u64) -> u32 {
     !joined(u32::MAX, 0, len)
 }
@@ -74,12 +73,12 @@ mod tests {
     }
 
     #[test]
-    fn sum_is_that_of_the_standard() {
+    fn crc_matches_the_standard_check_value() {
         assert_eq!(crc(b"123456789"), 0xE306_9283);
     }
 
     #[test]
-    fn sum_of_zeros_needs_none() {
+    fn of_zeros_equals_crc_of_zero_bytes() {
         for len in [0, 1, 2, 255, 4097] {
             assert_eq!(of_zeros(len), crc(&vec![0; len as usize]));
         }
@@ -87,7 +86,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn joined_is_the_sum_of_both(bytes in prop::collection::vec(any::<u8>(), 0..3000), cut in any::<prop::sample::Index>()) {
+        fn joined_equals_crc_of_concatenation(bytes in prop::collection::vec(any::<u8>(), 0..3000), cut in any::<prop::sample::Index>()) {
             let (left, right) = bytes.split_at(cut.index(bytes.len() + 1));
             prop_assert_eq!(joined(crc(left), crc(right), right.len() as u64), crc(&bytes));
         }

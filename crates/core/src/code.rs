@@ -1,8 +1,8 @@
-//! What can go wrong, as callers tell it apart.
+//! Error codes.
 
 use std::time::Duration;
 
-/// What went wrong. Callers act on the code; people read the message.
+/// The kind of an error. Programs act on the code; the message is for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)] // `errno.rs` states each meaning by its errno.
 pub enum Code {
@@ -42,7 +42,7 @@ pub enum Code {
     QuotaExceeded,
     NotConnected,
     TimedOut,
-    /// An errno this program has no name for, kept as the peer sent it.
+    /// An errno without a variant of its own, preserved as the peer sent it.
     Other(i32),
     // Results of the protocol (PROTOCOL appendix A).
     /// Establish a new session; repeat reads only.
@@ -51,21 +51,22 @@ pub enum Code {
     Grace(Duration),
     /// Repeat the same operation number after this time.
     Retry(Duration),
-    /// Another server leads, the message names it: give up (docs/design/leases-and-sessions.md).
+    /// Another server, named in the message, is the leader: give up
+    /// (docs/design/leases-and-sessions.md).
     NotLeader,
-    /// A newer server leads: as if the peer did not answer.
+    /// A newer leader exists: treat the peer as unavailable.
     StaleLeader,
     /// The grant is gone: unsaved bytes go to the recovery area.
     Fenced,
     /// Take a newer version number and repeat.
     StaleVersion,
-    /// A condition of a transaction does not hold: which one, from 0.
+    /// The transaction condition with this zero-based index does not hold.
     TxnConflict(u32),
-    /// The store at this place of a chain, from 0, keeps no copy: write to others.
+    /// The store at this zero-based position in the chain failed to store a replica: use others.
     NoCopy(u32),
-    /// What was read is damaged.
+    /// The data that was read is corrupt.
     BadChecksum,
-    /// The peers have no protocol version in common: give up with a clear text.
+    /// The peers have no protocol version in common: give up with a clear message.
     TooOld,
     /// The peer did not answer: repeat the same operation number until the gate rules apply.
     Unavailable,
@@ -77,7 +78,7 @@ impl Code {
         matches!(self, Code::Grace(_) | Code::Retry(_) | Code::Unavailable | Code::StaleLeader)
     }
 
-    /// What it means for a chain of stores that the one at this place has failed with it.
+    /// Translates a failure of the store at position `place` into the result for the whole chain.
     pub fn in_chain(self, place: u32) -> Code {
         match self {
             Code::Unavailable | Code::NoSpace | Code::Io => Code::NoCopy(place),

@@ -1,9 +1,9 @@
-//! Names in the data folder of a server that others know, too: a backup is such a folder.
+//! File names in a server's data directory that are shared with the backup code.
 
-/// Locked by whoever uses the folder (flock(2)).
+/// Locked with flock(2) by the process that uses the directory.
 pub const LOCK: &str = "lock";
-/// Makes the folder a backup, which it is no more when a server has used it: a folder for what arrives of the
-/// next one.
+/// The staging directory for the next backup. Its presence marks the data directory as a backup,
+/// until a server uses it.
 pub const BACKUP: &str = "backup";
-/// What `mkfs` leaves in a new file system.
+/// The directory that `mkfs` creates in a new file system.
 pub const LOST_FOUND: &str = "lost+found";

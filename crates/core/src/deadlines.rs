@@ -1,4 +1,4 @@
-//! When something must happen next, for many things at once.
+//! A timer queue with one deadline per key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ impl<K: Ord + Copy> Deadlines<K> {
         self.by_time.first().map(|&(at, _)| at)
     }
 
-    /// Takes out a key whose deadline has come, earliest first.
+    /// Removes and returns the key with the earliest expired deadline.
     pub(crate) fn pop_due(&mut self, now: BootTime) -> Option<K> {
         let &(at, key) = self.by_time.first().filter(|&&(at, _)| at <= now)?;
         self.by_time.remove(&(at, key));

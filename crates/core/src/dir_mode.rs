@@ -1,39 +1,38 @@
-//! Which listings of a directory the kernel keeps by itself.
+//! Decides when the kernel may cache a directory listing.
 //!
-//! The kernel keeps one listing of a directory, put together from what is read through handles that
-//! allow it (`FOPEN_CACHE_DIR`), and shows it at later handles that ask for that (`FOPEN_KEEP_CACHE`).
-//! It knows of changes made through it only; and it takes what any such handle reads for the next part
-//! of what another one began. So all of them show one listing, or the kernel keeps nothing of what
-//! later ones read; and a later one is shown what is kept only if that is the present listing, read to
-//! its end.
+//! The kernel caches one listing per directory. It fills the cache from handles opened with
+//! `FOPEN_CACHE_DIR` and serves it to later handles opened with `FOPEN_KEEP_CACHE`. It sees only
+//! local changes, and it lets any caching handle continue what another one began. Therefore all
+//! caching handles must show the same listing, and other handles bypass the cache. The cache is
+//! reused only if it holds the complete current listing.
 //!
-//! A listing is known by a number that no other one has.
+//! Each listing is identified by a unique number.
 
 /// How a directory is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirOpen {
-    /// Everything is asked of the daemon, and nothing is kept.
+    /// Every read goes to the daemon, and nothing is cached.
     Plain,
-    /// The kernel drops what it has, and keeps what is read.
+    /// The kernel drops its cached listing and caches what is read.
     Fill,
-    /// The kernel shows what it has.
+    /// The kernel serves its cached listing.
     Keep,
 }
 
-/// The handles of one directory that let the kernel keep what is read, and what it has.
+/// The caching handles of one directory and the state of the kernel's cache.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirMode {
     handles: u64,
-    /// The listing that all of them show; none: it is still being received.
+    /// The listing that all handles show; `None` while it is being received.
     shown: Option<u64>,
-    /// They show several.
+    /// Whether the handles show different listings.
     mixed: bool,
-    /// What the kernel has, whole.
+    /// The complete listing that the kernel has cached.
     kept: Option<u64>,
 }
 
 impl DirMode {
-    /// Opens a handle that shows `listing`, or one that is still to come.
+    /// Opens a handle on `listing`, or on a listing that has not been received yet.
     pub fn open(&mut self, listing: Option<u64>) -> DirOpen {
         let alike = listing.is_some() && listing == self.shown && !self.mixed;
         if self.handles > 0 && !alike {
@@ -48,14 +47,14 @@ impl DirMode {
         DirOpen::Fill
     }
 
-    /// A handle that was not opened plain begins anew (rewinddir(3)): it shows the listing of now, of
-    /// which the kernel may have a part of another.
+    /// Records a rewinddir(3) on a caching handle. The handle now shows the current listing, while
+    /// the kernel may hold part of an older one.
     pub fn restarted(&mut self) {
         (self.mixed, self.kept) = (true, None);
     }
 
-    /// A handle that was not opened plain was read to its end, where it showed `listing`, if that is
-    /// still true and the kernel will be told of its end. False: the kernel has to forget what it has.
+    /// Records that a caching handle reached the end. `listing` is `Some` if the listing is still
+    /// current and the kernel will see its end. Returns false if the kernel must drop its cache.
     pub fn ended(&mut self, listing: Option<u64>) -> bool {
         let other = self.shown.is_some() && self.shown != listing;
         let listing = listing.filter(|_| !self.mixed && !other);
@@ -64,7 +63,7 @@ impl DirMode {
         listing.is_some()
     }
 
-    /// A handle that was not opened plain is closed.
+    /// Closes a caching handle.
     ///
     /// # Panics
     /// If none is open.
@@ -76,7 +75,7 @@ impl DirMode {
         }
     }
 
-    /// Whether a handle is open that was not opened plain.
+    /// Whether any caching handle is open.
     pub fn is_open(&self) -> bool {
         self.handles > 0
     }
@@ -92,12 +91,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The kernel as far as it matters: what it keeps, and which of its parts come from which listing.
+    /// A model of the kernel's directory cache.
     #[derive(Default)]
     struct Kernel {
-        /// Listings that parts of what it keeps are of.
+        /// The listing that each cached part came from.
         parts: Vec<u64>,
-        /// It counts as whole.
+        /// Whether the kernel considers the cache complete.
         whole: bool,
     }
 
@@ -110,7 +109,7 @@ mod tests {
     #[derive(Clone, Copy, Debug)]
     enum Op {
         Change,
-        /// Is the listing at hand?
+        /// `known`: whether the listing is already available.
         Open {
             known: bool,
         },
@@ -133,7 +132,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn dir_mode_shows_the_present_listing_to_who_opens(
+        fn dir_mode_new_handle_sees_the_current_listing(
             ops in prop::collection::vec(any_op(), 0..60)
         ) {
             let (mut mode, mut kernel, mut now) = (DirMode::default(), Kernel::default(), 1);
@@ -146,7 +145,7 @@ mod tests {
                         let open = mode.open(known.then_some(now));
                         if open == DirOpen::Keep {
                             prop_assert!(known);
-                            // What it finds missing it reads anew.
+                            // The kernel rereads an incomplete listing.
                             if kernel.whole {
                                 prop_assert!(kernel.parts.iter().all(|part| *part == now));
                             }
@@ -160,7 +159,7 @@ mod tests {
                         if handle.open == DirOpen::Plain {
                             continue;
                         }
-                        // The worst: every part that is read goes into what is kept.
+                        // Worst case: every part that is read is cached.
                         kernel.parts.push(handle.listing);
                         if matches!(op, Op::End(_)) {
                             kernel.whole = true;
@@ -191,10 +190,10 @@ mod tests {
     }
 
     #[test]
-    fn dir_mode_keeps_what_was_read_to_its_end() {
+    fn dir_mode_keeps_a_completely_read_listing() {
         let mut mode = DirMode::default();
         assert_eq!(mode.open(None), DirOpen::Fill);
-        assert_eq!(mode.open(None), DirOpen::Plain, "it may show another one");
+        assert_eq!(mode.open(None), DirOpen::Plain, "its listing may differ");
         assert!(mode.ended(Some(5)));
         assert_eq!(mode.open(Some(5)), DirOpen::Keep);
         mode.close();

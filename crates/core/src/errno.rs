@@ -2,8 +2,8 @@
 
 use crate::code::Code;
 
-/// Code, Linux errno number, text. Codes of the protocol share an errno with a file-system code and
-/// stand behind the table: they never travel as a number.
+/// Code, Linux errno and text. Protocol codes are not listed: they share an errno with a file
+/// system code and are never transmitted as a number.
 const TABLE: &[(Code, i32, &str)] = &[
     (Code::NotPermitted, 1, "operation not permitted"),
     (Code::NotFound, 2, "no such file or directory"),
@@ -50,7 +50,7 @@ pub fn of(code: Code) -> i32 {
     match code {
         Code::Other(errno) => errno,
         Code::StaleVersion | Code::TxnConflict(_) => of(Code::WouldBlock),
-        // The fate of the call is unknown or its bytes could not be saved.
+        // The outcome of the call is unknown, or its data could not be saved.
         _ => of(Code::Io),
     }
 }
@@ -60,7 +60,7 @@ pub fn code_of(errno: i32) -> Code {
     TABLE.iter().find(|row| row.1 == errno).map_or(Code::Other(errno), |row| row.0)
 }
 
-/// What the code means, for people.
+/// A human-readable description of a code.
 pub fn text(code: Code) -> &'static str {
     if let Some(row) = TABLE.iter().find(|row| row.0 == code) {
         return row.2;
@@ -71,15 +71,15 @@ pub fn text(code: Code) -> &'static str {
         Code::Grace(_) => "server is recovering",
         Code::Retry(_) => "try again",
         Code::NotLeader => "not the leader",
-        Code::StaleLeader => "an older leader",
-        Code::Fenced => "the lease was taken away",
+        Code::StaleLeader => "stale leader",
+        Code::Fenced => "the lease was revoked",
         Code::StaleVersion => "version is not current",
         Code::TxnConflict(_) => "a condition of the transaction does not hold",
-        Code::NoCopy(_) => "a file store keeps no copy",
+        Code::NoCopy(_) => "a file store failed to store a replica",
         Code::BadChecksum => "checksum does not match",
         Code::TooOld => "no protocol version in common",
         Code::Unavailable => "server does not answer",
-        _ => unreachable!("every file-system code stands in the table"),
+        _ => unreachable!("every file-system code is in the table"),
     }
 }
 

@@ -9,9 +9,9 @@ pub type Result<T, E = FsError> = std::result::Result<T, E>;
 /// A failure: a code to act on and a message to read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct FsError {
-    /// What to act on.
+    /// The kind of error.
     pub code: Code,
-    /// Lower case, names the object and the attempt.
+    /// Names the operation and the object, in lower case.
     pub message: String,
 }
 

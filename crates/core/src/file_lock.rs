@@ -1,7 +1,7 @@
-//! Locks that programs without a mount keep between their calls (`Paths.Fetch`).
+//! Timed locks, which programs without a mount hold between calls (`Paths.Fetch`).
 //!
-//! One ends when it is given back or was not used for its term. None outlives the server that gave it: the
-//! write lease behind it does not, either.
+//! A lock ends when it is released or goes unused for its term. Like the write lease that backs it,
+//! it does not survive a server restart.
 
 use crate::limits::{FILE_LOCK_TERM, FILE_LOCKS};
 use crate::{BootTime, Code, FsError, Ino, Result};
@@ -10,12 +10,12 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// What a program shows to use its lock.
+/// The token that a program presents to use its lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// The start of the server that gave it.
+    /// Identifies the server run that issued the token.
     start: u16,
-    /// Random, so that nobody guesses it.
+    /// Random, so that the token cannot be guessed.
     number: u128,
 }
 
@@ -33,11 +33,11 @@ impl FromStr for Token {
             let start = u16::from_str_radix(start, 16).ok()?;
             Some(Token { start, number: u128::from_str_radix(number, 16).ok()? })
         });
-        token.ok_or_else(|| FsError::new(Code::Invalid, "that is no token of a lock"))
+        token.ok_or_else(|| FsError::new(Code::Invalid, "malformed lock token"))
     }
 }
 
-/// The locks of one start of a server. `T` is what each of them keeps.
+/// The locks of one server run. `T` is the resource that each lock holds.
 #[derive(Debug)]
 pub struct FileLocks<T> {
     start: u16,
@@ -54,13 +54,13 @@ struct FileLock<T> {
 }
 
 impl<T> FileLocks<T> {
-    /// None yet. `start` differs from that of the servers before.
+    /// Creates an empty table. `start` must differ from that of earlier server runs.
     pub fn new(start: u16) -> FileLocks<T> {
         FileLocks { start, locks: BTreeMap::new() }
     }
 
-    /// Notes a lock of a user under a random number. `term` is cut at [`FILE_LOCK_TERM`]. Errors: `NoLocks` if
-    /// there are too many.
+    /// Records a user's lock under a random number. `term` is capped at [`FILE_LOCK_TERM`]. Errors:
+    /// `NoLocks` if the table is full.
     pub fn take(
         &mut self,
         now: BootTime,
@@ -70,46 +70,46 @@ impl<T> FileLocks<T> {
         keeps: T,
     ) -> Result<Token> {
         if self.locks.len() >= FILE_LOCKS {
-            return Err(FsError::new(Code::NoLocks, "programs keep too many files locked"));
+            return Err(FsError::new(Code::NoLocks, "too many timed locks are held"));
         }
         let term = term.min(FILE_LOCK_TERM);
         self.locks.insert(number, FileLock { uid, ino, term, ends: now + term, keeps });
         Ok(Token { start: self.start, number })
     }
 
-    /// A lock that a user has of a file, if that is known; its term begins anew. Errors: `Fenced` if it has
-    /// ended, `NotPermitted` if it is somebody else's, `Invalid` if it is of another file.
+    /// Restarts the term of a user's lock, checking `ino` if given. Errors: `Fenced` if the lock
+    /// has ended, `NotPermitted` if another user holds it, `Invalid` if it is for another file.
     pub fn renew(&mut self, now: BootTime, token: Token, uid: u32, ino: Option<Ino>) -> Result<&T> {
         let ended = |text| FsError::new(Code::Fenced, text);
         if token.start != self.start {
-            return Err(ended("the server has started anew since, and its locks are gone"));
+            return Err(ended("the lock was lost in a server restart"));
         }
         let lock = self.locks.get_mut(&token.number).filter(|lock| now < lock.ends);
-        let lock = lock.ok_or_else(|| ended("the lock was given back or not used for its term"))?;
+        let lock = lock.ok_or_else(|| ended("the lock was released or has expired"))?;
         if lock.uid != uid {
-            return Err(FsError::new(Code::NotPermitted, "the lock is that of another user"));
+            return Err(FsError::new(Code::NotPermitted, "the lock belongs to another user"));
         }
         if ino.is_some_and(|ino| ino != lock.ino) {
-            let text = format!("the lock is that of another file, {}", lock.ino);
+            let text = format!("the lock belongs to another file, inode {}", lock.ino);
             return Err(FsError::new(Code::Invalid, text));
         }
         lock.ends = now + lock.term;
         Ok(&lock.keeps)
     }
 
-    /// Ends a lock; answers what it kept. Errors: as for [`FileLocks::renew`].
+    /// Releases a lock and returns its resource. Errors: as for [`FileLocks::renew`].
     pub fn give_back(&mut self, now: BootTime, token: Token, uid: u32) -> Result<T> {
         self.renew(now, token, uid, None)?;
         let lock = self.locks.remove(&token.number);
         lock.map(|lock| lock.keeps).ok_or_else(|| FsError::new(Code::Fenced, "the lock has ended"))
     }
 
-    /// The term of a lock, and when it ends unless it is used.
+    /// The term of a lock and its expiry time.
     pub fn term(&self, token: Token) -> Option<(Duration, BootTime)> {
         self.locks.get(&token.number).map(|lock| (lock.term, lock.ends))
     }
 
-    /// Takes out what has ended by now.
+    /// Removes the expired locks and returns their resources.
     pub fn ended(&mut self, now: BootTime) -> Vec<T> {
         let ended = self.locks.extract_if(.., |_, lock| lock.ends <= now);
         ended.map(|(_, lock)| lock.keeps).collect()
@@ -140,12 +140,12 @@ mod tests {
     }
 
     #[test]
-    fn only_its_user_uses_a_lock_on_its_file_and_start() {
+    fn lock_is_valid_only_for_its_user_file_and_server_run() {
         let mut locks = FileLocks::new(3);
         let token = locks.take(at(0), 7, (1, Ino(5)), TERM, ()).unwrap();
         let mut refused = |token, uid, ino| {
             let refused = locks.renew(at(5), token, uid, Some(Ino(ino))).unwrap_err();
-            // And does not begin anew.
+            // A rejected call does not renew the term.
             assert_eq!(locks.term(Token { start: 3, number: 7 }), Some((TERM, at(10))));
             refused.code
         };

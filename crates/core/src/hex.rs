@@ -5,7 +5,7 @@ pub fn encode(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The bytes of pairs of digits; `None` for anything else.
+/// Decodes pairs of hexadecimal digits; `None` for any other input.
 pub fn decode(digits: &[u8]) -> Option<Vec<u8>> {
     let digit = |digit: u8| char::from(digit).to_digit(16);
     let pair = |pair: &[u8]| match pair {
@@ -16,7 +16,7 @@ pub fn decode(digits: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn every_byte_comes_back_from_its_digits() {
+fn every_byte_round_trips() {
     let all: Vec<u8> = (0..=255).collect();
     assert_eq!(decode(encode(&all).as_bytes()).unwrap(), all);
     assert_eq!((encode(b"\0\xff"), decode(b"")), ("00ff".into(), Some(Vec::new())));

@@ -1,5 +1,5 @@
-//! What the daemon of a mount says about itself in its cache folder, for helpers, for the next mount and for
-//! those who look for unsaved work.
+//! The status file that a mount daemon keeps in its cache directory. Mount helpers, the next mount
+//! and the search for unsaved data read it.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -8,25 +8,25 @@ use std::path::PathBuf;
 /// Name of the file, which the daemon keeps locked.
 pub const FILE: &str = "dfs-fuse.lock";
 
-/// What a daemon says about itself.
+/// The contents of the status file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holder {
-    /// Its process.
+    /// The daemon's process ID.
     pub pid: u32,
     /// The source, as written.
     pub source: String,
     /// It was started read-only.
     pub read_only: bool,
-    /// The options it was started with, as written; `None` if it does not say so.
+    /// The mount options as written; `None` if not recorded.
     pub options: Option<String>,
-    /// What it could not save, once it knows that: a line for people.
+    /// A human-readable line about the data that the daemon could not save, once known.
     pub left: Option<String>,
-    /// What it serves: `None` before the mount is made, and from when it saves its last changes.
+    /// The mount point. `None` before mounting and once the final flush starts.
     pub mountpoint: Option<PathBuf>,
 }
 
 impl Holder {
-    /// As text: one `key=value` each line; the mount point, which may hold a newline, is the rest.
+    /// One `key=value` per line. The mount point comes last because it may contain a newline.
     pub fn to_bytes(&self) -> Vec<u8> {
         let access = if self.read_only { "ro" } else { "rw" };
         let head = format!("pid={}\nsource={}\naccess={access}\n", self.pid, self.source);
@@ -43,7 +43,7 @@ impl Holder {
         text
     }
 
-    /// What the file says; what cannot be read is left at its default.
+    /// Parses the file. Unreadable fields keep their defaults.
     pub fn from_bytes(mut text: &[u8]) -> Holder {
         let mut holder = Holder::default();
         while !text.is_empty() {
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holder_is_read_as_it_was_written() {
+    fn status_file_round_trips() {
         for mountpoint in [None, Some(PathBuf::from("/mnt/a\npid=3"))] {
             let source = "h:1/a=b".to_owned();
             let options = Some("soft=5,log=a=b".to_owned());

@@ -1,4 +1,4 @@
-//! Numbers that name things. Each is its own type, so that one cannot be passed for another.
+//! Identifier types. Each is distinct, so that one cannot be passed for another.
 
 use std::fmt;
 
@@ -37,12 +37,12 @@ id!(
     OpId
 );
 id!(
-    /// Number by which a shell knows a waiting request; chosen by the shell, never reused.
+    /// The ID of a waiting request, chosen by the shell and never reused.
     RequestId
 );
 
 impl SessionId {
-    /// The positive number by which programs in C know a session; no other one that is there has it.
+    /// The positive ID of the session in the C API, unique among existing sessions.
     pub fn short(self) -> i32 {
         (self.0 & i32::MAX as u64) as i32
     }

@@ -6,16 +6,16 @@ use crate::{Code, FsError, Result};
 
 /// Version of the binary form (`POSIX_ACL_XATTR_VERSION`).
 const VERSION: u32 = 2;
-/// Bytes of the version.
+/// Length of the version header in bytes.
 const HEAD: usize = 4;
-/// Bytes of one entry: tag and permissions in 16 bits each, number in 32, little-endian.
+/// Bytes per entry: 16-bit tag, 16-bit permissions and 32-bit ID, all little-endian.
 const ENTRY: usize = 8;
-/// Most entries: what one page of the kernel holds, which is all it passes on.
+/// Maximum number of entries. The kernel passes on at most one page.
 const ENTRIES_MAX: usize = (4096 - HEAD) / ENTRY;
-/// Stands where an entry has no user or group (`ACL_UNDEFINED_ID`).
+/// The ID of an entry that names no user or group (`ACL_UNDEFINED_ID`).
 const NO_ID: u32 = u32::MAX;
 
-/// Whom an entry is about, in the order entries have.
+/// The subject of an ACL entry. Variants are in the order required within an ACL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tag {
     /// The owner.
@@ -26,14 +26,14 @@ pub enum Tag {
     GroupObj,
     /// A group.
     Group(u32),
-    /// The most that users, groups and the owning group get.
+    /// Upper bound on the permissions of named users, named groups and the owning group.
     Mask,
     /// Everybody else.
     Other,
 }
 
 impl Tag {
-    /// Place of the kind of tag in the list.
+    /// Sort position of this kind of tag within an ACL.
     fn rank(self) -> u8 {
         match self {
             Tag::UserObj => 0,
@@ -45,7 +45,7 @@ impl Tag {
         }
     }
 
-    /// Number of the tag and of the user or group in the binary form.
+    /// The tag value and the user or group ID in the binary form.
     fn numbers(self) -> (u16, u32) {
         match self {
             Tag::UserObj => (0x01, NO_ID),
@@ -57,7 +57,7 @@ impl Tag {
         }
     }
 
-    /// The tag with these numbers.
+    /// The inverse of `numbers`.
     fn of_numbers(tag: u16, id: u32) -> Option<Tag> {
         match tag {
             0x01 => Some(Tag::UserObj),
@@ -71,22 +71,22 @@ impl Tag {
     }
 }
 
-/// One line of a list.
+/// One entry of an ACL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Whom it is about.
+    /// The user, group or class that the entry applies to.
     pub tag: Tag,
     /// `READ | WRITE | EXEC`.
     pub perm: u32,
 }
 
-/// A valid list: the three entries of the mode once each, a mask if anybody else is named, all in
-/// the order of [`Tag`]'s kinds.
+/// A valid ACL. It has exactly one owner, owning group and other entry, and a mask if it names any
+/// user or group. Entries are sorted by the kind of [`Tag`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acl(Vec<Entry>);
 
 impl Acl {
-    /// A list of these entries. Fails with `Invalid` unless they are as the type says.
+    /// Creates an ACL. Fails with `Invalid` if the entries violate the invariants of the type.
     pub fn new(entries: Vec<Entry>) -> Result<Acl> {
         let count = |rank: u8| entries.iter().filter(|entry| entry.tag.rank() == rank).count();
         let names = count(Tag::User(0).rank()) + count(Tag::Group(0).rank());
@@ -99,29 +99,29 @@ impl Acl {
         match valid {
             true => Ok(Acl(entries)),
             false => {
-                Err(FsError::new(Code::Invalid, format!("no access control list: {entries:?}")))
+                Err(FsError::new(Code::Invalid, format!("invalid ACL entries: {entries:?}")))
             }
         }
     }
 
-    /// Reads the binary form. Fails with `Invalid`, `NotSupported` (another version),
-    /// `ArgumentsTooLong` (more entries than a kernel passes on).
+    /// Decodes the binary form. Fails with `Invalid`, `NotSupported` (unknown version) or
+    /// `ArgumentsTooLong` (too many entries).
     pub fn decode(bytes: &[u8]) -> Result<Acl> {
         let Some((head, rest)) = bytes.split_first_chunk::<HEAD>() else {
-            return Err(FsError::new(Code::Invalid, "an access control list of too few bytes"));
+            return Err(FsError::new(Code::Invalid, "ACL is shorter than its header"));
         };
         if u32::from_le_bytes(*head) != VERSION {
-            return Err(FsError::new(Code::NotSupported, "unknown form of access control list"));
+            return Err(FsError::new(Code::NotSupported, "unsupported ACL format version"));
         }
         let (entries, odd) = rest.as_chunks::<ENTRY>();
         if entries.len() > ENTRIES_MAX {
-            let text = format!("{} entries in an access control list", entries.len());
+            let text = format!("ACL has too many entries: {}", entries.len());
             return Err(FsError::new(Code::ArgumentsTooLong, text));
         }
         let entries: Option<Vec<Entry>> = entries.iter().map(decode_entry).collect();
         match entries.filter(|_| odd.is_empty()) {
             Some(entries) => Acl::new(entries),
-            None => Err(FsError::new(Code::Invalid, "a broken access control list")),
+            None => Err(FsError::new(Code::Invalid, "ACL contains a malformed entry")),
         }
     }
 
@@ -137,23 +137,23 @@ impl Acl {
         bytes
     }
 
-    /// Its lines.
+    /// The entries, in order.
     pub fn entries(&self) -> &[Entry] {
         &self.0
     }
 
-    /// Whether it says no more than a mode does.
+    /// Whether the ACL is equivalent to plain mode bits.
     pub fn is_mode(&self) -> bool {
         self.0.len() == 3
     }
 
-    /// Its owner, group class and others as bits of a mode (0777).
+    /// The owner, group class and other permissions as mode bits (0777).
     pub fn mode(&self) -> u32 {
         let part = |entry: &Entry| self.shift(entry.tag).map(|shift| entry.perm << shift);
         self.0.iter().filter_map(part).sum()
     }
 
-    /// Makes it say what `mode` says of owner, group class and others (chmod(2)).
+    /// Sets the owner, group class and other permissions from `mode` (chmod(2)).
     pub fn set_mode(&mut self, mode: u32) {
         for at in 0..self.0.len() {
             if let Some(shift) = self.shift(self.0[at].tag) {
@@ -162,15 +162,15 @@ impl Acl {
         }
     }
 
-    /// The access list that something made with `mode` inherits from this default list.
+    /// The access ACL that an inode created with `mode` inherits from this default ACL.
     pub fn inherited(&self, mode: u32) -> Acl {
         let mut acl = self.clone();
         acl.set_mode(self.mode() & mode);
         acl
     }
 
-    /// Place in a mode of what an entry says, if a mode says it: the mask stands in for the owning
-    /// group where there is one.
+    /// Bit offset of an entry's permissions in the mode, if the mode includes them. The mask, if
+    /// present, replaces the owning group.
     fn shift(&self, tag: Tag) -> Option<u32> {
         match tag {
             Tag::UserObj => Some(6),
@@ -185,8 +185,9 @@ impl Acl {
         self.0.iter().find(|entry| entry.tag == Tag::Mask).map(|entry| entry.perm)
     }
 
-    /// Whether somebody who is neither owner nor superuser has all of `want`: the entry of the user
-    /// decides alone; else any one of its groups that allows all; else, if it is in none, others.
+    /// Whether a caller that is neither owner nor superuser has all of `want`. A matching user
+    /// entry is final. Otherwise one matching group must grant all of `want`. If no group matches,
+    /// the other entry applies.
     pub(super) fn permits(&self, who: &Credentials, group: u32, want: u32) -> bool {
         let mask = self.mask().unwrap_or(0o7);
         let allows = |entry: &Entry| entry.perm & mask & want == want;

@@ -1,5 +1,8 @@
-//! Who may do what to an inode: the POSIX permission rules (POSIX.1-2017, 4.5 File Access
-//! Permissions; Linux inode(7), capabilities(7), acl(5)).
+//! Permission checks on inodes (POSIX.1-2017, 4.5 File Access Permissions; Linux inode(7),
+//! capabilities(7), acl(5)).
+//!
+//! The server derives [`Credentials`] from the identity that a request claims and the trust level
+//! of its connection. The checks are pure functions of credentials, attributes and ACL.
 
 mod acl;
 mod openers;
@@ -19,17 +22,17 @@ use crate::attr::{Attr, Kind, S_ISVTX};
 
 /// Name of the extended attribute that holds the access control list of an inode.
 pub const ACL_ACCESS: &[u8] = b"system.posix_acl_access";
-/// The same for the list that new entries of a directory inherit.
+/// Name of the extended attribute that holds the default ACL, which new entries inherit.
 pub const ACL_DEFAULT: &[u8] = b"system.posix_acl_default";
 
-/// Permission bits of the group class; with an access control list: its mask.
+/// Permission bits of the group class. They hold the mask if the inode has an ACL.
 const GROUP_CLASS: u32 = 0o070;
 
-/// May read.
+/// Read permission.
 pub const READ: u32 = 4;
-/// May write.
+/// Write permission.
 pub const WRITE: u32 = 2;
-/// May execute or search.
+/// Execute or search permission.
 pub const EXEC: u32 = 1;
 
 /// User and group that squashed callers get (`nobody`, exports(5)).
@@ -44,16 +47,16 @@ pub struct Credentials {
     pub gid: u32,
     /// Supplementary groups.
     pub groups: Vec<u32>,
-    /// What it may do beyond that.
+    /// Capabilities that override permission checks.
     pub privileges: Privileges,
-    /// How far it gets.
+    /// The access scope.
     pub reach: Reach,
-    /// For whom else its client speaks.
+    /// The other users on whose behalf the caller's client acts.
     pub openers: Openers,
 }
 
 impl Credentials {
-    /// A user with the privileges that users have: the superuser all, others none.
+    /// A user with default privileges: all for the superuser, none for other users.
     pub fn new(uid: u32, gid: u32, groups: Vec<u32>) -> Credentials {
         let privileges = Privileges::of_user(uid);
         Credentials {
@@ -71,12 +74,13 @@ impl Credentials {
         Credentials::new(0, 0, Vec::new())
     }
 
-    /// Who is nobody in particular.
+    /// The unprivileged user `nobody`.
     pub fn nobody() -> Credentials {
         Credentials::new(NOBODY, NOBODY, Vec::new())
     }
 
-    /// The caller where the superuser counts for nothing: it is nobody, and others have no privileges.
+    /// Applies root squashing: the superuser becomes `nobody`, and other users lose their
+    /// privileges.
     pub fn squashed(self) -> Credentials {
         let who = match self.uid {
             0 => Credentials::nobody(),
@@ -85,22 +89,22 @@ impl Credentials {
         Credentials { reach: self.reach, openers: self.openers, ..who }
     }
 
-    /// Whether its client may have the content of every file.
+    /// Whether the caller's client may read the data of every file.
     pub fn reads_all(&self) -> bool {
         self.reach.is_whole() && self.openers == Openers::Anybody
     }
 
-    /// Whether the caller may do what concerns more than one inode.
+    /// Whether the caller has a privilege system-wide.
     pub fn may(&self, privilege: Privilege) -> bool {
         self.privileges.anywhere(privilege)
     }
 
-    /// Whether the caller may do this to an inode.
+    /// Whether the caller has a privilege on an inode.
     pub fn may_to(&self, privilege: Privilege, attr: &Attr) -> bool {
         self.privileges.on(privilege, attr)
     }
 
-    /// Whether the caller owns an inode or counts as its owner.
+    /// Whether the caller owns an inode or has the privilege to act as its owner.
     pub fn owns(&self, attr: &Attr) -> bool {
         self.uid == attr.uid || self.privileges.own(attr)
     }
@@ -117,13 +121,12 @@ impl Credentials {
     }
 }
 
-/// Whether `who` has all of `want` (`READ | WRITE | EXEC`) on the inode with this access control
-/// list, if it has one.
+/// Whether `who` has all of `want` (`READ | WRITE | EXEC`) on an inode with an optional ACL.
 ///
-/// The first matching class decides alone: owner, then group, then others. Who is privileged reads and
-/// writes everything and executes what anyone may execute; directories it always searches. A list
-/// whose mask is empty is not looked at (Linux `acl_permission_check`): the mode decides, so that
-/// whom the list names falls under the group or the others.
+/// The first matching class is final: owner, then group, then others. A privileged caller may read
+/// and write every inode, search every directory, and execute files that have any execute bit. An
+/// ACL with an empty mask is ignored (Linux `acl_permission_check`), so its named users fall under
+/// the group or other bits of the mode.
 pub fn permits(who: &Credentials, attr: &Attr, acl: Option<&Acl>, want: u32) -> bool {
     if overrides(who, attr, want) {
         return true;
@@ -141,7 +144,7 @@ pub fn permits(who: &Credentials, attr: &Attr, acl: Option<&Acl>, want: u32) -> 
     (attr.mode >> shift) & want == want
 }
 
-/// Whether a privilege gives `who` all of `want`, whatever mode and list say (Linux
+/// Whether a privilege grants `who` all of `want` regardless of mode and ACL (Linux
 /// `generic_permission`).
 pub fn overrides(who: &Credentials, attr: &Attr, want: u32) -> bool {
     let is_dir = attr.kind == Kind::Directory;
@@ -162,9 +165,9 @@ pub fn may_set_group(who: &Credentials, attr: &Attr, gid: u32) -> bool {
     who.may_to(Privilege::Chown, attr) || who.uid == attr.uid && joins()
 }
 
-/// Whether `who`, allowed to write in directory `dir`, may remove or rename its entry `child`: in a
-/// sticky directory only the owner of either and the privileged (POSIX unlink(), EPERM/EACCES; Linux
-/// `__check_sticky`).
+/// Whether `who`, which has write permission on `dir`, may remove or rename its entry `child`. A
+/// sticky directory requires privilege or ownership of either inode (POSIX unlink(), EPERM/EACCES;
+/// Linux `__check_sticky`).
 pub fn may_remove_entry(who: &Credentials, dir: &Attr, child: &Attr) -> bool {
     let privileged = who.may_to(Privilege::Owner, child);
     dir.mode & S_ISVTX == 0 || privileged || who.uid == dir.uid || who.uid == child.uid
@@ -191,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn permits_root_executes_only_what_anyone_may() {
+    fn permits_root_executes_only_files_with_an_execute_bit() {
         let mut file = attr(Kind::File);
         file.mode = 0o600;
         assert!(permits(&Credentials::root(), &file, None, READ | WRITE));

@@ -1,30 +1,30 @@
-//! How far the word of a client counts that a file is open there.
+//! Decides whether to trust a client's claim that it has a file open.
 //!
-//! Permissions are checked when a file is opened, and a client fetches and saves content later, for all its
-//! users at once. It is believed if somebody for whom it speaks could open the file.
+//! Permissions are checked at open, but a client fetches and saves data later, for all its users
+//! together. The server accepts the claim if any user that the client acts for could open the file.
 
 use super::{Acl, Credentials, EXEC, READ, WRITE, permits};
 use crate::attr::Attr;
 use std::sync::Arc;
 
-/// Who may have opened a file at a client, besides the caller.
+/// The users, besides the caller, that may have opened a file on a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Openers {
     /// Every user.
     Anybody,
     /// Every user but the superuser, in any group.
     AllButRoot,
-    /// These.
+    /// Only the listed users.
     Among(Arc<[Credentials]>),
 }
 
 impl Openers {
-    /// Whether one of them has one of the permissions `any` on an inode with this access control list, or owns it:
-    /// he could give them to himself.
+    /// Whether one of these users has any permission in `any` on an inode. Ownership is sufficient,
+    /// because the owner can change the permissions.
     pub fn could_open(&self, attr: &Attr, acl: Option<&Acl>, any: u32) -> bool {
         match self {
             Openers::Anybody => true,
-            // No entry of a list gives more than the bits of the group do.
+            // No ACL entry grants more than the group bits.
             Openers::AllButRoot => attr.uid != 0 || (attr.mode | attr.mode >> 3) & any != 0,
             Openers::Among(users) => users.iter().any(|user| {
                 let has = |one| any & one != 0 && permits(user, attr, acl, one);
@@ -35,9 +35,9 @@ impl Openers {
 }
 
 #[test]
-fn client_is_believed_if_one_of_its_users_could_open_the_file() {
+fn client_is_trusted_if_one_of_its_users_could_open_the_file() {
     let two = Openers::Among([5, 6].map(|uid| Credentials::new(uid, uid + 10, Vec::new())).into());
-    // Owner, group, mode, permissions; whether a machine is believed, and one of these two users.
+    // Owner, group, mode, permissions; expected result for `AllButRoot` and for the two users.
     for (uid, gid, mode, any, believed) in [
         (0, 0, 0o700, READ | WRITE | EXEC, (false, false)),
         (0, 0, 0o644, WRITE, (false, false)),

@@ -1,8 +1,8 @@
-//! Whose files are whose on a mount that acts as one user of the server, who has other numbers there.
+//! ID mapping for a mount that acts as a single server user whose IDs differ from the local ones.
 
 use super::Credentials;
 
-/// Users and groups as they are here, and as they are at the server.
+/// Maps user and group IDs between this machine and the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owners {
     here: Credentials,
@@ -10,13 +10,13 @@ pub struct Owners {
 }
 
 impl Owners {
-    /// `here` is who has mounted, `there` the user that he acts as.
+    /// `here` is the local user who mounted; `there` is the corresponding user on the server.
     pub fn new(here: Credentials, there: Credentials) -> Owners {
         Owners { here, there }
     }
 
-    /// Owner and group of a file as this machine sees them: what is his belongs to who has mounted, and so does
-    /// what belongs to a group that he is only in there. Whoever has his number there gets the other one.
+    /// Maps the owner and group of a file to local IDs. The two users' IDs are swapped. Groups that
+    /// the user belongs to only on the server map to the local primary group.
     pub fn to_here(&self, uid: u32, gid: u32) -> (u32, u32) {
         let gid = match gid {
             gid if self.there.in_group(gid) && !self.here.in_group(gid) => self.here.gid,
@@ -26,12 +26,12 @@ impl Owners {
         (swap(uid, self.here.uid, self.there.uid), gid)
     }
 
-    /// A user of this machine, as the server calls him.
+    /// Maps a local user ID to the server's.
     pub fn user_to_there(&self, uid: u32) -> u32 {
         swap(uid, self.here.uid, self.there.uid)
     }
 
-    /// The same of a group.
+    /// Maps a local group ID to the server's.
     pub fn group_to_there(&self, gid: u32) -> u32 {
         if gid == self.here.gid && !self.there.in_group(gid) { self.there.gid } else { gid }
     }
@@ -46,8 +46,8 @@ fn swap(id: u32, one: u32, other: u32) -> u32 {
 }
 
 #[test]
-fn owner_there_is_who_has_mounted_here() {
-    // 1000 at home is 2001 at work, where he is in the team 3000, too; both know the group 50.
+fn server_user_maps_to_the_mounting_user() {
+    // Local user 1000 is 2001 on the server, and also in group 3000 there. Both have group 50.
     let owners = Owners::new(
         Credentials::new(1000, 1000, vec![50]),
         Credentials::new(2001, 2001, vec![50, 3000]),

@@ -1,28 +1,28 @@
-//! What a process may do beyond what modes and ownership allow: the capabilities of Linux that
-//! concern files (capabilities(7)), and where a user namespace confines them (user_namespaces(7)).
+//! Privileges that override modes and ownership: the file-related Linux capabilities
+//! (capabilities(7)) and their confinement to a user namespace (user_namespaces(7)).
 
 use crate::attr::Attr;
 use crate::range::Range;
 
-/// One privilege; its number is that of the capability.
+/// A privilege. The discriminant is the Linux capability number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Privilege {
-    /// Gives files away (CAP_CHOWN).
+    /// Changes file ownership (CAP_CHOWN).
     Chown = 0,
-    /// Reads and writes everything, searches every directory, executes what anyone may
-    /// (CAP_DAC_OVERRIDE).
+    /// Reads and writes every file, searches every directory, and executes files that have any
+    /// execute bit (CAP_DAC_OVERRIDE).
     Override = 1,
     /// Reads everything and searches every directory (CAP_DAC_READ_SEARCH).
     ReadSearch = 2,
-    /// Does what only the owner may (CAP_FOWNER).
+    /// Performs operations reserved for the owner (CAP_FOWNER).
     Owner = 3,
     /// Keeps and sets set-id bits (CAP_FSETID).
     SetId = 4,
     /// Sees and changes `trusted.` and `security.` attributes (CAP_SYS_ADMIN).
     Admin = 21,
-    /// Makes devices (CAP_MKNOD).
+    /// Creates device nodes (CAP_MKNOD).
     MakeDevice = 27,
-    /// Gives capabilities to programs (CAP_SETFCAP).
+    /// Sets file capabilities (CAP_SETFCAP).
     SetCapability = 31,
 }
 
@@ -43,16 +43,15 @@ impl Privilege {
     }
 }
 
-/// A set of privileges, in force everywhere or in a realm.
+/// A set of privileges that applies system-wide or within one user namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Privileges {
     bits: u64,
     realm: Option<Realm>,
 }
 
-/// The users and groups that a user namespace knows: privileges that a process has only there are in
-/// force on what belongs to them (Linux `privileged_wrt_inode_uidgid`), and those that concern the
-/// whole machine are not in force at all.
+/// The users and groups mapped in a user namespace. Privileges held only in that namespace apply to
+/// inodes owned by these IDs (Linux `privileged_wrt_inode_uidgid`), and never system-wide.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Realm {
     /// Users, as ranges.
@@ -76,7 +75,7 @@ fn knows(ranges: &[Range], id: u32) -> bool {
 }
 
 impl Privileges {
-    /// Those a user has who says nothing else: all for the superuser, none for others.
+    /// The default privileges of a user: all for the superuser, none for others.
     pub fn of_user(uid: u32) -> Privileges {
         match uid {
             0 => Privileges::of_capabilities(u64::MAX),
@@ -84,28 +83,28 @@ impl Privileges {
         }
     }
 
-    /// Those among capabilities, one bit for each number.
+    /// Selects the file-related privileges from a capability bit mask.
     pub fn of_capabilities(capabilities: u64) -> Privileges {
         let known: u64 = Privilege::ALL.iter().map(|privilege| privilege.bit()).sum();
         Privileges { bits: capabilities & known, realm: None }
     }
 
-    /// The same, in this realm only.
+    /// Confines these privileges to a user namespace.
     pub fn within(self, realm: Realm) -> Privileges {
         Privileges { realm: Some(realm), ..self }
     }
 
-    /// The same without one.
+    /// Removes one privilege.
     pub fn without(self, privilege: Privilege) -> Privileges {
         Privileges { bits: self.bits & !privilege.bit(), ..self }
     }
 
-    /// As capabilities, one bit for each number.
+    /// The privileges as a capability bit mask.
     pub fn capabilities(&self) -> u64 {
         self.bits
     }
 
-    /// Where they are in force; none: everywhere.
+    /// The user namespace in which they apply; `None` means system-wide.
     pub fn realm(&self) -> Option<&Realm> {
         self.realm.as_ref()
     }
@@ -115,17 +114,17 @@ impl Privileges {
         self.bits == 0
     }
 
-    /// Whether this one is among them, wherever it is in force.
+    /// Whether the set contains `privilege`, regardless of namespace.
     pub fn has(&self, privilege: Privilege) -> bool {
         self.bits & privilege.bit() != 0
     }
 
-    /// Whether this one is in force on the whole machine.
+    /// Whether `privilege` applies system-wide.
     pub(super) fn anywhere(&self, privilege: Privilege) -> bool {
         self.has(privilege) && self.realm.is_none()
     }
 
-    /// Whether this one is in force on an inode: both its user and its group must be of the realm.
+    /// Whether `privilege` applies to an inode. The namespace must map both its owner and group.
     pub(super) fn on(&self, privilege: Privilege, attr: &Attr) -> bool {
         let known = |realm: &Realm| realm.knows_user(attr.uid) && realm.knows_group(attr.gid);
         self.has(privilege) && self.realm.as_ref().is_none_or(known)
@@ -162,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn privileges_of_a_realm_end_at_its_border() {
+    fn namespace_privileges_apply_only_to_mapped_ids() {
         let realm = Realm { uids: vec![Range::new(100, 200)], gids: vec![Range::new(300, 301)] };
         let inside = Privileges::of_user(0).within(realm);
         let mut file = attr(Kind::File);

@@ -1,21 +1,21 @@
-//! As whom a client may act.
+//! The identities that a client may assume.
 
 use super::{Credentials, Openers, Reach};
 use std::sync::Arc;
 
-/// Who speaks over a connection.
+/// The users on whose behalf a connection may act.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Speaker {
-    /// For every user, the superuser included.
+    /// Every user, including the superuser.
     Everybody,
-    /// For every user; the superuser is nobody.
+    /// Every user, with the superuser squashed to `nobody`.
     Users,
-    /// For himself, whoever he says he is.
+    /// One fixed user, regardless of the identity that a request claims.
     One(Credentials),
 }
 
 impl Speaker {
-    /// Who acts when `stated` is said to.
+    /// The effective credentials of a request that claims to come from `stated`.
     pub fn admit(&self, stated: Credentials, reach: Reach) -> Credentials {
         let (who, openers) = match self {
             Speaker::Everybody => (stated, Openers::Anybody),
@@ -27,8 +27,8 @@ impl Speaker {
 }
 
 impl Credentials {
-    /// Who acts in place of this caller at a machine that has shown tickets of `users`. `by_ticket`: the machine says
-    /// that it is this one of them.
+    /// The effective credentials on a machine that has presented tickets for `users`. `by_ticket`
+    /// is the user that the machine claims for this request; without a ticket it maps to `nobody`.
     pub fn among(self, users: Arc<[Credentials]>, by_ticket: Option<u32>) -> Credentials {
         let proven = |uid| users.iter().find(|user| user.uid == uid).cloned();
         let user = by_ticket.map(|uid| proven(uid).unwrap_or_else(Credentials::nobody));
@@ -46,7 +46,7 @@ mod tests {
     use crate::Ino;
 
     #[test]
-    fn caller_by_ticket_is_a_user_who_has_shown_one_or_nobody() {
+    fn caller_by_ticket_maps_to_nobody_without_a_ticket() {
         let reach = Reach { root: Ino(9), read_only: true };
         let users: Arc<[_]> = [Credentials::new(5, 6, vec![7])].into();
         let nobody = Credentials::nobody().uid;
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn speaker_decides_who_acts() {
+    fn trust_level_determines_effective_credentials() {
         let user = |uid| Credentials::new(uid, uid, vec![7]);
         let alice = Speaker::One(user(1000));
         let cases = [

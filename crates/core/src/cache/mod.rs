@@ -1,10 +1,9 @@
-//! What the whole-file cache gives up when it needs room: a plan, carried out by the client.
+//! Eviction policy of the whole-file cache. This module plans; the client executes the plan.
 //!
-//! Order: clean closed files, least recently used first; then clean parts of files in use; then a
-//! wish that files with unsaved bytes be committed, which makes them clean; then, if even that would not do,
-//! clean parts of pinned files. Unsaved bytes are never in a plan. A file larger than [`LARGE_FILE`] is not
-//! dropped for the sake of a little room: it loses only as much as is needed, the parts a reader wants last
-//! first.
+//! The order is: clean closed files, least recently used first; clean parts of files in use;
+//! commits of dirty files, which make them clean; and last, clean parts of pinned files. Dirty
+//! bytes are never evicted. A file larger than [`LARGE_FILE`] loses only as much as is needed,
+//! starting with the parts that a sequential reader needs last.
 
 pub mod pins;
 #[cfg(test)]
@@ -14,37 +13,36 @@ use crate::id::Ino;
 use crate::limits::CHECKSUM_BLOCK;
 use crate::range::Range;
 
-/// Closed files above this many bytes lose parts where smaller ones are dropped whole.
+/// Closed files above this size in bytes are evicted partially; smaller ones are dropped whole.
 pub const LARGE_FILE: u64 = 64 * 1024 * 1024;
-/// Eviction goes on until this share of the limit (a 16th) is free, so that it is not done for
-/// every write.
+/// Eviction continues until 1/16 of the limit is free, so that it does not run on every write.
 const FREE_SHARE: u64 = 16;
 
 /// One file with bytes in the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Which.
+    /// Inode number.
     pub ino: Ino,
     /// Bytes it takes on disk.
     pub bytes: u64,
     /// Unsaved bytes among them.
     pub dirty_bytes: u64,
-    /// Whether anyone uses it: it keeps its place in the cache, but may lose clean parts.
+    /// Whether the file is in use. It then stays in the cache but may lose clean parts.
     pub open: bool,
-    /// Whether a user wants it to stay ([`pins`]): it is given up only when nothing else is left.
+    /// Whether the file is pinned ([`pins`]). It is then evicted only as a last resort.
     pub pinned: bool,
 }
 
-/// What of one file could be dropped, asked only where a plan needs it.
+/// The evictable parts of one file, computed only when a plan needs them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parts {
     /// Clean local ranges in order, not overlapping.
     pub clean: Vec<Range>,
-    /// Where the last read ended: what lies ahead is kept longest. 0 for a file nobody reads.
+    /// End offset of the last read, or 0 without readers. Data after it is kept longest.
     pub read_at: u64,
 }
 
-/// What to give up, in order.
+/// The evictions to perform, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Files to drop whole.
@@ -67,10 +65,10 @@ pub fn bytes_to_free(used: u64, needed: u64, limit: u64) -> u64 {
     (wanted - (limit - limit / FREE_SHARE)).min(used)
 }
 
-/// Chooses what to give up to free `target` bytes. `coldest_first` lists the files in order of last
-/// use, oldest first; `parts` is asked about files that may lose a part.
+/// Plans evictions that free `target` bytes. `coldest_first` lists the files from least to most
+/// recently used. `parts` is called for files that may be evicted partially.
 ///
-/// Frees at least `target` if so much is clean, and then no more than one file or block too many.
+/// Frees at least `target` if that much is clean, and overshoots by at most one file or block.
 pub fn plan(
     coldest_first: impl Iterator<Item = Entry> + Clone,
     mut parts: impl FnMut(Ino) -> Parts,
@@ -118,7 +116,7 @@ pub fn plan(
 }
 
 impl Entry {
-    /// Whether it keeps its place.
+    /// Whether the file must keep its cache entry.
     fn is_used(&self) -> bool {
         self.open || self.dirty_bytes > 0
     }
@@ -147,7 +145,7 @@ impl Plan {
     }
 }
 
-/// The first bytes of `part`: at least `wanted`, up to the next block border, or all.
+/// At least the first `wanted` bytes of `part`, rounded up to a block boundary, or all of it.
 fn head(part: Range, wanted: u64) -> Range {
     if wanted == 0 {
         return Range::new(part.start, part.start);
@@ -155,7 +153,7 @@ fn head(part: Range, wanted: u64) -> Range {
     part.intersect(Range::of_len(part.start, wanted).align_out(CHECKSUM_BLOCK))
 }
 
-/// The last bytes of `part`: at least `wanted`, down to the previous block border, or all.
+/// At least the last `wanted` bytes of `part`, from a block boundary, or all of it.
 fn tail(part: Range, wanted: u64) -> Range {
     if wanted == 0 {
         return Range::new(part.end, part.end);

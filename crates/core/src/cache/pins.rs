@@ -1,21 +1,21 @@
-//! Files that stay in the cache because a user wants it so.
+//! Files that a user has pinned in the cache.
 
 use crate::id::Ino;
 use std::collections::BTreeMap;
 
-/// Pinned files take at most this part of the cache, in quarters: the rest is for everything else.
+/// Maximum share of the cache for pinned files, in quarters.
 const QUARTERS: u64 = 3;
 
 /// The pinned files, with the size that each had when it was pinned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pins(BTreeMap<Ino, u64>);
 
-/// Files that do not fit.
+/// The error returned when the pinned files would exceed their share of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLarge {
-    /// Bytes of all pinned files with those to be added.
+    /// Total bytes of pinned files, including the new ones.
     pub wanted: u64,
-    /// Most of them.
+    /// The maximum allowed, in bytes.
     pub most: u64,
 }
 
@@ -33,7 +33,7 @@ impl Pins {
         Ok(())
     }
 
-    /// Takes the pin off a file; whether it had one.
+    /// Unpins a file. Returns whether it was pinned.
     pub fn remove(&mut self, ino: Ino) -> bool {
         self.0.remove(&ino).is_some()
     }
@@ -48,12 +48,12 @@ impl Pins {
         self.0.iter().map(|(ino, size)| (*ino, *size))
     }
 
-    /// As it is stored: for each file a line with inode and size.
+    /// The stored form: one line per file, with inode number and size.
     pub fn to_text(&self) -> String {
         self.iter().map(|(ino, size)| format!("{ino} {size}\n")).collect()
     }
 
-    /// From what was stored; lines that make no sense are left out.
+    /// Parses the stored form, skipping malformed lines.
     pub fn from_text(text: &str) -> Pins {
         let pin = |line: &str| {
             let (ino, size) = line.split_once(' ')?;
@@ -71,7 +71,7 @@ mod tests {
     fn pins_leave_a_quarter_of_the_cache_to_others() {
         let mut pins = Pins::default();
         pins.add(&[(Ino(1), 300), (Ino(2), 300)], 1000).unwrap();
-        // One that is pinned already counts once.
+        // A file that is already pinned counts once.
         pins.add(&[(Ino(2), 300), (Ino(3), 150)], 1000).unwrap();
         let before = pins.clone();
         let refused = pins.add(&[(Ino(4), 0), (Ino(5), 1)], 1000).unwrap_err();
@@ -79,12 +79,12 @@ mod tests {
         assert!(pins.remove(Ino(3)) && !pins.remove(Ino(3)));
         pins.add(&[(Ino(5), 1)], 1000).unwrap();
         assert!(pins.has(Ino(5)) && !pins.has(Ino(4)));
-        // A smaller cache than before: pins can be taken off one by one.
+        // After the cache shrinks, files can still be unpinned one by one.
         assert_eq!(pins.add(&[], 10), Ok(()));
     }
 
     #[test]
-    fn pins_are_read_as_they_were_written() {
+    fn pins_text_form_round_trips() {
         let mut pins = Pins::default();
         pins.add(&[(Ino(7), 1), (Ino(u64::MAX), 0)], 100).unwrap();
         assert_eq!(Pins::from_text(&pins.to_text()), pins);

@@ -1,4 +1,4 @@
-//! Plans as text, and random caches against what can be counted by hand.
+//! Data-driven tests of eviction plans, and property tests on random caches.
 
 use super::*;
 use crate::range::RangeSet;
@@ -137,7 +137,7 @@ proptest! {
             let clean: RangeSet = by_ino(*ino).parts.clean.iter().copied().collect();
             prop_assert!(clean.covers(*range), "{range:?} of {ino} is not clean");
             let set = gone.entry(*ino).or_default();
-            prop_assert!(!set.overlaps(*range), "{range:?} of {ino} is given up twice");
+            prop_assert!(!set.overlaps(*range), "{range:?} of {ino} is evicted twice");
             set.insert(*range);
             freed.push(range.len());
         }
@@ -149,7 +149,7 @@ proptest! {
         } else if let Some(last) = freed.last() {
             prop_assert!(plan.freed - last < target);
         }
-        // Commits are asked for only when nothing clean is left.
+        // Commits are requested only when nothing clean is left.
         prop_assert!(plan.flush.is_empty() || plan.freed == clean_total);
         for ino in &plan.flush {
             prop_assert!(by_ino(*ino).entry.dirty_bytes > 0);

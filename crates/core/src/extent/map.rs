@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 /// Unit of `st_blocks` in bytes (POSIX `<sys/stat.h>`, Linux stat(2)).
 const BLOCK: u64 = 512;
 
-/// The stripe after `changes`, in order and none over another, were written over it: what they cover
-/// is cut away, a hole leaves nothing in its place.
+/// The stripe after writing `changes`, which are sorted and disjoint. They replace the extents that
+/// they cover; a hole only removes them.
 pub fn overlay(stripe: &[Extent], changes: &[Extent]) -> Vec<Extent> {
     let mut out = Vec::with_capacity(stripe.len() + 2 * changes.len());
     let (mut rest, mut at) = (stripe, 0);
@@ -23,7 +23,8 @@ pub fn overlay(stripe: &[Extent], changes: &[Extent]) -> Vec<Extent> {
     merge(out)
 }
 
-/// Appends what of `extents` is in `range`; answers those that reach behind its start.
+/// Appends the parts of `extents` inside `range` to `out`. Returns the extents that end after the
+/// start of `range`.
 pub(super) fn keep<'a>(extents: &'a [Extent], range: Range, out: &mut Vec<Extent>) -> &'a [Extent] {
     let before = extents.iter().take_while(|extent| extent.range.end <= range.start).count();
     let rest = &extents[before..];
@@ -32,12 +33,12 @@ pub(super) fn keep<'a>(extents: &'a [Extent], range: Range, out: &mut Vec<Extent
     rest
 }
 
-/// The stripe of a file cut to `size` bytes.
+/// The stripe after truncating the file to `size` bytes.
 pub fn cut(stripe: &[Extent], size: u64) -> Vec<Extent> {
     stripe.iter().filter_map(|extent| extent.part(Range::new(0, size))).collect()
 }
 
-/// Joins neighbours whose bytes follow each other where they are stored.
+/// Merges adjacent extents whose stored bytes are contiguous.
 pub fn merge(extents: Vec<Extent>) -> Vec<Extent> {
     let mut out: Vec<Extent> = Vec::with_capacity(extents.len());
     for extent in extents {
@@ -49,7 +50,7 @@ pub fn merge(extents: Vec<Extent>) -> Vec<Extent> {
     out
 }
 
-/// Appends `next` to `last` if one extent can say both.
+/// Appends `next` to `last` if one extent can describe both.
 fn join(last: &mut Extent, next: &Extent) -> bool {
     if last.range.end != next.range.start {
         return false;
@@ -68,7 +69,7 @@ fn join(last: &mut Extent, next: &Extent) -> bool {
     true
 }
 
-/// `first` and `next`, in the memory of `first` if nobody else has that.
+/// Concatenates `first` and `next`, reusing the buffer of `first` if it is not shared.
 fn joined(first: Bytes, next: &[u8]) -> Bytes {
     let mut both = first.try_into_mut().unwrap_or_else(|shared| {
         let mut copy = BytesMut::with_capacity(shared.len() + next.len());
@@ -79,10 +80,10 @@ fn joined(first: Bytes, next: &[u8]) -> Bytes {
     both.freeze()
 }
 
-/// The pieces of `extent` by index of the stripe they lie in. Lazy, because a hole may reach over
-/// more stripes than anyone wants to see.
+/// Splits `extent` at stripe boundaries and yields each piece with its stripe index. Lazy, because
+/// a hole can span a huge number of stripes.
 pub fn split_at_stripes(extent: &Extent, unit: u64) -> impl Iterator<Item = (u64, Extent)> + '_ {
-    assert!(unit > 0, "a stripe has bytes");
+    assert!(unit > 0, "the stripe unit must not be zero");
     let first = extent.range.start / unit;
     (first..)
         .map(move |index| {
@@ -92,8 +93,7 @@ pub fn split_at_stripes(extent: &Extent, unit: u64) -> impl Iterator<Item = (u64
         .map_while(|(index, piece)| piece.map(|piece| (index, piece)))
 }
 
-/// What `range` of a file with these extents consists of, cut for stripes of `unit` bytes in a file where it
-/// begins at `to`.
+/// The extents of `range`, moved to offset `to` of another file and split at its stripe `unit`.
 pub fn share(extents: &[Extent], range: Range, to: u64, unit: u64) -> Vec<Extent> {
     let mut pieces = Vec::new();
     for piece in plan(extents, range) {
@@ -106,8 +106,8 @@ pub fn share(extents: &[Extent], range: Range, to: u64, unit: u64) -> Vec<Extent
     pieces
 }
 
-/// Space a stripe uses, in units of 512 bytes, rounded up once per stripe: so the blocks of a file
-/// are the sum over its stripes and can be kept up to date stripe by stripe.
+/// Space used by a stripe, in 512-byte units. Rounding per stripe makes the block count of a file
+/// the sum over its stripes, so it can be updated incrementally.
 pub fn blocks(stripe: &[Extent]) -> u64 {
     let bytes: u64 = stripe.iter().map(|extent| extent.range.len()).sum();
     bytes.div_ceil(BLOCK)

@@ -1,7 +1,7 @@
 //! Extent maps: which stored bytes make up a file (PROTOCOL 1 "Manifest", 4.2).
 //!
-//! A file is a list of extents in order, not overlapping, grouped by stripe; what none covers is a
-//! hole. Maps are values: every function here returns a new one, nothing stored is changed.
+//! A file is a sorted list of disjoint extents, grouped by stripe. Gaps between extents are holes.
+//! Maps are immutable values: every function here returns a new map.
 
 mod alike;
 pub mod compaction;
@@ -35,9 +35,9 @@ pub struct ObjectName {
 pub enum Source {
     /// In an object, starting at this offset of it.
     Object(ObjectName, u64),
-    /// In the record itself; copies share them.
+    /// Inline in the metadata record. Clones share the buffer.
     Inline(Bytes),
-    /// Nowhere: zeros. Only in requests and plans; a stored map leaves holes out.
+    /// A hole, which reads as zeros. Only in requests and plans; a stored map omits holes.
     Hole,
 }
 
@@ -46,7 +46,7 @@ pub enum Source {
 pub struct Extent {
     /// Bytes of the file; never empty and, unless a hole, never across a stripe boundary.
     pub range: Range,
-    /// Where they are.
+    /// Where the bytes are stored.
     pub source: Source,
 }
 
@@ -70,12 +70,12 @@ impl Extent {
         Some(Extent { range, source })
     }
 
-    /// The same bytes at another place of a file.
+    /// The same bytes at another file offset.
     pub fn moved_to(&self, start: u64) -> Extent {
         Extent { range: Range::of_len(start, self.range.len()), source: self.source.clone() }
     }
 
-    /// Bytes it holds itself.
+    /// Number of inline bytes.
     pub fn inline_len(&self) -> u64 {
         match &self.source {
             Source::Inline(bytes) => bytes.len() as u64,

@@ -1,22 +1,22 @@
-//! What a change of a stripe left as it was, and what it did not.
+//! The difference between two states of a stripe.
 
 use super::alike::{prefix, suffix};
 use super::map::{keep, merge};
 use super::{Extent, Source};
 use crate::range::Range;
 
-/// A change of a stripe: what was in `range` gives way to `extents`, in order, which lie in it.
+/// A change to a stripe: `extents`, which are sorted and lie inside `range`, replace that range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Patch {
-    /// Everything that differs is in here.
+    /// A range that contains all differences.
     pub range: Range,
-    /// What is there now; the rest of the range is a hole.
+    /// The new extents; the rest of the range is a hole.
     pub extents: Vec<Extent>,
 }
 
 impl Patch {
-    /// The smallest change that makes `new` of `old`, both [merged](merge): the bytes of inline extents
-    /// are compared, objects by name and place.
+    /// The smallest patch that turns `old` into `new`, both [merged](merge). Inline extents are
+    /// compared by content, and objects by name and offset.
     pub fn between(old: &[Extent], new: &[Extent]) -> Patch {
         let same = |(a, b): &(&Extent, &Extent)| a == b;
         let front = old.iter().zip(new).take_while(same).count();
@@ -39,7 +39,7 @@ impl Patch {
         Patch { range, extents: new.iter().filter_map(|extent| extent.part(range)).collect() }
     }
 
-    /// `old` with the change.
+    /// Applies the patch to `old`.
     pub fn apply(&self, old: &[Extent]) -> Vec<Extent> {
         let mut out = Vec::with_capacity(old.len() + self.extents.len() + 1);
         keep(old, Range::new(0, self.range.start), &mut out);
@@ -49,7 +49,7 @@ impl Patch {
     }
 }
 
-/// The bytes of two extents that hold them.
+/// The data of two extents, if both are inline.
 fn inline<'a>(a: &'a Extent, b: &'a Extent) -> Option<(&'a [u8], &'a [u8])> {
     match (&a.source, &b.source) {
         (Source::Inline(a), Source::Inline(b)) => Some((a, b)),
@@ -68,19 +68,19 @@ mod tests {
     }
 
     #[test]
-    fn patch_of_bytes_added_to_many_is_those_bytes() {
+    fn patch_of_an_append_contains_only_the_appended_bytes() {
         let bytes: Vec<u8> = (0..2000u32).map(|n| (n / 3) as u8).collect();
         let (old, new) = ([inline_at(100, &bytes[..1900])], [inline_at(100, &bytes)]);
         let patch = Patch::between(&old, &new);
         assert_eq!(patch.range, Range::new(2000, 2100));
         assert_eq!(patch.extents, [inline_at(2000, &bytes[1900..])]);
         assert_eq!(patch.apply(&old), new);
-        // Written again over what has it already: as when a log is read twice.
+        // Applying it again changes nothing, as when a log is replayed twice.
         assert_eq!(patch.apply(&new), new);
     }
 
     #[test]
-    fn patch_of_bytes_amid_many_is_what_differs() {
+    fn patch_of_an_overwrite_covers_only_the_difference() {
         let old = [inline_at(0, &[7; 1000])];
         let mut bytes = [7; 1000];
         (bytes[300], bytes[599]) = (1, 2);

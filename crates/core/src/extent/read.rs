@@ -3,7 +3,7 @@
 use super::{Extent, Source};
 use crate::range::Range;
 
-/// What `range` is made of: pieces in order that together cover exactly `range`, holes included.
+/// The sorted pieces that cover exactly `range`, including holes.
 pub fn plan(extents: &[Extent], range: Range) -> Vec<Extent> {
     let mut pieces = Vec::new();
     let mut at = range.start;
@@ -23,16 +23,16 @@ fn push_hole(pieces: &mut Vec<Extent>, range: Range) {
     }
 }
 
-/// First byte at or behind `from` that is stored, in a file of `size` bytes (lseek(2) `SEEK_DATA`).
-/// `None` (`ENXIO`): `from` is at or behind the end, or only a hole follows.
+/// The first stored byte at or after `from`, in a file of `size` bytes (lseek(2) `SEEK_DATA`).
+/// `None` (`ENXIO`) if `from` is at or past the end, or only a hole follows.
 pub fn seek_data(extents: &[Extent], size: u64, from: u64) -> Option<u64> {
     let next = extents.partition_point(|extent| extent.range.end <= from);
     let found = extents.get(next)?.range.start.max(from);
     (found < size).then_some(found)
 }
 
-/// First byte at or behind `from` that no extent covers, in a file of `size` bytes; the end of the
-/// file counts as a hole (lseek(2) `SEEK_HOLE`). `None` (`ENXIO`): `from` is at or behind the end.
+/// The first byte of a hole at or after `from`, in a file of `size` bytes. The end of the file
+/// counts as a hole (lseek(2) `SEEK_HOLE`). `None` (`ENXIO`) if `from` is at or past the end.
 pub fn seek_hole(extents: &[Extent], size: u64, from: u64) -> Option<u64> {
     if from >= size {
         return None;

@@ -7,7 +7,7 @@ use std::slice::from_ref;
 
 const SPACE: u64 = 64;
 
-/// What byte `at` of an object is: distinct enough to notice a wrong offset.
+/// The value of byte `at` of an object, varied enough to expose a wrong offset.
 fn object_byte(name: ObjectName, at: u64) -> u8 {
     (name.born.wrapping_mul(31) + at.wrapping_mul(7) + 1) as u8 | 1
 }
@@ -56,14 +56,13 @@ fn assert_well_formed(extents: &[Extent]) {
     assert_eq!(merge(extents.to_vec()), extents, "not merged");
 }
 
-/// A map that changes one after the other have made.
+/// Applies `changes` to a map, one at a time.
 fn laid(map: Vec<Extent>, changes: &[Extent]) -> Vec<Extent> {
     changes.iter().fold(map, |map, change| overlay(&map, from_ref(change)))
 }
 
 proptest! {
-    /// A log that says of each state what differs from the one before gives the last state, whichever of
-    /// them it is read over.
+    /// Replaying the whole log of patches over any intermediate state yields the final state.
     #[test]
     fn extent_patches_lead_from_state_to_state(changes in prop::collection::vec(
                                                    (change(), prop::option::weighted(0.2, 0..SPACE)), 1..12)) {
@@ -97,7 +96,7 @@ proptest! {
         let object = name(77);
         let new = replace(&now, &read, object);
         assert_well_formed(&new);
-        // The object has a hole as zeros.
+        // The object stores a hole as zeros.
         let content: Vec<u8> = read.iter().flat_map(bytes_of).map(|b| b.unwrap_or(0)).collect();
         let is_read = |at: u64| read.iter().any(|extent| extent.range.covers(Range::of_len(at, 1)));
         for (at, want) in (0..SPACE).zip(flat(&now)) {
@@ -149,7 +148,7 @@ proptest! {
     }
 
     #[test]
-    fn extent_overlay_of_many_is_that_of_each(stripe in prop::collection::vec(change(), 0..12),
+    fn extent_batch_overlay_equals_sequential_overlays(stripe in prop::collection::vec(change(), 0..12),
                                               changes in prop::collection::vec(change(), 0..12)) {
         let each = |map: Vec<Extent>, changes: &[Extent]| {
             changes.iter().fold(map, |map, change| overlay(&map, from_ref(change)))
@@ -188,7 +187,7 @@ fn splitting_an_endless_hole_is_lazy() {
 }
 
 #[test]
-fn seeking_behind_the_end_finds_nothing() {
+fn seeking_past_the_end_finds_nothing() {
     let map = [Extent { range: Range::new(10, 20), source: Source::Object(name(1), 0) }];
     assert_eq!(seek_data(&map, 30, 20), None, "only a hole follows");
     assert_eq!(seek_data(&map, 30, 30), None);

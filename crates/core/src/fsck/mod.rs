@@ -1,6 +1,7 @@
-//! What is wrong with a stored tree: the decisions of a check, without reading anything.
+//! Consistency checks on the stored namespace, without any I/O.
 //!
-//! [`Tree`] is shown every row as of one moment, inodes first. It keeps some 80 bytes for each inode.
+//! The caller feeds [`Tree`] every row of one snapshot, inodes first, and receives a list of
+//! [`Damage`]. The check needs about 80 bytes per inode.
 
 use crate::attr::{Attr, Kind};
 use crate::extent::{self, Extent, ObjectName, Source};
@@ -9,61 +10,61 @@ use crate::name::Name;
 use crate::range::Range;
 use std::fmt;
 
-/// One thing that is wrong.
+/// One inconsistency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// A name stands for an inode that does not exist.
+    /// A directory entry refers to an inode that does not exist.
     Nowhere {
         /// The directory.
         dir: Ino,
         /// The name.
         name: Name,
-        /// What it stands for.
+        /// The inode that the entry refers to.
         ino: Ino,
     },
-    /// A name is in a directory that does not exist.
+    /// An entry is in a directory that does not exist.
     Adrift {
         /// The directory.
         dir: Ino,
         /// The name.
         name: Name,
-        /// What it stands for.
+        /// The inode that the entry refers to.
         ino: Ino,
     },
-    /// A name says that it stands for something of another kind.
+    /// The file type of an entry differs from that of its inode.
     Kind {
         /// The directory.
         dir: Ino,
         /// The name.
         name: Name,
-        /// What it stands for.
+        /// The inode that the entry refers to.
         ino: Ino,
     },
-    /// The number of links is not that of the names, or, for directories, of the directories in it.
+    /// The link count does not match the number of entries (for directories: subdirectories).
     Links {
         /// The inode.
         ino: Ino,
-        /// What it says.
+        /// The recorded count.
         said: u32,
-        /// What there is.
+        /// The actual count.
         found: u32,
     },
-    /// A directory has another number of names than it says.
+    /// The recorded entry count of a directory is wrong.
     Entries {
         /// The directory.
         dir: Ino,
-        /// What it says.
+        /// The recorded count.
         said: u64,
-        /// What there is.
+        /// The actual count.
         found: u64,
     },
-    /// A directory names another one as the one above it.
+    /// The recorded parent of a directory is wrong.
     Parent {
         /// The directory.
         dir: Ino,
-        /// What it says.
+        /// The recorded parent.
         said: Ino,
-        /// Where its name is.
+        /// The directory that contains its entry.
         found: Ino,
     },
     /// A directory has more than one name.
@@ -71,24 +72,24 @@ pub enum Damage {
         /// The directory.
         dir: Ino,
     },
-    /// No name stands for an inode that should have one.
+    /// A linked inode has no directory entry.
     Unnamed {
         /// The inode.
         ino: Ino,
-        /// The links that it says it has.
+        /// The recorded link count.
         said: u32,
     },
-    /// Directories are in each other, and not in the tree.
+    /// Directories form a cycle that is disconnected from the tree.
     Circle {
         /// One of them.
         dir: Ino,
     },
-    /// An inode was removed, nobody has it open, and it still takes space.
+    /// An inode is unlinked and not open, but still occupies space.
     Removed {
         /// The inode.
         ino: Ino,
     },
-    /// The list of stored bytes of a file makes no sense.
+    /// The extent map of a file is invalid.
     Extents {
         /// The file.
         ino: Ino,
@@ -111,7 +112,7 @@ pub enum Damage {
 }
 
 impl Damage {
-    /// The inode that is hurt.
+    /// The affected inode.
     pub fn ino(&self) -> Ino {
         match self {
             Damage::Nowhere { ino, .. }
@@ -134,20 +135,20 @@ impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Damage::Nowhere { name, ino, .. } => {
-                write!(f, "the name {name} leads to inode {ino}, which does not exist")
+                write!(f, "entry {name} refers to inode {ino}, which does not exist")
             }
             Damage::Adrift { dir, name, .. } => {
-                write!(f, "its name {name} is in directory {dir}, which does not exist")
+                write!(f, "its entry {name} is in directory {dir}, which does not exist")
             }
-            Damage::Kind { name, .. } => write!(f, "the name {name} says another kind than it has"),
-            Damage::Links { said, found, .. } => write!(f, "says {said} links and has {found}"),
-            Damage::Entries { said, found, .. } => write!(f, "says {said} names and has {found}"),
+            Damage::Kind { name, .. } => write!(f, "entry {name} has the wrong file type"),
+            Damage::Links { said, found, .. } => write!(f, "link count is {said}, expected {found}"),
+            Damage::Entries { said, found, .. } => write!(f, "entry count is {said}, expected {found}"),
             Damage::Parent { said, found, .. } => {
-                write!(f, "says it is in directory {said} and is in {found}")
+                write!(f, "parent directory is {said}, expected {found}")
             }
             Damage::Names { .. } => f.write_str("a directory with more than one name"),
-            Damage::Unnamed { .. } => f.write_str("no name leads to it"),
-            Damage::Circle { .. } => f.write_str("directories that are in each other"),
+            Damage::Unnamed { .. } => f.write_str("no directory entry refers to it"),
+            Damage::Circle { .. } => f.write_str("part of a directory cycle"),
             Damage::Removed { .. } => f.write_str("removed, and its space was not freed"),
             Damage::Extents { range, what, .. } => {
                 write!(f, "bytes {} to {}: {what}", range.start, range.end)
@@ -160,7 +161,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Bytes of a file that are in an object.
+/// A range of a file that is stored in an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Use {
     /// The object.
@@ -174,7 +175,7 @@ pub struct Use {
 }
 
 impl Use {
-    /// What it means for the file that `bad` bytes of the object cannot be read.
+    /// The damage to the file if the range `bad` of the object is unreadable.
     pub fn hurt_by(&self, bad: Range, what: &'static str) -> Option<Damage> {
         let used = Range::of_len(self.offset, self.range.len()).intersect(bad);
         if used.is_empty() {
@@ -197,17 +198,17 @@ struct Node {
     unseen_blocks: u64,
     unit: u64,
     parent: Ino,
-    /// Names that stand for it, and the directory of the last one.
+    /// Number of entries that refer to it, and the directory of the last one.
     names: u32,
     above: Ino,
-    /// Names in it, and how many of them are directories.
+    /// Number of entries in it, and how many of them are directories.
     entries: u64,
     dirs: u32,
-    /// How far the search for circles is.
+    /// State of the cycle search.
     way: Way,
 }
 
-/// Whether a directory is known to be in no circle.
+/// State of a directory in the cycle search: unvisited, on the current path, or finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Unknown,
@@ -215,7 +216,7 @@ enum Way {
     Known,
 }
 
-/// See the module.
+/// Accumulates the rows of a snapshot and checks them against each other.
 #[derive(Debug, Default)]
 pub struct Tree {
     nodes: Vec<Node>,
@@ -224,21 +225,21 @@ pub struct Tree {
     uses: Vec<Use>,
 }
 
-/// What a tree has come to.
+/// The result of a check.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// What is wrong.
+    /// The inconsistencies found.
     pub damages: Vec<Damage>,
-    /// What was removed, and goes when nobody has it open any more.
+    /// Unlinked inodes, which are freed once no client has them open.
     pub removed: Vec<Ino>,
-    /// What files need of objects, by object.
+    /// The object ranges that files refer to, sorted by object.
     pub uses: Vec<Use>,
     /// Number of inodes.
     pub inodes: u64,
 }
 
 impl Tree {
-    /// An inode; all come before the first name.
+    /// Adds an inode. All inodes must be added before the first entry.
     pub fn inode(&mut self, attr: &Attr, unit: u64) {
         self.is_sorted = false;
         self.nodes.push(Node {
@@ -265,7 +266,7 @@ impl Tree {
         self.nodes.binary_search_by_key(&ino, |node| node.ino).ok()
     }
 
-    /// A name in a directory.
+    /// Adds a directory entry.
     pub fn name(&mut self, dir: Ino, name: Name, ino: Ino, kind: Kind) {
         let above = self.find(dir).filter(|at| self.nodes[*at].kind == Kind::Directory);
         if let Some(above) = above {
@@ -287,7 +288,7 @@ impl Tree {
         }
     }
 
-    /// The stored extents of a stripe.
+    /// Adds the stored extents of a stripe.
     pub fn stripe(&mut self, ino: Ino, index: u64, extents: &[Extent]) {
         let (Some(first), Some(last)) = (extents.first(), extents.last()) else { return };
         let all = Range::new(first.range.start, last.range.end.max(first.range.end));
@@ -304,9 +305,9 @@ impl Tree {
             Some(file)
                 if !Range::of_len(index.saturating_mul(file.unit), file.unit).covers(all) =>
             {
-                Some("stored in the wrong place")
+                Some("stored in the wrong stripe")
             }
-            Some(file) if all.end > file.size => Some("stored behind the end of the file"),
+            Some(file) if all.end > file.size => Some("stored past the end of the file"),
             Some(_) => None,
         };
         self.damages.extend(what.map(|what| Damage::Extents { ino, range: all, what }));
@@ -318,7 +319,7 @@ impl Tree {
         }));
     }
 
-    /// All rows were shown.
+    /// Completes the check after all rows were added.
     pub fn finish(mut self) -> Checked {
         // The nodes are in order from here on.
         self.find(Ino::ROOT);
@@ -344,7 +345,7 @@ impl Tree {
         Checked { damages: self.damages, removed, uses: self.uses, inodes }
     }
 
-    /// Goes up from a directory, to where the way is known or ends.
+    /// Walks up from a directory until it reaches a visited one or the top.
     fn look_for_circle(&mut self, from: usize) {
         let (mut way, mut next) = (Vec::new(), Some(from));
         while let Some(at) = next.filter(|at| self.nodes[*at].way == Way::Unknown) {
@@ -364,14 +365,14 @@ impl Tree {
 }
 
 impl Node {
-    /// What it says of itself and is not so.
+    /// The recorded counts and parent that do not match the entries found.
     fn miscounted(&self) -> [Option<Damage>; 4] {
         let (ino, dir, said) = (self.ino, self.ino, self.links);
         let is_dir = self.kind == Kind::Directory;
         let found = match is_dir {
             true if self.links == 0 && self.names == 0 => 0,
             true => 2 + self.dirs,
-            // That it has no name is said elsewhere.
+            // A missing entry is reported as `Unnamed`.
             false if self.names == 0 => self.links,
             false => self.names,
         };

@@ -51,7 +51,7 @@ fn in_object(start: u64, end: u64) -> Extent {
     Extent { range: Range::new(start, end), source: Source::Object(OBJECT, start) }
 }
 
-/// What is found after a change of the rows.
+/// The damage found after applying `change` to the rows.
 fn damages(change: impl FnOnce(&mut Rows)) -> Vec<Damage> {
     let mut rows = Rows::new();
     change(&mut rows);
@@ -59,7 +59,7 @@ fn damages(change: impl FnOnce(&mut Rows)) -> Vec<Damage> {
 }
 
 #[test]
-fn fsck_of_a_whole_tree_finds_nothing() {
+fn fsck_of_an_intact_tree_finds_nothing() {
     let mut rows = Rows::new();
     let gone = Attr { nlink: 0, ..birth::blank(Ino(7), Kind::File, Timestamp::default()) };
     rows.inodes.push(gone);
@@ -70,7 +70,7 @@ fn fsck_of_a_whole_tree_finds_nothing() {
 }
 
 #[test]
-fn fsck_finds_what_is_wrong_with_names() {
+fn fsck_finds_invalid_entries_and_names() {
     let name = |name: &str| Name::new(name.as_bytes()).unwrap();
     let nowhere = damages(|rows| rows.names[1].2 = Ino(99));
     let lost = Damage::Nowhere { dir: ROOT, name: name("a"), ino: Ino(99) };
@@ -112,7 +112,7 @@ fn fsck_finds_wrong_counts_and_parents() {
 }
 
 #[test]
-fn fsck_finds_directories_in_each_other() {
+fn fsck_finds_directory_cycles() {
     let circle = damages(|rows| {
         for (ino, above) in [(4, 5), (5, 6), (6, 4)] {
             let blank = birth::blank(Ino(ino), Kind::Directory, Timestamp::default());
@@ -124,7 +124,7 @@ fn fsck_finds_directories_in_each_other() {
 }
 
 #[test]
-fn fsck_finds_extents_that_make_no_sense() {
+fn fsck_finds_invalid_extents() {
     let found = |ino, index, extents: &[Extent]| {
         let found = damages(|rows| rows.stripes = vec![(ino, index, extents.to_vec())]);
         match &found[..] {
@@ -135,8 +135,8 @@ fn fsck_finds_extents_that_make_no_sense() {
     };
     assert_eq!(found(FILE, 0, &[in_object(0, 4), in_object(4, 10)]), "");
     assert_eq!(found(FILE, 0, &[in_object(0, 5), in_object(4, 10)]), "stored more than once");
-    assert_eq!(found(FILE, 0, &[in_object(0, 11)]), "stored behind the end of the file");
-    assert_eq!(found(FILE, 1, &[in_object(0, 10)]), "stored in the wrong place");
+    assert_eq!(found(FILE, 0, &[in_object(0, 11)]), "stored past the end of the file");
+    assert_eq!(found(FILE, 1, &[in_object(0, 10)]), "stored in the wrong stripe");
     for nobody in [DIR, Ino(99)] {
         let what = "stored for a file that does not exist";
         assert_eq!(found(nobody, 0, &[in_object(0, 10)]), what);
@@ -144,7 +144,7 @@ fn fsck_finds_extents_that_make_no_sense() {
 }
 
 #[test]
-fn damaged_bytes_of_an_object_are_those_of_the_files_that_use_them() {
+fn corrupt_object_range_maps_to_the_file_range() {
     let used = Use { object: OBJECT, ino: FILE, offset: 100, range: Range::new(1000, 1050) };
     let hurt = |start, end| match used.hurt_by(Range::new(start, end), "is bad") {
         None => None,

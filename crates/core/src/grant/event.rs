@@ -1,4 +1,4 @@
-//! What the grant table is told and what it answers.
+//! The input events and output effects of the grant table.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use crate::{BootTime, Fence, FsError, GrantId, Ino, RequestId, SessionId};
 /// A request for a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Its number, never used before.
+    /// A unique request ID.
     pub req: RequestId,
-    /// Who asks: an active session.
+    /// The requesting session, which must be active.
     pub session: SessionId,
     /// The file.
     pub ino: Ino,
@@ -29,17 +29,17 @@ pub struct Request {
     pub min_hold: Duration,
     /// The file is going to be appended to.
     pub append: bool,
-    /// The name server asks for itself, in the session's place.
+    /// The name server requests the grant for its own use, on behalf of the session.
     pub passing: bool,
 }
 
-/// A request to get a lost write grant back, after the shell has found the file's content unchanged
-/// since. It never waits.
+/// A request to regain a lost write grant, after the shell has verified that the file data is
+/// unchanged. It never waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rescue {
-    /// Its number, never used before.
+    /// A unique request ID.
     pub req: RequestId,
-    /// Who asks: an active session.
+    /// The requesting session, which must be active.
     pub session: SessionId,
     /// The file.
     pub ino: Ino,
@@ -62,16 +62,16 @@ pub struct Reclaim {
     pub id: GrantId,
     /// Its fence; the shell has found no loss of it in the journal.
     pub fence: Fence,
-    /// What it allows.
+    /// The access mode.
     pub mode: Mode,
-    /// On which bytes; not empty.
+    /// The byte range; not empty.
     pub range: Range,
-    /// Guaranteed time of possession from now on: of a grant that is new, though its number is not
+    /// Guaranteed time of possession from now. Nonzero for a new grant whose ID was preallocated
     /// (`docs/design/delegated-directories.md`).
     pub min_hold: Duration,
 }
 
-/// What happened.
+/// An input to the grant table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A session asks for a grant (K1 to K4, K15).
@@ -81,7 +81,7 @@ pub enum Event {
         /// The request.
         req: RequestId,
     },
-    /// The holder gives a grant back (K8, K9).
+    /// The holder releases a grant (K8, K9).
     Release {
         /// The holder.
         session: SessionId,
@@ -101,13 +101,13 @@ pub enum Event {
         /// Bytes flushed so far under this recall.
         bytes: u64,
     },
-    /// The server begins to carry out a commit under the grant, or has ended that (K7).
+    /// The server starts or finishes a commit under the grant (K7).
     Commits {
         /// The holder.
         session: SessionId,
         /// The grant.
         id: GrantId,
-        /// Else it ends.
+        /// True at the start, false at the end.
         begins: bool,
     },
     /// The loss ordered by `JournalLost` is durable (K11).
@@ -132,7 +132,7 @@ pub enum Event {
         /// The session.
         session: SessionId,
     },
-    /// A session restates a grant during grace (K17).
+    /// A session reclaims a grant during the grace period (K17).
     Reclaim(Reclaim),
     /// A session asks for a grant it lost (K18).
     Rescue(Rescue),
@@ -149,7 +149,7 @@ pub enum Effect {
         req: RequestId,
         /// The grant.
         grant: Grant,
-        /// Whether it is new; else the session already held it.
+        /// False if the session already held it.
         fresh: bool,
     },
     /// Answer a request with a failure: `WouldBlock`, `Busy`, `Interrupted`, `Deadlock`, `Fenced`,
@@ -177,8 +177,8 @@ pub enum Effect {
         /// The fence the session named.
         fence: Fence,
     },
-    /// Push to the holder: give the grant back. An idle one goes back at once; one with work in
-    /// progress when its last writer closes, at the latest after `hold`.
+    /// Ask the holder to release the grant. It releases an idle grant immediately, and a busy one
+    /// when the last writer closes, at the latest after `hold`.
     Recall {
         /// The holder.
         session: SessionId,
@@ -203,7 +203,7 @@ pub enum Effect {
         /// Its fence.
         fence: Fence,
     },
-    /// Push to the holder: the grant was taken by force. It has ended.
+    /// Notify the holder that the grant was revoked.
     Revoked {
         /// The holder.
         session: SessionId,
@@ -214,8 +214,8 @@ pub enum Effect {
         /// Its fence.
         fence: Fence,
     },
-    /// The grant has ended without force: released, replaced by a stronger one of its session, or a
-    /// read grant of a session that is over. Also the positive answer to a release.
+    /// The grant ended without revocation: it was released, replaced by a stronger grant of its
+    /// session, or was a read grant of an ended session. Also acknowledges a release.
     Dropped {
         /// The holder.
         session: SessionId,

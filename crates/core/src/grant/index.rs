@@ -1,4 +1,4 @@
-//! Where to find grants and waiting requests, by their number and by their session.
+//! Indexes grants and waiting requests by ID and by session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ enum Member {
     Waiter(RequestId),
 }
 
-/// Kept from the effects of the managers: each grant begins with `Granted` or `Reclaimed` and ends
-/// with `Dropped` or `Revoked`, each wait ends with `Granted` or `Denied`.
+/// Maintained from the managers' effects. A grant starts with `Granted` or `Reclaimed` and ends
+/// with `Dropped` or `Revoked`. A wait ends with `Granted` or `Denied`.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     grants: BTreeMap<GrantId, Ino>,
@@ -30,7 +30,7 @@ impl Index {
         self.waiters.get(&req).map(|&(_, ino)| ino)
     }
 
-    /// The inodes of which a session holds or wants a grant, in order.
+    /// The inodes on which a session holds or waits for a grant, in order.
     pub(super) fn inos_of(&self, session: SessionId) -> Vec<Ino> {
         let first = (session, Ino(0), Member::Grant(GrantId(0)));
         let members = self.of_session.range(first..).take_while(|member| member.0 == session);

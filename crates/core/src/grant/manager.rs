@@ -1,4 +1,4 @@
-//! The grants and the waiting line of one inode.
+//! The grants and the wait queue of one inode.
 
 use crate::planted::{Fault, planted};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,7 +13,7 @@ use crate::{BootTime, Code, Fence, FsError, GrantId, Ino, RequestId, Result, Ses
 pub(super) struct Step<'a> {
     pub(super) now: BootTime,
     pub(super) seq: &'a mut Sequencer,
-    /// Sessions that lapsed and are not over.
+    /// Sessions that have lapsed but not ended.
     pub(super) away: &'a BTreeSet<SessionId>,
     pub(super) out: &'a mut Vec<Effect>,
 }
@@ -22,7 +22,7 @@ pub(super) struct Step<'a> {
 pub(super) struct Held {
     pub(super) grant: Grant,
     pub(super) state: State,
-    /// Commits under it that the server carries out just now.
+    /// Number of commits in flight under the grant.
     pub(super) commits: u32,
     /// The holder released it while a commit was in flight; it ends with the last such commit.
     pub(super) released: bool,
@@ -33,15 +33,15 @@ pub(super) struct Held {
 #[derive(Debug, Default)]
 pub(super) struct Manager {
     pub(super) grants: BTreeMap<GrantId, Held>,
-    /// In order of arrival; no session in it is away.
+    /// In order of arrival. Contains no request of a lapsed session.
     pub(super) queue: VecDeque<Request>,
 }
 
 /// What to do with a request.
 enum Decision {
-    /// The session holds what it wants.
+    /// The session already holds a sufficient grant.
     Own(GrantId),
-    /// It gets a new grant on these bytes.
+    /// Issue a new grant on this range.
     Grant(Range),
     Wait,
 }
@@ -74,7 +74,7 @@ impl Manager {
         }
     }
 
-    /// K14, first half. Unknown numbers were answered a moment ago.
+    /// K14, first half. An unknown ID belongs to a request that was just answered.
     pub(super) fn cancel(&mut self, req: RequestId, step: &mut Step) {
         let Some(at) = self.queue.iter().position(|waiter| waiter.req == req) else { return };
         let waiter = self.queue.remove(at).expect("just found");
@@ -82,7 +82,7 @@ impl Manager {
         self.settle(step);
     }
 
-    /// Takes a grant back, if `fence` shows that the session means this one.
+    /// Releases a grant if the session and `fence` match.
     pub(super) fn release(
         &mut self,
         session: SessionId,
@@ -115,7 +115,7 @@ impl Manager {
         (same && held.state != State::Revoking).then_some(&held.grant)
     }
 
-    /// Reinserts a grant of before the restart (K17).
+    /// Reinserts a grant from before the restart (K17).
     pub(super) fn reclaim(&mut self, claim: Reclaim, step: &mut Step) -> bool {
         let Reclaim { session, ino, id, fence, mode, range, min_hold } = claim;
         let min_until = BootTime::default();
@@ -128,7 +128,7 @@ impl Manager {
             step.out.extend(same.then_some(Effect::Reclaimed { grant: held.grant }));
             return same;
         }
-        // Neither a conflict nor a number that was never given out.
+        // Reject conflicts and IDs that were never issued.
         let given_out = fence.0 <= step.seq.last().0 && id.0 <= step.seq.last().0;
         if !given_out || self.conflicting(session, mode, range).next().is_some() {
             return false;
@@ -143,7 +143,7 @@ impl Manager {
         true
     }
 
-    /// Gives a lost write grant again if nobody wants or holds its bytes (K18).
+    /// Reissues a lost write grant if no other session holds or waits for its range (K18).
     pub(super) fn rescue(&mut self, rescue: Rescue, step: &mut Step) {
         let Rescue { req, session, ino, range, old_fence, min_hold } = rescue;
         let request = Request {
@@ -168,7 +168,7 @@ impl Manager {
         self.settle(step);
     }
 
-    /// Ends what a session that is over had here (K13).
+    /// Removes the grants and requests of an ended session (K13).
     pub(super) fn gone(&mut self, session: SessionId, step: &mut Step) {
         self.drop_waiters(session, step);
         let of_session = self.grants.values().filter(|held| held.grant.session == session);
@@ -182,7 +182,7 @@ impl Manager {
         self.settle(step);
     }
 
-    /// Answers the waiting requests of a session that is away or over: their callers are gone.
+    /// Fails the waiting requests of a lapsed or ended session.
     pub(super) fn drop_waiters(&mut self, session: SessionId, step: &mut Step) {
         let (dropped, kept) = self.queue.drain(..).partition(|waiter| waiter.session == session);
         self.queue = kept;
@@ -192,11 +192,11 @@ impl Manager {
         }
     }
 
-    /// Grants what has become free, then recalls what is in the way of those that still wait.
+    /// Grants what has become free, then recalls the grants that block the remaining waiters.
     pub(super) fn settle(&mut self, step: &mut Step) {
         self.pump(step);
         self.recall_conflicting(step);
-        debug_assert!(self.is_exclusive(), "I1: a byte that one writes is nobody else's");
+        debug_assert!(self.is_exclusive(), "I1: a write grant must be exclusive");
     }
 
     fn is_exclusive(&self) -> bool {
@@ -206,8 +206,8 @@ impl Manager {
         })
     }
 
-    /// Walks the line in order and grants each request that conflicts with no grant and with no
-    /// earlier request that still waits (I12).
+    /// Walks the queue in order and grants each request that conflicts with neither a grant nor an
+    /// earlier waiting request (I12).
     fn pump(&mut self, step: &mut Step) {
         let mut at = 0;
         while at < self.queue.len() {
@@ -226,7 +226,7 @@ impl Manager {
         }
     }
 
-    /// Decides on a request that has `earlier` requests before it in the line.
+    /// Decides on a request that has `earlier` requests ahead of it in the queue.
     fn decide(&self, request: &Request, earlier: usize) -> Decision {
         let Request { session, mode, required, .. } = *request;
         if self.conflicting(session, mode, required).next().is_some() {
@@ -245,8 +245,8 @@ impl Manager {
         if let Some(own) = own {
             return Decision::Own(own.grant.id);
         }
-        // As much of `desired` around `required` as takes nothing from a holder and nothing that
-        // an earlier request waits for.
+        // Extend `required` toward `desired` without overlapping a conflicting grant or an earlier
+        // request.
         let held = self.conflicting(session, mode, request.desired).map(|held| held.grant.range);
         let wanted = before().filter(|waiter| {
             waiter.session != session && (mode == Mode::Write || waiter.mode == Mode::Write)
@@ -292,9 +292,9 @@ impl Manager {
         step.out.push(Effect::Granted { req: request.req, grant, fresh: true });
     }
 
-    /// A grant takes the place of its session's own read grants inside it; own write grants stay,
-    /// because commits under their fence may be on the way. A passing one takes nobody's place: the
-    /// session reads on when it is over.
+    /// Drops the session's read grants that lie inside a new grant. Its write grants stay, because
+    /// commits under their fence may be in flight. A `passing` grant replaces nothing, because the
+    /// session continues to read after it ends.
     fn replace_reads(&mut self, grant: Grant, step: &mut Step) {
         let replaced: Vec<GrantId> = self
             .grants
@@ -326,7 +326,7 @@ impl Manager {
         })
     }
 
-    /// Ends a grant without force.
+    /// Ends a grant without revoking it.
     fn drop_grant(&mut self, id: GrantId, step: &mut Step) {
         let Grant { session, ino, fence, .. } =
             self.grants.remove(&id).expect("only known grants are dropped").grant;
@@ -343,7 +343,7 @@ impl Manager {
         self.grants.values().filter(move |held| held.grant.forbids(session, mode, range))
     }
 
-    /// Whether somebody waits for what this grant covers.
+    /// Whether any waiting request conflicts with this grant.
     pub(super) fn is_wanted(&self, grant: &Grant) -> bool {
         let wants = |w: &Request| grant.forbids(w.session, w.mode, w.required);
         self.queue.iter().any(wants)
@@ -366,14 +366,14 @@ impl Manager {
     }
 }
 
-/// I12: whether a request may not be granted before an earlier one.
+/// I12: whether a request must wait for an earlier one.
 fn must_wait_for(request: &Request, earlier: &Request) -> bool {
     request.session != earlier.session
         && (request.mode == Mode::Write || earlier.mode == Mode::Write)
         && request.required.overlaps(earlier.required)
 }
 
-/// The part of `free` around `required` without `taken`, which lies beside `required`.
+/// The part of `free` around `required` that excludes `taken`, which is disjoint from `required`.
 fn shrink(free: Range, required: Range, taken: Range) -> Range {
     if !free.overlaps(taken) {
         return free;
@@ -390,10 +390,10 @@ pub(super) fn deny(request: Request, code: Code, why: &str, step: &mut Step) {
 }
 
 pub(super) fn fenced(id: GrantId) -> FsError {
-    FsError::new(Code::Fenced, format!("grant {id} was taken back or does not cover the bytes"))
+    FsError::new(Code::Fenced, format!("grant {id} has ended or does not cover the range"))
 }
 
-/// Helper of the table: the error for an inode without a manager.
+/// The error for an inode that has no manager.
 pub(super) fn no_grant(ino: Ino, id: GrantId) -> FsError {
     FsError::new(Code::Fenced, format!("inode {ino} has no grant {id}"))
 }

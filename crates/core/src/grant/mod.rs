@@ -1,28 +1,28 @@
-//! Grants: who may read or write which bytes of a file, and who waits for them.
+//! Grants: the rights of sessions to read or write byte ranges of a file, and the wait queues.
 //!
-//! Rules: PROTOCOL 4.1 and table 9.2, rows K1 to K18. One manager per inode; a write lease is a
-//! write grant on all bytes. The table knows sessions only by number and by whether they are away.
+//! The table implements PROTOCOL 4.1 and table 9.2, rows K1 to K18. It consumes an [`Event`] and
+//! returns a list of [`Effect`]s. Each inode has one manager. A write lease is a write grant on all
+//! bytes. Of a session, the table knows only its ID and whether it has lapsed.
 //!
-//! Invariants: I1 (a write grant excludes all others, in every state), I2 (fences grow, only the
-//! current one commits), I3 (nothing is given again before its loss is durable), I11 (each request
-//! is answered by its deadline), I12 (no request is granted before an earlier conflicting one).
+//! Invariants: I1 (a write grant excludes all others, in every state), I2 (fences grow, and only
+//! the current one commits), I3 (a range is not granted again before its loss is durable), I11
+//! (each request is answered by its deadline), I12 (no request overtakes an earlier conflicting
+//! one).
 //!
-//! In more detail than the table:
-//! * K4, K5: a recall is sent at once to a holder in the way, with `hold`, the guaranteed time
-//!   left. The client knows best whether the grant is idle and gives an idle one back immediately,
-//!   otherwise when its last writer closes, or after `hold` once it has flushed. So there is no
-//!   timer at `min_until`; the deadlines of K6 count from `max(now, min_until)`, and nothing is
-//!   taken from a live session before `min_until`.
-//! * K2: a recalled grant answers no request of its own session any more: the request joins the
-//!   line behind whoever caused the recall, so a holder cannot starve others.
-//! * K10: a recall that ran out takes the grant only while somebody waits for it; else force would
-//!   cost the holder its unsaved bytes for nobody's benefit (K14). The next request that wants it
-//!   gets it without another recall.
-//! * K12: also without regard to `min_until`: the guarantee is for sessions with a lease. Requests
-//!   of a session that lapses are answered `SessionExpired` and leave the line.
-//! * A new write grant replaces its session's own read grants inside it (`Dropped`).
-//! * A grant's number and its fence are the same sequence number, so numbers do not repeat after a
-//!   restart either.
+//! Details beyond the protocol table:
+//! * K4, K5: a blocking holder is recalled immediately, with `hold`, the remaining guaranteed time.
+//!   The client releases an idle grant at once, and otherwise when its last writer closes, or after
+//!   `hold` and a flush. So there is no timer at `min_until`. The deadlines of K6 count from
+//!   `max(now, min_until)`, and a live session loses nothing before `min_until`.
+//! * K2: a recalled grant no longer satisfies requests of its own session. They queue behind the
+//!   request that caused the recall, so a holder cannot starve others.
+//! * K10: an expired recall revokes the grant only while a request waits for it. Otherwise the
+//!   holder would lose its unsaved data needlessly (K14). The next conflicting request revokes it
+//!   without another recall.
+//! * K12 ignores `min_until`, which protects only sessions with a valid lease. Waiting requests of
+//!   a lapsed session fail with `SessionExpired`.
+//! * A new write grant replaces its session's read grants inside its range (`Dropped`).
+//! * A grant's ID and fence are the same sequence number, so IDs stay unique across restarts.
 
 mod event;
 mod index;
@@ -54,7 +54,7 @@ pub struct GrantTable {
     /// Only inodes with a grant or a waiting request.
     managers: BTreeMap<Ino, Manager>,
     index: Index,
-    /// Sessions that lapsed and are not over.
+    /// Sessions that have lapsed but not ended.
     away: BTreeSet<SessionId>,
     deadlines: Deadlines<Ino>,
 }
@@ -65,8 +65,8 @@ impl GrantTable {
         GrantTable::default()
     }
 
-    /// Takes one event at `now` and returns what to do, in order. What time has brought since the
-    /// last step comes first. `now` must not run backwards.
+    /// Processes one event at `now` and returns the effects in order, starting with those of
+    /// expired deadlines. `now` must not decrease.
     pub fn step(&mut self, now: BootTime, event: Event, seq: &mut Sequencer) -> Vec<Effect> {
         let mut out = Vec::new();
         while let Some(ino) = self.deadlines.pop_due(now) {
@@ -118,7 +118,7 @@ impl GrantTable {
             }
             Event::Reclaim(claim) => self.reclaim(claim, now, seq, &mut out),
             Event::Rescue(rescue) => {
-                assert!(!rescue.range.is_empty(), "a rescue of no bytes");
+                assert!(!rescue.range.is_empty(), "rescue of an empty range");
                 let ino = rescue.ino;
                 self.on(ino, now, seq, &mut out, |manager, step| manager.rescue(rescue, step));
             }
@@ -127,7 +127,7 @@ impl GrantTable {
         out
     }
 
-    /// When `Tick` has something to do, if nothing else happens before.
+    /// The time at which the next `Tick` is due.
     pub fn next_deadline(&self) -> Option<BootTime> {
         self.deadlines.next()
     }
@@ -143,7 +143,7 @@ impl GrantTable {
         held.map(|held| held.grant)
     }
 
-    /// Whether another session than this one appends to the file.
+    /// Whether another session appends to the file.
     pub fn is_appended(&self, session: SessionId, ino: Ino) -> bool {
         self.holders(ino).any(|grant| grant.append && grant.session != session)
     }
@@ -182,7 +182,7 @@ impl GrantTable {
         })
     }
 
-    /// Whether a request is waiting in line.
+    /// Whether a request is queued.
     pub fn waiting(&self, req: RequestId) -> bool {
         self.index.ino_waited_for(req).is_some()
     }
@@ -195,10 +195,10 @@ impl GrantTable {
         out: &mut Vec<Effect>,
     ) {
         let Request { req, session, ino, required, desired, .. } = request;
-        assert!(!required.is_empty() && desired.covers(required), "a request of no bytes");
+        assert!(!required.is_empty() && desired.covers(required), "empty or inconsistent request range");
         assert!(!self.waiting(req), "request number {req} is used twice");
         if self.away.contains(&session) {
-            let why = format!("session {session} is away and asks for inode {ino}");
+            let why = format!("cannot grant inode {ino}: session {session} has lapsed");
             let error = FsError::new(Code::SessionExpired, why);
             return out.push(Effect::Denied { req, error });
         }
@@ -219,7 +219,7 @@ impl GrantTable {
         out: &mut Vec<Effect>,
     ) {
         let Reclaim { session, ino, id, fence, range, .. } = claim;
-        // A number stands for one grant of one inode, whatever a client says.
+        // An ID identifies one grant on one inode, whatever a client claims.
         let elsewhere = self.index.ino_of(id).is_some_and(|known| known != ino);
         let accepted = !elsewhere
             && !range.is_empty()

@@ -1,4 +1,4 @@
-//! How a grant is asked back, and taken when it does not come (rows K5 to K7 and K10 to K12).
+//! Recalls grants, and revokes them if the holder does not respond (K5 to K7, K10 to K12).
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use crate::limits::{RECALL_HARD, RECALL_PROGRESS};
 use crate::{BootTime, Code, GrantId, SessionId};
 
 impl Manager {
-    /// Recalls each held grant that somebody waits for, and takes those whose recall ran out.
+    /// Recalls each held grant that blocks a request, and revokes those whose recall has expired.
     pub(super) fn recall_conflicting(&mut self, step: &mut Step) {
         for id in self.grants.keys().copied().collect::<Vec<_>>() {
             let held = &self.grants[&id];
@@ -23,7 +23,7 @@ impl Manager {
                     self.revoke(id, step)
                 }
                 State::Held => {
-                    // K4, K6; K5: the holder itself waits, the recall says how long
+                    // K4, K6; K5: the holder waits out its term, which the recall states
                     let from = grant.min_until.max(step.now);
                     let (soft, hard) = (from + RECALL_PROGRESS, from + RECALL_HARD);
                     self.set_state(id, State::Recalling { soft, hard, flushed: 0 });
@@ -56,8 +56,8 @@ impl Manager {
         }
     }
 
-    /// K7: the server begins or ends to carry out a commit. It may wait for others meanwhile, which is not
-    /// the holder's fault.
+    /// K7: the server starts or finishes a commit. A commit may wait for other clients, which must
+    /// not count against the holder.
     pub(super) fn commits(
         &mut self,
         session: SessionId,
@@ -80,7 +80,7 @@ impl Manager {
         self.end_if_released(id, step);
     }
 
-    /// Does what time has brought.
+    /// Handles expired deadlines.
     pub(super) fn tick(&mut self, step: &mut Step) {
         // K14, second half
         let queue = std::mem::take(&mut self.queue);
@@ -88,13 +88,13 @@ impl Manager {
         self.queue = waiting;
         let late: VecDeque<_> = late;
         for waiter in late {
-            deny(waiter, Code::Busy, "waited too long for", step);
+            deny(waiter, Code::Busy, "timed out waiting for", step);
         }
         self.settle(step);
     }
 
-    /// A session's lease ran out: it answers no recall and waits for nothing. What is wanted is
-    /// taken now (K12); of other recalls it may not have heard, so they are forgotten.
+    /// Handles an expired session lease. Grants that block a request are revoked now (K12). Other
+    /// recalls are forgotten, because the client may not have received them.
     pub(super) fn lapsed(&mut self, session: SessionId, step: &mut Step) {
         self.drop_waiters(session, step);
         for held in self.grants.values_mut().filter(|held| held.grant.session == session) {
@@ -105,7 +105,7 @@ impl Manager {
         self.settle(step);
     }
 
-    /// Takes a grant by force: nobody gets its bytes before the loss is durable (K10, I3).
+    /// Revokes a grant. Its range is not granted again before the loss is durable (K10, I3).
     pub(super) fn revoke(&mut self, id: GrantId, step: &mut Step) {
         let held = &self.grants[&id];
         assert_ne!(held.state, State::Revoking, "a grant is lost once");
@@ -125,7 +125,7 @@ impl Manager {
         self.settle(step);
     }
 
-    /// When `tick` has something to do. A recall that ran out waits for somebody to want the grant.
+    /// When `tick` is next due. An expired recall matters only while a request waits for the grant.
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
         let waits = self.queue.iter().map(|waiter| waiter.deadline);
         let wanted = self.grants.values().filter(|held| self.is_wanted(&held.grant));
@@ -139,7 +139,7 @@ impl Manager {
 }
 
 impl Held {
-    /// When it is taken, if it was asked back.
+    /// When the grant will be revoked, if it was recalled.
     fn taken_at(&self) -> Option<BootTime> {
         match self.state {
             State::Recalling { hard, .. } if self.commits > 0 => Some(hard),

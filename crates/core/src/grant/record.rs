@@ -1,4 +1,4 @@
-//! A grant, what it forbids, and where it stands.
+//! The grant record, its conflict rules and its state.
 
 use crate::range::Range;
 use crate::{BootTime, Fence, GrantId, Ino, SessionId};
@@ -8,11 +8,11 @@ use crate::{BootTime, Fence, GrantId, Ino, SessionId};
 pub enum Mode {
     /// Read, together with other readers.
     Read,
-    /// Read and write, alone.
+    /// Read and write, exclusively.
     Write,
 }
 
-/// A recorded right. A lease is a grant on all bytes, a token one on some.
+/// A recorded access right. A lease is a grant on all bytes; a token is a grant on a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// Its number.
@@ -21,17 +21,17 @@ pub struct Grant {
     pub session: SessionId,
     /// The file.
     pub ino: Ino,
-    /// What it allows.
+    /// The access mode.
     pub mode: Mode,
-    /// On which bytes; never empty.
+    /// The byte range; never empty.
     pub range: Range,
-    /// Stands in every commit; larger than that of each earlier grant.
+    /// Sent with every commit; larger than the fence of every earlier grant.
     pub fence: Fence,
-    /// Before this it is not taken from a live session (server clock).
+    /// The grant is not revoked from a live session before this time (server clock).
     pub min_until: BootTime,
-    /// Its holder has said that it appends.
+    /// The holder has declared that it appends.
     pub append: bool,
-    /// Only the name server has asked for it, for a moment: the session knows nothing of it.
+    /// A short-lived grant that the name server took for itself; the session is unaware of it.
     pub passing: bool,
 }
 
@@ -50,21 +50,21 @@ impl Grant {
     }
 }
 
-/// Where a grant stands. It excludes others in every state.
+/// The state of a grant. It excludes conflicting grants in every state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Nobody waits for it.
+    /// Not recalled.
     Held,
-    /// Its holder was asked to give it back.
+    /// The holder was asked to release it.
     Recalling {
-        /// When it is taken, unless there is progress before; never after `hard`.
+        /// When it is revoked unless the holder makes progress; never after `hard`.
         soft: BootTime,
-        /// When it is taken in any case.
+        /// When it is revoked regardless of progress.
         hard: BootTime,
         /// Bytes flushed under this recall, as last reported.
         flushed: u64,
     },
-    /// It is being taken by force: it ends when its loss is durable.
+    /// Being revoked. It ends when its loss is durable.
     Revoking,
 }
 
@@ -84,7 +84,7 @@ impl State {
 pub struct GrantInfo {
     /// The grant.
     pub grant: Grant,
-    /// Where it stands.
+    /// Its state.
     pub state: State,
     /// Requests waiting for its inode.
     pub waiters: usize,

@@ -1,17 +1,17 @@
-//! Delegations: directories that only one session knows, which may therefore make files in them
-//! before it says so (`docs/design/delegated-directories.md`).
+//! Directory delegations. A session that is the only one to cache a directory may create files in
+//! it locally and report them later (`docs/design/delegated-directories.md`).
 //!
-//! A delegation is a promise on the names of a directory that nobody else has anything of. It comes
-//! with the answer to a change of names, and ends when that promise does, or with the ack of an
-//! `Undelegate`, which the shell has pushed before anybody else reads or changes the directory.
+//! A delegation is an exclusive promise on a directory's entries. It is issued with the reply to a
+//! change of those entries. It ends with the promise, or with the ack of an `Undelegate`, which the
+//! shell sends before any other session reads or changes the directory.
 
 use super::{Hub, IntentKey, Item, Key, Push};
 use crate::planted::{Fault, planted};
 use crate::{BootTime, Ino, SessionId};
 
 impl Hub {
-    /// Delegates those directories of which the session has just been promised names and attributes,
-    /// and nobody else anything. Returns those that are delegated to it.
+    /// Delegates each directory in `kept` whose entries and attributes are promised to this session
+    /// alone. Returns the delegated directories.
     pub(super) fn delegate(&mut self, session: SessionId, kept: &[Key]) -> Vec<Ino> {
         let mut delegated = Vec::new();
         for key in kept {
@@ -19,8 +19,8 @@ impl Hub {
             let alone = [Key::Dir(dir), Key::Attr(dir)]
                 .into_iter()
                 .all(|key| self.promises.holders(key).all(|holder| holder == session));
-            // Kept attributes say that no other change of this directory is under way. While the session is
-            // still asked for it, its answer would end what it gets now.
+            // A kept attribute promise means that no other change to this directory is in flight.
+            // While a recall is pending, its ack would end the new delegation.
             let asked_back = self.is_asked_back(session, dir);
             if alone
                 && kept.contains(&Key::Attr(dir))
@@ -43,8 +43,8 @@ impl Hub {
         line.is_some_and(|line| line.unacked.values().any(|unacked| asks(&unacked.push)))
     }
 
-    /// The session had directories to itself when the server ended: it is asked for them like any
-    /// holder, and has them until it answers, or is given up.
+    /// Restores the delegations that a session held before the server stopped. They last until the
+    /// session answers a recall or is expired.
     pub(super) fn was_delegated(&mut self, now: BootTime, session: SessionId, dirs: Vec<Ino>) {
         self.activate(now, session);
         for dir in dirs {
@@ -53,28 +53,28 @@ impl Hub {
         }
     }
 
-    /// Whether others than the session were promised something of this key.
+    /// Whether another session has a promise on this key.
     pub fn is_known_to_others(&self, session: SessionId, key: Key) -> bool {
         self.promises.holders(key).any(|holder| holder != session)
     }
 
-    /// All delegated directories, and to whom they are.
+    /// All delegated directories and their holders.
     pub fn delegations(&self) -> Vec<(Ino, SessionId)> {
         self.promises.delegations()
     }
 
-    /// To whom a directory is delegated.
+    /// The session that holds the delegation of a directory.
     pub fn delegate_of(&self, dir: Ino) -> Option<SessionId> {
         self.promises.delegate(dir)
     }
 
-    /// The directory whose delegation to somebody else must end before `session` may read `key`.
+    /// The directory whose delegation to another session must end before `session` may read `key`.
     pub fn delegated_from(&self, session: SessionId, key: Key) -> Option<Ino> {
         let (Key::Attr(ino) | Key::Dir(ino)) = key;
         self.promises.delegate(ino).filter(|holder| *holder != session).map(|_| ino)
     }
 
-    /// The same for a mutation of `session` that touches `keys`.
+    /// Like `delegated_from`, for a mutation by `session` that touches `keys`.
     pub fn delegated_under<'a>(
         &self,
         session: SessionId,

@@ -1,4 +1,4 @@
-//! What goes into the hub and what comes out.
+//! The input events and output effects of the callback manager.
 
 use crate::hub::key::{Hold, IntentKey, Key};
 use crate::{BootTime, Ino, Seq, SessionId, limits, name::Name};
@@ -15,12 +15,12 @@ impl fmt::Display for MutationId {
     }
 }
 
-/// Bounds and times of a hub; the default is that of `limits.rs` (PROTOCOL 0.2).
+/// Limits and timeouts. The defaults come from `limits.rs` (PROTOCOL 0.2).
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Promises of one session.
+    /// Maximum promises per session.
     pub promises_per_session: usize,
-    /// Promises of all sessions.
+    /// Maximum promises across all sessions.
     pub promises_total: usize,
     /// Unacknowledged push items of one session; more collapse to `DropAll`.
     pub push_queue: usize,
@@ -30,18 +30,18 @@ pub struct Config {
     pub pins_per_session: usize,
     /// A push older than this is overdue; a `Trim` older than this is enforced.
     pub inval_deadline: Duration,
-    /// An inode without links lives at least so long.
+    /// Minimum time before an unlinked inode is freed.
     pub orphan_grace: Duration,
-    /// Life of the weak holds of a voided session.
+    /// Lifetime of the weak holds of a voided session.
     pub weak_hold_max: Duration,
     /// A key with more holders than this can become hot.
     pub hot_holders: usize,
-    /// It does with more changes a second than this.
+    /// Such a key becomes hot with more changes per second than this.
     pub hot_changes_per_second: u32,
     /// How long a hot key gets no promises.
     pub hot_pause: Duration,
-    /// Pushes have numbers above this, so that none has that of a push of an earlier start, whose ack
-    /// may come late.
+    /// Push numbers start above this value, so that a late ack from an earlier server run cannot
+    /// match a new push.
     pub pushes_above: u64,
 }
 
@@ -64,10 +64,10 @@ impl Default for Config {
     }
 }
 
-/// One thing a client must forget (PROTOCOL 3.1, wire `InvalItem`).
+/// One invalidation (PROTOCOL 3.1, wire `InvalItem`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
-    /// Attributes, extended attributes or link target; uses up the promise.
+    /// Attributes, extended attributes or link target. Consumes the promise.
     Attr {
         /// The inode.
         ino: Ino,
@@ -79,27 +79,27 @@ pub enum Item {
         /// Names added, removed or replaced.
         names: Vec<Name>,
     },
-    /// Everything about a directory; uses up its promise.
+    /// Everything about a directory. Consumes its promise.
     DirAll {
         /// The directory.
         dir: Ino,
     },
-    /// Content and attributes of an inode; uses up the attribute promise.
+    /// Data and attributes of an inode. Consumes the attribute promise.
     Data {
         /// The inode.
         ino: Ino,
         /// Content version before the change, which an ack may keep.
         old_ver: u64,
-        /// Set: bytes below this offset are the same in both versions.
+        /// If set, bytes below this offset are the same in both versions.
         unchanged_below: Option<u64>,
     },
-    /// The last link of an inode goes away; uses up the attribute promise.
+    /// The last link of an inode is removed. Consumes the attribute promise.
     Nlink0 {
         /// The inode.
         ino: Ino,
     },
-    /// Somebody else looks at a directory that was delegated: what was made in it and not told yet
-    /// must be told before the ack. The promise stays, the delegation ends.
+    /// Recalls a delegation because another session accesses the directory. The client must report
+    /// its pending creates before the ack. The promise stays.
     Undelegate {
         /// The directory.
         dir: Ino,
@@ -117,19 +117,19 @@ impl Item {
         }
     }
 
-    /// The inode that it is about.
+    /// The affected inode.
     pub fn ino(&self) -> Ino {
         match self.key() {
             Key::Attr(ino) | Key::Dir(ino) => ino,
         }
     }
 
-    /// Whether the promise ends with the ack of it.
+    /// Whether its ack ends the promise.
     pub fn uses_up(&self) -> bool {
         !matches!(self, Item::DirNames { .. } | Item::Undelegate { .. })
     }
 
-    /// What it counts in the bound of a push queue.
+    /// Its weight toward the push queue limit.
     pub fn weight(&self) -> usize {
         match self {
             Item::DirNames { names, .. } => names.len().max(1),
@@ -141,16 +141,16 @@ impl Item {
 /// A numbered message to one session, sent again after each `Attach` until it is acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Push {
-    /// Forget these.
+    /// Invalidate these items.
     Inval {
-        /// Number on this session: each is one more than the last.
+        /// Consecutive number within the session.
         number: u64,
-        /// What the mutation took when it was pushed (PROTOCOL 3.3).
+        /// The sequence number that the mutation took when it was pushed (PROTOCOL 3.3).
         seq: Seq,
-        /// What to forget, in the order of the mutation.
+        /// The invalidations, in the order of the mutation.
         items: Vec<Item>,
     },
-    /// Forget everything; its ack answers all earlier pushes and names every open inode.
+    /// Invalidate everything. Its ack covers all earlier pushes and lists every open inode.
     DropAll {
         /// Number on this session.
         number: u64,
@@ -161,7 +161,7 @@ pub enum Push {
     Trim {
         /// Number on this session.
         number: u64,
-        /// How many to give up with `Forget`, before the ack.
+        /// Number of promises to release with `Forget` before the ack.
         count: usize,
     },
 }
@@ -176,21 +176,21 @@ impl Push {
     }
 }
 
-/// What happened.
+/// An input to the callback manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A mutation wants its intents. Doubled keys are merged; any order.
+    /// A mutation requests its intents, in any order. Duplicate keys are merged.
     Begin {
         /// The mutation.
         m: MutationId,
-        /// The session that asked for it; not pushed to.
+        /// The requesting session, which receives no push.
         origin: SessionId,
         /// What it touches.
         intents: Vec<(IntentKey, Hold)>,
     },
-    /// The preconditions hold: tell the holders. Each item must be covered by an intent of `m`:
-    /// `Name` exclusive for each of `DirNames`, `Dir` exclusive for `DirAll`, none for `Undelegate`,
-    /// else `Attr`.
+    /// The preconditions hold: notify the holders. Each item must be covered by an intent of `m`:
+    /// exclusive `Name` for each name of `DirNames`, exclusive `Dir` for `DirAll`, none for
+    /// `Undelegate`, and `Attr` for the rest.
     Push {
         /// The mutation, after its `Granted`.
         m: MutationId,
@@ -203,17 +203,17 @@ pub enum Event {
     Committed {
         /// The mutation, after its `Ready`.
         m: MutationId,
-        /// What the origin shall have promises on; answered by `Kept`.
+        /// The keys on which the origin wants promises; answered by `Kept`.
         keep: Vec<Key>,
-        /// Whether it can use directories of its own (`docs/design/delegated-directories.md`).
+        /// Whether the origin accepts delegations (`docs/design/delegated-directories.md`).
         delegate: bool,
     },
-    /// The mutation does not happen; allowed at any time before `Committed`, also when unknown.
+    /// Aborts the mutation. Allowed at any time before `Committed`, even for an unknown mutation.
     Abort {
         /// The mutation.
         m: MutationId,
     },
-    /// A client has forgotten what a push said. Unknown numbers clear nothing.
+    /// A client acknowledges a push. Unknown numbers clear nothing.
     Ack {
         /// The client.
         session: SessionId,
@@ -224,11 +224,11 @@ pub enum Event {
         /// Old versions it still reads.
         keep: Vec<(Ino, u64)>,
     },
-    /// A client gives promises up.
+    /// A client releases promises.
     Forget {
         /// The client.
         session: SessionId,
-        /// What it gives up.
+        /// The released keys.
         keys: Vec<Key>,
     },
     /// The session is live and may hold promises.
@@ -241,12 +241,12 @@ pub enum Event {
         /// The session.
         session: SessionId,
     },
-    /// The session lapsed: nobody waits for it any more.
+    /// The session has lapsed, so mutations no longer wait for it.
     Void {
         /// The session.
         session: SessionId,
     },
-    /// The session is closed or expired: nothing of it stays.
+    /// The session is closed or expired; all its state is removed.
     Gone {
         /// The session.
         session: SessionId,
@@ -255,7 +255,7 @@ pub enum Event {
     OpenHold {
         /// The client.
         session: SessionId,
-        /// The inodes; whether they still exist is the shell's to check.
+        /// The inodes. The shell must check that they still exist.
         inos: Vec<Ino>,
     },
     /// A client closed its last handle of inodes it had an open hold on.
@@ -265,7 +265,7 @@ pub enum Event {
         /// The inodes.
         inos: Vec<Ino>,
     },
-    /// A client reads old versions no longer.
+    /// A client no longer reads these old versions.
     Unpin {
         /// The client.
         session: SessionId,
@@ -286,15 +286,15 @@ pub enum Event {
         /// Inode and version.
         versions: Vec<(Ino, u64)>,
     },
-    /// At the start: a session had directories to itself when the server ended. Comes before anything
-    /// else of that session.
+    /// At startup: a session held delegations when the server stopped. Must precede every other
+    /// event of that session.
     WasDelegated {
         /// The session.
         session: SessionId,
         /// The directories.
         dirs: Vec<Ino>,
     },
-    /// An inode without links was found at the start, or was made without one.
+    /// An inode without links was found at startup, or was created without a link.
     Orphaned {
         /// The inode.
         ino: Ino,
@@ -304,9 +304,9 @@ pub enum Event {
         /// The inode.
         ino: Ino,
     },
-    /// Every session that lives has said what it had open then.
+    /// Every live session has reported the inodes that it had open at a given time.
     Heard {
-        /// When.
+        /// That time.
         until: BootTime,
     },
     /// Time passed.
@@ -321,13 +321,13 @@ pub enum Effect {
         /// The mutation.
         m: MutationId,
     },
-    /// Nobody serves the old state any more: commit.
+    /// No client serves the old state any longer: commit.
     Ready {
         /// The mutation.
         m: MutationId,
-        /// Who will hold each inode of a `Nlink0` item open, to be journaled as orphan holds.
+        /// The sessions that keep each `Nlink0` inode open, to be journaled as orphan holds.
         open: Vec<(SessionId, Ino)>,
-        /// Who pinned the old version of each `Data` item.
+        /// The sessions that pinned the old version of each `Data` item.
         kept: Vec<(SessionId, Ino, u64)>,
     },
     /// Answers `Committed`: the promises the origin has. Its reply is built after this step:
@@ -337,10 +337,10 @@ pub enum Effect {
         m: MutationId,
         /// A part of `Committed.keep`, in its order.
         keys: Vec<Key>,
-        /// Directories among them that are the origin's alone from now on, or were.
+        /// The directories among them that are delegated to the origin, newly or already.
         delegated: Vec<Ino>,
     },
-    /// Send it if the session has a control stream; else nothing, `Attach` repeats it.
+    /// Send the push if the session has a control stream. Otherwise `Attach` repeats it.
     Send {
         /// The client.
         session: SessionId,
@@ -352,7 +352,7 @@ pub enum Effect {
         /// The inode.
         ino: Ino,
     },
-    /// The last pin of a version went.
+    /// The last pin of a version was removed.
     Unpinned {
         /// The inode.
         ino: Ino,

@@ -1,4 +1,4 @@
-//! Hot keys: changed so often before so many holders that promises cost more than they save (3.4).
+//! Hot keys: keys with so many holders and changes that promises cost more than they save (3.4).
 
 use crate::BootTime;
 use crate::hub::event::Config;
@@ -15,16 +15,16 @@ struct Heat {
     hot_until: BootTime,
 }
 
-/// Keys with many holders that changed a short while ago.
+/// Recently changed keys that have many holders.
 #[derive(Debug, Default)]
 pub(super) struct HeatMap {
     keys: BTreeMap<Key, Heat>,
-    /// When to look whether an entry is still needed; as many as there are changes in the window.
+    /// Times at which to check whether an entry has expired; one per change in the window.
     checks: VecDeque<(BootTime, Key)>,
 }
 
 impl HeatMap {
-    /// Counts a change of a key with `holders`; whether the key is hot now.
+    /// Records a change to a key that has `holders` holders. Returns whether the key is now hot.
     pub fn changed(&mut self, now: BootTime, key: Key, holders: usize, config: &Config) -> bool {
         self.expire(now);
         if holders <= config.hot_holders {
@@ -44,7 +44,7 @@ impl HeatMap {
         self.is_hot(now, key)
     }
 
-    /// Whether no promise is given on it.
+    /// Whether the key is hot, which suspends promises on it.
     pub fn is_hot(&self, now: BootTime, key: Key) -> bool {
         self.keys.get(&key).is_some_and(|heat| now < heat.hot_until)
     }

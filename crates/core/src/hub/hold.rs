@@ -8,7 +8,7 @@ use crate::limits::ORPHAN_SETTLED;
 use crate::{BootTime, Ino, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A set of (thing, session) pairs found from both sides.
+/// A set of (item, session) pairs, indexed both ways.
 #[derive(Debug)]
 pub(super) struct Claims<T> {
     by_thing: BTreeSet<(T, SessionId)>,
@@ -22,7 +22,7 @@ impl<T> Default for Claims<T> {
 }
 
 impl<T: Copy + Ord> Claims<T> {
-    /// Adds a pair unless the session has `limit` already; whether the pair is there now.
+    /// Adds a pair unless the session already has `limit`. Returns whether the pair is present.
     pub fn add(&mut self, session: SessionId, thing: T, limit: usize) -> bool {
         let own = self.by_session.entry(session).or_default();
         if own.len() >= limit && !own.contains(&thing) {
@@ -33,7 +33,7 @@ impl<T: Copy + Ord> Claims<T> {
         true
     }
 
-    /// Removes a pair; whether it was the last one of the thing.
+    /// Removes a pair. Returns whether it was the item's last claim.
     pub fn remove(&mut self, session: SessionId, thing: T) -> bool {
         if !self.by_thing.remove(&(thing, session)) {
             return false;
@@ -46,7 +46,7 @@ impl<T: Copy + Ord> Claims<T> {
         !self.claimed(thing)
     }
 
-    /// Removes all pairs of a session; the things nobody claims any more.
+    /// Removes all pairs of a session. Returns the items that are now unclaimed.
     pub fn clear(&mut self, session: SessionId) -> Vec<T> {
         let own = self.by_session.remove(&session).unwrap_or_default();
         for thing in &own {
@@ -55,17 +55,17 @@ impl<T: Copy + Ord> Claims<T> {
         own.into_iter().filter(|thing| !self.claimed(*thing)).collect()
     }
 
-    /// Who claims a thing, by number of session.
+    /// The sessions that claim an item, by ID.
     pub fn of(&self, thing: T) -> impl Iterator<Item = SessionId> + '_ {
         self.between(thing, thing).map(|(_, session)| session)
     }
 
-    /// Who claims the things from one to another, both included.
+    /// The claims on the items from `first` to `last`, inclusive.
     pub fn between(&self, first: T, last: T) -> impl Iterator<Item = (T, SessionId)> + '_ {
         self.by_thing.range((first, SessionId(0))..=(last, SessionId(u64::MAX))).copied()
     }
 
-    /// Whether anybody claims it.
+    /// Whether any session claims the item.
     pub fn claimed(&self, thing: T) -> bool {
         self.of(thing).next().is_some()
     }
@@ -83,7 +83,7 @@ struct Weak {
     inos: BTreeSet<Ino>,
 }
 
-/// Open inodes as far as the name server must know of them.
+/// The open inodes that the name server must track.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
     open: Claims<Ino>,
@@ -98,7 +98,7 @@ impl Holds {
         self.open.add(session, ino, config.open_holds_per_session);
     }
 
-    /// The session has it open no longer.
+    /// The session has closed `ino`.
     pub fn close(&mut self, session: SessionId, ino: Ino) {
         self.open.remove(session, ino);
         if let Some(weak) = self.weak.get_mut(&session) {
@@ -106,13 +106,13 @@ impl Holds {
         }
     }
 
-    /// Who has `ino` open, weak holds not counted.
+    /// The sessions that have `ino` open, excluding weak holds.
     pub fn of(&self, ino: Ino) -> impl Iterator<Item = SessionId> + '_ {
         self.open.of(ino)
     }
 
-    /// H7: the session may have these open, and those it had at an earlier lapse. At most
-    /// `promises_per_session` are kept. Whether there are any.
+    /// H7: adds weak holds on inodes that a lapsed session may have open, up to a total of
+    /// `promises_per_session`. Returns whether the session has any.
     pub fn weaken(
         &mut self,
         session: SessionId,
@@ -131,7 +131,7 @@ impl Holds {
         true
     }
 
-    /// The session is back and names its open inodes itself until `by`.
+    /// Ends the weak holds of a returned session at `by`, when it has reported its open inodes.
     pub fn shorten(&mut self, session: SessionId, by: BootTime) -> bool {
         let weak = self.weak.get_mut(&session);
         weak.is_some_and(|weak| {
@@ -140,7 +140,7 @@ impl Holds {
         })
     }
 
-    /// Ends weak holds whose time has come; the inodes concerned.
+    /// Ends the session's weak holds if they have expired. Returns their inodes.
     pub fn end_weak(&mut self, now: BootTime, session: SessionId) -> Vec<Ino> {
         match self.weak.get(&session) {
             Some(weak) if weak.until <= now => self.drop_weak(session),
@@ -152,14 +152,14 @@ impl Holds {
         self.weak.remove(&session).map_or_else(Vec::new, |weak| weak.inos.into_iter().collect())
     }
 
-    /// Forgets a session; the inodes it held in any way.
+    /// Removes a session. Returns the inodes on which it had any hold.
     pub fn gone(&mut self, session: SessionId) -> Vec<Ino> {
         let mut inos = self.open.clear(session);
         inos.extend(self.drop_weak(session));
         inos
     }
 
-    /// `ino` has no link from now on; freed at `free_at` or when its last holder lets go.
+    /// Marks `ino` as unlinked. It is freed once `free_at` has passed and no hold remains.
     pub fn orphan(&mut self, ino: Ino, free_at: BootTime) {
         self.orphans.entry(ino).or_insert(free_at);
     }
@@ -169,8 +169,8 @@ impl Holds {
         self.orphans.remove(&ino);
     }
 
-    /// Every session has said what it had open at `heard`: orphans that were made well before need not wait
-    /// any longer.
+    /// Ends the grace period of orphans created well before `heard`, the time as of which every
+    /// session has reported its open inodes.
     pub fn settled(&mut self, now: BootTime, heard: BootTime, config: &Config) -> Vec<Ino> {
         let made_by = heard.0.saturating_sub(ORPHAN_SETTLED) + config.orphan_grace;
         let waiting = self.orphans.iter_mut().filter(|(_, at)| **at > now && at.0 <= made_by);
@@ -196,7 +196,7 @@ impl Holds {
         self.orphans.contains_key(&ino)
     }
 
-    /// Whether `ino` is an orphan whose time has come and that nobody holds; then forgets it.
+    /// Removes `ino` and returns true if it is an orphan past its grace period without holds.
     pub fn free(&mut self, now: BootTime, ino: Ino) -> bool {
         let due = self.orphans.get(&ino).is_some_and(|free_at| *free_at <= now);
         let held = self.open.claimed(ino) || self.weak.values().any(|w| w.inos.contains(&ino));

@@ -1,17 +1,17 @@
-//! Intents: which mutation touches what, and who waits behind it (H3, H4, H8, H9).
+//! Intents: the locks that mutations take on keys, and their wait queues (H3, H4, H8, H9).
 //!
-//! A mutation takes its keys one by one in the order of [`IntentKey`], so that no two can wait for
-//! each other; each key is handed on first come, first served.
+//! A mutation acquires its keys one by one in [`IntentKey`] order, which prevents deadlock. Each
+//! key is granted in FIFO order.
 
 use crate::hub::event::{Item, MutationId};
 use crate::hub::key::{Hold, IntentKey, Key};
 use crate::{Ino, name::Name};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Who holds and awaits one key. Exists only while somebody holds it.
+/// The holders and waiters of one key. Exists only while the key is held.
 #[derive(Debug, Default)]
 struct Slot {
-    /// The only holder holds it alone.
+    /// The key is held exclusively.
     exclusive: bool,
     holders: BTreeSet<MutationId>,
     queue: VecDeque<(MutationId, Hold)>,
@@ -28,7 +28,7 @@ impl Slot {
     }
 }
 
-/// What one mutation wants: `keys[..held]` it has, for `keys[held]` it waits.
+/// The keys of one mutation. It holds `keys[..held]` and waits for `keys[held]`.
 #[derive(Debug)]
 struct Claim {
     keys: Vec<(IntentKey, Hold)>,
@@ -46,7 +46,7 @@ impl Intents {
     /// Starts taking `keys` for `m`; true when it has them all.
     pub fn begin(&mut self, m: MutationId, mut keys: Vec<(IntentKey, Hold)>) -> bool {
         keys.sort();
-        // Of a key named twice the stronger hold, which sorts last, stays.
+        // For a duplicate key, keep the stronger hold, which sorts last.
         keys.reverse();
         keys.dedup_by(|later, kept| later.0 == kept.0);
         keys.reverse();
@@ -55,7 +55,7 @@ impl Intents {
         self.advance(m)
     }
 
-    /// Takes further keys of `m` until one is taken by others; true when it has them all.
+    /// Acquires further keys of `m` until one is unavailable. Returns true if it has them all.
     fn advance(&mut self, m: MutationId) -> bool {
         let claim = self.claims.get_mut(&m).expect("claim of a running mutation");
         while let Some((key, hold)) = claim.keys.get(claim.held) {
@@ -75,7 +75,7 @@ impl Intents {
         self.claims.get(&m).is_some_and(|c| c.held == c.keys.len())
     }
 
-    /// Takes everything from `m`; what it leaves behind must be given to [`Intents::wake`].
+    /// Releases all keys of `m`. The caller must pass the result to [`Intents::wake`].
     pub fn release(&mut self, m: MutationId) -> Vec<IntentKey> {
         let Some(claim) = self.claims.remove(&m) else { return Vec::new() };
         let mut left = Vec::new();
@@ -96,7 +96,7 @@ impl Intents {
         left
     }
 
-    /// Hands `keys` on to those who wait; the mutations that now have everything.
+    /// Grants `keys` to their waiters. Returns the mutations that now hold all their keys.
     pub fn wake(&mut self, keys: Vec<IntentKey>) -> Vec<MutationId> {
         let mut granted = Vec::new();
         for key in keys {
@@ -120,8 +120,8 @@ impl Intents {
         self.slots.get(key).is_some_and(|slot| slot.exclusive)
     }
 
-    /// Whether a running mutation may change what a reader wants a promise on. Of a directory the
-    /// reader saw `name`, or without one the whole listing.
+    /// Whether a running mutation may change the state that a reader wants a promise on. For a
+    /// directory, the reader saw `name`, or the whole listing if `name` is `None`.
     pub fn conflicts(&self, key: Key, name: Option<&Name>) -> bool {
         match (key, name) {
             (Key::Attr(ino), _) => self.slots.contains_key(&IntentKey::Attr(ino)),

@@ -1,9 +1,9 @@
-//! What can be promised and what a mutation can touch.
+//! The keys of promises and of mutation intents.
 
 use crate::{Ino, name::Name};
 use std::cmp::Ordering;
 
-/// What a promise is about (PROTOCOL 3.1).
+/// The subject of a promise (PROTOCOL 3.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key {
     /// Attributes, extended attributes, link target and content version of an inode.
@@ -45,23 +45,23 @@ pub enum IntentKey {
     Attr(Ino),
 }
 
-/// How a mutation touches it.
+/// The lock mode of an intent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Hold {
-    /// Together with others.
+    /// Compatible with other shared holds.
     Shared,
-    /// Alone.
+    /// Excludes all other holds.
     Exclusive,
 }
 
 impl IntentKey {
-    /// The inode that it is about.
+    /// The inode that the key belongs to.
     pub fn ino(&self) -> Ino {
         self.rank().0
     }
 
-    /// Directories come before their names, names before the attributes, so that everything about
-    /// one directory is one stretch of an ordered map.
+    /// Sorts a directory before its names and the names before its attributes, so that all keys of
+    /// one directory are contiguous in an ordered map.
     fn rank(&self) -> (Ino, u8, Option<&Name>) {
         match self {
             IntentKey::Dir(ino) => (*ino, 0, None),

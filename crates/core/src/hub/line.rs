@@ -1,4 +1,4 @@
-//! One session's line of pushes that are not acknowledged yet.
+//! The queue of unacknowledged pushes of one session.
 
 use crate::BootTime;
 use crate::hub::event::{MutationId, Push};
@@ -10,19 +10,19 @@ pub(super) struct Unacked {
     pub push: Push,
     pub sent: BootTime,
     pub weight: usize,
-    /// Mutations that wait for the ack. Those aborted meanwhile are still named.
+    /// Mutations that wait for the ack, including any that have since been aborted.
     pub waiters: Vec<MutationId>,
 }
 
-/// A `Trim` that is not obeyed yet.
+/// A `Trim` that the client has not completed yet.
 #[derive(Debug)]
 pub(super) struct Trimming {
     pub number: u64,
-    /// Promises the client still has to give up.
+    /// Number of promises that the client must still release.
     pub left: usize,
 }
 
-/// Pushes of one session, and whether it takes part at all.
+/// The push queue and activation state of one session.
 #[derive(Debug, Default)]
 pub(super) struct Line {
     /// May be given promises: between `Activate` and `Void`.
@@ -31,7 +31,7 @@ pub(super) struct Line {
     pub unacked: BTreeMap<u64, Unacked>,
     /// Sum of the weights.
     pub weight: usize,
-    /// Number of the `DropAll` that awaits its ack; then the line holds nothing else.
+    /// Number of the unacknowledged `DropAll`. If set, the queue holds nothing else.
     pub drop_all: Option<u64>,
     pub trim: Option<Trimming>,
     /// A `Trim` is due at the next step.
@@ -39,7 +39,7 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// A line whose pushes have numbers above this.
+    /// A queue whose push numbers start above `number`.
     pub fn above(number: u64) -> Line {
         Line { last_number: number, ..Line::default() }
     }
@@ -56,7 +56,7 @@ impl Line {
         self.unacked.insert(unacked.push.number(), unacked);
     }
 
-    /// Takes a push off the line.
+    /// Removes a push from the queue.
     pub fn take(&mut self, number: u64) -> Option<Unacked> {
         let unacked = self.unacked.remove(&number)?;
         self.weight -= unacked.weight;
@@ -66,7 +66,7 @@ impl Line {
         Some(unacked)
     }
 
-    /// Empties the line: the mutations that waited for it, and when its oldest push was sent.
+    /// Empties the queue. Returns the waiting mutations and the send time of the oldest push.
     pub fn drain(&mut self) -> (Vec<MutationId>, Option<BootTime>) {
         let pushes = std::mem::take(&mut self.unacked);
         let sent = pushes.values().map(|u| u.sent).min();

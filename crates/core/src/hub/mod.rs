@@ -1,21 +1,22 @@
-//! The invalidation hub: intents, promises and pushes of one name server (PROTOCOL 3, 9.3).
+//! The callback manager: intents, callback promises and invalidations (pushes) of one name server
+//! (PROTOCOL 3, 9.3).
 //!
-//! A mutation passes `Begin` -> `Granted` -> the shell checks its preconditions -> `Push` ->
-//! `Ready` -> the shell makes it durable -> `Committed`; or `Abort` at any point before. So whoever
-//! was promised to hear of a change has forgotten the old state before the new one exists.
+//! A mutation goes through `Begin` -> `Granted` -> the shell checks its preconditions -> `Push` ->
+//! `Ready` -> the shell makes it durable -> `Committed`, or `Abort` at any earlier point. Every
+//! client with a promise has therefore dropped the old state before the new state exists.
 //!
-//! A read asks [`Hub::promise`] first, takes `as_of` from the sequencer in the same breath, and
-//! reads the state after that. It never waits.
+//! A read calls [`Hub::promise`], takes `as_of` from the sequencer atomically with that call, and
+//! then reads the state. It never waits.
 //!
 //! Invariants:
-//! * What a client may serve from its cache is promised here until that client acknowledged its
-//!   loss, or lapsed (I6). A promise that a push uses up therefore ends with the ack, not before;
-//!   a further change of the same key waits for the same client again.
-//! * While a mutation holds an intent no promise is given that it could break.
+//! * Everything that a client may serve from its cache is promised here until the client has
+//!   acknowledged the invalidation or lapsed (I6). A consumed promise therefore ends only with the
+//!   ack, and a further change to the same key waits for that client again.
+//! * While a mutation holds an intent, no promise that it could break is issued.
 //! * Every open handle of a live session is covered by a promise or a hold (I19).
-//! * Nobody but its holder has a promise on a delegated directory.
+//! * Only the delegation holder has a promise on a delegated directory.
 //!
-//! It never commits, sends, or judges whether a mutation is allowed.
+//! This module never commits, sends messages or checks permissions.
 
 mod delegation;
 mod event;
@@ -46,7 +47,7 @@ use promise::Promises;
 use std::collections::{BTreeMap, BTreeSet};
 use timer::Timer;
 
-/// The hub of one name server. See the module.
+/// The callback state of one name server: intents, promises, push queues, holds and pins.
 #[derive(Debug)]
 pub struct Hub {
     config: Config,
@@ -58,8 +59,8 @@ pub struct Hub {
     pins: Claims<(Ino, u64)>,
     heat: HeatMap,
     timers: BTreeSet<(BootTime, Timer)>,
-    /// New sessions get pushes with numbers above this: no number of a session that is gone, whose client may
-    /// still answer.
+    /// Push numbers of new sessions start above this value, so that a late ack for an ended session
+    /// cannot match.
     pushes_above: u64,
 }
 
@@ -101,8 +102,8 @@ impl Hub {
         }
     }
 
-    /// Takes one event; the effects are carried out in their order. Panics if the shell breaks the
-    /// order of a mutation, or pushes what its intents do not cover.
+    /// Processes one event. The caller executes the effects in order. Panics if a mutation's events
+    /// are out of order, or if it pushes items that its intents do not cover.
     pub fn step(&mut self, now: BootTime, event: Event, seq: &mut Sequencer) -> Vec<Effect> {
         let mut out = Vec::new();
         self.run_timers(now, seq, &mut out);
@@ -169,9 +170,10 @@ impl Hub {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// A session reads `key` (of a directory: `name` in it, or without one the whole listing) and
-    /// wants to cache it; whether it may. Call it first, take `seq.last()` as `as_of` at once, and
-    /// read the state after that: a change in between then has a higher push number than `as_of`.
+    /// Requests a promise for a session that reads `key` (for a directory: `name`, or the whole
+    /// listing if `None`). Returns whether the session may cache the result. Call this first, take
+    /// `seq.last()` as `as_of` immediately, and then read the state. Any change in between then has
+    /// a sequence number above `as_of`.
     pub fn promise(
         &mut self,
         now: BootTime,
@@ -216,9 +218,9 @@ impl Hub {
         true
     }
 
-    /// Number of the oldest push of a session that is unacknowledged for longer than `D_inval`, of which
-    /// only the time since `open` counts: before, the server took no changes, which the answer may have to
-    /// wait for. With one the session is not renewed (S5).
+    /// The number of the session's oldest push, if it has been unacknowledged for longer than
+    /// `D_inval`. The session is then not renewed (S5). Only time since `open` counts: before it,
+    /// the server accepted no changes, and the ack may depend on one.
     pub fn overdue(&self, session: SessionId, now: BootTime, open: BootTime) -> Option<u64> {
         let (number, oldest) = self.lines.get(&session)?.unacked.first_key_value()?;
         // H11
@@ -231,12 +233,12 @@ impl Hub {
         self.promises.count(session)
     }
 
-    /// Whether a session has a promise, one that is being used up included.
+    /// Whether a session has a promise, including one that is being consumed.
     pub fn promised(&self, session: SessionId, key: Key) -> bool {
         self.promises.has(session, key)
     }
 
-    /// Who has a promise, by number of session.
+    /// The sessions that have a promise on `key`, by ID.
     pub fn promised_to(&self, key: Key) -> impl Iterator<Item = SessionId> + '_ {
         self.promises.holders(key)
     }

@@ -1,4 +1,4 @@
-//! The life of a mutation: intents, its pushes, readiness, and what it leaves behind.
+//! The life cycle of a mutation: intents, pushes, readiness and commit or abort.
 
 use super::{Effect, Hold, Hub, IntentKey, Item, Key, MutationId};
 use crate::seq::Sequencer;
@@ -45,7 +45,7 @@ impl Hub {
         }
     }
 
-    /// H3: tells everybody but the origin and starts to wait for them.
+    /// H3: notifies all holders except the origin and starts waiting for their acks.
     pub(super) fn push(
         &mut self,
         now: BootTime,
@@ -70,7 +70,7 @@ impl Hub {
             };
             let hot = self.heat.changed(now, key, holders.len(), &self.config);
             if let (true, Key::Dir(dir)) = (hot, key) {
-                // Naming names would keep the promises, and the storm with them.
+                // Invalidating single names would keep the promises, and the flood of pushes.
                 *item = Item::DirAll { dir };
             }
             for session in holders.into_iter().filter(|s| *s != origin) {
@@ -88,7 +88,7 @@ impl Hub {
         }
     }
 
-    /// One session of the wait set of `m` is done with it.
+    /// Removes one session from the wait set of `m`.
     pub(super) fn cleared(&mut self, m: MutationId, out: &mut Vec<Effect>) {
         let Some(mutation) = self.mutations.get_mut(&m) else { return }; // aborted meanwhile
         let pushed = mutation.pushed.as_mut().expect("a mutation that is waited for was pushed");
@@ -119,7 +119,7 @@ impl Hub {
         out.push(Effect::Ready { m, open, kept });
     }
 
-    /// H8. Used-up promises are gone since their acks; the origin keeps those it had.
+    /// H8. Consumed promises ended with their acks; the origin keeps its own.
     pub(super) fn committed(
         &mut self,
         now: BootTime,
@@ -138,8 +138,8 @@ impl Hub {
             }
         }
         let left = self.intents.release(m);
-        // Before the queue is woken, but not against another one that shares the key: that one
-        // has pushed to the holders of its time and would not tell a new one.
+        // Promise before waking the queue, but not if another mutation shares the key. That one has
+        // already pushed and would not notify a new holder.
         keep.retain(|key| {
             !self.intents.conflicts_after_own(*key) && self.give(now, mutation.origin, *key)
         });
@@ -148,7 +148,7 @@ impl Hub {
         self.wake(left, out);
     }
 
-    /// H9. Acks that are still missing no longer matter to anybody but their session.
+    /// H9. Outstanding acks now matter only to their sessions.
     pub(super) fn abort(&mut self, m: MutationId, out: &mut Vec<Effect>) {
         self.mutations.remove(&m);
         let left = self.intents.release(m);

@@ -1,8 +1,8 @@
-//! The promise table: who is told before what changes (H1, H5, H8).
+//! The promise table: the sessions to notify before each key changes (H1, H5, H8).
 //!
-//! Two ordered indexes of eight-byte keys, by key and by session: about fifty bytes a promise.
-//! A promise that a push uses up stays until the ack of that push, because until then the client
-//! may serve from its cache, and any further mutation has to wait for it as well.
+//! Two ordered indexes, by key and by session, take about 50 bytes per promise. A promise that a
+//! push consumes stays until the ack. Until then the client may serve from its cache, so further
+//! mutations must wait for it too.
 
 use crate::hub::key::{Key, PackedKey};
 use crate::{Ino, SessionId};
@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The promises of one session.
 #[derive(Debug, Default)]
 struct Held {
-    /// When each was given or last confirmed, by the count of all.
+    /// The value of `given` when each promise was issued or last confirmed.
     keys: BTreeMap<PackedKey, u64>,
-    /// Those being used up, and by which push.
+    /// The promises being consumed, each with the number of its push.
     used: BTreeMap<PackedKey, u64>,
 }
 
@@ -22,14 +22,13 @@ struct Held {
 pub(super) struct Promises {
     by_key: BTreeSet<(PackedKey, SessionId)>,
     by_session: BTreeMap<SessionId, Held>,
-    /// Directories whose names are promised to one session that may change them before it says so.
-    /// Ends with its promise at the latest.
+    /// Delegated directories and their holders. A delegation never outlives its promise.
     delegated: BTreeMap<Ino, SessionId>,
     given: u64,
 }
 
 impl Promises {
-    /// Records a promise, or confirms it: then a push that was using it up no longer ends it.
+    /// Records or confirms a promise. A confirmed promise survives the ack of an earlier push.
     pub fn give(&mut self, session: SessionId, key: Key) {
         let key = PackedKey::from(key);
         self.given += 1;
@@ -45,7 +44,7 @@ impl Promises {
         self.by_key.contains(&(key.into(), session))
     }
 
-    /// Takes it away; whether there was one.
+    /// Removes a promise. Returns whether it existed.
     pub fn remove(&mut self, session: SessionId, key: Key) -> bool {
         let key = PackedKey::from(key);
         if !self.by_key.remove(&(key, session)) {
@@ -61,13 +60,14 @@ impl Promises {
         true
     }
 
-    /// Notes that push `number` uses a promise up.
+    /// Records that push `number` consumes a promise.
     pub fn use_up(&mut self, session: SessionId, key: Key, number: u64) {
         let held = self.by_session.get_mut(&session).expect("session of a promise");
         held.used.insert(key.into(), number);
     }
 
-    /// Push `number` is answered: ends the promise unless it was confirmed, or used up again, since.
+    /// Handles the ack of push `number`: ends the promise unless it was since confirmed or consumed
+    /// again.
     pub fn settle(&mut self, session: SessionId, key: Key, number: u64) {
         let held = self.by_session.get(&session);
         if held.and_then(|h| h.used.get(&key.into())) == Some(&number) {
@@ -75,7 +75,7 @@ impl Promises {
         }
     }
 
-    /// Takes all promises of a session away; the inodes whose attributes were promised.
+    /// Removes all promises of a session. Returns the inodes whose attributes were promised.
     pub fn clear(&mut self, session: SessionId) -> Vec<Ino> {
         let held = self.by_session.remove(&session).unwrap_or_default();
         let mut inos = Vec::new();
@@ -101,12 +101,12 @@ impl Promises {
         self.delegated.insert(dir, session);
     }
 
-    /// To whom a directory is delegated.
+    /// The session that holds the delegation of a directory.
     pub fn delegate(&self, dir: Ino) -> Option<SessionId> {
         self.delegated.get(&dir).copied()
     }
 
-    /// All delegated directories, and to whom they are.
+    /// All delegated directories and their holders.
     pub fn delegations(&self) -> Vec<(Ino, SessionId)> {
         self.delegated.iter().map(|(dir, session)| (*dir, *session)).collect()
     }
@@ -118,15 +118,15 @@ impl Promises {
         }
     }
 
-    /// Who has it, by number of session.
+    /// The sessions that have a promise on `key`, by ID.
     pub fn holders(&self, key: Key) -> impl Iterator<Item = SessionId> + '_ {
         let key = PackedKey::from(key);
         let all = (key, SessionId(0))..=(key, SessionId(u64::MAX));
         self.by_key.range(all).map(|(_, session)| *session)
     }
 
-    /// The `count` promises of a session that were confirmed least recently and are not being used
-    /// up, oldest first.
+    /// The `count` least recently confirmed promises of a session, oldest first, excluding those
+    /// being consumed.
     pub fn oldest(&self, session: SessionId, count: usize) -> Vec<Key> {
         let Some(held) = self.by_session.get(&session) else { return Vec::new() };
         let unused = held.keys.iter().filter(|(key, _)| !held.used.contains_key(key));
@@ -140,7 +140,7 @@ impl Promises {
         self.by_session.get(&session).map_or(0, |held| held.keys.len())
     }
 
-    /// Promises of all.
+    /// Number of promises across all sessions.
     pub fn total(&self) -> usize {
         self.by_key.len()
     }

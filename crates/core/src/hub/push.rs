@@ -23,7 +23,7 @@ impl Hub {
         }
         let line = self.lines.get_mut(&session).expect("line of a session with promises");
         if let Some(number) = line.drop_all {
-            // It is to forget everything anyway, this included.
+            // The pending `DropAll` covers these items too.
             let unacked = line.unacked.get_mut(&number).expect("the unacknowledged `DropAll`");
             unacked.waiters.extend(waiter);
             return;
@@ -38,9 +38,9 @@ impl Hub {
         line.append(Unacked { push, sent: now, weight, waiters });
     }
 
-    /// H10: one `DropAll` in place of all pushes of a session. The promises stay until its ack, so
-    /// that changes which begin meanwhile wait for that; new ones are not given. It is as old as
-    /// the oldest push it stands for, so that a silent client gains no time.
+    /// H10: replaces all pushes of a session with one `DropAll`. Existing promises stay until its
+    /// ack, so that new changes wait for it, and no new promises are issued. It inherits the send
+    /// time of the oldest push, so that an unresponsive client gains no time.
     fn collapse(&mut self, now: BootTime, session: SessionId, seq: Seq, out: &mut Vec<Effect>) {
         let line = self.lines.get_mut(&session).expect("line of a session with promises");
         let (waiters, sent) = line.drain();
@@ -52,7 +52,7 @@ impl Hub {
         line.drop_all = Some(number);
     }
 
-    /// H5: a push is answered. Does nothing if it is not awaited (any more).
+    /// H5: handles the ack of a push. Does nothing if the push is not outstanding.
     pub(super) fn settle(&mut self, session: SessionId, number: u64, out: &mut Vec<Effect>) {
         let taken = self.lines.get_mut(&session).and_then(|line| line.take(number));
         let Some(unacked) = taken else { return };
@@ -75,14 +75,14 @@ impl Hub {
         }
     }
 
-    /// The pushes of a session, which may be new.
+    /// The push queue of a session, created on demand.
     pub(super) fn line(&mut self, session: SessionId) -> &mut Line {
         let above = self.pushes_above;
         self.lines.entry(session).or_insert_with(|| Line::above(above))
     }
 
-    /// A session may have promises from now on. If it was voided before, what it may have open is
-    /// believed for one more orphan grace, in which it restates its open inodes.
+    /// Allows a session to receive promises. If it was voided, its weak holds last for one more
+    /// orphan grace period, during which it reports its open inodes.
     pub(super) fn activate(&mut self, now: BootTime, session: SessionId) {
         self.line(session).active = true;
         let by = now + self.config.orphan_grace;
@@ -91,8 +91,8 @@ impl Hub {
         }
     }
 
-    /// Sends everything unacknowledged again: acks may have been lost with the old stream, so also
-    /// what the client has seen; it answers a second time.
+    /// Resends all unacknowledged pushes. Acks may have been lost with the old stream, so the
+    /// client acknowledges again those that it has already seen.
     pub(super) fn resend(&self, session: SessionId, out: &mut Vec<Effect>) {
         let Some(line) = self.lines.get(&session) else { return };
         for unacked in line.unacked.values() {
@@ -100,7 +100,7 @@ impl Hub {
         }
     }
 
-    /// H7: nobody waits for the session; its promises remain only as weak holds.
+    /// H7: mutations stop waiting for the session, and its promises become weak holds.
     pub(super) fn void(&mut self, now: BootTime, session: SessionId, out: &mut Vec<Effect>) {
         let Some(line) = self.lines.get_mut(&session) else { return };
         line.active = false;
@@ -115,7 +115,7 @@ impl Hub {
         }
     }
 
-    /// Nothing of the session stays (S9).
+    /// Removes all state of the session (S9).
     pub(super) fn gone(&mut self, now: BootTime, session: SessionId, out: &mut Vec<Effect>) {
         self.void(now, session, out);
         if let Some(line) = self.lines.remove(&session) {
@@ -129,13 +129,13 @@ impl Hub {
         out.extend(unpinned.into_iter().map(|(ino, ver)| Effect::Unpinned { ino, ver }));
     }
 
-    /// The client gives promises up; what it does not have is passed over.
+    /// Releases promises, ignoring those that the session does not have.
     pub(super) fn forget(&mut self, session: SessionId, keys: Vec<Key>) {
         let removed = keys.into_iter().filter(|key| self.promises.remove(session, *key)).count();
         self.trim_obeyed(session, removed);
     }
 
-    /// The session has inodes open; unknown sessions are passed over.
+    /// Records open holds, ignoring unknown sessions.
     pub(super) fn hold_open(&mut self, session: SessionId, inos: &[Ino]) {
         if self.lines.contains_key(&session) {
             inos.iter().for_each(|ino| self.holds.open(session, *ino, &self.config));
@@ -155,7 +155,7 @@ impl Hub {
         }
     }
 
-    /// The session reads old versions; unknown sessions are passed over.
+    /// Pins old versions, ignoring unknown sessions.
     pub(super) fn pin(&mut self, session: SessionId, versions: &[(Ino, u64)]) {
         if self.lines.contains_key(&session) {
             for version in versions {
@@ -184,8 +184,8 @@ impl Hub {
         self.timers.insert((free_at, Timer::Orphan(ino)));
     }
 
-    /// Frees `ino` if it is an orphan, old enough, and held by nobody. Promises on it, as that of
-    /// who unlinked it, mean nothing any more: its number never comes back.
+    /// Frees `ino` if it is an orphan past its grace period without holds. Remaining promises on it
+    /// are dropped, which is safe because inode numbers are never reused.
     pub(super) fn free(&mut self, now: BootTime, ino: Ino, out: &mut Vec<Effect>) {
         if self.holds.free(now, ino) {
             for key in [Key::Attr(ino), Key::Dir(ino)] {

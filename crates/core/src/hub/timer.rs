@@ -1,4 +1,4 @@
-//! What happens because time passes, and the trimming of promises (H12).
+//! Timers and the trimming of promises (H12).
 
 use super::line::{Trimming, Unacked};
 use super::{Effect, Hub, Item, Key, Push};
@@ -6,12 +6,12 @@ use crate::limits::TRIM_ONE_IN;
 use crate::seq::Sequencer;
 use crate::{BootTime, Ino, SessionId};
 
-/// What to look at when a time has come. A timer is never cancelled: what it finds decides.
+/// A scheduled check. Timers are never cancelled; each one rechecks the state when it fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     /// A `Trim` is to be sent.
     Trim(SessionId),
-    /// A `Trim` should be obeyed by now.
+    /// The deadline of a `Trim`.
     TrimEnd(SessionId, u64),
     /// An inode without links may be freed.
     Orphan(Ino),
@@ -38,7 +38,7 @@ impl Hub {
         }
     }
 
-    /// The session has too many promises: asks it to give some up, at the next step.
+    /// Schedules a `Trim` for the next step, because the session has too many promises.
     pub(super) fn want_trim(&mut self, now: BootTime, session: SessionId) {
         let Some(line) = self.lines.get_mut(&session) else { return };
         if line.trim.is_none() && line.drop_all.is_none() && !line.trim_wanted {
@@ -47,7 +47,7 @@ impl Hub {
         }
     }
 
-    /// H12: asks.
+    /// H12: sends the `Trim`.
     fn trim(&mut self, now: BootTime, session: SessionId, out: &mut Vec<Effect>) {
         let count = (self.promises.count(session) / TRIM_ONE_IN).max(1);
         let Some(line) = self.lines.get_mut(&session).filter(|line| line.trim_wanted) else {
@@ -63,7 +63,7 @@ impl Hub {
         self.timers.insert((at, Timer::TrimEnd(session, number)));
     }
 
-    /// The client gave up `removed` promises.
+    /// The client released `removed` promises.
     pub(super) fn trim_obeyed(&mut self, session: SessionId, removed: usize) {
         let trim = self.lines.get_mut(&session).and_then(|line| line.trim.as_mut());
         if let Some(trim) = trim {
@@ -71,7 +71,7 @@ impl Hub {
         }
     }
 
-    /// The client answered a `Trim`: it is over if it was obeyed, else at its deadline.
+    /// Handles the ack of a `Trim`. It ends now if enough was released, and else at its deadline.
     pub(super) fn trim_acked(&mut self, session: SessionId, number: u64) {
         let Some(line) = self.lines.get_mut(&session) else { return };
         if line.trim.as_ref().is_some_and(|trim| trim.number == number && trim.left == 0) {
@@ -79,7 +79,7 @@ impl Hub {
         }
     }
 
-    /// H12: voids by push what the client did not choose itself.
+    /// H12: invalidates the oldest promises if the client did not release enough.
     fn enforce_trim(
         &mut self,
         now: BootTime,

@@ -1,49 +1,49 @@
-//! What goes into the machine and what comes out.
+//! The input events and output effects of the inode state machine.
 
 use crate::id::{Fence, GrantId};
 use std::time::Duration;
 
-/// A write lease as the server gave it.
+/// A write lease as granted by the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
     /// Number of the grant.
     pub grant: GrantId,
     /// Its fencing number.
     pub fence: Fence,
-    /// Guaranteed time of possession (`G`); a handle without a write for so long is idle.
+    /// Guaranteed time of possession (`G`). A handle without a write for this long is idle.
     pub hold: Duration,
 }
 
-/// What happened.
+/// An input to the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A handle that may write was opened.
     WriterOpened,
     /// Such a handle was closed.
     WriterClosed,
-    /// Somebody wants to write and no lease is held.
+    /// A writer needs the lease, and none is held.
     Wanted,
     /// The server gave the lease.
     Granted(Held),
-    /// It refused, or nobody waits for it any more.
+    /// The server refused the lease, or no writer waits for it any longer.
     Refused,
-    /// A handle that is about to write was opened under the lease that is here.
+    /// A handle that is about to write was opened under the existing lease.
     Reused,
     /// Bytes were staged under the lease.
     Wrote,
-    /// A commit ended well; `clean` unless bytes were staged meanwhile.
+    /// A commit succeeded.
     Committed {
         /// Nothing is unsaved.
         clean: bool,
     },
-    /// The server had no room for what a commit brought.
+    /// A commit failed because the server is out of space.
     NoRoom,
-    /// What the guaranteed time protects is over, though a writer is open: it gave its record lock
-    /// back, or it was opened and has not written yet.
+    /// A writer is open but has no work in progress: it released its record lock, or has not
+    /// written since it was opened.
     Rested,
-    /// The lease was given back.
+    /// The lease was released.
     Returned,
-    /// The server asks for the grant; a holder with work in progress may keep it for `hold`.
+    /// The server recalls the grant. A holder with work in progress may keep it for `hold`.
     Recall {
         /// The grant.
         grant: GrantId,
@@ -52,13 +52,13 @@ pub enum Event {
         /// Guaranteed time left.
         hold: Duration,
     },
-    /// The grant with this fencing number was taken (pushed, lost, or a commit was fenced).
+    /// The grant with this fence was revoked (by a push, a reported loss or a fenced commit).
     Revoked(Fence),
     /// All grants are gone with their session; unsaved bytes need a rescue.
     SessionGone,
     /// The rescue of the unsaved bytes succeeded.
     Rescued(Held),
-    /// It was refused.
+    /// The rescue was refused.
     RescueRefused,
     /// The server has a newer version than ours.
     Moved,
@@ -66,12 +66,12 @@ pub enum Event {
     Tick,
 }
 
-/// What to do about it.
+/// The action that the caller must take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Ask the server for the lease.
     Request,
-    /// Wait for writes in progress, commit what is unsaved, give the lease back; then `Returned`.
+    /// Wait for writes in progress, commit unsaved data and release the lease; then `Returned`.
     Return,
     /// Tell the server that this grant is not held.
     Disown(GrantId, Fence),
@@ -81,8 +81,8 @@ pub enum Effect {
     Commit,
     /// Put the unsaved bytes into the recovery area and fail the handles that wrote them.
     SaveAside,
-    /// Ask the server to give the lease with this fencing number back on the same base, until it
-    /// answers; then `Rescued` or `RescueRefused`.
+    /// Request the lease with this fence again on the same base version, retrying until the server
+    /// replies; then `Rescued` or `RescueRefused`.
     Rescue(Fence),
     /// Move to the newest version.
     Advance,

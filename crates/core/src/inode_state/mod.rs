@@ -1,5 +1,5 @@
-//! What one client may do with the content of one inode (PROTOCOL 9.4): the states of its write
-//! lease, when unsaved bytes are committed, and when the lease goes back.
+//! The client's state machine for the data of one inode (PROTOCOL 9.4). It tracks the write lease
+//! and decides when to commit unsaved bytes and when to release the lease.
 //!
 //! This is table 9.4; comments and tests call its rows `I1` to `I12`:
 //!
@@ -10,13 +10,13 @@
 //! | I3 | WAIT | interrupted, refused | no lease |
 //! | I4 | OWN, DIRTY | write | dirty |
 //! | I5 | DIRTY | fsync, close, `commit_every` | commit |
-//! | I6 | OWN | recall, idle too long | drain writers, give the lease back |
+//! | I6 | OWN | recall, idle too long | drain writers, release the lease |
 //! | I7 | DIRTY | recall | the same, after a commit |
-//! | I8 | DIRTY | commit failed for now | stays dirty, commit again; later each time that there is no room |
+//! | I8 | DIRTY | commit failed for now | stays dirty, commit again; back off while the server is full |
 //! | I9 | any | revoked, fenced, lost | save the bytes aside, fail the writers |
 //! | I10 | DIRTY | session lease ended | wait, then rescue if the grant is gone |
 //! | I11 | any | newer version, nothing unsaved | advance |
-//! | I12 | DIRTY | newer version under the lease, which is not going back | as I9: somebody broke the rules |
+//! | I12 | DIRTY | newer version under the lease, which is not being released | as I9: protocol violation |
 //!
 //! While a file is locked ([`InodeState::is_locked`]), I6 and I7 wait for the last close and I5 has
 //! no timer.
@@ -33,25 +33,25 @@ mod tests;
 
 pub use event::{Effect, Event, Held};
 
-/// Grants whose recall or revocation overtook the answer that gives them; more are not possible,
-/// because one request runs at a time, and older ones belong to no request any more.
+/// Maximum number of remembered recalls and revocations that overtook their grant reply. Only one
+/// request runs at a time, so older ones are obsolete.
 const EARLY_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lease {
-    /// CLEAN: nobody here may write.
+    /// CLEAN: no lease, so writes are not allowed.
     None,
-    /// WAIT: asked for.
+    /// WAIT: the lease was requested.
     Waiting,
     /// OWN or DIRTY.
     Held(Held),
-    /// No new write may start; a commit may be under way.
+    /// Being released. No new write may start; a commit may be in flight.
     Returning(Held),
-    /// The grant is gone, unsaved bytes are here.
+    /// The grant was lost while bytes are unsaved.
     Adrift(Fence),
 }
 
-/// What overtook the answer that gives a grant.
+/// A recall or revocation that overtook the reply carrying its grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Early {
     grant: Option<GrantId>,
@@ -72,17 +72,17 @@ pub struct InodeState {
     last_write: BootTime,
     /// Nothing was written since `Rested`.
     rested: bool,
-    /// End of the guaranteed time of work that began under a lease kept from before: the server
-    /// counts from the grant, which is older.
+    /// End of the guaranteed time for work that began under an existing lease. The server counts
+    /// from the earlier time of the grant.
     term_until: BootTime,
     /// Next commit in the background.
     commit_at: BootTime,
-    /// Pause after the last commit, if the server had no room for it.
+    /// The current backoff, if the last commit failed for lack of space.
     no_room: Option<Duration>,
-    /// The last writer closed.
+    /// When the last writer closed.
     idle_since: BootTime,
     commit_every: Duration,
-    /// Most of the guaranteed time that work here makes use of.
+    /// Upper bound on the guaranteed time that this client uses.
     hold_max: Duration,
     /// Open writers keep the lease until they close.
     until_close: bool,
@@ -110,7 +110,7 @@ impl InodeState {
         }
     }
 
-    /// An inode with unsaved bytes of an earlier life, written under this fencing number.
+    /// An inode with unsaved bytes from an earlier run, written under `fence`.
     pub fn adrift(commit_every: Duration, fence: Fence) -> InodeState {
         let mut state = InodeState::new(commit_every);
         state.lease = Lease::Adrift(fence);
@@ -118,7 +118,7 @@ impl InodeState {
         state
     }
 
-    /// Commits from now on at least this often, and gives a lease back that somebody wants after this time.
+    /// Sets the commit interval and the longest time for which a recalled lease is kept.
     pub fn set_pace(&mut self, commit_every: Duration, hold_max: Duration) {
         (self.commit_every, self.hold_max) = (commit_every, hold_max);
     }
@@ -149,13 +149,13 @@ impl InodeState {
         }
     }
 
-    /// Whether a lease is being given back, or unsaved bytes wait for their rescue: whoever wants
-    /// the lease waits for the end of that first.
+    /// Whether the lease is being released, or unsaved bytes await a rescue. A writer must wait for
+    /// that to finish before it requests the lease.
     pub fn in_transit(&self) -> bool {
         matches!(self.lease, Lease::Returning(_) | Lease::Adrift(_))
     }
 
-    /// Whether the lease was asked for and nothing was heard yet.
+    /// Whether a lease request awaits its reply.
     pub fn is_waiting(&self) -> bool {
         self.lease == Lease::Waiting
     }
@@ -183,7 +183,7 @@ impl InodeState {
         [self.recalled, idle, commit].into_iter().flatten().min()
     }
 
-    /// Takes note of an event; says what to do.
+    /// Processes an event and returns the action to take.
     pub fn step(&mut self, now: BootTime, event: Event) -> Option<Effect> {
         match event {
             Event::WriterOpened => self.writers += 1,
@@ -231,7 +231,7 @@ impl InodeState {
     /// I2.
     fn granted(&mut self, now: BootTime, held: Held) -> Option<Effect> {
         if self.lease != Lease::Waiting {
-            // The same grant again, or one nobody waits for.
+            // A duplicate of the current grant, or a grant that no writer waits for.
             let known = self.committable().is_some_and(|own| own.fence == held.fence);
             return (!known).then_some(Effect::Disown(held.grant, held.fence));
         }
@@ -244,7 +244,7 @@ impl InodeState {
         self.lease = Lease::Held(held);
         self.recalled = None;
         self.idle_since = now;
-        // The writer who waited is about to write: it has its guaranteed time.
+        // The waiting writer is about to write, so it gets its guaranteed time.
         (self.last_write, self.rested, self.term_until) = (now, false, now);
         let hold = early.and_then(|early| early.recall)?;
         self.recall(now, held.grant, held.fence, hold)
@@ -261,7 +261,7 @@ impl InodeState {
 
     /// I4.
     fn wrote(&mut self, now: BootTime) {
-        // What was stored past the daemon is found also while the lease is on its way back.
+        // Writes that bypassed the daemon can also be detected while the lease is being released.
         debug_assert!(self.committable().is_some(), "a write without lease");
         if self.rested {
             self.begin_work(now);
@@ -273,8 +273,8 @@ impl InodeState {
         }
     }
 
-    /// Work begins under a lease that is here already. It has the guaranteed time like work under a
-    /// new one, unless somebody waits for the lease.
+    /// Starts work under an existing lease. It gets the same guaranteed time as under a new lease,
+    /// unless the lease was recalled.
     fn begin_work(&mut self, now: BootTime) {
         let Lease::Held(held) = self.lease else { return };
         (self.last_write, self.rested) = (now, false);
@@ -284,7 +284,7 @@ impl InodeState {
     }
 
     fn committed(&mut self, now: BootTime, clean: bool) {
-        // The answer may come when the lease is gone, and with it what was unsaved.
+        // The reply may arrive after the lease, and the unsaved data with it, was lost.
         let is_lost = matches!(self.lease, Lease::None | Lease::Waiting)
             && !planted(Fault::DirtyWithoutLease);
         self.dirty = !clean && !is_lost;
@@ -297,7 +297,7 @@ impl InodeState {
         (self.commit_at, self.no_room) = (now + pause, Some(pause));
     }
 
-    /// I6: an idle lease goes back at once.
+    /// I6: an idle lease is released immediately.
     fn rested(&mut self) -> Option<Effect> {
         if self.dirty || self.is_locked() {
             return None;
@@ -369,7 +369,7 @@ impl InodeState {
                 self.overtaken(Early { grant: None, fence, recall: None });
                 return None;
             }
-            // A rescue is under way already.
+            // Nothing is held, or a rescue is already in progress.
             Lease::None | Lease::Adrift(_) => return None,
         };
         if own != fence {
@@ -418,8 +418,8 @@ impl InodeState {
             return Some(Effect::Advance);
         }
         match self.lease {
-            // The rescue finds out; or the commit that gives the lease back, whose answer the news of
-            // the next holder's version may overtake.
+            // The rescue or the final commit detects a conflict. The notification of the next
+            // holder's version may overtake the reply to that commit.
             Lease::Adrift(_) | Lease::Returning(_) => None,
             _ => {
                 self.lease = Lease::None;

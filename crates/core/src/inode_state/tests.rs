@@ -76,14 +76,14 @@ fn i3_refused_leaves_no_lease_and_disowns_a_recalled_grant() {
 }
 
 #[test]
-fn i4_first_write_starts_the_time_to_the_commit_and_later_ones_do_not_move_it() {
+fn i4_only_the_first_write_starts_the_commit_timer() {
     let mut state = own();
     assert!(!state.is_dirty());
     assert_eq!(state.step(at(101), Event::Wrote), None);
     assert!(state.is_dirty() && !state.is_idle());
     assert_eq!(state.step(at(104), Event::Wrote), None);
     assert_eq!(state.next_deadline(), Some(at(101) + EVERY));
-    // Each write is work in progress, which a recall leaves its guaranteed time.
+    // A write is work in progress, so a recall waits for the guaranteed time.
     assert_eq!(state.step(at(105), recall(1, 2)), None);
     assert_eq!(state.writable(), Some(held(1)));
     state.step(at(106), Event::Committed { clean: true });

@@ -1,4 +1,4 @@
-//! Access control lists against a model written from acl(5), and against what ext4 was seen to do.
+//! Tests ACLs against a model written from acl(5) and against the observed behavior of ext4.
 
 use super::*;
 use crate::access::permits;
@@ -7,7 +7,7 @@ use crate::attr::{Attr, Kind};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// A list as acl(5) describes it: what each object of the access check has.
+/// An ACL as acl(5) describes it.
 #[derive(Debug, Default)]
 struct Manual {
     user_obj: u32,
@@ -30,7 +30,7 @@ impl Manual {
         all
     }
 
-    /// The mode that belongs to it (CORRESPONDENCE BETWEEN ACL ENTRIES AND FILE PERMISSION BITS).
+    /// The matching mode (CORRESPONDENCE BETWEEN ACL ENTRIES AND FILE PERMISSION BITS).
     fn mode(&self) -> u32 {
         self.user_obj << 6 | self.mask.unwrap_or(self.group_obj) << 3 | self.other
     }
@@ -93,7 +93,7 @@ proptest! {
         let file = inode(acl.mode());
         prop_assert_eq!(file.mode, model.mode());
         let expected = match model.mode() & 0o070 {
-            // Linux does not look at the list then.
+            // Linux ignores the ACL when the mask is empty.
             0 => permits(&who, &file, None, want),
             _ => model.grants(&who, file.uid, file.gid, want),
         };
@@ -101,13 +101,13 @@ proptest! {
     }
 
     #[test]
-    fn acl_bytes_survive_both_ways(model in manual()) {
+    fn acl_encoding_round_trips(model in manual()) {
         let acl = Acl::new(model.entries()).unwrap();
         prop_assert_eq!(Acl::decode(&acl.encode()).unwrap(), acl);
     }
 
     #[test]
-    fn acl_bytes_of_any_kind_are_read_or_refused(bytes in prop::collection::vec(0..40u8, 0..60)) {
+    fn acl_arbitrary_bytes_round_trip_or_are_rejected(bytes in prop::collection::vec(0..40u8, 0..60)) {
         let mut framed = 2u32.to_le_bytes().to_vec();
         framed.extend(bytes);
         if let Ok(acl) = Acl::decode(&framed) {
@@ -116,7 +116,7 @@ proptest! {
     }
 
     #[test]
-    fn acl_after_chmod_has_its_mode_and_nothing_else_moves(model in manual(), mode in 0..0o1000u32) {
+    fn acl_chmod_changes_only_the_mode_entries(model in manual(), mode in 0..0o1000u32) {
         let mut acl = Acl::new(model.entries()).unwrap();
         acl.set_mode(mode);
         prop_assert_eq!(acl.mode(), mode);
@@ -152,7 +152,7 @@ fn acl_of_three_entries_is_a_mode() {
 }
 
 #[test]
-fn acl_that_is_none_is_refused() {
+fn acl_invalid_encoding_or_entries_are_rejected() {
     let good = Manual { users: BTreeMap::from([(5, 6)]), mask: Some(7), ..Manual::default() };
     let bytes = Acl::new(good.entries()).unwrap().encode();
     let code = |bytes: &[u8]| Acl::decode(bytes).unwrap_err().code;
@@ -162,7 +162,7 @@ fn acl_that_is_none_is_refused() {
     for missing in 0..good.entries().len() {
         let mut entries = good.entries();
         entries.remove(missing);
-        // Without the user the mask stays, which is allowed.
+        // A mask without a named user is allowed.
         assert_eq!(Acl::new(entries).is_err(), missing != 1, "entry {missing}");
     }
     let mut swapped = good.entries();
@@ -181,7 +181,7 @@ fn acl_that_is_none_is_refused() {
     assert_eq!(with(6, 8), Code::Invalid, "permissions");
     let mut nobody = bytes.clone();
     nobody[16..20].fill(0xff);
-    assert_eq!(code(&nobody), Code::Invalid, "user without number");
+    assert_eq!(code(&nobody), Code::Invalid, "user without an ID");
     let long = [&bytes[..], &[0; 512 * 8]].concat();
     assert_eq!(code(&long), Code::ArgumentsTooLong);
 }

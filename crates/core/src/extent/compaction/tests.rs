@@ -26,7 +26,7 @@ fn reason(stripe: &[Extent], usage: ObjectUsage) -> Option<Reason> {
 }
 
 #[test]
-fn inline_bytes_are_packed_without_what_lies_between_them() {
+fn inline_bytes_are_packed_without_the_extents_between_them() {
     assert_eq!(pack_inline(&[inline(0, COMPACT_INLINE)]), None);
     let stripe = [inline(0, COMPACT_INLINE), stored(1, 1 << 20, 1 << 20, 0), inline(3 << 20, 1)];
     let copied = pack_inline(&stripe).unwrap().extents;

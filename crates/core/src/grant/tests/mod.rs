@@ -86,7 +86,7 @@ fn at(ms: u64) -> BootTime {
     BootTime(Duration::from_millis(ms))
 }
 
-/// The first grant answered by the effects.
+/// The first grant among the effects.
 fn granted(effects: &[Effect]) -> Option<Grant> {
     effects.iter().find_map(|effect| match effect {
         Effect::Granted { grant, .. } => Some(*grant),

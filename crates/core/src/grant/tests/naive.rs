@@ -1,6 +1,6 @@
-//! The simplest possible idea of grants: two lists, and the invariants looked up the long way.
+//! A naive model of the grant table: two lists, with brute-force checks of the invariants.
 //!
-//! It learns only from events and effects, never from the table's insides.
+//! It observes only events and effects, never the table's internals.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ pub(super) struct Naive {
     /// In order of arrival.
     pub(super) line: Vec<Request>,
     pub(super) away: BTreeSet<SessionId>,
-    /// Every grant ever, with the session it had.
+    /// Every grant ever issued.
     pub(super) ever: Vec<Grant>,
     last_fence: u64,
 }
@@ -52,7 +52,7 @@ impl Naive {
         self.line.iter().any(|waiter| clash(right(grant), wish(waiter)))
     }
 
-    /// Takes over what the table said in answer to `event`. A new request stands in line first.
+    /// Applies `event` and its effects to the model. A new request is queued first.
     pub(super) fn see(&mut self, now: BootTime, event: &Event, effects: &[Effect]) {
         match *event {
             Event::Request(request) => self.line.push(request),
@@ -91,7 +91,7 @@ impl Naive {
                     let alive = self.held.iter().any(|known| {
                         known.grant.id == *id && known.grant.fence == *fence && !known.dying
                     });
-                    assert!(!alive, "a living grant was called fenced");
+                    assert!(!alive, "a valid grant was reported as fenced");
                 }
             }
         }
@@ -134,7 +134,7 @@ impl Naive {
     }
 
     fn rescued(&self, event: &Event, req: RequestId) -> Request {
-        let Event::Rescue(rescue) = *event else { panic!("{req} granted out of nowhere") };
+        let Event::Rescue(rescue) = *event else { panic!("{req} was granted without a request") };
         assert_eq!(rescue.req, req);
         let request = rescue_as_request(&rescue);
         assert!(!self.blocked(&request, &self.line));
@@ -170,9 +170,9 @@ impl Naive {
         assert!(!dying, "lost twice");
         let gone = *event == Event::Gone { session: grant.session };
         let away = self.away.contains(&grant.session);
-        assert!(gone || self.wanted(&grant), "taken for nobody");
+        assert!(gone || self.wanted(&grant), "revoked without a waiter");
         let answered_late = now >= grant.min_until + RECALL_PROGRESS;
-        assert!(gone || away || answered_late, "taken from a live session too early");
+        assert!(gone || away || answered_late, "revoked from a live session too early");
         let known = self.held.iter_mut().find(|known| known.grant.id == id);
         known.expect("looked up above").dying = true;
     }
@@ -190,7 +190,7 @@ impl Naive {
             assert_eq!(known.grant, info.grant);
             assert_eq!(known.dying, info.state == State::Revoking);
             if info.state == State::Held {
-                assert!(!self.wanted(&info.grant), "nobody asked the holder");
+                assert!(!self.wanted(&info.grant), "the holder was not recalled");
             }
             if self.wanted(&info.grant) && self.away.contains(&info.grant.session) {
                 assert!(known.dying, "K12");

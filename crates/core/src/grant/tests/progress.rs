@@ -1,4 +1,4 @@
-//! Holders that were asked for their grant and are not done yet (row K7).
+//! Recalled holders that are still making progress (row K7).
 
 use super::*;
 use crate::limits;
@@ -6,7 +6,7 @@ use crate::limits;
 const A: u64 = 1;
 const B: u64 = 2;
 
-/// Somebody waits patiently for a grant, which is taken at this time at the latest.
+/// A recalled grant with a long-lived waiter, and the hard deadline of the recall.
 fn recalled() -> (Bench, Grant, BootTime) {
     let mut b = Bench::new();
     let grant = b.write(1, A);
@@ -29,7 +29,7 @@ fn k7_progress_moves_the_soft_deadline_up_to_the_hard_one() {
         assert_eq!(progress(&mut b, A, second), []);
     }
     assert_eq!(b.table.next_deadline(), Some(hard));
-    // Neither repeated news nor somebody else's counts.
+    // Repeated reports and reports from another session do not count.
     progress(&mut b, A, 4);
     progress(&mut b, B, 100);
     assert_eq!(b.wait(9_000), [journal_lost(grant)]);
@@ -60,7 +60,7 @@ fn k7_progress_during_the_term_does_not_shorten_it() {
 }
 
 #[test]
-fn k7_commit_that_waits_for_others_is_no_lack_of_progress() {
+fn k7_commit_in_flight_counts_as_progress() {
     let (mut b, grant, hard) = recalled();
     let commits = |b: &mut Bench, begins| {
         b.step(Event::Commits { session: SessionId(A), id: grant.id, begins })
@@ -73,7 +73,7 @@ fn k7_commit_that_waits_for_others_is_no_lack_of_progress() {
     assert_eq!(b.wait(10_000), [journal_lost(grant)]);
 }
 
-/// A client releases a lease that it does not know, which the server took for its `truncate`.
+/// A client releases an unknown lease, which the server acquired for the client's `truncate`.
 #[test]
 fn regression_k8_release_takes_effect_after_the_commit_in_flight() {
     let (mut b, grant, _) = recalled();

@@ -76,8 +76,8 @@ impl World {
     }
 
     fn step(&mut self, event: Event) {
-        // A session over or back is told to the table at once; time brings its effects first, and
-        // the observer must see them under the old state.
+        // Run expired deadlines first, because the model must see their effects before the event
+        // changes the session's state.
         let due = self.b.step(Event::Tick);
         self.naive.see(self.b.now, &Event::Tick, &due);
         let effects = self.b.step(event);
@@ -176,7 +176,7 @@ impl World {
         RequestId(self.next_req)
     }
 
-    /// A new leader: everybody reclaims what was not being taken.
+    /// Fails over to a new leader. Sessions reclaim all grants that were not being revoked.
     fn restart(&mut self) {
         self.leader += 1;
         self.b.table = GrantTable::new();
@@ -201,8 +201,8 @@ impl World {
 }
 
 proptest! {
-    /// I1, I2, I3, I11, I12 after every step; the table equals the naive lists; whoever waits has
-    /// a reason to, and the holder has been asked.
+    /// After every step: I1, I2, I3, I11 and I12 hold, the table equals the model, every waiter is
+    /// blocked, and the blocking holder was recalled.
     #[test]
     fn grants_keep_their_invariants_on_every_schedule(ops in prop::collection::vec(op(), 1..150)) {
         let mut world = World::new();

@@ -40,17 +40,17 @@ fn k1_grant_takes_the_free_part_of_desired_around_required() {
 }
 
 #[test]
-fn k2_own_grant_answers_at_once() {
+fn k2_own_grant_satisfies_the_request_immediately() {
     let mut b = Bench::new();
     let grant = b.write(1, A);
     let effects = b.request(2, A, Mode::Read);
     assert_eq!(effects, [Effect::Granted { req: RequestId(2), grant, fresh: false }]);
 }
 
-/// The name server takes a lease in a session's place, and the session's own program asks for it before
-/// that is over: it keeps it.
+/// The name server acquires a lease on behalf of a session. If the session requests the lease
+/// before the server releases it, the session keeps it.
 #[test]
-fn regression_k2_grant_that_was_passing_stays_with_the_client_that_asks_for_it() {
+fn regression_k2_passing_grant_stays_with_the_client_that_requests_it() {
     let mut bench = Bench::new();
     let ask = |bench: &Bench, req, passing| Request { passing, ..bench.ask(req, A, Mode::Write) };
     let (ours, theirs) = (ask(&bench, 1, true), ask(&bench, 2, false));
@@ -62,8 +62,8 @@ fn regression_k2_grant_that_was_passing_stays_with_the_client_that_asks_for_it()
     assert!(!granted(&bench.step(Event::Request(again))).unwrap().passing);
 }
 
-/// A session that reads under a lock truncates the file by its name: the lock is there afterwards. Only a
-/// write grant of its own takes the lock's place.
+/// A session that holds a read lock truncates the file by path and keeps the lock. Only a write
+/// grant that it requested itself replaces the lock.
 #[test]
 fn regression_k1_passing_grant_leaves_its_session_the_read_grant() {
     let mut bench = Bench::new();
@@ -105,7 +105,7 @@ fn k3_nonblocking_request_is_refused_without_recall() {
 }
 
 #[test]
-fn k4_conflicting_request_waits_and_the_holder_hears_what_is_left_of_its_term() {
+fn k4_conflicting_request_waits_and_recall_states_the_remaining_term() {
     let mut b = Bench::new();
     let grant = b.write(1, A);
     b.wait(2_000);
@@ -117,7 +117,7 @@ fn k4_conflicting_request_waits_and_the_holder_hears_what_is_left_of_its_term() 
 }
 
 #[test]
-fn k5_next_grant_is_recalled_for_the_rest_of_the_line_at_once() {
+fn k5_next_grant_is_recalled_immediately_for_remaining_waiters() {
     let mut b = Bench::new();
     let first = b.write(1, A);
     b.request(2, B, Mode::Write);
@@ -144,7 +144,7 @@ fn k6_recall_deadlines_count_from_the_end_of_the_term() {
 }
 
 #[test]
-fn k8_release_gives_the_bytes_to_the_next_in_line() {
+fn k8_release_grants_the_range_to_the_next_waiters() {
     let mut b = Bench::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Read);
@@ -176,7 +176,7 @@ fn k9_release_and_commit_of_another_grant_are_fenced() {
 }
 
 #[test]
-fn k10_unanswered_recall_is_taken_but_not_given_before_it_is_durable() {
+fn k10_unanswered_recall_revokes_but_regrants_only_when_durable() {
     let mut b = Bench::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
@@ -190,7 +190,7 @@ fn k10_unanswered_recall_is_taken_but_not_given_before_it_is_durable() {
 }
 
 #[test]
-fn k10_recall_that_ran_out_with_nobody_waiting_takes_nothing_until_somebody_asks() {
+fn k10_expired_recall_revokes_only_when_a_request_waits() {
     let mut b = Bench::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
@@ -216,7 +216,7 @@ fn k11_durable_loss_frees_the_bytes() {
 }
 
 #[test]
-fn k12_holder_that_is_away_loses_to_the_first_who_wants_it() {
+fn k12_lapsed_holder_loses_its_grant_to_the_first_request() {
     let mut b = Bench::new();
     let grant = b.write(1, A);
     assert_eq!(b.step(Event::Lapsed { session: SessionId(A) }), []);
@@ -225,7 +225,7 @@ fn k12_holder_that_is_away_loses_to_the_first_who_wants_it() {
 }
 
 #[test]
-fn k12_lapse_takes_what_others_wait_for_and_its_own_requests_leave_the_line() {
+fn k12_lapse_revokes_wanted_grants_and_fails_own_requests() {
     let mut b = Bench::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
@@ -252,7 +252,7 @@ fn k12_session_that_comes_back_without_conflict_keeps_everything() {
 }
 
 #[test]
-fn k13_gone_drops_reads_and_waiters_and_takes_writes_by_force() {
+fn k13_gone_drops_reads_and_waiters_and_revokes_writes() {
     let mut b = Bench::new();
     let write = b.write(1, A);
     let other = Request { ino: Ino(8), ..b.ask(2, A, Mode::Read) };
@@ -283,7 +283,7 @@ fn count_of_a_session_is_what_it_holds_and_waits_for() {
 }
 
 #[test]
-fn k14_cancel_and_deadline_leave_the_line() {
+fn k14_cancel_and_deadline_remove_the_waiter() {
     let mut b = Bench::new();
     b.write(1, A);
     b.wait(limits::LEASE_HOLD_MIN.as_millis() as u64);
@@ -366,7 +366,7 @@ fn k17_reclaim_restores_the_grant_with_its_old_fence() {
 }
 
 #[test]
-fn k17_reclaim_in_conflict_or_never_given_is_fenced() {
+fn k17_conflicting_or_never_issued_reclaim_is_fenced() {
     let mut b = Bench::new();
     let held = b.write(1, A);
     let last = b.seq.last().0;
@@ -394,7 +394,7 @@ fn k17_reclaim_in_conflict_or_never_given_is_fenced() {
 }
 
 #[test]
-fn k18_rescue_gives_a_new_grant_if_nobody_wants_it() {
+fn k18_rescue_issues_a_new_grant_without_conflicts() {
     let mut b = Bench::new();
     let lost = b.write(1, A);
     b.request(2, B, Mode::Write);
@@ -414,7 +414,7 @@ fn k18_rescue_gives_a_new_grant_if_nobody_wants_it() {
     let effects = b.step(Event::Rescue(rescue(4)));
     let saved = granted(&effects).expect("free");
     assert!(saved.fence > next.fence && saved.mode == Mode::Write);
-    // Not lost at all: the session hears of its own grant.
+    // If the grant was not lost, the session receives its existing grant.
     let own = Effect::Granted { req: RequestId(5), grant: saved, fresh: false };
     assert_eq!(b.step(Event::Rescue(rescue(5))), [own]);
 }
@@ -438,7 +438,7 @@ fn pump_grants_neighbouring_readers_together_and_no_reader_before_an_earlier_wri
 }
 
 #[test]
-fn i11_every_step_first_does_what_time_has_brought() {
+fn i11_every_step_handles_expired_deadlines_first() {
     let mut b = Bench::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);

@@ -1,5 +1,5 @@
-//! Delegations under random schedules: while a directory is one session's, nobody else is promised
-//! anything of it, none outlives the promise it stands on, and who believes to have one has it.
+//! Delegations under random schedules. No other session has a promise on a delegated directory, no
+//! delegation outlives its promise, and client and server agree on the holder.
 
 use crate::hub::{Config, Effect, Event, Hold, Hub, IntentKey, Item, Key, MutationId, Push};
 use crate::seq::Sequencer;
@@ -12,13 +12,13 @@ const DIRS: u64 = 2;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A session changes a name: on to the answer if nobody has to be waited for.
+    /// A session changes an entry; the change completes unless it must wait for acks.
     Change(u64, u64),
-    /// A session looks, as the shell does it: a delegation to another ends first.
+    /// A session reads. As in the shell, another session's delegation is recalled first.
     Look(u64, u64, bool),
-    /// A session hears its oldest push, and answers.
+    /// A session receives its oldest push and sends the ack.
     Hear(u64),
-    /// Its oldest answer arrives.
+    /// Its oldest ack arrives.
     Ack(u64),
     Forget(u64, u64),
     Void(u64),
@@ -44,9 +44,9 @@ struct World {
     next: u64,
     unheard: BTreeMap<u64, VecDeque<(u64, Vec<Item>)>>,
     answers: BTreeMap<u64, VecDeque<u64>>,
-    /// Mutations by number: who makes them, and the directory they change.
+    /// Mutations by ID, with their origin and directory.
     changes: BTreeMap<u64, (SessionId, Option<Ino>)>,
-    /// Delegations that sessions were told of and have not heard the end of.
+    /// The delegations that the clients believe they hold.
     believed: BTreeSet<(SessionId, Ino)>,
 }
 
@@ -152,7 +152,7 @@ impl World {
             assert_eq!(
                 self.hub.promises.delegate(*dir),
                 Some(*session),
-                "{session} believes in it"
+                "{session} believes that it holds the delegation"
             );
         }
         for dir in (10..10 + DIRS).map(Ino) {
@@ -170,7 +170,7 @@ impl World {
 
 proptest! {
     #[test]
-    fn delegated_directory_is_known_to_its_holder_alone(steps in prop::collection::vec(step(), 1..80)) {
+    fn delegated_directory_is_promised_only_to_its_holder(steps in prop::collection::vec(step(), 1..80)) {
         let mut world = World {
             hub: Hub::new(Config::default()),
             seq: Sequencer::new(1),
@@ -188,10 +188,9 @@ proptest! {
     }
 }
 
-/// Acks come late: what a client answers to a server that was killed reaches the next one, and what it
-/// answers in a session that ended reaches the next one, too.
+/// A late ack can reach the next server run or the client's next session.
 #[test]
-fn push_has_a_number_that_no_late_ack_has() {
+fn late_ack_never_matches_a_new_push() {
     let (dir, client) = (Ino(10), SessionId(1));
     let above = 5 << 48;
     let config = Config { pushes_above: above, ..Config::default() };
@@ -216,10 +215,10 @@ fn push_has_a_number_that_no_late_ack_has() {
     assert!(above < first && first < second, "{first} {second}");
 }
 
-/// A session had a directory to itself when the server was killed: whoever looks waits for its answer,
-/// also when it comes back only then, and no longer than for the session itself.
+/// A session held a delegation when the server was killed. A reader waits until that session
+/// answers, even if it reconnects only later, or until the session ends.
 #[test]
-fn delegation_of_before_a_start_is_waited_for_until_it_is_answered_or_given_up() {
+fn delegation_from_before_restart_lasts_until_ack_or_session_end() {
     let (dir, holder, other) = (Ino(10), SessionId(1), SessionId(2));
     for given_up in [false, true] {
         let (mut hub, mut seq) = (Hub::new(Config::default()), Sequencer::new(1));
@@ -239,7 +238,7 @@ fn delegation_of_before_a_start_is_waited_for_until_it_is_answered_or_given_up()
         assert!(!asked.iter().any(is_ready));
         step(Event::Activate { session: holder });
         let again = step(Event::Attach { session: holder });
-        assert_eq!(again.iter().find_map(is_asked), Some(number), "it may not have heard of it");
+        assert_eq!(again.iter().find_map(is_asked), Some(number), "the recall must be resent");
         let answered = step(match given_up {
             true => Event::Gone { session: holder },
             false => Event::Ack { session: holder, number, open: Vec::new(), keep: Vec::new() },

@@ -1,4 +1,4 @@
-//! Random intents against a list of who came first.
+//! Random intents, checked against their order of arrival.
 
 use crate::hub::intent::Intents;
 use crate::hub::{Hold, IntentKey, MutationId};
@@ -35,9 +35,9 @@ struct Checked {
 impl Checked {
     fn grant(&mut self, m: MutationId) {
         for other in &self.running {
-            assert!(!conflict(&self.wants[&m], &self.wants[other]), "{m} runs beside {other}");
+            assert!(!conflict(&self.wants[&m], &self.wants[other]), "{m} runs concurrently with {other}");
         }
-        // Who wants one key only can be held up by nothing but that key: strictly in order.
+        // Mutations with a single key are granted strictly in order.
         if self.wants[&m].len() == 1 {
             for (earlier, keys) in self.wants.range(..m) {
                 let waits = !self.running.contains(earlier);
@@ -75,7 +75,7 @@ proptest! {
             if !some.is_empty() {
                 all.finish(*which.get(&some));
             }
-            // Nobody waits without reason: some key it wants is held or awaited by another.
+            // Every waiter has a key that another mutation holds or waits for.
             for (m, keys) in all.wants.iter().filter(|(m, _)| !all.running.contains(m)) {
                 prop_assert!(!all.intents.granted(*m));
                 let others = all.wants.iter().filter(|(o, _)| *o != m);

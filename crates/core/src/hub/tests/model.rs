@@ -1,4 +1,4 @@
-//! A model client: caches what it is promised, forgets what it is told to, answers in order.
+//! A model client. It caches promised state, applies invalidations and acknowledges in order.
 
 use crate::hub::{Event, Item, Key, Push};
 use crate::{BootTime, Ino, Seq, SessionId, name::Name};
@@ -30,7 +30,7 @@ impl Entry {
     }
 }
 
-/// What an item says about.
+/// The cache entries that an item invalidates.
 pub fn touched(item: &Item) -> Vec<Entry> {
     let listed = |dir: &Ino, names: &mut dyn Iterator<Item = Name>| {
         let mut all: Vec<Entry> = names.map(|n| Entry::Name(*dir, n)).collect();
@@ -47,7 +47,7 @@ pub fn touched(item: &Item) -> Vec<Entry> {
     }
 }
 
-/// An answer on its way; it may be overtaken by pushes and by other answers.
+/// A reply in flight. Pushes and other replies may overtake it.
 #[derive(Debug)]
 pub struct Reply {
     pub values: Vec<(Entry, u64, bool)>,
@@ -55,7 +55,7 @@ pub struct Reply {
     pub life: u32,
     /// `Forget`s of this client that the server had handled.
     pub forgets: u32,
-    /// Answers an own change of these entries; with the inodes it was said to have open.
+    /// For a reply to the client's own change: its entries and the inodes reported as open.
     pub own: Option<(u64, Vec<Entry>, Vec<Ino>)>,
 }
 
@@ -73,12 +73,12 @@ pub struct Client {
     pub outbox: VecDeque<Event>,
     pub replies: Vec<Reply>,
     pub open: BTreeSet<Ino>,
-    /// Inodes the server was told to be open.
+    /// Inodes reported to the server as open.
     pub held: BTreeSet<Ino>,
     pub life: u32,
     pub forgets_sent: u32,
     pub forgets_done: u32,
-    /// Own changes without answer yet.
+    /// The client's own changes that await a reply.
     pub own: BTreeMap<u64, Vec<Entry>>,
 }
 
@@ -139,7 +139,7 @@ impl Client {
         self.outbox.push_back(Event::Ack { session, number, open, keep: Vec::new() });
     }
 
-    /// Gives up to `count` promises back.
+    /// Releases up to `count` promises.
     pub fn give_up(&mut self, count: usize) {
         let keys: BTreeSet<Key> = self.cache.keys().map(Entry::key).collect();
         let keys: Vec<Key> = keys.into_iter().take(count).collect();
@@ -204,7 +204,7 @@ impl Client {
         self.forgets_sent = self.forgets_done;
     }
 
-    /// The stream broke: what was under way is lost; what is no answer is sent again.
+    /// Breaks the stream. Pushes and acks in flight are lost; other messages are resent.
     pub fn cut(&mut self) {
         self.inbox.clear();
         self.outbox.retain(|e| !matches!(e, Event::Ack { .. }));

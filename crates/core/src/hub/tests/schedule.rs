@@ -25,7 +25,7 @@ enum Stage {
 struct Change {
     stage: Stage,
     origin: usize,
-    /// That of the origin when it asked.
+    /// The origin's `life` at the time of the request.
     life: u32,
     intents: Vec<(IntentKey, Hold)>,
     items: Vec<Item>,
@@ -109,12 +109,12 @@ impl World {
                 };
                 self.changes[&m].intents.iter().any(same)
             });
-            assert!(!(running && clash), "{m} runs beside {other}");
+            assert!(!(running && clash), "{m} runs concurrently with {other}");
         }
         self.changes.get_mut(&m).unwrap().stage = Stage::Granted;
     }
 
-    /// I20: nobody has it open, and the minute is over.
+    /// I20: no client has it open, and the grace period is over.
     fn free(&mut self, ino: Ino) {
         assert!(self.now.since(self.unlinked[&ino]) >= config().orphan_grace);
         for client in &mut self.clients {
@@ -151,7 +151,7 @@ impl World {
         self.step(Event::Begin { m: MutationId(m), origin, intents });
     }
 
-    /// Moves one change a step on.
+    /// Advances one change by one stage.
     fn advance(&mut self, m: u64, abort: bool) {
         let change = &self.changes[&m];
         let gone = change
@@ -185,7 +185,7 @@ impl World {
         self.step(Event::Abort { m: MutationId(m) });
     }
 
-    /// The change happens: nobody but its origin may still have the old state.
+    /// Applies the change. Only its origin may still cache the old state.
     fn apply(&mut self, m: u64) {
         let change = self.changes.get_mut(&m).unwrap();
         change.stage = Stage::Applied;
@@ -205,7 +205,7 @@ impl World {
         }
     }
 
-    /// The origin is told; the answer is built after the promises were given.
+    /// Replies to the origin. The reply is built after the promises were issued.
     fn answer(&mut self, m: u64, kept: &[Key]) {
         let change = self.changes.remove(&m).unwrap();
         let lost = |ino: &Ino| change.items.contains(&Item::Nlink0 { ino: *ino });
@@ -232,7 +232,7 @@ impl World {
         self.clients[client].replies.push(Reply { values, as_of, life, forgets, own: None });
     }
 
-    /// Opens from the cache without a word, or asks.
+    /// Opens from the cache if possible, and otherwise contacts the server.
     fn open(&mut self, client: usize, ino: Ino) {
         let entry = Entry::Attr(ino);
         let opener = &self.clients[client];
@@ -240,10 +240,10 @@ impl World {
             return;
         }
         let known = opener.cache.get(&entry).map(|(_, ver)| *ver);
-        // What it knows to have no link it does not open without asking, promise or not.
+        // A file known to be unlinked is never opened from the cache, even with a promise.
         let no_link = self.unlinked.contains_key(&ino) && known == self.state.get(&entry).copied();
         if known.is_none() || no_link || opener.changing(&entry) {
-            // On the control stream, or an `OrphanDone` still under way would undo it.
+            // Use the control stream, or an `OrphanDone` in flight would undo the hold.
             while !self.clients[client].outbox.is_empty() {
                 self.deliver_out(client);
             }
@@ -307,7 +307,7 @@ impl World {
                 let current = self.state.get(entry).copied().unwrap_or_default();
                 let name = format!("{} {entry:?}", client.id);
                 if matches!(entry, Entry::Attr(ino) if self.freed.contains(ino)) {
-                    continue; // nothing is left to be right or wrong about
+                    continue; // the inode no longer exists
                 }
                 assert!(*ver == current || client.changing(entry), "{name} is stale");
                 let promised = self.hub.promised(client.id, entry.key());
@@ -368,7 +368,7 @@ impl World {
         self.check_open();
     }
 
-    /// Lets everything come to its end: nothing may be stuck, nothing may be left over.
+    /// Runs everything to completion and checks that nothing is stuck or leaked.
     fn finish(&mut self) {
         for client in 0..3 {
             while !self.clients[client].live {

@@ -133,7 +133,7 @@ fn show(effect: &Effect) -> String {
     text + "\n"
 }
 
-/// Words with this prefix, without it.
+/// Parses the words that have `prefix`, after stripping it.
 fn with<'a, T>(words: &[&'a str], prefix: &str, parse: impl Fn(&'a str) -> T) -> Vec<T> {
     words.iter().filter_map(|w| w.strip_prefix(prefix)).map(parse).collect()
 }
@@ -311,6 +311,6 @@ fn hot_key_gets_no_promises_for_a_while() {
 }
 
 #[test]
-fn delegations_end_before_others_look() {
+fn delegations_end_before_other_sessions_read() {
     run("delegations");
 }
