@@ -1,4 +1,4 @@
-//! What the daemon of a mount says and does when `dfs` asks it.
+//! Tests of the `dfs` commands that query or control a mount daemon.
 
 mod cache;
 mod recovered;
@@ -13,7 +13,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(180);
-/// No question takes longer, whatever hangs.
+/// Upper bound for any query, even while the mount hangs.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Runs `dfs` outside of all mounts.
@@ -23,14 +23,14 @@ fn dfs(args: &[&dyn AsRef<OsStr>]) -> Output {
     shell::output_within(ANSWERED_WITHIN, command)
 }
 
-/// The same, which must succeed; what it prints.
+/// Runs `dfs`, asserts success and returns its standard output.
 fn says(args: &[&dyn AsRef<OsStr>]) -> String {
     let output = dfs(args);
     assert!(output.status.success(), "{}", shell::describe(&output));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// The same as JSON, whether or not it succeeds.
+/// Runs `dfs --json` and parses the output, regardless of the exit status.
 fn json(args: &[&dyn AsRef<OsStr>]) -> Value {
     let mut args = args.to_vec();
     args.push(&"--json");
@@ -39,38 +39,38 @@ fn json(args: &[&dyn AsRef<OsStr>]) -> Value {
         .unwrap_or_else(|_| panic!("{}", shell::describe(&output)))
 }
 
-/// What the mount says of itself.
+/// Returns the mount's entry in `dfs status`.
 fn status(mount: &Mount) -> Value {
     json(&[&"status", &mount.path()])["mounts"][0].clone()
 }
 
-/// A shell with a file of a mount. This program has none open: each program that it starts would close them,
-/// and wait for what hangs.
+/// Starts a shell that uses a file on a mount. The test process must not open such files itself:
+/// every child it spawns would close them on exec and block on the hung mount.
 fn shell_with(path: &Path, script: &str) -> Child {
     let mut command = Command::new("sh");
     command.args(["-c", script]).arg(path).stdin(Stdio::piped()).stderr(Stdio::null());
     command.spawn().expect("cannot start a shell")
 }
 
-/// Waits until a program has ended by itself.
+/// Waits for a child process to exit.
 fn ends(mut child: Child) {
-    wait::until(LIMIT, "the end of a program", || child.try_wait().unwrap());
+    wait::until(LIMIT, "a child process to exit", || child.try_wait().unwrap());
 }
 
 #[test]
-fn asked_mount_says_what_is_unsaved_and_whom_a_program_waits_for() {
+fn asked_mount_reports_unsaved_files_and_what_blocks_a_process() {
     world::run(LIMIT, |w| {
         let (server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), b"of both").unwrap();
         let mut holder = shell_with(&b.at("f"), "exec 3>\"$0\"; : >\"$0.held\"; read end");
         wait::until_true(LIMIT, "the file to be held", || b.at("f.held").exists());
         assert!(a.at("f.held").exists());
-        // Else it would give the file back after its guaranteed time.
+        // Otherwise it would release the lease when its guaranteed time expires.
         b.daemon().stop();
         let blocked = shell_with(&a.at("f"), "exec 3>>\"$0\"");
         let pid = blocked.id().to_string();
         let of_b = b.path().to_string_lossy().into_owned();
-        wait::until_true(LIMIT, "the other mount to be named", || {
+        wait::until_true(LIMIT, "the other mount to be reported", || {
             let why = json(&[&"why", &pid]);
             let said = &why[0];
             said["waits_for"] == "lease" && said["whom"][0].as_str().unwrap().contains(&of_b)
@@ -78,7 +78,7 @@ fn asked_mount_says_what_is_unsaved_and_whom_a_program_waits_for() {
         let text = says(&[&"why", &a.at("f")]);
         assert!(text.starts_with(&format!("pid {pid} (sh) opens ")), "{text}");
         assert!(says(&[&"why", &a.at("nothing")]).starts_with("nobody waits for "));
-        // A daemon that is stopped does not keep who asks.
+        // A stopped daemon does not block the caller.
         let stopped = status(&b);
         assert!(stopped["error"].as_str().unwrap().contains("does not answer"), "{stopped}");
         b.daemon().resume();
@@ -88,16 +88,16 @@ fn asked_mount_says_what_is_unsaved_and_whom_a_program_waits_for() {
 
         let mut writer =
             shell_with(&a.at("g"), "exec 3>\"$0\"; read go; printf 'only here' >&3; read end");
-        wait::until_true(LIMIT, "the file to be made", || b.at("g").exists());
+        wait::until_true(LIMIT, "the file to be created", || b.at("g").exists());
         server.kill();
         writer.stdin.as_mut().unwrap().write_all(b"go\n").unwrap();
-        wait::until_true(LIMIT, "the unsaved file to be named", || {
+        wait::until_true(LIMIT, "the unsaved file to be reported", || {
             let unsaved = &status(&a)["unsaved"][0];
             unsaved["path"] == a.at("g").to_string_lossy().as_ref() && unsaved["bytes"] == 9
         });
         let asks = shell_with(&a.at("unknown"), "test -e \"$0\"");
         let pid = asks.id().to_string();
-        wait::until_true(LIMIT, "the server to be named", || {
+        wait::until_true(LIMIT, "the server to be reported", || {
             json(&[&"why", &pid])[0]["waits_for"] == "server"
         });
         assert!(!dfs(&[&"health", &a.path()]).status.success());
@@ -108,16 +108,16 @@ fn asked_mount_says_what_is_unsaved_and_whom_a_program_waits_for() {
         wait::until_true(LIMIT, "all to be saved", || {
             status(&a)["unsaved"] == Value::Array(vec![])
         });
-        w.say("leases, a lost server and a stopped daemon are named");
+        w.say("leases, a lost server and a stopped daemon are reported");
     });
 }
 
 #[test]
-fn asked_mount_answers_only_root_and_who_mounted() {
+fn asked_mount_replies_only_to_root_and_mount_owner() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mut mount = w.mount(&server, "a");
-        // Where it was built others may not go.
+        // Other users may not have access to the build directory.
         let mut other = Command::new("setpriv");
         let program = programs::ours("dfs");
         let copy = w.dir().join("dfs");
@@ -129,11 +129,11 @@ fn asked_mount_answers_only_root_and_who_mounted() {
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(said.contains("only root and the user who mounted may ask"), "{said}");
 
-        // Nobody listens any more when the daemon is gone, and nothing is in the way of the next one.
+        // A dead daemon's socket refuses connections and does not obstruct the next daemon.
         mount.kill();
         assert!(status(&mount)["error"].is_string());
         mount.again();
         assert!(status(&mount)["pid"].is_number());
-        w.say("another user gets a clear answer");
+        w.say("another user gets a clear error");
     });
 }

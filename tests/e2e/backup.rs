@@ -1,4 +1,4 @@
-//! Backups under mounts.
+//! Backup and restore while clients are mounted.
 
 use dfs_tests::server::Server;
 use dfs_tests::{programs, shell, wait, world};
@@ -16,10 +16,10 @@ fn dfs(server: &Server, verb: &str, paths: &[&Path]) {
     assert!(output.status.success(), "{}", shell::describe(&output));
 }
 
-/// A client makes files in directories of its own before it says so: they are in a backup that begins when
-/// their `close` has returned. And a mount that was there before a restore shows what that has.
+/// A client defers creates in delegated directories, but a backup that starts after `close`
+/// returned must include them. A mount that predates a restore shows the restored tree.
 #[test]
-fn backup_has_what_was_closed_and_mounts_go_on_with_what_it_has() {
+fn backup_includes_closed_files_and_mounts_see_the_restore() {
     world::run(LIMIT, |w| {
         let (server, a, b) = w.two_mounts();
         let make = |text: &str| {
@@ -34,7 +34,7 @@ fn backup_has_what_was_closed_and_mounts_go_on_with_what_it_has() {
         make("x")(&want);
         make("x")(a.path());
         let (backup, data) = (w.dir().join("backup"), server.data().to_path_buf());
-        // Nobody has asked for this one yet.
+        // No other client has looked this file up yet.
         File::create(want.join("3/open")).unwrap();
         let open = File::create(a.at("3/open")).unwrap();
         dfs(&server, "backup", &[&backup]);

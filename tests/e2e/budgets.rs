@@ -1,4 +1,4 @@
-//! What every operation costs in calls, exactly.
+//! Exact RPC counts for each operation.
 
 use dfs_tests::budget::{self, Calls};
 use dfs_tests::mount::Mount;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// A server, a mount, and an empty folder on it whose listing is known.
+/// Starts a server and a mount, and creates an empty directory whose listing is cached.
 fn prepared(w: &World) -> (Server, Mount, PathBuf) {
     let server = w.server();
     let mount = w.mount(&server, "a");
@@ -23,30 +23,31 @@ fn prepared(w: &World) -> (Server, Mount, PathBuf) {
     (server, mount, folder)
 }
 
-/// Makes files until the client has numbers for more of them (`docs/design/delegated-directories.md`).
+/// Creates files until the client has preallocated inode numbers
+/// (`docs/design/delegated-directories.md`).
 fn draw_numbers(server: &Server, mount: &Mount) {
     let folder = mount.at("drawing");
     std::fs::create_dir(&folder).unwrap();
-    wait::until_true(LIMIT, "files are made without asking", || {
+    wait::until_true(LIMIT, "creates to be deferred", || {
         let file = folder.join("x");
         let ((), calls) = budget::of(server, || std::fs::write(&file, b"x").unwrap());
         std::fs::remove_file(&file).unwrap();
         !calls.contains_key("create")
     });
-    // The last removal was answered before it was carried out (`docs/design/delegated-directories.md`).
+    // The last unlink is asynchronous (`docs/design/delegated-directories.md`).
     std::fs::File::open(&folder).unwrap().sync_all().unwrap();
 }
 
-/// What making small files and closing them at once costs: a commit each, and one more where 10 ms
-/// passed in between.
+/// Asserts that creating and immediately closing small files costs one commit each, plus one for a
+/// file that stayed open for 10 ms.
 fn one_commit_each((server, folder): (&Server, &Path), files: u64, work: impl FnOnce()) {
     let before = budget::calls(server);
     work();
     let commits = || budget::since(server, &before).get("commit").copied().unwrap_or(0);
-    // A close is answered before the server has counted its commit (`docs/design/delegated-directories.md`).
+    // `close` returns before the server counts its commit.
     wait::until_true(LIMIT, "commits of all files", || commits() >= files);
     let calls = budget::since(server, &before);
-    // When this returns the server has heard of everything.
+    // After this, the server has received everything.
     std::fs::File::open(folder).unwrap().sync_all().unwrap();
     let (commits, slow) = (commits(), files + files / 2);
     assert!(calls.len() == 1 && (files..=slow).contains(&commits), "{files} files: {calls:?}");
@@ -56,7 +57,7 @@ fn costs(server: &Server, what: &str, want: &[(&str, u64)], work: impl FnOnce())
     let (want, before) = (budget::exactly(want), budget::calls(server));
     work();
     let calls = || budget::since(server, &before);
-    // A removal is answered before the server has counted it (`docs/design/delegated-directories.md`).
+    // `unlink` returns before the server counts it.
     wait::until_true(LIMIT, &format!("calls of {what}: {want:?}"), || {
         budget::total(&calls()) >= budget::total(&want)
     });
@@ -64,7 +65,7 @@ fn costs(server: &Server, what: &str, want: &[(&str, u64)], work: impl FnOnce())
 }
 
 #[test]
-fn budget_changes_of_names_cost_one_call_each() {
+fn budget_namespace_changes_cost_one_call_each() {
     world::run(LIMIT, |w| {
         let (server, _mount, d) = prepared(w);
         std::fs::write(d.join("f"), b"x").unwrap();
@@ -118,7 +119,7 @@ fn budget_attribute_changes_cost_one_call_each() {
 }
 
 #[test]
-fn budget_promised_things_cost_nothing() {
+fn budget_data_under_callback_promises_costs_no_calls() {
     world::run(LIMIT, |w| {
         let (server, mount, d) = prepared(w);
         let other = w.mount(&server, "b");
@@ -138,7 +139,7 @@ fn budget_promised_things_cost_nothing() {
                 assert_eq!(std::fs::read(d.join("f")).unwrap(), b"content");
             };
             all();
-            costs(&server, "all that is promised", &[], || (0..10).for_each(|_| all()));
+            costs(&server, "cached operations", &[], || (0..10).for_each(|_| all()));
         }
         w.say("stat, failed lookup, readdir, readlink, getxattr, open + read + close: 0 calls");
     });
@@ -169,7 +170,7 @@ fn budget_open_of_an_uncached_file_costs_one_call() {
     });
 }
 
-/// Calls of one kind.
+/// Returns the number of calls of one kind.
 fn count(calls: &Calls, verb: &str) -> u64 {
     calls.get(verb).copied().unwrap_or(0)
 }
@@ -183,7 +184,7 @@ fn budget_names_looked_up_one_by_one_cost_a_listing() {
         let other = w.mount(&server, "b");
         let ((), calls) = budget::of(&server, || {
             for n in 0..files {
-                // In an order of its own, half of them missing.
+                // Scattered order; half of the names do not exist.
                 let n = n * 77 % files;
                 assert_eq!(sys::look(&other.at(format!("d/{n}"))).unwrap().numbers[5], 1);
                 sys::look(&other.at(format!("d/none-{n}"))).unwrap_err();
@@ -191,7 +192,7 @@ fn budget_names_looked_up_one_by_one_cost_a_listing() {
         });
         assert_eq!(count(&calls, "readdir"), 1, "{calls:?}");
         assert!(budget::total(&calls) < files / 2, "{} names: {calls:?}", 2 * files);
-        // What was listed is told of changes like what was asked for.
+        // Entries cached from a listing are invalidated like entries cached from a lookup.
         std::fs::write(d.join("none-7"), b"two").unwrap();
         std::fs::remove_file(d.join("7")).unwrap();
         assert_eq!(std::fs::read(other.at("d/none-7")).unwrap(), b"two");
@@ -201,7 +202,7 @@ fn budget_names_looked_up_one_by_one_cost_a_listing() {
 }
 
 #[test]
-fn budget_small_files_read_one_after_the_other_come_many_with_one_call() {
+fn budget_sequential_small_file_reads_are_batched() {
     world::run(LIMIT, |w| {
         let (server, _mount, d) = prepared(w);
         let files = 200;
@@ -220,7 +221,7 @@ fn budget_small_files_read_one_after_the_other_come_many_with_one_call() {
         });
         let together = count(&calls, "getcontents");
         assert!(together > 0 && budget::total(&calls) <= files / 10, "{calls:?}");
-        // In an order of its own, half of them missing, it costs no more calls than there are files.
+        // In an order other than the listing's, the cost is at most one call per file.
         let third = w.mount(&server, "c");
         assert_eq!(sys::names(&third.at("d")).unwrap().len() as u64, files);
         let ((), scattered) = budget::of(&server, || {
@@ -230,7 +231,7 @@ fn budget_small_files_read_one_after_the_other_come_many_with_one_call() {
             }
         });
         assert!(budget::total(&scattered) <= files, "{scattered:?}");
-        // What was fetched before anybody wanted it is as fresh as all else.
+        // Prefetched data is invalidated like any other cached data.
         (files / 2..files).step_by(2).for_each(|n| write(n, 2));
         for n in 0..files {
             let round = if n >= files / 2 && n % 2 == 0 { 2 } else { 1 };
@@ -247,7 +248,7 @@ fn make_with_attributes(dir: &Path, n: u64) {
     file.set_permissions(std::fs::Permissions::from_mode(0o640)).unwrap();
     std::os::unix::fs::fchown(&file, Some(5), Some(6)).unwrap();
     file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1_000_000_000)).unwrap();
-    // What stays as it is rides along, and times do.
+    // No-op attribute changes and timestamps are piggybacked on the commit.
     file.set_permissions(std::fs::Permissions::from_mode(0o640)).unwrap();
 }
 
@@ -272,7 +273,7 @@ fn budget_create_write_close_costs_one_call() {
         let ((), calls) =
             budget::of(&server, || (0..files).for_each(|n| make_with_attributes(&d, n)));
         let count = |call| count(&calls, call);
-        // One that was told in the meantime, because the machine is busy, costs a call for each change.
+        // On a busy machine a create may be sent early; each later change then costs a call.
         assert!(count("commit") <= files + files / 2, "{calls:?}");
         assert!(count("setattr") <= files && count("create") == 0, "{calls:?}");
         let calls = &[("setattr", 2), ("commit", 1)];
@@ -288,17 +289,17 @@ fn budget_create_write_close_costs_one_call() {
         let seen = sys::look(&other.at("d/attributes0")).unwrap();
         assert_eq!(seen.numbers[1..], [0o100640, 1, 5, 6, 1]);
         assert_eq!(seen.times[0], 1_000_000_000);
-        // Another client knows the directory now.
+        // The directory is now shared with another client.
         costs(&server, "in a shared directory", &[("create", 1), ("commit", 1)], || {
             std::fs::write(d.join("shared"), b"x").unwrap();
         });
         assert_eq!(std::fs::read(other.at("d/shared")).unwrap(), b"x");
-        w.say(format!("{} small files, 1 call each; attributes ride along", 2 * files));
+        w.say(format!("{} small files, 1 call each; attributes are piggybacked", 2 * files));
     });
 }
 
 #[test]
-fn budget_names_in_a_new_folder_are_not_looked_up() {
+fn budget_new_directory_needs_no_lookups() {
     world::run(LIMIT, |w| {
         let (server, mount, d) = prepared(w);
         draw_numbers(&server, &mount);
@@ -314,7 +315,7 @@ fn budget_names_in_a_new_folder_are_not_looked_up() {
         std::fs::write(other.at("d/new/sub/of-b"), b"by b").unwrap();
         assert_eq!(std::fs::read(mount.at("d/new/sub/of-b")).unwrap(), b"by b");
         w.say(format!(
-            "2 new folders and {files} files in them, no lookup; another's file is seen"
+            "2 new directories with {files} files, no lookup; another client's file is visible"
         ));
     });
 }
@@ -395,12 +396,12 @@ fn budget_listing_is_kept_while_other_directories_change() {
         let asked = budget::calls(&server).get("readdir").copied().unwrap_or(0) - before;
         stop.store(true, std::sync::atomic::Ordering::Relaxed);
         let changes = busy.within(LIMIT);
-        assert_eq!(asked, 0, "the listing was asked for again");
-        // What does change there is seen.
+        assert_eq!(asked, 0, "the listing was fetched again");
+        // A change in the listed directory is visible.
         std::fs::remove_file(a.at("big/0")).unwrap();
         assert_eq!(sys::names(&b.at("big")).unwrap().len(), entries - 1);
         w.say(format!(
-            "{entries} entries listed twice during {changes} changes elsewhere: 1 question"
+            "{entries} entries listed twice during {changes} changes elsewhere: 1 fetch"
         ));
     });
 }

@@ -1,5 +1,4 @@
-//! The cache on disk: its limit, full disks below it and below the server, bytes that rot in it
-//! (issue 8).
+//! The disk cache: its size limit, full client and server disks, and data corruption.
 
 mod full;
 mod many;
@@ -12,7 +11,7 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(600);
 const MIB: u64 = 1 << 20;
-/// What the cache may exceed its limit by: one file in flight, the index and the journals.
+/// How far the cache may exceed its limit: one file in flight, the index and the journals.
 const OVERHEAD: u64 = 8 * MIB;
 
 #[test]
@@ -104,7 +103,7 @@ fn cache_survives_a_remount() {
             (1..=files).for_each(|n| assert_eq!(read(n), 20_000))
         });
         let content = calls.get("object_read").copied().unwrap_or(0);
-        assert_eq!(content, 0, "content came again from the server: {calls:?}");
+        assert_eq!(content, 0, "data was fetched again: {calls:?}");
         w.say(format!(
             "{files} files read after a remount, content from the cache, calls {calls:?}"
         ));

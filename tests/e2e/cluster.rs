@@ -1,4 +1,4 @@
-//! A mount of many file stores, of which some go.
+//! Mounts of a cluster in which file stores and name servers fail.
 
 mod backup;
 mod database;
@@ -21,10 +21,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(240);
-/// Sizes on both sides of what travels with metadata, and of a stripe.
+/// Sizes below and above the inline data limit and the stripe size.
 const SIZES: [usize; 4] = [10, 70_000, 5 << 20, 13 << 20];
 
-/// Starts a file store of a name server, which has invited it if it is secured.
+/// Starts a file store for a name server, enrolling it first if authentication is enabled.
 pub fn store(w: &World, names: &Server, name: &str) -> Server {
     let data = w.dir().join(name);
     if names.data().join("security").exists() {
@@ -35,7 +35,7 @@ pub fn store(w: &World, names: &Server, name: &str) -> Server {
     builder.arg("--role=store").arg(format!("--name-server={}", names.source())).start()
 }
 
-/// What decides who leads, and what has the names.
+/// The coordination service and the metadata database of a cluster.
 pub struct Engines {
     zookeeper: zookeeper::Server,
     _postgresql: postgresql::Server,
@@ -55,14 +55,14 @@ impl Engines {
         format!("--oracle=zookeeper://{}/dfs", self.zookeeper.address)
     }
 
-    /// A name server of the cluster.
+    /// Returns a builder for a name server of the cluster.
     pub fn name_server<'w>(&self, w: &'w World, name: &str) -> ServerBuilder<'w> {
         let builder = w.server_builder().data(&w.dir().join(name)).arg("--role=name");
         let metadata = format!("--metadata={}", self.database);
         builder.arg(self.oracle()).arg(metadata).arg("--num-file-servers=3")
     }
 
-    /// One of its file stores.
+    /// Starts a file store of the cluster.
     pub fn store(&self, w: &World, name: &str) -> Server {
         let builder = w.server_builder().data(&w.dir().join(name)).arg("--role=store");
         builder.arg(self.oracle()).start()
@@ -97,13 +97,13 @@ fn check(mount: &Mount, folder: &str, seed: u8) {
 }
 
 #[test]
-fn cluster_goes_on_when_stores_and_name_server_are_killed() {
+fn cluster_survives_killed_stores_and_name_server() {
     world::run(LIMIT, |w| {
         let names = w.server_builder().arg("--role=name").arg("--num-file-servers=3").start();
         let stores: Vec<_> = (0..4).map(|i| store(w, &names, &format!("store{i}"))).collect();
         let a = w.mount(&names, "a");
         write(&a, "first", 1);
-        assert_eq!(stores.iter().map(objects).sum::<usize>(), 3 * 7, "three copies of each");
+        assert_eq!(stores.iter().map(objects).sum::<usize>(), 3 * 7, "three replicas of each object");
         check(&w.mount(&names, "b"), "first", 1);
         stores[0].kill();
         write(&a, "second", 2);
@@ -122,7 +122,7 @@ fn cluster_goes_on_when_stores_and_name_server_are_killed() {
 }
 
 #[test]
-fn cluster_spreads_a_file_as_wide_as_it_is_told() {
+fn cluster_stripes_a_file_at_the_configured_width() {
     world::run(LIMIT, |w| {
         let names =
             w.server_builder().args(["--role=name", "--num-file-servers=3", "--replicas=1"]);
@@ -130,7 +130,7 @@ fn cluster_spreads_a_file_as_wide_as_it_is_told() {
         let stores = [0, 1, 2].map(|i| store(w, &names, &format!("store{i}")));
         let (a, bytes) = (w.mount(&names, "a"), vec![7; 16 << 20]);
         let mut before = [0; 3];
-        // How many objects each store has got since it was asked last, the one with the most first.
+        // Returns how many objects each store gained since the last call, in descending order.
         let mut more = || {
             let now = stores.each_ref().map(objects);
             let mut more = [0, 1, 2].map(|i| now[i] - before[i]);
@@ -139,11 +139,11 @@ fn cluster_spreads_a_file_as_wide_as_it_is_told() {
             more
         };
         fs::write(a.at("wide"), &bytes).unwrap();
-        assert_eq!(more(), [2, 2, 0], "two of 4 MiB in each place");
+        assert_eq!(more(), [2, 2, 0], "two 4 MiB objects per replica set");
         fs::write(a.at("narrow"), "").unwrap();
         sys::set_xattr(&a.at("narrow"), "user.dfs.stripe-width", b"1").unwrap();
         fs::write(a.at("narrow"), &bytes).unwrap();
-        assert_eq!(more(), [4, 0, 0], "it says so itself");
+        assert_eq!(more(), [4, 0, 0], "the file's attribute overrides the width");
         names.kill_and_restart();
         let b = w.mount(&names, "b");
         for name in ["wide", "narrow"] {
@@ -159,7 +159,7 @@ fn cluster_spreads_a_file_as_wide_as_it_is_told() {
 }
 
 #[test]
-fn cluster_grows_out_of_a_server_that_was_alone() {
+fn cluster_grows_from_a_single_server() {
     world::run(LIMIT, |w| {
         let alone = w.server_builder().data(&w.dir().join("first")).start();
         write(&w.mount(&alone, "before"), "old", 1);
@@ -168,7 +168,7 @@ fn cluster_grows_out_of_a_server_that_was_alone() {
         let names = w.server_builder().data(&data).arg("--num-file-servers=3").start();
         let stores = ["second", "third"].map(|name| store(w, &names, name));
         for store in &stores {
-            wait::until_true(LIMIT / 4, "the store has a copy of everything", || {
+            wait::until_true(LIMIT / 4, "a replica of every object on the store", || {
                 objects(store) == 7
             });
         }
@@ -178,16 +178,16 @@ fn cluster_grows_out_of_a_server_that_was_alone() {
         check(&w.mount(&names, "b"), "new", 2);
         fs::remove_dir_all(a.at("old")).unwrap();
         for store in &stores {
-            wait::until_true(LIMIT / 4, "the space of removed files comes back", || {
+            wait::until_true(LIMIT / 4, "the space of removed files to be freed", || {
                 objects(store) <= 7
             });
         }
-        w.say("an old data folder is the first of three stores");
+        w.say("an existing data directory became the first of three stores");
     });
 }
 
 #[test]
-fn cluster_goes_on_with_the_next_name_server() {
+fn cluster_fails_over_to_the_standby_name_server() {
     world::run(LIMIT, |w| {
         let engines = Engines::start();
         let first = engines.name_server(w, "first").start();
@@ -211,12 +211,12 @@ fn cluster_goes_on_with_the_next_name_server() {
         check(&b, "second", 2);
         assert!(away < Duration::from_secs(30), "{away:?}");
         drop(stores);
-        w.say(format_args!("the second name server has taken the lead, {away:.1?} after the kill"));
+        w.say(format_args!("the second name server took over {away:.1?} after the kill"));
     });
 }
 
 #[test]
-fn cluster_goes_on_with_the_standby_of_a_database_that_nobody_reaches() {
+fn cluster_fails_over_to_the_standby_of_an_unreachable_database() {
     world::run(LIMIT, |w| {
         let (network, hosts) = Network::new(w, 4);
         let host = |i: usize| postgresql::Host { net: hosts[i].net(), ip: hosts[i].ip() };
@@ -233,7 +233,7 @@ fn cluster_goes_on_with_the_standby_of_a_database_that_nobody_reaches() {
         let _store = builder.arg("--role=store").arg(leader).start();
         let a = w.mount_builder(&names, "a").on(&hosts[2]).start();
         write(&a, "first", 1);
-        // Its connections stay open, and nothing comes over them.
+        // The primary's connections stay open but carry no traffic.
         for other in &hosts[1..] {
             network.cut(&hosts[0], other);
             network.cut(other, &hosts[0]);
@@ -246,12 +246,12 @@ fn cluster_goes_on_with_the_standby_of_a_database_that_nobody_reaches() {
         check(&b, "first", 1);
         check(&b, "second", 2);
         assert!(away < Duration::from_secs(30), "{away:?}");
-        w.say(format_args!("the standby has all, and changes went on after {away:.1?}"));
+        w.say(format_args!("the standby has all data, and writes resumed after {away:.1?}"));
     });
 }
 
 #[test]
-fn cluster_goes_on_past_a_store_that_is_full() {
+fn cluster_keeps_writing_when_one_store_is_full() {
     world::run(LIMIT, |w| {
         let names = w.server_builder().arg("--role=name").start();
         let small = w.small_disk("small", 32);
@@ -274,7 +274,7 @@ fn cluster_goes_on_past_a_store_that_is_full() {
 }
 
 #[test]
-fn cluster_makes_lost_names_anew() {
+fn cluster_rebuilds_lost_metadata() {
     world::run(LIMIT, |w| {
         let names = w.server_builder().arg("--role=name").arg("--num-file-servers=3").start();
         let stores = ["store0", "store1", "store2"].map(|name| store(w, &names, name));
@@ -285,12 +285,12 @@ fn cluster_makes_lost_names_anew() {
         let before = tree::describe(a.path());
         a.unmount();
         names.kill();
-        assert!(old.elapsed() < Duration::from_secs(15), "too slow to tell what follows");
+        assert!(old.elapsed() < Duration::from_secs(15), "too slow for the next check to be meaningful");
         names.start();
         let all = stores.iter().map(Server::source).collect::<Vec<_>>().join(",");
         let (mut tried, rebuild) = (0, ["rebuild", "--from-stores", &all, "--data"]);
-        // The next server writes what the last one had not written yet.
-        let new = wait::until(LIMIT / 3, "all names are in the stores", || {
+        // The restarted server writes the records that were pending when it was killed.
+        let new = wait::until(LIMIT / 3, "all metadata to reach the stores", || {
             tried += 1;
             let new = w.dir().join(format!("new{tried}"));
             let mut command = Command::new(programs::ours("dfs-server"));
@@ -305,6 +305,6 @@ fn cluster_makes_lost_names_anew() {
         let b = w.mount(&again, "b");
         check(&b, "kept", 1);
         assert_eq!(tree::describe(b.path()), before);
-        w.say("all names were made anew from the file stores");
+        w.say("all metadata was rebuilt from the file stores");
     });
 }

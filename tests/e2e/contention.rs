@@ -1,5 +1,5 @@
-//! Many processes on two mounts fight over one folder (issue 5): no deadlock, no stale name, no error
-//! that a local file system would not give.
+//! Many processes on two mounts contend for one directory. There must be no deadlock, no stale
+//! entry and no error that a local file system would not return.
 
 use dfs_tests::{programs, shell, sizes, sys, tree, wait, world};
 use rand::RngExt;
@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 #[test]
-fn contention_in_one_folder_is_as_on_a_local_disk() {
+fn contention_in_one_directory_behaves_like_a_local_disk() {
     world::run_alone(Duration::from_secs(400), |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::create_dir(a.at("arena")).unwrap();
@@ -41,7 +41,7 @@ fn contention_in_one_folder_is_as_on_a_local_disk() {
         }
         tree::compare(&a.at("arena"), &b.at("arena"));
         assert!(operations > 100, "only {operations} operations");
-        w.say(format!("{operations} operations of {} processes, 0 odd answers", children.len()));
+        w.say(format!("{operations} operations of {} processes, 0 unexpected results", children.len()));
     });
 }
 
@@ -62,9 +62,10 @@ fn contention_of_lock_files_has_one_winner() {
     });
 }
 
-/// A write holds the lock of the kernel that news of the removal needs, and waits for other news.
+/// A write holds the kernel lock that the unlink's invalidation needs while it waits for a later
+/// notification.
 #[test]
-fn regression_append_beside_a_removal_elsewhere_ends() {
+fn regression_append_racing_a_remote_unlink_does_not_deadlock() {
     const ROUNDS: u32 = 200;
     fn append(path: &Path) -> std::io::Result<()> {
         File::options().append(true).open(path)?.write_all(b"line\n")
@@ -83,17 +84,17 @@ fn regression_append_beside_a_removal_elsewhere_ends() {
                 0 => std::fs::rename(b.at("new"), b.at("log")).unwrap(),
                 _ => std::fs::remove_file(b.at("log")).unwrap(),
             }
-            // It may have come too late, or to a file without a name.
+            // The append may have come too late or gone to an unlinked file.
             let _ = appended.within(Duration::from_secs(30));
         }
         assert_eq!(sys::names(a.path()).unwrap(), ["new"]);
-        w.say(format!("{ROUNDS} appends beside a removal"));
+        w.say(format!("{ROUNDS} appends racing an unlink"));
     });
 }
 
-/// Who makes a name holds the lock of the directory, and waits for the file that the other one made.
+/// The creating process holds the directory lock while it waits for the other mount's file.
 #[test]
-fn regression_one_name_made_on_two_mounts_at_once_opens_on_both() {
+fn regression_file_created_concurrently_on_two_mounts_opens_on_both() {
     const ROUNDS: usize = 60;
     world::run(Duration::from_secs(400), |w| {
         let (_server, a, b) = w.two_mounts();
@@ -107,6 +108,6 @@ fn regression_one_name_made_on_two_mounts_at_once_opens_on_both() {
             assert_eq!(std::fs::read(a.at(&name)).unwrap(), b"content");
             assert_eq!(std::fs::read(b.at(&name)).unwrap(), b"content");
         }
-        w.say(format!("{ROUNDS} names made by both"));
+        w.say(format!("{ROUNDS} files created by both mounts"));
     });
 }

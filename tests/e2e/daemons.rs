@@ -1,4 +1,4 @@
-//! Server and mount as programs that run for months: their logs, and what they do while nothing happens.
+//! The server and the mount daemon as long-running processes: log rotation, exit and idle cost.
 
 use dfs_tests::process::Process;
 use dfs_tests::{fusectl, shell, wait, world};
@@ -12,7 +12,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 const WAKES_MAX: f64 = 2.0;
 
 #[test]
-fn daemons_open_their_logs_anew_after_sighup() {
+fn daemons_reopen_their_logs_on_sighup() {
     world::run(LIMIT, |w| {
         let log = w.dir().join("server-log/dfs.log");
         let server = w.server_builder().arg("--log-file").arg(log.display().to_string()).start();
@@ -31,12 +31,12 @@ fn daemons_open_their_logs_anew_after_sighup() {
         moved(&mount_log, a.daemon());
         std::fs::write(a.at("f"), "x").unwrap();
         assert!(fusectl::mounted(a.path()).is_some() && server.stop().success());
-        w.say("both go on in a new file");
+        w.say("both logs continue in a new file");
     });
 }
 
 #[test]
-fn daemon_that_ends_takes_no_other_mount_away() {
+fn exiting_daemon_does_not_unmount_other_mounts() {
     world::run(LIMIT, |w| {
         let (server, place) = (w.server(), w.folder("mnt-a"));
         let tmpfs = |name: &str| {
@@ -50,39 +50,39 @@ fn daemon_that_ends_takes_no_other_mount_away() {
         let mut a = w.mount(&server, "a");
         std::fs::write(a.at("f"), "x").unwrap();
         a.unmount();
-        assert!(place.join("below").exists(), "what it was mounted over is gone");
+        assert!(place.join("below").exists(), "the underlying mount was removed");
         a.again();
         let (held, daemon) = (File::open(a.at("f")).unwrap(), a.daemon());
         shell::script(LIMIT, w.dir(), "umount -l mnt-a");
         tmpfs("above");
         drop(held);
-        wait::until_true(LIMIT, "the end of the old mount", || !daemon.is_alive());
-        assert!(place.join("above").exists(), "what was mounted in its place is gone");
+        wait::until_true(LIMIT, "the old daemon to exit", || !daemon.is_alive());
+        assert!(place.join("above").exists(), "the replacement mount was removed");
         shell::script(LIMIT, w.dir(), "umount mnt-a");
-        // Another mount mostly gets the device number of the last one.
+        // A new mount usually reuses the device number of the previous one.
         a.again();
         let daemon = a.daemon();
         server.process().stop();
         shell::script(LIMIT, w.dir(), "umount -i mnt-a");
         tmpfs("next");
-        assert!(daemon.is_alive(), "it takes leave of a server that hangs");
+        assert!(daemon.is_alive(), "the daemon should be waiting for the hung server");
         server.process().resume();
-        wait::until_true(LIMIT, "the end of the old mount", || !daemon.is_alive());
-        assert!(place.join("next").exists(), "what was mounted in its place is gone");
+        wait::until_true(LIMIT, "the old daemon to exit", || !daemon.is_alive());
+        assert!(place.join("next").exists(), "the replacement mount was removed");
         shell::script(LIMIT, w.dir(), "umount mnt-a; umount mnt-a");
         w.say("a mount below and one above outlived it");
     });
 }
 
 #[test]
-fn daemons_sleep_while_nothing_happens() {
+fn idle_daemons_rarely_wake_up() {
     world::run_alone(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
         std::fs::create_dir(a.at("d")).unwrap();
         std::fs::write(a.at("d/f"), "x").unwrap();
         let both = [server.process(), a.daemon()];
-        // Leases go back and the index is written first.
+        // The daemon first releases its leases and writes its index.
         let mut last = (Instant::now(), both.map(Process::sleeps));
         let rates = wait::until(LIMIT, "fewer than 2 wake-ups per second", || {
             let (since, before) = last;
@@ -96,6 +96,6 @@ fn daemons_sleep_while_nothing_happens() {
             let rates = [rate(0)?, rate(1)?];
             rates.iter().all(|rate| *rate < WAKES_MAX).then_some(rates)
         });
-        w.say(format!("wakes in a second: server {:.1}, mount {:.1}", rates[0], rates[1]));
+        w.say(format!("wake-ups per second: server {:.1}, mount {:.1}", rates[0], rates[1]));
     });
 }

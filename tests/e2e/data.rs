@@ -1,4 +1,4 @@
-//! Data (PROTOCOL G2, G4): what was closed there is read here, whole.
+//! Close-to-open consistency of file data across mounts (PROTOCOL G2, G4).
 
 mod follow;
 mod given;
@@ -17,12 +17,12 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-/// Files that are written again and again, so that caches hold old versions of them.
+/// Number of files that are rewritten repeatedly, so that caches hold stale versions.
 const FILES: u32 = 25;
 
 fn hand_over(random: &mut rand::rngs::StdRng, version: u64, from: &Path, to: &Path) {
     let name = format!("file{}", random.random_range(0..FILES));
-    // Inline, a block, some blocks, and now and then more than a reply carries.
+    // Inline data, one block, several blocks, and occasionally more than fits in one reply.
     let length = match random.random_range(0..40) {
         0..20 => random.random_range(17..16_000),
         20..30 => random.random_range(16_000..70_000),
@@ -38,7 +38,7 @@ fn hand_over(random: &mut rand::rngs::StdRng, version: u64, from: &Path, to: &Pa
 }
 
 #[test]
-fn data_closed_here_is_read_there_and_back() {
+fn data_closed_on_one_mount_is_read_on_the_other() {
     world::run(Duration::from_secs(1200), |w| {
         let (_server, a, b) = w.two_mounts();
         let mut random = w.random(1);
@@ -61,7 +61,7 @@ fn data_closed_here_is_read_there_and_back() {
 }
 
 #[test]
-fn data_updated_in_place_is_read_there() {
+fn data_updated_in_place_is_read_on_the_other_mount() {
     use std::os::unix::fs::FileExt;
     world::run(Duration::from_secs(600), |w| {
         let (_server, a, b) = w.two_mounts();
@@ -112,20 +112,21 @@ fn data_local_readers_see_unsaved_writes() {
     });
 }
 
-/// truncate(2) names no open file: it may come to the server while another program of the machine gets the lease.
+/// truncate(2) has no file handle, so it can reach the server while another process on the same
+/// client acquires the lease.
 #[test]
-fn regression_file_is_cut_by_its_name_while_another_program_writes_it() {
+fn regression_truncate_by_path_races_a_local_writer() {
     world::run(Duration::from_secs(300), |w| {
         let (_server, a, b) = w.two_mounts();
         let path = a.at("f");
         for round in 0..300 {
-            // The lease is elsewhere, and both ask for it.
+            // The other mount holds the lease, and both threads request it.
             std::fs::write(b.at("f"), [1; 100]).unwrap();
             std::thread::scope(|scope| {
                 scope.spawn(|| unistd::truncate(&path, round % 200).unwrap());
                 let mut file = File::options().write(true).open(&path).unwrap();
                 file.write_all(&[2; 100]).unwrap();
-                file.sync_all().expect("nothing is put aside");
+                file.sync_all().expect("no data goes to the recovery area");
             });
         }
         assert!(!a.log().contains("recovery area"));

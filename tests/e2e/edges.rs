@@ -1,5 +1,5 @@
-//! Corners of system calls, each asked of the local disk and of a mount: the answers must be the same,
-//! but for a list that docs/SEMANTICS.md explains.
+//! System call edge cases, run on both the local disk and a mount. The results must match, except
+//! for the known differences that docs/SEMANTICS.md explains.
 
 mod content;
 mod handles;
@@ -16,17 +16,17 @@ use std::fmt::{Debug, Display};
 use std::path::Path;
 use std::time::Duration;
 
-/// What a group of calls answered: the call, and its result.
+/// The results of a group of calls, as (call, result) pairs.
 #[derive(Default)]
 pub struct Answers(Vec<(String, String)>);
 
 impl Answers {
-    /// Notes a value.
+    /// Records a value.
     pub fn note(&mut self, call: impl Display, value: impl Debug) {
         self.0.push((call.to_string(), format!("{value:?}")));
     }
 
-    /// Notes a result: the value, or the errno.
+    /// Records a call's value or errno.
     pub fn call<T: Debug, E: Into<std::io::Error>>(
         &mut self,
         call: impl Display,
@@ -36,7 +36,7 @@ impl Answers {
         self.0.push((call.to_string(), text));
     }
 
-    /// Notes whether a call worked, or the errno.
+    /// Records a call's success or errno.
     pub fn done<T, E: Into<std::io::Error>>(&mut self, call: impl Display, got: Result<T, E>) {
         self.call(call, got.map(drop));
     }
@@ -51,10 +51,10 @@ fn errno(error: std::io::Error) -> String {
 
 type Group = fn(&Path, &mut Answers);
 
-/// A difference that stays: the call, the mount's answer.
+/// A known difference: the call and the mount's result.
 type Differs = (&'static str, &'static str);
 
-/// Asks both sides and compares.
+/// Runs the groups on the local disk and on a mount, and compares the results.
 fn compare(groups: &'static [(&'static str, Group)], known: &'static [Differs]) {
     world::run(Duration::from_secs(300), move |w| {
         let (_server, a) = one_mount(w);
@@ -69,7 +69,7 @@ fn compare(groups: &'static [(&'static str, Group)], known: &'static [Differs]) 
                 group(&folder, &mut answers);
                 answers.0
             });
-            assert_eq!(here.len(), there.len(), "{name}: one side gave up");
+            assert_eq!(here.len(), there.len(), "{name}: the result counts differ");
             answers += here.len();
             for ((call, disk), (_, mount)) in here.into_iter().zip(there) {
                 let excused = known.iter().find(|(known, _)| *known == call);
@@ -78,14 +78,14 @@ fn compare(groups: &'static [(&'static str, Group)], known: &'static [Differs]) 
                 if mount != right {
                     wrong.push(format!("{name}: {call}: disk {disk}, mount {mount}"));
                 } else if excused.is_some() && disk == mount {
-                    wrong.push(format!("{name}: {call}: the mount now answers as the disk"));
+                    wrong.push(format!("{name}: {call}: the known difference no longer occurs"));
                 }
             }
         }
-        assert_eq!(differ, known.len(), "differences that nobody asked about");
-        assert!(wrong.is_empty(), "{} of {answers} answers:\n{}", wrong.len(), wrong.join("\n"));
+        assert_eq!(differ, known.len(), "some known differences were not exercised");
+        assert!(wrong.is_empty(), "{} of {answers} results:\n{}", wrong.len(), wrong.join("\n"));
         w.say(format!(
-            "{answers} answers, {} of them knowingly others than the disk's",
+            "{answers} results, {} of them known differences from the disk",
             known.len()
         ));
     });

@@ -1,5 +1,5 @@
-//! File content through several mounts in turn, against one image of what it must be: every promise
-//! about content at once (PROTOCOL G2; POSIX read(), write(), ftruncate(), mmap()).
+//! Random file operations on several mounts in turn, checked against an in-memory image (PROTOCOL
+//! G2; POSIX read(), write(), ftruncate(), mmap()).
 
 mod check;
 mod player;
@@ -9,9 +9,9 @@ use player::{Passing, Player, Shape};
 use std::path::Path;
 use std::time::Duration;
 
-/// Contents that are sent inline, and some blocks.
+/// Files from inline size up to several blocks.
 const SMALL: Shape = Shape { limit: 300_000, step: 40_000, passing: Passing::Close, direct: true };
-/// Contents with several stripes.
+/// Files with several stripes.
 const LARGE: Shape =
     Shape { limit: 9_500_000, step: 700_000, passing: Passing::Close, direct: true };
 
@@ -29,7 +29,7 @@ fn exercise_holds_on_a_local_disk() {
         let folder = w.folder("local");
         let shape = Shape { direct: false, ..SMALL };
         play(&[&folder, &folder, &folder], shape, w.random(1), 2_000);
-        w.say("2000 operations on a local disk, as the image says");
+        w.say("2000 operations on a local disk, all match the image");
     });
 }
 
@@ -39,7 +39,7 @@ fn exercise_of_two_mounts_that_close_in_between() {
         let (_server, a, b) = w.two_mounts();
         let operations = sizes::exercised();
         play(&[a.path(), b.path()], SMALL, w.random(1), operations);
-        w.say(format!("{operations} operations, all as the image says"));
+        w.say(format!("{operations} operations, all match the image"));
     });
 }
 
@@ -50,7 +50,7 @@ fn exercise_of_three_mounts_that_close_in_between() {
         let c = w.mount(&server, "c");
         let operations = sizes::exercised();
         play(&[a.path(), b.path(), c.path()], SMALL, w.random(1), operations);
-        w.say(format!("{operations} operations, all as the image says"));
+        w.say(format!("{operations} operations, all match the image"));
     });
 }
 
@@ -60,7 +60,7 @@ fn exercise_of_a_file_of_several_stripes() {
         let (_server, a, b) = w.two_mounts();
         let operations = sizes::exercised() / 10;
         play(&[a.path(), b.path()], LARGE, w.random(1), operations);
-        w.say(format!("{operations} operations, all as the image says"));
+        w.say(format!("{operations} operations, all match the image"));
     });
 }
 
@@ -72,6 +72,6 @@ fn exercise_of_three_mounts_that_pass_a_lock_around() {
         let shape = Shape { passing: Passing::Lock, ..SMALL };
         let operations = sizes::exercised();
         play(&[a.path(), b.path(), c.path()], shape, w.random(1), operations);
-        w.say(format!("{operations} operations, all as the image says"));
+        w.say(format!("{operations} operations, all match the image"));
     });
 }

@@ -1,4 +1,4 @@
-//! Peers that speak no protocol, or half of it: the server stays up and small.
+//! Peers that send malformed or partial protocol data must not crash or bloat the server.
 
 use dfs_tests::server::Server;
 use dfs_tests::{sizes, tree, wait, world};
@@ -9,7 +9,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// What 1,000 idle connections and a burst of garbage may add to the server.
+/// Maximum memory growth of the server from 1,000 idle connections or a burst of garbage.
 const GROWTH_MAX: u64 = 64 << 20;
 
 fn connect(server: &Server) -> TcpStream {
@@ -48,7 +48,7 @@ fn call(path: &str) -> Vec<u8> {
     frame(1, 4, 1, &block)
 }
 
-/// A gRPC message that says it has `length` bytes.
+/// Returns a gRPC message whose header declares `length` bytes.
 fn message(length: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0];
     bytes.extend(length.to_be_bytes());
@@ -77,13 +77,13 @@ fn garbage(random: &mut StdRng) -> Vec<u8> {
         1 => return b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
         2 => bytes.extend(noise(random, 20_000)),
         3 => {
-            // A message of random bytes, whole.
+            // A complete message of random bytes.
             let payload = noise(random, 10_000);
             bytes.extend(call(path));
             bytes.extend(frame(0, 1, 1, &message(payload.len() as u32, &payload)));
         }
         4 => {
-            // Truncated: it says more than there is.
+            // Truncated: the declared length exceeds the payload.
             bytes.extend(call(path));
             bytes.extend(frame(0, 1, 1, &message(5_000, b"too short")));
         }
@@ -106,7 +106,7 @@ fn garbage_leaves_the_server_up_and_small() {
         let count = sizes::garbage_connections();
         for number in 0..count {
             let mut stream = connect(&server);
-            // The server may hang up in the middle of it.
+            // The server may close the connection during the write.
             let _ = stream.write_all(&garbage(&mut random));
             if number % 20 == 0 {
                 let _ = stream.read(&mut [0; 1000]);
@@ -131,7 +131,7 @@ fn garbage_idle_connections_cost_little() {
         let before = server.process().resident_bytes();
         let idle: Vec<TcpStream> = (0..sizes::IDLE_CONNECTIONS).map(|_| connect(&server)).collect();
         let path = a.at("d");
-        wait::within(Duration::from_secs(20), "work beside idle connections", move || {
+        wait::within(Duration::from_secs(20), "mkdir with idle connections", move || {
             std::fs::create_dir(path).unwrap();
         });
         assert!(server.is_alive());

@@ -1,5 +1,5 @@
-//! The server is gone for a while: who waits, who fails in time, who can still be answered
-//! (PROTOCOL 2.3, 5.4).
+//! Server outages: which calls wait, which time out and which are served from the cache (PROTOCOL
+//! 2.3, 5.4).
 
 use dfs_tests::mount::Mount;
 use dfs_tests::server::SHORT_SESSION;
@@ -11,15 +11,15 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// Coming back: one connection, the grace of the server if others have not come back.
+/// Recovery time: a reconnect, plus the server's grace period if other clients are missing.
 const BACK_WITHIN: Duration = Duration::from_secs(60);
-/// The promise of PROTOCOL 5.4.
+/// The bound guaranteed by PROTOCOL 5.4.
 const INTERRUPTED_WITHIN: Duration = Duration::from_millis(200);
-/// After 2 s a call counts as one that waits for a lost server; the tests are slow at times.
+/// After 2 s a call counts as waiting for an unreachable server. The rest is margin.
 const NOTICED_WITHIN: Duration = Duration::from_millis(2500);
 
 #[test]
-fn gone_hard_mount_waits_and_goes_on() {
+fn gone_hard_mount_waits_and_resumes() {
     world::run(LIMIT, |w| {
         let (server, a, b) = w.two_mounts();
         let file = sys::open(&a.at("f"), libc::O_RDWR | libc::O_CREAT).unwrap();
@@ -46,7 +46,7 @@ fn gone_hard_mount_waits_and_goes_on() {
 }
 
 #[test]
-fn gone_hard_mount_goes_on_after_the_session_term() {
+fn gone_hard_mount_resumes_after_the_session_term() {
     world::run(LIMIT, |w| {
         let (server, a, b) = w.two_mounts_with_short_sessions();
         let file = sys::open(&a.at("f"), libc::O_RDWR | libc::O_CREAT).unwrap();
@@ -86,7 +86,7 @@ fn gone_soft_mount_fails_in_the_stated_time() {
                 std::fs::create_dir(&path).is_ok()
             })
         });
-        // One that hangs has taken the call.
+        // A hung server accepts the request but never replies.
         server.process().stop();
         let path = a.at("hung");
         let (error, hung) = wait::start("create", move || std::fs::File::create(path).unwrap_err())
@@ -98,7 +98,7 @@ fn gone_soft_mount_fails_in_the_stated_time() {
     });
 }
 
-/// Who waits for others waits for a server that lives, however impatient the mount is.
+/// The `soft` timeout does not apply to a lock wait while the server is responsive.
 #[test]
 fn soft_mount_waits_for_a_lock_longer_than_for_a_server() {
     world::run(LIMIT, |w| {
@@ -113,7 +113,7 @@ fn soft_mount_waits_for_a_lock_longer_than_for_a_server() {
             let file = sys::open(&path, libc::O_RDWR).unwrap();
             rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive)
         });
-        // Longer than a server may be silent, and than its lease is not renewed.
+        // Longer than both the `soft` timeout and the lease renewal interval.
         assert!(waiting.ends_within(Duration::from_secs(12)).is_none(), "it did not wait");
         drop(held);
         waiting.within(LIMIT).unwrap();
@@ -121,9 +121,9 @@ fn soft_mount_waits_for_a_lock_longer_than_for_a_server() {
     });
 }
 
-/// How long a process blocked in a call on `mount` lives after `signal`.
+/// Returns how long a process blocked in a call on `mount` survives `signal`.
 fn interrupted(mount: &Mount, signal: Signal, name: &str) -> Duration {
-    // Whoever is started in the background of a script ignores SIGINT, and so would its children.
+    // A script's background jobs ignore SIGINT, and their children inherit that.
     let mut command = Command::new("env");
     command.args(["--default-signal=INT", "mkdir"]).arg(mount.at(name));
     command.stdin(Stdio::null()).stderr(Stdio::null());
@@ -136,7 +136,7 @@ fn interrupted(mount: &Mount, signal: Signal, name: &str) -> Duration {
     let sent = Instant::now();
     child.signal(signal);
     let status = child.end_within(Duration::from_secs(10));
-    assert!(!status.success(), "mkdir {name} made it");
+    assert!(!status.success(), "mkdir {name} succeeded");
     sent.elapsed()
 }
 
@@ -166,9 +166,9 @@ fn gone_signals_end_blocked_calls() {
     });
 }
 
-/// A server that hangs does not refuse: nobody knows before that it does not answer.
+/// A hung server does not refuse connections, so the client learns of it only by timeout.
 #[test]
-fn gone_signals_end_calls_that_a_hung_server_took() {
+fn gone_signals_end_calls_accepted_by_a_hung_server() {
     world::run_alone(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
@@ -183,9 +183,9 @@ fn gone_signals_end_calls_that_a_hung_server_took() {
     });
 }
 
-/// Its files are closed after it has taken the signal: nobody waits for that.
+/// A killed process closes its files after the signal is delivered. That close must not block.
 #[test]
-fn gone_killed_writer_leaves_at_once() {
+fn gone_killed_writer_exits_immediately() {
     world::run_alone(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
@@ -198,10 +198,10 @@ fn gone_killed_writer_leaves_at_once() {
         writer.signal(Signal::SIGKILL);
         writer.end_within(Duration::from_secs(5));
         server.process().resume();
-        wait::until_true(LIMIT, "what it wrote", || {
+        wait::until_true(LIMIT, "the written data", || {
             std::fs::read(a.at("f")).is_ok_and(|read| read.len() == 100_000)
         });
-        w.say("a killed writer is gone while the server hangs, and what it wrote is there");
+        w.say("a killed writer exits while the server hangs, and its data is saved");
     });
 }
 
@@ -214,7 +214,7 @@ fn lease_waits_end_with_a_signal_too() {
             (format!("echo y >> '{}'", b.at("f").display()), Signal::SIGKILL),
             (format!("exec 3<>'{}'; exec flock 3", b.at("g").display()), Signal::SIGTERM),
         ];
-        // Started before files are open here: a start closes copies of them, which commits.
+        // Spawn before opening files here: exec closes the inherited descriptors, which commits.
         let waiting: Vec<_> = blocked
             .iter()
             .map(|(script, signal)| {
@@ -245,7 +245,7 @@ fn lease_waits_end_with_a_signal_too() {
 }
 
 #[test]
-fn gone_cached_places_still_answer() {
+fn gone_cached_paths_are_still_served() {
     world::run_alone(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
@@ -271,9 +271,9 @@ fn gone_cached_places_still_answer() {
     });
 }
 
-/// Programs that only pass by ask for the root itself, also when the lease has run out.
+/// Tools such as `df` and `ls` stat the mount's root. That must not block after lease expiry.
 #[test]
-fn gone_server_keeps_nobody_who_looks_from_outside() {
+fn gone_server_does_not_block_stat_of_the_mount_point() {
     world::run_alone_apart(LIMIT, |w| {
         let server = w.server_builder().short_session().start();
         let a = w.mount(&server, "a");
@@ -289,11 +289,11 @@ fn gone_server_keeps_nobody_who_looks_from_outside() {
         let ((), took) = look.timed_within(Duration::from_secs(20));
         assert!(took < Duration::from_secs(10), "{took:?}");
         server.start();
-        w.say(format!("df and ls of the folder above took {took:.1?}"));
+        w.say(format!("df and ls of the parent directory took {took:.1?}"));
     });
 }
 
-/// An answer that the server cannot give is no news of the names that the kernel has.
+/// A revalidation that fails because the server is down must not invalidate kernel dentries.
 #[test]
 fn regression_gone_server_leaves_working_directories_on_soft_mounts() {
     world::run(LIMIT, |w| {

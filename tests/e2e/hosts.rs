@@ -90,7 +90,7 @@ fn command_uploads_several_files_over_a_slow_uplink() {
 }
 
 #[test]
-fn killed_writer_ends_although_the_link_has_just_gone_silent() {
+fn killed_writer_exits_although_the_link_has_just_gone_silent() {
     world::run(LIMIT, |w| {
         let (network, hosts, server, mount) = two_hosts(w);
         let (written, mut writer) = (w.dir().join("written"), Command::new("python3"));

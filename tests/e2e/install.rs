@@ -1,7 +1,7 @@
-//! What scripts/install puts in place: mount(8) and umount(8) with their helpers, fstab, users.
+//! Tests of what scripts/install sets up: the mount(8) and umount(8) helpers, fstab, user mounts.
 //!
-//! The tests run apart and write to covered folders: the machine's own /sbin, /etc and /usr/local
-//! stay as they are.
+//! The tests run in a private mount namespace and write to overlays, so the machine's /sbin, /etc
+//! and /usr/local are not modified.
 
 use dfs_tests::cover::Cover;
 use dfs_tests::process::Process;
@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 const LIMIT: Duration = Duration::from_secs(180);
 const STEP: Duration = Duration::from_secs(60);
 
-/// The folders that an installation writes to, covered.
+/// Overlays on the directories that an installation writes to.
 struct System {
     covers: [Cover; 2],
     script: PathBuf,
-    /// Where all users may look.
+    /// A directory that all users can access.
     open: PathBuf,
     _others: [Cover; 2],
 }
@@ -34,10 +34,10 @@ impl System {
             open: PathBuf::from("/mnt"),
             _others: ["/etc", "/mnt"].map(|folder| Cover::over(w, folder)),
         };
-        // What the machine itself has installed is hidden, so that it cannot do the work.
+        // Hide any existing installation, so that it cannot stand in for the one under test.
         let remove = "rm -f /usr/local/bin/dfs-* /sbin/mount.dfs /sbin/*mount.fuse.dfs";
         shell::script(STEP, w.dir(), remove);
-        // fusermount3 wants it; every Debian but the barest has it.
+        // fusermount3 needs /etc/mtab, which minimal Debian systems lack.
         shell::script(STEP, w.dir(), "test -e /etc/mtab || ln -s /proc/self/mounts /etc/mtab");
         assert!(system.covers.iter().all(|cover| cover.changes().lines().count() <= 2));
         system
@@ -53,7 +53,7 @@ impl System {
     /// Runs scripts/install with the programs under test.
     fn run(&self, arguments: &str) -> Output {
         let fuse = programs::ours("dfs-fuse");
-        let bin = fuse.parent().expect("a program lies in a folder").display();
+        let bin = fuse.parent().expect("a program has a parent directory").display();
         let line = format!("'{}' --bin '{bin}' {arguments}", self.script.display());
         shell::try_script(STEP, Path::new("/"), &line)
     }
@@ -76,10 +76,10 @@ fn point(w: &World, name: &str) -> Point {
     Point { path, options: format!("cache={},cache_size=1g", cache.display()) }
 }
 
-/// Runs a command line; the daemon that it may have started ends with the test.
+/// Runs a command line. Any daemon that it starts is killed when the test ends.
 fn run(w: &World, line: &str, point: &Point) -> Output {
     let output = shell::try_script(STEP, Path::new("/"), line);
-    // More than one: the last daemon may not have ended yet when everything is saved.
+    // There can be several: the previous daemon may still be exiting.
     Process::find_all("dfs-fuse", &point.path).into_iter().for_each(|p| w.left().process(p));
     output
 }
@@ -89,7 +89,7 @@ fn succeed(w: &World, line: &str, point: &Point) {
     assert!(output.status.success(), "{line}: {}", shell::describe(&output));
 }
 
-/// One line on stderr, the given status, and nothing mounted.
+/// Asserts that a command exits with `status`, prints one error line and mounts nothing.
 fn fail(w: &World, line: &str, point: &Point, status: i32, part: &str) {
     let output = run(w, line, point);
     let text = shell::describe(&output);
@@ -142,7 +142,7 @@ fn install_every_form_of_mount_works_and_umount_saves() {
 }
 
 #[test]
-fn install_umount_returns_when_all_is_saved_or_says_what_is_not() {
+fn install_umount_waits_until_saved_or_reports_unsaved_files() {
     world::run_apart(LIMIT, |w| {
         let _system = System::installed(w);
         let server = w.server();
@@ -174,7 +174,7 @@ fn install_umount_returns_when_all_is_saved_or_says_what_is_not() {
         wait::until_true(STEP, "the file to be open", || open.exists());
         server.kill();
         writer.input("go\n");
-        wait::until_true(STEP, "unsaved work", || written.exists());
+        wait::until_true(STEP, "unsaved data", || written.exists());
         writer.signal(Signal::SIGKILL);
         writer.end_within(STEP);
         let output = run(w, &umount, &p);
@@ -183,7 +183,7 @@ fn install_umount_returns_when_all_is_saved_or_says_what_is_not() {
         assert!(text.contains("not everything is saved: /f"), "{text}");
         server.start();
         succeed(w, &mount, &p);
-        wait::until_true(STEP, "what was left to be saved", || {
+        wait::until_true(STEP, "the remaining data to be saved", || {
             std::fs::read_to_string(p.path.join("f")).unwrap() == "unsaved\n"
         });
         succeed(w, &umount, &p);
@@ -207,7 +207,7 @@ fn install_remount_changes_a_mount_both_ways() {
             ];
             assert!(errors.iter().all(|e| e.raw_os_error() == Some(libc::EROFS)), "{why}");
         };
-        // By mount(8) alone, and by an entry of fstab whose options it repeats.
+        // First with mount(8) alone, then with an fstab entry, whose options mount(8) passes again.
         for known in [false, true] {
             if known {
                 fstab(&server, &p);
@@ -270,7 +270,7 @@ fn install_failures_have_the_codes_of_mount_and_one_line() {
 }
 
 #[test]
-fn install_users_mount_where_they_may() {
+fn install_unprivileged_users_can_mount_where_permitted() {
     world::run_apart(LIMIT, |w| {
         let system = System::installed(w);
         let server = w.server();
@@ -281,7 +281,7 @@ fn install_users_mount_where_they_may() {
         let (source, path, options) = (server.source(), p.path.display(), &p.options);
         let user = "setpriv --reuid=65534 --regid=65534 --clear-groups env HOME=/nonexistent";
 
-        // The device as udev makes it for users, and as it is without udev.
+        // Creates /dev/fuse with mode 666 (as udev does) or 600 (as without udev).
         let device = |mode: &str| {
             let name = system.open.join(mode).display().to_string();
             let make = format!("mknod -m {mode} {name} c 10 229; mount --bind {name} /dev/fuse");
@@ -318,12 +318,12 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
             assert!(said.lines().count() == 1 && said.contains(part), "{text}");
         };
-        // Not root: from a copy that a user can read.
+        // Run as a non-root user, from a copy that the user can read.
         let copy = format!("cp -r '{}' .", programs::workspace().join("scripts").display());
         shell::script(STEP, &system.open, &copy);
         let user = "setpriv --reuid=65534 --regid=65534 --clear-groups scripts/install";
         refused(shell::try_script(STEP, &system.open, user), "run this as root");
-        std::fs::write("/sbin/mount.fuse.dfs", "of somebody else").unwrap();
+        std::fs::write("/sbin/mount.fuse.dfs", "foreign file").unwrap();
         refused(system.run(""), "exists and is not ours");
         std::fs::remove_file("/sbin/mount.fuse.dfs").unwrap();
         assert_eq!(system.changes(), before, "a refused installation leaves nothing");

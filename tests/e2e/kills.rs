@@ -1,5 +1,5 @@
-//! Killed servers and clients (PROTOCOL G5, G9, 2.3, 2.5): what was acknowledged is there, and
-//! nothing hangs.
+//! Server and client crashes (PROTOCOL G5, G9, 2.3, 2.5): acknowledged changes survive, and nothing
+//! hangs.
 
 mod acknowledged;
 mod answered;
@@ -21,12 +21,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// One answer under load, with a server that comes back each time.
+/// Timeout for one reply under load, while the server keeps restarting.
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
-/// Files that were made ahead and not told when the server is killed (`docs/design/delegated-directories.md`).
+/// Creates that are still deferred when the server is killed
+/// (`docs/design/delegated-directories.md`).
 #[test]
-fn kills_of_the_server_keep_files_made_ahead() {
+fn kills_of_the_server_keep_deferred_creates() {
     world::run(Duration::from_secs(600), |w| {
         let (server, a, b) = w.two_mounts();
         let rounds = sizes::client_kills();
@@ -46,13 +47,13 @@ fn kills_of_the_server_keep_files_made_ahead() {
             let read = std::fs::read(b.at(format!("{folder}/0"))).unwrap();
             assert_eq!(read, b"written while nobody was there");
         }
-        w.say(format!("{rounds} kills right after 3 files were made, all there"));
+        w.say(format!("{rounds} kills right after 3 files were created, none lost"));
     });
 }
 
-/// What was removed is removed, whoever of client and server dies in the next moment.
+/// An unlink persists even if the client or the server crashes immediately afterwards.
 #[test]
-fn kills_leave_nothing_of_what_was_removed() {
+fn kills_do_not_undo_removals() {
     world::run(Duration::from_secs(600), |w| {
         let (server, mut a, b) = w.two_mounts();
         let rounds = sizes::client_kills();
@@ -72,7 +73,7 @@ fn kills_leave_nothing_of_what_was_removed() {
                 0 => server.kill_and_restart(),
                 _ => a.kill_and_detach(),
             }
-            wait::within(ANSWER_WITHIN, "a look at the folder", move || {
+            wait::within(ANSWER_WITHIN, "listing the directory", move || {
                 assert_eq!(sys::names(&on_b).unwrap(), [""; 0], "{on_b:?}");
             });
             if round % 2 == 1 {
@@ -121,7 +122,7 @@ fn kills_of_the_server_lose_nothing_acknowledged() {
         server.kill_and_restart();
         let fresh = w.mount(&server, "c");
         assert_eq!(sys::names(fresh.path()).unwrap().len(), 4);
-        w.say(format!("{kills} kills, {changes} acknowledged changes, all there"));
+        w.say(format!("{kills} kills, {changes} acknowledged changes, none lost"));
     });
 }
 
@@ -129,7 +130,7 @@ fn kills_of_the_server_lose_nothing_acknowledged() {
 fn kills_of_the_server_leave_handles_and_locks() {
     world::run(Duration::from_secs(300), |w| {
         let (server, a, b) = w.two_mounts();
-        // Shared, not cloned: closing a clone would give up the lock (fcntl(2)).
+        // Shared, not cloned: closing a clone would release the lock (fcntl(2)).
         let file = Arc::new(sys::open(&a.at("f"), libc::O_RDWR | libc::O_CREAT).unwrap());
         file.write_all_at(b"before", 0).unwrap();
         sys::try_record_lock(&file, true).unwrap();
@@ -159,7 +160,7 @@ fn kills_of_the_server_leave_handles_and_locks() {
 }
 
 #[test]
-fn kills_of_the_server_during_large_writes_leave_whole_files() {
+fn kills_of_the_server_during_large_writes_leave_files_intact() {
     world::run(Duration::from_secs(600), |w| {
         let (server, a, b) = w.two_mounts();
         let mut random = w.random(1);
@@ -177,8 +178,8 @@ fn kills_of_the_server_during_large_writes_leave_whole_files() {
             write.within(ANSWER_WITHIN);
             let path = b.at("big");
             let read = wait::within(ANSWER_WITHIN, "read", move || std::fs::read(path).unwrap());
-            assert!(read == bytes, "round {round}: other bytes");
+            assert!(read == bytes, "round {round}: wrong data");
         }
-        w.say(format!("{kills} kills during writes of 20 MiB, each whole afterwards"));
+        w.say(format!("{kills} kills during writes of 20 MiB, each file intact afterwards"));
     });
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const LIMIT: Duration = Duration::from_secs(180);
 /// The guaranteed term `G`.
 const TERM: Duration = Duration::from_secs(5);
-/// What a busy machine may add.
+/// Margin for a busy machine.
 const SLACK: Duration = Duration::from_secs(8);
 
 fn open_for_write(mount: &Mount, name: &str) -> wait::Task<File> {
@@ -44,8 +44,8 @@ fn lease_goes_to_the_waiter_at_close() {
     });
 }
 
-/// The lease is kept after a close. Work that begins under it has a guaranteed term of its own,
-/// though the one of the grant is long over.
+/// A client keeps its lease after a close. A new writer under that lease gets a fresh guaranteed
+/// term, even if the term of the original grant has expired.
 #[test]
 fn lease_kept_after_a_close_has_a_guaranteed_term_for_the_next_writer() {
     world::run_alone(LIMIT, |w| {
@@ -57,7 +57,7 @@ fn lease_kept_after_a_close_has_a_guaranteed_term_for_the_next_writer() {
         });
         let (first, calls) =
             dfs_tests::budget::of(&server, || sys::open(&a.at("f"), libc::O_WRONLY).unwrap());
-        assert_eq!(calls.get("acquire"), None, "the lease is here: {calls:?}");
+        assert_eq!(calls.get("acquire"), None, "the lease should be cached: {calls:?}");
         first.write_all_at(b"half ", 0).unwrap();
         let second = open_for_write(&b, "f");
         second.must_wait(TERM - Duration::from_secs(2));
@@ -77,7 +77,7 @@ fn lease_goes_to_the_waiter_after_the_guaranteed_term() {
         first.write_all_at(b"unsaved bytes of a", 0).unwrap();
         let second = open_for_write(&b, "f");
         let busy = Instant::now();
-        // Work in progress: the term is guaranteed while it lasts.
+        // The term is guaranteed only while the holder keeps writing.
         while busy.elapsed() < TERM - Duration::from_secs(2) {
             first.write_all_at(b"unsaved", 0).unwrap();
             std::thread::park_timeout(Duration::from_millis(100));
@@ -87,19 +87,19 @@ fn lease_goes_to_the_waiter_after_the_guaranteed_term() {
         assert_eq!(std::fs::read(b.at("f")).unwrap(), b"unsaved bytes of a", "committed first");
         file.write_all_at(b"BB", 0).unwrap();
         drop(file);
-        // The handle of a lives on, on the newest version.
+        // Mount a's handle stays valid and continues on the newest version.
         wait::within(TERM + SLACK, "a's next write", move || {
             first.write_all_at(b"AA", 2).unwrap();
             first.sync_all().unwrap();
         });
         assert_eq!(std::fs::read(b.at("f")).unwrap(), b"BBAAved bytes of a");
-        w.say(format!("taken after {waited:.1?} with the holder's bytes; its handle went on"));
+        w.say(format!("taken after {waited:.1?} with the holder's bytes; its handle stayed valid"));
     });
 }
 
-/// `truncate -s 0` opens so: the flag means nothing for a file on a local disk.
+/// `truncate -s 0` opens with `O_NONBLOCK`, which has no effect on a local regular file.
 #[test]
-fn lease_of_a_nonblocking_open_is_waited_for() {
+fn lease_is_awaited_by_a_nonblocking_open() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let mut log = File::options().create(true).append(true).open(a.at("f")).unwrap();
@@ -132,7 +132,7 @@ fn lease_wait_ends_with_busy() {
 }
 
 #[test]
-fn lease_of_read_write_opens_is_as_the_option_says() {
+fn lease_of_read_write_opens_follows_the_rdwr_lease_option() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
@@ -158,7 +158,7 @@ fn lease_of_read_write_opens_is_as_the_option_says() {
             second.write_all_at(b"SAVED", 0).unwrap();
         });
         assert_eq!(std::fs::read(a.at("f")).unwrap(), b"SAVED, unsaved");
-        w.say("rdwr_lease=try opens beside a writer, rdwr_lease=open waits");
+        w.say("rdwr_lease=try opens despite a writer, rdwr_lease=open waits");
     });
 }
 
@@ -184,9 +184,9 @@ fn lease_rwlock_makes_readers_wait_for_the_writer() {
     });
 }
 
-/// The lease that a writer keeps after its close is none to read with.
+/// The lease that a writer keeps after its close does not serve as a read lock.
 #[test]
-fn regression_rwlock_of_who_has_just_written_is_a_lock() {
+fn regression_rwlock_reader_that_just_wrote_takes_a_read_lock() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mount = |name| w.mount_builder(&server, name).option("rwlock=on").start();
@@ -201,7 +201,7 @@ fn regression_rwlock_of_who_has_just_written_is_a_lock() {
 }
 
 #[test]
-fn appends_of_two_mounts_are_all_there_and_whole() {
+fn appends_of_two_mounts_are_complete_and_intact() {
     world::run(Duration::from_secs(1200), |w| {
         let (_server, a, b) = w.two_mounts();
         let lines = sizes::appended_lines();
@@ -219,7 +219,7 @@ fn appends_of_two_mounts_are_all_there_and_whole() {
         for mount in [&a, &b] {
             load::check_lines(&mount.at("log"), &["a", "b"], lines).unwrap();
         }
-        w.say(format!("2 x {lines} appended lines, all there, whole and in order"));
+        w.say(format!("2 x {lines} appended lines, all present, intact and in order"));
     });
 }
 

@@ -1,4 +1,4 @@
-//! Programs that use the server through our libraries, beside a mount.
+//! Programs that use the client libraries alongside a mount.
 
 use crate::cluster::store;
 use dfs_tests::mount::Mount;
@@ -17,7 +17,7 @@ const STEP: Duration = Duration::from_secs(60);
 fn compile(w: &World, source: &Path) -> PathBuf {
     dfs_fixtures::require_program("cc");
     let (library, program) = (programs::ours("libdfs_pfs.so"), w.dir().join("program"));
-    let folder = library.parent().expect("a library lies in a folder").display();
+    let folder = library.parent().expect("a library has a parent directory").display();
     let line = format!(
         "cc -Wall -Wextra -Werror -I '{}' -o '{}' '{}' -L '{folder}' -ldfs_pfs -Wl,-rpath,'{folder}'",
         programs::workspace().join("dfs-pfs/include").display(),
@@ -28,7 +28,7 @@ fn compile(w: &World, source: &Path) -> PathBuf {
     program
 }
 
-/// A program that finds the server and keeps its caches in this test's folder.
+/// Returns a command that connects to `server` and keeps its caches in the test's directory.
 fn command(w: &World, program: &Path, server: &Server) -> Command {
     let mut command = Command::new(program);
     command.env("DFS_SERVER", server.source()).env("DFS_CACHE", w.dir().join("caches"));
@@ -50,13 +50,13 @@ fn with_mount(w: &World) -> (Server, Mount) {
 }
 
 #[test]
-fn c_program_does_what_the_header_says() {
+fn c_program_behaves_as_the_header_documents() {
     world::run_alone(LIMIT, |w| {
         let (server, mount) = with_mount(w);
         let program = compile(w, &programs::workspace().join("tests/e2e/libraries/pfs.c"));
         let folder = mount.path().to_str().expect("a plain path");
         run(command(w, &program, &server), &["all", folder]);
-        // Nothing is left that somebody had to wait for.
+        // The program left no lease behind that a reader would have to wait for.
         let began = std::time::Instant::now();
         assert_eq!(fs::read(mount.at("left")).unwrap(), b"by C");
         assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
@@ -64,7 +64,7 @@ fn c_program_does_what_the_header_says() {
 }
 
 #[test]
-fn c_program_is_told_when_the_server_is_gone() {
+fn c_program_gets_an_error_when_the_server_is_down() {
     world::run(LIMIT, |w| {
         let (server, _mount) = with_mount(w);
         let program = compile(w, &programs::workspace().join("tests/e2e/libraries/pfs.c"));
@@ -81,7 +81,7 @@ fn c_program_is_told_when_the_server_is_gone() {
 }
 
 #[test]
-fn c_program_begins_only_when_all_file_stores_are_there() {
+fn c_program_initializes_only_when_all_file_stores_are_up() {
     world::run(LIMIT, |w| {
         let names = w.server_builder().arg("--role=name").arg("--num-file-servers=3").start();
         let program = compile(w, &programs::workspace().join("tests/e2e/libraries/pfs.c"));
@@ -111,7 +111,7 @@ fn example_in_c_adds_a_line_to_what_a_mount_wrote() {
 }
 
 #[test]
-fn rust_program_hears_what_a_mount_changes() {
+fn rust_program_is_notified_of_changes_by_a_mount() {
     world::run(LIMIT, |w| {
         let (server, mount) = with_mount(w);
         fs::write(mount.at("notes"), "by hand\n").unwrap();
@@ -123,7 +123,7 @@ fn rust_program_hears_what_a_mount_changes() {
         wait::until_true(STEP, "the line is there", || {
             fs::read(mount.at("notes")).is_ok_and(|now| now == both.as_bytes())
         });
-        // It begins to watch a moment later; what came before that it has seen.
+        // The program starts watching slightly later, so keep appending until it notices.
         wait::until_true(STEP, "the program has ended", || {
             let mut notes = fs::OpenOptions::new().append(true).open(mount.at("notes")).unwrap();
             std::io::Write::write_all(&mut notes, b"+").unwrap();

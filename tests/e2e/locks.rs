@@ -23,7 +23,7 @@ use worker::{Order, Worker};
 
 const LIMIT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_secs(120);
-/// A lapsed session loses its locks to whoever asks: its term, and what a busy machine adds.
+/// Time until an expired session loses its locks: its term plus a margin for a busy machine.
 const LAPSE: Duration = Duration::from_secs(45);
 
 fn open(path: &Path) -> File {
@@ -70,13 +70,13 @@ fn locks_of_flock_scripts_lose_no_count() {
 }
 
 #[test]
-fn locks_of_a_reader_go_when_it_closes() {
+fn locks_of_a_reader_are_released_on_close() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), "x").unwrap();
         let there = open(&b.at("f"));
         let free = || random::lock(&there, libc::F_WRLCK, 0, 0).is_ok();
-        // Of this reader the kernel tells only the end of the handle (docs/design/kernel.md).
+        // For this reader the kernel reports only the handle's release (docs/design/kernel.md).
         let reader = File::open(a.at("f")).unwrap();
         sys::try_record_lock(&reader, false).unwrap();
         assert!(!free());
@@ -84,7 +84,7 @@ fn locks_of_a_reader_go_when_it_closes() {
         wait::until_true(STEP, "the lock of a reader after its close", free);
         random::lock(&there, libc::F_UNLCK, 0, 0).unwrap();
 
-        // Of readers of a file that was locked it tells of each descriptor.
+        // Once a file has been locked, the kernel reports the close of each reader's descriptor.
         let reader = File::open(a.at("f")).unwrap();
         let copy = reader.try_clone().unwrap();
         sys::try_record_lock(&reader, false).unwrap();
@@ -94,13 +94,13 @@ fn locks_of_a_reader_go_when_it_closes() {
     });
 }
 
-/// The kernel tells the end of an open file after close(2) has returned.
+/// The kernel sends RELEASE after close(2) has returned.
 #[test]
 fn regression_lock_of_a_closed_file_is_free() {
     const ROUNDS: u32 = 100;
     world::run_alone(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        // A busy mount hears of it later.
+        // A busy mount processes the RELEASE later.
         let script = "while :; do head -c 5000 /dev/zero >busy; done";
         let mut command = Command::new("sh");
         let _busy = Running::start({
@@ -121,14 +121,14 @@ fn regression_lock_of_a_closed_file_is_free() {
 }
 
 #[test]
-fn locks_go_with_the_descriptor_the_process_and_the_mount() {
+fn locks_are_released_with_the_descriptor_the_process_and_the_mount() {
     world::run(LIMIT, |w| {
         let (_server, mut a, b) = w.two_mounts();
         let (here, there) = (open(&a.at("f")), open(&b.at("f")));
         sys::try_record_lock(&here, true).unwrap();
         let free = || random::lock(&there, libc::F_WRLCK, 0, 0).is_ok();
         assert!(!free());
-        // A process gives everything back with any descriptor of the file.
+        // Closing any descriptor of a file releases all of the process's record locks on it.
         drop(File::open(a.at("f")).unwrap());
         wait::until_true(STEP, "the lock after a close", free);
         random::lock(&there, libc::F_UNLCK, 0, 0).unwrap();
@@ -154,7 +154,7 @@ fn locks_go_with_the_descriptor_the_process_and_the_mount() {
             !free
         };
         wait::until_true(STEP, "the lock of another process", held);
-        // flock(1) has a child that has the lock as well, once it has the lock itself.
+        // After acquiring the lock, flock(1) forks a child that inherits it.
         let children = format!("/proc/{0}/task/{0}/children", holder.pid());
         let child = || std::fs::read_to_string(&children).unwrap().trim().parse::<i32>().ok();
         let child = wait::until(STEP, "the child of flock", child);
@@ -197,12 +197,12 @@ fn locks_of_random_processes_equal_those_of_ext4() {
     });
 }
 
-/// An exclusive lock of a process on everything, waited for.
+/// A blocking exclusive process lock on the whole file.
 const WHOLE: Order =
     Order::Record { command: libc::F_SETLKW, file: 0, kind: libc::F_WRLCK, start: 0, len: 0 };
 
 #[test]
-fn locks_are_given_to_all_who_wait_in_turn() {
+fn locks_are_granted_to_all_waiters_in_turn() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let holder = open(&a.at("f"));
@@ -212,14 +212,14 @@ fn locks_are_given_to_all_who_wait_in_turn() {
             let file = [&a, &b][number % 2].at("f");
             let mut worker = Worker::start(&[file], &w.dir().join(format!("out-{number}")));
             worker.tell(WHOLE);
-            worker.waits("a worker in line");
+            worker.waits("a queued worker");
             line.push_back(worker);
         }
         line.remove(3).unwrap().kill();
         drop(holder);
         let mut served = 0;
         while !line.is_empty() {
-            let first = wait::until(STEP, "somebody is served", || {
+            let first = wait::until(STEP, "a waiter to get the lock", || {
                 let mut served = line.iter().enumerate().filter(|(_, worker)| worker.has_answer());
                 let first = served.next().map(|(place, _)| place);
                 assert!(served.next().is_none(), "two have the lock");
@@ -236,12 +236,12 @@ fn locks_are_given_to_all_who_wait_in_turn() {
                 }
             }
         }
-        w.say(format!("{served} of 6 were served, one was killed in line"));
+        w.say(format!("{served} of 6 were served, one was killed while queued"));
     });
 }
 
 #[test]
-fn locks_are_listed_with_who_holds_them() {
+fn locks_are_listed_with_their_holders() {
     world::run(LIMIT, |w| {
         let (server, a, b) = w.two_mounts();
         let file = open(&a.at("f"));
@@ -290,7 +290,7 @@ fn locks_are_listed_with_who_holds_them() {
     });
 }
 
-/// Takes two files in turn, the second one on a word from us, and says what became of it.
+/// Locks one file, waits for a line on stdin, locks a second file and prints the result.
 const CROSSING: &str = "
 import fcntl, sys
 first, second = (open(name, 'r+') for name in sys.argv[1:])
@@ -325,7 +325,7 @@ fn locks_that_cross_on_two_mounts_are_a_deadlock() {
         }
         one.input("\n");
         two.input("\n");
-        // One is told and ends; the other then gets both.
+        // One process gets EDEADLK and exits. The other then holds both locks.
         one.end_within(STEP);
         two.end_within(STEP);
         let mut ends = [said(&out_a), said(&out_b)];

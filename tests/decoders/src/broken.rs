@@ -1,18 +1,18 @@
-//! Inputs that are nearly right.
+//! Generates malformed inputs by mutating valid ones.
 
 use crate::Decoder;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
-/// Numbers at which something ends.
+/// Boundary values.
 const EDGES: [u64; 12] =
     [0, 1, 2, 127, 128, 255, 65_535, 65_536, (1 << 31) - 1, u32::MAX as u64, 1 << 63, u64::MAX];
-/// Most changes of one input.
+/// Maximum number of mutations per input.
 const CHANGES: usize = 8;
-/// Longest piece that is taken out, doubled or put in.
+/// Maximum length of a slice that is removed, duplicated or inserted.
 const PIECE: usize = 64;
 
-/// Makes broken inputs out of right ones.
+/// Mutates a decoder's valid samples into malformed inputs.
 pub struct Mutator {
     samples: Vec<Vec<u8>>,
     seal: fn(&mut [u8]),
@@ -20,19 +20,19 @@ pub struct Mutator {
 }
 
 impl Mutator {
-    /// The same inputs for the same seed.
+    /// Creates a mutator. The same seed produces the same inputs.
     pub fn new(decoder: &Decoder, seed: u64) -> Mutator {
         let (samples, seal) = ((decoder.samples)(), decoder.seal);
         assert!(!samples.is_empty(), "{} has no samples", decoder.name);
         Mutator { samples, seal, random: StdRng::seed_from_u64(seed) }
     }
 
-    /// One of the right inputs, as it is.
+    /// Returns a random valid sample, unmodified.
     pub fn sample(&mut self) -> Vec<u8> {
         self.samples[self.random.random_range(0..self.samples.len())].clone()
     }
 
-    /// The next broken input. The checksums of most are right.
+    /// Returns the next malformed input. Three in four have valid checksums.
     pub fn next_input(&mut self) -> Vec<u8> {
         let mut input = self.sample();
         for _ in 0..self.random.random_range(1..=CHANGES) {
@@ -45,7 +45,7 @@ impl Mutator {
     }
 
     fn change(&mut self, input: &mut Vec<u8>) {
-        // What matters stands at the beginning of most, and at the end of some.
+        // Favor the start of the input, where most formats have their header.
         let len = match self.random.random_range(0..3) {
             0 => input.len().min(PIECE),
             _ => input.len(),

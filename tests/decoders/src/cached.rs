@@ -1,4 +1,4 @@
-//! What a client has on disk.
+//! Decoders for the client's on-disk formats.
 
 use crate::{Decoder, folder, unsealed, wire};
 use dfs_client::cache::{Cache, Owner, Unsaved};
@@ -12,15 +12,15 @@ use std::path::Path;
 use std::time::Duration;
 
 const FILE: Ino = Ino(7);
-/// Where the cache has the journal and the bytes of that file.
+/// Paths of the journal and the data of `FILE`, relative to the cache directory.
 const JOURNAL_FILE: &str = "unsaved/0000000000000007";
 const WORKING_FILE: &str = "data/07/0000000000000007";
 const SLOTS_FILE: &str = "slots";
-/// Bytes of a file that is too large for the index.
+/// Size of a file that is too large to be stored in the index.
 const SIZE: usize = 100_000;
 pub const ROOM: u64 = 1 << 30;
 
-/// A cache in which somebody works on the file, which is full of sevens.
+/// Opens a cache that holds `FILE`, filled with sevens, and runs `work` on it.
 pub fn cache(folder: &Path, size: usize, work: impl FnOnce(&Cache) -> Checked<()>) -> Checked<()> {
     let cache = Cache::open(folder, ROOM)?;
     let file = cache.open_file(FILE, 3, size as u64)?;
@@ -33,7 +33,7 @@ fn file_of(size: usize, path: &str, work: impl FnOnce(&Cache) -> Checked<()>) ->
     let (folder, mut bytes) = (folder(), Vec::new());
     let worked = cache(folder.path(), size, |cache| {
         work(cache)?;
-        // While the daemon lives, which leaves less behind when it ends.
+        // Read while the cache is open, because closing it removes some files.
         bytes = std::fs::read(folder.path().join(path)).expect("it is there");
         Ok(())
     });
@@ -41,7 +41,7 @@ fn file_of(size: usize, path: &str, work: impl FnOnce(&Cache) -> Checked<()>) ->
     bytes
 }
 
-/// Writes the last one of which nothing is confirmed.
+/// Applies one modification of each kind. The last write stays unconfirmed.
 fn work(cache: &Cache) -> Checked<()> {
     let file = cache.open_file(FILE, 3, 0)?;
     file.write(10, &[7; 20])?;
@@ -50,7 +50,7 @@ fn work(cache: &Cache) -> Checked<()> {
     file.write(50, &[7; 100])
 }
 
-/// Opens a cache with these files twice: the second daemon finds the same work as the first.
+/// Opens a cache with these files twice and checks that both find the same unsaved data.
 fn unsaved(files: [(&str, &[u8]); 3]) -> Result<Vec<Unsaved>, String> {
     let folder = folder();
     for (path, bytes) in files {
@@ -66,11 +66,11 @@ fn unsaved(files: [(&str, &[u8]); 3]) -> Result<Vec<Unsaved>, String> {
         cache.unsaved()
     };
     let first = look().map_err(|error| error.to_string())?;
-    assert_eq!(look().as_ref(), Ok(&first), "what the next daemon finds");
+    assert_eq!(look().as_ref(), Ok(&first), "unsaved data after reopening");
     Ok(first)
 }
 
-/// The journal of unsaved work on a file.
+/// The journal of a file's unsaved changes.
 pub const JOURNAL: Decoder = Decoder {
     name: "journal",
     samples: || [1000, SIZE].map(|size| file_of(size, JOURNAL_FILE, work)).to_vec(),
@@ -100,11 +100,11 @@ pub const JOURNAL: Decoder = Decoder {
     },
 };
 
-/// From one slot to the next, and bytes before the data of one.
+/// Size of a slot and of its header, in bytes.
 const SLOT: usize = 20 * 1024;
 const SLOT_HEADER: usize = 68;
 
-/// Writes that were answered and not carried out.
+/// Writes that were acknowledged but not yet applied.
 pub const SLOTS: Decoder = Decoder {
     name: "slots",
     samples: || {
@@ -134,7 +134,7 @@ pub const SLOTS: Decoder = Decoder {
     },
 };
 
-/// The file of these commits.
+/// Encodes commits in the format of the deferred-create file.
 fn deferred(commits: &[CommitReq]) -> Vec<u8> {
     let mut all = Vec::new();
     for commit in commits {
@@ -148,7 +148,7 @@ fn deferred(commits: &[CommitReq]) -> Vec<u8> {
     all
 }
 
-/// New files that the server has not heard of.
+/// Deferred creates: new files that have not been sent to the server.
 pub const DEFERRED: Decoder = Decoder {
     name: "deferred",
     samples: || {
@@ -173,7 +173,7 @@ pub const DEFERRED: Decoder = Decoder {
     },
 };
 
-/// What the recovery area says of a file.
+/// The manifest of an entry in the recovery area.
 pub const MANIFEST: Decoder = Decoder {
     name: "manifest",
     samples: || {

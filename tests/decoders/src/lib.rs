@@ -1,8 +1,8 @@
-//! Every reader of bytes that come from the network or from disk, and what holds of each of them, whatever
-//! the bytes are: it does not panic, it takes no more memory than its input can ask for, it says why it
-//! refuses something, and what it has read it writes so that it reads the same again.
+//! A registry of every decoder of network or disk input. For any input, a decoder must not panic,
+//! must use memory proportional to the input size, must give a reason when it rejects the input,
+//! and must round-trip what it accepts.
 //!
-//! Two use the list: the test beside it, for a moment each, and the fuzzer in `tests/fuzz/`, for as long as one likes.
+//! This crate's test runs each decoder briefly. The fuzzer in `tests/fuzz/` uses the same list.
 
 mod broken;
 mod cached;
@@ -13,25 +13,25 @@ mod words;
 
 pub use broken::Mutator;
 
-/// Memory that a reader may take for an input of no length, in bytes.
+/// Memory that a decoder may use for an empty input, in bytes.
 const MEMORY: u64 = 4 << 20;
-/// The same for each byte of the input: a message may have a field of 400 bytes in two.
+/// Additional memory per input byte: two bytes of a message can decode to a 400-byte field.
 const MEMORY_PER_BYTE: u64 = 1000;
 
-/// A reader.
+/// A decoder under test.
 #[derive(Clone, Copy)]
 pub struct Decoder {
-    /// As the fuzzer has it in its manifest.
+    /// The name of its target in the fuzzer's manifest.
     pub name: &'static str,
-    /// Inputs as the project writes them.
+    /// Returns valid inputs, as dfs writes them.
     pub samples: fn() -> Vec<Vec<u8>>,
-    /// Reads an input. Answers what was read as another input, or the refusal.
+    /// Decodes an input. Returns the re-encoded value or the error message.
     pub read: fn(&[u8]) -> Result<Vec<u8>, String>,
-    /// Puts the checksums of an input right, so that more than those is read of it.
+    /// Recomputes an input's checksums, so that decoding gets past checksum verification.
     pub seal: fn(&mut [u8]),
 }
 
-/// All of them. `tests/fuzz/Cargo.toml` has the same names.
+/// All decoders. `tests/fuzz/Cargo.toml` lists the same names.
 pub const ALL: &[Decoder] = &[
     wire::MESSAGE,
     wire::VALUE,
@@ -56,13 +56,13 @@ pub const ALL: &[Decoder] = &[
 ];
 
 impl Decoder {
-    /// The reader of this name.
+    /// Returns the decoder with this name.
     pub fn named(name: &str) -> Decoder {
         let found = ALL.iter().find(|decoder| decoder.name == name);
         *found.unwrap_or_else(|| panic!("no decoder is called {name}"))
     }
 
-    /// Panics unless all that the crate says holds of this input.
+    /// Panics if decoding this input violates a property listed in the crate documentation.
     pub fn check(&self, input: &[u8]) {
         let Ok(written) = self.measured(input) else { return };
         if written != input {
@@ -76,7 +76,7 @@ impl Decoder {
         let memory = allocation_counter::measure(|| result = (self.read)(input)).bytes_max;
         let most = MEMORY + MEMORY_PER_BYTE * input.len() as u64;
         assert!(memory <= most, "{memory} bytes of memory for {} of input", input.len());
-        assert!(result.as_ref().err().is_none_or(|why| !why.trim().is_empty()), "no reason");
+        assert!(result.as_ref().err().is_none_or(|why| !why.trim().is_empty()), "empty error");
         result
     }
 }
@@ -84,8 +84,8 @@ impl Decoder {
 /// For formats without checksums.
 fn unsealed(_: &mut [u8]) {}
 
-/// A folder for one input, in memory where that can be.
+/// Creates a temporary directory for one input, in memory if possible.
 fn folder() -> tempfile::TempDir {
     let made = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    made.expect("there is room for a folder")
+    made.expect("cannot create a temporary directory")
 }

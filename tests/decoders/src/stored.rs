@@ -1,4 +1,4 @@
-//! What the server has on disk.
+//! Decoders for the server's on-disk formats.
 
 use crate::{Decoder, folder, unsealed, wire};
 use dfs_core::attr::{Attr, Kind};
@@ -24,7 +24,7 @@ fn attr(ino: u64, kind: Kind) -> Attr {
     Attr { ino: Ino(ino), kind, ..example }
 }
 
-/// Stored answers of operations.
+/// Stored replies to operations.
 pub const ANSWER: Decoder = Decoder {
     name: "answer",
     samples: || {
@@ -35,7 +35,7 @@ pub const ANSWER: Decoder = Decoder {
     seal: unsealed,
 };
 
-/// The present file of the log of a new store, after one commit.
+/// The active log file of a new store after one commit.
 const LOG_FILE: &str = "meta.log-a";
 const OTHER_FILE: &str = "meta.log-b";
 
@@ -43,7 +43,7 @@ fn open_log(folder: &Path) -> Checked<Logged<MemoryStore>> {
     Logged::open(MemoryStore::new(), &folder.join("meta"), 0)
 }
 
-/// Opens a store that was killed in its first generation, with `log` as the file of that generation.
+/// Opens a store that crashed in its first generation, with `log` as that generation's log.
 fn replay(log: &[u8]) -> Checked<Batch> {
     let folder = folder();
     let (first, killed) = (open_log(folder.path())?, MemoryStore::new());
@@ -59,7 +59,7 @@ fn replay(log: &[u8]) -> Checked<Batch> {
     rows(&Logged::open(killed, &copy.path().join("meta"), 0)?)
 }
 
-/// The log of a store that got these commits.
+/// Returns the log of a store after these commits.
 fn log_of(batches: &[Batch]) -> Checked<Vec<u8>> {
     let folder = folder();
     let store = open_log(folder.path())?;
@@ -69,7 +69,7 @@ fn log_of(batches: &[Batch]) -> Checked<Vec<u8>> {
     Ok(std::fs::read(folder.path().join(LOG_FILE)).expect("it is there"))
 }
 
-/// One row of every kind; `len` bytes stand in the row of a file itself.
+/// Builds a batch with a row of every kind and `len` bytes of inline file data.
 pub fn batch(len: usize) -> Batch {
     let (file, sid, mut batch) = (Ino(7), SessionId(3), Batch::default());
     let inode = Inode { attr: attr(7, Kind::File), unit: 1 << 20 };
@@ -104,7 +104,7 @@ pub fn batch(len: usize) -> Batch {
     batch
 }
 
-/// All rows of a store that can be listed.
+/// Returns all rows of a store that can be listed.
 pub fn rows(store: &impl MetaStore) -> Checked<Batch> {
     let (mut batch, mut found) = (Batch::default(), Vec::new());
     store.each_row(&mut |row| found.push(row))?;
@@ -126,7 +126,7 @@ pub fn rows(store: &impl MetaStore) -> Checked<Batch> {
     Ok(batch)
 }
 
-/// A file of the log before the metadata, with the rows in it.
+/// A file of the metadata write-ahead log.
 pub const LOG: Decoder = Decoder {
     name: "log",
     samples: || {
@@ -149,12 +149,12 @@ pub const LOG: Decoder = Decoder {
 };
 
 const OBJECT_NAME: ObjectName = ObjectName { ino: Ino(7), born: 8, n: 9 };
-/// Bytes with a checksum of their own in an object.
+/// Bytes covered by each checksum in an object.
 const BLOCK: usize = 65_536;
-/// Bytes behind the checksums.
+/// Size of the footer that follows the checksum table.
 const FOOTER: usize = 64;
 
-/// The file of an object with this content.
+/// Returns the object file that stores this data.
 fn object_of(content: &[u8]) -> Checked<Vec<u8>> {
     let folder = folder();
     let (store, _) = ObjectStore::open(folder.path(), OBJECTS)?;
@@ -167,7 +167,7 @@ fn object_of(content: &[u8]) -> Checked<Vec<u8>> {
 const OBJECTS: filestore::Options =
     filestore::Options { durability: Durability::Relaxed, reserve: 0 };
 
-/// The file of an object.
+/// An object file.
 pub const OBJECT: Decoder = Decoder {
     name: "object",
     samples: || {

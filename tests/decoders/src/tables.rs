@@ -1,6 +1,6 @@
-//! Databases in which one column has another value than ours: the files themselves SQLite reads.
+//! Databases with one corrupt column. Parsing the database file itself is left to SQLite.
 //!
-//! An input is the number of the column, the type of the value, and its bytes.
+//! An input consists of the column index, the value's type and the value's bytes.
 
 use crate::{Decoder, cached, folder, stored, unsealed};
 use dfs_client::cache::Cache;
@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 const COLUMNS: &str = "SELECT m.name, c.name FROM sqlite_schema m, pragma_table_info(m.name) c
     WHERE m.type = 'table' ORDER BY m.name, c.cid";
 
-/// Sets the column that the input names in all rows, as far as the table lets that happen.
+/// Sets the selected column in all rows, where the table's constraints allow it.
 fn change(database: &Path, input: &[u8]) -> rusqlite::Result<()> {
     let [column, kind, bytes @ ..] = input else { return Ok(()) };
     let number = bytes.iter().take(8).rev().fold(0, |n: u64, byte| n << 8 | u64::from(*byte));
@@ -32,12 +32,12 @@ fn change(database: &Path, input: &[u8]) -> rusqlite::Result<()> {
         .query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?
         .collect::<Result<_, _>>()?;
     let (table, column) = &columns[usize::from(*column) % columns.len()];
-    // What the schema forbids is not there to be read.
+    // A value that the schema rejects can never be read, so ignore the error.
     let _ = db.execute(&format!("UPDATE OR IGNORE {table} SET {column} = ?"), [value]);
     Ok(())
 }
 
-/// Reads a changed copy of a database; a refusal is one of `read`.
+/// Runs `read` on a modified copy of a database and returns its error, if any.
 fn changed(
     (name, database): (&str, &[u8]),
     input: &[u8],
@@ -46,16 +46,16 @@ fn changed(
     let folder = folder();
     let path = folder.path().join(name);
     std::fs::write(&path, database).expect("there is room");
-    change(&path, input).expect("the database is whole");
+    change(&path, input).expect("the database is intact");
     read(folder.path()).map(|()| input.to_vec()).map_err(|error: FsError| error.to_string())
 }
 
-/// Changes nothing, of each column.
+/// One no-op input per column.
 fn samples() -> Vec<Vec<u8>> {
     (0..64).map(|column| [&[column, 0][..], &[0; 12]].concat()).collect()
 }
 
-/// The metadata of a server.
+/// The server's metadata database.
 pub const METADATA: Decoder = Decoder {
     name: "metadata",
     samples,
@@ -68,7 +68,7 @@ pub const METADATA: Decoder = Decoder {
             let epoch = store.epoch().expect("a new one has one");
             let batch = stored::batch(300);
             store.commit(epoch, Seq(1), &batch, Durability::Strict).expect("it is right");
-            // Then it is all in one file.
+            // Closing the store checkpoints everything into one file.
             drop(store);
             std::fs::read(path).expect("it is there")
         });
@@ -81,7 +81,7 @@ pub const METADATA: Decoder = Decoder {
     seal: unsealed,
 };
 
-/// What a client knows of the clean content in its cache.
+/// The client's index of clean cached data.
 pub const INDEX: Decoder = Decoder {
     name: "index",
     samples,

@@ -1,4 +1,4 @@
-//! What a peer sends.
+//! Decoders for network messages.
 
 use crate::{Decoder, unsealed};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ const GOLDEN: [&str; 4] = [
     include_str!("../../../proto/testdata/golden/session.txt"),
 ];
 
-/// The examples of a message.
+/// Returns the golden examples of a message.
 fn golden(name: &str) -> impl Iterator<Item = Vec<u8>> {
     let of_name = move |line: &&str| line.split(' ').nth(1) == Some(name);
     let lines = GOLDEN.iter().flat_map(|text| text.lines()).filter(|l| l.starts_with("message "));
@@ -42,7 +42,7 @@ pub fn example<M: Message + Default>(name: &str) -> M {
     M::decode(&bytes[..]).expect("the examples are right")
 }
 
-/// Reads a message, makes of it what it stands for, and a message of that.
+/// Decodes a message, converts it to its domain type and back, and encodes it again.
 fn through<M: Message + Default>(
     bytes: &[u8],
     convert: impl FnOnce(M) -> Checked<M>,
@@ -51,7 +51,7 @@ fn through<M: Message + Default>(
     convert(message).map(|message| message.encode_to_vec()).map_err(|error| error.to_string())
 }
 
-/// With the number of its kind in front.
+/// Handles an input whose first byte selects the message kind.
 fn of_kind(
     input: &[u8],
     read: impl FnOnce(u8, &[u8]) -> Result<Vec<u8>, String>,
@@ -60,8 +60,8 @@ fn of_kind(
     read(*kind, bytes).map(|bytes| [&[*kind][..], &bytes].concat())
 }
 
-/// Whole messages: one call of a stream and its answer, the words of the control stream, what begins and
-/// restores a session, and what the daemon of a mount answers.
+/// Complete messages: streamed requests and replies, control stream messages, session establishment
+/// and reclaim, and replies of the mount daemon.
 pub const MESSAGE: Decoder = Decoder {
     name: "message",
     samples: || {
@@ -113,7 +113,7 @@ pub const MESSAGE: Decoder = Decoder {
     seal: unsealed,
 };
 
-/// What stands in messages, as the types of the core.
+/// Message fields, converted to core types.
 pub const VALUE: Decoder = Decoder {
     name: "value",
     samples: || {
@@ -154,10 +154,10 @@ pub const VALUE: Decoder = Decoder {
     seal: unsealed,
 };
 
-/// Longest message in a body.
+/// Maximum size of a message in a body.
 const LONGEST: usize = 1 << 20;
 
-/// The body of a call with an object: behind the length of the pieces in which it comes.
+/// The body of an object transfer. The first input byte is the size of the chunks it arrives in.
 pub const BODY: Decoder = Decoder {
     name: "body",
     samples: || {
@@ -179,7 +179,7 @@ fn example_header() -> ObjectHeader {
     ObjectHeader { name: Some(example("ObjectName")), len: 310, ..ObjectHeader::default() }
 }
 
-/// What goes over the line for these messages.
+/// Returns the wire encoding of these messages.
 fn sent(messages: Vec<CreateObjectReq>) -> Vec<u8> {
     let mut body = Sending::request(tokio_stream::iter(messages));
     let (mut bytes, mut cx) = (Vec::new(), Context::from_waker(Waker::noop()));
@@ -189,7 +189,7 @@ fn sent(messages: Vec<CreateObjectReq>) -> Vec<u8> {
     bytes
 }
 
-/// The messages of a body that comes in pieces of `len` bytes.
+/// Decodes the messages of a body that arrives in chunks of `len` bytes.
 fn received<M: Bulk>(bytes: &[u8], len: usize) -> Result<Vec<M>, String> {
     let pieces = Pieces(bytes.chunks(len).map(Bytes::copy_from_slice).collect());
     let mut pieces = Some(Body::new(pieces));
@@ -210,7 +210,7 @@ fn received<M: Bulk>(bytes: &[u8], len: usize) -> Result<Vec<M>, String> {
     }
 }
 
-/// A body.
+/// An HTTP body that yields fixed chunks.
 struct Pieces(VecDeque<Bytes>);
 
 impl http_body::Body for Pieces {

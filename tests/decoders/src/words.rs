@@ -1,4 +1,4 @@
-//! What people, the kernel and other programs write: one form or another of text, and access control lists.
+//! Decoders for input from users, the kernel and other programs: text formats and ACLs.
 
 use crate::{Decoder, unsealed};
 use dfs_core::access::{Acl, Entry, Tag};
@@ -40,7 +40,7 @@ pub const ACL: Decoder = Decoder {
     seal: unsealed,
 };
 
-/// Patterns of names that clients send.
+/// Glob patterns sent by clients.
 pub const GLOB: Decoder = Decoder {
     name: "glob",
     samples: || samples(&["*.rs", "src/**/[!a-c]?.{rs,toml}", "{a,{b,c}*}/\\*", "**"]),
@@ -51,7 +51,7 @@ pub const GLOB: Decoder = Decoder {
     seal: unsealed,
 };
 
-/// What a daemon says of itself in its lock file.
+/// The daemon's description of itself in its lock file.
 pub const HOLDER: Decoder = Decoder {
     name: "holder",
     samples: || {
@@ -106,7 +106,7 @@ pub const OPTIONS: Decoder = Decoder {
     seal: unsealed,
 };
 
-/// Files that are to stay in the cache.
+/// The list of files pinned in the cache.
 pub const PINS: Decoder = Decoder {
     name: "pins",
     samples: || {
@@ -118,7 +118,7 @@ pub const PINS: Decoder = Decoder {
     seal: unsealed,
 };
 
-/// What is mounted, or meant by a user who names a server.
+/// A mount source or server address.
 pub const SOURCE: Decoder = Decoder {
     name: "source",
     samples: || samples(&["host", "host:2000:/a/b/", "[::1]:1/x:y", "unix:/run/s:/a"]),
@@ -129,7 +129,7 @@ pub const SOURCE: Decoder = Decoder {
     seal: unsealed,
 };
 
-/// The line that lets somebody in.
+/// An invitation code.
 pub const INVITATION: Decoder = Decoder {
     name: "invitation",
     samples: || {

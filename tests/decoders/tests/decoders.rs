@@ -1,7 +1,7 @@
-//! Every decoder with broken inputs, for a moment each.
+//! Runs every decoder briefly on malformed inputs.
 //!
-//! `SEED=N cargo test --workspace --test decoders -- NAME` repeats a failure, `FUZZ_SECONDS=N` looks for longer. With coverage to
-//! lead it, and for as long as one likes: `tests/fuzz/`.
+//! `SEED=N cargo test --workspace --test decoders -- NAME` reproduces a failure, and
+//! `FUZZ_SECONDS=N` sets the duration. For coverage-guided fuzzing, see `tests/fuzz/`.
 
 use dfs_decoders::{ALL, Decoder, Mutator};
 use rand::TryRng;
@@ -15,7 +15,7 @@ fn number(name: &str) -> Option<u64> {
 fn holds_for_broken_inputs(name: &str) {
     let decoder = Decoder::named(name);
     for sample in (decoder.samples)() {
-        assert!((decoder.read)(&sample).is_ok(), "a right input is refused: {sample:x?}");
+        assert!((decoder.read)(&sample).is_ok(), "a valid input was rejected: {sample:x?}");
         decoder.check(&sample);
     }
     let seed = number("SEED").unwrap_or_else(|| SysRng.try_next_u64().expect("a number"));

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 
 const MIB: usize = 1 << 20;
 
-/// What the cache has of a file of that name.
+/// Returns the named file's entry in `dfs cache ls`.
 fn cached(mount: &Mount, name: &str) -> Value {
     let path = mount.at(name).to_string_lossy().into_owned();
     let list = json(&[&"cache", &"ls", &mount.path()]);
@@ -17,7 +17,7 @@ fn cached(mount: &Mount, name: &str) -> Value {
 }
 
 #[test]
-fn asked_mount_keeps_what_is_pinned_and_finds_what_has_rotted() {
+fn asked_mount_keeps_pinned_files_and_detects_corruption() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
@@ -30,13 +30,13 @@ fn asked_mount_keeps_what_is_pinned_and_finds_what_has_rotted() {
         says(&[&"cache", &"warm", &b.at("loose")]);
         assert_eq!(cached(&b, "kept/deep/f")["pinned"], true);
         assert!(cached(&b, "loose")["bytes"].as_u64().unwrap() >= 8 * MIB as u64);
-        // What does not fit is refused, and changes nothing.
+        // A pin that does not fit is rejected and changes nothing.
         std::fs::write(a.at("large"), vec![7; 48 * MIB]).unwrap();
         let refused = dfs(&[&"cache", &"pin", &b.at("large")]);
         let said = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(!refused.status.success() && said.contains("48 MiB of this cache"), "{said}");
 
-        // A pin outlives the daemon, and clean content that goes is that of others.
+        // Pins survive a remount, and only unpinned clean data is dropped.
         b.unmount();
         b.again();
         says(&[&"cache", &"drop", &b.path()]);
@@ -44,9 +44,9 @@ fn asked_mount_keeps_what_is_pinned_and_finds_what_has_rotted() {
         let (path, want) = (b.at("kept/deep/f"), tree::version_bytes(1, 8 * MIB));
         let (read, calls) = budget::of(&server, || std::fs::read(&path).unwrap());
         assert!(read == want);
-        assert_eq!(calls.get("read_object"), None, "it was here: {calls:?}");
+        assert_eq!(calls.get("read_object"), None, "expected a cache hit: {calls:?}");
 
-        // One byte on the disk changes.
+        // Corrupt one byte on disk.
         let data = wait::until(LIMIT, "the working file", || {
             tree::containing(&b.cache().join("data"), &want[..4096]).into_iter().next()
         });
@@ -59,6 +59,6 @@ fn asked_mount_keeps_what_is_pinned_and_finds_what_has_rotted() {
         says(&[&"cache", &"unpin", &b.path()]);
         assert_eq!(cached(&b, "kept/deep/f")["pinned"], false);
         assert!(sys::disk_usage(b.cache()) < 64 * MIB as u64);
-        w.say("pinned content stayed, and a rotten block was found");
+        w.say("pinned data was kept, and a corrupt block was detected");
     });
 }

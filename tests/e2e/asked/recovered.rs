@@ -1,4 +1,4 @@
-//! `dfs recovered` after a conflict of two mounts.
+//! `dfs recovered` after a conflict between two mounts.
 
 use super::{LIMIT, dfs, json, says, status};
 use dfs_tests::{shell, sys, wait, world};
@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::os::unix::fs::FileExt;
 
 #[test]
-fn asked_mount_gives_back_work_that_could_not_be_saved() {
+fn asked_mount_restores_data_that_could_not_be_saved() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mut a = w.mount(&server, "a");
@@ -27,7 +27,7 @@ fn asked_mount_gives_back_work_that_could_not_be_saved() {
         assert!(!dfs(&[&"health", &a.path()]).status.success());
         a.unmount();
 
-        // Nobody has the cache now.
+        // No daemon is using the cache now.
         let cache = a.cache().to_owned();
         let list = json(&[&"recovered", &"--cache", &cache, &"ls"]);
         assert_eq!((&list[0]["file"], &list[0]["unsaved_bytes"]), (&"/f".into(), &3.into()));
@@ -51,6 +51,6 @@ fn asked_mount_gives_back_work_that_could_not_be_saved() {
         assert_eq!(std::fs::read(b.at("f")).unwrap(), b"one\nTWO\n");
         recovered(&[&"drop", &entry]);
         assert_eq!(json(&[&"recovered", &"--cache", &cache, &"ls"]), serde_json::json!([]));
-        w.say("a conflict was compared, put beside, put back and removed");
+        w.say("an entry was diffed, applied to a new path, applied in place and dropped");
     });
 }

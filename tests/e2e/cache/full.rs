@@ -1,4 +1,4 @@
-//! Full disks: below the cache of a client, and below the data of the server.
+//! Full disks under the client's cache and under the server's data directory.
 
 use super::MIB;
 use dfs_tests::mount::Mount;
@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(600);
-/// Bytes of each file of the tests with a full cache disk.
+/// File size in the tests with a full cache disk.
 const EACH: usize = 3_000_000;
 
-/// A server, a small disk, a mount with its cache on it and another with plenty of room.
+/// Sets up a server, a small disk, a mount with its cache on that disk, and an ordinary mount.
 fn beside_a_small_cache_disk(w: &world::World) -> (Server, PathBuf, Mount, Mount) {
     let server = w.server();
     let disk = w.small_disk("cache-disk", 96);
@@ -30,7 +30,7 @@ fn free(disk: &Path) -> u64 {
     stat.blocks_available() * stat.fragment_size()
 }
 
-/// Fills a disk but for `left` bytes, appending to what filled it before.
+/// Fills a disk until `left` bytes remain, appending to any existing filler file.
 fn fill(disk: &Path, left: u64) -> PathBuf {
     let filler = disk.join("filler");
     let mut file = File::options().append(true).create(true).open(&filler).unwrap();
@@ -53,9 +53,9 @@ fn check(mount: &Mount, name: &str, ver: u64) {
     assert_eq!((tree::version_of(&read), read.len()), (Ok(ver), EACH), "{name}");
 }
 
-/// The disk is full to the last block, most of it with clean content and some other program's file.
+/// The disk is completely full, mostly with clean cached data and an unrelated file.
 #[test]
-fn cache_disk_that_is_full_makes_room_from_clean_content() {
+fn cache_disk_full_evicts_clean_data() {
     world::run(LIMIT, |w| {
         let (_server, disk, a, b) = beside_a_small_cache_disk(w);
         for file in 0..4 {
@@ -70,11 +70,11 @@ fn cache_disk_that_is_full_makes_room_from_clean_content() {
             write(&a, &format!("new{file}"), 10 + file).unwrap();
             check(&b, &format!("new{file}"), 10 + file);
         }
-        // What had to go comes again, and what was never here comes too.
+        // Both evicted files and files that were never cached can be read.
         (0..4).for_each(|file| check(&a, &format!("old{file}"), file));
         (0..3).for_each(|file| check(&a, &format!("far{file}"), 50 + file));
         (0..10).for_each(|file| check(&a, &format!("new{file}"), 10 + file));
-        // One file larger than all the clean content: committed as it goes.
+        // A file larger than all clean data is committed incrementally.
         let big = File::create(a.at("big")).unwrap();
         for part in 0..40 {
             big.write_all_at(&tree::version_bytes(part, MIB as usize), part * MIB).unwrap();
@@ -92,9 +92,9 @@ fn cache_disk_that_is_full_makes_room_from_clean_content() {
     });
 }
 
-/// Nothing can make way: every clean byte went before the other program took the rest.
+/// Nothing can be evicted: all clean data was dropped before the filler took the remaining space.
 #[test]
-fn cache_disk_without_any_room_serves_reads_and_refuses_writes_honestly() {
+fn cache_disk_exhausted_serves_reads_and_fails_writes_with_enospc() {
     world::run(LIMIT, |w| {
         let (_server, disk, a, b) = beside_a_small_cache_disk(w);
         for file in 0..3 {
@@ -148,13 +148,13 @@ fn server_disk_that_is_full_refuses_writers_and_serves_readers() {
             });
             assert_eq!(std::fs::read_to_string(other).unwrap(), text);
         });
-        w.say("the writer got ENOSPC, readers went on, space back means work goes on");
+        w.say("the writer got ENOSPC, reads continued, writes resumed once space was freed");
     });
 }
 
-/// What did not fit and has no name any more is nobody's: neither side keeps its bytes.
+/// Neither the client nor the server keeps the data of a file that did not fit and was unlinked.
 #[test]
-fn removed_file_that_did_not_fit_at_the_server_is_let_go() {
+fn removed_file_that_did_not_fit_on_the_server_is_discarded() {
     world::run(LIMIT, |w| {
         let disk = w.small_disk("server-disk", 64);
         let server = w.server_builder().data(&disk.join("data")).start();
@@ -167,7 +167,7 @@ fn removed_file_that_did_not_fit_at_the_server_is_let_go() {
             file.sync_all().unwrap_err()
         });
         assert_eq!(error.raw_os_error(), Some(libc::ENOSPC), "{error}");
-        wait::until_true(Duration::from_secs(30), "what is left of the close", || {
+        wait::until_true(Duration::from_secs(30), "the failed commit to be logged", || {
             a.log().contains("cannot be saved yet")
         });
         std::fs::remove_file(a.at("new")).unwrap();
@@ -181,9 +181,9 @@ fn removed_file_that_did_not_fit_at_the_server_is_let_go() {
     });
 }
 
-/// The disk is full to its last block, so that the log of the metadata cannot grow either.
+/// The disk is completely full, so the metadata log cannot grow either.
 #[test]
-fn server_disk_without_any_room_refuses_changes_and_loses_none() {
+fn server_disk_exhausted_rejects_changes_and_loses_none() {
     world::run(LIMIT, |w| {
         let disk = w.small_disk("server-disk", 64);
         let server = w.server_builder().data(&disk.join("data")).start();
@@ -201,7 +201,7 @@ fn server_disk_without_any_room_refuses_changes_and_loses_none() {
             std::fs::create_dir(folder).unwrap_err()
         });
         assert_eq!(refused.raw_os_error(), Some(libc::ENOSPC), "{refused}");
-        // What frees room goes on: the log of the metadata has room of its own.
+        // Operations that free space still succeed, because the metadata log has reserved space.
         let removed: Vec<String> =
             there.iter().filter(|name| name.starts_with('d')).take(100).cloned().collect();
         for name in &removed {
@@ -210,12 +210,12 @@ fn server_disk_without_any_room_refuses_changes_and_loses_none() {
             there.remove(name);
         }
         let want: Vec<String> = there.iter().cloned().collect();
-        assert_eq!(sys::names(b.path()).unwrap(), want, "readers go on");
+        assert_eq!(sys::names(b.path()).unwrap(), want, "reads still succeed");
         check(&b, "old", 1);
         std::fs::remove_file(filler).unwrap();
         let folder = a.at("later");
         wait::within(Duration::from_secs(60), "work with space again", move || {
-            wait::until_true(Duration::from_secs(30), "a folder to be made", || {
+            wait::until_true(Duration::from_secs(30), "mkdir to succeed", || {
                 std::fs::create_dir(&folder).is_ok()
             });
         });

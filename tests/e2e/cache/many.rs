@@ -11,15 +11,15 @@ const LIMIT: Duration = Duration::from_secs(600);
 const FILES: u64 = 100_000;
 /// Inode numbers that the server of the test never reaches.
 const FIRST: u64 = 1 << 40;
-/// It takes under a second; the machine may be busy.
+/// Mounting takes under a second; the margin is for a busy machine.
 const MOUNT_WITHIN: Duration = Duration::from_secs(30);
 
-/// The cache that a daemon has just left: it may outlive its mount for a moment.
+/// Opens a cache after an unmount. Retries, because the daemon may briefly outlive its mount.
 fn open(folder: &Path) -> Cache {
-    wait::until(LIMIT, "the daemon to leave its cache", || Cache::open(folder, u64::MAX / 2).ok())
+    wait::until(LIMIT, "the daemon to release its cache", || Cache::open(folder, u64::MAX / 2).ok())
 }
 
-/// Puts files into a cache folder as a mount would that read them all.
+/// Populates a cache directory as if a mount had read all the files.
 fn fill(folder: &Path) {
     let cache = open(folder);
     for ino in FIRST..FIRST + FILES {
@@ -31,7 +31,7 @@ fn fill(folder: &Path) {
 }
 
 #[test]
-fn cache_of_a_hundred_thousand_files_mounts_at_once() {
+fn cache_of_a_hundred_thousand_files_mounts_quickly() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mut a = w.mount_builder(&server, "a").option("cache_size=4g").start();
@@ -52,15 +52,15 @@ fn cache_of_a_hundred_thousand_files_mounts_at_once() {
             })
         };
         let (_, calls) = budget::of(&server, read);
-        assert_eq!(calls.get("object_read"), None, "content is here: {calls:?}");
+        assert_eq!(calls.get("object_read"), None, "expected a cache hit: {calls:?}");
         a.unmount();
-        assert_eq!(open(a.cache()).stats().files as u64, FILES + 20, "files were forgotten");
+        assert_eq!(open(a.cache()).stats().files as u64, FILES + 20, "cache entries were lost");
         w.say(format!("{FILES} cached files: mounted and listed in {took:.2?}"));
     });
 }
 
 #[test]
-fn cache_of_more_files_than_a_shell_may_open_serves_them() {
+fn cache_serves_more_files_than_the_soft_descriptor_limit() {
     const FILES: u64 = 1500;
     world::run(LIMIT, |w| {
         let server = w.server();
@@ -90,7 +90,7 @@ fn regression_daemon_with_few_descriptors_serves_more_open_files_than_that() {
             file.write_all(&content(n)).unwrap();
             file
         };
-        // Each has a working file and a journal, and the first one has no name any more.
+        // Each file has a working file and a journal. The first is unlinked while open.
         let open: Vec<std::fs::File> = (0..FILES).map(write).collect();
         std::fs::remove_file(a.at("0")).unwrap();
         open.iter().for_each(|file| file.sync_all().unwrap());

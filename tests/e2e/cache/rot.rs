@@ -1,4 +1,4 @@
-//! Flipped bits, in the objects of the server and in the cache of a client, are never served.
+//! Corrupt data in server objects or in the client's cache is never returned to a reader.
 
 use dfs_tests::{tree, world};
 use std::fs::OpenOptions;
@@ -9,15 +9,15 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(180);
 const LENGTH: usize = 3_000_000;
 
-/// Flips a bit of every sixteenth block in each file below `folder` that holds content of ours;
-/// gives how many files it hurt.
+/// Flips a bit in every sixteenth block of each file under `folder` that holds test data. Returns
+/// the number of files corrupted.
 fn flip_bits(folder: &Path) -> usize {
     let hurt: Vec<PathBuf> = tree::containing(folder, b"version 0000");
     for path in &hurt {
         let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
         let bytes = std::fs::read(path).unwrap();
         let mut at = 0;
-        // Only content is hurt: headers and sums have tests of their own.
+        // Corrupt only file data. Headers and checksums have their own tests.
         while let Some(found) = find(&bytes[at..], b"version 0000") {
             at += found;
             file.write_all_at(&[bytes[at + 3] ^ 0x40], at as u64 + 3).unwrap();
@@ -43,10 +43,10 @@ fn rot_in_an_object_is_an_error_and_never_served() {
         assert!(hurt > 0, "no object holds the content");
         let error = std::fs::read(b.at("f")).unwrap_err();
         assert_eq!(error.raw_os_error(), Some(nix::libc::EIO), "{error}");
-        // The writer's own copy is whole.
+        // The writer's cached copy is intact.
         assert_eq!(tree::version_of(&std::fs::read(a.at("f")).unwrap()), Ok(1));
         assert!(server.is_alive());
-        w.say(format!("{hurt} objects hurt, EIO and not one wrong byte"));
+        w.say(format!("{hurt} objects corrupted, EIO and no wrong data"));
     });
 }
 
@@ -58,12 +58,12 @@ fn rot_in_the_cache_is_fetched_again() {
         let mut b = w.mount(&server, "b");
         std::fs::write(a.at("f"), tree::version_bytes(1, LENGTH)).unwrap();
         assert_eq!(tree::version_of(&std::fs::read(b.at("f")).unwrap()), Ok(1));
-        // Unmounted, so that no page of it is in memory.
+        // Unmount so that none of the file's pages remain in memory.
         b.unmount();
         let hurt = flip_bits(b.cache());
         assert!(hurt > 0, "no cache file holds the content");
         b.again();
         assert_eq!(tree::version_of(&std::fs::read(b.at("f")).unwrap()), Ok(1));
-        w.say(format!("{hurt} cache files hurt, read whole from the server"));
+        w.say(format!("{hurt} cache files corrupted, refetched intact from the server"));
     });
 }

@@ -38,7 +38,7 @@ fn regression_statement_that_waits_for_postgresql_stalls_no_other_call() {
         let listing = wait::start("the listing", move || fs::read_dir(root).unwrap().count());
         let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
         wait::until_true(LIMIT / 4, "a statement waits", || sql(&url, waiting) != "0");
-        // The one thread of the server answers this meanwhile.
+        // The server's only thread still serves this request.
         assert!(names.metrics().contains("dfs_"));
 
         database.kill();

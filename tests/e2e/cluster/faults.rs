@@ -1,4 +1,4 @@
-//! Random kills and standstills of all roles, and packets lost between them, under load: what was acknowledged is there.
+//! Kills, pauses and partitions random servers under load. Acknowledged writes must survive.
 
 use dfs_tests::mount::Mount;
 use dfs_tests::network::{Host, Network};
@@ -20,14 +20,14 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(300);
 const STORES: usize = 4;
 const MOUNTS: [&str; 3] = ["a", "b", "c"];
-/// Files that each mount writes again and again.
+/// Number of files that each mount rewrites repeatedly.
 const FILES: u32 = 12;
 
-/// The version that each file must have at least.
+/// The minimum version that each file must have.
 type Acknowledged = Mutex<BTreeMap<String, u64>>;
 
 fn content(name: &str, version: u64) -> Vec<u8> {
-    // Some travel with the metadata, some are objects, some have several.
+    // Covers inline data, single objects and multiple objects.
     let size = [300, 90_000, 1_000_000, 5_000_000][(version % 4) as usize];
     let mark = format!("{name} {version}\n").into_bytes();
     mark.iter().copied().cycle().take(size).collect()
@@ -38,11 +38,11 @@ fn version_of(name: &str, bytes: &[u8]) -> u64 {
     let text = String::from_utf8_lossy(line).into_owned();
     let version = text.strip_prefix(name).and_then(|rest| rest.trim().parse().ok());
     let version = version.unwrap_or_else(|| panic!("{name} begins with {text:?}"));
-    assert!(bytes == content(name, version), "{name}: version {version} is not whole");
+    assert!(bytes == content(name, version), "{name}: version {version} is corrupt");
     version
 }
 
-/// Replaces files, each by a whole new one, and notes what was acknowledged.
+/// Replaces files atomically and records each acknowledged version.
 fn write(folder: &Path, prefix: &str, mut random: StdRng, stop: &AtomicBool, done: &Acknowledged) {
     let mut version = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -58,7 +58,7 @@ fn write(folder: &Path, prefix: &str, mut random: StdRng, stop: &AtomicBool, don
     }
 }
 
-/// Reads what others write: never an older version than was acknowledged before.
+/// Reads the writers' files and asserts that none is older than its acknowledged version.
 fn read(folder: &Path, mut random: StdRng, stop: &AtomicBool, done: &Acknowledged) {
     while !stop.load(Ordering::Relaxed) {
         let known = done.lock().unwrap().clone();
@@ -72,7 +72,7 @@ fn read(folder: &Path, mut random: StdRng, stop: &AtomicBool, done: &Acknowledge
     }
 }
 
-/// The name server, the stores, and the mounts `a`, `b` and `c`, each on a host of its own where that is possible.
+/// The name server, the stores and the mounts, each on its own host where possible.
 struct Cluster {
     names: Server,
     stores: Vec<Server>,
@@ -86,7 +86,7 @@ impl Cluster {
         let host = |i: usize| &network.1[i];
         let server = |i, name: &str| w.server_builder().data(&w.dir().join(name)).on(host(i));
         let names = server(0, "data").arg("--role=name").arg("--num-file-servers=4");
-        // So what was acknowledged outlives any two of them.
+        // Acknowledged writes then survive the loss of any two stores.
         let names = names.arg("--min-write-replicas=3").start();
         let leader = format!("--name-server={}", names.source());
         let store = |i| server(i, &format!("store{i}")).arg("--role=store").arg(&leader).start();
@@ -98,7 +98,7 @@ impl Cluster {
         Cluster { names, stores, mounts, network }
     }
 
-    /// Does harm to somebody, for a while.
+    /// Injects one temporary fault: a partition, a kill or a pause.
     fn harm(&self, w: &World, random: &mut StdRng) {
         let pause = Duration::from_millis(random.random_range(50..2500));
         if random.random_bool(0.4) {
@@ -107,7 +107,7 @@ impl Cluster {
             let to = (from + random.random_range(1..hosts.len())) % hosts.len();
             let both = random.random_bool(0.5);
             let way = if both { "and" } else { "to" };
-            w.say(format_args!("nothing comes from host {from} {way} {to} for {pause:?}"));
+            w.say(format_args!("partition: host {from} {way} {to} for {pause:?}"));
             let ways = [(from, to), (to, from)];
             let ways = &ways[..if both { 2 } else { 1 }];
             ways.iter().for_each(|(from, to)| network.cut(&hosts[*from], &hosts[*to]));
@@ -152,7 +152,7 @@ fn cluster_loses_nothing_under_random_faults() {
             for _ in 0..faults {
                 let before = done.lock().unwrap().values().sum::<u64>();
                 cluster.harm(w, &mut random);
-                wait::until_true(LIMIT / 4, "the work goes on", || {
+                wait::until_true(LIMIT / 4, "the writers to make progress", || {
                     done.lock().unwrap().values().sum::<u64>() > before + 2
                 });
             }
@@ -167,9 +167,9 @@ fn cluster_loses_nothing_under_random_faults() {
             let found = version_of(name, &fs::read(cold.at(name)).unwrap());
             assert!(found >= *version, "{name}: version {found}, {version} was acknowledged");
         }
-        w.say(format_args!("{faults} faults, {} files are as they were written", done.len()));
+        w.say(format_args!("{faults} faults, {} files are intact", done.len()));
     });
 }
 
-/// Most faults of a run; each server can be started again only so often.
+/// Maximum faults per run, because the number of restarts per server is limited.
 const FAULTS: usize = 20;

@@ -25,8 +25,8 @@ fn rebuild(stores: &[&Server], to: &Path, flags: &[&str]) -> Result<u64, String>
     }
 }
 
-/// Waits until the records in the stores hold so many inodes. A file can be recorded before its
-/// content, so tests create a directory after their last write.
+/// Waits until the stores' records hold `inodes` inodes. A file can be recorded before its data, so
+/// tests create a directory after their last write.
 fn until_recorded(w: &World, store: &Server, inodes: u64, flags: &[&str]) {
     let probe = w.dir().join("probe");
     wait::until_true(STEP, "all metadata is in the stores", || {

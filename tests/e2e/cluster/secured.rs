@@ -1,4 +1,4 @@
-//! Clusters that let in only whom they have invited.
+//! Clusters with authentication enabled.
 
 use super::{Engines, check, store, write};
 use dfs_tests::mount::Mount;
@@ -11,14 +11,14 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(240);
 
-/// Invites a machine or a user, and mounts as that.
+/// Invites a host or user and mounts with that identity.
 fn member(w: &World, names: &Server, name: &str, rights: &str) -> Mount {
     let line = administer(names.data(), &format!("invite {name} {rights}"));
     w.mount_builder(names, name).option(format!("invite={line}")).start()
 }
 
 #[test]
-fn cluster_that_is_secured_goes_on_without_a_store() {
+fn cluster_with_authentication_survives_the_loss_of_a_store() {
     world::run(LIMIT, |w| {
         administer(&w.dir().join("data"), "secure");
         let names = w.server_builder().arg("--role=name").arg("--num-file-servers=3").start();
@@ -26,7 +26,7 @@ fn cluster_that_is_secured_goes_on_without_a_store() {
         let a = member(w, &names, "a", "--host --root");
         write(&a, "first", 1);
         check(&member(w, &names, "b", "--root"), "first", 1);
-        // Who may read everything neither asks for each file nor has the name server pass it on.
+        // A client that may read everything needs no per-file authorization and no proxying.
         let asked = || {
             let metrics = names.metrics();
             let asks = ["object_create", "object_read", "allow"];
@@ -34,15 +34,15 @@ fn cluster_that_is_secured_goes_on_without_a_store() {
             asks.into_iter().filter(is_asked).collect::<Vec<_>>()
         };
         assert_eq!(asked(), [""; 0]);
-        assert_eq!(stores.iter().map(super::objects).sum::<usize>(), 3 * 7, "three copies of each");
+        assert_eq!(stores.iter().map(super::objects).sum::<usize>(), 3 * 7, "three replicas of each object");
         stores[0].kill();
         write(&a, "second", 2);
-        // Somebody who may not everything asks for each file.
+        // A client with restricted permissions requests authorization for each file.
         fs::write(a.at("private"), vec![3; 200_000]).unwrap();
         let only_root = std::os::unix::fs::PermissionsExt::from_mode(0o600);
         fs::set_permissions(a.at("private"), only_root).unwrap();
         check(&member(w, &names, "host", "--host"), "first", 1);
-        assert_eq!(asked(), ["allow"], "what is for root alone is not for this machine");
+        assert_eq!(asked(), ["allow"], "a host without root access needs authorization");
         let user = member(w, &names, "user", "--as daemon");
         check(&user, "first", 1);
         check(&user, "second", 2);
@@ -56,7 +56,7 @@ fn cluster_that_is_secured_goes_on_without_a_store() {
         write(&a, "third", 3);
         check(&user, "third", 3);
         administer(names.data(), "revoke user");
-        wait::until_true(LIMIT, "an end for who was revoked", || {
+        wait::until_true(LIMIT, "the revoked client to lose access", || {
             fs::read(user.at("third/70000")).is_err()
         });
         w.say("members read and wrote while a store was dead, and one was revoked");
@@ -64,7 +64,7 @@ fn cluster_that_is_secured_goes_on_without_a_store() {
 }
 
 #[test]
-fn next_name_server_knows_whom_the_last_one_has_let_in() {
+fn standby_name_server_knows_the_members_that_the_leader_admitted() {
     world::run(LIMIT, |w| {
         let engines = Engines::start();
         let (first, second) = (w.dir().join("first"), w.dir().join("second"));
@@ -83,11 +83,11 @@ fn next_name_server_knows_whom_the_last_one_has_let_in() {
         let a = w.mount_builder(&first, "a").source(both).option(format!("invite={line}")).start();
         write(&a, "first", 1);
         let known = second.data().join("security/members/laptop");
-        wait::until_true(LIMIT, "the other one knows him", || known.exists());
+        wait::until_true(LIMIT, "the member to reach the standby", || known.exists());
         first.kill();
         write(&a, "second", 2);
         check(&a, "first", 1);
         drop(stores);
-        w.say("a member goes on at the next name server");
+        w.say("a member kept working after failover");
     });
 }

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// What a reader may take to show a published line.
+/// Maximum delay until a reader shows a published line.
 const SHOWN_WITHIN: Duration = Duration::from_secs(2);
 const LINES: usize = 5;
 
@@ -102,9 +102,9 @@ fn snapshot_reader_keeps_a_version_it_has_not_read_yet() {
     });
 }
 
-/// The last page of a file has zeros behind its end, which are not those of the file when it has grown.
+/// The zeros after EOF in the last cached page must not be returned once the file has grown.
 #[test]
-fn regression_reader_of_a_growing_file_never_sees_the_zeros_behind_its_old_end() {
+fn regression_reader_of_a_growing_file_never_sees_zeros_past_its_old_end() {
     const VERSIONS: usize = 400;
     world::run(Duration::from_secs(200), |w| {
         let (_server, a, b) = w.two_mounts();
@@ -130,11 +130,11 @@ fn regression_reader_of_a_growing_file_never_sees_the_zeros_behind_its_old_end()
             looks += 1;
         }
         writer.within(Duration::from_secs(60));
-        w.say(format!("{looks} looks at {VERSIONS} versions"));
+        w.say(format!("{looks} reads of {VERSIONS} versions"));
     });
 }
 
-/// `cp log log.1; : > log` on another machine than the one that writes the log.
+/// Models `cp log log.1; : > log` on a different host from the log's writer.
 #[test]
 fn regression_open_shows_all_that_was_appended_elsewhere() {
     world::run(Duration::from_secs(60), |w| {
@@ -153,7 +153,7 @@ fn regression_open_shows_all_that_was_appended_elsewhere() {
             File::create(b.at("log")).unwrap();
             emptied = emptied.max(begun.elapsed());
         }
-        w.say(format!("20 times copied whole and emptied; emptying took {emptied:.0?} at most"));
+        w.say(format!("copied and truncated 20 times; truncation took {emptied:.0?} at most"));
     });
 }
 
@@ -175,9 +175,9 @@ fn regression_snapshot_reader_can_share_a_mapping() {
     });
 }
 
-/// The kernel writes back what was stored into a mapping through any handle of the file.
+/// The kernel may write back a mapping's dirty pages through any handle of the file.
 #[test]
-fn regression_stores_of_an_appending_handle_stay_where_they_are() {
+fn regression_mmap_stores_through_an_append_handle_keep_their_offset() {
     world::run(Duration::from_secs(60), |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), [1; 10_000]).unwrap();

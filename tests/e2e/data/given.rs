@@ -1,5 +1,5 @@
-//! Small files whose pages the kernel is given when they are opened (`docs/design/kernel.md`), changed in every
-//! way from both mounts.
+//! Small files whose pages are pushed into the kernel's page cache at open
+//! (`docs/design/kernel.md`), modified in every way from both mounts.
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(240);
 const FILES: usize = 5;
-/// Around a page, and around what is given at most.
+/// Lengths around the page size and around the largest size that is pushed.
 const LENGTHS: [usize; 9] = [0, 1, 4095, 4096, 4097, 20_000, 65_535, 65_536, 65_537];
 
 fn change(random: &mut StdRng, path: &Path, model: &mut Vec<u8>) {
@@ -50,13 +50,13 @@ fn change(random: &mut StdRng, path: &Path, model: &mut Vec<u8>) {
     }
 }
 
-/// Opens, looks and closes.
+/// Opens the file, checks it against the model and closes it.
 fn look(random: &mut StdRng, path: &Path, model: &[u8]) {
     let mut file = File::open(path).unwrap();
     let len = model.len();
     match random.random_range(0..3) {
         0 if len > 0 => {
-            // Where the file does not reach, a mapping kills who looks.
+            // Check the size first: access to a mapping beyond EOF raises SIGBUS.
             assert_eq!(file.metadata().unwrap().len(), len as u64);
             let mapping = Mapping::new(&file, len, Sharing::Shared, true).unwrap();
             assert!(mapping.get(0, len) == model, "a mapping of {len} bytes");
@@ -73,18 +73,19 @@ fn look(random: &mut StdRng, path: &Path, model: &[u8]) {
 }
 
 #[test]
-fn pages_given_at_an_open_are_read_while_the_daemon_is_stopped() {
+fn pages_pushed_at_open_are_read_while_the_daemon_is_stopped() {
     world::run_alone(LIMIT, |w| {
         let server = w.server();
         let mount = w.mount(&server, "a");
         for (length, given) in [(1, true), (65_536, true), (65_537, false)] {
             let path = mount.at(format!("f{length}"));
-            // What is saved later has other attributes then, which the kernel asks for.
+            // Sync now: a later commit would change the attributes, and the kernel would refetch
+            // them.
             let mut written = File::create(&path).unwrap();
             written.write_all(&vec![7; length]).unwrap();
             written.sync_all().unwrap();
             drop(written);
-            // Only the first handle brings pages, and the end of this one follows close(2).
+            // Only the first handle gets pages, and this handle is released after close(2) returns.
             wait::until_true(LIMIT, "the writer is gone", || fusectl::is_idle(mount.path()));
             let file = File::open(&path).unwrap();
             let daemon = mount.daemon();
@@ -92,10 +93,11 @@ fn pages_given_at_an_open_are_read_while_the_daemon_is_stopped() {
             let read = wait::start("a read without the daemon", move || {
                 let mut bytes = vec![0; length];
                 file.read_exact_at(&mut bytes, 0).unwrap();
-                // Closed later: that asks the daemon.
+                // Close later, because closing calls the daemon.
                 (bytes == vec![7; length], file)
             });
-            // A second shows that nothing comes; what comes may take its time on a busy machine.
+            // One second shows that a read blocks. A successful read may take longer on a busy
+            // machine.
             let early = read.ends_within(Duration::from_secs(if given { 10 } else { 1 }));
             daemon.resume();
             assert_eq!(early.is_some(), given, "{length} bytes");
@@ -106,7 +108,7 @@ fn pages_given_at_an_open_are_read_while_the_daemon_is_stopped() {
 }
 
 #[test]
-fn pages_given_at_an_open_are_those_of_the_newest_version() {
+fn pages_pushed_at_open_belong_to_the_newest_version() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let mut random = w.random(1);
@@ -125,6 +127,6 @@ fn pages_given_at_an_open_are_those_of_the_newest_version() {
                 look(&mut random, &mount.at(name(file)), model);
             }
         }
-        w.say(format!("{steps} looks at {FILES} files on two mounts"));
+        w.say(format!("{steps} checks of {FILES} files on two mounts"));
     });
 }

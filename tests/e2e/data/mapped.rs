@@ -1,4 +1,4 @@
-//! Stores through mappings: only they are committed, and they do not move a time set after them.
+//! Stores through mappings: only they are committed, and they do not override a later `utimens`.
 
 use super::passthrough::reader;
 use dfs_tests::mapping::{Mapping, Sharing};
@@ -13,7 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 const LIMIT: Duration = Duration::from_secs(240);
 const LENGTH: usize = 3 << 20;
 
-/// Flips a bit in the working file of `version`, as a disk does: without moving its times.
+/// Flips a bit in the working file of `version` without changing its mtime, as a disk fault would.
 fn corrupt(mount: &Mount, version: u64, at: u64) {
     let start = tree::version_bytes(version, 34);
     let [path] = &tree::containing(&mount.cache().join("data"), &start)[..] else {

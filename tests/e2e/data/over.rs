@@ -1,4 +1,4 @@
-//! What a program has written is there for everybody when it is over, however it ended.
+//! A process's writes are visible to all clients once it has exited, however it exited.
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::{shell, world};
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// Linkers write so.
+/// Linkers write their output this way.
 #[test]
-fn regression_stores_after_close_are_there_when_the_mapping_is_gone() {
+fn regression_stores_after_close_are_visible_after_munmap() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         for length in [5_000, 300_000, 3_000_000] {
@@ -37,7 +37,7 @@ fn regression_stores_after_close_are_there_when_the_mapping_is_gone() {
 }
 
 #[test]
-fn regression_writes_of_a_killed_program_are_there_when_it_is_gone() {
+fn regression_writes_of_a_killed_process_are_visible_after_its_exit() {
     const MIB: u64 = 40;
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
@@ -60,7 +60,7 @@ fn regression_writes_of_a_killed_program_are_there_when_it_is_gone() {
 }
 
 #[test]
-fn regression_more_than_there_is_room_for_cannot_be_allocated() {
+fn regression_fallocate_beyond_free_space_fails() {
     world::run(LIMIT, |w| {
         let (_server, a, _b) = w.two_mounts();
         let mut command = Command::new("fallocate");

@@ -1,4 +1,4 @@
-//! Handles that write past the kernel's pages, beside readers and mappings that use them
+//! Handles whose writes bypass the page cache, combined with readers and mappings that use it
 //! (`docs/design/kernel.md`).
 
 use dfs_tests::mapping::{Mapping, Sharing};
@@ -15,12 +15,12 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(240);
 const STEPS: u64 = 40;
-/// Writes go this far.
+/// Upper bound for write offsets.
 const LENGTH: usize = 40_000;
-/// Bytes written while others read them.
+/// Bytes written while another thread reads them.
 const WRITTEN: u64 = 300_000;
 
-/// A file that is written from its beginning, through a handle that only writes.
+/// A file that is written from offset 0 through a write-only handle.
 struct Game {
     writer: File,
     reader: File,
@@ -59,7 +59,7 @@ impl Game {
         self.model[at..end].copy_from_slice(bytes);
     }
 
-    /// Looks as readers do: at a part, at all of it, or through a mapping.
+    /// Checks the file by a partial read, a full read or a mapping.
     fn look(&self, random: &mut StdRng) {
         let (model, len) = (&self.model, self.model.len());
         match random.random_range(0..4) {
@@ -86,7 +86,7 @@ impl Game {
 }
 
 #[test]
-fn pages_show_what_is_written_past_them() {
+fn page_cache_reflects_writes_that_bypass_it() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let mut random = w.random(1);
@@ -103,24 +103,24 @@ fn pages_show_what_is_written_past_them() {
             assert!(std::fs::read(b.at(&name)).unwrap() == model, "{name} on the other mount");
             assert!(std::fs::read(a.at(&name)).unwrap() == model, "{name} after the close");
         }
-        w.say(format!("{rounds} files, {STEPS} changes each, seen at once"));
+        w.say(format!("{rounds} files, {STEPS} changes each, visible immediately"));
     });
 }
 
-/// What stands at an offset.
+/// Returns the expected byte at an offset.
 fn byte(at: u64) -> u8 {
     (at % 251) as u8
 }
 
 #[test]
-fn pages_filled_beside_a_write_past_them_are_not_kept() {
+fn pages_filled_during_a_bypassing_write_are_not_kept() {
     world::run(LIMIT, |w| {
         let (_server, a, _b) = w.two_mounts();
         let path = a.at("f");
         let writer = sys::open(&path, libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC).unwrap();
         let written = Arc::new(AtomicU64::new(0));
         let seen = Arc::clone(&written);
-        // Opens, reads and closes: what it leaves in the kernel the next one is shown.
+        // Each iteration reopens the file and sees the pages that the previous one left cached.
         let reader = wait::start("reader", move || {
             let mut reads = 0;
             loop {
@@ -146,6 +146,6 @@ fn pages_filled_beside_a_write_past_them_are_not_kept() {
             written.store(at, Ordering::SeqCst);
         }
         let reads: u64 = reader.within(LIMIT);
-        w.say(format!("{WRITTEN} bytes written, {reads} reads beside that"));
+        w.say(format!("{WRITTEN} bytes written, {reads} concurrent reads"));
     });
 }

@@ -1,4 +1,4 @@
-//! Large files that the kernel reads from the cache by itself (`docs/design/kernel.md`).
+//! Passthrough: the kernel reads large files directly from the cache (`docs/design/kernel.md`).
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
@@ -10,31 +10,31 @@ use std::path::Path;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(240);
-/// What a reader may take to see what another mount saved.
+/// Maximum delay until a reader sees what another mount saved.
 const SOON: Duration = Duration::from_secs(20);
 const LENGTH: usize = 3 << 20;
 
-/// Opens a file that is wholly in the cache. An open waits for the handle before it, though not long: on
-/// a busy machine it may take another one.
+/// Opens a fully cached file in passthrough mode. An open waits only briefly for the previous
+/// handle's release, so a busy machine may need a retry.
 pub(super) fn reader(mount: &Mount, name: &str) -> File {
     std::fs::read(mount.at(name)).unwrap();
-    wait::until(SOON, "a reader whom the kernel serves by itself", || {
+    wait::until(SOON, "a reader in passthrough mode", || {
         let file = File::open(mount.at(name)).unwrap();
         is_served_by_the_kernel(mount, &file).then_some(file)
     })
 }
 
-/// Whether a read is answered while the daemon is stopped. What it reads is in nobody's memory but
-/// the working file's: the kernel drops the pages of its own before.
+/// Returns whether a read completes while the daemon is stopped. The FUSE inode's pages are dropped
+/// first, so the data can only come from the working file.
 fn is_served_by_the_kernel(mount: &Mount, file: &File) -> bool {
     rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
     let daemon = mount.daemon();
     daemon.stop();
     let copy = file.try_clone().unwrap();
-    let read = wait::start("a read past the daemon", move || {
+    let read = wait::start("a read that bypasses the daemon", move || {
         let mut bytes = [0; 4096];
         copy.read_exact_at(&mut bytes, 1 << 20).unwrap();
-        // Closed later: that asks the daemon.
+        // Close later, because closing calls the daemon.
         copy
     });
     let served = read.ends_within(Duration::from_secs(1));
@@ -56,7 +56,7 @@ fn write_at(path: &Path, place: u64, bytes: &[u8]) {
 }
 
 #[test]
-fn passthrough_reads_go_on_while_the_daemon_is_stopped() {
+fn passthrough_reads_continue_while_the_daemon_is_stopped() {
     world::run_alone(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
@@ -83,21 +83,21 @@ fn passthrough_reader_and_its_mapping_see_what_another_mount_saves_in_place() {
         assert_eq!(
             at(&file, 69_999, 6),
             b"onewso",
-            "the open reader, once a new open was answered"
+            "the open reader, after a new open returned"
         );
         assert_eq!(mapping.get(69_999, 6), b"onewso", "its mapping");
-        // Everything is another one, and there is more of it.
+        // Replace all data with a longer version.
         let longer = vec![b'n'; 2 * LENGTH];
         let over = sys::open(&a.at("f"), libc::O_WRONLY | libc::O_TRUNC).unwrap();
         over.write_all_at(&longer, 0).unwrap();
         drop(over);
         wait::until_true(SOON, "the open reader follows", || {
-            // It grows with what arrives.
+            // The file grows as data arrives.
             let mut bytes = vec![0; 2 * LENGTH];
             file.read_exact_at(&mut bytes, 0).is_ok() && bytes == longer
         });
         wait::until_true(SOON, "a mapping follows", || mapping.get(0, LENGTH) == longer[..LENGTH]);
-        // Shorter than the mapping: what is left of it can be read.
+        // Truncate below the mapping's length. The remaining part stays readable.
         sys::open(&a.at("f"), libc::O_WRONLY).unwrap().set_len(1 << 20).unwrap();
         assert_eq!(std::fs::read(b.at("f")).unwrap().len(), 1 << 20);
         assert_eq!(mapping.get((1 << 20) - 4, 4), b"nnnn");
@@ -107,7 +107,7 @@ fn passthrough_reader_and_its_mapping_see_what_another_mount_saves_in_place() {
 }
 
 #[test]
-fn passthrough_reader_beside_writers_of_its_mount_sees_every_write() {
+fn passthrough_reader_sees_every_write_on_its_mount() {
     world::run_alone(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
@@ -122,7 +122,7 @@ fn passthrough_reader_beside_writers_of_its_mount_sees_every_write() {
         assert_eq!(at(&file, 200_000, 3), b"two");
         let end = sys::open(&a.at("f"), libc::O_WRONLY | libc::O_APPEND).unwrap();
         std::io::Write::write_all(&mut &end, b"end").unwrap();
-        assert_eq!(at(&file, LENGTH as u64, 3), b"end", "what tail -f waits for");
+        assert_eq!(at(&file, LENGTH as u64, 3), b"end", "appended data, as read by tail -f");
         assert_eq!(file.metadata().unwrap().len(), LENGTH as u64 + 3);
         drop((only, both, end));
         let there = std::fs::read(b.at("f")).unwrap();
@@ -134,7 +134,7 @@ fn passthrough_reader_beside_writers_of_its_mount_sees_every_write() {
 }
 
 #[test]
-fn passthrough_stores_of_a_mapping_beside_a_reader_are_on_the_other_mount_after_close() {
+fn passthrough_mmap_stores_are_visible_on_the_other_mount_after_close() {
     world::run_alone(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
@@ -142,11 +142,11 @@ fn passthrough_stores_of_a_mapping_beside_a_reader_are_on_the_other_mount_after_
         let both = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
         let mut mapping = Mapping::new(&both, LENGTH, Sharing::Shared, false).unwrap();
         mapping.put(300_000, b"stored");
-        assert_eq!(at(&file, 300_000, 6), b"stored", "the reader beside it");
+        assert_eq!(at(&file, 300_000, 6), b"stored", "the concurrent reader");
         assert_eq!(at(&both, 300_000, 6), b"stored", "a read of the same handle");
         both.sync_all().unwrap();
         assert_eq!(std::fs::read(b.at("f")).unwrap()[299_999..300_007], *b"ostoredo", "fsync");
-        // Into the same page again, beside a write to the same block, and a write of the other mount.
+        // Store to the same page again, combined with a write to the same block and a remote write.
         mapping.put(300_010, b"again");
         both.write_all_at(b"write", 300_100).unwrap();
         drop(both);
@@ -156,7 +156,7 @@ fn passthrough_stores_of_a_mapping_beside_a_reader_are_on_the_other_mount_after_
             (&b"again"[..], &b"write"[..])
         );
         write_at(&b.at("f"), 2_000_000, b"other");
-        // Nobody has a handle any more: the last stores are saved by themselves.
+        // No handle remains open, so the last stores are saved in the background.
         mapping.put(300_020, b"last");
         wait::until_true(Duration::from_secs(20), "stores without a handle", || {
             std::fs::read(b.at("f")).unwrap()[300_020..300_024] == *b"last"
@@ -164,7 +164,7 @@ fn passthrough_stores_of_a_mapping_beside_a_reader_are_on_the_other_mount_after_
         assert_eq!(std::fs::read(b.at("f")).unwrap()[2_000_000..2_000_005], *b"other");
         assert_eq!(mapping.get(2_000_000, 5), b"other");
         assert_eq!(std::fs::read(a.at("f")).unwrap(), std::fs::read(b.at("f")).unwrap());
-        w.say("stores saved by fsync, by close and by themselves");
+        w.say("stores saved by fsync, by close and in the background");
     });
 }
 
@@ -213,12 +213,12 @@ fn passthrough_readers_and_mappings_keep_their_bytes_when_the_cache_is_full() {
         assert_eq!(tree::version_of(&at(&file, 0, 4 << 20)), Ok(0), "an open reader");
         assert_eq!(tree::version_of(&mapping.get(0, 4 << 20)), Ok(1), "a mapping that is left");
         assert!(sys::disk_usage(b.cache()) <= 72 << 20, "the cache keeps its limit");
-        w.say("120 MiB through a cache of 64 beside a reader and a mapping");
+        w.say("120 MiB through a cache of 64 MiB with an open reader and a mapping");
     });
 }
 
 #[test]
-fn passthrough_begins_anew_after_the_daemon_was_killed() {
+fn passthrough_resumes_after_the_daemon_was_killed() {
     world::run_alone(LIMIT, |w| {
         let (_server, mut a, b) = w.two_mounts();
         std::fs::write(a.at("f"), tree::version_bytes(1, LENGTH)).unwrap();
@@ -230,14 +230,14 @@ fn passthrough_begins_anew_after_the_daemon_was_killed() {
         std::fs::write(b.at("f"), tree::version_bytes(2, LENGTH)).unwrap();
         assert_eq!(tree::version_of(&std::fs::read(a.at("f")).unwrap()), Ok(2));
         assert_eq!(tree::version_of(&at(&file, 0, LENGTH)), Ok(2));
-        // What is stored past a daemon that dies before it looks is saved by the next one.
+        // Stores that a daemon did not detect before it died are saved by the next daemon.
         let both = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
         let mut mapping = Mapping::new(&both, LENGTH, Sharing::Shared, false).unwrap();
         mapping.put(1_000_000, b"stored");
         a.kill();
         drop((mapping, both, file));
         a.again();
-        wait::until_true(Duration::from_secs(60), "the store of before", || {
+        wait::until_true(Duration::from_secs(60), "the earlier store to be saved", || {
             std::fs::read(b.at("f")).unwrap()[1_000_000..1_000_006] == *b"stored"
         });
         w.say("killed, mounted again, read by the kernel again, nothing lost");

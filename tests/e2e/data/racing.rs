@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Beyond inline content and beyond one answer with content.
+/// Larger than inline data and larger than one reply can carry.
 const LENGTH: usize = 1_700_000;
 const READERS: usize = 3;
 
-/// Reads until told to stop; every read must be one version, and no older than the one before.
+/// Reads until stopped. Each read must return a single version, no older than the previous one.
 fn reader(path: PathBuf, stop: Arc<AtomicBool>) -> u64 {
     let (mut reads, mut newest) = (0, 0);
     while !stop.load(Ordering::Relaxed) {

@@ -1,4 +1,4 @@
-//! Reading and writing: offsets, sizes, holes, limits, ways of access.
+//! File I/O edge cases: offsets, sizes, holes, limits and access modes.
 
 use super::{Answers, Differs, Group};
 use dfs_tests::mapping::{Mapping, Sharing};
@@ -31,7 +31,7 @@ pub const GROUPS: &[(&str, Group)] = &[
 pub const KNOWN: &[Differs] = &[
     ("collapse", "EOPNOTSUPP"),
     ("insert", "EOPNOTSUPP"),
-    // Files reach to the largest offset, those of ext4 to 16 TiB.
+    // dfs files can extend to the maximum offset; ext4 files end at 16 TiB.
     ("seek to the largest", "()"),
     ("write there", "EINVAL"),
 ];
@@ -302,7 +302,7 @@ fn maps(folder: &Path, answers: &mut Answers) {
     answers.done("msync without a name", shared.sync());
 }
 
-/// Limits of the process end writes where Linux says (setrlimit(2)).
+/// Process resource limits cut writes short as setrlimit(2) specifies.
 fn limits(folder: &Path, answers: &mut Answers) {
     let script = "trap '' XFSZ
         prlimit --pid $$ --fsize=100000

@@ -1,4 +1,4 @@
-//! Handles that outlive names, totals, numbers that stay.
+//! Handles that outlive their paths, file system totals and stable inode numbers.
 
 use super::{Answers, Differs, Group};
 use dfs_tests::{sys, unwrapped, wait};
@@ -36,7 +36,7 @@ fn handles(folder: &Path, answers: &mut Answers) {
     std::fs::remove_file(folder.join("d/g")).unwrap();
     answers.call("after an unlink, still open", read(&handle));
     drop(open);
-    // The kernel tells the daemon of the last close and does not wait for it.
+    // The kernel reports the last close to the daemon asynchronously.
     let gone = wait::until(Duration::from_secs(10), "the file to go", || read(&handle).err());
     answers.call("after an unlink", Err::<(), _>(gone));
 }
@@ -84,9 +84,9 @@ fn totals(folder: &Path, answers: &mut Answers) {
     answers.note("blocks of 3 MB", (5_859..=5_900).contains(&blocks));
 }
 
-/// Removing while listing, as `rm -r` does, leaves nothing out.
+/// Unlinking during a listing, as `rm -r` does, skips no entries.
 fn listing(folder: &Path, answers: &mut Answers) {
-    // More than one page of the server; each costs a call that waits for a disk, twice.
+    // More than one listing page. Kept small because each entry costs two synced calls.
     const NAMES: usize = 1_100;
     for number in 0..NAMES {
         std::os::unix::fs::symlink("target", folder.join(format!("name{number}"))).unwrap();

@@ -1,5 +1,5 @@
-//! Inode numbers and file handles through everything that may come between: forgotten caches, other
-//! mounts, mounting again, a killed server.
+//! Inode numbers and file handles stay valid across dropped caches, other mounts, remounts and
+//! server crashes.
 
 use super::many::list;
 use super::one_mount;
@@ -36,14 +36,14 @@ fn make_kinds(folder: &Path) {
 
 type Numbers = BTreeMap<String, (u64, FileType)>;
 
-/// Numbers and kinds as a listing tells them, which are those of `lstat`.
+/// Returns the inode numbers and types from listings, and checks them against `lstat`.
 fn numbers(mount: &Mount) -> Numbers {
     let mut all = Numbers::new();
     let folders = ["", "d", "d/e", "large", "large/d", "large/d/e"];
     for folder in folders.into_iter().filter(|folder| mount.at(folder).is_dir()) {
         for entry in list(&mount.at(folder)) {
             let path = format!("{folder}/{}", entry.name);
-            // `..` of the mount's root is the folder it is mounted on.
+            // `..` of the mount's root lies outside the file system.
             if path != "/.." {
                 let meta = std::fs::symlink_metadata(mount.at(folder).join(&entry.name)).unwrap();
                 assert_eq!(entry.ino, meta.ino(), "{path}");
@@ -55,10 +55,10 @@ fn numbers(mount: &Mount) -> Numbers {
     all
 }
 
-/// A number that needs more than half of its 64 bits.
+/// An inode number that does not fit in 32 bits.
 const LARGE: u64 = (1 << 52) + 77;
 
-/// Lets a server give out numbers from `first` on, as after so many files.
+/// Makes the server allocate inode numbers starting at `first`.
 fn count_from(server: &Server, first: u64) {
     server.stop();
     let store = SqliteStore::open(&server.data().join("meta.db")).unwrap();
@@ -68,12 +68,12 @@ fn count_from(server: &Server, first: u64) {
     server.start();
 }
 
-/// Makes the kernel forget inodes and names that nobody uses.
+/// Makes the kernel drop unused inodes and dentries.
 fn drop_caches() {
     std::fs::write("/proc/sys/vm/drop_caches", "2").unwrap();
 }
 
-/// What lies between two looks.
+/// A named event that occurs between two checks.
 type Between = (&'static str, fn(&Server, &mut Mount));
 
 const BETWEEN: &[Between] = &[
@@ -97,7 +97,7 @@ const BETWEEN: &[Between] = &[
 ];
 
 #[test]
-fn edges_numbers_of_inodes_stay() {
+fn edges_inode_numbers_are_stable() {
     world::run(LIMIT, |w| {
         let (server, mut a) = one_mount(w);
         make_kinds(a.path());
@@ -154,13 +154,13 @@ fn edges_file_handles_outlive_caches_mounts_and_the_server() {
             let inside = open_by_handle(&on, &folder, libc::O_RDONLY | libc::O_DIRECTORY).unwrap();
             let inside = rustix::fs::openat(inside, "f", rustix::fs::OFlags::RDONLY, Mode::empty());
             assert_eq!(std::io::read_to_string(File::from(inside.unwrap())).unwrap(), "content");
-            // The number was the largest: it must not be given to the next file.
+            // The deleted file had the highest inode number, which must not be reused.
             let new = a.at(format!("after {what}"));
             std::fs::write(&new, b"another").unwrap();
             assert_ne!(std::fs::metadata(&new).unwrap().ino(), number, "{what}");
             is_stale(&a, &gone, what);
         }
-        // Numbers are the server's: handles of one mount are good for another.
+        // The server assigns inode numbers, so one mount's handles are valid on another.
         let b = w.mount(&server, "b");
         assert_eq!(read(&b, &file).unwrap(), "content");
         is_stale(&b, &gone, "another mount");

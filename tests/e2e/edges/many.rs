@@ -1,4 +1,4 @@
-//! Very many names: in one folder, while it changes, and of one file.
+//! Very large directories, listed while they change, and files with very many links.
 
 use dfs_tests::mount::Mount;
 use dfs_tests::world;
@@ -13,18 +13,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// For one step with a million names on a busy machine.
+/// Timeout for one step with a million entries on a busy machine.
 const STEP: Duration = Duration::from_secs(3 * 3600);
-/// Names are made by so many callers on each mount.
+/// Number of threads per mount that create entries.
 const MAKERS: usize = 4;
-/// A look at a name takes at most so much longer in a large folder than in a small one.
+/// Maximum slowdown of a lookup in a large directory compared with a small one.
 const SLOWER: u32 = 4;
-/// Names that are looked at, each once: all of the small folder.
+/// Number of distinct names looked up, which is also the size of the small directory.
 const LOOKS: usize = 100;
-/// What the machine may add to any measured time.
+/// Allowance for timing noise.
 const NOISE: Duration = Duration::from_millis(5);
 
-/// Makes an entry: mostly files, with some of each other kind.
+/// Creates an entry: usually a file, sometimes another type.
 fn make(path: &Path, number: usize) {
     let kind = match number % 100 {
         98 => return std::fs::create_dir(path).unwrap(),
@@ -50,7 +50,7 @@ fn fill(mounts: [&Mount; 2], folder: &str, count: usize) {
     makers.into_iter().for_each(|maker| maker.within(STEP));
 }
 
-/// Whoever changes a folder beside those who list it.
+/// Background threads that modify a directory while it is listed.
 struct Changing {
     stop: Arc<AtomicBool>,
     changes: Arc<AtomicUsize>,
@@ -58,8 +58,8 @@ struct Changing {
 }
 
 impl Changing {
-    /// On the first mount names come and go and are renamed; on the second, names that stay get
-    /// other files by `rename`.
+    /// The first mount creates, renames and unlinks entries. The second replaces permanent entries
+    /// by `rename`.
     fn start(mounts: [&Mount; 2], folder: &str, stay: usize) -> Changing {
         let (stop, changes) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
         let [come, replace] = mounts.map(|mount| mount.at(folder));
@@ -110,7 +110,7 @@ impl Changing {
     }
 }
 
-/// What a listing says of a name.
+/// A directory entry as returned by a listing.
 pub struct Listed {
     pub name: String,
     pub ino: u64,
@@ -133,12 +133,12 @@ fn rest_of(dir: &mut Dir) -> Vec<Listed> {
     listed
 }
 
-/// All that `getdents` tells of a folder.
+/// Returns all entries that `getdents` reports for a directory.
 pub fn list(folder: &Path) -> Vec<Listed> {
     rest_of(&mut Dir::new(File::open(folder).unwrap()).unwrap())
 }
 
-/// Every name once, and all that were there throughout.
+/// Asserts that the listing has no duplicates and includes every permanent entry.
 fn check_whole(listed: &[Listed], stay: usize, what: &str) {
     let names: HashSet<&str> = listed.iter().map(|entry| entry.name.as_str()).collect();
     assert_eq!(names.len(), listed.len(), "{what}: names listed twice");
@@ -148,7 +148,7 @@ fn check_whole(listed: &[Listed], stay: usize, what: &str) {
     assert!(missing.is_empty(), "{what}: {} names left out: {some:?}", missing.len());
 }
 
-/// Numbers and kinds of a listing are those of `lstat`.
+/// Asserts that a listing's inode numbers and types match `lstat`.
 fn check_told(folder: &Path, listed: &[Listed]) {
     let every = (listed.len() / 500).max(1);
     for entry in listed.iter().step_by(every).filter(|entry| !entry.name.starts_with('.')) {
@@ -158,18 +158,18 @@ fn check_told(folder: &Path, listed: &[Listed]) {
     }
 }
 
-/// From any place that was told, all that stands behind it is listed again (seekdir(3)).
+/// Asserts that seeking to a reported offset lists exactly the entries after it (seekdir(3)).
 fn check_places(folder: &Path) {
     let mut dir = Dir::new(File::open(folder).unwrap()).unwrap();
     let all = rest_of(&mut dir);
     let names = |listed: &[Listed]| listed.iter().map(|e| e.name.clone()).collect::<Vec<_>>();
     for at in [all.len() / 2, all.len() / 10, all.len() - 2, 5] {
         dir.seek(all[at].place).unwrap();
-        assert!(names(&rest_of(&mut dir)) == names(&all[at + 1..]), "behind place {at}");
+        assert!(names(&rest_of(&mut dir)) == names(&all[at + 1..]), "after entry {at}");
     }
 }
 
-/// The middle one of the times `work` takes.
+/// Returns the median duration of `work`.
 fn middle(times: usize, mut work: impl FnMut(usize)) -> Duration {
     let mut took: Vec<_> = (0..times)
         .map(|number| {
@@ -182,8 +182,7 @@ fn middle(times: usize, mut work: impl FnMut(usize)) -> Duration {
     took[times / 2]
 }
 
-/// Times of a look at a name, at an absent one, and of making and removing one, for a mount that
-/// knows nothing of the folder.
+/// Measures a lookup, a failed lookup and a create plus unlink, on a mount with a cold cache.
 fn reaction(folder: &Path, names: usize) -> [Duration; 3] {
     let name = |n: usize| folder.join(format!("name{}", n * (names / LOOKS)));
     let look = middle(LOOKS, |n| assert!(std::fs::symlink_metadata(name(n)).is_ok()));
@@ -197,7 +196,7 @@ fn reaction(folder: &Path, names: usize) -> [Duration; 3] {
     [look, absent, change]
 }
 
-/// Programs that walk over it; then the folder goes with `rm`.
+/// Runs `ls` and `find` on the directory, then removes it with `rm`.
 fn check_programs(a: &Mount, b: &Mount, count: usize) {
     let printed = |script: &str| shell::script(STEP, &a.at("many"), script).trim().to_owned();
     assert_eq!(printed("ls -U | wc -l"), count.to_string());
@@ -212,10 +211,10 @@ fn check_programs(a: &Mount, b: &Mount, count: usize) {
 }
 
 #[test]
-fn edges_of_a_folder_of_many_names_are_those_of_a_small_one() {
+fn edges_large_directory_behaves_like_a_small_one() {
     world::run_alone(STEP * 2, |w| {
         let count = sizes::names_of_one_folder();
-        // What a name costs its disk is measured elsewhere.
+        // The disk cost per entry is measured elsewhere.
         let server = w.server_builder().arg("--durability=relaxed").start();
         let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         let mut step = Instant::now();
@@ -229,7 +228,7 @@ fn edges_of_a_folder_of_many_names_are_those_of_a_small_one() {
             std::fs::create_dir(a.at(folder)).unwrap();
             fill([&a, &b], folder, names);
         }
-        say(&format!("{count} names made"));
+        say(&format!("{count} entries created"));
         let changing = Changing::start([&a, &b], "many", count);
         for (round, mount) in [&b, &a, &b].into_iter().enumerate() {
             let before = changing.changes();
@@ -237,29 +236,29 @@ fn edges_of_a_folder_of_many_names_are_those_of_a_small_one() {
             wait::until_true(STEP, "some changes", || changing.changes() > before + 20);
         }
         let changes = changing.end();
-        say(&format!("3 listings beside {changes} changes"));
+        say(&format!("3 listings during {changes} changes"));
         shell::script(STEP, &a.at("many"), "rm -f come* new");
         let listed = list(&b.at("many"));
         assert_eq!(listed.len(), count + 2);
         check_told(&b.at("many"), &listed);
         check_places(&b.at("many"));
-        say("numbers, kinds, places");
+        say("inode numbers, types, offsets");
         let c = w.mount(&server, "c");
         let few = reaction(&c.at("few"), LOOKS);
         let many = reaction(&c.at("many"), count);
         for (few, many) in few.into_iter().zip(many) {
             assert!(many < few * SLOWER + NOISE, "{few:?} among few, {many:?} among many");
         }
-        say(&format!("look, absent, change: {few:.1?} among few, {many:.1?} among many"));
+        say(&format!("lookup, failed lookup, change: {few:.1?} among few, {many:.1?} among many"));
         check_programs(&a, &b, count);
         let mib = say("ls, find, rm");
         assert!(mib.into_iter().all(|mib| mib < sizes::MANY_NAMES_MIB), "{mib:?} MiB");
     });
 }
 
-/// As many as ext4 allows, then `EMLINK`; all of them are one file, for every mount.
+/// The link limit is that of ext4, then `EMLINK`. Every mount sees all links as one file.
 #[test]
-fn edges_of_a_file_of_many_links_are_those_of_a_local_disk() {
+fn edges_file_with_many_links_behaves_like_a_local_disk() {
     world::run(STEP, |w| {
         let server = w.server_builder().arg("--durability=relaxed").start();
         let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));

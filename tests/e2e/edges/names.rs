@@ -67,7 +67,7 @@ fn lengths(folder: &Path, answers: &mut Answers) {
     answers.done("empty name", File::create_new(""));
 }
 
-/// A tree much deeper than a path is long.
+/// A tree whose deepest path is much longer than `PATH_MAX`.
 fn deep(folder: &Path, answers: &mut Answers) {
     const DEPTH: usize = 1_000;
     let open = |at: &File| {
@@ -298,7 +298,7 @@ fn kinds(folder: &Path, answers: &mut Answers) {
     answers.done("truncate of a fifo", nix::unistd::truncate(&at("fifo"), 0));
 }
 
-/// As far as both sides count: ext4 ends in 2446.
+/// Covers the range that both file systems support: ext4 timestamps end in 2446.
 fn times(folder: &Path, answers: &mut Answers) {
     let path = folder.join("f");
     let file = File::create(&path).unwrap();
@@ -337,7 +337,7 @@ fn times(folder: &Path, answers: &mut Answers) {
     answers.note("only the access time", [m.atime(), m.mtime()]);
 }
 
-/// Which calls move which times of a file and its directory.
+/// Checks which calls update which timestamps of a file and its directory.
 fn change_times(folder: &Path, answers: &mut Answers) {
     let at = |name: &str| folder.join(name);
     std::fs::write(at("f"), b"12345").unwrap();
@@ -370,10 +370,10 @@ fn change_times(folder: &Path, answers: &mut Answers) {
     };
     for (what, step) in steps {
         let before = ["f", "."].map(times);
-        // Times of a local disk move with the kernel's tick.
+        // Local disk timestamps have the granularity of the kernel's tick.
         let begun = std::time::Instant::now();
         let tick = std::time::Duration::from_millis(12);
-        dfs_tests::wait::until_true(tick * 100, "time goes on", || begun.elapsed() > tick);
+        dfs_tests::wait::until_true(tick * 100, "the next clock tick", || begun.elapsed() > tick);
         step();
         let after = ["f", "."].map(times);
         for ((name, before), after) in ["file", "directory"].iter().zip(before).zip(after) {

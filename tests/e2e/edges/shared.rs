@@ -1,4 +1,4 @@
-//! What several processes and mounts share: mappings, running programs, totals, access times.
+//! State shared by processes and mounts: mappings, running programs, totals and access times.
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
@@ -14,7 +14,7 @@ use std::sync::Barrier;
 use std::time::{Duration, SystemTime};
 
 const LIMIT: Duration = Duration::from_secs(240);
-/// An open reader follows a new version soon after its writer was told that it is saved.
+/// Maximum delay until an open reader sees a version whose commit was acknowledged.
 const FOLLOWS: Duration = Duration::from_secs(10);
 
 fn map(path: &Path, flags: i32, how: Sharing) -> Mapping {
@@ -22,7 +22,7 @@ fn map(path: &Path, flags: i32, how: Sharing) -> Mapping {
     Mapping::new(&file, 12_288, how, flags == libc::O_RDONLY).unwrap()
 }
 
-/// What another process reads at `at`.
+/// Reads `length` bytes at offset `at` in another process.
 fn read_elsewhere(path: &Path, at: usize, length: usize) -> Vec<u8> {
     let mut command = Command::new("dd");
     command.args(["bs=1", "status=none", &format!("skip={at}"), &format!("count={length}")]);
@@ -51,7 +51,7 @@ fn edges_mappings_are_shared_and_msync_is_seen_by_the_other_mount() {
             assert_eq!(read_elsewhere(&a.at(&name), 5_000, text.len()), text.as_bytes());
             assert_eq!(private.get(5_000, 7), b"private");
             one.sync().unwrap();
-            // Whoever opens now must see it; who has it open follows.
+            // A new open must see the data immediately, and an existing handle eventually.
             let opened = std::fs::read(b.at(&name)).unwrap();
             assert_eq!(&opened[5_000..5_010], text.as_bytes(), "round {round}");
             wait::until_true(FOLLOWS, "an open reader follows msync", || {
@@ -62,10 +62,10 @@ fn edges_mappings_are_shared_and_msync_is_seen_by_the_other_mount() {
             wait::until_true(FOLLOWS, "a mapping follows msync", || {
                 far.get(5_000, 10) == text.as_bytes()
             });
-            // Stores that nobody synced are saved at the end of the mapping.
+            // Unsynced stores are saved when the mapping is removed.
             one.put(9_000, b"unsynced");
             drop((one, two, private));
-            wait::until_true(FOLLOWS, "what was stored last", || {
+            wait::until_true(FOLLOWS, "the unsynced store", || {
                 std::fs::read(b.at(&name)).unwrap()[9_000..9_008] == *b"unsynced"
             });
         }
@@ -73,8 +73,8 @@ fn edges_mappings_are_shared_and_msync_is_seen_by_the_other_mount() {
     });
 }
 
-/// Two mounts of one server are two file systems, as two local ones are: names do not move between
-/// them, bytes do.
+/// Two mounts of one server are separate file systems: rename and link between them fail with
+/// `EXDEV`, and copying works.
 #[test]
 fn edges_between_two_mounts_are_those_between_two_disks() {
     world::run(LIMIT, |w| {
@@ -103,8 +103,8 @@ fn edges_between_two_mounts_are_those_between_two_disks() {
     });
 }
 
-/// `ETXTBSY` is a matter of one machine (docs/SEMANTICS.md). Replacing a program by `rename` disturbs
-/// nobody who runs it.
+/// `ETXTBSY` applies within one client only (docs/SEMANTICS.md). Replacing a program by `rename`
+/// does not affect running instances.
 #[test]
 fn edges_programs_run_while_other_mounts_write_and_replace_them() {
     world::run(LIMIT, |w| {
@@ -134,7 +134,7 @@ fn edges_programs_run_while_other_mounts_write_and_replace_them() {
     });
 }
 
-/// Bytes used and free, and all; inodes used and free, and all.
+/// Returns used, free and total bytes, then used, free and total inodes.
 fn totals(of: &Path) -> [u64; 6] {
     let t = rustix::fs::statvfs(of).unwrap();
     let [all, free] = [t.f_blocks, t.f_bfree].map(|blocks| blocks * t.f_frsize);
@@ -150,7 +150,7 @@ fn edges_totals_add_up_on_every_mount() {
         let server = w.server_builder().data(&disk.join("data")).start();
         let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         let before = totals(a.path());
-        assert_eq!(before[2], totals(&disk)[2], "all is what the server's disk has");
+        assert_eq!(before[2], totals(&disk)[2], "the total is the size of the server's disk");
         let bytes = dfs_tests::tree::random_bytes(&mut w.random(1), BYTES);
         std::fs::write(a.at("f"), &bytes).unwrap();
         (1..FILES).for_each(|n| drop(File::create_new(a.at(format!("f{n}"))).unwrap()));
@@ -158,7 +158,7 @@ fn edges_totals_add_up_on_every_mount() {
             let blocks = std::fs::metadata(mount.at("f")).unwrap().blocks() * 512;
             assert!((BYTES as u64..BYTES as u64 + 65_536).contains(&blocks), "{blocks} bytes");
             // Totals may be a second old.
-            let now = wait::until(Duration::from_secs(5), "totals to move", || {
+            let now = wait::until(Duration::from_secs(5), "totals to change", || {
                 let now = totals(mount.path());
                 (now[3] == before[3] + FILES).then_some(now)
             });
@@ -177,7 +177,7 @@ fn edges_totals_add_up_on_every_mount() {
     });
 }
 
-/// Reading moves no access time, whatever the mount was asked for; `utimens` does, on every mount.
+/// Reads never update atime, regardless of mount options. `utimens` does, on every mount.
 #[test]
 fn edges_access_times_move_only_when_they_are_set() {
     world::run(LIMIT, |w| {
@@ -227,7 +227,7 @@ fn edges_access_times_move_only_when_they_are_set() {
             file.set_times(std::fs::FileTimes::new().set_accessed(old)).unwrap();
             assert_eq!(seen()[1].0, 1_000);
         }
-        // Of a file that is being written they go with what is written.
+        // For a file that is open for writing, timestamps are sent with the commit.
         let writer = sys::open(&first.at("d/f"), libc::O_RDWR).unwrap();
         writer
             .set_times(std::fs::FileTimes::new().set_accessed(old + Duration::new(9, 0)))

@@ -1,12 +1,12 @@
-//! What operations of an exercise share: results as text, copies to their end, comparisons.
+//! Helpers for exercise operations: error formatting, complete copies and comparisons.
 
 use std::fs::File;
 use std::io;
 
-/// The outcome of an operation, or what was wrong.
+/// The outcome of an operation; the error describes the mismatch.
 pub type Step = Result<(), String>;
 
-/// Names the call that failed.
+/// Returns a closure that prefixes an error with the name of the failed call.
 pub fn said(what: &'static str) -> impl Fn(io::Error) -> String {
     move |error| format!("{what}: {error}")
 }

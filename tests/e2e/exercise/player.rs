@@ -1,5 +1,5 @@
-//! One file that mounts hand to each other, changed in every way a program can, and compared with an
-//! image of what it must hold.
+//! Mounts take turns modifying one file in every possible way. The file is compared with an
+//! in-memory image of its expected data.
 
 use super::check::{Step, copy, said, same};
 use dfs_tests::mapping::{Mapping, Sharing};
@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Operations shown when one went wrong.
+/// Number of recent operations shown after a failure.
 const HISTORY: usize = 24;
 
 /// How the mounts hand the file to each other.
@@ -22,24 +22,24 @@ const HISTORY: usize = 24;
 pub enum Passing {
     /// One closes it before the next opens it.
     Close,
-    /// All keep it open, and a record lock goes around.
+    /// All keep it open and take turns holding a record lock.
     Lock,
 }
 
-/// What an exercise works on.
+/// Parameters of an exercise.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
-    /// The longest the file becomes.
+    /// Maximum file size.
     pub limit: usize,
-    /// The longest range of one operation.
+    /// Maximum length of one operation's range.
     pub step: usize,
-    /// How the file goes around.
+    /// How the file is handed over.
     pub passing: Passing,
-    /// Whether it is opened with O_DIRECT at times.
+    /// Whether some opens use O_DIRECT.
     pub direct: bool,
 }
 
-/// A file in the hands of one mount at a time.
+/// Runs random operations on a file that one mount uses at a time.
 pub struct Player {
     folders: Vec<PathBuf>,
     shape: Shape,
@@ -47,13 +47,13 @@ pub struct Player {
     files: Vec<Option<File>>,
     holder: usize,
     image: Vec<u8>,
-    /// What a second file holds, a partner for copies.
+    /// Expected data of a second file, the source and target of copies.
     partner: Vec<u8>,
     history: VecDeque<String>,
 }
 
 impl Player {
-    /// Begins with an empty file in the hands of the first of `folders`, which show one folder.
+    /// Starts with an empty file, held by the first of `folders`. All are views of one directory.
     pub fn new(folders: &[&Path], shape: Shape, mut random: StdRng) -> Player {
         let partner = tree::random_bytes(&mut random, shape.limit / 2);
         std::fs::write(folders[0].join("partner"), &partner).unwrap();
@@ -77,7 +77,7 @@ impl Player {
         player
     }
 
-    /// One operation, checked.
+    /// Runs and checks one operation.
     pub fn step(&mut self) -> Step {
         self.operation().map_err(|wrong| {
             let before: Vec<_> = self.history.iter().map(String::as_str).collect();
@@ -85,7 +85,7 @@ impl Player {
         })
     }
 
-    /// Compares everything, through every mount, after a last close.
+    /// Closes the file and compares all data through every mount.
     pub fn finish(&mut self) -> Step {
         self.files.iter_mut().for_each(|file| *file = None);
         for number in 0..self.folders.len() {
@@ -145,7 +145,7 @@ impl Player {
             _ => self.random.random_range(1..self.shape.step),
         };
         let at = self.random.random_range(0..self.shape.limit - length);
-        // Half of all ranges begin at a page, where kernels like to make mistakes.
+        // Half of all ranges start at a page boundary, where kernel bugs are likely.
         (if self.random.random_bool(0.5) { at & !4095 } else { at }, length)
     }
 
@@ -332,7 +332,7 @@ impl Player {
         Mapping::new(self.file(), self.image.len(), sharing, read_only)
     }
 
-    /// Ranges of one file may not overlap: the second half of the file comes from the first.
+    /// Copies within the file. The ranges must not overlap, so the target follows the source.
     fn copy_inside(&mut self) -> Step {
         let Some((at, length)) = self.inside() else { return Ok(()) };
         let end = at + length;
@@ -387,7 +387,7 @@ impl Player {
         same("read", at, &read, self.image.get(at..end).unwrap_or_default())
     }
 
-    /// Reads until `length` bytes are here or the file ends.
+    /// Reads up to `length` bytes, stopping early only at EOF.
     fn read_at(&self, at: usize, length: usize) -> Result<Vec<u8>, String> {
         let mut bytes = vec![0; length];
         let mut got = 0;
@@ -402,7 +402,7 @@ impl Player {
         Ok(bytes)
     }
 
-    /// Saves the file while it is open; whoever opens it then sees everything.
+    /// Syncs the open file and checks that a new open sees all data.
     fn publish(&mut self) -> Step {
         let by = self.random.random_range(0..self.folders.len());
         self.note(format!("fsync, mount {by} reads"));
@@ -411,7 +411,7 @@ impl Player {
             false => self.file().sync_data(),
         };
         saved.map_err(said("fsync"))?;
-        // A close on the holder would take its record locks away.
+        // A close on the holder's mount would release its record locks.
         if self.shape.passing == Passing::Lock && by == self.holder {
             return Ok(());
         }
@@ -419,7 +419,7 @@ impl Player {
         same("read elsewhere", 0, &read, &self.image)
     }
 
-    /// What is called a hole is zeros, and data and holes take turns up to the end.
+    /// Checks that reported holes contain only zeros and that data and holes alternate until EOF.
     fn seek(&mut self) -> Step {
         self.note("seek holes and data".to_owned());
         let mut at = 0;

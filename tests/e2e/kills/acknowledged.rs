@@ -1,4 +1,4 @@
-//! A worker that remembers what it was told is done.
+//! A worker that makes random changes and records those that were acknowledged.
 
 use dfs_tests::sys;
 use rand::RngExt;
@@ -10,17 +10,17 @@ use std::path::{Path, PathBuf};
 
 const NAMES: u32 = 30;
 
-/// What must be in one folder, because the answer to the change has arrived.
+/// The expected state of one directory, based on acknowledged changes.
 pub struct Acknowledged {
     folder: PathBuf,
     random: StdRng,
-    /// Content of files; `None` for folders.
+    /// File data by name; `None` for directories.
     known: BTreeMap<String, Option<Vec<u8>>>,
     changes: u64,
 }
 
 impl Acknowledged {
-    /// Makes the folder.
+    /// Creates the directory.
     pub fn new(folder: PathBuf, random: StdRng) -> Acknowledged {
         std::fs::create_dir(&folder).unwrap();
         Acknowledged { folder, random, known: BTreeMap::new(), changes: 0 }
@@ -31,8 +31,8 @@ impl Acknowledged {
         self.changes
     }
 
-    /// One change. Every error is a failure: the server is expected to come back, and each call to
-    /// have its effect once (G9).
+    /// Makes one change. Any error fails the test: the server is expected to return, and each call
+    /// must take effect exactly once (G9).
     pub fn change(&mut self) {
         let name = format!("n{}", self.random.random_range(0..NAMES));
         let path = self.folder.join(&name);
@@ -78,7 +78,7 @@ impl Acknowledged {
         self.known.insert(to, moved);
     }
 
-    /// Checks that a mount at `root` shows exactly this.
+    /// Asserts that the mount at `root` shows exactly the expected state.
     pub fn check(&self, root: &Path) {
         let folder = root.join(self.folder.file_name().expect("a folder has a name"));
         let names: Vec<String> = self.known.keys().cloned().collect();

@@ -1,5 +1,5 @@
-//! Writes that are answered before they are carried out (`docs/design/client-cache.md`): seen at once, and
-//! there after a kill.
+//! Writes that are acknowledged before they are applied (`docs/design/client-cache.md`) are visible
+//! immediately and survive a daemon crash.
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::{sizes, sys, tree, wait, world};
@@ -17,7 +17,7 @@ const SIZE: usize = 8 << 20;
 const WRITE: usize = 4096;
 
 #[test]
-fn kills_of_the_client_lose_no_answered_write_into_a_file() {
+fn kills_of_the_client_lose_no_acknowledged_in_place_write() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mut a = w.mount(&server, "a");
@@ -33,7 +33,7 @@ fn kills_of_the_client_lose_no_answered_write_into_a_file() {
             let fill = random.random();
             let count = Arc::new(AtomicUsize::new(0));
             let counted = Arc::clone(&count);
-            // It ends with the write that the kill meets.
+            // The writer stops at the write that the kill interrupts.
             let writer = wait::start("the writer", move || {
                 let meets_the_kill = |at: &usize| {
                     let failed = file.write_all_at(&[fill; WRITE], *at as u64).is_err();
@@ -56,15 +56,15 @@ fn kills_of_the_client_lose_no_answered_write_into_a_file() {
             let is = wait::within(BACK_WITHIN, "read", move || std::fs::read(path).unwrap());
             let new = |at: usize| (cut..cut + WRITE).contains(&at) && is[at] == fill;
             let wrong = (0..SIZE).find(|at| is[*at] != model[*at] && !new(*at));
-            assert_eq!((is.len(), wrong), (SIZE, None), "{} writes answered", done.len());
+            assert_eq!((is.len(), wrong), (SIZE, None), "{} writes acknowledged", done.len());
             model = is;
         }
-        w.say(format!("{kills} kills amid {answered} answered writes"));
+        w.say(format!("{kills} kills during {answered} acknowledged writes"));
     });
 }
 
 #[test]
-fn writes_are_in_a_mapping_whose_handle_is_closed_when_they_return() {
+fn writes_are_immediately_visible_in_a_mapping_whose_handle_is_closed() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mount = w.mount(&server, "a");

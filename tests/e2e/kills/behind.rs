@@ -1,4 +1,4 @@
-//! Somebody else looks, or a kill comes, right behind what a program has done.
+//! Scenarios in which another client reads, or a process is killed, right after a workload.
 
 use dfs_tests::mount::Mount;
 use dfs_tests::sizes;
@@ -6,8 +6,8 @@ use dfs_tests::world::World;
 use rand::rngs::StdRng;
 use std::path::Path;
 
-/// Another client sees at once the `work` that a program did in a folder that it made, and that the folder
-/// is gone.
+/// Checks that another client immediately sees the result of `work` in a new directory, and then
+/// the directory's removal.
 pub fn others_look<T>(
     w: &World,
     work: impl Fn(&Path, &mut StdRng) -> T,
@@ -26,8 +26,8 @@ pub fn others_look<T>(
     }
 }
 
-/// Kills the daemon behind the `work` that a program did in a folder that it made; what it did is there for
-/// another client before the next daemon is, and then for that one.
+/// Kills the daemon right after `work` in a new directory. The result must be visible to another
+/// client before the remount, and to the new daemon after it.
 pub fn kills_of_the_client<T>(
     w: &World,
     work: impl Fn(&Path, &mut StdRng) -> T,
@@ -41,15 +41,15 @@ pub fn kills_of_the_client<T>(
         let folder = format!("d{round}");
         let done = work(&a.at(&folder), &mut random);
         a.kill();
-        // The server has what was sent.
+        // The server has received the requests that were sent.
         check(&b, &folder, &done);
         a.again();
         check(&a, &folder, &done);
     }
-    w.say(format!("{kills} kills of the daemon: all is there"));
+    w.say(format!("{kills} kills of the daemon: nothing lost"));
 }
 
-/// The same with the server: what was done is there for both, whoever looks first.
+/// Kills the server right after `work`. Both clients must see the result, in either order.
 pub fn kills_of_the_server<T>(
     w: &World,
     kills: usize,
@@ -67,5 +67,5 @@ pub fn kills_of_the_server<T>(
         let order = if round % 2 == 0 { [&b, &a] } else { [&a, &b] };
         order.iter().for_each(|mount| check(mount, &folder, &done));
     }
-    w.say(format!("{kills} kills of the server: all is there"));
+    w.say(format!("{kills} kills of the server: nothing lost"));
 }

@@ -27,21 +27,21 @@ fn kills_of_the_client_lose_nothing_acknowledged() {
             let dirty =
                 sys::open(&a.at(format!("u{round}")), libc::O_RDWR | libc::O_CREAT).unwrap();
             dirty.write_all_at(&unsaved, 0).unwrap();
-            // Made in a directory of its own, and not told yet (docs/design/delegated-directories.md).
+            // Deferred creates in a delegated directory (docs/design/delegated-directories.md).
             std::fs::create_dir(a.at(format!("d{round}"))).unwrap();
             let ahead = std::fs::File::create_new(a.at(format!("d{round}/new"))).unwrap();
             let ahead2 = std::fs::File::create_new(a.at(format!("d{round}/empty"))).unwrap();
             ahead.write_all_at(&unsaved, 0).unwrap();
             a.kill();
             drop((file, dirty, ahead, ahead2));
-            // The dead mount is cleared by the next one.
+            // The new mount cleans up the dead one.
             a.again();
             for mount in [&a, &b] {
                 assert!(std::fs::read(mount.at(format!("s{round}"))).unwrap() == saved);
                 assert!(std::fs::read(mount.at(format!("c{round}"))).unwrap() == closed);
             }
             assert!(std::fs::read(b.at(format!("d{round}/empty"))).unwrap().is_empty());
-            // Nobody else wrote it: the unsaved bytes are committed after the remount.
+            // No other client wrote the files, so the unsaved data is committed after the remount.
             for name in [format!("u{round}"), format!("d{round}/new")] {
                 let (path, unsaved) = (b.at(name), unsaved.clone());
                 wait::within(BACK_WITHIN, "rescue", move || {
@@ -88,9 +88,9 @@ fn kills_of_client_and_server_together_lose_nothing_acknowledged() {
     });
 }
 
-/// What was uploaded ahead of a commit that never came is of no use; the bytes are in the cache.
+/// Objects uploaded for a commit that never happened are useless; recovery uses the cache.
 #[test]
-fn killed_client_in_the_middle_of_uploads_has_its_bytes_rescued() {
+fn client_killed_during_uploads_recovers_its_data() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mut a = w.mount(&server, "a");
@@ -118,7 +118,7 @@ fn killed_client_in_the_middle_of_uploads_has_its_bytes_rescued() {
 }
 
 #[test]
-fn killed_client_with_a_conflict_keeps_its_bytes_aside() {
+fn killed_client_with_a_conflict_saves_its_data_to_the_recovery_area() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mut a = w.mount(&server, "a");
@@ -127,8 +127,8 @@ fn killed_client_with_a_conflict_keeps_its_bytes_aside() {
         base.extend_from_slice(b"end of the base");
         std::fs::create_dir(a.at("d")).unwrap();
         std::fs::write(a.at("d/f"), &base).unwrap();
-        // What is local of the base is noted once a second. What is not comes aside as zeros; the
-        // manifest says which.
+        // The cached ranges of the base version are persisted once a second. Other ranges appear as
+        // zeros in the recovered file and are identified in the manifest.
         let written = Instant::now();
         wait::until_true(BACK_WITHIN, "the cache's index to be written", || {
             written.elapsed() > Duration::from_millis(2500)
@@ -152,13 +152,13 @@ fn killed_client_with_a_conflict_keeps_its_bytes_aside() {
             let found = tree::containing(&recovered, b"lost?");
             found.into_iter().find(|path| path.with_extension("txt").exists())
         });
-        // The write has cut its block; the rest of it is there all the same.
+        // The write modified part of a block. The rest of that block is recovered too.
         let mut want = base.clone();
         want[..5].copy_from_slice(b"lost?");
-        assert!(std::fs::read(&data).unwrap() == want, "not base and work");
+        assert!(std::fs::read(&data).unwrap() == want, "expected the base plus the write");
         let manifest = std::fs::read_to_string(data.with_extension("txt")).unwrap();
         assert!(manifest.contains("path = /d/f\n"), "{manifest}");
         assert!(manifest.contains(&format!("local = 0-{}\n", base.len())), "{manifest}");
-        w.say("1 conflict after a kill: newer content stays, unsaved bytes are aside");
+        w.say("1 conflict after a kill: newer content stays, unsaved bytes are in the recovery area");
     });
 }

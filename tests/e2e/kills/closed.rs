@@ -1,5 +1,5 @@
-//! What was closed a moment ago, when client, server or both are killed: closes of new files are answered
-//! when their commits are sent (`docs/design/delegated-directories.md`).
+//! Crashes of the client, the server or both right after a close. Closing a new file returns as
+//! soon as its commit is sent (`docs/design/delegated-directories.md`).
 
 use super::behind;
 use dfs_tests::mount::Mount;
@@ -13,7 +13,7 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(600);
 const BACK_WITHIN: Duration = Duration::from_secs(90);
 
-/// Files of one folder, each second one without content.
+/// The files of one directory. Every second file is empty.
 #[derive(Clone)]
 struct Files {
     content: Vec<u8>,
@@ -21,7 +21,7 @@ struct Files {
 }
 
 impl Files {
-    /// Makes and closes them, so that the commits of the last ones are under way.
+    /// Creates and closes the files, leaving the last commits in flight.
     fn close(folder: &Path, random: &mut StdRng) -> Files {
         let (content, count) = (tree::random_bytes(random, 3_000), random.random_range(10..70));
         let files = Files { content, count };
@@ -33,8 +33,7 @@ impl Files {
         files
     }
 
-    /// All are there, as they were closed, for who looks now, and nothing that was saved is put aside as
-    /// well.
+    /// Asserts that all files are visible with their final data and the recovery area is empty.
     fn check(mount: &Mount, folder: &str, files: &Files) {
         let (folder, files) = (mount.at(folder), files.clone());
         wait::within(BACK_WITHIN, "read", move || {
@@ -47,18 +46,18 @@ impl Files {
         nothing_is_put_aside(mount);
     }
 
-    /// The same, once all unsaved bytes are rescued.
+    /// Like `check`, but first waits until all unsaved data is recovered.
     fn check_rescued(&self, mount: &Mount, folder: &str) {
         let path = mount.at(folder);
         let is_saved = |n| fs::read(path.join(format!("c{n}"))).is_ok_and(|c| c == self.content);
-        wait::until_true(BACK_WITHIN, "what was unsaved to be rescued", || {
+        wait::until_true(BACK_WITHIN, "unsaved data to be recovered", || {
             (0..self.count).all(is_saved)
         });
         Files::check(mount, folder, self);
     }
 }
 
-/// Nothing that was saved is put aside as well.
+/// Asserts that the recovery area is empty.
 fn nothing_is_put_aside(mount: &Mount) {
     let recovered = mount.cache().join("recovered");
     assert_eq!(fs::read_dir(&recovered).unwrap().count(), 0, "{}", recovered.display());
@@ -98,13 +97,13 @@ fn kills_of_both_lose_no_file_that_was_just_closed() {
             files.check_rescued(&a, &folder);
             files.check_rescued(&b, &folder);
         }
-        w.say(format!("{kills} kills of both right after closes: all is there"));
+        w.say(format!("{kills} kills of both right after closes: nothing lost"));
     });
 }
 
-/// The next daemon makes what the last one left, and nothing that was removed since.
+/// The next daemon replays deferred creates, except for files that were removed since.
 #[test]
-fn kills_of_both_do_not_bring_back_what_was_removed() {
+fn kills_of_both_do_not_resurrect_removed_files() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mut a = w.mount(&server, "a");
@@ -115,18 +114,18 @@ fn kills_of_both_do_not_bring_back_what_was_removed() {
             let path = a.at(&folder);
             let gone = |n| [format!("c{n}"), format!("e{n}")].map(|name| path.join(name));
             (0..files.count).flat_map(gone).for_each(|path| fs::remove_file(path).unwrap());
-            // Removals are answered when they are sent (`docs/design/delegated-directories.md`).
+            // Unlinks are asynchronous, so sync them (`docs/design/delegated-directories.md`).
             File::open(&path).unwrap().sync_all().unwrap();
             server.kill();
             a.kill();
             server.start();
             a.again();
-            let (folder, left) = (a.at(&folder), "what was removed is there again");
+            let (folder, left) = (a.at(&folder), "removed files reappeared");
             wait::within(BACK_WITHIN, "listing", move || {
                 assert_eq!(fs::read_dir(folder).unwrap().count(), 0, "{left}");
             });
             nothing_is_put_aside(&a);
         }
-        w.say(format!("{kills} kills of both behind removals: nothing comes back"));
+        w.say(format!("{kills} kills of both after removals: no file reappeared"));
     });
 }

@@ -1,5 +1,5 @@
-//! Directories that were made a moment before somebody else looks, or before a kill, with files and others
-//! in them: they are answered when they are sent (`docs/design/delegated-directories.md`).
+//! Directory trees created right before another client reads them or a process is killed. `mkdir`
+//! returns as soon as the request is sent (`docs/design/delegated-directories.md`).
 
 use super::behind;
 use dfs_tests::mount::Mount;
@@ -14,10 +14,10 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(600);
 const BACK_WITHIN: Duration = Duration::from_secs(90);
 
-/// A tree, by paths within its folder; directories have no content.
+/// A tree, keyed by relative path. Directories map to `None`.
 type Made = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
-/// Makes a tree, each directory or file in one of those that were made so far.
+/// Creates a random tree, placing each entry in one of the directories created so far.
 fn make(folder: &Path, random: &mut StdRng) -> Made {
     fs::create_dir(folder).unwrap();
     let (mut dirs, mut made) = (vec![PathBuf::new()], Made::new());
@@ -49,7 +49,7 @@ fn read(folder: &Path, within: &Path, found: &mut Made) {
     }
 }
 
-/// The tree is there for who looks now, and nothing else.
+/// Asserts that the mount shows exactly this tree.
 fn check(mount: &Mount, folder: &str, made: &Made) {
     let folder = mount.at(folder);
     let found = wait::within(BACK_WITHIN, "read", move || {
@@ -63,17 +63,17 @@ fn check(mount: &Mount, folder: &str, made: &Made) {
 }
 
 #[test]
-fn new_directories_are_seen_by_others_at_once() {
+fn new_directories_are_immediately_visible_to_other_clients() {
     world::run(LIMIT, |w| behind::others_look(w, make, check));
 }
 
 #[test]
-fn kills_of_a_client_keep_the_directories_it_has_just_made() {
+fn kills_of_a_client_keep_just_created_directories() {
     world::run(LIMIT, |w| behind::kills_of_the_client(w, make, check));
 }
 
 #[test]
-fn kills_of_the_server_keep_the_directories_it_was_just_told() {
+fn kills_of_the_server_keep_just_created_directories() {
     world::run(LIMIT, |w| behind::kills_of_the_server(w, 2 * sizes::client_kills(), make, check));
 }
 

@@ -1,5 +1,5 @@
-//! Files that got their names a moment before somebody else looks, or before a kill: names of new files
-//! are answered when they are sent (`docs/design/delegated-directories.md`).
+//! New files renamed or linked right before another client reads them or a process is killed. These
+//! calls return as soon as the request is sent (`docs/design/delegated-directories.md`).
 
 use super::behind;
 use dfs_tests::mount::Mount;
@@ -14,7 +14,7 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(600);
 const BACK_WITHIN: Duration = Duration::from_secs(90);
 
-/// Writes a file under a name of its own and then gives it the right one, as git, or as most others do.
+/// Writes a temporary file, then publishes it by rename or, as git does, by link and unlink.
 fn store(folder: &Path, n: usize, content: &[u8]) {
     let (temp, lasting) = (folder.join(format!("tmp{}", n % 3)), folder.join(n.to_string()));
     fs::write(&temp, content).unwrap();
@@ -27,7 +27,7 @@ fn store(folder: &Path, n: usize, content: &[u8]) {
     }
 }
 
-/// Stores files, and answers how many.
+/// Stores a random number of files and returns that number.
 fn store_some(folder: &Path, random: &mut StdRng) -> usize {
     fs::create_dir(folder).unwrap();
     let count = random.random_range(5..40);
@@ -39,7 +39,7 @@ fn content(n: usize) -> Vec<u8> {
     tree::version_bytes(n as u64, 3_000)
 }
 
-/// All are there, with one name each, for who looks now.
+/// Asserts that all files are visible, each with exactly one link.
 fn check(mount: &Mount, folder: &str, count: &usize) {
     let (folder, count) = (mount.at(folder), *count);
     wait::within(BACK_WITHIN, "read", move || {
@@ -55,17 +55,17 @@ fn check(mount: &Mount, folder: &str, count: &usize) {
 }
 
 #[test]
-fn new_names_are_seen_by_others_at_once() {
+fn new_names_are_immediately_visible_to_other_clients() {
     world::run(LIMIT, |w| behind::others_look(w, store_some, check));
 }
 
 #[test]
-fn kills_of_a_client_keep_the_names_it_has_just_given() {
+fn kills_of_a_client_keep_just_assigned_names() {
     world::run(LIMIT, |w| behind::kills_of_the_client(w, store_some, check));
 }
 
 #[test]
-fn kills_of_the_server_keep_the_names_it_was_just_told() {
+fn kills_of_the_server_keep_just_assigned_names() {
     world::run(LIMIT, |w| {
         behind::kills_of_the_server(w, 2 * sizes::client_kills(), store_some, check);
     });

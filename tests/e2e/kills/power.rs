@@ -1,9 +1,9 @@
-//! A server with `--durability relaxed` whose machine loses power: what was changed since the last flush
-//! is not there afterwards, and clients that know of it must not go on as if it were.
+//! Power loss on a server with `--durability relaxed`: changes since the last flush are lost, and
+//! clients that cached them must discard them.
 //!
-//! Killing a process does not do that, so the moment of the last flush is kept as a copy of the
-//! metadata, taken while the server stands still, and put back after it was killed. Numbers are recorded
-//! for good before they are given out, many at a time: those of the test's versions are, with its first.
+//! Killing a process loses no writes, so the test copies the metadata while the server is paused
+//! and restores the copy after the kill. Version numbers are reserved durably in batches before
+//! use, and the first batch covers all versions in this test.
 
 use dfs_tests::server::Server;
 use dfs_tests::world;
@@ -12,7 +12,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The metadata on the server's disk at one moment.
+/// A snapshot of the metadata files on the server's disk.
 struct Flushed(Vec<(PathBuf, Vec<u8>)>);
 
 impl Flushed {
@@ -25,7 +25,7 @@ impl Flushed {
         Flushed(kept)
     }
 
-    /// The power goes, and comes back.
+    /// Simulates a power loss and restart.
     fn lose_power(self, server: &Server) {
         server.kill();
         for (path, bytes) in self.0 {
@@ -36,7 +36,7 @@ impl Flushed {
 }
 
 #[test]
-fn kills_of_the_power_undo_what_was_closed_last_for_everybody() {
+fn kills_by_power_loss_roll_back_unflushed_closes_on_all_mounts() {
     world::run_alone(Duration::from_secs(300), |w| {
         let server = w.server_builder().arg("--durability=relaxed").start();
         let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
@@ -61,7 +61,7 @@ fn kills_of_the_power_undo_what_was_closed_last_for_everybody() {
         flushed.lose_power(&server);
         let before = b"what was there before".as_slice();
         for (mount, probe) in mounts.iter().zip(["p", "q"]) {
-            // It is answered by the server that came back; from then on the mount knows of it.
+            // The restarted server handles this call, so the mount now knows of the restart.
             fs::create_dir(mount.at(probe)).unwrap();
             for name in ["closed", "read", "cut"] {
                 let path = mount.at(name);
@@ -74,7 +74,8 @@ fn kills_of_the_power_undo_what_was_closed_last_for_everybody() {
             assert_eq!(gone.kind(), std::io::ErrorKind::NotFound, "{}", mount.path().display());
         }
         assert_eq!(held.metadata().unwrap().len(), before.len() as u64);
-        // Its bytes were written behind what is gone: they are put aside, and that is said.
+        // These bytes were appended to a lost version. They go to the recovery area, and fsync
+        // fails.
         let lost = writer.sync_all().expect_err("the base of these bytes is gone");
         assert_eq!(lost.raw_os_error(), Some(nix::libc::EIO));
         drop(writer);
@@ -86,6 +87,6 @@ fn kills_of_the_power_undo_what_was_closed_last_for_everybody() {
                 assert_eq!(fs::read_to_string(to.at(name)).unwrap(), now, "{name}");
             }
         }
-        w.say("5 files of before a power loss on both mounts, and written again by both");
+        w.say("5 files rolled back on both mounts after a power loss, then rewritten by both");
     });
 }

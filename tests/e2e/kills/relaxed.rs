@@ -1,9 +1,9 @@
 //! A server with `--durability relaxed`, killed under load.
 //!
-//! `kill -9` takes the process and leaves the kernel's page cache: what the server has written to its
-//! log, flushed or not, is there afterwards. So these tests show that it writes before it answers, in
-//! an order that a restart can use, and that clients go on; what they do when some of it is gone is
-//! in `power.rs`. That it *flushes* in time shows only on a disk that counts:
+//! `kill -9` leaves the kernel's page cache intact, so even unflushed log writes survive. These
+//! tests therefore show that the server writes before it replies, in an order that a restart can
+//! use, and that clients resume. `power.rs` covers lost writes. Timely *flushing* can only be shown
+//! on an instrumented disk:
 //! `relaxed_change_is_durable_when_a_flush_is_answered`,
 //! `relaxed_commit_waits_for_the_disk_only_if_somebody_syncs`,
 //! `strict_object_has_no_name_before_its_bytes_are_durable`, and, with a log cut at any byte,
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
-/// Makes files with fsync and folders with an fsync of their parent, one after the other.
+/// Alternately creates a file and fsyncs it, and creates a directory and fsyncs its parent.
 struct Saver {
     folder: PathBuf,
     files: Vec<(String, u64, usize)>,
@@ -50,7 +50,7 @@ impl Saver {
     fn check(&self, root: &Path) {
         let folder = root.join(self.folder.file_name().unwrap());
         for (name, ver, length) in &self.files {
-            // All its objects are there: each is read.
+            // Reading the whole file proves that all its objects exist.
             let read = std::fs::read(folder.join(name)).unwrap();
             assert_eq!((tree::version_of(&read), read.len()), (Ok(*ver), *length), "{name}");
         }
@@ -96,14 +96,14 @@ fn kills_of_a_relaxed_server_lose_nothing_synced() {
         stop.store(true, Ordering::Relaxed);
         let (saver, known) = (saver.within(ANSWER_WITHIN), worker.within(ANSWER_WITHIN));
         server.kill_and_restart();
-        // Nothing of it is in the cache of this one.
+        // This mount's cache is empty.
         let fresh = w.mount(&server, "c");
         for mount in [&a, &b, &fresh] {
             saver.check(mount.path());
             known.check(mount.path());
         }
         w.say(format!(
-            "{kills} kills, {} files and {} names synced, {} other changes, all there",
+            "{kills} kills, {} files and {} names synced, {} other changes, none lost",
             saver.files.len(),
             saver.folders.len(),
             known.changes()
@@ -112,7 +112,7 @@ fn kills_of_a_relaxed_server_lose_nothing_synced() {
 }
 
 #[test]
-fn relaxed_server_is_asked_to_flush_what_no_commit_has_flushed() {
+fn relaxed_fsync_sends_a_flush_only_if_no_commit_flushed() {
     world::run(Duration::from_secs(120), |w| {
         let relaxed = w.server_builder().arg("--durability=relaxed").start();
         let a = w.mount(&relaxed, "a");
@@ -124,12 +124,12 @@ fn relaxed_server_is_asked_to_flush_what_no_commit_has_flushed() {
         assert_eq!(calls.get("flush"), Some(&1), "the name of an empty file: {calls:?}");
         (&file).write_all(b"content").unwrap();
         let (_, calls) = budget::of(&relaxed, || file.sync_all().unwrap());
-        assert_eq!(calls, budget::exactly(&[("commit", 1)]), "a commit flushes what was before it");
+        assert_eq!(calls, budget::exactly(&[("commit", 1)]), "a commit flushes all earlier changes");
         (&file).write_all(b"and more").unwrap();
         let other = file.try_clone().unwrap();
         let (_, calls) = budget::of(&relaxed, || drop(other));
-        assert_eq!(calls, budget::exactly(&[("commit", 1)]), "what is closed is not flushed");
+        assert_eq!(calls, budget::exactly(&[("commit", 1)]), "close does not flush");
         let (_, calls) = budget::of(&relaxed, || file.sync_all().unwrap());
-        assert_eq!(calls, budget::exactly(&[("flush", 1)]), "so fsync of it is a question");
+        assert_eq!(calls, budget::exactly(&[("flush", 1)]), "fsync after close sends a flush");
     });
 }

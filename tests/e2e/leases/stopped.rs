@@ -1,4 +1,4 @@
-//! A client that stands still delays others for a bounded time and can do no harm when it wakes up
+//! A paused client delays others only for a bounded time and cannot corrupt data when it resumes
 //! (PROTOCOL G7, G8, 2.3).
 
 use dfs_tests::mount::Mount;
@@ -9,13 +9,13 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(300);
-/// A lapse (15 s and the clock margins) or the guaranteed term and the recall without progress
-/// (5 s + 10 s), and what a busy machine may add.
+/// Session expiry (15 s plus clock margins), or the guaranteed term plus a stalled recall (5 s + 10
+/// s), plus a margin for a busy machine.
 const BOUND: Duration = Duration::from_secs(30);
-/// Coming back: one connection, the list of what was lost, the rescue of what was not.
+/// Recovery time: reconnecting, learning which leases were lost and saving the remaining data.
 const BACK_WITHIN: Duration = Duration::from_secs(60);
 
-/// Writes to `name` on `mount` in a task, and gives the time it took.
+/// Writes to `name` on `mount` in a task and returns the elapsed time.
 fn write_beside_a_stopped_holder(mount: &Mount, name: &str) -> Duration {
     let path = mount.at(name);
     let write = wait::start("write of the other mount", move || {
@@ -27,7 +27,7 @@ fn write_beside_a_stopped_holder(mount: &Mount, name: &str) -> Duration {
 }
 
 #[test]
-fn stopped_holder_loses_its_lease_and_its_late_bytes_are_saved_aside() {
+fn stopped_holder_loses_its_lease_and_late_writes_go_to_the_recovery_area() {
     world::run_alone(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts_with_short_sessions();
         std::fs::write(a.at("f"), b"base content").unwrap();
@@ -53,7 +53,7 @@ fn stopped_holder_loses_its_lease_and_its_late_bytes_are_saved_aside() {
             "no copy of the late bytes in {:?}",
             a.cache().join("recovered")
         );
-        w.say(format!("the other wrote after {waited:.1?}; late bytes refused, EIO, saved aside"));
+        w.say(format!("the other wrote after {waited:.1?}; late bytes failed with EIO and were recovered"));
     });
 }
 

@@ -1,4 +1,4 @@
-/* What pfs.h says, case by case. */
+/* Checks the behavior that pfs.h documents, case by case. */
 #include <errno.h>
 #include <fcntl.h>
 #include <pfs.h>
@@ -21,7 +21,7 @@
 
 static const char *mount_point;
 
-/* The size of a file through the mount; -1 without one. */
+/* The size of a file through the mount; -1 if it does not exist. */
 static long size_there(const char *name) {
     char path[4096];
     struct stat found;
@@ -70,7 +70,7 @@ static void bytes(void) {
     CHECK(pfs_close(fd) == 0);
 }
 
-/* Another client, and the mount, while the file is open here. */
+/* Another client and the mount modify the file while it is open here. */
 static void others(const char *program, int own_id) {
     char buffer[8], line[4096];
     int fd = pfs_open("a", 2), file;
@@ -132,7 +132,7 @@ static void threads(void) {
     CHECK(pfs_close(1) == 0 && pfs_delete("parts") == 0 && size_there("parts") == -1);
 }
 
-/* A server that dies while the file `ready` is there. */
+/* The test kills the server while the file `ready` exists. */
 static void gone(const char *ready) {
     struct pfs_metadata found;
     time_t began;
@@ -150,7 +150,7 @@ static void gone(const char *ready) {
     _exit(0);
 }
 
-/* As many stores as `argument` says, or one of them is away. */
+/* Expects `number` file stores; 0 means that one of them is unreachable. */
 static void stores(int number) {
     if (number == 0) {
         FAILS(pfs_initialize(), EIO);

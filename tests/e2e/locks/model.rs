@@ -1,13 +1,13 @@
-//! What locks of several processes must do, byte by byte: the rules of fcntl(2) and flock(2).
+//! A byte-level model of the locking rules of fcntl(2) and flock(2) for several processes.
 
 use super::worker::Order;
 use nix::libc;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bytes that are looked at; the last stands for all behind.
+/// Number of bytes modelled. The last index represents all later bytes.
 pub const BYTES: i64 = 8;
 
-/// By which call a lock is taken.
+/// The lock type, determined by the call that takes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Process,
@@ -15,25 +15,25 @@ pub enum Kind {
     Flock,
 }
 
-/// Whose locks: a worker's, or those of the file it has open.
+/// A lock owner: a worker process, or its open file description.
 pub type Owner = (usize, Kind);
 
-/// Whether locks know of each other, and the byte.
+/// A modelled byte: the file, whether this is the flock namespace, and the offset.
 type Byte = (usize, bool, i64);
 
-/// A lock that is wanted.
+/// A lock or unlock request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wish {
     pub owner: Owner,
     pub file: usize,
-    /// None: given back.
+    /// `None` means unlock.
     pub exclusive: Option<bool>,
     first: i64,
     last: i64,
 }
 
 impl Wish {
-    /// What an order of a worker asks for; none if it only closes.
+    /// Returns the request in a worker's order, or `None` for a close.
     pub fn of(worker: usize, order: Order) -> Option<Wish> {
         match order {
             Order::Record { command, file, kind, start, len } => {
@@ -58,7 +58,7 @@ impl Wish {
     }
 }
 
-/// Who has what, and who waits.
+/// The held locks and the waiting requests.
 #[derive(Debug, Default)]
 pub struct Model {
     held: BTreeMap<Byte, BTreeMap<Owner, bool>>,
@@ -66,7 +66,7 @@ pub struct Model {
 }
 
 impl Model {
-    /// Whose locks are in the way.
+    /// Returns the owners of conflicting locks.
     pub fn against(&self, wish: Wish) -> BTreeSet<Owner> {
         let Some(alone) = wish.exclusive else { return BTreeSet::new() };
         let holders = wish.bytes().filter_map(|byte| self.held.get(&byte)).flatten();
@@ -74,7 +74,7 @@ impl Model {
         others.map(|(owner, _)| *owner).collect()
     }
 
-    /// Gives the lock, or takes it back.
+    /// Grants or releases the lock.
     pub fn give(&mut self, wish: Wish) {
         for byte in wish.bytes() {
             let holders = self.held.entry(byte).or_default();
@@ -85,7 +85,7 @@ impl Model {
         }
     }
 
-    /// A flock whose mode cannot be changed at once is lost.
+    /// A flock whose conversion cannot succeed immediately is released.
     pub fn stopped(&mut self, wish: Wish) {
         if wish.owner.1 == Kind::Flock && !self.against(wish).is_empty() {
             self.give(Wish { exclusive: None, ..wish });
