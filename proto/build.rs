@@ -28,7 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     compiler.include_imports(true).open_files(&files)?;
     let described = Path::new(&std::env::var("OUT_DIR")?).join("dfs.v1.bin");
     std::fs::write(described, compiler.encode_file_descriptor_set())?;
-    // Few commits have it, and futures hold requests.
+    // Boxed because few commits have it and futures hold requests by value.
     let large = ".dfs.v1.CommitReq.create";
     let descriptors = compiler.file_descriptor_set();
     tonic_prost_build::configure().bytes(".").boxed(large).compile_fds(descriptors)?;

@@ -1,13 +1,13 @@
-//! The server's clocks, behind a trait so that tests and simulations bring their own.
+//! The server's clocks, behind a trait so that tests and simulations can replace them.
 
 use dfs_core::BootTime;
 use dfs_core::time::Timestamp;
 use nix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 
-/// Where time comes from.
+/// A time source.
 pub trait Clock: Send + Sync {
-    /// Boot-time clock that counts suspend: for leases.
+    /// The boot-time clock, which includes suspend. Used for leases.
     fn now(&self) -> BootTime;
     /// Wall clock: for file times only.
     fn wall(&self) -> Timestamp;

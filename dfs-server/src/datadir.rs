@@ -1,21 +1,21 @@
-//! The folder that holds everything durable of a server.
+//! The data directory, which holds all durable state of a server.
 //!
 //! ```text
-//! DIR/lock      held with flock(2) by the one process that uses the folder; its process id as text
-//! DIR/format    "dfs 1\n": layout of this folder; "dfs 2\n": the same with `security`
-//! DIR/meta.db   metadata (metastore/sqlite), with meta.db-wal and the log (metastore/logged) beside it
-//! DIR/delegations  who has which directory to itself (nameserver/delegations.rs)
-//! DIR/objects/  content (filestore)
-//! DIR/security/ whom the server lets in (security); absent: everybody
-//! DIR/copies.db numbers of the copies of a file store (stores/copies.rs)
-//! DIR/minver, DIR/maxver  which numbers copies may have (oracle)
+//! DIR/lock      held with flock(2) by the process that uses the directory; contains its PID
+//! DIR/format    "dfs 1\n": the layout version; "dfs 2\n": the same with `security`
+//! DIR/meta.db   metadata (metastore/sqlite), with meta.db-wal and the log (metastore/logged)
+//! DIR/delegations  directory delegations (nameserver/delegations.rs)
+//! DIR/objects/  file data (filestore)
+//! DIR/security/ the CA and members (security); absent if authentication is disabled
+//! DIR/copies.db the replica index of a file store (stores/copies.rs)
+//! DIR/minver, DIR/maxver  the range of valid replica versions (oracle)
 //! DIR/free-space.reserve  released when the disk is full (server/ballast.rs)
-//! DIR/import    whose files were taken in, if any were (import/note.rs)
-//! DIR/backup/   only of a backup: what arrives of the next one
+//! DIR/import    the source of an import, if any (import/note.rs)
+//! DIR/backup/   only in a backup: staging for the next one
 //! ```
 //!
-//! `format` is written last when the folder is made, so a folder without it was never in use. A
-//! newer format than ours is refused, as is a folder with files that are not ours.
+//! `format` is written last, so a directory without it was never in use. A newer format is refused,
+//! as is a new directory with foreign files.
 
 use crate::disk::{self, Space};
 use dfs_core::data_folder::{BACKUP, LOCK, LOST_FOUND};
@@ -26,29 +26,29 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// Layout of the folder as written by this program.
+/// The layout version that this program writes.
 pub const FORMAT: u32 = 1;
-/// The same layout with a folder that says whom the server lets in: a program that does not know it must
-/// not serve the files to everybody.
+/// The same layout with authentication enabled. The higher number keeps a release without
+/// authentication from serving the files to everyone.
 const SECURED: u32 = 2;
 /// A new data directory needs this many available bytes.
 pub const FREE_MIN: u64 = 4 * 1024 * 1024;
 
-/// The file that says the layout; written last.
+/// The file that holds the layout version; written last.
 pub const FORMAT_FILE: &str = "format";
-/// How the name of a file ends that is being written.
+/// The suffix of a file that is being written.
 pub(crate) const NEW: &str = ".new";
 const FORMAT_TEMP: &str = "format.new";
 /// The file of the metadata store.
 pub const META: &str = "meta.db";
 const DELEGATIONS: &str = "delegations";
-/// The folder of the file store.
+/// The directory of the file store.
 pub const OBJECTS: &str = "objects";
 const IMPORT: &str = "import";
-/// The folder that says whom the server lets in.
+/// The directory of the CA and the member list.
 pub const SECURITY: &str = "security";
 
-/// A data folder in use by this process, locked as long as the value lives.
+/// A data directory, locked by this process until the value is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -56,12 +56,12 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Locks the folder at `path`; makes it and its layout if it is missing (its parent must
-    /// exist). The message of a failure names the folder and what to do about it.
+    /// Locks the directory at `path`, creating it and its layout if missing (its parent must
+    /// exist). Error messages name the directory.
     ///
     /// Fails with `Busy` (in use by another process), `NotFound` (no parent), `NotDirectory`,
     /// `AccessDenied`, `ReadOnly`, `NoSpace` (less than [`FREE_MIN`]), `NotSupported` (a newer
-    /// format), `Invalid` (files of somebody else) or `Io`.
+    /// format), `Invalid` (foreign files) or `Io`.
     pub fn open(path: &Path) -> Result<DataDir> {
         make_folder(path)?;
         let lock = lock(path)?;
@@ -69,7 +69,7 @@ impl DataDir {
         // An existing directory must open on a full disk: only a running server can delete files.
         if space.available < FREE_MIN && !path.join(FORMAT_FILE).exists() {
             let text = format!(
-                "data folder {} has {} bytes left, a start needs {FREE_MIN}",
+                "data directory {} has {} bytes free; at least {FREE_MIN} are required",
                 path.display(),
                 space.available
             );
@@ -79,30 +79,30 @@ impl DataDir {
             make_layout(path)?;
         }
         if path.join(BACKUP).is_dir() {
-            // It has only what is not empty.
+            // A backup omits empty directories.
             make_objects(path)?;
             fs::remove_dir_all(path.join(BACKUP))
-                .map_err(|e| refused(path, "take its folder 'backup' away", &e))?;
+                .map_err(|e| refused(path, "remove its directory 'backup'", &e))?;
         }
         let data = DataDir { path: path.to_path_buf(), _lock: lock };
         if data.security().is_dir() {
-            // A copy of a secured folder.
+            // A copy of a directory with authentication enabled.
             data.set_secured()?;
         }
         Ok(data)
     }
 
-    /// The folder that says whom the server lets in.
+    /// The directory of the CA and the member list.
     pub fn security(&self) -> PathBuf {
         self.path.join(SECURITY)
     }
 
-    /// Whether the server lets in only whom it knows.
+    /// Whether authentication is enabled.
     pub fn is_secured(&self) -> Result<bool> {
         is_secured(&self.path)
     }
 
-    /// From now on the folder is nothing for a program that would let everybody in.
+    /// Marks authentication as enabled, so that a release without it refuses the directory.
     pub fn set_secured(&self) -> Result<()> {
         match self.is_secured()? {
             true => Ok(()),
@@ -110,15 +110,15 @@ impl DataDir {
         }
     }
 
-    /// Locks a folder that nothing is in, to be filled with what a data folder has and then
-    /// [completed](DataDir::complete). Fails as [`open`](DataDir::open), and with `NotEmpty`.
+    /// Locks an empty directory, which the caller fills and then [completes](DataDir::complete).
+    /// Fails as [`open`](DataDir::open), and with `NotEmpty`.
     pub fn begin(path: &Path) -> Result<DataDir> {
         make_folder(path)?;
         for entry in fs::read_dir(path).map_err(|e| refused(path, "list it", &e))? {
             let name = entry.map_err(|e| refused(path, "list it", &e))?.file_name();
             if name != LOST_FOUND {
                 let text = format!(
-                    "{} is not empty (it holds '{}'): name a new folder",
+                    "{} is not empty (it holds '{}'): specify a new directory",
                     path.display(),
                     name.display()
                 );
@@ -130,12 +130,12 @@ impl DataDir {
         Ok(DataDir { path: path.to_path_buf(), _lock: lock })
     }
 
-    /// Makes a folder that has everything else a data folder.
+    /// Writes the format file, which turns a filled directory into a data directory.
     pub fn complete(&self) -> Result<()> {
         make_layout(&self.path)
     }
 
-    /// The folder.
+    /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -145,7 +145,7 @@ impl DataDir {
         self.path.join(META)
     }
 
-    /// The numbers of copies.
+    /// The file of the replica index.
     pub fn copies(&self) -> PathBuf {
         self.path.join("copies.db")
     }
@@ -155,12 +155,12 @@ impl DataDir {
         self.path.join(DELEGATIONS)
     }
 
-    /// The folder of the file store.
+    /// The directory of the file store.
     pub fn objects(&self) -> PathBuf {
         self.path.join(OBJECTS)
     }
 
-    /// What is noted of an import, if there was one.
+    /// The import record, if there was an import.
     pub fn import(&self) -> Result<Option<Vec<u8>>> {
         match fs::read(self.path.join(IMPORT)) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -169,22 +169,21 @@ impl DataDir {
         }
     }
 
-    /// Notes that; it survives a power loss.
+    /// Writes the import record durably.
     pub fn note_import(&self, bytes: &[u8]) -> Result<()> {
         replace(&self.path, IMPORT, bytes)
     }
 
-    /// Bytes of the file system below.
+    /// The space of the underlying file system.
     pub fn space(&self) -> Result<Space> {
         Space::of(&self.path)
     }
 }
 
-/// A failure at start: nobody but the person who starts the server sees the code, so it may be the
-/// errno's own.
+/// A startup failure. Only the operator sees its code, so the errno is passed through.
 fn refused(path: &Path, attempt: &str, err: &io::Error) -> FsError {
     let code = err.raw_os_error().map_or(Code::Io, dfs_core::errno::code_of);
-    FsError::new(code, format!("data folder {}: cannot {attempt}: {err}", path.display()))
+    FsError::new(code, format!("data directory {}: cannot {attempt}: {err}", path.display()))
 }
 
 fn make_folder(path: &Path) -> Result<()> {
@@ -194,11 +193,11 @@ fn make_folder(path: &Path) -> Result<()> {
             disk::sync_folder(parent.unwrap_or(Path::new(".")))
         }
         Err(err) if err.kind() == io::ErrorKind::AlreadyExists => {
-            let meta = fs::metadata(path).map_err(|e| refused(path, "look at it", &e))?;
+            let meta = fs::metadata(path).map_err(|e| refused(path, "stat it", &e))?;
             if meta.is_dir() {
                 return Ok(());
             }
-            let text = format!("data folder {} is not a folder", path.display());
+            let text = format!("data directory {} is not a directory", path.display());
             Err(FsError::new(Code::NotDirectory, text))
         }
         Err(err) => Err(refused(path, "create it", &err)),
@@ -218,7 +217,7 @@ fn lock(path: &Path) -> Result<Flock<File>> {
     let text = format!("process {}\n", std::process::id());
     lock.set_len(0)
         .and_then(|()| lock.write_all(text.as_bytes()))
-        // The text only decorates a message.
+        // The PID is only used in an error message.
         .or_else(|e| if e.kind() == io::ErrorKind::StorageFull { Ok(()) } else { Err(e) })
         .map_err(|e| refused(path, "write its file 'lock'", &e))?;
     Ok(lock)
@@ -229,10 +228,10 @@ fn take(file: File, path: &Path, how: FlockArg) -> Result<Flock<File>> {
         Ok(lock) => Ok(lock),
         Err((mut file, nix::Error::EWOULDBLOCK)) => {
             let mut holder = String::new();
-            // Only decorates the message.
+            // The holder is only used in the message.
             let _ = file.read_to_string(&mut holder);
             let text = format!(
-                "data folder {} is in use by another process ({})",
+                "data directory {} is in use by another process ({})",
                 path.display(),
                 holder.trim()
             );
@@ -242,19 +241,19 @@ fn take(file: File, path: &Path, how: FlockArg) -> Result<Flock<File>> {
     }
 }
 
-/// What the file [`FORMAT_FILE`] says.
+/// The contents of [`FORMAT_FILE`].
 pub fn format() -> String {
     format!("dfs {FORMAT}\n")
 }
 
-/// Whether the folder is a data folder, of a format that this program knows; else it is a new one.
+/// Whether the directory is a data directory of a known format; false if it is new.
 fn has_format(path: &Path) -> Result<bool> {
     match read_format(path)? {
         None => Ok(false),
         Some(FORMAT | SECURED) => Ok(true),
         Some(newer) => {
             let text = format!(
-                "data folder {} has format {newer}, this program knows {SECURED}: use a newer dfs-server",
+                "data directory {} has format {newer} (at most {SECURED} is supported): use a newer dfs-server",
                 path.display()
             );
             Err(FsError::new(Code::NotSupported, text))
@@ -262,23 +261,23 @@ fn has_format(path: &Path) -> Result<bool> {
     }
 }
 
-/// Keeps servers and backups off a data folder that is only read, as long as the value lives. Fails with
-/// `Invalid` (it is none), `Busy`, `NotSupported` or `Io`.
+/// Takes a shared lock that keeps servers and backups from changing a data directory while it is
+/// read. Fails with `Invalid` (not a data directory), `Busy`, `NotSupported` or `Io`.
 pub fn hold(path: &Path) -> Result<Option<Flock<File>>> {
     if !has_format(path)? {
-        let text = format!("{} is neither a backup nor a data folder", path.display());
+        let text = format!("{} is neither a backup nor a data directory", path.display());
         return Err(FsError::new(Code::Invalid, text));
     }
     match File::open(path.join(LOCK)) {
         Ok(file) => take(file, path, FlockArg::LockSharedNonblock).map(Some),
-        // A copy that somebody else made.
+        // A copy made by another tool has no lock file.
         Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(err) => Err(refused(path, "open its file 'lock'", &err)),
     }
 }
 
-/// Calls `each` for all files in a data folder but those that make it one, and whether it is a directory,
-/// which comes before what is in it. Paths begin in the folder.
+/// Calls `each` with the relative path of every entry and whether it is a directory, parents first.
+/// Skips the lock, the format file, `backup` and `lost+found`.
 pub fn each_file(path: &Path, each: &mut dyn FnMut(&Path, bool) -> Result<()>) -> Result<()> {
     let mut folders = vec![PathBuf::new()];
     while let Some(folder) = folders.pop() {
@@ -297,12 +296,12 @@ pub fn each_file(path: &Path, each: &mut dyn FnMut(&Path, bool) -> Result<()>) -
     Ok(())
 }
 
-/// Whether the server of a data folder lets in only whom it knows.
+/// Whether a data directory has authentication enabled.
 pub fn is_secured(data: &Path) -> Result<bool> {
     Ok(read_format(data)? == Some(SECURED))
 }
 
-/// The format number, `None` if the folder is new. Numbers below [`FORMAT`] do not exist yet.
+/// The format number; `None` if the directory is new. No format below [`FORMAT`] exists.
 fn read_format(path: &Path) -> Result<Option<u32>> {
     match fs::read(path.join(FORMAT_FILE)) {
         Ok(bytes) => {
@@ -313,7 +312,7 @@ fn read_format(path: &Path) -> Result<Option<u32>> {
                 Some(number) if number >= FORMAT => Ok(Some(number)),
                 _ => {
                     let text = format!(
-                        "data folder {}: its file 'format' does not read 'dfs {FORMAT}'",
+                        "data directory {}: its file 'format' does not read 'dfs {FORMAT}'",
                         path.display()
                     );
                     Err(FsError::new(Code::Invalid, text))
@@ -325,14 +324,14 @@ fn read_format(path: &Path) -> Result<Option<u32>> {
     }
 }
 
-/// Refuses a folder that holds anything a half-made data folder would not, but for the authority of another server.
+/// Refuses a directory that holds anything but a partial layout or a copied `security` directory.
 fn check_new(path: &Path) -> Result<()> {
     for entry in fs::read_dir(path).map_err(|e| refused(path, "list it", &e))? {
         let name = entry.map_err(|e| refused(path, "list it", &e))?.file_name();
         let ours = [LOCK, FORMAT_TEMP, OBJECTS, LOST_FOUND, SECURITY].iter().any(|n| name == *n);
         if !ours {
             let text = format!(
-                "{} is not a data folder: it has no file 'format' but holds '{}'",
+                "{} is not a data directory: it has no file 'format' but holds '{}'",
                 path.display(),
                 name.display()
             );
@@ -352,7 +351,7 @@ fn make_layout(path: &Path) -> Result<()> {
     replace(path, FORMAT_FILE, format().as_bytes())
 }
 
-/// Writes a file that is there whole or not at all.
+/// Writes a file atomically and durably.
 pub(crate) fn replace(path: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let temp = path.join(format!("{name}{NEW}"));
     File::create(&temp)
@@ -377,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn datadir_is_made_and_opened_again() {
+    fn datadir_is_created_and_reopened() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("data");
         for _ in 0..2 {
@@ -409,9 +408,9 @@ mod tests {
         assert_eq!(code_and_text(temp.path()).0, Code::Invalid);
     }
 
-    /// A program that does not know whom it may let in refuses the folder.
+    /// A release without authentication must refuse the directory.
     #[test]
-    fn datadir_that_is_secured_has_another_format() {
+    fn datadir_with_authentication_has_another_format() {
         let temp = tempfile::tempdir().unwrap();
         let data = DataDir::open(temp.path()).unwrap();
         assert!(!data.is_secured().unwrap());
@@ -419,14 +418,14 @@ mod tests {
         drop(data);
         assert!(DataDir::open(temp.path()).unwrap().is_secured().unwrap());
         assert_eq!(fs::read(temp.path().join("format")).unwrap(), b"dfs 2\n");
-        // The next name server of a cluster begins with a copy of that folder.
+        // A further name server of a cluster starts with a copy of `security`.
         let next = tempfile::tempdir().unwrap();
         fs::create_dir(next.path().join(SECURITY)).unwrap();
         assert!(DataDir::open(next.path()).unwrap().is_secured().unwrap());
     }
 
     #[test]
-    fn datadir_refuses_folders_that_are_not_its_own() {
+    fn datadir_refuses_foreign_directories() {
         let temp = tempfile::tempdir().unwrap();
         assert_eq!(code_and_text(&temp.path().join("no/parent")).0, Code::NotFound);
         let file = temp.path().join("file");
@@ -439,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn datadir_half_made_is_completed() {
+    fn partly_created_datadir_is_completed() {
         let temp = tempfile::tempdir().unwrap();
         fs::write(temp.path().join("format.new"), "df").unwrap();
         fs::create_dir(temp.path().join("objects")).unwrap();

@@ -1,4 +1,4 @@
-//! What all requests and all replies have in common.
+//! Traits shared by all requests and replies.
 
 use crate::v1::*;
 use crate::{fail, status};
@@ -7,24 +7,24 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
-/// In `OneCall.after`: the call begins when all before it are answered.
+/// In `OneCall.after`: start the call when all earlier ones have been answered.
 pub const AFTER_ALL: u64 = u64::MAX;
 
-/// A request that says who asks.
+/// A request that carries a [`Caller`].
 pub trait Request: Clone + Send + 'static {
-    /// Says who asks and which operation this is.
+    /// Sets the caller and the operation ID.
     fn set_caller(&mut self, caller: Caller);
-    /// Who asks; an absent caller is session 0, which never exists.
+    /// The caller. A missing one is session 0, which never exists.
     fn caller(&self) -> Caller;
     /// Session and operation number, for logs.
     fn identity(&self) -> (u64, u64);
 }
 
-/// A reply that may be a refusal.
+/// A reply that may carry an error.
 pub trait Reply: Default + Send + 'static {
-    /// The refusal.
+    /// The error, if any.
     fn refusal(&self) -> Option<&Fail>;
-    /// A refusal.
+    /// A reply that carries `error`.
     fn refuse(error: &FsError) -> Self;
 
     /// The reply, or the error it carries.
@@ -36,12 +36,12 @@ pub trait Reply: Default + Send + 'static {
     }
 }
 
-/// The answer to one attempt of a call. Errors: `Unavailable` if none comes within `limit`, those of the reply.
+/// Awaits one attempt of a call. Fails with the reply's error, or `Unavailable` after `limit`.
 pub async fn answer<R: Reply>(
     limit: Duration,
     call: impl Future<Output = Result<Response<R>, Status>>,
 ) -> Result<R> {
-    let late = |_| FsError::new(Code::Unavailable, "no answer in time");
+    let late = |_| FsError::new(Code::Unavailable, "the request timed out");
     let answered = timeout(limit, call).await.map_err(late)?;
     answered.map_err(|status| status::to_error(&status))?.into_inner().into_result()
 }

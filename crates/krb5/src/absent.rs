@@ -1,4 +1,4 @@
-//! Takes the place of GSSAPI where it was not built in: nobody gets as far as a first step.
+//! Stub for builds without GSSAPI: every constructor fails.
 
 use crate::{Answer, Binding, Error, Refusal, Result, Step};
 use std::path::Path;
@@ -44,7 +44,7 @@ fn not_built() -> Error {
 }
 
 #[test]
-fn without_gssapi_every_call_says_so() {
+fn without_gssapi_every_call_fails_with_not_built() {
     let binding = Binding::exporter(b"x");
     let errors = [
         crate::Initiator::new("host", None, &binding).err(),

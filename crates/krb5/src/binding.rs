@@ -1,19 +1,20 @@
-//! Which connection a token is for.
+//! Channel bindings, which tie a token to one TLS connection.
 
-/// Bytes that both ends of one TLS connection have and nobody else: a token made for another
-/// connection, which somebody in between passes on, is refused.
+/// Bytes that identify a TLS connection. A token that a man in the middle relays from another
+/// connection is rejected.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Binding(Vec<u8>);
 
 impl Binding {
-    /// Of keying material that both ends export from TLS 1.3: 32 bytes for the label
+    /// A binding to keying material exported from TLS 1.3: 32 bytes for the label
     /// `EXPORTER-Channel-Binding` and an empty context (RFC 9266).
     pub fn exporter(keying_material: &[u8]) -> Binding {
         Binding([b"tls-exporter:", keying_material].concat())
     }
 
-    /// Of the server's certificate: its hash by the algorithm of its signature, but SHA-256 for MD5
-    /// and SHA-1 (RFC 5929). The same for all connections to a server; for clients that know no other.
+    /// A binding to the hash of the server's certificate, by its signature's hash algorithm or
+    /// SHA-256 in place of MD5 and SHA-1 (RFC 5929). It is the same for all connections to a
+    /// server, so use it only for clients that support nothing else.
     pub fn server_end_point(certificate_hash: &[u8]) -> Binding {
         Binding([b"tls-server-end-point:", certificate_hash].concat())
     }
@@ -25,7 +26,7 @@ impl Binding {
     }
 }
 
-/// Says the kind only: the rest is a secret of the connection.
+/// Prints only the binding type, because the rest is secret.
 impl std::fmt::Debug for Binding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let kind = self.0.split(|byte| *byte == b':').next().unwrap_or_default();

@@ -1,24 +1,24 @@
-//! What the numbers mean that GSSAPI gives for a failure. Its texts are for people, and change.
+//! Classifies GSSAPI failures by status code, because the message texts are not stable.
 
 use crate::Refusal;
 use libgssapi::error::MajorFlags as Major;
 
-/// Who failed: some numbers tell of different things at either end.
+/// The side that failed. Some codes mean different things on each side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// The client.
     Initiator,
-    /// The server, when it looks for its key.
+    /// The server, while loading its key.
     Keytab,
-    /// The server, about a client.
+    /// The server, while verifying a client.
     Acceptor,
 }
 
-/// MIT's number of the first error of Kerberos. The protocol's own follow in order (RFC 4120, 7.5.9),
-/// then those of the library (`krb5.h`).
+/// MIT's first Kerberos error code. The protocol errors follow in order (RFC 4120, 7.5.9), then the
+/// library errors (`krb5.h`).
 const FIRST: i32 = -1_765_328_384;
 
-/// The reason behind a failed call.
+/// Maps the status codes of a failed call to a reason.
 pub fn refusal(side: Side, major: Major, minor: u32) -> Refusal {
     let routine = major.bits() & 0x00ff_0000;
     let is = |flag: Major| routine == flag.bits();
@@ -38,11 +38,11 @@ pub fn refusal(side: Side, major: Major, minor: u32) -> Refusal {
     }
     match minor.cast_signed().wrapping_sub(FIRST) {
         7 => Refusal::UnknownService,
-        // What the server sent as its proof cannot be decrypted with the key of the ticket.
+        // The server's reply cannot be decrypted with the session key.
         31 | 41 | 46 | 158 if side == Side::Initiator => Refusal::ServerUnproven,
         31 | 44 | 45 => Refusal::OtherKey,
         32 => Refusal::Expired,
-        // By the clock of this machine the ticket begins later.
+        // The ticket is not yet valid by the local clock.
         33 | 37 | 148 => Refusal::ClockSkewed,
         34 => Refusal::Replayed,
         35 => Refusal::OtherService,

@@ -1,8 +1,8 @@
-//! What was wrong, in one sentence, and what helps.
+//! Authentication errors, with hints for the user.
 
-/// Why there is no proof of who somebody is.
+/// A Kerberos authentication failure.
 ///
-/// It displays as one sentence that may be told to the other end. [`Error::detail`] is for the logs.
+/// Its `Display` text is safe to send to the peer. [`Error::detail`] is for logs only.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{refusal}")]
 pub struct Error {
@@ -15,23 +15,23 @@ impl Error {
         Error { refusal, detail }
     }
 
-    /// Which of the known reasons it is.
+    /// The classified reason.
     pub fn refusal(&self) -> Refusal {
         self.refusal
     }
 
-    /// What the Kerberos library said, with names of files and principals; empty if it said nothing.
+    /// The Kerberos library's message, which may name files and principals. May be empty.
     pub fn detail(&self) -> &str {
         &self.detail
     }
 
-    /// What a person can do about it.
+    /// A suggested remedy.
     pub fn hint(&self) -> Option<&'static str> {
         self.refusal.hint()
     }
 }
 
-/// The reasons that lead to different advice.
+/// Failure reasons, distinguished by their remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Refusal {
     /// The crate's feature `gssapi` is off.
@@ -40,66 +40,66 @@ pub enum Refusal {
     /// The ticket cache is missing or empty.
     #[error("there is no Kerberos ticket")]
     NoTicket,
-    /// The ticket was good once.
+    /// The ticket has expired.
     #[error("the Kerberos ticket has expired")]
     Expired,
-    /// No way leads from the ticket's realm to the server's.
-    #[error("the ticket is of a realm that the server's does not trust")]
+    /// There is no trust path from the ticket's realm to the server's.
+    #[error("the server's realm does not trust the realm of the ticket")]
     WrongRealm,
     /// The realm has no principal for the server.
-    #[error("the realm knows no dfs service on this host")]
+    #[error("the realm has no dfs service principal for this host")]
     UnknownService,
     /// No KDC of a realm can be reached.
-    #[error("no Kerberos server of the realm answers")]
+    #[error("cannot reach a KDC for the realm")]
     NoKdc,
-    /// The same token came before.
+    /// The token is a replay.
     #[error("the token was used before")]
     Replayed,
     /// The clocks of the machines differ too much.
     #[error("the clocks of client and server differ by more than Kerberos allows")]
     ClockSkewed,
-    /// The ticket is for a service that is not this one.
+    /// The ticket was issued for a different service.
     #[error("the ticket is for another service")]
     OtherService,
-    /// The service has a new key, or client and server have different ideas of it.
-    #[error("the ticket was made for another key than the server has")]
+    /// The ticket's key version does not match the keytab, for example after key rotation.
+    #[error("the ticket does not match the key in the server's keytab")]
     OtherKey,
-    /// Somebody passed the token on from another connection, or the client named none.
-    #[error("the token was made for another connection")]
+    /// The token was relayed from another connection, or has no channel binding.
+    #[error("the token is not bound to this connection")]
     OtherChannel,
     /// The server has not shown that it has the service's key.
-    #[error("the server did not prove who it is")]
+    #[error("the server failed mutual authentication")]
     ServerUnproven,
     /// There is no keytab, or none of its keys is for the service.
     #[error("there is no key for this service")]
     NoKey,
-    /// The bytes are no token of Kerberos.
-    #[error("the token is damaged or not one of Kerberos")]
+    /// The bytes are not a Kerberos token.
+    #[error("the token is not a valid Kerberos token")]
     Malformed,
     /// Anything else; [`Error::detail`] says more.
-    #[error("Kerberos refused")]
+    #[error("Kerberos authentication failed")]
     Other,
 }
 
 impl Refusal {
-    /// What a person can do about it.
+    /// A suggested remedy.
     pub fn hint(self) -> Option<&'static str> {
         Some(match self {
             Refusal::NotBuilt => "build it with `--features gssapi`",
             Refusal::NoTicket | Refusal::Expired => "`kinit` gets a new ticket",
-            Refusal::WrongRealm => "`kinit USER@REALM` gets a ticket of the server's realm",
+            Refusal::WrongRealm => "`kinit USER@REALM` gets a ticket for the server's realm",
             Refusal::UnknownService => {
-                "use the server's full name; its principal, dfs/HOST, is made by `kadmin addprinc -randkey`"
+                "use the server's full host name; create its principal dfs/HOST with `kadmin addprinc -randkey`"
             }
-            Refusal::NoKdc => "see the realm's `kdc` in krb5.conf, and whether the network is up",
-            Refusal::ClockSkewed => "set the clocks of both machines, best by NTP",
-            Refusal::OtherService => "`klist -k` on the server shows for which names it has keys",
+            Refusal::NoKdc => "check the realm's `kdc` in krb5.conf and the network",
+            Refusal::ClockSkewed => "synchronize both clocks, for example with NTP",
+            Refusal::OtherService => "`klist -k` on the server lists the principals in its keytab",
             Refusal::OtherKey => {
-                "`kdestroy` and `kinit` get tickets for the present key; `kadmin ktadd` gives it to the server"
+                "`kdestroy` and `kinit` get tickets for the current key; `kadmin ktadd` adds it to the keytab"
             }
-            Refusal::OtherChannel => "connect without anything in between that ends TLS",
+            Refusal::OtherChannel => "connect without a proxy that terminates TLS",
             Refusal::NoKey => {
-                "`kadmin ktadd -k KEYTAB dfs/HOST` on the server puts it there, for browsers HTTP/HOST"
+                "`kadmin ktadd -k KEYTAB dfs/HOST` on the server adds the key (HTTP/HOST for browsers)"
             }
             Refusal::Replayed | Refusal::ServerUnproven | Refusal::Malformed | Refusal::Other => {
                 return None;

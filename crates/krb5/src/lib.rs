@@ -1,6 +1,6 @@
-//! Who is at the other end of a connection, by Kerberos 5: a ticket instead of a password.
+//! Kerberos 5 authentication of a connection.
 //!
-//! Client and server pass each other tokens, over any connection, until both are done:
+//! Client and server exchange tokens over any transport until both are done:
 //!
 //! ```no_run
 //! use dfs_krb5::{Acceptor, Answer, Binding, Initiator, Step};
@@ -19,12 +19,12 @@
 //! # }
 //! ```
 //!
-//! The work is done by GSSAPI and the Kerberos libraries of the machine, which read `krb5.conf`. What
-//! this crate adds: a token counts only on the TLS connection it was made for, both ends are proven,
-//! a token that comes twice is refused, and a refusal says in one sentence what was wrong.
+//! The system's GSSAPI and Kerberos libraries do the work and read `krb5.conf`. This crate binds
+//! each token to its TLS connection, requires mutual authentication, rejects replays and reports
+//! each failure in one sentence.
 //!
-//! Calls block: an initiator may ask the realm's KDC for a ticket, an acceptor syncs its replay
-//! cache to the disk. They belong on a thread that may wait.
+//! Calls block: an initiator may contact the KDC, and an acceptor syncs its replay cache to disk.
+//! Do not call them on an async worker thread.
 
 mod binding;
 #[cfg(feature = "gssapi")]
@@ -47,5 +47,5 @@ pub use users::{local_user, mapped_user};
 /// The first part of the servers' principals: `dfs/HOST@REALM`.
 pub const SERVICE: &str = "dfs";
 
-/// What a call gives, or why not.
+/// The result type of this crate.
 pub type Result<T> = std::result::Result<T, Error>;

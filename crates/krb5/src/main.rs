@@ -1,7 +1,7 @@
-//! `dfs-krb5`: one end of a Kerberos exchange, for `dfs` and `dfs-server`. What others sent is read by the
-//! Kerberos libraries in a process that has nothing else.
+//! `dfs-krb5`: runs one side of a Kerberos exchange for `dfs` and `dfs-server`, so that the
+//! Kerberos libraries parse untrusted input in a separate process.
 //!
-//! Tokens and bindings are hexadecimal digits, one line each. Who is refused, and why, is one line on stderr.
+//! Tokens and bindings are hex-encoded, one per line. A failure is one line on stderr.
 
 use dfs_core::hex;
 use dfs_krb5::{Acceptor, Answer, Binding, Initiator, Step, mapped_user};
@@ -10,12 +10,12 @@ use std::process::ExitCode;
 use std::time::UNIX_EPOCH;
 
 const HELP: &str = "\
-Show or look at a Kerberos ticket, for dfs and dfs-server
+Present or verify a Kerberos ticket, for dfs and dfs-server
 
-Usage: dfs-krb5 initiate HOST --binding HEX   Prints a token, reads the answer, and succeeds if it is the host's
-           --as UID GID                       With the rights and the ticket of that user; for root
-       dfs-krb5 accept --binding HEX          Reads a token, prints PRINCIPAL USER UNTIL ANSWER
-       dfs-krb5 accept --http                 The same for one that came over HTTP
+Usage: dfs-krb5 initiate HOST --binding HEX   Print a token, read the reply and verify the host
+           --as UID GID                       Run as this user, with the user's ticket (root only)
+       dfs-krb5 accept --binding HEX          Read a token and print PRINCIPAL USER UNTIL ANSWER
+       dfs-krb5 accept --http                 Do the same for an HTTP Negotiate token
 ";
 
 fn main() -> ExitCode {
@@ -34,7 +34,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
         _ => {
-            eprintln!("dfs-krb5: wrong arguments, see dfs-krb5 --help");
+            eprintln!("dfs-krb5: invalid arguments, see dfs-krb5 --help");
             return ExitCode::from(2);
         }
     };
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// In one line, with what helps.
+/// Formats the error and its hint as one line.
 fn explained(error: dfs_krb5::Error) -> String {
     match error.hint() {
         Some(hint) => format!("{error}: {hint}"),
@@ -55,9 +55,9 @@ fn explained(error: dfs_krb5::Error) -> String {
     }
 }
 
-/// For good: a user says himself where his ticket is, and must not get at that of another one so.
+/// Drops privileges permanently. Users choose their cache path and must not read another's ticket.
 fn become_user(uid: &str, gid: &str) -> Result<(), String> {
-    let number = |text: &str| text.parse().map_err(|_| format!("'{text}' is no number"));
+    let number = |text: &str| text.parse().map_err(|_| format!("'{text}' is not a number"));
     let (uid, gid) = (Uid::from_raw(number(uid)?), Gid::from_raw(number(gid)?));
     let became = setgroups(&[]).and_then(|()| setgid(gid)).and_then(|()| setuid(uid));
     became.map_err(|error| format!("cannot act as user {uid}: {error}"))
@@ -79,9 +79,9 @@ fn initiate(host: &str, binding: &str) -> Result<(), String> {
 fn accept(acceptor: dfs_krb5::Result<Acceptor>) -> Result<(), String> {
     let mut acceptor = acceptor.map_err(explained)?;
     let Answer::Done { client, token } = acceptor.step(&read()?).map_err(explained)? else {
-        return Err("the client says less than Kerberos 5 does".into());
+        return Err("the client's token does not complete the Kerberos exchange".into());
     };
-    let unmapped = || format!("auth_to_local maps {} to no ordinary user here", client.principal);
+    let unmapped = || format!("auth_to_local does not map {} to a regular user", client.principal);
     let user = mapped_user(&client.principal).ok_or_else(unmapped)?;
     let until = client.until.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     println!("{} {user} {until} {}", client.principal, hex::encode(&token.unwrap_or_default()));
@@ -95,5 +95,5 @@ fn read() -> Result<Vec<u8>, String> {
 }
 
 fn bytes(digits: &str) -> Result<Vec<u8>, String> {
-    hex::decode(digits.as_bytes()).ok_or_else(|| "a token is hexadecimal digits".into())
+    hex::decode(digits.as_bytes()).ok_or_else(|| "the token is not valid hexadecimal".into())
 }

@@ -1,18 +1,18 @@
-//! The two ends of a connection. What they say is the same with and without Kerberos built in.
+//! The client and server sides of an exchange. The API is the same with and without GSSAPI.
 
 use crate::{Binding, Result, engine};
 use std::path::Path;
 use std::time::SystemTime;
 
-/// The end that has a ticket and wants to be known.
+/// The client side, which authenticates with a ticket.
 pub struct Initiator(engine::Initiator);
 
 /// What an [`Initiator`] does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Send this token and call `step` with the answer.
+    /// Send this token and call `step` with the reply.
     Send(Vec<u8>),
-    /// The server is who it should be. A token, if there is one, is still to be sent.
+    /// The server is authenticated. The token, if any, must still be sent.
     Done(Option<Vec<u8>>),
 }
 
@@ -24,36 +24,36 @@ impl Initiator {
         engine::Initiator::new(host, ccache, binding).map(Initiator)
     }
 
-    /// Takes what the server sent, `None` at first. After an error the initiator is of no more use.
+    /// Processes the server's token (`None` on the first call). Do not reuse after an error.
     pub fn step(&mut self, token: Option<&[u8]>) -> Result<Step> {
         self.0.step(token)
     }
 }
 
-/// The end that has a keytab and wants to know who is there. One for each connection.
+/// The server side, which verifies a client with a keytab. Use one per connection.
 pub struct Acceptor(engine::Acceptor);
 
 /// What an [`Acceptor`] does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Send this token and call `step` with the answer.
+    /// Send this token and call `step` with the reply.
     Send(Vec<u8>),
-    /// The client is known. The token, if there is one, proves the server to the client.
+    /// The client is authenticated. The token, if any, authenticates the server to the client.
     Done {
-        /// Who it is.
+        /// The client's identity.
         client: Client,
         /// To be sent to the client.
         token: Option<Vec<u8>>,
     },
 }
 
-/// Who is at the other end, as the realm's KDC vouches.
+/// A client identity authenticated by the KDC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client {
-    /// `alice@REALM`; [`mapped_user`](crate::mapped_user) says which user of this machine that is.
+    /// `alice@REALM`; [`mapped_user`](crate::mapped_user) maps it to a local user.
     pub principal: String,
-    /// The end of the ticket, and the clock skew that Kerberos allows, 5 minutes unless `krb5.conf`
-    /// says otherwise. Later than this the client has to come with a new ticket.
+    /// The ticket's expiry plus the allowed clock skew (5 minutes unless set in `krb5.conf`). After
+    /// this time the client needs a new ticket.
     pub until: SystemTime,
 }
 
@@ -67,20 +67,21 @@ impl Acceptor {
     /// For HTTP clients (RFC 4559), with the keys of `HTTP/...` principals: `step` takes the decoded value
     /// of `Authorization: Negotiate`, and its token goes back in `WWW-Authenticate: Negotiate`.
     ///
-    /// Most such clients name no connection. They are accepted with or without `binding`; one that
-    /// names another is refused. Other refusals are mostly [`Refusal::Other`](crate::Refusal::Other),
-    /// since SPNEGO has numbers of its own for them; [`Error::detail`](crate::Error::detail) has the reason.
+    /// Most HTTP clients send no channel binding and are accepted regardless of `binding`; a
+    /// mismatched binding is rejected. Other failures are mostly
+    /// [`Refusal::Other`](crate::Refusal::Other), because SPNEGO uses its own status codes;
+    /// [`Error::detail`](crate::Error::detail) has the reason.
     pub fn http(keytab: Option<&Path>, binding: Option<&Binding>) -> Result<Acceptor> {
         engine::Acceptor::http(keytab, binding).map(Acceptor)
     }
 
-    /// Takes what the client sent. After an error the acceptor is of no more use.
+    /// Processes the client's token. Do not reuse after an error.
     pub fn step(&mut self, token: &[u8]) -> Result<Answer> {
         self.0.step(token)
     }
 }
 
-/// The realm of this machine by its `krb5.conf`.
+/// The default realm in `krb5.conf`.
 pub fn default_realm() -> Result<String> {
     engine::default_realm()
 }

@@ -1,4 +1,4 @@
-//! Which user of this machine a principal is.
+//! Maps principals to local users.
 
 use crate::engine;
 use std::collections::BTreeMap;
@@ -13,11 +13,11 @@ pub fn mapped_user(principal: &str) -> Option<String> {
 
 /// The local user of a principal by fixed rules, without `krb5.conf`.
 ///
-/// `alice@REALM` is `alice` if REALM is one of `realms`. Names with more than one part (`host/...`,
-/// `alice/admin`), `root`, and what cannot be a user's name are nobody's. `told` goes before all of
-/// that: whole principals, with their realm, and who they are.
+/// `alice@REALM` is `alice` if REALM is one of `realms`. Multi-component names (`host/...`,
+/// `alice/admin`), `root` and invalid user names map to `None`. `told` holds explicit mappings from
+/// full principals to users and takes precedence.
 ///
-/// Realms are compared as they are written, as Kerberos does.
+/// Realms are case-sensitive, as in Kerberos.
 pub fn local_user<'a>(
     principal: &'a str,
     realms: &[impl AsRef<str>],
@@ -27,7 +27,7 @@ pub fn local_user<'a>(
         return Some(user);
     }
     let (user, realm) = principal.split_once('@')?;
-    // An escaped character (`\@`, `\/`) is none that a user's name has, so the first `@` is the one.
+    // User names cannot contain escapes (`\@`, `\/`), so splitting at the first `@` is safe.
     (is_ordinary_user(user) && realms.iter().any(|known| known.as_ref() == realm)).then_some(user)
 }
 
@@ -41,7 +41,7 @@ fn is_ordinary_user(name: &str) -> bool {
 }
 
 #[test]
-fn principal_is_the_user_it_says_or_nobody() {
+fn principal_maps_to_its_user_or_to_none() {
     let told = BTreeMap::from(
         [("root/admin@ONE", "root"), ("carol@ELSEWHERE", "carol"), ("dave@ONE", "david")]
             .map(|(principal, user)| (principal.to_owned(), user.to_owned())),
@@ -61,7 +61,7 @@ fn principal_is_the_user_it_says_or_nobody() {
         ("host/files.one@ONE", None),
         ("alice/admin@ONE", None),
         ("WELLKNOWN/ANONYMOUS@WELLKNOWN:ANONYMOUS", None),
-        // What an escaped `@`, `/` or end of a string would make of another name.
+        // Escaped `@`, `/` and NUL must not yield another user's name.
         ("alice\\@ONE@ELSEWHERE", None),
         ("alice\\/admin@ONE", None),
         ("alice\\0@ONE", None),

@@ -1,13 +1,13 @@
-//! What is logged: a level, or a list of directives of `tracing`.
+//! Log filters: a level, or a list of `tracing` directives.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-/// Reads what an option says. A level is meant for the crates `ours`; of the libraries below them only
-/// warnings are of interest. Fails with the end of a message that begins with the option.
+/// Parses a log option. A plain level applies to the crates in `ours`; dependencies log at most
+/// warnings. The error text is meant to follow the option's name.
 pub fn filter(text: &str, ours: &[&str]) -> Result<EnvFilter, String> {
     let wrong = || {
-        let levels = "write error, warn, info, debug, trace or off";
+        let levels = "use error, warn, info, debug, trace or off";
         format!("is not a log level or filter: {levels}")
     };
     if let Some(level) = level(text) {
@@ -15,14 +15,14 @@ pub fn filter(text: &str, ours: &[&str]) -> Result<EnvFilter, String> {
         let ours = ours.iter().map(|name| format!(",{name}={level}"));
         return Ok(EnvFilter::new(below.to_string() + &ours.collect::<String>()));
     }
-    // `tracing` takes any other word for the name of a module, from which everything is logged.
+    // `tracing` would treat any other word as a module name and log everything from it.
     let known = |word: &str| level(word).is_some() || word.contains(['=', ':', '[']);
-    // With a space before one it would cut each name one letter too early, or panic within a letter.
+    // With a leading space, `tracing` cuts each name short or panics inside a character.
     let words: Vec<&str> = text.split(',').map(str::trim).collect();
     if !words.iter().all(|word| known(word) || ours.contains(word)) {
         return Err(wrong());
     }
-    // Values of fields stand for themselves: to build an expression can take longer than anybody waits.
+    // Match field values literally: compiling a regex can take exponential time.
     EnvFilter::builder().with_regex(false).parse(words.join(",")).map_err(|_| wrong())
 }
 
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn regression_value_of_a_field_is_no_expression() {
+    fn regression_field_value_is_not_a_regex() {
         let value = "(a|b)*a".to_owned() + &"(a|b)".repeat(30);
         let filter = filter(&format!("[{{x={value}}}]=info"), &[]).unwrap();
         assert!(filter.to_string().contains(&value), "{filter}");

@@ -1,4 +1,5 @@
-//! The logs of the programs: what is said, and where to.
+//! Logging for all dfs programs: filtering, suppression of repeated warnings, and output to stderr
+//! or a file.
 
 mod filter;
 mod repeats;

@@ -1,27 +1,27 @@
-//! Warnings that say the same again: counted, not repeated.
+//! Suppresses and counts repeated warnings.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Time in which a warning is said once.
+/// An identical warning is logged at most once in this interval.
 const ONCE_IN: Duration = Duration::from_secs(600);
-/// Warnings that are remembered; further ones are said each time.
+/// The number of warnings tracked. Further ones are never suppressed.
 const KNOWN_MAX: usize = 256;
 
-/// What was said lately: a line without its time.
+/// Recent warnings, keyed by the line without its timestamp.
 #[derive(Debug, Default)]
 pub struct Repeats(BTreeMap<String, Said>);
 
 #[derive(Debug)]
 struct Said {
     at: Instant,
-    /// How often again since.
+    /// The number of repeats suppressed since `at`.
     again: u32,
 }
 
 impl Repeats {
-    /// The lines to write for one that begins with a time: itself, unless it is a warning that was said
-    /// lately, behind the counts that are complete.
+    /// Returns the output for a timestamped line: any repeat counts that are due, then the line
+    /// itself unless it repeats a recent warning.
     pub fn judge(&mut self, now: Instant, is_warning: bool, line: &str) -> String {
         let (time, text) = line.split_once(' ').unwrap_or(("", line));
         let mut lines = self.complete(now, time);
@@ -38,7 +38,7 @@ impl Repeats {
         lines
     }
 
-    /// Forgets what was said long ago; lines about how often.
+    /// Removes expired entries and returns lines with their repeat counts.
     fn complete(&mut self, now: Instant, time: &str) -> String {
         let mut lines = String::new();
         self.0.retain(|text, said| {
@@ -46,7 +46,7 @@ impl Repeats {
             if is_over && said.again > 0 {
                 let minutes = now.duration_since(said.at).as_secs() / 60;
                 let text = text.trim_end();
-                lines += &format!("{time} {text} ({} times more in {minutes} min)\n", said.again);
+                lines += &format!("{time} {text} (repeated {} times in {minutes} min)\n", said.again);
             }
             !is_over
         });
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warnings_are_said_once_and_counted() {
+    fn repeated_warnings_are_logged_once_and_counted() {
         let (mut repeats, began) = (Repeats::default(), Instant::now());
         let mut say = |minute: u64, is_warning, text: &str| {
             let now = began + Duration::from_secs(minute * 60);
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(say(3, true, " WARN full"), "");
         assert_eq!(say(4, false, " INFO same"), "4  INFO same\n");
         assert_eq!(say(5, false, " INFO same"), "5  INFO same\n");
-        let counted = "10  WARN full (2 times more in 10 min)\n10  INFO same\n";
+        let counted = "10  WARN full (repeated 2 times in 10 min)\n10  INFO same\n";
         assert_eq!(say(10, false, " INFO same"), counted);
         assert_eq!(say(11, true, " WARN full"), "11  WARN full\n");
     }

@@ -1,4 +1,4 @@
-//! Where lines go: stderr, or a file that can be opened anew while the program runs.
+//! The log destination: stderr, or a file that can be reopened at run time.
 
 use crate::repeats::Repeats;
 use std::fs::{File, OpenOptions};
@@ -10,10 +10,10 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// A log file this long is put aside when it is opened, so that at most two of them exist.
+/// A log file of this size is rotated when it is opened. One old file is kept.
 const ROTATE_BYTES: u64 = 16 << 20;
 
-/// The one of this process.
+/// The process-wide sink.
 static SINK: OnceLock<Sink> = OnceLock::new();
 
 struct Sink {
@@ -28,29 +28,30 @@ struct State {
     repeats: Repeats,
 }
 
-/// Logs from now on to the end of a file, made if it is missing, or to stderr. The first call counts.
+/// Starts logging to stderr, or appending to `path`, which is created if missing. Only the first
+/// call has an effect.
 ///
-/// Errors: those of opening the file.
+/// Fails if the file cannot be opened.
 pub fn start(filter: EnvFilter, path: Option<&Path>) -> io::Result<()> {
     let file = path.map(open).transpose()?;
     let state = Mutex::new(State { file, ..State::default() });
     let sink = SINK.get_or_init(|| Sink { path: path.map(Path::to_owned), state });
     let builder = tracing_subscriber::fmt().with_env_filter(filter);
-    // Fails only if a log is set up already, which is as good.
+    // Fails only if a subscriber is already installed.
     let _ = builder.with_ansi(false).with_writer(sink).try_init();
     Ok(())
 }
 
-/// Opens the log file anew, after somebody has moved it. If that fails the old one is written on.
+/// Reopens the log file after external rotation. On failure, logging continues to the old file.
 pub fn reopen() {
     let Some(sink) = SINK.get() else { return };
     let Some(path) = &sink.path else { return };
     match open(path) {
         Ok(file) => {
             sink.state().file = Some(file);
-            tracing::info!("log is opened anew");
+            tracing::info!("reopened the log file");
         }
-        Err(error) => tracing::error!(path = %path.display(), %error, "cannot open the log anew"),
+        Err(error) => tracing::error!(path = %path.display(), %error, "cannot reopen the log file"),
     }
 }
 
@@ -72,7 +73,7 @@ impl Sink {
     }
 }
 
-/// One line on its way.
+/// The writer for one log line.
 struct Line {
     sink: &'static Sink,
     level: Level,
@@ -91,7 +92,7 @@ impl MakeWriter<'_> for &'static Sink {
 }
 
 impl Write for Line {
-    /// Gets whole lines.
+    /// Each call receives a whole line.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let state = &mut *self.sink.state();
         let text = String::from_utf8_lossy(line);
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_file_is_made_and_put_aside_when_long() {
+    fn log_file_is_created_and_rotated_when_large() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log/dfs.log");
         open(&path).unwrap().set_len(ROTATE_BYTES).unwrap();
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn log_file_that_was_moved_is_made_anew() {
+    fn moved_log_file_is_recreated_on_reopen() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log");
         start(crate::filter("info", &["dfs_logs"]).unwrap(), Some(&path)).unwrap();

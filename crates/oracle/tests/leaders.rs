@@ -1,4 +1,4 @@
-//! Who leads, by a real ZooKeeper.
+//! Leader election against a real ZooKeeper.
 
 #[allow(dead_code, reason = "the end-to-end tests use all of it")]
 mod zookeeper;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 #[tokio::test]
-async fn one_leads_and_the_next_one_follows() {
+async fn one_server_leads_and_the_standby_takes_over() {
     let server = zookeeper::Server::start();
     let cluster = format!("{}/site/dfs", server.address);
     assert_eq!(leader_of(&cluster).await.unwrap_err().code, Code::Unavailable);
@@ -32,7 +32,7 @@ async fn one_leads_and_the_next_one_follows() {
 }
 
 #[tokio::test]
-async fn numbers_are_kept_as_text_also_when_zookeeper_starts_anew() {
+async fn stored_values_survive_a_zookeeper_restart() {
     let mut server = zookeeper::Server::start();
     let oracle = ZooKeeper::connect(&server.address).await.unwrap();
     assert_eq!(oracle.kept("maxver").await.unwrap(), None);

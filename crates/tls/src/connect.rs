@@ -1,4 +1,4 @@
-//! The client's end of an encrypted connection.
+//! The client side of a TLS connection.
 
 use crate::{BINDING, Identity, PROTOCOL, Pin, SERVER_NAME, STORE_NAME, provider};
 use dfs_core::{Code, FsError, Result};
@@ -16,28 +16,28 @@ use std::time::SystemTime;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
-/// An encrypted connection. What was flushed has been given to the connection below, and all of it can be read
-/// at the other end.
+/// A TLS connection. After a flush, all written data has reached the underlying stream and the peer
+/// can read it.
 pub type Stream<S> = tokio_rustls::client::TlsStream<S>;
 
-/// Encrypts connections to one server.
+/// Opens TLS connections to one server.
 #[derive(Clone)]
 pub struct Connector(TlsConnector, ServerName<'static>);
 
 impl Connector {
-    /// To a server whose authority has signed this identity; no other is trusted. A certificate that has ended
-    /// is not shown: so the server can say what is wrong.
+    /// Connects to a server with this identity, trusting only its CAs. An expired client
+    /// certificate is not presented, so that the server can return a useful error.
     pub fn of(identity: &Identity) -> Result<Connector> {
         Connector::named(identity, &identity.name)
     }
 
-    /// To the file stores of that server.
+    /// Like [`Connector::of`], for that server's file stores.
     pub fn to_store(identity: &Identity) -> Result<Connector> {
         Connector::named(identity, STORE_NAME)
     }
 
-    /// To other servers of the same authority, whose certificates have this name, with the certificate that there is
-    /// at that moment.
+    /// Connects to other servers of the same CA whose certificates carry `name`. `own` supplies the
+    /// current client certificate for each handshake.
     pub fn of_server(
         authority: &CertificateDer<'_>,
         own: Arc<dyn ResolvesClientCert>,
@@ -69,14 +69,15 @@ impl Connector {
         Connector::new(config, name)
     }
 
-    /// To the server that an invitation names, for somebody whom it does not know yet.
+    /// Connects without a client certificate to the server whose CA an invitation pins.
     pub fn invited(pin: Pin) -> Result<Connector> {
         let config =
             builder()?.dangerous().with_custom_certificate_verifier(Arc::new(Pinned(Some(pin))));
         Connector::new(config.with_no_client_auth(), SERVER_NAME)
     }
 
-    /// To a server that something else has to prove, with what names the connection ([`binding`]).
+    /// Connects without verifying the server. The caller must authenticate it by other means, tied
+    /// to the connection with [`binding`].
     pub fn unproven() -> Result<Connector> {
         let config =
             builder()?.dangerous().with_custom_certificate_verifier(Arc::new(Pinned(None)));
@@ -90,7 +91,8 @@ impl Connector {
         Ok(Connector(Arc::new(config).into(), name))
     }
 
-    /// Encrypts a connection. Fails with `PermissionDenied` if another server is at its end.
+    /// Performs the handshake. Fails with `PermissionDenied` if the peer is not the expected
+    /// server.
     pub async fn connect<S>(&self, stream: S) -> io::Result<Stream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -114,7 +116,7 @@ fn failed(error: impl Display) -> FsError {
     FsError::new(Code::Invalid, format!("certificates: {error}"))
 }
 
-/// What a failure means to somebody who knows nothing of TLS.
+/// Translates a handshake error for users who do not know TLS.
 fn explained(error: io::Error) -> io::Error {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     use CertificateError::{NotValidForName, NotValidForNameContext};
@@ -122,30 +124,30 @@ fn explained(error: io::Error) -> io::Error {
     let (kind, text) = match cause {
         Some(rustls::Error::InvalidCertificate(
             Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
-        )) => (io::ErrorKind::Other, "its certificate is not of today: are both clocks right?"),
+        )) => (io::ErrorKind::Other, "its certificate is expired or not yet valid: check both clocks"),
         Some(rustls::Error::InvalidCertificate(
             NotValidForName | NotValidForNameContext { .. },
-        )) => (io::ErrorKind::PermissionDenied, "its certificate is that of another machine"),
+        )) => (io::ErrorKind::PermissionDenied, "its certificate is for another host"),
         Some(rustls::Error::InvalidCertificate(_)) => (
             io::ErrorKind::PermissionDenied,
-            "another server answers there than the one that invited you: ask for a new invitation",
+            "it is not the server that invited you (untrusted CA): ask for a new invitation",
         ),
         Some(rustls::Error::InvalidMessage(_)) => (
             io::ErrorKind::PermissionDenied,
-            "it does not encrypt, so it is not the server that invited you",
+            "it does not use TLS, so it is not the server that invited you",
         ),
         _ => return error,
     };
     io::Error::new(kind, text)
 }
 
-/// What names a connection to other protocols: the same at both ends, and at no other connection.
+/// The channel binding: equal at both ends and unique to this connection.
 pub fn binding<S>(stream: &Stream<S>) -> Result<[u8; 32]> {
     stream.get_ref().1.export_keying_material([0; 32], BINDING, None).map_err(failed)
 }
 
-/// Trusts the authority of an invitation, and so the server that it has signed a certificate for. Without one:
-/// whoever has the key of his certificate.
+/// Trusts server certificates signed by the pinned CA. Without a pin, it trusts any server that
+/// holds the key of its certificate.
 #[derive(Debug)]
 struct Pinned(Option<Pin>);
 
@@ -173,7 +175,7 @@ impl ServerCertVerifier for Pinned {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is spoken".into()))
+        Err(rustls::Error::General("only TLS 1.3 is supported".into()))
     }
 
     fn verify_tls13_signature(

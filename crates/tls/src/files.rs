@@ -1,10 +1,10 @@
-//! Certificates that another authority gave to a client, as PEM files.
+//! Client certificates from an external CA, as PEM files.
 
 use crate::{Identity, Key, pem};
 use dfs_core::Result;
 use std::path::PathBuf;
 
-/// Where they are.
+/// The paths of the PEM files.
 #[derive(Clone, Debug)]
 pub struct Files {
     /// The client's certificate, followed by its intermediates.
@@ -16,7 +16,7 @@ pub struct Files {
 }
 
 impl Files {
-    /// Who one is with them to a server whose certificate has this name. Fails with `Invalid`.
+    /// Loads an identity for the server whose certificate carries `name`. Fails with `Invalid`.
     pub fn read(&self, name: &str) -> Result<Identity> {
         let mut chain = pem::certificates(&self.certificate)?;
         let mut authorities = pem::certificates(&self.authority)?;

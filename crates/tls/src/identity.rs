@@ -1,14 +1,14 @@
-//! Who this user or machine is to each server, on disk.
+//! Stored client identities, one per server.
 //!
 //! ```text
-//! .lock                      locked by who changes something
-//! HOST:PORT/name             that in the server's certificate
-//! HOST:PORT/authority.crt    the server's authority (X.509, DER)
-//! HOST:PORT/authorities.pem  the rest of a CA bundle, if any; no other authority is trusted
+//! .lock                      held while an identity is modified
+//! HOST:PORT/name             the name in the server's certificate
+//! HOST:PORT/authority.crt    the server's CA certificate (X.509, DER)
+//! HOST:PORT/authorities.pem  the rest of a CA bundle, if any; no other CA is trusted
 //! HOST:PORT/chain.pem        the intermediates of the client's certificate, if any
 //! HOST:PORT/client.key       the private key (PKCS #8, DER)
-//! HOST:PORT/client.crt       its certificate (X.509, DER); a newer one takes its place
-//! HOST:PORT.new/             the same on its way: its key is used again if an answer was lost
+//! HOST:PORT/client.crt       its certificate (X.509, DER); replaced on renewal
+//! HOST:PORT.new/             an incomplete identity; its key is reused if a reply was lost
 //! ```
 
 use crate::{Key, SERVER_NAME, pem};
@@ -29,33 +29,33 @@ const INTERMEDIATES: &str = "chain.pem";
 const KEY: &str = "client.key";
 const CERTIFICATE: &str = "client.crt";
 const LOCK: &str = ".lock";
-/// Behind the name of what is not complete yet.
+/// The suffix of an incomplete file or directory.
 const NEW: &str = ".new";
-/// The folder of the superuser, for all who may read it.
+/// The system-wide directory. It belongs to root; other users may use it if they can read it.
 const COMMON: &str = "/etc/dfs/identities";
-/// Names another folder, and no second one.
+/// Selects a directory that replaces both the user's and the system-wide one.
 const VARIABLE: &str = "DFS_IDENTITIES";
 
-/// Who somebody is to one server.
+/// A client's credentials for one server.
 #[derive(Debug)]
 pub struct Identity {
-    /// The name in the server's certificate: [`SERVER_NAME`], or that of its machine if another authority than
-    /// its own has signed it.
+    /// The name in the server's certificate: [`SERVER_NAME`], or its host name if an external CA
+    /// signed it.
     pub name: String,
-    /// The certificate of the server's authority.
+    /// The certificate of the server's CA.
     pub authority: CertificateDer<'static>,
-    /// That of the client.
+    /// The client's certificate.
     pub certificate: CertificateDer<'static>,
     /// Its private key.
     pub key: Key,
-    /// The certificates between that of the client and its root.
+    /// The intermediates between the client's certificate and its root.
     pub intermediates: Vec<CertificateDer<'static>>,
-    /// Further trusted authorities, from a CA bundle.
+    /// Additional trusted CAs, from a bundle.
     pub other_authorities: Vec<CertificateDer<'static>>,
 }
 
 impl Identity {
-    /// An identity with one authority and no intermediates.
+    /// An identity with one CA and no intermediates.
     pub fn new(
         name: &str,
         authority: CertificateDer<'static>,
@@ -73,27 +73,26 @@ impl Identity {
         }
     }
 
-    /// Whether the certificate has ended.
+    /// Whether the certificate has expired.
     pub fn is_over(&self, now: SystemTime) -> Result<bool> {
         Ok(self.left(now)?.is_zero())
     }
 
-    /// For how long the certificate still counts.
+    /// The time until the certificate expires.
     pub fn left(&self, now: SystemTime) -> Result<Duration> {
         Ok(Duration::from_secs((self.lifetime()?.1 - seconds(now)).try_into().unwrap_or(0)))
     }
 
-    /// Whether it is time for a new certificate, which the server gives: a third of the present one's lifetime
-    /// has gone.
+    /// Whether to ask the server to renew the certificate: a third of its lifetime has passed.
     pub fn is_due(&self, now: SystemTime) -> Result<bool> {
         let (begin, end) = self.lifetime()?;
         Ok(self.name == SERVER_NAME && seconds(now) > begin + (end - begin) / 3)
     }
 
-    /// When the certificate begins and ends, in seconds since 1970.
+    /// The validity period, in Unix seconds.
     fn lifetime(&self) -> Result<(i64, i64)> {
         let (_, certificate) = x509_parser::parse_x509_certificate(&self.certificate)
-            .map_err(|e| FsError::new(Code::Invalid, format!("no certificate: {e}")))?;
+            .map_err(|e| FsError::new(Code::Invalid, format!("invalid certificate: {e}")))?;
         let validity = certificate.validity();
         Ok((validity.not_before.timestamp(), validity.not_after.timestamp()))
     }
@@ -111,8 +110,9 @@ pub struct Identities {
 }
 
 impl Identities {
-    /// Those of whoever runs this program: `$DFS_IDENTITIES`, or `/etc/dfs/identities` for the superuser and
-    /// `~/.config/dfs/identities` for others, who may use that of the superuser, too, if they can read it.
+    /// The current user's identities: `$DFS_IDENTITIES` if set, otherwise `/etc/dfs/identities` for
+    /// root and `~/.config/dfs/identities` for other users, who fall back to root's if it is
+    /// readable.
     pub fn of_caller() -> Identities {
         if let Some(folder) = Identities::selected() {
             return Identities::at(folder);
@@ -131,13 +131,13 @@ impl Identities {
         absolute(VARIABLE)
     }
 
-    /// Those of one folder.
+    /// The identities in one directory.
     pub fn at(folder: PathBuf) -> Identities {
         Identities { own: Some(folder), common: None }
     }
 
-    /// That for a server, `HOST` or `HOST:PORT` as it is called here. Fails if there is one that cannot be
-    /// read: without it the connection would not be encrypted.
+    /// The identity for a server, given as `HOST` or `HOST:PORT`. An unreadable identity is an
+    /// error, because ignoring it would leave the connection unencrypted.
     pub fn find(&self, server: &str) -> Result<Option<Identity>> {
         let name = name_of(server)?;
         if let Some(own) = &self.own
@@ -147,18 +147,19 @@ impl Identities {
         }
         let Some(common) = &self.common else { return Ok(None) };
         match read(&common.join(&name)) {
-            // It is for the superuser alone.
+            // Only root may use it.
             Err(error) if error.code == Code::AccessDenied => Ok(None),
             found => found,
         }
     }
 
-    /// The own folder, made if it is not there, while nobody else changes it. Waits for who does.
+    /// Locks the user's directory for modification, creating it if needed. Blocks until the lock is
+    /// free.
     pub fn change(&self) -> Result<Changing> {
-        let text = "there is no folder for identities: set HOME or DFS_IDENTITIES";
+        let text = "cannot locate the identity directory: set HOME or DFS_IDENTITIES";
         let folder = self.own.clone().ok_or_else(|| FsError::new(Code::NotFound, text))?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&folder);
-        made.map_err(|e| failed("make", &folder, &e))?;
+        made.map_err(|e| failed("create", &folder, &e))?;
         let path = folder.join(LOCK);
         let mut options = OpenOptions::new();
         let options = options.write(true).create(true).truncate(false).mode(0o600);
@@ -173,18 +174,18 @@ fn absolute(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
-/// The folder of a server. The port is there, as in every mount.
+/// The directory name for a server. It always includes the port, as mounts do.
 fn name_of(server: &str) -> Result<String> {
     let wrong = |why: &dyn Display| FsError::new(Code::Invalid, format!("server '{server}' {why}"));
     let server = source::parse(server).map_err(|why| wrong(&why))?.server;
     match server.contains('/') {
         true if server.starts_with(source::ZOOKEEPER) => Ok(server.replace('/', "_")),
-        true => Err(wrong(&"is no HOST:PORT")),
+        true => Err(wrong(&"is not HOST:PORT")),
         false => Ok(server),
     }
 }
 
-/// Identities that nobody else changes as long as this lives.
+/// An exclusive lock on an identity directory.
 #[derive(Debug)]
 pub struct Changing {
     folder: PathBuf,
@@ -192,18 +193,18 @@ pub struct Changing {
 }
 
 impl Changing {
-    /// The place of that for a server.
+    /// The location of the identity for a server.
     pub fn place(&self, server: &str) -> Result<Place> {
         Ok(Place(self.folder.join(name_of(server)?)))
     }
 }
 
-/// The folder of an identity that nobody else changes.
+/// The directory of one identity. Modify it only with exclusive access.
 #[derive(Debug)]
 pub struct Place(PathBuf);
 
 impl Place {
-    /// A folder with a name of its own.
+    /// An identity at an arbitrary path.
     pub fn new(folder: PathBuf) -> Place {
         Place(folder)
     }
@@ -214,16 +215,16 @@ impl Place {
         path.into()
     }
 
-    /// What is there.
+    /// Reads the identity, if there is one.
     pub fn find(&self) -> Result<Option<Identity>> {
         read(&self.0)
     }
 
-    /// A key for who is about to log in; the last one if that was not answered.
+    /// A key for a login. The key of an unfinished login is reused.
     pub fn key(&self) -> Result<Key> {
         let new = self.new_folder();
         if let Ok(key) = fs::read(new.join(KEY)).map_err(drop).and_then(|der| {
-            // It may have been cut short.
+            // The file may be truncated.
             Key::from_der(der).map_err(drop)
         }) {
             return Ok(key);
@@ -231,17 +232,17 @@ impl Place {
         if new.exists() {
             fs::remove_dir_all(&new).map_err(|e| failed("remove", &new, &e))?;
         }
-        DirBuilder::new().mode(0o700).create(&new).map_err(|e| failed("make", &new, &e))?;
+        DirBuilder::new().mode(0o700).create(&new).map_err(|e| failed("create", &new, &e))?;
         let key = Key::generate()?;
         write(&new.join(KEY), key.der().secret_pkcs8_der())?;
         Ok(key)
     }
 
-    /// Stores who one is from now on, all at once.
+    /// Replaces the identity atomically.
     pub fn put(&self, identity: &Identity) -> Result<()> {
         let (folder, new) = (&self.0, self.new_folder());
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&new);
-        made.map_err(|e| failed("make", &new, &e))?;
+        made.map_err(|e| failed("create", &new, &e))?;
         write(&new.join(NAME), identity.name.as_bytes())?;
         write(&new.join(KEY), identity.key.der().secret_pkcs8_der())?;
         write(&new.join(AUTHORITY), &identity.authority)?;
@@ -259,7 +260,7 @@ impl Place {
         let there = folder.exists();
         let flags = if there { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
         let placed = renameat_with(CWD, &new, CWD, folder, flags);
-        placed.map_err(|e| failed("make", folder, &e.into()))?;
+        placed.map_err(|e| failed("create", folder, &e.into()))?;
         if there {
             fs::remove_dir_all(&new).map_err(|e| failed("remove", &new, &e))?;
         }
@@ -276,7 +277,7 @@ impl Place {
     }
 }
 
-/// What is in the folder of a server.
+/// Reads the identity in a directory.
 fn read(folder: &Path) -> Result<Option<Identity>> {
     let file = |name: &str| {
         let path = folder.join(name);
@@ -297,7 +298,7 @@ fn read(folder: &Path) -> Result<Option<Identity>> {
     Ok(Some(Identity { name, authority, certificate, key, intermediates, other_authorities }))
 }
 
-/// Writes a file for its owner alone.
+/// Writes and syncs a file with mode 0600.
 fn write(path: &Path, bytes: &[u8]) -> Result<()> {
     let mut options = OpenOptions::new();
     let file = options.write(true).create(true).truncate(true).mode(0o600).open(path);

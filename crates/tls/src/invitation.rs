@@ -1,4 +1,4 @@
-//! Invitations: one line that lets somebody in.
+//! Invitations: one-line codes that enroll a client.
 
 use crate::Pin;
 use base64::Engine;
@@ -7,12 +7,12 @@ use dfs_core::{Code, FsError, Result};
 use std::fmt;
 use std::str::FromStr;
 
-/// How the line begins.
+/// The prefix of an invitation.
 const SCHEME: &str = "dfs-invite:";
 const PIN: usize = 32;
 const SECRET: usize = 16;
 
-/// What proves that somebody was invited. It counts once.
+/// The single-use secret of an invitation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Secret(pub [u8; SECRET]);
 
@@ -22,15 +22,15 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// An invitation. As text: `dfs-invite:HOST:PORT:CODE`, without any character that a shell or a list of
-/// mount options takes for something else.
+/// An invitation. Its text form, `dfs-invite:HOST:PORT:CODE`, needs no quoting in a shell or in
+/// mount options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
-    /// Where the server is, as `HOST:PORT`.
+    /// The server's `HOST:PORT`.
     pub server: String,
-    /// Its authority.
+    /// The fingerprint of the server's CA.
     pub pin: Pin,
-    /// What the server asks for.
+    /// The secret to present to the server.
     pub secret: Secret,
 }
 
@@ -44,15 +44,15 @@ impl fmt::Display for Invitation {
 impl FromStr for Invitation {
     type Err = FsError;
 
-    /// Spaces around it come from copying. Fails with `Invalid`.
+    /// Ignores surrounding whitespace. Fails with `Invalid`.
     fn from_str(text: &str) -> Result<Invitation> {
-        let broken = |why: &str| FsError::new(Code::Invalid, format!("no invitation: {why}"));
+        let broken = |why: &str| FsError::new(Code::Invalid, format!("invalid invitation: {why}"));
         let rest = dfs_core::text::trim(text).strip_prefix(SCHEME);
-        let rest = rest.ok_or_else(|| broken("it begins with dfs-invite:"))?;
-        let (server, code) = rest.rsplit_once(':').ok_or_else(|| broken("its end is missing"))?;
+        let rest = rest.ok_or_else(|| broken("it must begin with dfs-invite:"))?;
+        let (server, code) = rest.rsplit_once(':').ok_or_else(|| broken("it is truncated"))?;
         let port = server.rsplit_once(':').filter(|(host, _)| !host.is_empty());
         if port.is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
-            return Err(broken("its end is missing"));
+            return Err(broken("it is truncated"));
         }
         let code = URL_SAFE_NO_PAD.decode(code).ok().filter(|code| code.len() == PIN + SECRET);
         let code = code.ok_or_else(|| broken("some characters are missing or changed"))?;
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invitation_is_one_word_that_reads_back() {
+    fn invitation_is_one_word_and_round_trips() {
         for server in ["nas:7440", "10.0.0.1:7440", "[::1]:7440"] {
             let invitation = Invitation {
                 server: server.into(),

@@ -14,15 +14,15 @@ use std::fmt;
 pub struct Key(PrivatePkcs8KeyDer<'static>);
 
 impl Key {
-    /// A new one.
+    /// Generates a key.
     pub fn generate() -> Result<Key> {
         Ok(Key(KeyPair::generate().map_err(failed)?.serialize_der().into()))
     }
 
-    /// One that was stored. Fails with `Invalid`.
+    /// Parses a PKCS #8 key. Fails with `Invalid`.
     pub fn from_der(der: Vec<u8>) -> Result<Key> {
         let key = Key(der.into());
-        key.pair().map_err(|e| FsError::new(Code::Invalid, format!("no private key: {e}")))?;
+        key.pair().map_err(|e| FsError::new(Code::Invalid, format!("bad private key: {e}")))?;
         Ok(key)
     }
 
@@ -53,7 +53,7 @@ impl Key {
         &self.0
     }
 
-    /// A certificate signing request (PKCS #10, DER): that whoever sends it has the key.
+    /// A certificate signing request (PKCS #10, DER), which proves possession of the key.
     pub fn request(&self) -> Result<Vec<u8>> {
         let params = CertificateParams::new(Vec::new()).map_err(failed)?;
         let request = params.serialize_request(&self.pair().map_err(failed)?).map_err(failed)?;

@@ -1,7 +1,8 @@
-//! Encrypted connections, and who is at their ends.
+//! TLS connections, client identities and invitations.
 //!
-//! TLS 1.3 only. A server has an authority of its own, which signs its certificate and those of its clients.
-//! A client trusts exactly that authority: an [`Invitation`] names its key.
+//! Only TLS 1.3 is supported. A server has its own certificate authority (CA), which signs the
+//! certificates of the server and its clients. A client trusts only that CA, whose fingerprint it
+//! learns from an [`Invitation`], and stores the resulting [`Identity`] on disk.
 
 mod connect;
 mod files;
@@ -28,16 +29,16 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider};
 use std::sync::Arc;
 
-/// The name in the certificates of servers, which are known by their authority and not by their host.
+/// The name in server certificates. Servers are identified by their CA, not by their host name.
 pub const SERVER_NAME: &str = "dfs";
-/// The same of file stores, which cannot take the place of a name server.
+/// The name in file store certificates. It keeps a store from impersonating a name server.
 pub const STORE_NAME: &str = "store.dfs";
-/// What names a connection to other protocols (RFC 9266).
+/// The exporter label for channel bindings (RFC 9266).
 pub const BINDING: &[u8] = b"EXPORTER-Channel-Binding";
-/// The protocol inside (ALPN): HTTP/2.
+/// The ALPN protocol: HTTP/2.
 pub const PROTOCOL: &[u8] = b"h2";
 
-/// What encrypts: the fastest of the good ciphers first.
+/// The crypto provider, with the fastest cipher suite first.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![

@@ -1,15 +1,15 @@
-//! Knowing an authority again.
+//! CA fingerprints.
 
 use dfs_core::hex;
 use rustls::pki_types::CertificateDer;
 use std::fmt;
 
-/// The SHA-256 of an authority's certificate.
+/// The SHA-256 of a CA certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pin(pub [u8; 32]);
 
 impl Pin {
-    /// That of a certificate.
+    /// The fingerprint of a certificate.
     pub fn of(certificate: &CertificateDer<'_>) -> Pin {
         Pin(digest(certificate))
     }

@@ -1,33 +1,33 @@
-//! Texts that somebody can only have from who knows a key (HMAC-SHA-256, RFC 2104).
+//! Authenticated strings (HMAC-SHA-256, RFC 2104).
 
 use aws_lc_rs::hmac::{self, HMAC_SHA256, Key};
 
-/// Bytes before the text.
+/// The length of the tag that precedes the text.
 const TAG: usize = 32;
 
-/// What signs texts.
+/// A key that signs strings.
 pub struct Seal(Key);
 
 impl Seal {
-    /// With this key.
+    /// Creates a signer with this key.
     pub fn new(key: &[u8]) -> Seal {
         Seal(Key::new(HMAC_SHA256, key))
     }
 
-    /// What follows from the key and a text, as a key for something else.
+    /// Derives a key for the purpose named by `text`.
     pub fn derive(&self, text: &str) -> [u8; TAG] {
         let mut derived = [0; TAG];
         derived.copy_from_slice(hmac::sign(&self.0, text.as_bytes()).as_ref());
         derived
     }
 
-    /// A text with its tag before it.
+    /// Signs a text: returns the tag followed by the text.
     pub fn close(&self, text: &str) -> Vec<u8> {
         [&self.derive(text)[..], text.as_bytes()].concat()
     }
 }
 
-/// The text that was closed with one of these keys; none: it was changed, or closed with another one.
+/// Verifies a signed text against these keys. `None` if it was modified or signed with another key.
 pub fn opened<'a, 'b>(
     keys: impl IntoIterator<Item = &'a [u8]>,
     closed: &'b [u8],
@@ -38,7 +38,7 @@ pub fn opened<'a, 'b>(
 }
 
 #[test]
-fn text_opens_with_its_key_only() {
+fn text_verifies_only_with_its_key() {
     let closed = Seal::new(b"one").close("a text");
     let keys = |keys: &[&'static str]| keys.iter().map(|key| key.as_bytes()).collect::<Vec<_>>();
     assert_eq!(opened(keys(&["two", "one"]), &closed), Some("a text"));

@@ -1,5 +1,5 @@
-//! Kerberos tickets. The program `dfs-krb5` shows them and looks at them: what strangers send is read by the
-//! libraries of the machine, and not in a process that has files. Calls wait for it.
+//! Kerberos tickets. The helper program `dfs-krb5` presents and verifies them, so that the system's
+//! libraries never parse untrusted input in a process with access to file data. Calls block.
 
 use dfs_core::limits::TICKET_WAIT_MAX;
 use dfs_core::{Code, FsError, Result, hex};
@@ -10,29 +10,29 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-/// The program, beside this one or on the path.
+/// The helper, found next to this executable or in `PATH`.
 const PROGRAM: &str = "dfs-krb5";
 
-/// What a ticket says to a server.
+/// The result of verifying a ticket.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Shown {
     /// `alice@REALM`
     pub principal: String,
-    /// That user of this machine.
+    /// The local user that the principal maps to.
     pub user: String,
-    /// When it ends, in seconds since 1970.
+    /// The expiry, in Unix seconds.
     pub until: u64,
-    /// The answer, which proves the server.
+    /// The reply token, which authenticates the server.
     pub token: Vec<u8>,
 }
 
 impl Shown {
-    /// Looks at what a client showed over a connection with this binding.
+    /// Verifies a token that a client sent on a connection with this binding.
     pub fn by(token: &[u8], binding: &[u8]) -> Result<Shown> {
         Shown::to(End::start(&["accept", "--binding", &hex::encode(binding)], None)?, token)
     }
 
-    /// Looks at what came in `Authorization: Negotiate` of HTTP (RFC 4559), which names no connection.
+    /// Verifies an HTTP `Authorization: Negotiate` token (RFC 4559), without a channel binding.
     pub fn over_http(token: &[u8]) -> Result<Shown> {
         Shown::to(End::start(&["accept", "--http"], None)?, token)
     }
@@ -41,7 +41,7 @@ impl Shown {
         end.say(token);
         let said = end.hear()?;
         end.succeeded()?;
-        Shown::parse(&said).ok_or_else(|| failed("said nothing of use"))
+        Shown::parse(&said).ok_or_else(|| failed("unexpected output"))
     }
 
     /// `PRINCIPAL USER UNTIL TOKEN`
@@ -56,18 +56,18 @@ impl Shown {
     }
 }
 
-/// Another user of this machine, who may have a ticket.
+/// Another local user whose ticket is to be used.
 #[derive(Clone, Debug)]
 pub struct Bearer {
-    /// His number.
+    /// The user ID.
     pub uid: u32,
-    /// That of his group.
+    /// The group ID.
     pub gid: u32,
-    /// Where he says it is (`KRB5CCNAME`); none: where Kerberos keeps it by itself.
+    /// The user's `KRB5CCNAME`; `None` for the default cache.
     pub cache: Option<OsString>,
 }
 
-/// A ticket, while a server looks at it.
+/// A client's exchange that awaits the server's reply.
 pub struct Ticket(End);
 
 impl Ticket {
@@ -76,33 +76,34 @@ impl Ticket {
         End::start(&["--help"], None)?.succeeded()
     }
 
-    /// What to show to the server `host` over a connection with this binding: the ticket of a bearer, or else of
-    /// whoever runs this program.
+    /// Creates the token for the server `host` on a connection with this binding, from the ticket
+    /// of `of` or else of the current user.
     pub fn show(host: &str, binding: &[u8], of: Option<&Bearer>) -> Result<(Vec<u8>, Ticket)> {
         let mut end = End::start(&["initiate", host, "--binding", &hex::encode(binding)], of)?;
         let token = end.hear()?;
         if token.is_empty() {
             end.succeeded()?;
         }
-        let token = hex::decode(token.as_bytes()).ok_or_else(|| failed("said nothing of use"))?;
+        let token = hex::decode(token.as_bytes()).ok_or_else(|| failed("unexpected output"))?;
         Ok((token, Ticket(end)))
     }
 
-    /// Fails with `NotPermitted` unless the answer is that of the server that the ticket is for.
+    /// Verifies the server's reply. Fails with `NotPermitted` if it is not from the ticket's
+    /// service.
     pub fn is_answered(mut self, token: &[u8]) -> Result<()> {
         self.0.say(token);
         self.0.succeeded()
     }
 }
 
-/// One end of an exchange, in a process of its own.
+/// A helper process that runs one side of an exchange.
 struct End {
     process: Child,
     says: BufReader<UnixStream>,
     complains: UnixStream,
 }
 
-/// Both ends of what a program writes to. No pipe: those are read without a time limit.
+/// A socket pair for the helper's output. Unlike a pipe, it supports a read timeout.
 fn output() -> io::Result<(UnixStream, OwnedFd)> {
     let (ours, its) = UnixStream::pair()?;
     ours.set_read_timeout(Some(TICKET_WAIT_MAX))?;
@@ -120,7 +121,7 @@ impl End {
         command.args(args).stdin(Stdio::piped()).stdout(stdout).stderr(stderr);
         if let Some(Bearer { uid, gid, cache }) = bearer {
             command.args(["--as", &uid.to_string(), &gid.to_string()]);
-            // Kerberos looks into his home, which may be on the mount that waits for this.
+            // Kerberos reads the user's home directory, which may be on the mount that is waiting.
             command.env("HOME", "/").env_remove("KRB5_CLIENT_KTNAME").env_remove("KRB5CCNAME");
             command.envs(cache.iter().map(|cache| ("KRB5CCNAME", cache)));
         }
@@ -131,22 +132,22 @@ impl End {
         Ok(End { process, says: BufReader::new(says), complains })
     }
 
-    /// Says the last token.
+    /// Sends the last token and closes the helper's input.
     fn say(&mut self, token: &[u8]) {
         if let Some(mut stdin) = self.process.stdin.take() {
-            // It may have ended already: then it says why.
+            // If the helper has already exited, its stderr has the reason.
             let _ = writeln!(stdin, "{}", hex::encode(token));
         }
     }
 
-    /// Its next line, empty if it says no more.
+    /// Reads the next line; empty at end of file.
     fn hear(&mut self) -> Result<String> {
         let mut line = String::new();
         self.says.read_line(&mut line).map_err(unheard)?;
         Ok(line.trim().into())
     }
 
-    /// Waits for its end. Fails with `NotPermitted` and its reason.
+    /// Waits for the helper to exit. Fails with `NotPermitted` and the helper's message.
     fn succeeded(&mut self) -> Result<()> {
         let mut why = String::new();
         self.complains.read_to_string(&mut why).map_err(unheard)?;
@@ -162,7 +163,7 @@ impl End {
 
 impl Drop for End {
     fn drop(&mut self) {
-        // It has ended by itself, or nobody wants it to go on.
+        // It has already exited, or the exchange was abandoned.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -180,7 +181,7 @@ fn failed(error: impl std::fmt::Display) -> FsError {
 }
 
 #[test]
-fn line_of_the_program_is_read() {
+fn helper_output_is_parsed() {
     let shown = Shown::parse("alice@ONE alice 1700000000 00ff\n").unwrap();
     assert_eq!(
         (shown.user.as_str(), shown.until, &shown.token[..]),

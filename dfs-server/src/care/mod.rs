@@ -1,4 +1,8 @@
-//! Maintenance of stored data: checks, repairs, backups and health reports.
+//! Maintenance of stored data: checks, repairs, backups, restores and health reports.
+//!
+//! Checks and backups read one metadata snapshot and then the objects it refers to, through
+//! [`storage`], so they work the same on a single server and in a cluster. Repairs never discard
+//! data and run as ordinary mutations.
 
 pub mod availability;
 pub mod backup;

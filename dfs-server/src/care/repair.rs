@@ -1,4 +1,4 @@
-//! Repairs what can be repaired without loss, in the way of every change: clients hear of it.
+//! Lossless repairs. They run as ordinary mutations, so client caches are invalidated.
 
 use crate::nameserver::NameServer;
 use crate::nameserver::guests::Guest;
@@ -10,13 +10,13 @@ use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 
-/// Where inodes without a name get one, as on other file systems.
+/// The directory for inodes without a directory entry.
 const LOST_FOUND: &str = "lost+found";
 
-/// Repairs one thing and says what was done; `None`: nothing can be done without loss.
+/// Repairs one finding and describes the repair. `None` if no lossless repair exists.
 pub async fn repair(server: &Arc<NameServer>, damage: &Damage) -> Result<Option<String>> {
     let done = match damage {
-        // The name says whose content that is.
+        // The entry is the only hint to what the remaining data belongs to.
         Damage::Nowhere { ino, .. } if !server.store.stripes(*ino, 0, u64::MAX)?.is_empty() => {
             return Ok(None);
         }
@@ -36,7 +36,7 @@ pub async fn repair(server: &Arc<NameServer>, damage: &Damage) -> Result<Option<
         | Damage::Extents { .. }
         | Damage::Content { .. } => return Ok(None),
     };
-    // What the superuser may do is not the question here.
+    // Repairs run as root regardless of root squashing.
     let guest = Guest::enter_as_is(server, Credentials::root(), "dfs fsck")?;
     let found_in = match damage {
         Damage::Unnamed { .. } => lost_found(server, &guest).await?,
@@ -60,6 +60,6 @@ async fn lost_found(server: &Arc<NameServer>, guest: &Guest) -> Result<Ino> {
     }
     let name = &name;
     let found = guest.ask(|caller| async move { server.lookup(&caller, Ino::ROOT, name).await });
-    let gone = || FsError::new(Code::NotFound, format!("/{LOST_FOUND} has gone"));
+    let gone = || FsError::new(Code::NotFound, format!("/{LOST_FOUND} was removed"));
     Ok(found.await?.0.ok_or_else(gone)?.ino)
 }

@@ -1,4 +1,4 @@
-//! Whole files of programs that write and read at the stores themselves.
+//! The whole-file API, for programs that read and write directly at the file stores.
 
 use super::{COPY, Cluster};
 use crate::filestore::ObjectStore;
@@ -15,10 +15,11 @@ use dfs_proto::v1::file_store_client::FileStoreClient;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Inline bytes in one answer.
+/// The limit on inline bytes in one reply.
 const INLINE_MAX: u64 = 4 << 20;
 
-/// A path as the stores call it, and as the tree does. A file may be called like an object.
+/// Converts a path to its store name and its namespace location. The leading `/` distinguishes it
+/// from an object name.
 fn place_of(path: &str) -> Result<(String, Place)> {
     let path = Name::parse(&format!("/{path}"))?.to_string();
     let place = Place::of_names(path.split('/'))?;
@@ -26,7 +27,8 @@ fn place_of(path: &str) -> Result<(String, Place)> {
 }
 
 impl Cluster {
-    /// Where to write a file, and its number. Errors: `IsDirectory`, `Grace`, `Unavailable`.
+    /// Allocates the stores and the version for a new file. Fails with `IsDirectory`, `Grace` or
+    /// `Unavailable`.
     pub async fn do_create(&self, path: &str) -> Result<v1::DoCreateRep> {
         self.is_ready()?;
         let (path, place) = place_of(path)?;
@@ -44,7 +46,7 @@ impl Cluster {
         Ok(v1::DoCreateRep { stores, version, ..v1::DoCreateRep::default() })
     }
 
-    /// A store has got something. A file that a program has written gets its name.
+    /// Records a replica that a store has received. A new whole file also gets its directory entry.
     pub async fn got(&self, store: &str, copy: v1::Copy, is_new: bool) -> Result<()> {
         self.table.add(store, std::slice::from_ref(&copy))?;
         self.note_recent(&copy.name);
@@ -63,7 +65,7 @@ impl Cluster {
         if layout
             .is_ok_and(|(attr, has)| attr.size == copy.len && !has.is_empty() && has == extents)
         {
-            // It was told before the last server of names went.
+            // The previous leader already recorded this file.
             return Ok(());
         }
         if let Place::Path(names) = &place
@@ -78,7 +80,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Removes a file, and its copies. Errors: `NotFound`, `IsDirectory`.
+    /// Removes a file and its replicas. Fails with `NotFound` or `IsDirectory`.
     pub async fn do_delete(self: &Arc<Self>, path: &str) -> Result<()> {
         let (path, place) = place_of(path)?;
         let found = self.paths.stat(&Cluster::user(), &place).await?;
@@ -93,15 +95,15 @@ impl Cluster {
                 v1::DeleteCopyReq { name: path.clone(), version, ..v1::DeleteCopyReq::default() };
             let mut client = FileStoreClient::new(self.peers.to(&store)?);
             if let Err(error) = answer(COPY, client.delete(request)).await {
-                // Another one gets the tombstone in its place.
-                tracing::info!(store, %error, "a file store was not told of a deletion");
+                // Repair delivers the tombstone later.
+                tracing::info!(store, %error, "cannot send a deletion to a file store");
             }
         }
         Ok(())
     }
 
-    /// A program has deleted a file at a store, perhaps while no name server led. It loses its name, unless that is
-    /// another one's by now.
+    /// Removes the directory entry of a file that was deleted at a store, possibly while there was
+    /// no leader. Does nothing if the path now names another file.
     pub(super) async fn was_deleted(&self, path: &str, born: u64) -> Result<()> {
         let (path, place) = place_of(path)?;
         let (attr, extents) = self.paths.layout(&Cluster::user(), &place, 0).await?;
@@ -113,7 +115,7 @@ impl Cluster {
         self.paths.remove_seen(&Cluster::user(), &place, seen).await
     }
 
-    /// Who sends a file, and where its bytes are.
+    /// The stores that can serve a file, and its extents from `off`.
     pub async fn do_read(&self, path: &str, off: u64) -> Result<v1::DoReadRep> {
         self.is_ready()?;
         let (path, place) = place_of(path)?;
@@ -143,7 +145,7 @@ impl Cluster {
         Ok(v1::DoReadRep { stores, version, size, extents, more, ..v1::DoReadRep::default() })
     }
 
-    /// The stores that have the file or its first bytes; of one that is in no store, those that would.
+    /// The stores that hold the file or its first object. If none does, its replica set.
     async fn senders(&self, path: &str, place: &Place) -> Result<Vec<String>> {
         let mut stores: BTreeSet<String> = self.holders(path)?.into_iter().collect();
         let (_, extents) = self.paths.layout(&Cluster::user(), place, 0).await?;
@@ -160,7 +162,7 @@ impl Cluster {
         }
     }
 
-    /// Files whose path matches.
+    /// The paths of the files that match `glob`, sorted.
     pub async fn list(&self, glob: &str) -> Result<Vec<String>> {
         let filter = Filter::new(true, glob.trim_start_matches('/'))?;
         let (user, root) = (Cluster::user(), Place::Path(Vec::new()));

@@ -1,8 +1,9 @@
-//! The name server's side of many file stores (PROTOCOL 6): which of them are there, what they have, and what is to
-//! be copied, renewed or removed.
+//! The name server's view of the file stores (PROTOCOL 6): membership, replica locations,
+//! re-replication, version renewal and removal of surplus replicas.
 //!
-//! Only their addresses are stored: they say what they have when a server takes the lead. `dfs_core::stores` decides
-//! where things go and when old copies do.
+//! Only the stores' addresses are persisted. Each new leader rebuilds the replica table from their
+//! registrations and keeps it current from their reports. `dfs_core::stores` decides where replicas
+//! are placed and when old ones are dropped.
 
 mod files;
 mod objects;
@@ -39,23 +40,23 @@ use std::time::Duration;
 pub use storage::storage;
 use tokio::sync::Notify;
 
-/// A store takes no longer for anything, not even to copy an object.
+/// The timeout for any request to a store, including copying an object.
 const COPY: Duration = Duration::from_secs(60);
-/// Who asks too early asks again.
+/// The retry delay for requests that arrive before the cluster is ready.
 const SOON: Duration = Duration::from_millis(500);
 
-/// What was said when the server was started.
+/// The cluster configuration from the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// Copies of everything.
+    /// The replication factor.
     pub replicas: usize,
-    /// How the bytes of a file are spread.
+    /// The striping layout.
     pub stripes: Stripes,
-    /// Stores when the cluster is whole.
+    /// The number of stores in the complete cluster.
     pub stores: usize,
-    /// Whether objects are in other stores than that of this process.
+    /// Whether there are file stores outside this process.
     pub is_shared: bool,
-    /// Fewer stores than this take nothing new.
+    /// Writes fail if fewer stores than this are available.
     pub min_write_replicas: usize,
 }
 
@@ -71,12 +72,12 @@ impl Default for Plan {
     }
 }
 
-/// See the module.
+/// The leader's coordinator for the file stores.
 pub struct Cluster {
     server: Arc<NameServer>,
     paths: Paths,
     replicas: Arc<Replicas>,
-    /// Where others reach this server.
+    /// This server's advertised address.
     address: String,
     /// The absent and the listed stores as last written. Held while any list of stores is written.
     noted: tokio::sync::Mutex<[Option<BTreeSet<String>>; 2]>,
@@ -84,13 +85,13 @@ pub struct Cluster {
     records: Records,
     /// Names that stores have reported since the last check.
     recent: Mutex<BTreeSet<String>>,
-    /// Copies with a lower number go.
+    /// Replicas with a lower version are obsolete.
     minver: AtomicU64,
-    /// A number that is higher than those of all name servers before.
+    /// A fencing token, higher than that of every previous leader.
     leader: AtomicU64,
-    /// How many things have too few copies, as of the last look.
+    /// The number of missing replicas at the last full pass.
     missing: AtomicU64,
-    /// Something is to be looked at.
+    /// Wakes the repair loop.
     changed: Notify,
 }
 
@@ -103,7 +104,7 @@ impl Deref for Cluster {
 }
 
 impl Cluster {
-    /// Takes the lead over the stores that are going to say what they have.
+    /// Starts coordinating as the leader. The stores then register and report their replicas.
     pub async fn lead(
         server: Arc<NameServer>,
         replicas: Arc<Replicas>,
@@ -128,12 +129,12 @@ impl Cluster {
         }))
     }
 
-    /// As whom the server itself works with files.
+    /// The identity for the server's own file operations.
     fn user() -> User {
         User { who: Credentials::root(), client: "file store".into() }
     }
 
-    /// The stores, and the number for copies that are written soon.
+    /// The stores, and the version for upcoming writes.
     pub async fn stores(&self) -> Result<v1::StoresRep> {
         let now = self.now();
         let shared = self.clock.lock().await.shared(now);
@@ -148,7 +149,7 @@ impl Cluster {
         Ok(v1::StoresRep { version, ..self.known() })
     }
 
-    /// The stores, for who only looks.
+    /// The stores, without allocating a version.
     pub fn known(&self) -> v1::StoresRep {
         let stores = if self.is_shared() { self.roster().infos() } else { Vec::new() };
         v1::StoresRep {
@@ -164,24 +165,24 @@ impl Cluster {
         }
     }
 
-    /// Runs something that waits for the disk beside the calls.
+    /// Runs blocking disk work off the async workers.
     async fn beside<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Cluster) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let me = self.clone();
         let done = self.server.beside(async move { work(&me) });
-        done.await.map_err(|_| FsError::new(Code::Io, "the disk task was cut off"))?
+        done.await.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?
     }
 
-    /// Leaves word for the next leader, if the stores are others by now. What fails is tried again at the next look.
+    /// Persists a changed membership for the next leader. A failure is retried at the next check.
     async fn note_roster(&self) {
         let mut noted = self.noted.lock().await;
         let (stores, absent) = {
             let roster = self.roster();
             (roster.addresses(), roster.absent().clone())
         };
-        // In this order, a store that is leaving the roster is always in one of the lists.
+        // In this order, a store that is leaving the membership is always in one of the lists.
         for ((key, stores), noted) in
             [(Key::Absent, absent), (Key::Roster, stores)].into_iter().zip(&mut *noted)
         {
@@ -197,7 +198,7 @@ impl Cluster {
         }
     }
 
-    /// A store lives.
+    /// Handles a store's heartbeat.
     pub fn beat(&self, info: v1::StoreInfo) -> v1::HeartBeatRep {
         let now = self.now();
         let registered = self.roster().seen(info, now);
@@ -207,7 +208,7 @@ impl Cluster {
         v1::HeartBeatRep { registered, minver, cluster, identity, ..v1::HeartBeatRep::default() }
     }
 
-    /// What the stores know of each other; none: there is only that of this process.
+    /// The membership as sent to the stores; `None` if this process has the only store.
     fn info(&self) -> Option<v1::ClusterInfo> {
         let short = |info: v1::StoreInfo| {
             let v1::StoreInfo { address, group, weight, draining, .. } = info;
@@ -229,7 +230,7 @@ impl Cluster {
         roster.addresses().contains(store) || roster.absent().contains(store)
     }
 
-    /// Moves everything away from a store, or lets it have new things again.
+    /// Starts draining a store, or with `undo` lets it accept new data again.
     pub async fn drain(&self, store: &str, undo: bool) -> Result<()> {
         let _alone = self.noted.lock().await;
         let mut draining = self.roster().draining.clone();

@@ -18,14 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::time::{Instant, timeout_at};
 
-/// Inode numbers from here on are those of records: no inode has one.
+/// Inode numbers from here on are reserved for records.
 pub(super) const RECORDS: u64 = 1 << 61;
 const END: u64 = 1 << 62;
-/// Inodes whose rows are together.
+/// The number of inodes per record.
 pub(super) const GROUP: u64 = 64;
 /// The number in a record that holds the leader epoch of its writer.
 pub(super) const EPOCH: &str = "leader_epoch";
-/// A new leader writes again what was changed so lately: the last one may not have done it.
+/// A new leader rewrites groups changed within this many seconds: its predecessor may not have.
 const LATELY: i64 = 3600;
 
 /// Which groups a scan of the metadata selects, apart from those without a complete record.
@@ -40,7 +40,7 @@ enum Scan {
 #[derive(Default)]
 pub struct Records(Mutex<BTreeMap<u64, u64>>);
 
-/// The group and the place of a record: which part it is, and of how many.
+/// The group of a record object, its part index and the part count.
 pub fn place_of(name: ObjectName) -> Option<(u64, u32, u32)> {
     let group = name.ino.0.checked_sub(RECORDS).filter(|_| name.ino.0 < END)?;
     Some((group, name.n & 0xffff, name.n >> 16))
@@ -51,7 +51,7 @@ impl Records {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether it is a record that a newer one has replaced; none: it is no record.
+    /// Whether a newer record has replaced this one; `None` if the object is not a record.
     pub fn is_old(&self, name: ObjectName) -> Option<bool> {
         let (group, ..) = place_of(name)?;
         Some(self.lock().get(&group).is_some_and(|newest| name.born < *newest))
@@ -149,7 +149,7 @@ impl Cluster {
         }
     }
 
-    /// Inodes that a change was about.
+    /// The inodes that a change affects.
     fn inodes_of(&self, item: &Item) -> impl Iterator<Item = Ino> {
         let (ino, names) = match item {
             Item::Attr { ino } | Item::Data { ino, .. } | Item::Nlink0 { ino } => (*ino, &[][..]),
@@ -188,7 +188,7 @@ impl Cluster {
             })?;
             Ok(stale)
         });
-        looked.await.map_err(|_| FsError::new(Code::Io, "the metadata was not read"))?
+        looked.await.map_err(|_| FsError::new(Code::Io, "the metadata scan was interrupted"))?
     }
 
     async fn record(self: &Arc<Self>, group: u64) -> Result<()> {
@@ -198,7 +198,7 @@ impl Cluster {
             rows.numbers.insert(EPOCH.into(), me.server.leader_epoch.into());
             Ok::<_, FsError>(metastore::pack(&rows))
         });
-        let cut = |_| FsError::new(Code::Io, "the metadata was not read");
+        let cut = |_| FsError::new(Code::Io, "the metadata read was interrupted");
         let packed = packed.await.map_err(cut)??;
         let born = self.number().await?;
         let parts: Vec<_> = packed.chunks(STRIPE_UNIT as usize).map(<[u8]>::to_vec).collect();
@@ -213,7 +213,7 @@ impl Cluster {
 }
 
 #[test]
-fn record_is_old_when_a_newer_one_of_its_inodes_is_there() {
+fn record_is_obsolete_when_its_group_has_a_newer_one() {
     let name = |ino, born| ObjectName { ino: Ino(ino), born, n: (3 << 16) | 2 };
     assert_eq!(place_of(name(RECORDS + 7, 1)), Some((7, 2, 3)));
     assert_eq!((place_of(name(7, 1)), place_of(name(END, 1))), (None, None));

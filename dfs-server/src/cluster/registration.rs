@@ -135,7 +135,7 @@ impl Registration {
                 tracing::warn!(store, %error, "cannot restore replicas from quarantine");
             }
         }
-        tracing::info!(store, copies = self.info.copies, "a file store is there");
+        tracing::info!(store, copies = self.info.copies, "a file store registered");
         let now = cluster.now();
         cluster.roster().enter(self.info, now);
         cluster.note_roster().await;

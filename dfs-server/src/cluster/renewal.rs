@@ -100,7 +100,7 @@ impl Cluster {
         }
     }
 
-    /// Has stores give copies the new number, and notes who has done it.
+    /// Has the stores set the new version on these replicas, and records which did.
     async fn bump(&self, renewal: &Renewal, page: &mut [(String, Holders)]) -> Result<()> {
         let mut of_stores = BTreeMap::<String, Vec<(usize, v1::Copy)>>::new();
         for (at, (_, holders)) in page.iter().enumerate() {
@@ -113,7 +113,7 @@ impl Cluster {
             let copies = expected.iter().map(|(_, copy)| copy.clone()).collect();
             let request = v1::BumpVersionReq { copies, version: renewal.version };
             let mut client = FileStoreClient::new(self.peers.to(&store)?);
-            // Of one that is away nothing counts.
+            // The replicas of an unreachable store do not count as renewed.
             let Ok(rep) = answer(COPY, client.bump_version(request)).await else { continue };
             let has: BTreeSet<String> = rep.names.into_iter().collect();
             let mut bumped = Vec::new();

@@ -102,7 +102,7 @@ impl Cluster {
         let now = self.now();
         let gone = self.roster().gone(now);
         for store in &gone {
-            tracing::warn!(store, "a file store is silent: its copies do not count");
+            tracing::warn!(store, "a file store timed out; ignoring its replicas");
             self.table.forget(store).unwrap_or_else(|error| log(&error));
         }
         !gone.is_empty()
@@ -136,7 +136,7 @@ impl Cluster {
         }
         self.missing.store(missing as u64, Ordering::Relaxed);
         if progress.created > 0 {
-            tracing::info!(made = progress.created, "copies were made");
+            tracing::info!(made = progress.created, "created replicas");
         }
         Ok(progress)
     }
@@ -240,7 +240,7 @@ impl Cluster {
             let Some(done) = running.join_next().await else { return made };
             match done {
                 Ok(Ok(())) => made += 1,
-                Ok(Err(error)) => tracing::info!(%error, "a copy was not made"),
+                Ok(Err(error)) => tracing::info!(%error, "cannot create a replica"),
                 Err(_) => {}
             }
         }

@@ -98,14 +98,14 @@ impl Replicas {
         &self.oracle
     }
 
-    /// Whether objects are in other stores, too.
+    /// Whether there are file stores outside this process.
     pub fn is_shared(&self) -> bool {
         self.plan.is_shared
     }
 
-    /// The file store of this process.
+    /// Sets the file store of this process.
     pub fn has(&self, own: Arc<Keeper>) {
-        // There is one at most.
+        // There is at most one.
         let _ = self.own.set(own);
     }
 
@@ -122,7 +122,7 @@ impl Replicas {
         self.time.now()
     }
 
-    /// A number that nothing has.
+    /// Allocates a unique replica version.
     pub(super) async fn number(&self) -> Result<u64> {
         let mut clock = self.clock.lock().await;
         loop {
@@ -136,7 +136,7 @@ impl Replicas {
         }
     }
 
-    /// Fails with `Grace` as long as stores that should be there have not said what they have.
+    /// Fails with `Grace` until the expected stores have registered or the wait has timed out.
     pub(super) fn is_ready(&self) -> Result<()> {
         let roster = self.roster();
         let (count, expected) = (roster.count(), roster.expected(self.plan.stores));
@@ -144,18 +144,18 @@ impl Replicas {
         if count >= expected || waited.is_some_and(|waited| waited >= timers().store_wait()) {
             return Ok(());
         }
-        let text = format!("{count} of {expected} file stores are there yet");
+        let text = format!("only {count} of {expected} file stores have registered");
         Err(FsError::new(Code::Grace(SOON), text))
     }
 
-    /// The stores that are to have a new thing. Fails with `Unavailable` if there are too few.
+    /// The replica set for new data. Fails with `Unavailable` if there are too few stores.
     pub(super) fn chain(&self, key: stores::Key) -> Result<Vec<String>> {
         let mut stores = self.with_room(key)?;
         stores.truncate(self.plan.replicas);
         Ok(stores)
     }
 
-    /// All stores that may have a new thing, the best ones first. Fails like [`Replicas::chain`].
+    /// All stores that accept new data, in order of preference. Fails like [`Replicas::chain`].
     pub(super) fn with_room(&self, key: stores::Key) -> Result<Vec<String>> {
         let stores = self.roster().stores();
         let ranked = stores::ranked(&stores, key);
@@ -164,10 +164,10 @@ impl Replicas {
         self.are_enough(with_room.len()).map(|()| with_room)
     }
 
-    /// Fails with `Unavailable` if a new thing would have fewer copies than it must have.
+    /// Fails with `Unavailable` if new data would have fewer than the minimum replicas.
     pub(super) fn are_enough(&self, stores: usize) -> Result<()> {
         let wanted = self.plan.min_write_replicas.max(1);
-        let text = || format!("{stores} file stores have room, {wanted} are wanted");
+        let text = || format!("{stores} file stores have free space, {wanted} are required");
         let few = || FsError::new(Code::Unavailable, text());
         (stores >= wanted).then_some(()).ok_or_else(few)
     }
@@ -176,7 +176,8 @@ impl Replicas {
         key_of(name, self.plan.stripes.width)
     }
 
-    /// Who has an object. Fails with `Grace` if nobody has it as far as is known, and others have yet to say.
+    /// The stores that hold an object. Fails with `Grace` if none is known and some stores have yet
+    /// to register.
     pub fn find(&self, name: ObjectName) -> Result<Vec<String>> {
         let holders = self.holders(&ObjectStore::text(name))?;
         if holders.is_empty() {

@@ -1,4 +1,4 @@
-//! The file stores that are there, as long as they say so.
+//! The membership of file stores, maintained by heartbeats.
 
 use crate::timers::timers;
 use dfs_core::BootTime;
@@ -8,7 +8,8 @@ use dfs_proto::convert::store_from;
 use dfs_proto::v1::StoreInfo;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most numbers that a store draws: one with a quarter of the room of the roomiest gets a quarter of the new things.
+/// The placement weight of the store with the most free space. A store with a quarter of that space
+/// gets a quarter as much new data.
 const WEIGHT: u64 = 8;
 
 struct Member {
@@ -16,24 +17,24 @@ struct Member {
     seen: BootTime,
 }
 
-/// See the module.
+/// The registered, awaited, absent and draining file stores.
 #[derive(Default)]
 pub struct Roster {
     members: BTreeMap<String, Member>,
-    /// Those that were there for the last leader, and have not come yet.
+    /// Members under the previous leader that have not registered yet.
     awaited: BTreeSet<String>,
     /// Stores that are not registered and may hold replicas.
     absent: BTreeSet<String>,
-    /// Those that everything is moved away from.
+    /// Stores that are being drained.
     pub draining: BTreeSet<String>,
     /// The process that last registered under each address.
     instances: BTreeMap<String, u64>,
-    /// When somebody came or went.
+    /// When a store last joined or left.
     changed: BootTime,
 }
 
 impl Roster {
-    /// That of a new leader, with what the last one has left.
+    /// The membership of a new leader, from the lists that its predecessor persisted.
     pub fn after(
         awaited: BTreeSet<String>,
         mut absent: BTreeSet<String>,
@@ -54,17 +55,17 @@ impl Roster {
         self.awaited.remove(address);
     }
 
-    /// How many have to be there: all of the last leader, and `planned` at least.
+    /// The number of stores to wait for: those of the previous leader, and at least `planned`.
     pub fn expected(&self, planned: usize) -> usize {
         planned.max(self.members.len() + self.awaited.len())
     }
 
-    /// Who has not come by now is not waited for.
+    /// Stops waiting for the stores that have not registered.
     pub fn stop_waiting(&mut self) {
         self.awaited.clear();
     }
 
-    /// Whom the next leader is to wait for.
+    /// The stores that the next leader must wait for.
     pub fn addresses(&self) -> BTreeSet<String> {
         self.members.keys().chain(&self.awaited).cloned().collect()
     }
@@ -79,14 +80,14 @@ impl Roster {
         self.instances.get(address).copied().filter(|instance| *instance != 0)
     }
 
-    /// A store has told all that it has.
+    /// Adds a store that has reported all its replicas.
     pub fn enter(&mut self, info: StoreInfo, now: BootTime) {
         self.changed = now;
         self.give_up(&info.address);
         self.members.insert(info.address.clone(), Member { info, seen: now });
     }
 
-    /// A store lives; false: it is not known.
+    /// Records a heartbeat. Returns false if this store instance is not registered.
     pub fn seen(&mut self, info: StoreInfo, now: BootTime) -> bool {
         let member = self.members.get_mut(&info.address);
         let Some(member) = member.filter(|member| member.info.instance == info.instance) else {
@@ -96,7 +97,7 @@ impl Roster {
         true
     }
 
-    /// Those that were not heard of for too long, which are not known any more.
+    /// Removes and returns the stores whose heartbeats have timed out.
     pub fn gone(&mut self, now: BootTime) -> Vec<String> {
         let is_silent = |member: &Member| now.since(member.seen) >= timers().store_timeout();
         let gone = self.members.iter().filter(|(_, member)| is_silent(member));
@@ -108,7 +109,7 @@ impl Roster {
         gone
     }
 
-    /// Whether the same stores have been there for a while.
+    /// Whether the membership has been stable for one full repair interval.
     pub fn is_settled(&self, now: BootTime) -> bool {
         now.since(self.changed) >= timers().full_repair()
     }
@@ -122,19 +123,19 @@ impl Roster {
         }
     }
 
-    /// How many there are.
+    /// The number of registered stores.
     pub fn count(&self) -> usize {
         self.members.len()
     }
 
-    /// All of them, with what each is to get.
+    /// The registered stores with their placement weights.
     pub fn infos(&self) -> Vec<StoreInfo> {
         let most = self.members.values().map(|member| member.info.free_bytes).max().unwrap_or(0);
         let info = |member: &Member| {
             let draining = self.draining.contains(&member.info.address);
             let free = member.info.free_bytes;
             let weight = match free {
-                // Not even one object.
+                // No space for even one object.
                 ..STRIPE_UNIT => 0,
                 _ if draining => 0,
                 _ => (free.saturating_mul(WEIGHT) / most.max(1)).max(1) as u32,
@@ -144,14 +145,14 @@ impl Roster {
         self.members.values().map(info).collect()
     }
 
-    /// The same for placing things.
+    /// The registered stores as input for placement.
     pub fn stores(&self) -> Vec<Store> {
         self.infos().iter().map(store_from).collect()
     }
 }
 
 #[test]
-fn roster_forgets_who_is_silent_and_weighs_by_room() {
+fn silent_stores_expire_and_weights_follow_free_space() {
     let at = |seconds| BootTime(std::time::Duration::from_secs(seconds));
     let info = |address: &str, free_bytes| StoreInfo {
         address: address.into(),
@@ -170,9 +171,9 @@ fn roster_forgets_who_is_silent_and_weighs_by_room() {
     assert!(roster.seen(info("a", 800), at(20)));
     assert!(!roster.is_settled(at(299)) && roster.is_settled(at(300)));
     assert_eq!((roster.gone(at(31)), roster.count()), (vec!["b".to_owned(), "c".to_owned()], 1));
-    assert!(!roster.is_settled(at(300)), "two have gone");
+    assert!(!roster.is_settled(at(300)), "two stores expired");
     roster.leave("a");
-    assert_eq!(Vec::from_iter(roster.absent()), ["b", "c"], "an emptied store is not missed");
+    assert_eq!(Vec::from_iter(roster.absent()), ["b", "c"], "drained is not absent");
     roster.enter(info("b", 200), at(301));
     assert_eq!(Vec::from_iter(roster.absent()), ["c"]);
 }

@@ -1,5 +1,5 @@
-//! What the file stores have, as they say. It is made anew by each server that takes the lead, and in no file that
-//! anybody needs.
+//! The replica table: the replicas that each file store has reported. Every new leader rebuilds it
+//! in a temporary database.
 
 use dfs_core::{Code, FsError, Ino, Result, stores};
 use dfs_proto::convert::held_from;
@@ -15,22 +15,22 @@ CREATE TABLE copy (
 ) WITHOUT ROWID;
 CREATE INDEX copy_store ON copy (store);
 ";
-/// Names that are looked at together.
+/// The number of names per page.
 const PAGE: usize = 2048;
 
-/// See the module.
+/// The replicas, indexed by name and by store.
 pub struct Table(Mutex<Connection>);
 
-/// The copies of one thing, by the address of their store.
+/// The replicas of one name, by store address.
 pub type Holders = BTreeMap<String, v1::Copy>;
 
-/// The same for decisions.
+/// Converts holders to the form that `dfs_core::stores` uses.
 pub fn held(holders: &Holders) -> stores::Holders {
     holders.iter().map(|(store, copy)| (store.clone(), held_from(copy))).collect()
 }
 
 fn failed(error: rusqlite::Error) -> FsError {
-    FsError::new(Code::Io, format!("the table of stores: {error}"))
+    FsError::new(Code::Io, format!("replica table: {error}"))
 }
 
 fn row_of(row: &Row<'_>) -> rusqlite::Result<(String, v1::Copy)> {
@@ -45,7 +45,7 @@ fn row_of(row: &Row<'_>) -> rusqlite::Result<(String, v1::Copy)> {
 }
 
 impl Table {
-    /// An empty one. SQLite removes it with the process.
+    /// Creates an empty table. SQLite deletes its file when the process exits.
     pub fn new() -> Result<Table> {
         let table = Connection::open("").map_err(failed)?;
         table.execute_batch(SCHEMA).map_err(failed)?;
@@ -56,7 +56,7 @@ impl Table {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A store has these now. What is older than what is known is passed over.
+    /// Records replicas of a store. Reports older than the known state are ignored.
     pub fn add(&self, store: &str, copies: &[v1::Copy]) -> Result<()> {
         let mut table = self.lock();
         let change = table.transaction().map_err(failed)?;
@@ -77,12 +77,12 @@ impl Table {
         change.commit().map_err(failed)
     }
 
-    /// Nothing is known of a store any more.
+    /// Removes all entries of a store.
     pub fn forget(&self, store: &str) -> Result<()> {
         self.lock().execute("DELETE FROM copy WHERE store = ?1", [store]).map(drop).map_err(failed)
     }
 
-    /// A store does not have these any more.
+    /// Removes these replicas of a store.
     pub fn remove(&self, store: &str, names: &[String]) -> Result<()> {
         let mut table = self.lock();
         let change = table.transaction().map_err(failed)?;
@@ -93,7 +93,7 @@ impl Table {
         change.commit().map_err(failed)
     }
 
-    /// A store does not have this copy, as far as it has said nothing newer.
+    /// Removes a replica that a store has lost, unless the store has since reported a newer state.
     pub fn lost(&self, store: &str, copy: &v1::Copy) -> Result<()> {
         let lost =
             "DELETE FROM copy WHERE name = ?1 AND store = ?2 AND version = ?3 AND NOT tombstone";
@@ -101,13 +101,13 @@ impl Table {
         gone.map(drop).map_err(failed)
     }
 
-    /// Old copies are gone.
+    /// Removes the replicas with a version below `minver`.
     pub fn raise(&self, minver: u64) -> Result<()> {
         let gone = self.lock().execute("DELETE FROM copy WHERE version < ?1", [minver as i64]);
         gone.map(drop).map_err(failed)
     }
 
-    /// Who has something.
+    /// The replicas of a name.
     pub fn holders(&self, name: &str) -> Result<Holders> {
         let table = self.lock();
         let mut read =
@@ -116,13 +116,13 @@ impl Table {
         found.collect::<rusqlite::Result<_>>().map_err(failed)
     }
 
-    /// Some things behind a name, in the order of their names, and who has them.
+    /// The next page of names after `after`, in order, with their replicas.
     pub fn page(&self, after: &str) -> Result<Vec<(String, Holders)>> {
         // Every name begins with a digit or `/`.
         self.between(after, "~")
     }
 
-    /// The objects of an inode, at most a page of them, and who has them.
+    /// The objects of an inode, at most one page, with their replicas.
     pub fn objects_of(&self, ino: Ino) -> Result<Vec<(String, Holders)>> {
         // `/` follows `.` in ASCII.
         self.between(&format!("{ino}."), &format!("{ino}/"))
@@ -150,7 +150,7 @@ impl Table {
 }
 
 #[test]
-fn table_keeps_the_newest_that_each_store_says() {
+fn table_keeps_the_newest_report_of_each_store() {
     let table = Table::new().unwrap();
     let copy = |version, tombstone| v1::Copy {
         name: "/a".into(),
@@ -167,7 +167,7 @@ fn table_keeps_the_newest_that_each_store_says() {
     assert_eq!(table.page("/a").unwrap(), []);
     table.lost("s1", &copy(4, false)).unwrap();
     table.lost("s2", &copy(5, false)).unwrap();
-    assert_eq!(table.holders("/a").unwrap().len(), 2, "they have said more since");
+    assert_eq!(table.holders("/a").unwrap().len(), 2, "both have newer reports");
     table.lost("s1", &copy(5, false)).unwrap();
     assert_eq!(table.holders("/a").unwrap().len(), 1);
     table.forget("s2").unwrap();

@@ -1,11 +1,11 @@
-//! Memory fit for input and output past the page cache (open(2), `O_DIRECT`).
+//! Aligned buffers for direct I/O (open(2), `O_DIRECT`).
 
 use std::ops::{Deref, DerefMut};
 
-/// Place, length and memory of such input and output are multiples of this: what any disk asks for.
+/// The alignment of offsets, lengths and buffers for direct I/O. It suffices for any disk.
 pub(crate) const BLOCK: usize = 4096;
 
-/// Whole blocks of memory, of any content, that begin at a multiple of [`BLOCK`].
+/// A buffer of whole blocks, aligned to [`BLOCK`]. Its initial content is unspecified.
 #[derive(Default)]
 pub(crate) struct Aligned {
     bytes: Vec<u8>,

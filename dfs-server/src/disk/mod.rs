@@ -1,5 +1,5 @@
-//! What every user of the local disk needs: failures as [`FsError`], folders made durable, and memory to
-//! write past the page cache from.
+//! Helpers for the local disk: conversion of errors to [`FsError`], directory syncs, direct I/O and
+//! free space.
 
 mod aligned;
 
@@ -13,8 +13,8 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// A failed call on the server's own disk. Callers act on `NoSpace` (disk or quota is full); all
-/// else is `Io`, because an errno of this disk means nothing to the program that called a client.
+/// Converts an error of the server's own disk. A full disk or quota is `NoSpace`; everything else
+/// is `Io`, because this disk's errno means nothing to a client application.
 pub(crate) fn failed(attempt: impl Display, err: &io::Error) -> FsError {
     FsError::new(code_of(err), format!("cannot {attempt}: {err}"))
 }
@@ -26,37 +26,37 @@ fn code_of(err: &io::Error) -> Code {
     }
 }
 
-/// Makes names created in, moved into or removed from `folder` survive a power loss (fsync(2): a
-/// sync of a file does not sync its name).
+/// Makes changes to the entries of `folder` durable. Syncing a file does not sync its directory
+/// entry (fsync(2)).
 pub(crate) fn sync_folder(folder: &Path) -> Result<()> {
     File::open(folder)
         .and_then(|f| f.sync_all())
-        .map_err(|e| failed(format_args!("sync folder {}", folder.display()), &e))
+        .map_err(|e| failed(format_args!("sync directory {}", folder.display()), &e))
 }
 
-/// Whether reads and writes of an open file pass the page cache by (open(2), `O_DIRECT`). Fails where
-/// the file system cannot do that.
+/// Enables or disables direct I/O (open(2), `O_DIRECT`). Fails if the file system does not support
+/// it.
 pub(crate) fn set_direct(file: &File, direct: bool) -> io::Result<()> {
     let flags = if direct { OFlag::O_DIRECT } else { OFlag::empty() };
     fcntl(file, FcntlArg::F_SETFL(flags)).map(drop).map_err(io::Error::from)
 }
 
-/// Opens a file to be written past the page cache, each write of which survives a power loss when it
-/// returns (open(2), `O_DIRECT`, `O_DSYNC`). Fails where the file system cannot do that.
+/// Opens a file for direct writes that are durable on return (open(2), `O_DIRECT`, `O_DSYNC`).
+/// Fails if the file system does not support it.
 pub(crate) fn open_durable(path: &Path) -> io::Result<File> {
     let flags = OFlag::O_DIRECT | OFlag::O_DSYNC;
     OpenOptions::new().write(true).custom_flags(flags.bits()).open(path)
 }
 
-/// The user this process runs as: it may read all that the server stores.
+/// The effective user ID of this process. That user can read everything the server stores.
 pub(crate) fn own_user() -> u32 {
     nix::unistd::geteuid().as_raw()
 }
 
-/// Bytes of the file system that holds a folder (statvfs(3)).
+/// The space of a local file system (statvfs(3)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes it can hold.
+    /// The capacity in bytes.
     pub total: u64,
     /// Bytes free.
     pub free: u64,
@@ -65,7 +65,7 @@ pub struct Space {
 }
 
 impl Space {
-    /// Of the file system that holds `path`. Fails with `Io`.
+    /// The space of the file system that holds `path`. Fails with `Io`.
     pub fn of(path: &Path) -> Result<Space> {
         let stat = nix::sys::statvfs::statvfs(path)
             .map_err(|e| failed(format_args!("statvfs {}", path.display()), &e.into()))?;
@@ -84,7 +84,7 @@ pub(crate) mod tests {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
     use tempfile::TempDir;
 
-    /// A file system of a few bytes in memory, unmounted when dropped.
+    /// A small tmpfs, unmounted on drop.
     pub(crate) struct TinyDisk(TempDir);
 
     impl TinyDisk {
@@ -112,7 +112,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn disk_full_is_the_only_code_beside_io() {
+    fn disk_errors_map_to_no_space_or_io() {
         for (errno, code) in
             [(28, Code::NoSpace), (122, Code::NoSpace), (5, Code::Io), (2, Code::Io)]
         {

@@ -1,4 +1,4 @@
-//! Answers as JSON, and the one place that chooses an HTTP status for a code.
+//! JSON responses, and the mapping from error codes to HTTP statuses.
 
 use axum::body::Body;
 use axum::http::{StatusCode, header};
@@ -6,10 +6,10 @@ use axum::response::{IntoResponse, Response};
 use dfs_core::{Code, FsError};
 use serde_json::{Value, json};
 
-/// An answer, or why there is none.
+/// The result of a handler.
 pub type Answer<T = Response> = Result<T, Refusal>;
 
-/// A request that was not carried out.
+/// An error response.
 #[derive(Debug)]
 pub struct Refusal {
     status: StatusCode,
@@ -17,12 +17,12 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// With a status that is not that of its code.
+    /// An error with an explicit status instead of its code's default.
     pub fn new(status: StatusCode, code: Code, text: impl Into<String>) -> Refusal {
         Refusal { status, error: FsError::new(code, text) }
     }
 
-    /// The request itself is wrong.
+    /// A malformed request.
     pub fn invalid(text: impl Into<String>) -> Refusal {
         FsError::new(Code::Invalid, text).into()
     }
@@ -38,7 +38,7 @@ impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let Refusal { status, error } = self;
         let name = format!("{:?}", error.code);
-        // Without the number that some of them have.
+        // Strip the payload that some codes have.
         let name = name.split('(').next();
         let mut told = json!({"code": name, "message": error.to_string()});
         if let Code::TxnConflict(condition) = error.code {
@@ -51,17 +51,17 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// A document.
+/// A JSON response with status 200.
 pub fn json_of(value: &Value) -> Response {
     json_with(StatusCode::OK, value)
 }
 
-/// A document with another status.
+/// A JSON response with the given status.
 pub fn json_with(status: StatusCode, value: &Value) -> Response {
     (status, json_text(format!("{value}\n"))).into_response()
 }
 
-/// A document that is written already, or piece by piece.
+/// A response from serialized or streamed JSON.
 pub fn json_text(text: impl Into<Body>) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], text.into()).into_response()
 }

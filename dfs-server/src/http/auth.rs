@@ -22,22 +22,23 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tower::ServiceExt;
 
-/// The cookie that a browser keeps.
+/// The cookie that holds a browser's token.
 const COOKIE: &str = "dfs-token";
 
-/// How `Authorization` and `WWW-Authenticate` begin for a ticket.
+/// The scheme for Kerberos in `Authorization` and `WWW-Authenticate`.
 const NEGOTIATE: &str = "Negotiate";
 
-/// What is for operators, and for who has the token.
+/// Paths that require an administrator or the operator's token.
 const FOR_OPERATORS: [&str; 6] =
     ["/v1/sessions", "/v1/leases", "/v1/locks", "/v1/auth/members", "/v1/stores", "/metrics"];
-/// The same of all below.
+/// Path prefixes with the same restriction.
 const ALL_FOR_OPERATORS: [&str; 3] = ["/v1/auth/members/", "/v1/stores/", "/v1/copies"];
 
 /// Longest invitation request in bytes.
 const DOCUMENT_MAX: usize = 64 * 1024;
 
-/// Authenticates a request. One of a user is answered by `routes`, with the rights of that user.
+/// Authenticates a request. A user's request is dispatched to `routes` with that user's
+/// permissions.
 pub async fn admit(
     http: &Http,
     routes: &Router<Http>,
@@ -52,7 +53,7 @@ pub async fn admit(
     let linked = request.uri().query().and_then(|query| query.strip_prefix("token="));
     let linked = linked.filter(|_| request.uri().path() == "/");
     let Some(token) = linked.or_else(|| token(request.headers())).map(Arc::<str>::from) else {
-        let text = "the server asks for its token: `dfs-server token` prints the link to open";
+        let text = "a token is required: `dfs-server token` prints the link to open";
         return challenge(security, &request, text);
     };
     let user = match security.is_token(&token) {
@@ -98,7 +99,7 @@ async fn by_ticket(
     };
     let mut response = as_user(http, routes, user, request).await;
     let proof = BASE64_STANDARD.encode(proof);
-    // It is made of digits and letters.
+    // Base64 is a valid header value.
     if let Ok(proof) = HeaderValue::from_str(&format!("{NEGOTIATE} {proof}")) {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, proof);
     }
@@ -117,11 +118,11 @@ async fn as_user(http: &Http, routes: &Router<Http>, user: Asking, request: Requ
     answered.unwrap_or_else(|never| match never {})
 }
 
-/// Refuses what is for operators to others. What is for all the permissions of files decide.
+/// Restricts the operator paths to administrators. File permissions govern all other paths.
 fn may_ask(asking: &Asking, method: &Method, path: &str) -> dfs_core::Result<()> {
     let why = match is_for_operators(path) {
         true if !asking.admin => "for operators only: `dfs-server invite NAME --certified --admin`",
-        true if asking.who.reach.read_only && !method.is_safe() => "this operator may only read",
+        true if asking.who.reach.read_only && !method.is_safe() => "this operator is read-only",
         _ => return Ok(()),
     };
     Err(FsError::new(Code::NotPermitted, why))
@@ -132,11 +133,11 @@ fn is_for_operators(path: &str) -> bool {
         || ALL_FOR_OPERATORS.iter().any(|all| path.starts_with(all))
 }
 
-/// The ticket in a request, if one is shown.
+/// The Kerberos token of a request, if any.
 fn ticket(headers: &HeaderMap) -> Option<dfs_core::Result<Vec<u8>>> {
     let shown = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = shown.split_once(' ')?;
-    let wrong = |_| FsError::new(Code::NotPermitted, "the ticket is no base64");
+    let wrong = |_| FsError::new(Code::NotPermitted, "the ticket is not valid base64");
     let is_it = scheme.eq_ignore_ascii_case(NEGOTIATE);
     is_it.then(|| BASE64_STANDARD.decode(token.trim()).map_err(wrong))
 }
@@ -179,7 +180,7 @@ fn cookie(headers: &HeaderMap) -> Option<&str> {
     pairs.find(|(name, _)| *name == COOKIE).map(|(_, value)| value)
 }
 
-/// An operator with the token, for the audit.
+/// The audit log name for a holder of the operator's token.
 const OPERATOR: &str = "HTTP";
 
 fn operator(http: &Http) -> Arc<str> {
@@ -195,7 +196,7 @@ fn member(member: &Member) -> Value {
     value
 }
 
-/// Who asks, and whether the server wants to know.
+/// Returns the caller's identity and whether authentication is enabled.
 pub async fn who(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
     let name = http.security.is_some().then(|| http.name.as_deref().unwrap_or("operator"));
@@ -204,18 +205,18 @@ pub async fn who(State(http): State<Http>, query: Query) -> Answer {
     ))
 }
 
-/// Everybody who is let in or invited.
+/// Lists members and pending invitations.
 pub async fn members(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
     let members = security::ask(http.security.as_ref(), |its| its.members().all()).await?;
     Ok(json_of(&members.iter().map(member).collect()))
 }
 
-/// Invites somebody; the answer has the line to give to him.
+/// Creates an invitation and returns its code.
 pub async fn invite(State(http): State<Http>, query: Query, body: Body) -> Answer {
     query.only(&[])?;
     let asked: Value = document(body, DOCUMENT_MAX).await?;
-    let asked = asked.as_object().ok_or_else(|| Refusal::invalid("the body is no object"))?;
+    let asked = asked.as_object().ok_or_else(|| Refusal::invalid("the body must be an object"))?;
     let mut all = json::rights(&Rights::default());
     (all["name"], all["days"]) = ("".into(), 0.into());
     for (key, value) in asked {

@@ -20,7 +20,7 @@ const EVERY: Duration = Duration::from_secs(5);
 impl Keeper {
     /// Does so until the process ends.
     pub(super) async fn keep_substituting(self: &Arc<Self>) {
-        // Who was there when all was looked at last.
+        // The live stores at the last complete pass.
         let mut done = Vec::new();
         loop {
             sleep(EVERY).await;
@@ -33,15 +33,15 @@ impl Keeper {
             }
             match self.look_after(&stores, replicas, width).await {
                 Ok(made) => {
-                    tracing::info!(made, "no name server leads: copies were made");
+                    tracing::info!(made, "created replicas without a leader");
                     done = stores;
                 }
-                Err(error) => tracing::info!(%error, "no name server leads: copies are missing"),
+                Err(error) => tracing::info!(%error, "cannot create replicas without a leader"),
             }
         }
     }
 
-    /// Makes up for what is missing of all that is here; how many copies.
+    /// Re-replicates the local replicas that have too few copies. Returns the number created.
     async fn look_after(
         self: &Arc<Self>,
         stores: &[Store],
@@ -65,7 +65,7 @@ impl Keeper {
             for (name, holders) in things {
                 let key = Name::parse(&name)?.key(width);
                 for order in repair(stores, key, &holders, replicas, true).orders {
-                    // One of those who have it takes care.
+                    // Only the store chosen as the source acts.
                     if matches!(&order, Order::Copy { from, .. } if *from == self.address) {
                         if self.circle.left_alone().is_none() {
                             return Ok(made);
@@ -79,7 +79,7 @@ impl Keeper {
         Ok(made)
     }
 
-    /// Which of these another store knows.
+    /// Another store's replicas and tombstones of these names.
     async fn having(&self, store: &str, names: &[String]) -> Result<Vec<Copy>> {
         if names.is_empty() {
             return Ok(Vec::new());

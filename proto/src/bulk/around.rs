@@ -1,4 +1,4 @@
-//! How bodies get past the generated code: services around its own, which exchange them for others.
+//! Service wrappers that swap HTTP bodies, so that bulk data bypasses the generated codec.
 
 use super::{Bulk, Receiving, Sending};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,7 +9,7 @@ use tonic::codegen::tokio_stream::Stream;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::server::NamedService;
 
-/// A body on its way past the generated code, in the extensions of a request or a response.
+/// A body that bypasses the generated code, in the extensions of a request or response.
 #[derive(Clone, Default)]
 pub struct Handed(Arc<Mutex<Option<Body>>>);
 
@@ -31,21 +31,21 @@ impl Handed {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// The messages of a body that was received; those of an empty one if none was. Longer ones than
-    /// `longest` bytes are refused.
+    /// The messages of the received body, or an empty stream if there is none. Messages over
+    /// `longest` bytes are rejected.
     pub fn received<M: Bulk>(&self, longest: usize) -> Receiving<M> {
         Receiving::new(self.take().unwrap_or_default(), longest)
     }
 }
 
-/// A channel whose next request has another body than the one that a generated client made for it.
+/// A channel that replaces the generated body of its next request.
 pub struct WithBody<C> {
     channel: C,
     body: Option<Body>,
 }
 
 impl<C> WithBody<C> {
-    /// Sends `body` by `channel`.
+    /// Sends `body` over `channel`.
     pub fn new<M, S>(channel: C, body: Sending<S>) -> WithBody<C>
     where
         M: Bulk,
@@ -70,14 +70,14 @@ impl<C: Service<Request<Body>>> Service<Request<Body>> for WithBody<C> {
     }
 }
 
-/// A channel that keeps the bodies of replies back from a generated client.
+/// A channel that withholds response bodies from the generated client.
 pub struct Keeping<C> {
     channel: C,
     kept: Handed,
 }
 
 impl<C> Keeping<C> {
-    /// Calls by `channel`; the body of the last reply is in the second part of the answer.
+    /// Wraps `channel`. The returned [`Handed`] receives the body of the latest response.
     pub fn new(channel: C) -> (Keeping<C>, Handed) {
         let kept = Handed::default();
         (Keeping { channel, kept: kept.clone() }, kept)
@@ -103,8 +103,7 @@ where
     }
 }
 
-/// A generated server that gets the bodies of one of its methods handed past it, and may answer with
-/// a body that is.
+/// Wraps a generated server so that the request and response bodies of one method can bypass it.
 #[derive(Clone)]
 pub struct Passing<S> {
     server: S,
@@ -113,8 +112,8 @@ pub struct Passing<S> {
 }
 
 impl<S: NamedService> Passing<S> {
-    /// `method` as in the definition of the service: its requests come without body, which is in their
-    /// extensions as [`Handed`].
+    /// `method` is the name in the service definition. Its requests arrive with an empty body, and
+    /// the real body is in their extensions as [`Handed`].
     pub fn new(server: S, method: &'static str) -> Passing<S> {
         Passing { server, method }
     }
@@ -154,7 +153,7 @@ where
     }
 }
 
-/// Hands `body` on, and answers the empty one that stands in for it.
+/// Stores `body` in `handed` and returns an empty replacement.
 fn replace(handed: &Handed, body: Body) -> Body {
     handed.put(body);
     Body::empty()

@@ -1,10 +1,9 @@
-//! Messages that carry many bytes, sent and received without copying those: gRPC's own encoder puts
-//! each message together in new memory, and its decoder does so once more.
+//! Zero-copy transfer of messages with large payloads. The generated gRPC encoder and decoder each
+//! copy every message.
 //!
-//! On the wire a message is a prefix (gRPC over HTTP/2, "Length-Prefixed-Message") and fields in any
-//! order. What is sent is the same that the generated code would make, but for the order of the fields:
-//! the payload goes last, as it is, behind a head with everything else. What is received may have it
-//! anywhere.
+//! On the wire a message is a prefix (gRPC over HTTP/2, "Length-Prefixed-Message") and fields in
+//! any order. The sender differs from the generated code only in field order: a head with all other
+//! fields comes first, then the uncopied payload. The receiver accepts any order.
 
 mod around;
 mod receiving;
@@ -18,9 +17,9 @@ use crate::v1::{CreateObjectReq, ReadObjectRep};
 use bytes::Bytes;
 use prost::Message;
 
-/// Bytes before a message: whether it is compressed, and its length.
+/// The length of the message prefix: the compression flag and the message length.
 const PREFIX: usize = 5;
-/// The field of the payload.
+/// The field number of the payload.
 const DATA: u32 = 2;
 
 /// A message with a payload in its field 2, `data`.

@@ -1,4 +1,4 @@
-//! Messages of a body that is received.
+//! Decodes messages from a received body.
 
 use super::{Bulk, DATA, PREFIX};
 use crate::status;
@@ -12,10 +12,10 @@ use std::pin::Pin;
 use tonic::Status;
 use tonic::body::Body;
 
-/// A stream of messages. A payload is the memory into which it was received, if it came in one piece.
+/// A stream of messages. A payload that arrived in one piece is not copied.
 pub struct Receiving<M> {
     body: Body,
-    /// What has come and belongs to no message yet.
+    /// Received bytes that have not been decoded yet.
     have: Rope,
     longest: usize,
     message: PhantomData<fn() -> M>,
@@ -27,18 +27,18 @@ impl<M: Bulk> Receiving<M> {
         Receiving { body, have: Rope::default(), longest, message: PhantomData }
     }
 
-    /// The next message; none at a good end.
+    /// The next message; `None` at a clean end of the stream.
     ///
-    /// Errors: the status with which the call ended; `Unavailable` if it ended within a message;
-    /// `OutOfRange` for one that is too long; `Internal` for one that is none.
+    /// Fails with the call's final status, `Unavailable` (truncated message), `OutOfRange` (too
+    /// long) or `Internal` (malformed).
     pub async fn message(&mut self) -> Result<Option<M>, Status> {
-        let cut_off = || status::ended("a message was cut off");
+        let cut_off = || status::ended("a message was truncated");
         if !self.gather(PREFIX).await? {
             return if self.have.len == 0 { Ok(None) } else { Err(cut_off()) };
         }
         let (compressed, len) = (self.have.get_u8() != 0, self.have.get_u32() as usize);
         if compressed {
-            return Err(status::internal("a compressed message"));
+            return Err(status::internal("compressed messages are not supported"));
         }
         if len > self.longest {
             return Err(status::too_long(len));
@@ -50,7 +50,7 @@ impl<M: Bulk> Receiving<M> {
         message.map(Some).map_err(|error| status::internal(&error.to_string()))
     }
 
-    /// Receives until there are `len` bytes; false: the body ends before.
+    /// Buffers at least `len` bytes. Returns false if the body ends first.
     async fn gather(&mut self, len: usize) -> Result<bool, Status> {
         while self.have.len < len {
             let frame = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await;
@@ -68,8 +68,7 @@ impl<M: Bulk> Receiving<M> {
     }
 }
 
-/// Reads a message (protocol buffers, "Encoding"): the payload is taken as it is, the rest is decoded
-/// as usual.
+/// Decodes a message (protocol buffers, "Encoding") without copying its payload.
 fn decode<M: Bulk>(mut message: impl Buf) -> Result<M, prost::DecodeError> {
     let (mut rest, mut payload) = (BytesMut::new(), Bytes::new());
     while message.has_remaining() {
@@ -83,14 +82,14 @@ fn decode<M: Bulk>(mut message: impl Buf) -> Result<M, prost::DecodeError> {
                 }
                 WireType::ThirtyTwoBit => 4,
                 WireType::SixtyFourBit => 8,
-                // A group, which nothing of ours has: the decoder refuses it or passes over it.
+                // A group, which no dfs message has. The decoder rejects or skips it.
                 _ => message.remaining(),
             };
             rest.put((&mut message).take(value));
             continue;
         }
         let len = decode_varint(&mut message)?;
-        // One that is too long is refused by the decoder.
+        // The decoder rejects a length that exceeds the message.
         let value = message.copy_to_bytes(len.min(message.remaining() as u64) as usize);
         if field == DATA && value.len() as u64 == len {
             payload = value;
@@ -105,7 +104,7 @@ fn decode<M: Bulk>(mut message: impl Buf) -> Result<M, prost::DecodeError> {
     Ok(message)
 }
 
-/// Bytes in pieces.
+/// A byte buffer made of separate pieces.
 #[derive(Default)]
 struct Rope {
     pieces: VecDeque<Bytes>,
@@ -143,7 +142,7 @@ impl Buf for Rope {
         }
     }
 
-    /// Without copying if they are in one piece.
+    /// Does not copy if the bytes are in one piece.
     fn copy_to_bytes(&mut self, count: usize) -> Bytes {
         assert!(count <= self.len, "took more than there is");
         match self.pieces.front_mut().filter(|piece| piece.len() >= count) {

@@ -1,4 +1,4 @@
-//! Bodies of messages that are sent.
+//! Encodes messages into a body.
 
 use super::{Bulk, DATA, PREFIX};
 use bytes::{Bytes, BytesMut};
@@ -15,7 +15,7 @@ use tonic::codegen::tokio_stream::Stream;
 pub struct Sending<S> {
     messages: S,
     ready: VecDeque<Bytes>,
-    /// What a reply ends with.
+    /// The trailers that end a reply.
     trailers: Option<HeaderMap>,
 }
 
@@ -25,7 +25,8 @@ impl<S> Sending<S> {
         Sending { messages, ready: VecDeque::new(), trailers: None }
     }
 
-    /// The messages of a reply that ends well: what went wrong is said in a message.
+    /// The messages of a reply. Its gRPC status is always OK, because errors travel in the
+    /// messages.
     pub fn reply(messages: S) -> Sending<S> {
         let mut trailers = HeaderMap::new();
         trailers.insert("grpc-status", HeaderValue::from_static("0"));
@@ -55,12 +56,12 @@ impl<M: Bulk, S: Stream<Item = M> + Unpin> Body for Sending<S> {
     }
 }
 
-/// A message as it is sent: everything else, and the payload.
+/// Encodes a message as a head with all other fields, and the payload.
 pub(super) fn split<M: Bulk>(mut message: M) -> (Bytes, Bytes) {
     let data = std::mem::take(message.data());
     let mut head = BytesMut::from(&[0; PREFIX][..]);
     head.reserve(message.encoded_len() + 2 * 10);
-    // There is room for it.
+    // Cannot fail: the space is reserved.
     let _ = message.encode(&mut head);
     if !data.is_empty() {
         encode_key(DATA, WireType::LengthDelimited, &mut head);

@@ -14,7 +14,7 @@ fn joined<M: Bulk>(message: M) -> Vec<u8> {
 }
 
 #[test]
-fn bulk_message_is_what_the_encoder_makes_of_it() {
+fn bulk_message_decodes_like_a_generated_one() {
     for len in [0, 1, 127, 128, 70_000] {
         let data = Bytes::from(vec![7; len]);
         let message = ReadObjectRep { fail: None, data, crc: 0x0102_0304, header: None };
@@ -44,7 +44,7 @@ fn bulk_reply_ends_with_its_status() {
     assert_eq!(last.get("grpc-status").unwrap(), "0");
 }
 
-/// A body that comes as the given pieces, and ends as it is told.
+/// A body that yields the given frames.
 struct Pieces(VecDeque<Frame<Bytes>>);
 
 impl Pieces {
@@ -59,14 +59,14 @@ impl Pieces {
         self
     }
 
-    /// All messages, and how it ends.
+    /// All messages and the final status.
     fn received<M: Bulk>(self) -> (Vec<M>, Result<(), tonic::Code>) {
         let mut receiving = Receiving::<M>::new(Body::new(self), 100_000);
         let mut messages = Vec::new();
         loop {
             let next = std::pin::pin!(receiving.message());
             match next.poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Pending => panic!("everything is there"),
+                Poll::Pending => panic!("all frames are ready"),
                 Poll::Ready(Ok(Some(message))) => messages.push(message),
                 Poll::Ready(Ok(None)) => return (messages, Ok(())),
                 Poll::Ready(Err(status)) => return (messages, Err(status.code())),
@@ -94,7 +94,7 @@ fn plain<M: Bulk>(message: &M) -> Vec<u8> {
 }
 
 #[test]
-fn bulk_messages_are_received_however_they_are_cut_and_ordered() {
+fn bulk_messages_decode_in_any_chunking_and_field_order() {
     let fail = Some(crate::v1::Fail { text: "no".into(), ..Default::default() });
     let data = Bytes::from((0..40_000).map(|i| (i % 251) as u8).collect::<Vec<_>>());
     let messages = [
@@ -123,7 +123,7 @@ fn bulk_payload_in_one_piece_is_not_copied() {
 }
 
 #[test]
-fn bulk_body_that_ends_early_or_is_none_fails() {
+fn truncated_or_malformed_bulk_body_fails() {
     let message = ReadObjectRep { data: Bytes::from(vec![1; 100]), ..Default::default() };
     let whole = joined(message.clone());
     for len in 1..whole.len() {
@@ -135,7 +135,7 @@ fn bulk_body_that_ends_early_or_is_none_fails() {
     let end = |bytes: &[u8]| Pieces::of(bytes, 50).received::<ReadObjectRep>().1.unwrap_err();
     assert_eq!(end(&[1, 0, 0, 0, 0]), tonic::Code::Internal, "compressed");
     assert_eq!(end(&[0, 255, 0, 0, 0]), tonic::Code::OutOfRange);
-    // A payload, and another field, that claim more than the message has; a field of no type.
+    // Fields that claim more bytes than the message has, and an invalid wire type.
     for body in [&[0x12, 9, 1][..], &[0x0a, 9, 1], &[0x1d, 1], &[0x0f]] {
         let message = [&[0, 0, 0, 0, body.len() as u8][..], body].concat();
         assert_eq!(end(&message), tonic::Code::Internal, "{body:?}");

@@ -1,5 +1,5 @@
-//! Tickets and keys out of a cache or keytab that is named by the caller. The safe binding takes them
-//! only from where the environment says, which is one place for the whole process.
+//! Acquires credentials from a ticket cache or keytab named by the caller. The safe `libgssapi` API
+//! only supports the process-wide default from the environment.
 
 #![allow(unsafe_code)]
 
@@ -12,16 +12,16 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 use std::ptr::{null, null_mut};
 
-/// What a credential is for, and where it is.
+/// The purpose and location of a credential.
 pub enum Usage<'a> {
-    /// A ticket, of a cache.
+    /// A ticket from a ticket cache.
     Initiate(Option<&'a Path>),
-    /// The keys of this service, `dfs` or `HTTP`, of a keytab. Naming the service also has Kerberos
-    /// refuse tickets for others whose keys are there.
+    /// The keys of a service, `dfs` or `HTTP`, from a keytab. Naming the service makes Kerberos
+    /// reject tickets for other services in the same keytab.
     Accept(&'static str, Option<&'a Path>),
 }
 
-/// Finds the credential for some mechanisms; a ticket may turn out to be too old only when it is used.
+/// Acquires a credential for `mechanisms`. An expired ticket may be detected only on use.
 pub fn acquire(usage: Usage<'_>, mechanisms: &[Oid<'static>]) -> Result<Cred, Error> {
     let (usage, key, place, service) = match usage {
         Usage::Initiate(ccache) => (sys::GSS_C_INITIATE, c"ccache", ccache, None),
@@ -58,11 +58,11 @@ pub fn acquire(usage: Usage<'_>, mechanisms: &[Oid<'static>]) -> Result<Cred, Er
         )
     };
     check(major, minor)?;
-    // SAFETY: the library has just given us this credential, and nobody else has it.
+    // SAFETY: the library has just returned this credential, and we are its only owner.
     Ok(unsafe { Cred::from_c(credential) })
 }
 
-/// A service on any host: a server has many names, and each key in its keytab is for one of them.
+/// A service name without a host, because a server may have keys for several host names.
 struct ServiceName(sys::gss_name_t);
 
 impl ServiceName {
@@ -91,8 +91,8 @@ fn descriptor(oid: &Oid<'static>) -> sys::gss_OID_desc {
     sys::gss_OID_desc { length: oid.len() as u32, elements: oid.as_ptr().cast_mut().cast() }
 }
 
-/// The name that Kerberos has for a cache or keytab. Of an absolute path with a colon it would take
-/// the beginning for the kind of cache.
+/// The Kerberos name of a cache or keytab. Absolute paths get the prefix `FILE:`, because Kerberos
+/// would parse the part before a colon as the cache type.
 fn residual(place: &Path) -> Result<CString, Error> {
     let prefix = if place.is_absolute() { "FILE:" } else { "" };
     let mut name = OsString::from(prefix);

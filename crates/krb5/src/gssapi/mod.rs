@@ -1,4 +1,4 @@
-//! Kerberos by the GSSAPI of the machine.
+//! The Kerberos backend that uses the system's GSSAPI library.
 
 mod credential;
 
@@ -19,7 +19,7 @@ use std::time::SystemTime;
 pub struct Initiator {
     context: ClientCtx,
     binding: Binding,
-    /// Where a ticket is looked for, to say why there is none.
+    /// The client's credential, kept to diagnose a realm mismatch.
     ticket: Cred,
     service: Name,
 }
@@ -32,7 +32,7 @@ impl Initiator {
             Name::new(service.as_bytes(), Some(GSS_NT_HOSTBASED_SERVICE)).map_err(failed)?;
         let ticket =
             credential::acquire(Usage::Initiate(ccache), &[GSS_MECH_KRB5]).map_err(failed)?;
-        // Without the flag the context would be done before the server has proven itself.
+        // Without mutual authentication the context would complete before the server is verified.
         let flags = CtxFlags::GSS_C_MUTUAL_FLAG | CtxFlags::GSS_C_INTEG_FLAG;
         let target = service.duplicate().map_err(failed)?;
         let context = ClientCtx::new(Some(ticket.clone()), target, flags, Some(GSS_MECH_KRB5));
@@ -59,8 +59,8 @@ impl Initiator {
         Ok(Step::Done(reply))
     }
 
-    /// Whether the ticket is of another realm than the server, as far as `krb5.conf` knows that one. A
-    /// KDC answers the same to who asks for an unknown service and for the way to an unknown realm.
+    /// Whether the ticket's realm differs from the server's according to `krb5.conf`. A KDC returns
+    /// the same error for an unknown service and for an unreachable realm.
     fn is_elsewhere(&self) -> bool {
         let realm = |name: Name| text(&name).ok()?.rsplit_once('@').map(|(_, r)| r.to_owned());
         let server = self.service.canonicalize(Some(GSS_MECH_KRB5)).ok().and_then(realm);
@@ -72,7 +72,7 @@ impl Initiator {
 pub struct Acceptor {
     context: ServerCtx,
     binding: Option<Binding>,
-    /// Whether clients have to name the connection.
+    /// Whether clients must supply a channel binding.
     is_binding_needed: bool,
 }
 
@@ -106,14 +106,14 @@ impl Acceptor {
         if !self.context.is_complete() {
             return Ok(Answer::Send(token.unwrap_or_default()));
         }
-        // MIT also accepts a client that names no channel at all, and leaves it to this flag to say so.
+        // MIT accepts a client without a channel binding and reports that only through this flag.
         let flags = self.context.flags().map_err(failed)?;
         if self.is_binding_needed && flags.bits() & GSS_C_CHANNEL_BOUND_FLAG == 0 {
-            return Err(Error::new(Refusal::OtherChannel, "the client names none".to_owned()));
+            return Err(Error::new(Refusal::OtherChannel, "no channel binding".to_owned()));
         }
-        // SPNEGO may agree on another mechanism, if the machine has one, whose names mean something else.
+        // SPNEGO may negotiate another installed mechanism, whose names are not principals.
         if self.context.mechanism().map_err(failed)? != GSS_MECH_KRB5 {
-            return Err(Error::new(Refusal::Malformed, "agreed on another mechanism".to_owned()));
+            return Err(Error::new(Refusal::Malformed, "negotiated another mechanism".to_owned()));
         }
         let principal = text(&self.context.source_name().map_err(failed)?)?;
         let until = SystemTime::now() + self.context.lifetime().map_err(failed)?;
@@ -121,7 +121,7 @@ impl Acceptor {
     }
 }
 
-/// A user's name without a realm is completed by the default one.
+/// Finds the default realm by canonicalizing a user name that has none.
 pub fn default_realm() -> Result<String> {
     let failed = |error| failure(Side::Keytab, error);
     let user = Name::new(b"user", Some(GSS_NT_USER_NAME)).map_err(failed)?;
@@ -142,7 +142,7 @@ fn text(name: &Name) -> Result<String> {
 }
 
 fn failure(side: Side, error: libgssapi::error::Error) -> Error {
-    /// MIT's text for nothing to say, before the part that says it.
+    /// MIT's generic prefix before the actual cause.
     const EMPTY: &str = "Unspecified GSS failure.  Minor code may provide more information (";
     let detail = error.to_string();
     let cause = detail.strip_prefix(EMPTY).and_then(|cause| cause.strip_suffix(')'));

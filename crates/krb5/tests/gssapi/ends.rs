@@ -1,11 +1,11 @@
-//! The ends of a connection, and what they say.
+//! Helper processes that each run one side of an exchange.
 
 use crate::kdc::Kdc;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
-/// A process that is one end. It ends with its value.
+/// A process that runs one side. It is killed on drop.
 pub struct End {
     process: Child,
     ear: Option<ChildStdin>,
@@ -14,9 +14,9 @@ pub struct End {
 
 #[derive(Debug)]
 pub enum Said {
-    /// A token for the other end, which may be empty.
+    /// A token for the peer, possibly empty.
     Send(String),
-    /// It knows the other end: who that is and for how many seconds, if it is a client.
+    /// The peer is authenticated. For a client: its principal and the ticket lifetime in seconds.
     Done(String, Option<u32>),
     Refused(String),
 }
@@ -27,24 +27,24 @@ impl End {
         End::with(kdc, &kdc.path("krb5.conf"), arguments)
     }
 
-    /// With another configuration than the Kerberos server's.
+    /// Starts one with a custom `krb5.conf`.
     pub fn with(kdc: &Kdc, configuration: &Path, arguments: &[&str]) -> End {
         let mut command = kdc.command(env!("CARGO_BIN_EXE_dfs-krb5-peer"));
         command.env("KRB5_CONFIG", configuration).args(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = command.spawn().expect("the end starts");
+        let mut process = command.spawn().expect("the peer starts");
         let ear = process.stdin.take();
         let mouth = BufReader::new(process.stdout.take().expect("stdout is a pipe"));
         End { process, ear, mouth }
     }
 
-    /// Gives it a token.
+    /// Sends it a token.
     pub fn hear(&mut self, token: &str) {
-        // One that has refused already does not listen any more.
+        // The process may already have rejected the exchange and exited.
         let _ = self.ear.as_mut().map(|ear| writeln!(ear, "{token}"));
     }
 
-    /// Waits for what it says next.
+    /// Reads its next output line.
     pub fn says(&mut self) -> Said {
         let mut line = String::new();
         self.mouth.read_line(&mut line).expect("its output is text");
@@ -56,11 +56,11 @@ impl End {
                 Said::Done(client.to_owned(), seconds.parse().ok())
             }
             "refused" => Said::Refused(rest.to_owned()),
-            _ => panic!("the end ended with {line:?}"),
+            _ => panic!("the peer exited with {line:?}"),
         }
     }
 
-    /// Its last word, as `done alice@REALM` or `refused Expired`, when nothing more is said to it.
+    /// Closes its input and returns its result, such as `done alice@REALM` or `refused Expired`.
     pub fn end(mut self) -> String {
         self.ear = None;
         loop {
@@ -74,7 +74,7 @@ impl End {
 
 impl Drop for End {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -91,8 +91,8 @@ impl std::fmt::Display for Said {
     }
 }
 
-/// Passes tokens between both until each is done or one refuses. The last words of client and server;
-/// of one that waits for the other when that refuses, nothing.
+/// Relays tokens until both sides are done or one fails. Returns the results of client and server;
+/// the result of a side that was still waiting is empty.
 pub fn exchange(mut client: End, mut server: End) -> (String, String) {
     let (mut last, mut from_client) = ([String::new(), String::new()], true);
     while last.iter().any(String::is_empty) {
@@ -103,7 +103,8 @@ pub fn exchange(mut client: End, mut server: End) -> (String, String) {
             match speaker.says() {
                 Said::Send(token) => {
                     listener.hear(&token);
-                    // Who is done says so right after its last token, and the other is still to speak.
+                    // A side reports `done` right after its last token, and the peer has yet to
+                    // reply.
                 }
                 said => {
                     *own = said.to_string();

@@ -1,4 +1,4 @@
-//! Clients of HTTP, which bring tokens of SPNEGO.
+//! HTTP clients with SPNEGO tokens.
 
 use crate::ends::{End, Said};
 use crate::{SERVER, realm, token};
@@ -10,7 +10,7 @@ use std::net::TcpListener;
 use std::process::Stdio;
 
 #[test]
-fn http_clients_may_name_their_connection_but_no_other() {
+fn http_channel_binding_is_optional_but_must_match() {
     let kdc = realm();
     kdc.service("HTTP/files.one.test", &kdc.path("keytab"));
     let http = "HTTP@files.one.test";
@@ -27,9 +27,9 @@ fn http_clients_may_name_their_connection_but_no_other() {
     }
 }
 
-/// The header of a real client goes in as it comes, and the answer satisfies it.
+/// A real client's header is accepted unchanged, and the client accepts the reply.
 #[test]
-fn http_acceptor_knows_who_runs_curl() {
+fn http_acceptor_authenticates_curl() {
     let kdc = realm();
     kdc.service("HTTP/files.one.test", &kdc.path("keytab"));
     let features = kdc.command("curl").arg("--version").output();
@@ -78,5 +78,5 @@ fn http_acceptor_knows_who_runs_curl() {
 
     let mut again = End::new(&kdc, &["http", "-", "-"]);
     again.hear(&sent);
-    assert_eq!(again.end(), "refused Other", "the numbers of SPNEGO do not tell a replay");
+    assert_eq!(again.end(), "refused Other", "SPNEGO status codes do not identify a replay");
 }

@@ -1,4 +1,4 @@
-//! `dfs login --krb5` and curl(1) at a secured server.
+//! `dfs login --krb5` and curl(1) against a server with authentication enabled.
 
 use crate::LONG;
 use crate::site::Site;
@@ -6,7 +6,7 @@ use std::fs;
 use std::process::Output;
 
 #[test]
-fn ticket_lets_a_user_in_as_himself() {
+fn ticket_authenticates_its_user() {
     let site = Site::start();
     for who in ["daemon", "stranger"] {
         site.kdc.user(who);
@@ -18,7 +18,7 @@ fn ticket_lets_a_user_in_as_himself() {
     let entered = site.dfs("daemon", "login --krb5");
     assert!(said(&entered).contains("knows you as daemon@ONE.TEST"), "{entered:?}");
     assert!(site.dfs("daemon", "ls").status.success());
-    // The root directory is that of root.
+    // The root directory is owned by root.
     let refused = site.dfs("daemon", "mkdir d");
     assert!(said(&refused).contains("permission denied"), "{refused:?}");
     let refused = site.dfs("stranger", "login --krb5");
@@ -46,7 +46,7 @@ fn curl_acts_as_the_user_of_its_ticket() {
     };
     assert!(curl("daemon", &[], "/v1/auth").contains("\"name\":\"daemon@ONE.TEST\""));
     assert!(curl("daemon", &[], "/v1/list/").ends_with(" 200"));
-    // The root directory is that of root, and the page of operators not his.
+    // The root directory is owned by root, and the member list is for administrators.
     let upload = ["-T", home.to_str().expect("temporary folders are UTF-8")];
     assert!(curl("daemon", &upload, "/v1/files/f").ends_with(" 403"));
     assert!(curl("daemon", &[], "/v1/auth/members").ends_with(" 403"));

@@ -1,4 +1,4 @@
-//! Both ends against a real Kerberos server, each in a process of its own.
+//! Client and server, in separate processes, against a real KDC.
 #![cfg(feature = "gssapi")]
 
 mod ends;
@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const SERVER: &str = "files.one.test";
-/// Long enough that no test sees the end of a ticket that it does not wait for.
+/// A ticket lifetime in seconds that outlasts every test.
 const LONG: u32 = 3600;
 
-/// What it is, the arguments of client and server, and their last words.
+/// The description, the client and server arguments, and their expected results.
 type Case<'a> = (&'a str, &'a [&'a str], &'a [&'a str], &'a str, &'a str);
 
 /// A realm with a server, and `alice`, who has a ticket in the default cache.
@@ -31,7 +31,7 @@ fn realm() -> Kdc {
 }
 
 #[test]
-fn ends_know_each_other_or_what_is_wrong() {
+fn exchange_authenticates_both_sides_or_reports_the_reason() {
     let kdc = realm();
     kdc.user("bob@TWO.TEST");
     kdc.kinit("bob@TWO.TEST", LONG, &kdc.path("bob"));
@@ -67,7 +67,7 @@ fn ends_know_each_other_or_what_is_wrong() {
 }
 
 #[test]
-fn user_of_a_trusted_realm_is_named_with_it() {
+fn user_of_a_trusted_realm_keeps_its_realm() {
     let kdc = realm();
     kdc.trust("TWO.TEST", "ONE.TEST");
     kdc.user("alice@TWO.TEST");
@@ -81,13 +81,13 @@ fn user_of_a_trusted_realm_is_named_with_it() {
 }
 
 #[test]
-fn acceptor_says_until_when_the_ticket_is_good() {
+fn acceptor_reports_ticket_expiry() {
     let kdc = realm();
     let mut server = End::new(&kdc, &["accept", "-", "A"]);
     server.hear(&token(&kdc, &["initiate", SERVER, "-", "A"]));
     assert!(matches!(server.says(), Said::Send(_)));
     let Said::Done(_, Some(seconds)) = server.says() else { panic!("not accepted") };
-    // Five minutes of clock skew are granted; some of the hour is over.
+    // Five minutes of clock skew are added, and part of the hour has passed.
     assert!((LONG..=LONG + 300).contains(&seconds), "{seconds} s");
 }
 
@@ -98,7 +98,7 @@ fn default_realm_is_that_of_the_configuration() {
 }
 
 #[test]
-fn token_that_comes_again_is_refused() {
+fn replayed_token_is_refused() {
     let kdc = realm();
     let token = token(&kdc, &["initiate", SERVER, "-", "A"]);
     for expected in ["done alice@ONE.TEST", "refused Replayed"] {
@@ -121,7 +121,7 @@ fn ticket_for_an_old_key_is_refused() {
 }
 
 #[test]
-fn server_that_passes_on_a_proof_is_not_believed() {
+fn relayed_server_proof_is_refused() {
     let kdc = realm();
     let mut client = End::new(&kdc, &["initiate", SERVER, "-", "A"]);
     assert!(matches!(client.says(), Said::Send(_)));
@@ -133,7 +133,7 @@ fn server_that_passes_on_a_proof_is_not_believed() {
 }
 
 #[test]
-fn what_is_too_old_is_refused() {
+fn expired_tickets_and_stale_tokens_are_refused() {
     let kdc = realm();
     let (short, unused) = (kdc.path("short"), kdc.path("unused"));
     kdc.kinit("alice", 4, &short);
@@ -143,11 +143,11 @@ fn what_is_too_old_is_refused() {
     let made = Instant::now();
     while kdc.command("klist").arg("-s").arg(&unused).status().expect("klist runs").success() {
         assert!(made.elapsed() < Duration::from_secs(60), "the ticket does not expire");
-        // Nothing tells of the end of a ticket.
+        // Ticket expiry can only be polled.
         std::thread::sleep(Duration::from_millis(50));
     }
-    // To a server that allows one second, a token that was on its way for longer looks as one from a
-    // machine with a slow clock. It has to be more than a whole second, and so has the ticket's end.
+    // With one second of allowed skew, a delayed token looks like one from a slow clock. Both the
+    // delay and the time since expiry must exceed a whole second.
     let strict = kdc.configuration("strict.conf", "clockskew = 1");
     std::thread::sleep(Duration::from_millis(2100));
     let client = End::new(&kdc, &["initiate", SERVER, &text(&unused), "A"]);
@@ -160,7 +160,7 @@ fn what_is_too_old_is_refused() {
 }
 
 #[test]
-fn realm_whose_server_is_away_is_said_so() {
+fn unreachable_kdc_is_reported() {
     let mut kdc = realm();
     kdc.stop();
     let client = End::new(&kdc, &["initiate", SERVER, "-", "A"]);
@@ -168,7 +168,7 @@ fn realm_whose_server_is_away_is_said_so() {
 }
 
 #[test]
-fn bytes_that_are_no_token_are_refused() {
+fn malformed_tokens_are_refused() {
     let kdc = realm();
     let token = token(&kdc, &["initiate", SERVER, "-", "A"]);
     // Two digits are a byte.
@@ -181,7 +181,7 @@ fn bytes_that_are_no_token_are_refused() {
     }
 }
 
-/// The first token of a client of which nothing more is heard.
+/// Returns a client's first token and abandons the exchange.
 fn token(kdc: &Kdc, client: &[&str]) -> String {
     let Said::Send(token) = End::new(kdc, client).says() else { panic!("{client:?}: no token") };
     token

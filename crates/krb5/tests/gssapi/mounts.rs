@@ -1,4 +1,4 @@
-//! Real mounts with `sec=krb5` and `multiuser`. Their users are those that every machine has.
+//! Real mounts with `sec=krb5` and `multiuser`, using standard system accounts.
 
 use crate::LONG;
 use crate::site::{Site, until};
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-/// Seconds of a ticket whose end is waited for.
+/// The lifetime in seconds of a ticket that a test lets expire.
 const SHORT: u32 = 12;
 
 /// A mount with its daemon, which is killed in the end.
@@ -20,7 +20,7 @@ struct Mount(PathBuf, Child);
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.1.kill();
         let _ = self.1.wait();
         let _ = nix::mount::umount2(&self.0, nix::mount::MntFlags::MNT_DETACH);
@@ -33,7 +33,7 @@ fn user(name: &str) -> (u32, u32) {
 }
 
 impl Site {
-    /// With a home for `daemon` and one for `bin`, and the mount `all` of a machine that may do everything.
+    /// Starts a site with homes for `daemon` and `bin`, and the mount `all` with root access.
     fn with_homes() -> (Site, Mount) {
         dfs_fixtures::require_mounts();
         let site = Site::start();
@@ -61,7 +61,7 @@ impl Site {
         mount
     }
 
-    /// The mount `lab` of a machine that may do nothing by itself.
+    /// Mounts `lab` with a machine identity that maps to `nobody`.
     fn shared(&self) -> Mount {
         self.mount(
             "lab",
@@ -99,24 +99,24 @@ impl Site {
 }
 
 #[test]
-fn mount_acts_as_the_user_of_its_ticket_and_goes_on_with_the_next_one() {
+fn mount_acts_as_ticket_user_and_continues_after_renewal() {
     let (site, _all) = Site::with_homes();
     site.kdc.kinit("daemon", SHORT, &site.kdc.path("ccache"));
-    let _his = site.mount("his", "sec=krb5");
-    assert_eq!(site.says("root", "touch his/daemon/f; stat -c %U all/daemon/f"), "daemon\n");
-    assert!(site.refuses("root", "ls his/bin"));
-    until("the ticket has ended", || site.administer("clients").contains("ended"));
-    // The server looks at all who are connected when there is news, and else each minute.
+    let _own = site.mount("own", "sec=krb5");
+    assert_eq!(site.says("root", "touch own/daemon/f; stat -c %U all/daemon/f"), "daemon\n");
+    assert!(site.refuses("root", "ls own/bin"));
+    until("the ticket has expired", || site.administer("clients").contains("ended"));
+    // The server rechecks connections when the member list changes, and otherwise every minute.
     site.administer("invite news");
     site.kdc.kinit("daemon", LONG, &site.kdc.path("ccache"));
-    until("the new ticket is shown", || !site.administer("clients").contains("ended"));
-    until("he is back", || {
-        site.shell("root", "mkdir his/daemon/d").output().unwrap().status.success()
+    until("the new ticket is presented", || !site.administer("clients").contains("ended"));
+    until("access is restored", || {
+        site.shell("root", "mkdir own/daemon/d").output().unwrap().status.success()
     });
 }
 
 #[test]
-fn users_of_one_mount_act_by_their_own_tickets_and_are_nobody_without() {
+fn multiuser_mount_uses_each_users_ticket_or_nobody() {
     let (site, _all) = Site::with_homes();
     let _lab = site.shared();
     let make = "cd all/daemon; umask 77; head -c 5000000 /dev/urandom > large; setfattr -n user.a -v b large .";
@@ -131,9 +131,9 @@ fn users_of_one_mount_act_by_their_own_tickets_and_are_nobody_without() {
     }
     site.kinit("daemon", LONG);
     let work = "cmp lab/daemon/large all/daemon/large; cd lab/daemon; getfattr --only-values -n user.a large .
-        mkdir -m 777 open; echo his > open/f; cp -p large copy; flock copy mv copy moved; cmp large ../../all/daemon/moved";
+        mkdir -m 777 open; echo own > open/f; cp -p large copy; flock copy mv copy moved; cmp large ../../all/daemon/moved";
     assert_eq!(site.says("daemon", work), "bb");
-    // The kernel would let root do all of it, with what it knows by now.
+    // The kernel would allow root all of this from its cache.
     for script in [
         "cat open/f",
         "cat large",
@@ -154,7 +154,7 @@ fn users_of_one_mount_act_by_their_own_tickets_and_are_nobody_without() {
 }
 
 #[test]
-fn user_of_a_shared_mount_outlives_kills_but_not_his_revocation() {
+fn multiuser_access_survives_kills_but_not_revocation() {
     let (mut site, _all) = Site::with_homes();
     let lab = site.shared();
     site.kinit("daemon", LONG);
@@ -174,26 +174,26 @@ fn user_of_a_shared_mount_outlives_kills_but_not_his_revocation() {
     site.says("daemon", "echo again >> lab/daemon/f");
     assert_eq!(site.says("root", "cat all/daemon/f"), "before\nafter\nagain\n");
     site.administer("revoke daemon@ONE.TEST");
-    until("he is nobody", || site.refuses("daemon", "mktemp -p lab/daemon"));
-    // A machine has one cache and one lease for all: it cannot keep one of its users from writing.
+    until("access is denied", || site.refuses("daemon", "mktemp -p lab/daemon"));
+    // All users of a mount share one cache and lease, so read-only users cannot be enforced.
     site.administer("invite bin@ONE.TEST --certified --as bin --read-only");
     site.kinit("bin", LONG);
     assert!(site.refuses("bin", "touch lab/bin/f"));
 }
 
 #[test]
-fn user_of_a_shared_mount_is_nobody_when_his_ticket_has_ended() {
+fn multiuser_user_is_nobody_after_ticket_expiry() {
     let (site, _all) = Site::with_homes();
     let _lab = site.shared();
     site.kinit("daemon", SHORT);
     site.says("daemon", "echo cached > lab/daemon/f");
-    until("he is nobody", || site.refuses("daemon", "cat lab/daemon/f"));
+    until("access is denied", || site.refuses("daemon", "cat lab/daemon/f"));
     site.kinit("daemon", LONG);
     assert_eq!(site.says("daemon", "cat lab/daemon/f"), "cached\n");
 }
 
 #[test]
-fn regression_user_is_revoked_also_while_another_member_is_damaged() {
+fn regression_revocation_works_while_another_member_is_corrupt() {
     let (site, _all) = Site::with_homes();
     let _lab = site.shared();
     site.kinit("daemon", LONG);
@@ -201,6 +201,6 @@ fn regression_user_is_revoked_also_while_another_member_is_damaged() {
     site.says("daemon", "touch lab/daemon/f");
     fs::write(site.kdc.path("data/security/members/other"), "damaged").unwrap();
     site.administer("revoke daemon@ONE.TEST");
-    until("he is nobody", || site.refuses("daemon", "mktemp -p lab/daemon"));
-    assert!(shown.elapsed() < TICKET_SHOWN_EVERY, "only the mount has refused him");
+    until("access is denied", || site.refuses("daemon", "mktemp -p lab/daemon"));
+    assert!(shown.elapsed() < TICKET_SHOWN_EVERY, "refused by the mount, not the server");
 }

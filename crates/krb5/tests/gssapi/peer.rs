@@ -1,8 +1,9 @@
-//! One end of a connection.
+//! A test helper that runs one side of an exchange.
 //!
-//! `dfs-krb5-peer` with `initiate HOST CCACHE BINDING`, `accept KEYTAB BINDING` or `http KEYTAB BINDING`.
-//! `stranger SERVICE@HOST BINDING` sends one token as another program would, for any service; `realm` says the default one. `-` is the
-//! default cache or keytab, and no binding. Tokens go in and out as lines of hexadecimal digits.
+//! Usage: `dfs-krb5-peer` with `initiate HOST CCACHE BINDING`, `accept KEYTAB BINDING` or
+//! `http KEYTAB BINDING`. `stranger SERVICE@HOST BINDING` sends one token for any service, as a
+//! third-party client would. `realm` prints the default realm. `-` means the default cache or
+//! keytab, or no binding. Tokens are lines of hex digits.
 
 use dfs_core::hex;
 use dfs_krb5::{Acceptor, Answer, Binding, Error, Initiator, Step, default_realm};
@@ -65,7 +66,7 @@ fn accept(acceptor: Result<Acceptor, Error>) -> Result<(), Error> {
     }
 }
 
-/// Says its first token only: one that an [`Initiator`] would not make.
+/// Prints only a first token, of a kind that an [`Initiator`] would not create.
 fn stranger(service: &str, binding: &str) {
     let service = Name::new(service.as_bytes(), Some(GSS_NT_HOSTBASED_SERVICE)).expect("a name");
     let mut context =

@@ -1,4 +1,4 @@
-//! A secured server that takes tickets. The programs are those of the workspace, built before.
+//! A server with Kerberos authentication. The workspace's programs must already be built.
 
 use crate::kdc::Kdc;
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// The server, and the programs beside each other in the folder of its KDC.
+/// The server, with all programs installed in the KDC's directory.
 pub struct Site {
     pub kdc: Kdc,
     server: Option<Child>,
@@ -22,19 +22,19 @@ impl Drop for Site {
     }
 }
 
-/// Puts a program into the folder, where it finds the others beside it.
+/// Installs a program in `folder`, where it finds its sibling programs.
 fn install(program: &Path, folder: &Path) {
     let to = folder.join(program.file_name().expect("a program has a name"));
     let linked = fs::hard_link(program, &to).or_else(|_| fs::copy(program, &to).map(drop));
     linked.unwrap_or_else(|e| panic!("{}: {e}: cargo build --workspace", program.display()));
 }
 
-/// Waits for what tells nobody when it has happened.
+/// Polls until the condition holds.
 pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < Duration::from_secs(120), "{what}: not in time");
-        // Looks again soon.
+        assert!(begun.elapsed() < Duration::from_secs(120), "{what}: timed out");
+        // Poll interval.
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -61,7 +61,7 @@ impl Site {
 
     fn kill(&mut self) {
         if let Some(mut server) = self.server.take() {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ = server.kill();
             let _ = server.wait();
         }
@@ -71,7 +71,7 @@ impl Site {
     pub fn restart(&mut self) {
         self.kill();
         let mut server = self.kdc.command(self.kdc.path("dfs-server"));
-        // A ticket counts for so long after its end.
+        // A ticket stays valid for this long after it expires.
         let own = self.kdc.configuration("server.conf", "clockskew = 10");
         // Kerberos skips a file that does not exist.
         let files = std::env::join_paths([self.kdc.path("rules.conf"), own]);
@@ -88,7 +88,7 @@ impl Site {
         format!("localhost:{}", self.port)
     }
 
-    /// What a command of `dfs-server` prints.
+    /// Runs a `dfs-server` command and returns its output.
     pub fn administer(&self, line: &str) -> String {
         let mut command = self.kdc.command(self.kdc.path("dfs-server"));
         let output =
@@ -98,7 +98,7 @@ impl Site {
         String::from_utf8_lossy(&output.stdout).trim().into()
     }
 
-    /// Runs `dfs` for somebody with a ticket in this cache.
+    /// Runs `dfs` with the ticket cache named `who`.
     pub fn dfs(&self, who: &str, line: &str) -> Output {
         let mut command = self.kdc.command(self.kdc.path("dfs"));
         command.env("KRB5CCNAME", self.kdc.path(who)).env("DFS_SERVER", self.address());

@@ -1,9 +1,9 @@
-//! A real Kerberos server (MIT) for tests, on a port of the loopback, with all its files in a
-//! temporary folder. It touches neither this machine's configuration nor the environment of the
-//! calling process: programs that shall use it are started with [`Kdc::command`].
+//! A real MIT KDC for tests, on a loopback port and in a temporary directory. It changes neither
+//! the system configuration nor the caller's environment: start programs that use it with
+//! [`Kdc::command`].
 //!
-//! Other tests of the workspace take it in by
-//! `#[path = "../../crates/krb5/tests/kdc/mod.rs"] mod kdc;` and need `tempfile`.
+//! Other tests include it with `#[path = "../../crates/krb5/tests/kdc/mod.rs"] mod kdc;` and need
+//! `tempfile`.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -15,21 +15,21 @@ use std::time::{Duration, Instant};
 
 /// The password of every user that [`Kdc::user`] makes.
 const PASSWORD: &str = "correct horse";
-/// How long the server may take until it answers.
+/// The startup timeout.
 const START_MAX: Duration = Duration::from_secs(30);
 /// Another program may take the port that was free a moment ago.
 const PORTS_TRIED: usize = 5;
-/// What is run here, and the packages that have it.
+/// The required programs and their Debian packages.
 const PROGRAMS: [(&str, &str); 4] = [
     ("krb5kdc", "krb5-kdc"),
     ("kdb5_util", "krb5-kdc"),
     ("kadmin.local", "krb5-admin-server"),
     ("kinit", "krb5-user"),
 ];
-/// Servers of the system, which are not in the path of every user.
+/// System directories that may be missing from `PATH`.
 const FOLDERS: [&str; 5] = ["/usr/sbin", "/usr/bin", "/sbin", "/usr/local/sbin", "/usr/local/bin"];
 
-/// A running server. Its end is the end of the process and of the folder.
+/// A running KDC. Dropping it kills the process and removes the directory.
 pub struct Kdc {
     folder: tempfile::TempDir,
     realms: Vec<String>,
@@ -38,8 +38,8 @@ pub struct Kdc {
 }
 
 impl Kdc {
-    /// Starts a server for these realms, of which the first is the default. The names of hosts below
-    /// the realm's name in lower case belong to it: `files.one.test` to `ONE.TEST`.
+    /// Starts a KDC for these realms; the first is the default. Hosts map to realms by domain:
+    /// `files.one.test` belongs to `ONE.TEST`.
     ///
     /// Skips the test if the programs are not installed.
     pub fn start(realms: &[&str]) -> Kdc {
@@ -69,7 +69,7 @@ impl Kdc {
         panic!("no port for the Kerberos server after {PORTS_TRIED} attempts");
     }
 
-    /// A program that finds this server, and no ticket, keytab or replay cache of this machine.
+    /// A command that uses this KDC and none of the system's tickets, keytabs or replay caches.
     pub fn command(&self, program: impl AsRef<Path>) -> Command {
         let program = program.as_ref();
         let mut command = Command::new(find(&program.to_string_lossy()).unwrap_or(program.into()));
@@ -95,18 +95,18 @@ impl Kdc {
         path
     }
 
-    /// Makes a user, `alice` or `alice@REALM`.
+    /// Creates a user, `alice` or `alice@REALM`.
     pub fn user(&self, principal: &str) {
         self.administer(principal, &format!("addprinc -pw \"{PASSWORD}\" {principal}"));
     }
 
-    /// Makes a service, `dfs/HOST`, and puts its key into a keytab.
+    /// Creates a service, `dfs/HOST`, and writes its key to a keytab.
     pub fn service(&self, principal: &str, keytab: &Path) {
         self.administer(principal, &format!("addprinc -randkey {principal}"));
         self.renew_key(principal, keytab);
     }
 
-    /// Gives a service a new key and puts that into a keytab. Tickets from before are for the old one.
+    /// Rotates a service's key and writes it to a keytab. Existing tickets use the old key.
     pub fn renew_key(&self, principal: &str, keytab: &Path) {
         self.administer(principal, &format!("ktadd -k {} {principal}", keytab.display()));
     }
@@ -120,7 +120,7 @@ impl Kdc {
         }
     }
 
-    /// Gets a ticket that is good for `seconds` and puts it into a cache.
+    /// Writes a ticket that is valid for `seconds` to a cache.
     pub fn kinit(&self, principal: &str, seconds: u32, ccache: &Path) {
         let lifetime = format!("{seconds}s");
         let mut command = self.command("kinit");
@@ -131,10 +131,10 @@ impl Kdc {
         assert!(child.wait().expect("kinit ends").success(), "kinit {principal}");
     }
 
-    /// Ends the server; its files stay.
+    /// Stops the KDC and keeps its files.
     pub fn stop(&mut self) {
         if let Some(mut server) = self.server.take() {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ = server.kill();
             let _ = server.wait();
         }
@@ -143,7 +143,7 @@ impl Kdc {
     fn administer(&self, principal: &str, query: &str) {
         let realm = principal.split_once('@').map_or(self.realms[0].as_str(), |(_, realm)| realm);
         let output = self.run(self.command("kadmin.local").args(["-r", realm, "-q", query]));
-        // It also ends well when it could not do what it was asked.
+        // `kadmin.local` exits with 0 even if the query fails.
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(!errors.contains("while"), "kadmin.local {query}: {errors}");
     }
@@ -155,9 +155,9 @@ impl Kdc {
         output
     }
 
-    /// Starts the server; false if it ended at once, as when its port is taken.
+    /// Starts the KDC. Returns false if it exits immediately, as when its port is taken.
     fn serve(&mut self) -> bool {
-        let log = fs::File::create(self.path("kdc.out")).expect("a file for what it says");
+        let log = fs::File::create(self.path("kdc.out")).expect("the log file is created");
         let mut command = self.command("krb5kdc");
         command.arg("-n");
         for realm in &self.realms {
@@ -174,7 +174,7 @@ impl Kdc {
             if TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).is_ok() {
                 return true;
             }
-            // Looks again soon: there is nothing that could tell of the open port.
+            // The port can only be polled.
             std::thread::sleep(Duration::from_millis(5));
         }
         panic!("krb5kdc: {}", fs::read_to_string(self.path("kdc.out")).unwrap_or_default());
@@ -231,7 +231,7 @@ fn free_port() -> u16 {
     }
 }
 
-/// Where a program is; one that is given with its path is where that says.
+/// Finds a program in `PATH` or [`FOLDERS`]. An absolute path is used as it is.
 fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(FOLDERS.map(PathBuf::from));

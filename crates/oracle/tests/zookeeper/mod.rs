@@ -1,7 +1,7 @@
-//! A real ZooKeeper for tests, on a port of the loopback, with its files in a temporary folder.
+//! A real ZooKeeper for tests, on a loopback port and in a temporary directory.
 //!
-//! Other tests of the workspace take it in by `#[path = "../../crates/oracle/tests/zookeeper/mod.rs"] mod zookeeper;` and
-//! need `tempfile`.
+//! Other tests include it with `#[path = "../../crates/oracle/tests/zookeeper/mod.rs"] mod
+//! zookeeper;` and need `tempfile`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,9 +9,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Where Debian has it, with what it stands on.
+/// Where Debian installs ZooKeeper and its dependencies.
 const JARS: &str = "/usr/share/java";
-/// How long the server may take until it answers.
+/// The startup timeout.
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// A running server.
@@ -43,8 +43,8 @@ impl Server {
     fn until_it_answers(&self) {
         let begun = Instant::now();
         while !self.answers() {
-            assert!(begun.elapsed() < START_MAX, "ZooKeeper answers");
-            // Asks again soon.
+            assert!(begun.elapsed() < START_MAX, "ZooKeeper did not start");
+            // Poll interval.
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -52,14 +52,14 @@ impl Server {
     fn answers(&self) -> bool {
         let Ok(mut stream) = TcpStream::connect(&self.address) else { return false };
         let mut said = String::new();
-        // While it starts it may take a connection and never close it.
+        // During startup it may accept a connection and never close it.
         stream.set_read_timeout(Some(Duration::from_secs(2))).is_ok()
             && stream.write_all(b"srvr").is_ok()
             && stream.read_to_string(&mut said).is_ok()
             && said.contains("Mode:")
     }
 
-    /// As the power does; it comes back with what it had.
+    /// Simulates a crash: the server restarts with its data.
     pub fn kill_and_restart(&mut self) {
         self.kill();
         self.restart();
@@ -83,7 +83,7 @@ impl Server {
 
     /// Kills the server.
     pub fn kill(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.server.kill();
         let _ = self.server.wait();
     }

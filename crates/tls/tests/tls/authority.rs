@@ -1,4 +1,4 @@
-//! What a server has to sign certificates.
+//! A test CA.
 
 use dfs_tls::{Identity, Key, PROTOCOL, SERVER_NAME, provider};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
@@ -11,7 +11,7 @@ use tokio_rustls::TlsAcceptor;
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// An authority as servers have one.
+/// A CA like a server's.
 pub struct Authority {
     pub certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
@@ -41,20 +41,20 @@ impl Authority {
         params.signed_by(key, &self.issuer).unwrap().der().clone()
     }
 
-    /// Somebody with a certificate.
+    /// A client identity with this key and validity period.
     pub fn identity(&self, key: Key, from: SystemTime, to: SystemTime) -> Identity {
         let pair = KeyPair::try_from(key.der()).unwrap();
         let certificate = self.sign(&[], &pair, from, to);
         Identity::new(SERVER_NAME, self.certificate.clone(), certificate, key)
     }
 
-    /// Somebody with a certificate of today.
+    /// A client identity that is currently valid.
     pub fn somebody(&self) -> Identity {
         let now = SystemTime::now();
         self.identity(Key::generate().unwrap(), now - DAY, now + DAY)
     }
 
-    /// A server whose certificate ends then; it sends that of `shown` along.
+    /// A server whose certificate expires at `until`. Its chain includes the CA `shown`.
     pub fn server(&self, until: SystemTime, shown: &Authority) -> TlsAcceptor {
         let key = KeyPair::generate().unwrap();
         let certificate = self.sign(&[SERVER_NAME], &key, until - 9 * DAY, until);

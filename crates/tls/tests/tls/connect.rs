@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio_rustls::TlsAcceptor;
 
-/// Says a word to a server; the certificate that it has seen.
+/// Sends a greeting and returns the client certificate that the server saw.
 async fn greet(
     server: &TlsAcceptor,
     client: Connector,
@@ -28,7 +28,7 @@ async fn greet(
         let mut stream = client.connect(here).await?;
         stream.write_all(b"hello").await?;
         stream.flush().await?;
-        // The server has read it.
+        // Keep the stream open until the server has read the greeting.
         Ok::<_, io::Error>(stream)
     };
     let (seen, greeted) = tokio::join!(serving, greeting);
@@ -36,7 +36,7 @@ async fn greet(
 }
 
 #[tokio::test]
-async fn identity_leads_to_its_own_server_only() {
+async fn identity_trusts_only_its_own_server() {
     let (own, other) = (Authority::new(), Authority::new());
     let (now, me) = (SystemTime::now(), own.somebody());
     let client = || Connector::of(&me).unwrap();
@@ -45,13 +45,13 @@ async fn identity_leads_to_its_own_server_only() {
     let error = greet(&other.server(now + DAY, &own), client()).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied, "{error}");
     let error = greet(&own.server(now - DAY, &own), client()).await.unwrap_err();
-    assert!(error.to_string().contains("not of today"), "{error}");
+    assert!(error.to_string().contains("expired or not yet valid"), "{error}");
     let mixed = Identity { key: Key::generate().unwrap(), ..own.somebody() };
     assert!(Connector::of(&mixed).is_err(), "the certificate is for another key");
 }
 
 #[tokio::test]
-async fn certificate_that_has_ended_is_not_shown() {
+async fn expired_certificate_is_not_presented() {
     let (own, now) = (Authority::new(), SystemTime::now());
     let old = own.identity(Key::generate().unwrap(), now - 3 * DAY, now - DAY);
     let seen = greet(&own.server(now + DAY, &own), Connector::of(&old).unwrap()).await;
@@ -59,24 +59,24 @@ async fn certificate_that_has_ended_is_not_shown() {
 }
 
 #[tokio::test]
-async fn invitation_leads_to_the_server_that_its_authority_has_signed() {
+async fn invitation_trusts_only_servers_signed_by_the_pinned_ca() {
     let (own, other) = (Authority::new(), Authority::new());
     let now = SystemTime::now();
     let client = || Connector::invited(Pin::of(&own.certificate)).unwrap();
     assert_eq!(greet(&own.server(now + DAY, &own), client()).await.unwrap(), None);
     for (server, why) in [
         (other.server(now + DAY, &other), "another authority"),
-        (other.server(now + DAY, &own), "it only shows the right one"),
+        (other.server(now + DAY, &own), "the pinned CA did not sign it"),
     ] {
         let error = greet(&server, client()).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::PermissionDenied, "{why}: {error}");
     }
     let error = greet(&own.server(now - DAY, &own), client()).await.unwrap_err();
-    assert!(error.to_string().contains("not of today"), "{error}");
+    assert!(error.to_string().contains("expired or not yet valid"), "{error}");
 }
 
 #[tokio::test]
-async fn server_that_does_not_encrypt_is_another_one() {
+async fn server_without_tls_is_refused() {
     let (here, mut there) = duplex(1 << 16);
     there.write_all(b"\0\0\x12\x04\0\0\0\0\0").await.unwrap();
     let error =
@@ -85,19 +85,19 @@ async fn server_that_does_not_encrypt_is_another_one() {
 }
 
 #[tokio::test]
-async fn what_is_flushed_can_be_read() {
+async fn flushed_data_reaches_the_peer() {
     let own = Authority::new();
     let server = own.server(SystemTime::now() + DAY, &own);
     let (here, there) = duplex(4096);
     let client = Connector::of(&own.somebody()).unwrap();
     let (client, server) = tokio::join!(client.connect(here), server.accept(there));
     let (mut client, mut server) = (client.unwrap(), server.unwrap());
-    assert_eq!(client.write(&[7; 8192]).await.unwrap(), 8192, "more than the connection takes");
+    assert_eq!(client.write(&[7; 8192]).await.unwrap(), 8192, "exceeds the pipe's buffer");
     let mut read = vec![0; 8192];
     {
         let mut flush = Box::pin(client.flush());
         let pending = poll_fn(|cx| Poll::Ready(flush.as_mut().poll(cx).is_pending())).await;
-        assert!(pending, "some of it is still here");
+        assert!(pending, "some data is still buffered");
         let (flushed, all) = tokio::join!(flush, server.read_exact(&mut read));
         flushed.unwrap();
         all.unwrap();

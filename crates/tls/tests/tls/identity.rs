@@ -17,7 +17,7 @@ fn identity_is_found_by_every_spelling_of_its_server() {
         let place = changing.place(server).unwrap();
         let key = place.key().unwrap();
         let again = place.key().unwrap();
-        assert_eq!(key.der(), again.der(), "the answer may be lost");
+        assert_eq!(key.der(), again.der(), "the key is reused after a lost reply");
         let identity = authority.identity(key, now - DAY, now + 2 * DAY);
         place.put(&identity).unwrap();
         drop(changing);
@@ -40,7 +40,7 @@ fn identity_is_found_by_every_spelling_of_its_server() {
 }
 
 #[test]
-fn identity_that_cannot_be_read_is_not_passed_over() {
+fn unreadable_identity_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let server = folder.path().join("nas:7440");
     fs::create_dir(&server).unwrap();
@@ -51,7 +51,7 @@ fn identity_that_cannot_be_read_is_not_passed_over() {
 }
 
 #[test]
-fn certificate_is_renewed_when_a_third_of_its_time_has_gone() {
+fn renewal_is_due_after_a_third_of_the_lifetime() {
     let now = SystemTime::now();
     let identity =
         |begin, end| Authority::new().identity(Key::generate().unwrap(), now - begin, now + end);

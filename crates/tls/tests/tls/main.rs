@@ -1,4 +1,4 @@
-//! Who is at the ends of a connection.
+//! Tests of TLS connections and stored identities.
 
 mod authority;
 mod connect;
