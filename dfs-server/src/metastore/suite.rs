@@ -1,4 +1,4 @@
-//! What every metadata store must do: one suite, run against each of them.
+//! The conformance suite that every metadata store must pass.
 
 use super::rows::{COOKIES_PER_HASH, Dentry, Inode, LostRow, SessionRow, Stripe};
 use super::{Batch, Durability, MemoryStore, MetaStore, Overlay, Read};
@@ -11,7 +11,7 @@ use dfs_core::time::Timestamp;
 use dfs_core::{Code, Fence, Ino, OpId, Seq, SessionId};
 use proptest::prelude::*;
 
-/// Numbers that rows are keyed by: few, so that batches meet, and on both sides of the sign.
+/// Row keys: few, so that batches overlap, and on both sides of the sign bit.
 const NUMBERS: [u64; 6] = [0, 1, 7, i64::MAX as u64, 1 << 63, u64::MAX];
 const CONFIG: [&str; 2] = ["next_ino", "next_ver"];
 
@@ -130,7 +130,7 @@ pub(super) fn batch() -> impl Strategy<Value = Batch> {
     })
 }
 
-/// Fails unless every read of `a` and `b` answers the same.
+/// Asserts that every read returns the same result from `a` and `b`.
 fn assert_reads_equal(a: &dyn Read, b: &dyn Read) {
     let singly: Result<Vec<_>, _> = NUMBERS.iter().map(|x| b.inode(Ino(*x))).collect();
     assert_eq!(a.inode_batch(&NUMBERS.map(Ino)), singly, "a batch of inodes");
@@ -187,7 +187,7 @@ fn assert_counts_equal(a: &dyn MetaStore, b: &dyn MetaStore) {
     assert_eq!(references(a), references(b));
 }
 
-/// Fails unless `a` and `b` hold the same.
+/// Asserts that `a` and `b` have the same contents.
 pub(crate) fn assert_equal(a: &dyn MetaStore, b: &dyn MetaStore) {
     assert_reads_equal(a, b);
     assert_counts_equal(a, b);
@@ -233,12 +233,12 @@ pub(crate) fn whole_tree() -> Batch {
     batch
 }
 
-/// Runs every check against new stores of `new`; what it returns beside a store is kept alive.
+/// Runs every check on a fresh store from `new`. The second value of `new` is kept alive.
 pub(super) fn run<K>(new: impl Fn() -> (Box<dyn MetaStore>, K)) {
     run_with(24, new);
 }
 
-/// The same with so many random lists of batches.
+/// Like [`run`], with `cases` random sequences of batches.
 pub(super) fn run_with<K>(cases: u32, new: impl Fn() -> (Box<dyn MetaStore>, K)) {
     batches_equal_the_model(cases, &new);
     stale_epoch_is_refused(&*new().0);

@@ -1,24 +1,24 @@
-//! Tells of changes that have happened, to whoever watches.
+//! Broadcasts committed changes to watchers.
 
 use dfs_core::hub::Item;
 use std::sync::Arc;
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::broadcast::{Receiver, Sender};
 
-/// Changes that may wait for a slow listener; one that falls back further is told so.
+/// Maximum backlog of a listener. One that falls further behind is told that it missed changes.
 const QUEUE: usize = 16_384;
 
-/// Changes that a listener is told at a time.
+/// Maximum number of changes delivered in one call.
 const AT_ONCE: usize = 1000;
 
-/// What one change was about.
+/// The items that one change affected.
 pub type Told = Arc<[Item]>;
 
-/// Hears of changes.
+/// A subscription to changes.
 pub struct Listener(Receiver<Told>);
 
 impl Listener {
-    /// The next changes, as many as there are. `None`: some were missed.
+    /// Waits for changes and returns those available. `None` if some were missed.
     pub async fn next(&mut self) -> Option<Vec<Told>> {
         let mut all = vec![self.0.recv().await.ok()?];
         while all.len() < AT_ONCE {
@@ -32,7 +32,7 @@ impl Listener {
     }
 }
 
-/// The listeners.
+/// The sending side of the broadcast.
 pub struct Changes(Sender<Told>);
 
 impl Default for Changes {
@@ -42,15 +42,15 @@ impl Default for Changes {
 }
 
 impl Changes {
-    /// Hears of every change from now on.
+    /// Subscribes to all future changes.
     pub fn listen(&self) -> Listener {
         Listener(self.0.subscribe())
     }
 
-    /// A change has happened. Also who began to listen while it was under way has to hear of it: what he has
-    /// read may be what was there before.
+    /// Broadcasts a completed change. Listeners that subscribed while it was in flight receive it
+    /// too, because they may have read the previous state.
     pub(super) fn tell(&self, told: Told) {
-        // Nobody listens.
+        // An error only means that there are no listeners.
         let _ = self.0.send(told);
     }
 }

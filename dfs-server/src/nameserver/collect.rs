@@ -1,5 +1,5 @@
-//! The name server's part of garbage collection: it frees inodes without names, and tells the
-//! collector what holds an object.
+//! The name server's part of garbage collection: it frees unlinked inodes, and tells the collector
+//! what holds an object.
 
 use super::NameServer;
 use super::committer::{CountEdit, Work};
@@ -146,13 +146,13 @@ impl NameServer {
         }
     }
 
-    /// A program is going to write a file at the file stores under this number.
+    /// Records that a path API client will write a file to the file stores under this version.
     pub fn expect_file(&self, born: u64) {
         let now = self.clock.now();
         self.lock().uploads.expect(born, now);
     }
 
-    /// It has its name.
+    /// Records that the expected file has been committed.
     pub fn file_arrived(&self, born: u64) {
         self.lock().uploads.arrived(born);
     }
@@ -166,8 +166,7 @@ impl NameServer {
         Ok(())
     }
 
-    /// Removes an inode that has no name and no open handle left. If that fails it is tried again
-    /// at the next start.
+    /// Removes an unlinked inode that is no longer open. After a failure, the next start retries.
     pub fn free_orphan(&self, ino: Ino) {
         let work = Work::Op {
             op: Arc::new(FreeOrphan { ino }),
@@ -182,17 +181,17 @@ impl NameServer {
         });
     }
 
-    /// Whether an inode without names is there that nobody has open and that nothing will free.
+    /// Whether an inode has leaked: it is unlinked and not open, but not scheduled to be freed.
     pub async fn is_forgotten(self: &Arc<Self>, ino: Ino) -> Result<bool> {
         if self.lock().hub.is_orphan(ino) {
             return Ok(false);
         }
-        // Who has just removed it says so when that is done.
+        // An in-flight unlink registers the orphan when it completes.
         self.settled(ino).await?;
         if self.lock().hub.is_orphan(ino) {
             return Ok(false);
         }
-        // It may be on its way out: then it is gone after that.
+        // Wait for a removal that may already be queued.
         self.flush().await?;
         Ok(self.store.inode(ino)?.is_some_and(|row| row.attr.nlink == 0))
     }

@@ -1,5 +1,6 @@
-//! Background compaction (PROTOCOL 4.2). [`compaction`] decides what pays; this module decides when,
-//! and copies the data. Compaction changes no byte and no version, so clients are not notified.
+//! Background compaction (PROTOCOL 4.2). [`compaction`] decides what is worth rewriting; this
+//! module schedules it and copies the data. Content and versions do not change, so clients are not
+//! notified.
 
 use super::NameServer;
 use super::committer::Work;
@@ -105,9 +106,9 @@ impl Notes {
 /// The result of checking one stripe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Checked {
-    /// No rewrite pays.
+    /// No rewrite is worthwhile.
     Done,
-    /// A rewrite may pay later.
+    /// A rewrite may be worthwhile later.
     Postponed,
     Rewritten,
 }

@@ -1,4 +1,4 @@
-//! What a file consists of: reads of its extents and of small contents, and the objects they name.
+//! Reads a file's extents and, for small files, its data; holds the objects that they refer to.
 
 use super::reads::{Promised, REREADS, busy};
 use super::resolve::Context;
@@ -12,14 +12,14 @@ use dfs_core::range::Range;
 use dfs_core::{Code, Ino, Result};
 use std::sync::Arc;
 
-/// What a client wants to know of a file's content.
+/// The parameters of a content request.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted {
-    /// Version the client has whole already; 0: none.
+    /// The version that the client has fully cached; 0 if none.
     pub have_ver: u64,
     /// Send the bytes of a file up to this size.
     pub data_max: u64,
-    /// Extents in this range.
+    /// Return the extents in this range.
     pub range: Range,
     /// Permission was checked when the handle was opened.
     pub opened: bool,
@@ -30,15 +30,15 @@ pub struct Wanted {
 pub struct Found {
     /// Attributes of that version.
     pub attr: Attr,
-    /// Extents; `None`: the client has them.
+    /// The extents; `None` if the client already has them.
     pub content: Option<Content>,
-    /// All bytes, if asked and small enough, and if the extents do not have them.
+    /// The whole file, if requested, small enough, and not already inline in the extents.
     pub data: Option<Vec<u8>>,
-    /// What was promised.
+    /// The callback promises that were granted.
     pub promised: Promised,
 }
 
-/// Objects that are kept until this is dropped, whatever becomes of the file.
+/// Protects objects from garbage collection until it is dropped.
 pub struct HeldObjects {
     server: Arc<NameServer>,
     reader: u64,
@@ -51,8 +51,8 @@ impl Drop for HeldObjects {
 }
 
 impl NameServer {
-    /// Keeps the objects of a version that is going to be read, though it may be replaced. Those that
-    /// went before are not there.
+    /// Holds the objects of a version that is about to be read, even if the version is replaced.
+    /// Objects that were already collected are not restored.
     pub fn hold_objects(self: &Arc<Self>, objects: Vec<ObjectName>) -> HeldObjects {
         let mut machines = self.lock();
         let reader = machines.number();
@@ -106,7 +106,7 @@ impl NameServer {
                         // The version was replaced and its objects collected while they were read.
                         continue;
                     }
-                    // They are lost. Whoever reads them finds out which.
+                    // The objects are lost. The client's own read will report which.
                     None
                 }
                 bytes => Some(bytes?),
@@ -116,8 +116,8 @@ impl NameServer {
         Err(busy("file"))
     }
 
-    /// As [`content`](NameServer::content), of several files as a whole: of as many as fit into an
-    /// answer, but at least one.
+    /// Like [`content`](NameServer::content), for several whole files: as many as fit into one
+    /// reply, but at least one.
     pub async fn contents(
         self: &Arc<Self>,
         caller: &Caller,
@@ -139,7 +139,7 @@ impl NameServer {
     }
 }
 
-/// Whether there are bytes that do not come along with the extents.
+/// Whether any data is in objects rather than inline.
 fn names_objects(content: &Content) -> bool {
     content.extents.iter().any(|extent| matches!(extent.source, Source::Object(..)))
 }

@@ -1,11 +1,12 @@
-//! Which directories were delegated to whom, for the next start after a kill
-//! (`docs/design/delegated-directories.md`): who has a directory to itself may have changed it before the
-//! server heard of it, and nobody may look into it before that client is back and has told, or is given up.
+//! Records directory delegations for recovery after a crash
+//! (`docs/design/delegated-directories.md`). A delegate may have changes that the server has not
+//! received, so the directory must stay blocked until the delegate reconnects and sends them, or
+//! expires.
 //!
-//! A file of records, each a session and a directory; the last one of a directory counts, and session 0
-//! is nobody. Written when a delegation begins, or is taken back, and never synced: it survives a kill,
-//! and after a power loss it may be old. What ends by itself stands there until the file is begun anew:
-//! then the session is asked in vain.
+//! Each record in the file is a session and a directory. The last record of a directory wins, and
+//! session 0 means no delegate. Records are written on grant and recall and are never synced: they
+//! survive a crash but may be stale after a power loss. A delegation that ends on its own stays in
+//! the file until the next rewrite, which at worst causes a needless recall.
 
 use super::NameServer;
 use super::mutate::NOBODY;
@@ -19,16 +20,16 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-/// From so many directories on the file is begun anew now and then.
+/// The number of directories above which the file is compacted.
 const KNOWN_MAX: usize = 8192;
 
-/// See the module.
+/// The append-only file of directory delegations.
 pub(super) struct Delegations {
     path: PathBuf,
     file: File,
-    /// What the file says.
+    /// The contents of the file.
     known: HashMap<Ino, SessionId>,
-    /// With so many the file is begun anew.
+    /// The number of directories that triggers the next rewrite.
     anew_at: usize,
 }
 
@@ -57,8 +58,7 @@ impl Delegations {
         if records.is_empty() { Ok(()) } else { self.file.write_all(&records) }
     }
 
-    /// Writes a file that says this and nothing else, and goes on in it. A kill leaves the old one or
-    /// the new one.
+    /// Atomically replaces the file with one that holds only `present`, and appends to that.
     fn begin_anew(&mut self, present: HashMap<Ino, SessionId>) -> io::Result<()> {
         self.anew_at = KNOWN_MAX.max(2 * present.len());
         let records: Vec<u8> = present.iter().flat_map(|(dir, sid)| record(*sid, *dir)).collect();
@@ -79,9 +79,8 @@ fn record(sid: SessionId, dir: Ino) -> [u8; 16] {
 }
 
 impl NameServer {
-    /// Keeps in this file which directories are delegated, from now on. Those that were before this
-    /// start are their sessions' until these are back, and then as long as they like; to be called
-    /// before anybody is served.
+    /// Starts recording delegations in this file, and restores those of the previous run, which
+    /// remain reserved for their sessions. Call this before serving any client.
     pub fn remember_delegations(&self, path: &Path) -> Result<()> {
         let failed = |e: io::Error| disk::failed(format_args!("open {}", path.display()), &e);
         let mut delegations = Delegations::open(path).map_err(failed)?;
@@ -105,12 +104,12 @@ impl NameServer {
         Ok(())
     }
 
-    /// Notes who has these directories to himself now: before he hears of it, and after he gave one back. A
-    /// failure costs no more than a look too early after a kill.
+    /// Records the current delegates of these directories: before a grant is sent, and after a
+    /// release. After a failure, a crash may let other clients read the directory too early.
     pub(super) fn note_delegations(&self, dirs: &[Ino]) {
         let Some(delegations) = self.delegations.get().filter(|_| !dirs.is_empty()) else { return };
         let mut delegations = delegations.lock().unwrap_or_else(PoisonError::into_inner);
-        // Looked up in turn with the others who note something: the last record is that of the last look.
+        // Read under the `delegations` lock, so that the last record reflects the latest state.
         let present: Vec<_> = {
             let machines = self.lock();
             let holder = |dir: &Ino| machines.hub.delegate_of(*dir).unwrap_or(NOBODY);
@@ -122,7 +121,7 @@ impl NameServer {
             noted = noted.and_then(|()| delegations.begin_anew(present));
         }
         if let Err(error) = noted {
-            tracing::warn!(%error, "delegations cannot be noted for the next start");
+            tracing::warn!(%error, "cannot record delegations for crash recovery");
         }
     }
 }
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn delegations_are_read_back_as_they_were_last_also_behind_a_torn_record() {
+    fn latest_delegations_are_read_back_despite_a_torn_record() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("delegations");
         let mut file = Delegations::open(&path).unwrap();
@@ -161,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn delegations_that_are_many_are_not_written_anew_with_each() {
+    fn large_delegation_file_is_not_rewritten_on_every_append() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = Delegations::open(&dir.path().join("delegations")).unwrap();
         let many = 1..=KNOWN_MAX as u64 + 1;

@@ -1,4 +1,4 @@
-//! Tells a restarted client from a copy of it (PROTOCOL 2.1).
+//! Distinguishes a restarted client from a clone of it (PROTOCOL 2.1).
 //!
 //! Machines that were cloned from one disk image present the same client ID. The session of an ID
 //! normally ends when the ID appears with another verifier, which would give one machine's locks to

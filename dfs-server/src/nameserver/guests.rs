@@ -1,7 +1,8 @@
-//! Callers without a mount: each has a session for as long as its call takes, kept by the server itself.
+//! Ephemeral sessions for callers without a mount. The server keeps one alive for the duration of a
+//! call.
 //!
-//! A guest is promised nothing and remembers nothing, so nobody has to tell it of changes, and a server
-//! that starts anew does not wait for it.
+//! Such a session has no cache and no callback promises, so it needs no invalidations, and a
+//! restarted server does not wait for it.
 
 use super::{Caller, NameServer};
 use crate::timers::timers;
@@ -15,21 +16,20 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-/// How the identity of a guest begins; that of a mount is random.
+/// The client ID prefix of an ephemeral session. The ID of a mount is random.
 const GUEST: [u8; 8] = [0; 8];
 
-/// Longest time that a call is tried again while the server cannot carry it out yet: longer than it waits
-/// for its clients after a start.
+/// Maximum time for retrying a call. It exceeds the grace period after a restart.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Between the end of the grace period and the next tick, the suggested pause is zero.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// Whether a session with this identity is a guest's.
+/// Whether this client ID belongs to an ephemeral session.
 pub(super) fn is_guest(uuid: &[u8; 16]) -> bool {
     uuid.starts_with(&GUEST)
 }
 
-/// One call of a program without a mount. What it holds is free when it is dropped.
+/// An ephemeral session for one call. Dropping it releases everything that it holds.
 pub struct Guest {
     server: Arc<NameServer>,
     sid: SessionId,
@@ -40,13 +40,13 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// Lets a user in, under this name in the lists of operators.
+    /// Opens a session for a user, applying root squash. Administrators see it under `name`.
     pub fn enter(server: &Arc<NameServer>, who: Credentials, name: &str) -> Result<Guest> {
         let who = if server.settings.root_squash { who.squashed() } else { who };
         Guest::enter_as_is(server, who, name)
     }
 
-    /// The same for what the server does itself, which is no root of a client.
+    /// Like `enter` without root squash, for the server's own operations.
     pub fn enter_as_is(server: &Arc<NameServer>, who: Credentials, name: &str) -> Result<Guest> {
         let description: String = name.chars().take(DESCRIPTION_MAX).collect();
         server.traffic.program(&description).call();
@@ -60,20 +60,20 @@ impl Guest {
         let (sid, epoch) = match answer {
             Some(Effect::Established { sid, epoch, .. }) => (sid, epoch),
             Some(Effect::Refused(error)) => return Err(error),
-            _ => return Err(FsError::new(Code::Io, "the session table did not answer")),
+            _ => return Err(FsError::new(Code::Io, "the session table returned no result")),
         };
         let renewing = tokio::spawn(renew(server.clone(), sid, epoch)).abort_handle();
         Ok(Guest { server: server.clone(), sid, epoch, who, ops: AtomicU64::new(1), renewing })
     }
 
-    /// Who asks, with a new operation number.
+    /// The caller of this session, with a new operation ID.
     pub fn caller(&self) -> Caller {
         let op = OpId(self.ops.fetch_add(1, Ordering::Relaxed));
         let who = self.who.clone();
         Caller { sid: self.sid, epoch: self.epoch, op, done_below: op, who, is_ephemeral: true }
     }
 
-    /// Asks, and asks again as long as the server cannot say yet.
+    /// Runs `call`, and retries it on `Grace` and `Retry` for up to 30 s.
     pub async fn ask<T, Answer: Future<Output = Result<T>>>(
         &self,
         mut call: impl FnMut(Caller) -> Answer,
@@ -102,7 +102,7 @@ impl Drop for Guest {
     }
 }
 
-/// Keeps a session alive until it is told to stop.
+/// Renews a session until the task is aborted.
 async fn renew(server: Arc<NameServer>, sid: SessionId, epoch: Seq) {
     loop {
         sleep(timers().session_term() / 3).await;

@@ -1,7 +1,8 @@
-//! Who was given a file and hears of its changes, with the version that each has.
+//! Reports which clients cache a file, and at which version.
 //!
-//! A change begins when everybody who was promised to hear of it has forgotten the old state. So whoever has a
-//! promise has what is there. Watchers are promised nothing: what they were told is noted when it is sent.
+//! A change starts only after every holder of a callback promise has invalidated the old state, so
+//! a holder always has the current version. Watchers have no promises; the versions sent to them
+//! are recorded here.
 
 use super::NameServer;
 use super::listings::wire_size;
@@ -16,12 +17,12 @@ use dfs_proto::v1;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The version of what is in it: content, or names.
+/// The content version of a file, or the entry version of a directory.
 fn version(attr: &Attr) -> u64 {
     if attr.kind == Kind::Directory { attr.dir_ver } else { attr.content_ver }
 }
 
-/// Programs that are told of what is in a directory.
+/// The path API clients that watch a directory.
 #[derive(Default)]
 pub struct Watchers {
     all: Mutex<BTreeMap<u64, Watcher>>,
@@ -30,13 +31,13 @@ pub struct Watchers {
 struct Watcher {
     client: String,
     root: Ino,
-    /// Also of all below that.
+    /// Whether the whole subtree is watched.
     recursive: bool,
-    /// Versions that it was told. What has left its directory may still be in here.
+    /// The versions sent to it. May include inodes that have since left the directory.
     told: HashMap<Ino, u64>,
 }
 
-/// A program that watches, until this is dropped.
+/// The registration of a watcher; removed on drop.
 pub struct Watching {
     server: Arc<NameServer>,
     number: u64,
@@ -47,7 +48,7 @@ impl Watchers {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Inodes that have no name any more are asked for by nobody.
+    /// Forgets unlinked inodes, which can no longer be queried.
     pub(super) fn forget(&self, items: &[Item]) {
         for item in items {
             let Item::Nlink0 { ino } = item else { continue };
@@ -57,7 +58,7 @@ impl Watchers {
         }
     }
 
-    /// Those that were told of an inode which is in the first directory of `above`, and that in the next one.
+    /// The watchers that were sent an inode. `above` lists its ancestors, nearest first.
     fn of(&self, ino: Ino, above: &[Ino]) -> Vec<(page::Key, v1::Holder)> {
         let watchers = self.lock();
         let is_told = |(_, watcher): &(&u64, &Watcher)| match watcher.recursive {
@@ -76,7 +77,7 @@ impl Watchers {
 }
 
 impl Watching {
-    /// It is told this now.
+    /// Records that these attributes are being sent to the watcher.
     pub fn told<'a>(&self, attrs: impl Iterator<Item = &'a Attr>) {
         if let Some(watcher) = self.server.watchers.lock().get_mut(&self.number) {
             watcher.told.extend(attrs.map(|attr| (attr.ino, version(attr))));
@@ -91,7 +92,7 @@ impl Drop for Watching {
 }
 
 impl NameServer {
-    /// A program begins to watch a directory; if `recursive`, with all below it.
+    /// Registers a watcher of a directory, or of its subtree if `recursive`.
     pub fn watching(self: &Arc<Self>, client: String, root: Ino, recursive: bool) -> Watching {
         let number = self.lock().number();
         let watcher = Watcher { client, root, recursive, told: HashMap::new() };
@@ -121,7 +122,7 @@ impl NameServer {
         Err(busy("file"))
     }
 
-    /// Mounts with an inode, whose version is `ver` now, and those that still read older ones.
+    /// The mounts that cache an inode at its current version `ver`, or still read an older one.
     fn mounts_with(&self, ino: Ino, ver: u64) -> Vec<v1::Holder> {
         let machines = self.lock();
         let promised = machines.hub.promised_to(Key::Attr(ino)).map(|sid| (sid, ver));

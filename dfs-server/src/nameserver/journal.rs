@@ -1,7 +1,7 @@
-//! What the machines decided, on its way to the metadata store: strictly in order.
+//! Writes the decisions of the state machines to the metadata store, strictly in order.
 //!
-//! Nothing follows from a record before it and all before it are durable (I3): while a batch is
-//! under way the next records wait, and one that fails is tried again before anything behind it.
+//! A record takes effect only when it and all earlier ones are durable (I3). Later records wait
+//! while a batch is in flight, and a failed batch is retried before them.
 
 use super::op;
 use crate::metastore::{Batch, LostRow, SessionRow};
@@ -14,11 +14,11 @@ use tokio::sync::oneshot;
 /// Pause after a batch failed.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Something to journal, in order; `then` follows when it is durable.
+/// A journal entry and the action to take once it is durable.
 pub struct Record {
-    /// What.
+    /// The change to record.
     pub fact: Fact,
-    /// What follows.
+    /// The action to take afterwards.
     pub then: Then,
 }
 
@@ -28,31 +28,31 @@ pub enum Fact {
     Open(OpenSession),
     /// A session was closed.
     Close(SessionId),
-    /// A session lost something.
+    /// A grant or locks were revoked from a session.
     Lost(SessionId, LostItem),
     /// Nothing; only the order counts.
     Nothing,
 }
 
-/// What follows a record.
+/// The action to take once a record is durable.
 pub enum Then {
     /// Nothing.
     Nothing,
-    /// The grant table learns that a loss is durable (K11).
+    /// Notify the grant table that a revocation is durable (K11).
     Grant {
         /// The inode.
         ino: Ino,
         /// The grant.
         id: GrantId,
     },
-    /// The lock table learns it.
+    /// Notify the lock table that a revocation is durable.
     Locks {
         /// The inode.
         ino: Ino,
-        /// Who lost them.
+        /// The session that lost the locks.
         session: SessionId,
     },
-    /// Somebody waits for it.
+    /// Wake a waiting task.
     Told(oneshot::Sender<()>),
 }
 
@@ -65,13 +65,13 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Adds records behind all others.
+    /// Appends records.
     pub fn add(&mut self, records: Vec<Record>) {
         self.waiting.extend(records);
     }
 
-    /// Takes everything that waits, to be committed as one batch; none while a batch is under way
-    /// or a failed one must wait.
+    /// Takes all waiting records as one batch. `None` while a batch is in flight, or before the
+    /// retry of a failed one is due.
     pub fn take(&mut self, now: BootTime) -> Option<Vec<Record>> {
         if self.under_way || self.waiting.is_empty() || now < self.not_before {
             return None;
@@ -80,17 +80,17 @@ impl Journal {
         Some(self.waiting.drain(..).collect())
     }
 
-    /// Whether records wait, maybe for their time.
+    /// Whether records are waiting, possibly for a retry.
     pub fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// The batch taken last is durable.
+    /// Marks the in-flight batch as durable.
     pub fn committed(&mut self) {
         self.under_way = false;
     }
 
-    /// The batch taken last failed: it comes before what was added since.
+    /// Requeues the failed in-flight batch ahead of newer records.
     pub fn failed(&mut self, now: BootTime, records: Vec<Record>) {
         records.into_iter().rev().for_each(|record| self.waiting.push_front(record));
         (self.under_way, self.not_before) = (false, now + RETRY);
@@ -152,9 +152,9 @@ mod tests {
         journal.add(vec![close(1), close(2)]);
         let first = journal.take(start).unwrap();
         journal.add(vec![close(3)]);
-        assert!(journal.take(start).is_none(), "a batch is under way");
+        assert!(journal.take(start).is_none(), "a batch is in flight");
         journal.failed(start, first);
-        assert!(journal.take(start).is_none(), "not at once");
+        assert!(journal.take(start).is_none(), "the retry is delayed");
         let again = journal.take(start + RETRY).unwrap();
         assert_eq!(sids(&again), [1, 2, 3]);
         journal.committed();

@@ -1,4 +1,4 @@
-//! Write and read leases: taking, giving back, rescuing (PROTOCOL 4.1, 2.3).
+//! Acquiring, releasing and rescuing read and write leases (PROTOCOL 4.1, 2.3).
 
 use super::committer::Work;
 use super::content::{Found, Wanted};
@@ -20,18 +20,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Times a call takes the lease again after a neighbour gave it back.
+/// Maximum attempts to reacquire a lease that a concurrent call released.
 const LEASE_TRIES: usize = 8;
 
-/// Longest wait for what somebody has appended: more than the guaranteed term of that.
+/// Maximum wait for an appender to commit; longer than its minimum hold time.
 const PUBLISH_WAIT: Duration = Duration::from_secs(1);
 
-/// How a grant is asked for.
+/// The parameters of a lease request.
 #[derive(Clone, Copy, Debug)]
 pub struct Wish {
     /// The inode.
     pub ino: Ino,
-    /// Which bytes.
+    /// The byte range.
     pub range: Range,
     /// Read or write.
     pub mode: Mode,
@@ -39,25 +39,25 @@ pub struct Wish {
     pub nonblock: bool,
     /// Longest wait.
     pub wait: Duration,
-    /// Guaranteed time of possession.
+    /// Minimum time before the lease can be recalled.
     pub min_hold: Duration,
     /// The file is going to be appended to.
     pub append: bool,
-    /// For a moment, and not for the client: see [`NameServer::end_passing`].
+    /// Held briefly by the server on the client's behalf; see [`NameServer::end_passing`].
     pub passing: bool,
     /// Permission was checked when the handle was opened.
     pub opened: bool,
 }
 
 impl NameServer {
-    /// Takes a grant, waiting in line; dropping the future leaves the line. Who wants to write waits for standing
-    /// locks of others as well.
+    /// Acquires a grant, waiting in the queue; dropping the future cancels the request. A writer
+    /// also waits for other owners' persistent locks.
     pub async fn acquire(self: &Arc<Self>, caller: &Caller, wish: Wish) -> Result<Grant> {
         let until = Instant::now() + wish.wait.min(limits::LEASE_WAIT_MAX);
         loop {
             let wait = until - Instant::now();
             let grant = self.acquire_beside_locks(caller, Wish { wait, ..wish }).await?;
-            // Whoever locks a file has its lease meanwhile, so this is not too early.
+            // Taking a persistent lock requires the lease, so this check cannot race with one.
             let free = match wish.mode {
                 Mode::Read => Ok(()),
                 Mode::Write => self.not_locked_by_others(caller, wish.ino),
@@ -71,12 +71,12 @@ impl NameServer {
         }
     }
 
-    /// Gives a grant back, whether it is there or was taken by force.
+    /// Releases a grant, even one that was already revoked.
     pub(super) fn end(&self, caller: &Caller, guard: Guard) {
         self.lock().grant(self.clock.now(), release_event(caller, guard));
     }
 
-    /// As [`acquire`](NameServer::acquire), whoever has a standing lock.
+    /// Like [`acquire`](NameServer::acquire), but ignores persistent locks.
     pub(super) async fn acquire_beside_locks(
         self: &Arc<Self>,
         caller: &Caller,
@@ -150,8 +150,8 @@ impl NameServer {
         Ok((grant, found))
     }
 
-    /// Whoever appends to a file elsewhere publishes what was written so far, before somebody opens it. One
-    /// that does not answer in time is not waited for.
+    /// Before an open, makes other clients that append to the file commit their writes. A client
+    /// that does not respond in time is skipped.
     pub(super) async fn publish(self: &Arc<Self>, caller: &Caller, ino: Ino) {
         if !self.lock().grants.is_appended(caller.sid, ino) {
             return;
@@ -172,11 +172,11 @@ impl NameServer {
                 let guard = Guard { ino, grant: grant.id, fence: grant.fence };
                 self.end_passing(caller, guard);
             }
-            Err(error) => tracing::debug!(%ino, %error, "opened as it was published last"),
+            Err(error) => tracing::debug!(%ino, %error, "opening the last committed version"),
         }
     }
 
-    /// Gives back what the server took in a client's place, unless the client has asked for it since.
+    /// Releases a grant taken on a client's behalf, unless the client has since requested it.
     fn end_passing(&self, caller: &Caller, guard: Guard) {
         let mut machines = self.lock();
         let mut held = machines.grants.holders(guard.ino);
@@ -187,7 +187,7 @@ impl NameServer {
         }
     }
 
-    /// Gives a grant back.
+    /// Releases a grant.
     pub fn release(&self, caller: &Caller, guard: Guard) -> Result<()> {
         let now = self.clock.now();
         let mut machines = self.lock();
@@ -200,8 +200,8 @@ impl NameServer {
         Ok(())
     }
 
-    /// Gives a write grant to a session that lost it with unsaved bytes, if nothing was committed
-    /// and nobody holds the file (K18).
+    /// Regrants a write lease to a session that lost it with unsaved data, provided that nothing
+    /// was committed since and no other session holds the file (K18).
     pub async fn rescue(
         self: &Arc<Self>,
         caller: &Caller,
@@ -214,7 +214,7 @@ impl NameServer {
         let attr = resolve::attr(&*self.store, ino)?;
         resolve::demand_open(&self.context(caller), &*self.store, &attr, WRITE, true)?;
         if attr.content_ver != base_ver && !planted(Fault::NoBaseCheck) {
-            let text = format!("inode {ino} moved on from version {base_ver}");
+            let text = format!("inode {ino} has changed since version {base_ver}");
             return Err(FsError::new(Code::Fenced, text));
         }
         let now = self.clock.now();
@@ -277,7 +277,7 @@ impl NameServer {
         Ok(ver)
     }
 
-    /// The lease that comes with a file the caller has just created; none: somebody else was quicker.
+    /// The lease on a file that the caller just created; `None` if another session got it first.
     pub async fn lease_of_new(
         self: &Arc<Self>,
         caller: &Caller,
@@ -303,7 +303,7 @@ impl NameServer {
         }
     }
 
-    /// Whether the caller may write an object of this name: its upload is under way.
+    /// Checks that the caller may write this object, which requires an active upload.
     pub fn may_upload(&self, caller: &Caller, name: ObjectName) -> Result<()> {
         let machines = self.lock();
         machines.sessions.check(caller.sid, caller.epoch, self.clock.now())?;
@@ -314,8 +314,8 @@ impl NameServer {
         Err(FsError::new(Code::Fenced, text))
     }
 
-    /// Whether a commit of this caller may name an object: it was written for this file under a
-    /// live upload, and it is stored with all bytes up to `end`.
+    /// Checks that the caller's commit may refer to an object: it must have been written for this
+    /// file under an active upload, and be stored up to `end`.
     pub fn check_object(
         &self,
         caller: &Caller,
@@ -325,7 +325,7 @@ impl NameServer {
     ) -> Result<()> {
         let text = || format!("a commit of inode {ino} names {name:?}, which is not stored for it");
         let stored = if name.ino == ino { self.objects.content_len(name)? } else { None };
-        // Other stores have answered the client alone, and say it here a little later.
+        // Remote stores acknowledge to the client first and report to the name server later.
         let elsewhere = name.ino == ino && stored.is_none() && self.objects.is_shared();
         if !elsewhere && stored.is_none_or(|len| len < end) {
             return Err(FsError::new(Code::Invalid, text()));
@@ -333,30 +333,30 @@ impl NameServer {
         self.may_upload(caller, name)
     }
 
-    /// A commit has named the objects of an upload.
+    /// Ends an upload whose objects have been committed.
     pub fn upload_done(&self, sid: SessionId, ver: u64) {
         self.lock().uploads.committed(ver, sid);
     }
 
-    /// A commit has changed these parts of a file.
+    /// Schedules a compaction check for the parts of a file that a commit changed.
     pub fn touched(&self, ino: Ino, extents: &[Extent]) {
         self.notes.touched(ino, extents.iter().map(|extent| extent.range), self.clock.now());
     }
 
-    /// A file was truncated to this size.
+    /// Schedules a compaction check after a truncation to `size`.
     pub fn truncated(&self, ino: Ino, size: u64) {
         if !size.is_multiple_of(limits::STRIPE_UNIT) {
             self.replaced(ino, Range::of_len(size, 1));
         }
     }
 
-    /// A clone has replaced this range of a file.
+    /// Schedules a compaction check for a range that a clone replaced.
     pub fn replaced(&self, ino: Ino, range: Range) {
         self.notes.touched(ino, [range], self.clock.now());
     }
 
-    /// Carries out a change that needs the write lease only for itself, such as a truncation by
-    /// path: takes the lease, changes, gives it back unless the session had it before.
+    /// Executes a change that needs the write lease only for its duration, such as a truncation by
+    /// path. The lease is released afterwards unless the session already held it.
     pub async fn mutate_under_lease(
         self: &Arc<Self>,
         caller: Caller,
@@ -372,7 +372,7 @@ impl NameServer {
             min_hold: Duration::ZERO,
             append: false,
             passing: true,
-            // The operation itself checks what the caller may do.
+            // The operation checks the caller's permissions itself.
             opened: true,
         };
         for _ in 0..LEASE_TRIES {
@@ -382,7 +382,7 @@ impl NameServer {
             let answer = self.mutate(caller.clone(), mutation.clone()).await;
             self.end_passing(&caller, guard);
             match answer {
-                // A neighbour's call of the same session gave the shared lease back.
+                // A concurrent call of the same session released the shared lease.
                 Err(error) if error.code == Code::Fenced => continue,
                 answer => return answer,
             }
@@ -396,12 +396,12 @@ fn release_event(caller: &Caller, guard: Guard) -> grant::Event {
     grant::Event::Release { session: caller.sid, ino, id, fence }
 }
 
-/// A grant that this caller names.
+/// Builds a grant reference from its wire fields.
 pub fn guard(ino: u64, grant: u64, fence: u64) -> Guard {
     Guard { ino: ino_from(ino), grant: GrantId(grant), fence: Fence(fence) }
 }
 
-/// A grant on the wire.
+/// Converts a grant to its wire form.
 pub fn grant_to(grant: &Grant, now: BootTime) -> v1::Grant {
     v1::Grant {
         id: grant.id.0,

@@ -1,4 +1,4 @@
-//! Waiting for an answer that a machine gives later: a lease, a record lock.
+//! Waiting for a queued lease or record lock request.
 
 use super::NameServer;
 use super::machines::Machines;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 impl NameServer {
-    /// Waits for the answer to a request; dropping the future takes the request out of its line.
+    /// Waits for the result of a request. Dropping the future cancels the request.
     pub(super) async fn in_line<T>(
         self: &Arc<Self>,
         (req, mut answer): (RequestId, oneshot::Receiver<Result<T>>),
@@ -27,7 +27,7 @@ impl NameServer {
     }
 }
 
-/// Takes a request out of its line when its caller leaves (K14). Harmless after an answer.
+/// Cancels a queued request on drop (K14). A no-op once the request has completed.
 struct LeaveLine {
     server: Arc<NameServer>,
     req: RequestId,

@@ -10,25 +10,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The end of an open file is here at the latest so long after the close(2) that was its last.
+/// Maximum delay between the last close(2) of a file and the release of its locks here.
 const CLOSING: Duration = Duration::from_millis(250);
 
-/// A lock as a client asks for it.
+/// The parameters of a record lock request.
 #[derive(Clone, Copy, Debug)]
 pub struct Wish {
     /// The inode.
     pub ino: Ino,
-    /// Whose, which bytes, how.
+    /// The owner, byte range and lock type.
     pub lock: RecordLock,
-    /// Wait for it.
+    /// Wait if the lock is held.
     pub wait: bool,
 }
 
 impl NameServer {
-    /// Takes a lock, waiting in line if asked; dropping the future leaves the line.
+    /// Takes a lock, queueing if `wait` is set. Dropping the future cancels the request.
     ///
-    /// Locks of an open file end with it, of which its client hears only after close(2) has returned: who
-    /// does not want to wait for one waits a moment all the same.
+    /// OFD and flock locks end when the file is closed, but the client learns of that only after
+    /// close(2) has returned. A non-blocking request therefore waits briefly for such a lock.
     pub async fn lock_range(self: &Arc<Self>, caller: &Caller, wish: Wish) -> Result<()> {
         let refused = match self.take_lock(caller, wish).await {
             Err(e) if e.code == Code::WouldBlock && self.may_be_over(&wish) => e,
@@ -38,18 +38,18 @@ impl NameServer {
         match timeout(CLOSING, patient).await {
             Ok(Err(e)) if e.code == Code::Deadlock => Err(refused),
             Ok(answer) => answer,
-            // It may have been given in the same moment.
+            // The lock may have been granted just as the timeout fired.
             Err(_) => self.take_lock(caller, wish).await,
         }
     }
 
-    /// Whether what is in the way may belong to a file that was closed.
+    /// Whether the conflicting lock may belong to a file that was just closed.
     fn may_be_over(&self, wish: &Wish) -> bool {
         let held = self.lock().locks.test(wish.ino, &wish.lock);
         held.is_some_and(|held| matches!(held.kind, Kind::OpenFile | Kind::Flock))
     }
 
-    /// Refuses who could not have the file open.
+    /// Rejects a caller that could not have opened the file.
     fn may_lock(&self, caller: &Caller, ino: Ino) -> Result<()> {
         self.reaches(caller, ino)?;
         let attr = resolve::attr(&*self.store, ino)?;
@@ -69,7 +69,7 @@ impl NameServer {
         self.in_line(waiting, cancel).await
     }
 
-    /// Gives a range back, of locks of that kind.
+    /// Releases the owner's locks of this kind in a range.
     pub async fn unlock_range(
         &self,
         caller: &Caller,
@@ -86,7 +86,7 @@ impl NameServer {
         answer.await.map_err(|_| FsError::new(Code::SessionExpired, "the session ended"))?
     }
 
-    /// A lock in the way of this one.
+    /// Returns a lock that conflicts with this one, if any.
     pub fn test_lock(
         &self,
         caller: &Caller,
@@ -101,7 +101,7 @@ impl NameServer {
     }
 }
 
-/// A held lock on the wire.
+/// Converts a held lock to its wire form.
 pub fn held_to(lock: &RecordLock) -> v1::HeldLock {
     v1::HeldLock {
         sid: lock.owner.session.0,

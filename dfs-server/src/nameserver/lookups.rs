@@ -1,10 +1,10 @@
 //! Which inodes each session has looked up (`docs/SECURITY.md`).
 //!
-//! A descriptor stays usable when its path is closed or removed, also across a restart, so the
-//! record is durable. It is a bitmap per session, in pages that are stored among the session's
-//! answers and deleted with them. Memory holds a bounded write-back cache of the pages. Modified
-//! pages are committed with the next change, which may be the one that closes a path, or at the
-//! next renewal of a session. No request waits for them.
+//! A descriptor stays usable when its path becomes inaccessible or is removed, even across a
+//! restart, so the record is durable. It is a bitmap per session, in pages that are stored among
+//! the session's replies and deleted with them. Memory holds a bounded write-back cache of the
+//! pages. Modified pages are committed with the next change, which may be the one that blocks a
+//! path, or at the next session renewal. No request waits for them.
 //!
 //! Lock order: the machines, then this lock.
 

@@ -1,8 +1,8 @@
-//! The state machines of the core behind one lock, and the wires between them (PROTOCOL 9.6).
+//! The core state machines behind one lock, and the routing of their effects (PROTOCOL 9.6).
 //!
-//! A machine never calls another: its effects are queued here and carried out after the step.
-//! What needs the journal leaves as a [`Record`] to be committed in order; what answers a waiting
-//! request goes through a oneshot channel; what goes to a client goes to its outbox.
+//! A machine never calls another: its effects are queued here and executed after the step. Journal
+//! entries leave as [`Record`]s to be committed in order, replies to waiting requests go through
+//! oneshot channels, and messages for a client go to its outbox.
 //!
 //! Lock order: this lock, then the sequencer's. Nothing here blocks or waits.
 
@@ -27,37 +27,37 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
-/// All machines.
+/// All state machines of the name server.
 pub struct Machines {
-    /// Who is alive.
+    /// Session liveness.
     pub sessions: SessionTable,
-    /// Who may write.
+    /// Read and write leases.
     pub grants: GrantTable,
-    /// Who was promised what.
+    /// Callback promises and invalidations.
     pub hub: Hub,
-    /// Who holds which record lock.
+    /// Record locks.
     pub locks: LockTable,
-    /// Who writes objects that no commit names yet.
+    /// Uploads of objects that are not committed yet.
     pub uploads: Uploads,
-    /// Numbers of files that clients may make without saying so.
+    /// Inode numbers preallocated to clients.
     pub reserved: Reserved,
-    /// Which operations run.
+    /// Operations in flight, for duplicate detection.
     pub replay: Replay,
-    /// Where messages to clients go.
+    /// Outgoing message queues of the clients.
     pub outboxes: Outboxes,
     seq: Arc<Mutex<Sequencer>>,
     mutations: HashMap<MutationId, oneshot::Sender<Signal>>,
     kept: HashMap<MutationId, Kept>,
     requests: HashMap<RequestId, oneshot::Sender<Result<grant::Grant>>>,
     lock_requests: HashMap<RequestId, oneshot::Sender<Result<()>>>,
-    /// The journal's rows of the sessions that are not over.
+    /// The journal rows of the open sessions.
     pub rows: HashMap<SessionId, session::OpenSession>,
     /// To be journaled, in order.
     pub records: Vec<Record>,
     /// Orphans to free.
     pub orphans: Vec<Ino>,
     next_number: u64,
-    /// Since when changes are taken; none: sessions may still reclaim.
+    /// When the grace period ended; `None` while sessions may still reclaim.
     pub open_since: Option<BootTime>,
 }
 
@@ -99,18 +99,18 @@ impl Machines {
         }
     }
 
-    /// A number never used before: for mutations and requests.
+    /// Allocates a unique ID for a mutation or request.
     pub fn number(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number
     }
 
-    /// The last sequence number given out: a reply built from now on is true as of it.
+    /// The last sequence number allocated. A reply built from now on is valid as of it.
     pub fn as_of(&self) -> Seq {
         self.seq.lock().expect("no panic under this lock").last()
     }
 
-    /// Steps the session table; returns what answers the event.
+    /// Steps the session table and returns the reply to the event.
     pub fn session(&mut self, now: BootTime, event: session::Event) -> Option<session::Effect> {
         let effects = self.with_seq(|m, seq| m.sessions.step(now, event, seq));
         self.run(now, effects.into_iter().map(Effect::Session))
@@ -122,7 +122,7 @@ impl Machines {
         self.run(now, effects.into_iter().map(Effect::Grant));
     }
 
-    /// Steps the hub.
+    /// Steps the callback manager.
     pub fn hub(&mut self, now: BootTime, event: hub::Event) {
         let effects = self.with_seq(|m, seq| m.hub.step(now, event, seq));
         self.run(now, effects.into_iter().map(Effect::Hub));
@@ -134,7 +134,7 @@ impl Machines {
         self.run(now, effects.into_iter().map(Effect::Lock));
     }
 
-    /// Lets every machine see the time.
+    /// Fires the expired timers of every machine.
     pub fn tick(&mut self, now: BootTime) {
         let due = |deadline: Option<BootTime>| deadline.is_some_and(|at| at <= now);
         if due(self.sessions.next_deadline()) {
@@ -148,14 +148,14 @@ impl Machines {
         }
     }
 
-    /// When time brings something next.
+    /// The earliest timer deadline.
     pub fn next_deadline(&self) -> Option<BootTime> {
         let next =
             [self.sessions.next_deadline(), self.grants.next_deadline(), self.hub.next_deadline()];
         next.into_iter().flatten().min()
     }
 
-    /// A session was heard of: frees what nobody can have open any more.
+    /// After contact with a session, frees the orphans that no client can still have open.
     pub fn heard(&mut self, now: BootTime) {
         if self.hub.has_orphans()
             && let Some(until) = self.sessions.heard_until(now)
@@ -164,7 +164,7 @@ impl Machines {
         }
     }
 
-    /// Begins a mutation: the receiver hears when its intents are held.
+    /// Begins a mutation. The receiver is signalled when its intents are held.
     pub fn begin(
         &mut self,
         now: BootTime,
@@ -178,7 +178,7 @@ impl Machines {
         (m, rx)
     }
 
-    /// Pushes what a mutation changes: the receiver hears when nobody serves the old state.
+    /// Sends invalidations. The receiver is signalled when no client serves the old state.
     pub fn push(
         &mut self,
         now: BootTime,
@@ -192,7 +192,7 @@ impl Machines {
         rx
     }
 
-    /// A mutation is durable: returns what its origin was promised of `keep`.
+    /// Marks a mutation as durable, and returns which promises of `keep` its origin received.
     pub fn committed(
         &mut self,
         now: BootTime,
@@ -205,7 +205,7 @@ impl Machines {
         self.kept.remove(&m).unwrap_or_default()
     }
 
-    /// Whether the session has this very grant.
+    /// Whether the session holds exactly this grant.
     pub fn has_grant(&self, sid: SessionId, guard: Guard) -> bool {
         let own =
             |g: grant::Grant| g.session == sid && g.id == guard.grant && g.fence == guard.fence;
@@ -220,7 +220,7 @@ impl Machines {
         })
     }
 
-    /// Draws so many sequence numbers that follow each other; the first.
+    /// Allocates `count` consecutive sequence numbers and returns the first.
     pub fn draw(&mut self, count: u32) -> Seq {
         self.with_seq(|_, seq| {
             let first = seq.next();
@@ -231,13 +231,13 @@ impl Machines {
         })
     }
 
-    /// A mutation does not happen.
+    /// Aborts a mutation.
     pub fn abort(&mut self, now: BootTime, m: MutationId) {
         self.mutations.remove(&m);
         self.hub(now, hub::Event::Abort { m });
     }
 
-    /// Asks for a grant; the receiver hears the answer.
+    /// Requests a grant. The receiver gets the result.
     pub fn request(
         &mut self,
         now: BootTime,
@@ -250,7 +250,7 @@ impl Machines {
         (req, rx)
     }
 
-    /// Asks for a record lock; the receiver hears the answer.
+    /// Requests a record lock. The receiver gets the result.
     pub fn request_lock(
         &mut self,
         now: BootTime,
@@ -269,8 +269,8 @@ impl Machines {
         step(self, &mut seq)
     }
 
-    /// Carries effects out in order, those of other machines' steps behind them. Returns the
-    /// effect that answers a session event.
+    /// Executes effects in order, followed by the effects of the steps that they trigger. Returns
+    /// the reply to a session event.
     fn run(
         &mut self,
         now: BootTime,
@@ -307,12 +307,12 @@ impl Machines {
         queue.extend(self.locks.step(now, event).into_iter().map(Effect::Lock));
     }
 
-    /// Whether the journal has the session: not if it is a guest's, who could not come back.
+    /// Whether the session is journaled. Ephemeral sessions are not, as they cannot reconnect.
     pub fn is_remembered(&self, sid: SessionId) -> bool {
         self.rows.contains_key(&sid)
     }
 
-    /// Whether a call may be carried out: its session lives, and its client waits for the answer.
+    /// Checks that the session is live and that its client still awaits this call's reply.
     pub fn admit(&mut self, now: BootTime, caller: &Caller) -> Result<()> {
         self.sessions.check(caller.sid, caller.epoch, now)?;
         self.replay.admit(caller.sid, caller.op, caller.done_below)
@@ -337,7 +337,7 @@ impl Machines {
                 self.lose(now, session, LostItem::Grant { ino, fence }, queue);
                 self.record(Fact::Nothing, Then::Grant { ino, id });
             }
-            // Whoever released or reclaimed looks at the table itself.
+            // The caller of the release or reclaim reads the table itself.
             grant::Effect::Reclaimed { .. } | grant::Effect::Fenced { .. } => {}
             grant::Effect::Dropped { fence, .. } => self.uploads.grant_ended(fence),
         }

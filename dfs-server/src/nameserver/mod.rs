@@ -1,8 +1,11 @@
-//! The name server: sessions, names, grants, promises.
+//! The name server: owns sessions, the namespace, leases, locks and callback promises.
 //!
-//! Everything is decided by the machines of `dfs-core`, which stand behind one lock in
-//! [`machines`]; this folder carries their decisions out. The way of a change is in [`mutate`], of
-//! a read in [`reads`], of a lease in [`leases`].
+//! The state machines of `dfs-core` make all decisions, behind one lock in [`machines`]; this
+//! directory executes them. Changes flow through [`mutate`] to the [`committer`], reads through
+//! [`reads`], and leases through [`leases`].
+//!
+//! A change is committed only after other clients have invalidated what it affects. Session state
+//! is journaled in the order in which it was decided.
 
 pub mod activity;
 pub mod changes;
@@ -63,7 +66,7 @@ use std::time::Instant;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// Who asks, checked for form.
+/// The session, operation ID and credentials of a request.
 #[derive(Clone, Debug)]
 pub struct Caller {
     /// The session.
@@ -72,7 +75,7 @@ pub struct Caller {
     pub epoch: Seq,
     /// Operation number.
     pub op: OpId,
-    /// Answers below are received.
+    /// The client has received the replies of all operations below this one.
     pub done_below: OpId,
     /// The calling process.
     pub who: Credentials,
@@ -83,23 +86,23 @@ pub struct Caller {
 /// Settings of a name server.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// When changes are answered.
+    /// When changes are acknowledged.
     pub durability: Durability,
     /// Treat uid 0 of clients as nobody.
     pub root_squash: bool,
-    /// Bytes of the disk kept free for changes that free others.
+    /// Disk space in bytes that is reserved for changes that free space.
     pub reserve_bytes: u64,
-    /// Where work beside the calls is done.
+    /// Where blocking work runs.
     pub threads: Threads,
     /// The root directory of a new tree.
     pub root: RootDir,
-    /// Calls about standing locks that are carried out at once.
+    /// Maximum number of concurrent persistent lock requests.
     pub lock_pool: usize,
-    /// Another server may follow this one, and does not know who had which directory to himself.
+    /// A standby may take over, without knowing the directory delegations.
     pub followed: bool,
 }
 
-/// What is chosen of a root directory.
+/// The owner and mode of a new root directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RootDir {
     /// Its owner.
@@ -129,24 +132,24 @@ pub struct NameServer {
     started: BootTime,
     settings: Settings,
     cookie_key: [u8; 16],
-    /// Content versions below were given before this start.
+    /// Lower content versions were allocated before this start.
     first_version: u64,
-    /// The same of inode numbers.
+    /// Lower inode numbers were allocated before this start.
     first_ino: Ino,
     /// See [`NameServer::is_roomy`].
     roomy: AtomicBool,
     committer: Committer,
     machines: Mutex<Machines>,
-    /// How long they were locked.
+    /// Total time for which `machines` was locked.
     ruled: serial::Spent,
     journal: Mutex<Journal>,
     notes: compact::Notes,
-    /// What has changed, for who watches a tree.
+    /// The change feed for watchers.
     pub changes: changes::Changes,
     /// When names and attributes last changed.
     pub recent: Arc<recent::RecentChanges>,
     watchers: holders::Watchers,
-    /// What each client does.
+    /// Per-client request statistics.
     pub traffic: traffic::Traffic,
     delegations: OnceLock<Mutex<delegations::Delegations>>,
     /// Wakes the garbage collector.
@@ -160,20 +163,20 @@ pub struct NameServer {
     has_lookups: bool,
     /// Whether the index from inodes to their names is known to exist.
     has_name_index: AtomicBool,
-    /// Of the task that lets time pass.
+    /// Wakes the timer task.
     rest: Arc<Rest>,
     me: Weak<NameServer>,
 }
 
 impl NameServer {
-    /// The machines, locked. Records they leave are queued for the journal before the lock is
-    /// given back, so that the journal has them in the order they were decided.
+    /// Locks the state machines. Their records are queued for the journal before the lock is
+    /// released, so the journal has them in decision order.
     fn lock(&self) -> Locked<'_> {
         let machines = self.machines.lock().expect("no panic under this lock");
         Locked { machines, server: self, since: Instant::now() }
     }
 
-    /// Does work that waits for a disk, beside the calls. Inside their runtime.
+    /// Runs work that blocks on a disk off the request threads. Call it within their runtime.
     pub fn beside<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -181,7 +184,7 @@ impl NameServer {
         self.settings.threads.blocking(&Handle::current(), work)
     }
 
-    /// Reads who asks.
+    /// Converts the caller of a request from its wire form, applying root squash.
     pub fn caller(&self, caller: &v1::Caller) -> Caller {
         let mut who = dfs_proto::convert::credentials_from(caller);
         if self.settings.root_squash {
@@ -210,12 +213,12 @@ impl NameServer {
         })
     }
 
-    /// The key behind the cookies of names.
+    /// The hash key for directory cookies.
     pub fn cookie_key(&self) -> [u8; 16] {
         self.cookie_key
     }
 
-    /// What a name of a directory leads to now, if that can be read.
+    /// The inode that a directory entry refers to; `None` if it is missing or unreadable.
     pub fn named(&self, dir: Ino, name: &dfs_core::name::Name) -> Option<Ino> {
         let found = resolve::entry(&self.cookie_key, &*self.store, dir, name);
         found.ok().flatten().map(|entry| entry.ino)
@@ -226,7 +229,7 @@ impl NameServer {
         self.clock.now().since(self.started).as_millis() as u64
     }
 
-    /// How the server is.
+    /// The status report of the server.
     pub fn status(&self) -> Result<v1::StatusRep> {
         let space = self.objects.space()?;
         let recovering = self.lock().sessions.in_grace();
@@ -246,20 +249,20 @@ impl NameServer {
         })
     }
 
-    /// Nothing is changed any more: makes everything survive a power loss, in order for the next start.
+    /// At shutdown, makes all metadata durable so that the next start needs no recovery.
     pub fn finish(&self) {
         if let Err(error) = self.store.finish() {
             tracing::error!(%error, "metadata could not be flushed");
         }
     }
 
-    /// Lets time pass for every machine.
+    /// Fires expired timers and writes the journal.
     pub fn tick(&self) {
         self.lock().tick(self.clock.now());
         self.write_journal();
     }
 
-    /// Journals records behind all others.
+    /// Appends records to the journal.
     fn journal(&self, records: Vec<Record>) {
         if !records.is_empty() {
             self.pending().add(records);
@@ -267,7 +270,7 @@ impl NameServer {
         }
     }
 
-    /// Commits what waits for the journal, unless a batch of it is under way.
+    /// Commits the waiting journal records, unless a batch is in flight.
     fn write_journal(&self) {
         let Some(records) = self.pending().take(self.clock.now()) else { return };
         let me = self.me.clone();
@@ -299,7 +302,7 @@ impl NameServer {
                 self.lock().lock(now, lock::Event::LostDurable { ino, session });
             }
             Then::Told(waiter) => {
-                // Whoever asked may have left.
+                // The waiter may have been cancelled.
                 let _ = waiter.send(());
             }
         }
@@ -312,17 +315,17 @@ impl NameServer {
         rx.await.map_err(|_| FsError::new(Code::Io, "the server is stopping"))
     }
 
-    /// Returns when every change answered so far survives a power loss.
+    /// Returns when every change acknowledged so far is durable.
     pub async fn flush_for(&self, caller: &Caller) -> Result<()> {
         self.may_read(caller)?;
         self.commit_work(Work::Flush).await.map(drop)
     }
 
-    /// Commits work that no client asked for by number.
+    /// Commits internal work, which has no client operation ID.
     async fn commit_work(&self, work: Work) -> Result<committer::Done> {
         let (tx, rx) = tokio::sync::oneshot::channel();
         let turn = self.committer.enqueue(work, move |done| {
-            // Nobody waits any more when the server stops.
+            // The receiver is gone if the server is stopping.
             let _ = tx.send(done);
         });
         turn.take().await;
@@ -330,7 +333,7 @@ impl NameServer {
     }
 }
 
-/// The machines while they are locked.
+/// The lock guard of the state machines. Dropping it dispatches their pending output.
 struct Locked<'a> {
     machines: MutexGuard<'a, Machines>,
     server: &'a NameServer,

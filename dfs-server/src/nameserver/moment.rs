@@ -1,4 +1,4 @@
-//! Everything as of one moment, for those who read longer than it lasts.
+//! Read snapshots of the whole file system, for long-running readers such as backups.
 
 use super::NameServer;
 use crate::disk;
@@ -8,9 +8,9 @@ use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Keeps the objects that the metadata of a moment refers to, until it is dropped.
+/// Protects the objects of a metadata snapshot from garbage collection until it is dropped.
 pub struct Moment {
-    /// Whose moment it is.
+    /// The server that holds the objects.
     pub server: Arc<NameServer>,
     reader: u64,
 }
@@ -22,8 +22,7 @@ impl Drop for Moment {
 }
 
 impl NameServer {
-    /// Refuses who may not read all that the server stores: everybody but the superuser and the user that the
-    /// server runs as.
+    /// Checks that the caller may read everything: only root and the server's own user may.
     pub fn may_read_all(&self, who: &Credentials) -> Result<()> {
         let is_squashed = who.uid == 0 && self.settings.root_squash;
         if !is_squashed && (who.uid == 0 || who.uid == disk::own_user()) {
@@ -33,8 +32,8 @@ impl NameServer {
         Err(FsError::new(Code::NotPermitted, text))
     }
 
-    /// Reads the store as of one moment, beside the calls. Objects that `read` hears of can be read as long
-    /// as the moment is kept.
+    /// Reads a snapshot of the store on a blocking thread. The objects that `read` finds stay
+    /// readable while the returned guard exists.
     pub async fn moment<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&dyn MetaStore) -> Result<T> + Send + 'static,
@@ -48,18 +47,18 @@ impl NameServer {
         let store = self.store.clone();
         let found = self.beside(async move { read(&*store) }).await;
         let found =
-            found.map_err(|_| FsError::new(Code::Io, "reading the metadata was cut off"))??;
+            found.map_err(|_| FsError::new(Code::Io, "the metadata read was interrupted"))??;
         self.lock().uploads.hold_all(moment.reader);
         Ok((moment, found))
     }
 
-    /// Hears from everybody who has a directory to himself what he made there. Fails with `Grace` as long as
-    /// clients restate what they had before the server started.
+    /// Recalls all directory delegations, so that their pending changes arrive. Fails with `Grace`
+    /// while clients reclaim their state after a restart.
     pub async fn hear_all(self: &Arc<Self>) -> Result<()> {
         let delegations = {
             let machines = self.lock();
             if machines.sessions.in_grace() {
-                let text = "clients still say what they changed before the server started";
+                let text = "clients are still resending changes from before the restart";
                 return Err(FsError::new(Code::Grace(Duration::from_secs(1)), text));
             }
             machines.hub.delegations()

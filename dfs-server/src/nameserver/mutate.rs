@@ -1,7 +1,7 @@
-//! The way of every change of the namespace (PROTOCOL 3.2): intents, check, push, commit, answer.
+//! The mutation pipeline (PROTOCOL 3.2): take intents, check, invalidate, commit, reply.
 //!
-//! A mutation runs as a task of its own: a client that goes away does not stop it half way, and a
-//! client that asks again is attached to it (PROTOCOL 2.7).
+//! Each mutation runs in its own task. A client disconnect does not interrupt it, and a
+//! retransmitted request attaches to it (PROTOCOL 2.7).
 
 use super::changes::Told;
 use super::committer::{AnswerKey, Done, Turn, Work};
@@ -21,11 +21,11 @@ use tokio::sync::oneshot;
 /// Times the intents may change between planning and holding before the client is asked to retry.
 const REPLANS: usize = 16;
 
-/// Free bytes above the reserve with which nothing that is under way is refused for want of room.
+/// Free bytes above the reserve that suffice for all changes in flight.
 const ROOMY: u64 = 256 << 20;
 
 impl NameServer {
-    /// Carries out a mutation exactly once.
+    /// Executes a mutation exactly once.
     pub async fn mutate(self: &Arc<Self>, caller: Caller, mutation: Mutation) -> Result<Applied> {
         let applied = self.mutate_once(caller.clone(), mutation).await?;
         if let Some(object) = applied.outcome.object.as_ref()
@@ -41,7 +41,7 @@ impl NameServer {
         self.may_change(&caller)?;
         let op = caller.op;
         if op == OpId(0) {
-            return Err(FsError::new(Code::Invalid, "a change without operation number"));
+            return Err(FsError::new(Code::Invalid, "the change has no operation number"));
         }
         if op >= FIRST_PAGE {
             return Err(FsError::new(Code::Invalid, format!("operation number {op} is reserved")));
@@ -71,7 +71,7 @@ impl NameServer {
         task.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// The stored answer to this call, if it is a repeated one.
+    /// The stored reply, if this call is a retransmission.
     pub fn answered(&self, caller: &Caller) -> Result<Option<Applied>> {
         self.lock().sessions.check(caller.sid, caller.epoch, self.clock.now())?;
         let stored = self.store.answer(caller.sid, caller.op)?.filter(|_| caller.op < FIRST_PAGE);
@@ -101,7 +101,7 @@ impl NameServer {
         self.use_number(&caller, drawn)?;
         let done = self.carry_out(&caller, &mutation).await;
         if done.is_err() {
-            // Nothing has it: its client may try again.
+            // The inode number is still unused, so the client may retry with it.
             self.lock().reserved.add(caller.sid, drawn.0, drawn.1);
         }
         done
@@ -113,7 +113,7 @@ impl NameServer {
                 return Ok(answer);
             }
         }
-        let text = format!("{} kept meeting other changes", mutation.op.verb());
+        let text = format!("{} kept conflicting with other changes", mutation.op.verb());
         Err(FsError::new(Code::Retry(std::time::Duration::from_millis(5)), text))
     }
 
@@ -138,7 +138,7 @@ impl NameServer {
             self.lock().hub.delegated_under(caller.sid, keys)
         };
         if let Some(dir) = delegated {
-            // Who has it to itself may need these intents to say what it made.
+            // The delegate may need these intents to send its pending changes.
             drop(running);
             self.end_delegation(dir).await?;
             return Ok(None);
@@ -178,7 +178,7 @@ impl NameServer {
         self.watchers.forget(&told);
         self.changes.tell(told);
         for &dir in &applied.outcome.moved_from {
-            // No name changes any more: who answers has had his kernel look where it leads to.
+            // Sent after the commit, so an acknowledging client's kernel has seen the new name.
             let item = hub::Item::DirNames { dir, names: Vec::new() };
             self.tell(caller.sid, Vec::new(), item).await?;
         }
@@ -202,8 +202,8 @@ impl NameServer {
         task.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// The session and the grant must stand at the moment the change is queued: whatever takes
-    /// them away is journaled behind it.
+    /// Queues the commit. The session and grants must be valid at this point; any later revocation
+    /// is journaled after the change.
     fn submit(
         &self,
         caller: &Caller,
@@ -221,13 +221,13 @@ impl NameServer {
         let (tx, rx) = oneshot::channel();
         let turn = self.committer.enqueue(work, move |done| {
             lookups.end(done.is_ok());
-            // A server that stops no longer waits.
+            // The receiver is gone if the server is stopping.
             let _ = tx.send(done);
         });
         Ok((turn, rx))
     }
 
-    /// Refuses what needs room when little is left.
+    /// Rejects an operation that needs space if the disk is below its reserve.
     fn check_room(&self, op: &dyn Op) -> Result<()> {
         if !op.grows() {
             return Ok(());
@@ -241,7 +241,7 @@ impl NameServer {
         Err(FsError::new(Code::NoSpace, text))
     }
 
-    /// Whether the disk had room for many more changes when the last one was looked at.
+    /// Whether the disk had ample free space at the last check.
     pub fn is_roomy(&self) -> bool {
         self.roomy.load(Ordering::Relaxed)
     }
@@ -251,7 +251,7 @@ impl NameServer {
         for (_, ino, ver) in kept {
             let objects = super::content::objects_of(&*self.store, ino)?;
             let mut machines = self.lock();
-            // They may have let go since: nobody would do so again.
+            // The reader may have released the version since, and would not release it again.
             if machines.hub.pinned(ino, ver) {
                 machines.uploads.pin(ino, ver, objects);
             }
@@ -259,9 +259,8 @@ impl NameServer {
         Ok(())
     }
 
-    /// Promises the caller what it now knows. Directories may be changed by several mutations at
-    /// once, a new one as soon as it is committed, so their attributes are read again under the
-    /// promise.
+    /// Grants the caller promises on the result. Directories can be changed concurrently, a new one
+    /// as soon as it is committed, so their attributes are reread under the promise.
     fn applied(&self, running: Running, done: Done) -> Result<Applied> {
         let mut outcome = done.outcome;
         self.track_unnamed(running.origin, &outcome);
@@ -291,30 +290,30 @@ impl NameServer {
         }
     }
 
-    /// Returns when a directory is delegated to nobody: who had it has told what it made there, or
-    /// its session lapsed. Must not be called with an intent held.
+    /// Recalls a directory's delegation, and returns when the delegate has sent its changes or its
+    /// session has lapsed. Must not be called with an intent held.
     pub(super) async fn end_delegation(self: &Arc<Self>, dir: Ino) -> Result<()> {
         self.tell(NOBODY, Vec::new(), hub::Item::Undelegate { dir }).await?;
         self.note_delegations(&[dir]);
         Ok(())
     }
 
-    /// Returns when no change of an inode that began before is under way.
+    /// Waits for all earlier in-flight changes of an inode.
     pub(super) async fn settled(self: &Arc<Self>, ino: Ino) -> Result<()> {
         let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
         let (_running, granted) = Running::begin(self.clone(), NOBODY, intents);
         granted.await.map(drop).map_err(|_| stopping())
     }
 
-    /// Who knows a file hears that somebody appends to it (`Promised.appended`).
+    /// Notifies the clients that cache a file that it has an appender (`Promised.appended`).
     pub(super) async fn tell_of_appender(self: &Arc<Self>, ino: Ino) {
         let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
         if let Err(error) = self.tell(NOBODY, intents, hub::Item::Attr { ino }).await {
-            tracing::debug!(%ino, %error, "others may open it as it was published last");
+            tracing::debug!(%ino, %error, "cannot notify clients of an appender");
         }
     }
 
-    /// Has all clients but `origin` forget something that does not change now; returns when they have.
+    /// Invalidates an unchanged item at all clients but `origin`, and waits for their acks.
     async fn tell(
         self: &Arc<Self>,
         origin: SessionId,
@@ -330,7 +329,7 @@ impl NameServer {
     }
 }
 
-/// Origin of what the server does itself: no session has this number.
+/// The origin of the server's own operations. No session has this ID.
 pub(super) const NOBODY: SessionId = SessionId(0);
 
 /// What a caller should be promised after its change.
@@ -348,7 +347,7 @@ fn promises_for(outcome: &Outcome) -> Vec<Key> {
     keys
 }
 
-/// A mutation at the hub; dropping it aborts it there.
+/// A mutation registered with the callback manager; aborted on drop.
 struct Running {
     server: Arc<NameServer>,
     origin: SessionId,
@@ -383,8 +382,8 @@ impl Drop for Running {
     }
 }
 
-/// A change under write grants, while it is carried out: it may wait for clients that do not answer, and
-/// the holder does not lose the grants for that.
+/// Marks write grants as committing. The change may wait for unresponsive clients, and the holder
+/// must not lose its grants because of that delay.
 struct Committing {
     server: Arc<NameServer>,
     sid: SessionId,

@@ -1,11 +1,11 @@
-//! A change of the namespace on its way: what is asked for, what it waits for, what it did.
+//! The request, signals and result of a mutation.
 
 use super::op::{Op, Outcome};
 use dfs_core::hub::Key;
 use dfs_core::{Fence, GrantId, Ino, Seq, SessionId};
 use std::sync::Arc;
 
-/// A change as a client asks for it.
+/// A change that a client requests.
 #[derive(Clone)]
 pub struct Mutation {
     /// The operation.
@@ -14,14 +14,14 @@ pub struct Mutation {
     pub open: Vec<Ino>,
     /// The write grants it needs.
     pub guards: Vec<Guard>,
-    /// The caller hears of it like everybody else, and is promised nothing.
+    /// The caller is invalidated like any other client, and gets no promises.
     pub told: bool,
-    /// The number that was drawn for what it makes, with its fence.
+    /// The preallocated number of the new inode, with its fence.
     pub drawn: Option<(Ino, Fence)>,
 }
 
 impl Mutation {
-    /// A change that needs neither grant nor number.
+    /// A change that needs no grant and no preallocated inode number.
     pub fn new(op: impl Op + 'static) -> Mutation {
         Mutation {
             op: Arc::new(op),
@@ -49,13 +49,13 @@ pub struct Guard {
 pub struct Applied {
     /// Attributes after it.
     pub outcome: Outcome,
-    /// When that was true.
+    /// The sequence number as of which the outcome is valid.
     pub as_of: Seq,
     /// Promises the caller has.
     pub kept: Kept,
-    /// Something changed, so that the store has the outcome.
+    /// Whether something changed, in which case the outcome is stored.
     pub changed: bool,
-    /// It was carried out before, and the caller asks again.
+    /// Whether this is a replay of an earlier execution.
     pub again: bool,
 }
 
@@ -63,14 +63,14 @@ pub struct Applied {
 pub enum Signal {
     /// Its intents are held.
     Granted,
-    /// Nobody serves the old state any more.
+    /// No client serves the old state any more.
     Ready(Vec<(SessionId, Ino, u64)>),
 }
 
 /// What the origin of a change was promised.
 #[derive(Clone, Debug, Default)]
 pub struct Kept {
-    /// It hears before these change.
+    /// The keys for which it has a callback promise.
     pub keys: Vec<Key>,
     /// Directories that are delegated to it.
     pub delegated: Vec<Ino>,

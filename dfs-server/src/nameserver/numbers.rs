@@ -1,9 +1,9 @@
-//! Inode and version numbers that are never used twice, also after a crash: a block of them is
-//! recorded as used before the first of it is given out (PROTOCOL 6.8).
+//! Allocates inode and version numbers that are never reused, even after a crash: a block is
+//! recorded as used before its first number is handed out (PROTOCOL 6.8).
 //!
-//! Versions are not used twice either when the data folder is replaced by an earlier copy of itself or by a
-//! new one: those of each start begin at the nanoseconds since 1970. Clients keep content by its version, and
-//! leave one that is older than the start of the server for the one that it names.
+//! Versions also stay unique if the data directory is replaced by an older copy or a new one,
+//! because each start begins at the nanoseconds since 1970. Clients cache content by version, and
+//! accept the server's version in place of one that predates the server's start.
 
 use super::op::Allocate;
 use crate::metastore::number_names::{INO_LIMIT, VER_LIMIT};
@@ -11,7 +11,7 @@ use crate::metastore::{Batch, Read};
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
-/// Numbers recorded at a time.
+/// Numbers reserved per block.
 const BLOCK: u64 = 4096;
 
 /// The two counters.
@@ -61,12 +61,12 @@ impl Numbers {
         Ok(Numbers { inos, versions })
     }
 
-    /// The next inode number; all before may have been given out.
+    /// The next inode number; all lower ones may be in use.
     pub fn next_ino(&self) -> Ino {
         Ino(self.inos.next)
     }
 
-    /// The next content version; all before may have been given out.
+    /// The next content version; all lower ones may be in use.
     pub fn next_version(&self) -> u64 {
         self.versions.next
     }
@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(failed.numbers[VER_LIMIT], 1 + BLOCK);
         let mut batch = Batch::default();
         assert_eq!(numbers.new_version(&mut batch), 2);
-        assert_eq!(batch.numbers[VER_LIMIT], 1 + BLOCK, "not durable yet, so said again");
+        assert_eq!(batch.numbers[VER_LIMIT], 1 + BLOCK, "not durable yet, so recorded again");
         numbers.committed();
         let mut next = Batch::default();
         assert_eq!(numbers.new_version(&mut next), 3);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_a_start_are_later_than_all_of_any_earlier_one() {
+    fn versions_increase_across_restarts() {
         let store = MemoryStore::new();
         let first = |at| {
             let mut batch = Batch::default();

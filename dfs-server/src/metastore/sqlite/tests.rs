@@ -188,9 +188,9 @@ fn sqlite_store_readers_see_the_last_commit() {
     });
 }
 
-/// Past the automatic checkpoint the log starts over, and a flush still covers everything.
+/// The WAL is reset after an automatic checkpoint, and a flush still covers everything.
 #[test]
-fn sqlite_store_checkpoints_and_goes_on() {
+fn sqlite_store_continues_after_checkpoints() {
     let (store, temp) = new_store();
     let epoch = store.raise_epoch().unwrap();
     let mut ino = 0;
@@ -205,7 +205,7 @@ fn sqlite_store_checkpoints_and_goes_on() {
     }
     store.flush().unwrap();
     let log = fs::metadata(temp.path().join("meta.db-wal")).unwrap().len();
-    assert!(log < 8 << 20, "log of {log} bytes was never started over");
+    assert!(log < 8 << 20, "log of {log} bytes was never reset");
     let copy = copy_of(temp.path());
     let copied = SqliteStore::open(&copy.path().join("meta.db")).unwrap();
     assert_eq!(copied.inodes(), Ok(ino));
@@ -233,7 +233,7 @@ fn sqlite_store_refuses_all_after_a_failed_sync() {
 }
 
 #[test]
-fn sqlite_store_on_a_full_disk_says_so_and_stays_whole() {
+fn sqlite_store_on_full_disk_reports_no_space_and_stays_intact() {
     let disk = crate::disk::tests::TinyDisk::new(8 << 20);
     let dir = DataDir::open(disk.path()).unwrap();
     let filler = dir.path().join("filler");
@@ -253,7 +253,7 @@ fn sqlite_store_on_a_full_disk_says_so_and_stays_whole() {
     assert_eq!(err.code, Code::NoSpace, "{err}");
     assert_eq!(store.inodes(), Ok(ino));
     assert_eq!(store.inode(Ino(ino + 1)), Ok(None));
-    // Space that others free can be used at once, and after another start.
+    // Freed space is usable immediately, and after a restart.
     fs::remove_file(filler).unwrap();
     let mut freed = Batch::default();
     freed.xattrs.insert((Ino(1), b"user.x".to_vec()), None);

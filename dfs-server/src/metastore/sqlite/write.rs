@@ -70,7 +70,7 @@ impl MetaStore for SqliteStore {
             let leader = Leader::read(txn)?;
             let now = leader.epoch;
             if now != epoch {
-                let text = format!("commit {seq} of leader epoch {epoch}, now it is {now}");
+                let text = format!("commit {seq} has leader epoch {epoch}, expected {now}");
                 return Err(FsError::new(Code::StaleLeader, text));
             }
             let leader = Leader { seq: leader.seq.max(seq.0), ..leader };
@@ -79,7 +79,7 @@ impl MetaStore for SqliteStore {
     }
 
     fn index_names(&self) -> Result<()> {
-        let failed = |e| failed("make an index of names", &e);
+        let failed = |e| failed("index the directory entries", &e);
         let indexes = "SELECT count(*) FROM sqlite_schema WHERE name = 'named'";
         let made: u32 =
             self.readers.lend().query_row(indexes, (), |row| row.get(0)).map_err(failed)?;
@@ -95,7 +95,7 @@ impl MetaStore for SqliteStore {
     fn flush(&self) -> Result<()> {
         let log = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         self.check_usable()?;
-        // Before the sync: a commit that comes after this line asks for another one.
+        // Cleared before the sync, so that a later commit requests another one.
         if !self.unsynced.swap(false, Ordering::AcqRel) {
             return Ok(());
         }
@@ -149,7 +149,7 @@ impl SqliteStore {
         self.check_usable()?;
         let written = self.write_with(&mut writer, durability, change);
         written.map_err(|error| match error.code {
-            // SQLite knows a full disk, and takes a quota for a broken one.
+            // SQLite recognizes a full disk, but reports an exceeded quota as an I/O error.
             Code::Io if errno::code_of(last_errno(&writer.conn)) == Code::QuotaExceeded => {
                 FsError::new(Code::NoSpace, error.message)
             }
@@ -180,10 +180,10 @@ impl SqliteStore {
     }
 }
 
-/// The operating system's number of the last failed access to a file.
+/// The errno of the last failed file operation.
 #[allow(unsafe_code)]
 fn last_errno(conn: &Connection) -> i32 {
-    // SAFETY: the handle is that of an open connection, which nobody else uses.
+    // SAFETY: the handle belongs to an open connection that no other thread is using.
     unsafe { ffi::sqlite3_system_errno(conn.handle()) }
 }
 
@@ -192,7 +192,7 @@ fn is_failed_sync(err: &rusqlite::Error) -> bool {
     matches!(e.extended_code, ffi::SQLITE_IOERR_FSYNC | ffi::SQLITE_IOERR_DIR_FSYNC)
 }
 
-/// Puts rows first, then forgets sessions and answers: what a batch forgets stays forgotten.
+/// Writes rows first and deletes session state afterwards, so the deletions cover new rows too.
 fn apply(txn: &Connection, leader: Leader, batch: &Batch) -> rusqlite::Result<()> {
     let more_inodes = put_inodes(txn, batch)?;
     put_dentries(txn, batch)?;
@@ -214,7 +214,7 @@ fn put_inodes(txn: &Connection, batch: &Batch) -> rusqlite::Result<i64> {
     let mut more = 0;
     for (ino, row) in &batch.inodes {
         match row {
-            // Changed first, then added: an upsert would not tell which of them it did.
+            // Update, then insert: an upsert would not report which of the two it did.
             Some(inode) => {
                 if schema::put_inode(&mut set, *ino, inode)? == 0 {
                     schema::put_inode(&mut add, *ino, inode)?;

@@ -7,10 +7,10 @@ use crate::nameserver::resolve::Context;
 use dfs_core::Result;
 use tokio::time::Instant;
 
-/// Who holds this commits.
+/// The state needed to commit; only the holder of its lock commits.
 pub(super) struct Batches {
     setup: Setup,
-    /// Since when there are commits that a power loss would undo.
+    /// The time of the oldest commit that is not yet durable.
     pub(super) unflushed: Option<Instant>,
 }
 
@@ -31,7 +31,7 @@ impl Batches {
         self.unflushed = failed.map(|_| Instant::now());
     }
 
-    /// Commits jobs together; if that fails, each alone, so that one bad job harms no other.
+    /// Commits jobs together. On failure, retries each alone so that a bad job fails no others.
     pub(super) fn commit_group(&mut self, group: Vec<Job>) {
         match self.commit(&group) {
             Ok(results) => {
@@ -65,7 +65,7 @@ impl Batches {
                 },
                 Work::Flush => true,
                 Work::Rows(_) => strict,
-                // Their record, if there is one, is (below).
+                // These are durable only if they record a new number limit (below).
                 Work::Version | Work::VersionsAbove(_) | Work::Inos(_) => false,
                 Work::Counts(_) => false,
             };
@@ -73,7 +73,7 @@ impl Batches {
         });
         let results = results.collect::<Result<Vec<_>>>();
         let results = results.and_then(|results| self.count(group, &mut batch).map(|()| results));
-        // Numbers are given out for good: a power loss must not bring them back.
+        // Allocated numbers must never be reused, even after a power loss.
         durable |= !batch.numbers.is_empty();
         let committed = results.and_then(|results| {
             if !batch.is_empty() {

@@ -1,12 +1,12 @@
-//! Group commit: batches are built from whatever queued while the last batch was made durable
-//!, and each job is answered after its batch.
+//! Group commit: each batch consists of the jobs that were queued while the previous batch was
+//! being made durable. A job completes after its batch.
 //!
-//! Jobs take effect in the order they were queued. Queueing never blocks; the queue is bounded by the
-//! operations that sessions may have outstanding (`REPLAY_SLOTS`).
+//! Jobs take effect in queue order. Queueing never blocks; the queue is bounded by the operations
+//! that sessions may have outstanding (`REPLAY_SLOTS`).
 //!
-//! A thread of its own commits. But a lone change, when every call that is there has been read, is
-//! committed by the thread that answers calls: it then waits for no other one, unless the disk has
-//! lately been slow (`docs/design/durability.md`).
+//! A dedicated thread commits. As an exception, the request thread commits a single job itself once
+//! no other request is runnable, which saves a thread handoff. It stops doing so while the disk is
+//! slow (`docs/design/durability.md`).
 
 mod batches;
 mod counts;
@@ -29,35 +29,35 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// Most jobs in one batch.
+/// Maximum number of jobs in one batch.
 const GROUP_MAX: usize = 512;
 /// In relaxed durability, unflushed batches wait at most this long.
 const FLUSH_WITHIN: Duration = Duration::from_millis(10);
-/// A batch that took longer says that the disk is slow.
+/// A batch that takes longer marks the disk as slow.
 const SLOW: Duration = Duration::from_millis(20);
-/// A disk that was slow is not waited for by the thread that answers calls for so long.
+/// After a slow batch, the request thread does not commit for this long.
 const AVOID: Duration = Duration::from_secs(5);
 
-/// Under which operation number an answer is kept.
+/// The key under which a reply is stored for replay.
 #[derive(Clone, Copy, Debug)]
 pub struct AnswerKey {
     /// The session.
     pub sid: SessionId,
     /// The operation.
     pub op: OpId,
-    /// Answers below are received.
+    /// The client has received the replies of all operations below this one.
     pub done_below: OpId,
 }
 
 /// Something to make durable.
 pub enum Work {
-    /// The effect of an operation, with its answer.
+    /// The effect of an operation, with its reply.
     Op {
         /// The operation; its checks have passed and its intents are held.
         op: Arc<dyn Op>,
-        /// Who asked.
+        /// The caller's credentials.
         who: Credentials,
-        /// Where its answer is kept.
+        /// The key for storing the reply.
         answer: Option<AnswerKey>,
         /// Independent rows that must be durable no later than the effect.
         rows: Batch,
@@ -70,18 +70,18 @@ pub enum Work {
     Version,
     /// Later version numbers are above this one.
     VersionsAbove(u64),
-    /// So many inode numbers that follow each other.
+    /// This many consecutive inode numbers.
     Inos(u32),
-    /// Nothing: it is done when everything before it survives a power loss.
+    /// A barrier that completes when all earlier work is durable.
     Flush,
 }
 
-/// What became of a job.
+/// The result of a job.
 #[derive(Debug, Default)]
 pub struct Done {
     /// What the operation did.
     pub outcome: Outcome,
-    /// The (first) number drawn by `Work::Version` or `Work::Inos`.
+    /// The (first) number allocated by `Work::Version` or `Work::Inos`.
     pub number: u64,
 }
 
@@ -93,7 +93,7 @@ struct Job {
     done: Callback,
 }
 
-/// What the committing thread works with.
+/// The dependencies and settings of the committer.
 pub struct Setup {
     /// Where batches go.
     pub store: Arc<dyn MetaStore>,
@@ -107,16 +107,16 @@ pub struct Setup {
     pub epoch: u16,
     /// Key of the directory cookies.
     pub cookie_key: [u8; 16],
-    /// When commits are answered.
+    /// When commits are acknowledged.
     pub durability: Durability,
-    /// Which thread is the committing one.
+    /// How the committing thread is run.
     pub threads: Threads,
-    /// Is told of every commit.
+    /// Notified of every commit.
     pub activity: Arc<Activity>,
 }
 
-/// The queue, and the thread that sees to it that it is emptied. Dropping it finishes what is queued
-/// and ends the thread.
+/// The job queue and the thread that drains it. Dropping it commits the queued jobs and stops the
+/// thread.
 pub struct Committer {
     shared: Arc<Shared>,
     thread: Mutex<Option<Service>>,
@@ -133,12 +133,12 @@ struct Shared {
 #[derive(Default)]
 struct Queue {
     jobs: VecDeque<Job>,
-    /// The thread is to look.
+    /// The thread has been asked to check the queue.
     wanted: bool,
     closed: bool,
-    /// It looks in time for the flush of what is unflushed.
+    /// The thread has a timer set to flush the unflushed commits.
     watching: bool,
-    /// Until then every batch is the thread's.
+    /// Until this time, only the committing thread commits.
     slow_until: Option<Instant>,
 }
 
@@ -173,7 +173,7 @@ impl Committer {
         Turn { shared: &self.shared, taken: false }
     }
 
-    /// How long batches took until now, each of which waits for the last one.
+    /// Total time spent committing batches, which run one at a time.
     pub fn spent(&self) -> Duration {
         self.shared.spent.total()
     }
@@ -197,8 +197,8 @@ pub struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// When every task that can run has run, commits what is queued if it is a lone job; else the
-    /// thread does. Blocks for one commit, so no lock may be held that a job's `done` takes.
+    /// Yields to all runnable tasks, then commits inline if only one job is queued; otherwise wakes
+    /// the thread. Blocks for one commit, so no lock may be held that a job's `done` takes.
     pub async fn take(mut self) {
         if self.shared.queue().is_prompt() {
             tokio::task::yield_now().await;
@@ -221,7 +221,7 @@ impl Queue {
         self.slow_until.is_none_or(|until| Instant::now() >= until)
     }
 
-    /// Whether the thread must look.
+    /// Whether the thread must wake up.
     fn is_due(&self) -> bool {
         self.wanted || self.closed
     }
@@ -231,7 +231,7 @@ impl Queue {
         self.jobs.drain(..count).collect()
     }
 
-    /// The same, but empty if a large operation is queued: only the committing thread runs those.
+    /// Like `group`, but empty if a large operation is queued: only the thread runs those.
     fn small_group(&mut self) -> Vec<Job> {
         let is_large = |job: &Job| matches!(&job.work, Work::Op { op, .. } if op.is_large());
         if self.jobs.iter().any(is_large) { Vec::new() } else { self.group() }
@@ -243,20 +243,20 @@ impl Shared {
         self.queue.lock().expect("no panic under this lock")
     }
 
-    /// Tells the thread to look.
+    /// Wakes the thread.
     fn want(&self) {
         self.queue().wanted = true;
         self.due.notify_one();
     }
 
-    /// Commits a lone job here. Of several the thread takes care: calls can be read meanwhile.
+    /// Commits a single job inline. Several are left to the thread, so requests are read meanwhile.
     fn help(&self) {
         if self.queue().jobs.len() != 1 {
             return self.want();
         }
         let mut batches = match self.batches.try_lock() {
             Ok(batches) => batches,
-            // The thread is at it, or another helper that leaves the rest to it.
+            // The thread is committing, or another helper that will leave the rest to it.
             Err(TryLockError::WouldBlock) => return self.want(),
             Err(TryLockError::Poisoned(_)) => panic!("no panic under this lock"),
         };
@@ -288,7 +288,7 @@ impl Shared {
         true
     }
 
-    /// The thread.
+    /// The main loop of the committing thread.
     async fn run(&self) {
         loop {
             let unflushed = self.batches().unflushed;
@@ -309,7 +309,7 @@ impl Shared {
         }
     }
 
-    /// Waits until the thread is wanted, at most until `until`. True: all ends.
+    /// Waits for a wake-up or for `until`. Returns true on shutdown.
     async fn wait(&self, until: Option<Instant>) -> bool {
         self.queue().watching = until.is_some();
         while !self.queue().is_due() {

@@ -1,4 +1,4 @@
-//! What is durable when a job is answered, on a store that writes down what it is asked to do.
+//! Tests of what is durable when a job completes, using a store that records its calls.
 
 mod large;
 
@@ -13,7 +13,7 @@ use dfs_core::{Code, FsError, Ino, Seq};
 use std::sync::mpsc::sync_channel;
 use std::thread::ThreadId;
 
-/// What the store was asked to do.
+/// A recorded call to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Asked {
     Commit(Durability),
@@ -24,7 +24,7 @@ enum Asked {
 struct Disk {
     store: MemoryStore,
     asked: Mutex<Vec<Asked>>,
-    /// Refuse everything with this.
+    /// If set, every call fails with this code.
     broken: Mutex<Option<Code>>,
     /// How long a commit takes.
     pause: Mutex<Duration>,
@@ -93,7 +93,7 @@ impl MetaStore for Disk {
     }
     fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, durability: Durability) -> Result<()> {
         self.note(Asked::Commit(durability))?;
-        // A disk takes its time.
+        // Simulated disk latency.
         std::thread::sleep(*self.pause.lock().unwrap());
         self.store.commit(epoch, seq, batch, durability)
     }
@@ -148,7 +148,7 @@ fn start(durability: Durability) -> Setting {
 }
 
 impl Setting {
-    /// Does the work, and says what the store was asked last when it was answered.
+    /// Runs the work, and returns the last call to the store at the time it completed.
     fn run(&self, work: Work) -> Result<Option<Asked>> {
         let (answer, answered) = sync_channel(1);
         let disk = Arc::clone(&self.disk);
@@ -159,7 +159,7 @@ impl Setting {
     }
 }
 
-/// Queues work as one who waits for it does. Answers on which thread it was committed.
+/// Queues work and waits for it. Returns the thread that committed it.
 fn waited(committer: &Committer, work: Work) -> ThreadId {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let (answer, answered) = sync_channel(1);
@@ -190,7 +190,7 @@ fn rows(sid: u64) -> Work {
 }
 
 #[test]
-fn relaxed_change_is_durable_when_a_flush_is_answered() {
+fn relaxed_change_is_durable_when_flush_completes() {
     let setting = start(Durability::Relaxed);
     for round in 0..20 {
         let before = setting.run(rows(round)).unwrap();
@@ -204,7 +204,7 @@ fn relaxed_change_is_durable_when_a_flush_is_answered() {
 }
 
 #[test]
-fn relaxed_flush_that_fails_is_told_and_tried_again() {
+fn failed_relaxed_flush_is_reported_and_retried() {
     let setting = start(Durability::Relaxed);
     setting.run(rows(1)).unwrap();
     setting.run(Work::Flush).unwrap();
@@ -213,7 +213,7 @@ fn relaxed_flush_that_fails_is_told_and_tried_again() {
     setting.disk.break_with(None);
     setting.run(rows(3)).unwrap();
     setting.disk.break_with(Some(Code::Io));
-    // The flush within 10 ms may have come before the disk broke: then there is nothing to tell.
+    // The 10 ms background flush may have run before the disk failed.
     let flushed = setting.disk.last() == Some(Asked::Flush);
     assert!(flushed || setting.run(Work::Flush).is_err());
     setting.disk.break_with(None);
@@ -222,7 +222,7 @@ fn relaxed_flush_that_fails_is_told_and_tried_again() {
 }
 
 #[test]
-fn relaxed_numbers_are_recorded_for_good_before_they_are_given_out() {
+fn relaxed_numbers_are_durable_before_they_are_allocated() {
     let setting = start(Durability::Relaxed);
     let strict = Some(Asked::Commit(Durability::Strict));
     assert_eq!(setting.run(Work::Version).unwrap(), strict);
@@ -232,7 +232,7 @@ fn relaxed_numbers_are_recorded_for_good_before_they_are_given_out() {
 }
 
 #[test]
-fn strict_change_is_durable_when_it_is_answered() {
+fn strict_change_is_durable_when_it_completes() {
     let setting = start(Durability::Strict);
     let strict = Some(Asked::Commit(Durability::Strict));
     assert_eq!(setting.run(rows(1)).unwrap(), strict);
@@ -240,7 +240,7 @@ fn strict_change_is_durable_when_it_is_answered() {
 }
 
 #[test]
-fn full_disk_refuses_jobs_and_forgets_nothing_else() {
+fn full_disk_fails_only_the_affected_jobs() {
     let setting = start(Durability::Strict);
     setting.run(Work::Version).unwrap();
     setting.disk.break_with(Some(Code::NoSpace));
@@ -252,13 +252,13 @@ fn full_disk_refuses_jobs_and_forgets_nothing_else() {
 }
 
 #[test]
-fn lone_job_is_committed_by_the_one_that_waits_for_it() {
+fn single_job_is_committed_by_its_submitter() {
     let setting = start(Durability::Strict);
     assert_eq!(waited(&setting.committer, rows(9)), std::thread::current().id());
 }
 
 #[test]
-fn jobs_that_wait_together_are_committed_in_their_order() {
+fn concurrent_jobs_are_committed_in_order() {
     let setting = start(Durability::Strict);
     let (answer, answered) = sync_channel(5);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -278,7 +278,7 @@ fn jobs_that_wait_together_are_committed_in_their_order() {
     for n in 0..5 {
         let (which, ok, by) = answered.recv_timeout(Duration::from_secs(60)).unwrap();
         assert_eq!((which, ok), (n, true));
-        assert_ne!(by, std::thread::current().id(), "others must be read meanwhile");
+        assert_ne!(by, std::thread::current().id(), "requests must not be blocked");
     }
 }
 
@@ -291,7 +291,7 @@ fn job_whose_submitter_has_left_is_committed() {
 }
 
 #[test]
-fn slow_disk_holds_up_the_waiting_thread_once() {
+fn slow_disk_blocks_the_submitter_only_once() {
     let setting = start(Durability::Strict);
     let me = std::thread::current().id();
     *setting.disk.pause.lock().unwrap() = SLOW + Duration::from_millis(1);
@@ -300,23 +300,23 @@ fn slow_disk_holds_up_the_waiting_thread_once() {
 }
 
 #[test]
-fn relaxed_commit_of_one_who_waits_is_flushed_soon() {
+fn inline_relaxed_commit_is_flushed_soon() {
     let setting = start(Durability::Relaxed);
-    // At once after a flush the thread is about to look, or no longer looking.
+    // Right after a flush, the thread's timer may or may not be set.
     for round in 0..100 {
         for _ in 0..=round % 3 {
             waited(&setting.committer, rows(round));
         }
         let end = Instant::now() + Duration::from_secs(60);
         while setting.disk.last() != Some(Asked::Flush) {
-            assert!(Instant::now() < end, "nobody flushes in round {round}");
+            assert!(Instant::now() < end, "no flush in round {round}");
             std::thread::yield_now();
         }
     }
 }
 
 #[test]
-fn relaxed_commit_waits_for_the_disk_only_if_somebody_syncs() {
+fn relaxed_commit_waits_for_the_disk_only_on_sync() {
     for durability in [Durability::Strict, Durability::Relaxed] {
         let setting = start(durability);
         let (ino, mut file) = (Ino(7), Batch::default());
@@ -350,7 +350,7 @@ fn relaxed_commit_waits_for_the_disk_only_if_somebody_syncs() {
 }
 
 #[test]
-fn strict_change_of_names_is_flushed_before_it_is_answered() {
+fn strict_namespace_change_is_durable_before_the_reply() {
     let name = |name: &str| dfs_core::name::Name::new(name.as_bytes()).unwrap();
     let mode = dfs_core::attr::NewMode { mode: 0o644, umask: 0 };
     let dir = Ino::ROOT;
@@ -376,7 +376,7 @@ fn strict_change_of_names_is_flushed_before_it_is_answered() {
         let verb = op.verb();
         assert_eq!(run(&setting, op), Some(Asked::Commit(Durability::Strict)), "{verb}");
     }
-    // A number flushes nothing but its own record. The flush within 10 ms may come before it.
+    // Allocating a number forces no flush, but the 10 ms background flush may precede it.
     let setting = with_root(Durability::Relaxed);
     setting.run(Work::Version).unwrap();
     let alone = (0..100).any(|n| {

@@ -1,4 +1,4 @@
-//! What the session table decides, carried out.
+//! Executes the effects of the session table.
 
 use super::{Effect, Machines};
 use crate::nameserver::guests;
@@ -18,7 +18,7 @@ impl Machines {
             session::Effect::JournalOpen { session } => self.opened(now, session, queue),
             session::Effect::JournalClose { sid, reason } => self.closed(sid, reason),
             session::Effect::JournalLost { sid, item } if self.is_remembered(sid) => {
-                tracing::warn!(session = %sid, ?item, "taken from a session by force");
+                tracing::warn!(session = %sid, ?item, "revoked from a session");
                 self.record(Fact::Lost(sid, item), Then::Nothing);
             }
             session::Effect::JournalLost { .. } => {}
@@ -36,7 +36,7 @@ impl Machines {
                 self.queue_lock(now, lock::Event::Back { session: sid }, queue);
             }
             session::Effect::DropUnreclaimed { sid, floor } => {
-                tracing::warn!(session = %sid, "session did not come back in time to reclaim");
+                tracing::warn!(session = %sid, "session missed the reclaim window");
                 self.record_row(sid, |row| (row.floor, row.absent) = (floor, true));
                 self.queue_hub(now, hub::Event::Gone { session: sid }, queue);
                 self.queue_grant(now, grant::Event::Gone { session: sid }, queue);
@@ -78,7 +78,7 @@ impl Machines {
     ) {
         let sid = session.sid;
         self.replay.opened(sid);
-        // A guest is promised nothing, so that nobody has to tell it anything.
+        // Ephemeral sessions get no promises, so they need no invalidations.
         if !guests::is_guest(&session.uuid) {
             self.reserved.inherit(sid, session.uuid);
             self.rows.insert(sid, session.clone());
@@ -100,14 +100,14 @@ impl Machines {
         self.record(Fact::Close(sid), Then::Nothing);
     }
 
-    /// Changes are taken from now on.
+    /// Ends the grace period and starts accepting changes.
     fn open(&mut self, now: BootTime) {
         self.open_since = Some(now);
-        tracing::info!("grace is over");
+        tracing::info!("the grace period has ended");
     }
 
-    /// Lets the session table note a loss. What it journals about it is recorded before this
-    /// returns, so that a record made next follows it.
+    /// Reports a revocation to the session table. Its journal entries are queued before this
+    /// returns, so they precede the caller's next record.
     pub(super) fn lose(
         &mut self,
         now: BootTime,
@@ -118,7 +118,7 @@ impl Machines {
         let event = session::Event::Conflict { sid, item };
         for effect in self.with_seq(|m, seq| m.sessions.step(now, event, seq)) {
             let answered = self.session_effect(now, effect, queue);
-            debug_assert!(answered.is_none(), "a conflict answers nobody");
+            debug_assert!(answered.is_none(), "a conflict has no reply");
         }
     }
 

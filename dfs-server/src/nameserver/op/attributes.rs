@@ -1,5 +1,5 @@
-//! Changing attributes: who may, and what follows from it (Linux `setattr_prepare`, `notify_change`;
-//! chmod(2), chown(2), utimensat(2)).
+//! Permission checks and side effects of attribute changes (Linux `setattr_prepare`,
+//! `notify_change`; chmod(2), chown(2), utimensat(2)).
 
 use super::{Context, Txn, rules, xattr};
 use crate::metastore::{Inode, Read};
@@ -10,10 +10,10 @@ use dfs_core::time::Timestamp;
 use dfs_core::xattr::CAPABILITY;
 use dfs_core::{Code, FsError, Result};
 
-/// Whether the caller may make these changes; `opened`: permission to write was checked when the
-/// handle was opened. Says nothing about the new size itself. Fails with `NotPermitted` where only
-/// the owner may, `AccessDenied` where write permission would do, `NotSupported` (mode of a
-/// symbolic link), `Invalid` (a time that is none).
+/// Checks that the caller may make these changes, but not the new size itself. `opened` means that
+/// write permission was checked at open. Fails with `NotPermitted` (ownership required),
+/// `AccessDenied` (write permission required), `NotSupported` (mode of a symbolic link) or
+/// `Invalid` (malformed time).
 pub(super) fn permit(
     cx: &Context<'_>,
     view: &dyn Read,
@@ -48,7 +48,7 @@ pub(super) fn permit(
         }
     }
     if owner {
-        // The size is content: its owner may have given up the right to write it.
+        // Changing the size needs write permission, which even the owner may lack.
         return if set.size.is_some() && !opened { demand_write() } else { Ok(()) };
     }
     if sets_chosen_time(set) {
@@ -56,8 +56,8 @@ pub(super) fn permit(
     }
     let chowned = set.uid.is_some() || set.gid.is_some();
     if chowned && has_to_drop(cx.who, attr) {
-        // The right to give files away is none to take bits from them (Linux `setattr_prepare`).
-        return refuse("take the set-id bits");
+        // The right to chown does not include clearing set-ID bits (Linux `setattr_prepare`).
+        return refuse("clear the set-id bits");
     }
     let writes = set.size.is_some() || (set.drop_suid && !chowned);
     let touches = set.atime.is_some() || set.mtime.is_some();
@@ -72,10 +72,9 @@ fn sets_chosen_time(set: &SetAttr) -> bool {
     given(set.atime) || given(set.mtime) || one_alone
 }
 
-/// Makes the changes, except the size, with what follows from them for the extended attributes: the
-/// access control list says what a new mode says, and the capabilities of a program go when it is
-/// written (`wrote`) or gets another owner, whoever does it (capabilities(7)). `ctime` and `attr_ver`
-/// are the transaction's.
+/// Applies all changes except the size, and updates the extended attributes: the ACL follows a new
+/// mode, and file capabilities are removed on a write (`wrote`) or a change of owner by any user
+/// (capabilities(7)). The transaction updates `ctime` and `attr_ver`.
 pub(super) fn change(
     cx: &Context<'_>,
     txn: &mut Txn<'_>,
@@ -97,7 +96,7 @@ pub(super) fn change(
     Ok(())
 }
 
-/// Makes the changes to the attributes proper.
+/// Applies the changes to the basic attributes.
 fn apply(who: &Credentials, attr: &mut Attr, set: &SetAttr, now: Timestamp) {
     let chowned = set.uid.is_some() || set.gid.is_some();
     if set.drop_suid || chowned {
@@ -119,7 +118,7 @@ fn apply(who: &Credentials, attr: &mut Attr, set: &SetAttr, now: Timestamp) {
     attr.mtime = set.mtime.map_or(attr.mtime, at);
 }
 
-/// Whether set-id bits fall if `who` gives the inode away.
+/// Whether a chown by `who` would clear set-ID bits.
 fn has_to_drop(who: &Credentials, attr: &Attr) -> bool {
     let mut after = attr.clone();
     drop_suid(who, &mut after);

@@ -13,14 +13,14 @@ use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module.
+/// Clones a byte range by sharing its extents.
 #[derive(Clone, Debug)]
 pub struct CloneRange {
     /// File to copy from.
     pub src: Ino,
     /// First byte there.
     pub src_off: u64,
-    /// Number of bytes; cut at the end of `src`. None left: nothing happens.
+    /// Number of bytes, clamped to the end of `src`. An empty range is a no-op.
     pub len: u64,
     /// File to copy to; the caller has checked the write grant on it.
     pub dst: Ino,
@@ -37,14 +37,14 @@ impl CloneRange {
         Range::of_len(self.src_off, self.len).intersect(Range::new(0, src.attr.size))
     }
 
-    /// Where they go.
+    /// The destination range.
     fn target_range(&self, src: &Inode) -> Result<Range> {
         let target = Range::of_len(self.dst_off, self.source_range(src).len());
         demand_size(target.end)?;
         Ok(target)
     }
 
-    /// The change of `dst`: its pieces are those of `src`, moved and cut again at its own stripes.
+    /// The change to `dst`: the extents of `src`, shifted and split at the stripes of `dst`.
     fn content(&self, view: &dyn Read, src: &Inode, dst: &Inode) -> Result<NewContent> {
         let (range, target) = (self.source_range(src), self.target_range(src)?);
         let changes = shared(view, src, range, target.start, dst.unit)?;
@@ -60,7 +60,7 @@ impl CloneRange {
     }
 }
 
-/// What a range of a file consists of, cut for stripes of `unit` bytes in a file where it begins at `to`.
+/// The extents of a range, shifted to offset `to` and split into stripes of `unit` bytes.
 pub(super) fn shared(
     view: &dyn Read,
     src: &Inode,

@@ -1,6 +1,6 @@
 //! Installs a new version of a file, written elsewhere under a write grant (PROTOCOL 4.2).
 //!
-//! Grant and fence are the caller's to check; here it is whether the changes fit the file.
+//! The caller checks the grant and fence; this module checks that the changes fit the file.
 
 use super::install::{NewContent, demand_size};
 use super::intents::Intents;
@@ -19,10 +19,10 @@ use dfs_core::{Code, FsError, Ino, Result};
 /// How far a writer's clock may be off (PROTOCOL 4.6 "file times").
 const MTIME_SLACK_SECONDS: i64 = 2;
 
-/// See the module.
+/// Commits new content and attributes of a file.
 #[derive(Clone, Debug)]
 pub struct Commit {
-    /// File, with or without names.
+    /// The file, which may be unlinked.
     pub ino: Ino,
     /// Version the changes were made on; if it is not current, `StaleVersion`.
     pub base_ver: u64,
@@ -33,14 +33,14 @@ pub struct Commit {
     /// Changed ranges in order, below `size`: data inside one stripe each and named for this inode,
     /// inline bytes up to `INLINE_MAX` each and `COMMIT_INLINE_MAX` in total, holes of any length.
     pub extents: Vec<Extent>,
-    /// Attribute changes that ride along; a size fails with `Invalid`. Without `mtime` the change
-    /// counts as made now.
+    /// Attribute changes to apply as well; a size fails with `Invalid`. Without `mtime`, the
+    /// current time is used.
     pub set: SetAttr,
-    /// The content is as it was; only `set` applies.
+    /// The content is unchanged; only `set` applies.
     pub attrs_only: bool,
-    /// It is no fsync: flushed before its answer if the server is strict.
+    /// Not an fsync: flushed before the reply only if the server is strict.
     pub later: bool,
-    /// The server itself says where the bytes are: also in objects of other names.
+    /// The server built the extents, so they may refer to objects of other inodes.
     pub trusted: bool,
 }
 
@@ -60,13 +60,13 @@ impl Commit {
         !self.attrs_only && (resizes || !self.extents.is_empty())
     }
 
-    /// `Invalid` unless the changed ranges are as the field demands.
+    /// Fails with `Invalid` unless `extents` meets its documented constraints.
     fn check_extents(&self, unit: u64) -> Result<()> {
         let (mut at, mut inline) = (0, 0);
         for extent in &self.extents {
             let range = extent.range;
             if range.is_empty() || range.start < at || range.end > self.size {
-                return invalid(format!("{range:?} is empty, out of order or behind the end"));
+                return invalid(format!("{range:?} is empty, out of order or beyond the end"));
             }
             (at, inline) = (range.end, inline + extent.inline_len());
             if extent.inline_len() > INLINE_MAX {
@@ -83,7 +83,7 @@ impl Commit {
                     return invalid(format!("{name:?} was written for another file"));
                 }
                 Source::Object(_, offset) if offset.saturating_add(range.len()) > unit => {
-                    return invalid(format!("{range:?} reaches behind the end of any object"));
+                    return invalid(format!("{range:?} exceeds the maximum object size"));
                 }
                 Source::Inline(_) | Source::Object(..) => {}
             }
@@ -94,11 +94,11 @@ impl Commit {
         Ok(())
     }
 
-    /// What must hold of the file before it.
+    /// Checks the preconditions on the file.
     pub(super) fn check_on(&self, cx: &Context<'_>, view: &dyn Read, row: &Inode) -> Result<()> {
         resolve::demand_file(&row.attr)?;
         if self.set.size.is_some() {
-            return invalid("the size of a commit is no attribute change".into());
+            return invalid("a commit cannot set the size as an attribute".into());
         }
         if let Some(SetTime::To(time)) = self.set.mtime {
             super::rules::valid_time(time)?;
@@ -107,7 +107,7 @@ impl Commit {
         if self.attrs_only { Ok(()) } else { self.check_content(row) }
     }
 
-    /// What must hold of the content.
+    /// Checks the base version, size and extents.
     fn check_content(&self, row: &Inode) -> Result<()> {
         if self.base_ver != row.attr.content_ver && !planted(Fault::NoBaseCheck) {
             let (ino, now) = (self.ino, row.attr.content_ver);
@@ -116,7 +116,7 @@ impl Commit {
         }
         demand_size(self.size)?;
         if self.min_size > self.size {
-            return invalid(format!("smallest size {} over size {}", self.min_size, self.size));
+            return invalid(format!("minimum size {} exceeds size {}", self.min_size, self.size));
         }
         self.check_extents(row.unit)
     }
@@ -126,8 +126,8 @@ fn invalid<T>(text: String) -> Result<T> {
     Err(FsError::new(Code::Invalid, text))
 }
 
-/// The time a writer gives for its last write: taken as it is from who may set times, else held
-/// near the server's own.
+/// The mtime of a write: the writer's value if it may set times, otherwise that value clamped near
+/// the server's clock.
 pub(super) fn written_at(
     cx: &Context<'_>,
     attr: &Attr,
@@ -143,7 +143,7 @@ pub(super) fn written_at(
     near(time, now)
 }
 
-/// The time of a write, corrected if the client took the server's clock for `sent` when it was `now`.
+/// Corrects a write time for a clock step: the client assumed server time `sent` at `now`.
 pub fn after_clock_step(written: Timestamp, sent: Timestamp, now: Timestamp) -> Timestamp {
     if near(sent, now) == sent {
         return written;
@@ -152,7 +152,7 @@ pub fn after_clock_step(written: Timestamp, sent: Timestamp, now: Timestamp) -> 
     Timestamp { seconds: written.seconds.saturating_add(step), ..written }.min(now)
 }
 
-/// A client's time, held near the server's own.
+/// Clamps a client's time near the server's clock.
 pub(super) fn near(time: Timestamp, now: Timestamp) -> Timestamp {
     let shifted = |by: i64| Timestamp { seconds: now.seconds.saturating_add(by), ..now };
     time.clamp(shifted(-MTIME_SLACK_SECONDS), shifted(MTIME_SLACK_SECONDS))

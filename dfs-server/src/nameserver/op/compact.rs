@@ -1,5 +1,5 @@
-//! Replaces a part of one stripe's record by one object with the same bytes (PROTOCOL 4.2
-//! "Compaction"). Content and version stay, so nobody has to forget anything.
+//! Replaces part of a stripe with one object that has the same bytes (PROTOCOL 4.2 "Compaction").
+//! Content and version are unchanged, so no invalidation is needed.
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict};
@@ -16,16 +16,15 @@ pub struct Compact {
     pub ino: Ino,
     /// Index of the stripe.
     pub index: u64,
-    /// The part of the record that was rewritten. What of it was written again since stays as it is
-    /// now; if that is all of it, `StaleVersion`: else a writer who never rests would never be
-    /// compacted.
+    /// The extents that were copied. Those overwritten since keep their new data, so that a
+    /// continuously written file is still compacted. `StaleVersion` if all were overwritten.
     pub read: Stripe,
     /// The object that holds the extents of `read` back to back.
     pub object: ObjectName,
 }
 
 impl Compact {
-    /// The record as it is, and as it becomes.
+    /// The stripe before and after the replacement.
     fn records(&self, view: &dyn Read) -> Result<(Stripe, Stripe)> {
         let mut found = view.stripes(self.ino, self.index, self.index)?;
         let now = found.pop().map(|(_, stripe)| stripe).unwrap_or_default();
@@ -34,7 +33,7 @@ impl Compact {
         if new != now {
             return Ok((now, new));
         }
-        let text = format!("stripe {} of inode {} moved on", self.index, self.ino);
+        let text = format!("stripe {} of inode {} has changed", self.index, self.ino);
         Err(FsError::new(Code::StaleVersion, text))
     }
 }

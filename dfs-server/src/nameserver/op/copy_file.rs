@@ -1,4 +1,4 @@
-//! Copies a whole file by sharing what is stored. It is there at once, with all its bytes.
+//! Copies a whole file atomically by sharing its extents.
 
 use super::clone::shared;
 use super::commit::written_at;
@@ -15,10 +15,10 @@ use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// Permissions that a copy has from its source: no set-id bits.
+/// The mode bits that a copy inherits, which exclude the set-ID bits.
 const COPIED: u32 = 0o777;
 
-/// What becomes the copy.
+/// The destination of a copy.
 #[derive(Clone, Debug)]
 pub enum CopyTo {
     /// A new file of this name in this directory.
@@ -27,12 +27,12 @@ pub enum CopyTo {
     Old(Ino),
 }
 
-/// See the module. The copy has the source's time of change.
+/// Copies a file by sharing its extents. The copy gets the source's mtime.
 #[derive(Clone, Debug)]
 pub struct CopyFile {
     /// File to copy.
     pub src: Ino,
-    /// What becomes the copy; `Invalid` for the source itself.
+    /// The destination; `Invalid` if it is the source.
     pub to: CopyTo,
 }
 
@@ -67,7 +67,7 @@ impl Op for CopyFile {
                 Ok(Verdict::Change(rules::names_items(*dir, &[name])))
             }
             CopyTo::Old(ino) if *ino == self.src => {
-                Err(FsError::new(Code::Invalid, "a file is no copy of itself"))
+                Err(FsError::new(Code::Invalid, "cannot copy a file onto itself"))
             }
             CopyTo::Old(ino) => {
                 let dst = resolve::inode(view, *ino)?;
@@ -84,7 +84,7 @@ impl Op for CopyFile {
             CopyTo::New(dir, name) => {
                 let node = NewNode::new(Kind::File, (src.attr.mode & COPIED).into());
                 let made = node.make(cx, txn, *dir, name)?;
-                let missing = || FsError::new(Code::Io, "a copy of nothing");
+                let missing = || FsError::new(Code::Io, "the copy was not created");
                 (made.object.as_ref().ok_or_else(missing)?.ino, made)
             }
             CopyTo::Old(ino) => (*ino, Outcome::default()),

@@ -10,7 +10,7 @@ use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::{Ino, Result};
 
-/// See the module.
+/// Creates a regular file, or returns the existing entry.
 #[derive(Clone, Debug)]
 pub struct Create {
     /// Directory.
@@ -19,8 +19,8 @@ pub struct Create {
     pub name: Name,
     /// Permissions.
     pub mode: NewMode,
-    /// Fail with `Exists` if the name exists (`O_EXCL`); else what is there is returned as it is,
-    /// whatever it is: opening it is the caller's next question.
+    /// Fail with `Exists` if the name exists (`O_EXCL`). Otherwise the existing inode is returned,
+    /// whatever its kind; opening it is a separate request.
     pub exclusive: bool,
 }
 

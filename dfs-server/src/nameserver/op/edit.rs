@@ -1,5 +1,5 @@
-//! The row changes that verbs share: attributes with their version, names with the counters of
-//! their directory.
+//! Row changes shared by all operations: attributes with their version, and directory entries with
+//! the counters of their directory.
 
 use super::commit::near;
 use super::{Context, Txn};
@@ -12,7 +12,7 @@ use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 
 impl Txn<'_> {
-    /// All of it happened at a client's time, held near the server's own, if that is given.
+    /// Sets the transaction's time to the client's, if given, clamped near the server's clock.
     pub(super) fn happened(&mut self, at: Option<Timestamp>) {
         self.now = at.map_or(self.now, |at| near(at, self.now));
     }
@@ -32,7 +32,7 @@ impl Txn<'_> {
         self.batch.inodes.insert(row.attr.ino, Some(row));
     }
 
-    /// Replaces a row after a change others can see: `ctime` and `attr_ver` move.
+    /// Replaces a row after a visible change, updating `ctime` and `attr_ver`.
     pub(super) fn put_changed(&mut self, mut row: Inode) -> Attr {
         row.attr.ctime = self.now;
         row.attr.attr_ver += 1;
@@ -60,8 +60,8 @@ impl Txn<'_> {
         self.entry(cx, dir, name)?.ok_or_else(gone)
     }
 
-    /// Makes `name` stand for `child`: a new entry, or one that keeps its cookie and now names
-    /// another inode. Counts entries and subdirectories; [`Txn::names_changed`] does the rest.
+    /// Points `name` at `child`; an existing entry keeps its cookie. Updates the entry and
+    /// subdirectory counts; [`Txn::names_changed`] does the rest.
     pub(super) fn set_name(
         &mut self,
         cx: &Context<'_>,
@@ -88,7 +88,7 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Takes a name away and counts it off its directory. Returns what it named.
+    /// Removes an entry, updates the directory's counts, and returns the entry.
     pub(super) fn remove_name(
         &mut self,
         cx: &Context<'_>,
@@ -104,14 +104,13 @@ impl Txn<'_> {
         Ok(old)
     }
 
-    /// Stamps a directory after one operation on its names: times, `attr_ver` and `dir_ver` move
-    /// once, however many names it changed, so that the caller can tell whether another operation
-    /// came between (PROTOCOL 3.3).
+    /// Updates a directory's times, `attr_ver` and `dir_ver` once per operation, however many
+    /// entries changed, so that the caller can detect intervening operations (PROTOCOL 3.3).
     pub(super) fn names_changed(&mut self, dir: Ino) -> Result<Attr> {
         self.names_changed_at(dir, self.now)
     }
 
-    /// As [`Txn::names_changed`], of an operation that took place at this time.
+    /// Like [`Txn::names_changed`], for an operation that took place at `at`.
     pub(super) fn names_changed_at(&mut self, dir: Ino, at: Timestamp) -> Result<Attr> {
         let mut row = self.inode(dir)?;
         birth::named_at(&mut row.attr, at);
@@ -120,8 +119,7 @@ impl Txn<'_> {
         Ok(attr)
     }
 
-    /// Counts a removed name off its inode. One that had its last name stays as an orphan until
-    /// `FreeOrphan`.
+    /// Decrements the link count. An inode without links stays as an orphan until `FreeOrphan`.
     pub(super) fn drop_link(&mut self, ino: Ino) -> Result<Attr> {
         self.change(ino, |attr| {
             attr.nlink = if attr.kind == Kind::Directory { 0 } else { attr.nlink - 1 };
@@ -129,7 +127,7 @@ impl Txn<'_> {
     }
 }
 
-/// Links an entry of this kind gives its directory: the `..` of a subdirectory.
+/// The links that an entry of this kind adds to its directory: the `..` of a subdirectory.
 fn subdirectories(kind: Kind) -> u32 {
     u32::from(kind == Kind::Directory)
 }

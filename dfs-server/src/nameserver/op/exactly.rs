@@ -1,4 +1,4 @@
-//! A removal of exactly what the caller has seen under a name.
+//! Conditional removal of a directory entry.
 
 use super::{Context, Flush, Op, Outcome, Txn, Verdict, rules};
 use crate::metastore::Read;
@@ -6,18 +6,18 @@ use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module. Fails with `StaleVersion` if the name leads to something else by now.
+/// Runs a removal only if the entry is unchanged; fails with `StaleVersion` otherwise.
 #[derive(Clone, Debug)]
 pub struct Exactly<T> {
-    /// The removal; it touches the inode that the name leads to.
+    /// The removal. Its intents must cover the entry's inode.
     pub op: T,
     /// Its directory.
     pub dir: Ino,
     /// Its name.
     pub name: Name,
-    /// The inode that was seen; `None`: any.
+    /// The expected inode; `None` matches any.
     pub ino: Option<Ino>,
-    /// The version of its content; `None`: any.
+    /// The expected content version; `None` matches any.
     pub version: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Removes an inode without names that nobody holds open any more (PROTOCOL 3.6).
+//! Removes an unlinked inode that is no longer open (PROTOCOL 3.6).
 
 use super::intents::Intents;
 use super::{Context, Flush, Op, Outcome, Txn, Verdict};
@@ -8,7 +8,7 @@ use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::limits::FILE_SIZE_MAX;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module. Freeing what is gone already succeeds; an inode with names fails with `Busy`.
+/// Frees an orphan. Succeeds if it is already gone; fails with `Busy` if it has links.
 #[derive(Clone, Debug)]
 pub struct FreeOrphan {
     /// The orphan.
@@ -39,7 +39,7 @@ impl Op for FreeOrphan {
                 let text = format!("inode {} has {} names", self.ino, row.attr.nlink);
                 Err(FsError::new(Code::Busy, text))
             }
-            // Its attributes were forgotten when it lost its last name.
+            // Its attributes were invalidated when its last link was removed.
             Some(_) => Ok(Verdict::Change(Vec::new())),
         }
     }

@@ -10,10 +10,9 @@ use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::BTreeMap;
 
-/// A change of content: what lies behind `min_size` goes, `changes` are laid over, in order, and
-/// the file ends at `size`.
+/// A change of content: truncate to `min_size`, apply `changes` in order, then resize to `size`.
 pub(super) struct NewContent {
-    /// Smallest size the file had on the way.
+    /// The smallest size that the file had since the base version.
     pub min_size: u64,
     /// Size of the new version.
     pub size: u64,
@@ -22,7 +21,7 @@ pub(super) struct NewContent {
 }
 
 impl NewContent {
-    /// Bytes below are the same before and after, for a file of `old_size` bytes.
+    /// The offset below which a file of `old_size` bytes is unchanged.
     fn unchanged_below(&self, old_size: u64) -> u64 {
         let changed = self.changes.iter().map(|change| change.range.start).min();
         let same_size = self.size == old_size && self.min_size >= old_size;
@@ -30,7 +29,7 @@ impl NewContent {
         changed.unwrap_or(end).min(end)
     }
 
-    /// What others must forget of a file that is now as `row` says.
+    /// The invalidation for a file whose current state is `row`.
     pub fn item(&self, row: &Inode) -> Item {
         Item::Data {
             ino: row.attr.ino,
@@ -39,7 +38,7 @@ impl NewContent {
         }
     }
 
-    /// Writes the stripes and moves version, size and blocks of `row`, which the caller puts.
+    /// Writes the stripes and updates the version, size and blocks of `row`. The caller stores it.
     pub fn install(&self, txn: &mut Txn<'_>, row: &mut Inode) -> Result<()> {
         let Inode { attr: Attr { ino, size, .. }, unit, .. } = *row;
         let mut stripes = Stripes { ino, unit, size, touched: BTreeMap::new() };
@@ -86,7 +85,7 @@ fn is_one_step(one: &Extent, next: &Extent, unit: u64) -> bool {
 struct Stripes {
     ino: Ino,
     unit: u64,
-    /// Of the file before the change: no stripe behind it has a record.
+    /// The size before the change. No stripe beyond it has a record.
     size: u64,
     touched: BTreeMap<u64, Touched>,
 }
@@ -99,7 +98,7 @@ struct Touched {
 }
 
 impl Stripes {
-    /// Reads the stripes with bytes in `range` that have a record and are not yet here.
+    /// Loads the stored stripes that overlap `range`, unless they are already loaded.
     fn load(&mut self, txn: &Txn<'_>, range: Range) -> Result<()> {
         let (first, last) = self.indexes(range);
         if first * self.unit >= self.size {
@@ -112,12 +111,12 @@ impl Stripes {
         Ok(())
     }
 
-    /// First and last stripe with bytes in `range`; no file reaches further than its bound.
+    /// The first and last stripe that overlap `range`, limited to the maximum file size.
     fn indexes(&self, range: Range) -> (u64, u64) {
         (range.start / self.unit, (range.end - 1).min(FILE_SIZE_MAX) / self.unit)
     }
 
-    /// Cuts everything behind `size`.
+    /// Truncates the stripes to `size`.
     fn cut(&mut self, txn: &Txn<'_>, size: u64) -> Result<()> {
         self.load(txn, Range::new(size, u64::MAX))?;
         for touched in self.touched.values_mut() {

@@ -5,11 +5,11 @@ use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::name::Name;
 use std::collections::BTreeMap;
 
-/// Held by every move of a directory to another parent, so that two of them cannot together tie a
-/// loop that neither sees (PROTOCOL 4.6). No inode has this number.
+/// Held by every move of a directory to another parent, so that two concurrent moves cannot create
+/// a cycle (PROTOCOL 4.6). No inode has this number.
 const TREE: IntentKey = IntentKey::Dir(Ino(0));
 
-/// Keys with the strongest hold asked for each.
+/// Intent keys, each with the strongest mode requested.
 #[derive(Default)]
 pub(super) struct Intents(BTreeMap<IntentKey, Hold>);
 
@@ -24,7 +24,7 @@ impl Intents {
         Intents::default().attr(ino)
     }
 
-    /// Adds what [`Intents::of_name`] says.
+    /// Adds the keys of [`Intents::of_name`].
     pub fn name(self, dir: Ino, name: &Name) -> Intents {
         self.with(IntentKey::Dir(dir), Hold::Shared)
             .with(IntentKey::Attr(dir), Hold::Shared)
@@ -41,23 +41,23 @@ impl Intents {
         self.with(IntentKey::Attr(ino), Hold::Shared)
     }
 
-    /// Adds a directory that goes away.
+    /// Adds a directory that is being removed.
     pub fn removed_dir(self, dir: Ino) -> Intents {
         self.with(IntentKey::Dir(dir), Hold::Exclusive).attr(dir)
     }
 
-    /// Adds the shape of the tree of directories.
+    /// Adds the lock on the structure of the directory tree.
     pub fn tree(self) -> Intents {
         self.with(TREE, Hold::Exclusive)
     }
 
-    /// Adds a name that must lead where it does.
+    /// Adds an entry that must not change.
     pub fn name_shared(self, dir: Ino, name: &Name) -> Intents {
         self.with(IntentKey::Dir(dir), Hold::Shared)
             .with(IntentKey::Name(dir, name.clone()), Hold::Shared)
     }
 
-    /// Adds what another operation touches, but for what `is_new`.
+    /// Adds the keys of another operation, except those of inodes for which `is_new` holds.
     pub fn also(self, keys: Vec<(IntentKey, Hold)>, is_new: impl Fn(Ino) -> bool) -> Intents {
         let known = keys.into_iter().filter(|(key, _)| !is_new(key.ino()));
         known.fold(self, |intents, (key, hold)| intents.with(key, hold))
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn intents_keep_the_stronger_hold_of_a_key_asked_twice() {
+    fn intents_keep_the_stronger_mode_of_a_duplicate_key() {
         let name = Name::new(b"x").unwrap();
         let intents = Intents::of_name(Ino(1), &name).attr(Ino(1)).attr_shared(Ino(1)).done();
         assert_eq!(intents.iter().filter(|i| i.0 == IntentKey::Attr(Ino(1))).count(), 1);

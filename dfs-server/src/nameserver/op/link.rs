@@ -11,16 +11,16 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module.
+/// Creates a hard link.
 #[derive(Clone, Debug)]
 pub struct Link {
-    /// Inode to name; a directory fails with `NotPermitted`, one without names with `NotFound`.
+    /// Inode to link; a directory fails with `NotPermitted`, an unlinked inode with `NotFound`.
     pub ino: Ino,
     /// Directory of the new name.
     pub dir: Ino,
     /// New name.
     pub name: Name,
-    /// When, if the caller has shown it before; kept near the server's clock.
+    /// The time at which the client applied it locally, if it did; clamped near the server's clock.
     pub at: Option<Timestamp>,
 }
 

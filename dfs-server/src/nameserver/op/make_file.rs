@@ -1,5 +1,5 @@
-//! Makes a file that its client has made in a delegated directory before it said so, together with the
-//! first commit of its content or attributes (`docs/design/delegated-directories.md`).
+//! Creates a file that a client has already created locally in a delegated directory, together with
+//! the first commit of its content or attributes (`docs/design/delegated-directories.md`).
 
 use super::commit::{Commit, near};
 use super::intents::Intents;
@@ -14,10 +14,10 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result, birth};
 
-/// See the module.
+/// A deferred file creation with its first commit.
 #[derive(Clone, Debug)]
 pub struct MakeFile {
-    /// Who made it; the caller is who commits.
+    /// The credentials of the creator. The caller's apply to the commit.
     pub who: Credentials,
     /// Directory.
     pub dir: Ino,
@@ -25,16 +25,16 @@ pub struct MakeFile {
     pub name: Name,
     /// Permissions.
     pub mode: NewMode,
-    /// When; held near the server's own time.
+    /// The creation time; clamped near the server's clock.
     pub at: Timestamp,
-    /// When its maker changed it last, if that is known; the same holds of it.
+    /// The time of the last local change, if known; also clamped.
     pub changed_at: Option<Timestamp>,
-    /// What follows on version 0; its inode is the new one.
+    /// The first commit, based on version 0. Its inode is the new file.
     pub commit: Commit,
 }
 
 impl MakeFile {
-    /// The maker, in place of who commits.
+    /// The context with the creator's credentials.
     fn maker<'a>(&'a self, cx: &Context<'a>) -> Context<'a> {
         Context { who: &self.who, cookie_key: cx.cookie_key }
     }
@@ -75,7 +75,7 @@ impl Op for MakeFile {
         if !self.commits() {
             return Ok(made);
         }
-        // Its maker has seen it with that time already.
+        // The creator has already seen this timestamp.
         let now = self.changed_at.map_or(txn.now, |changed| near(changed, txn.now).max(at));
         let mut then = Txn { now, store: txn.store, batch: txn.batch, numbers: txn.numbers };
         let object = self.commit.effect(cx, &mut then)?.object;

@@ -1,4 +1,4 @@
-//! Creates a directory (mkdir(2)), which its client may have made before it said so
+//! Creates a directory (mkdir(2)), which the client may already have created locally
 //! (`docs/design/delegated-directories.md`).
 
 use super::commit::near;
@@ -12,7 +12,7 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
-/// See the module.
+/// Creates a directory.
 #[derive(Clone, Debug)]
 pub struct Mkdir {
     /// Directory to create it in.
@@ -21,7 +21,7 @@ pub struct Mkdir {
     pub name: Name,
     /// Permissions.
     pub mode: NewMode,
-    /// Its number, and when its client made it; held near the server's own time.
+    /// The inode number and time of a local creation. The time is clamped near the server's clock.
     pub made: Option<(Ino, Timestamp)>,
 }
 

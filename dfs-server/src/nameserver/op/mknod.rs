@@ -10,7 +10,7 @@ use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module.
+/// Creates a regular or special file.
 #[derive(Clone, Debug)]
 pub struct Mknod {
     /// Directory.
@@ -19,9 +19,9 @@ pub struct Mknod {
     pub name: Name,
     /// Permissions.
     pub mode: NewMode,
-    /// What to make. A directory fails with `NotPermitted`, a symbolic link with `Invalid`, a
-    /// device other than a whiteout (character device 0:0) with `NotPermitted` unless who asks
-    /// is privileged (Linux `vfs_mknod`).
+    /// The kind to create. A directory fails with `NotPermitted` and a symbolic link with
+    /// `Invalid`. A device other than a whiteout (character device 0:0) fails with `NotPermitted`
+    /// unless the caller is privileged (Linux `vfs_mknod`).
     pub kind: Kind,
     /// Device number of a device, else ignored.
     pub rdev: u32,
@@ -49,14 +49,14 @@ impl Op for Mknod {
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         match self.kind {
             Kind::Directory => {
-                return Err(FsError::new(Code::NotPermitted, "mknod makes no directories"));
+                return Err(FsError::new(Code::NotPermitted, "mknod cannot create directories"));
             }
-            Kind::Symlink => return Err(FsError::new(Code::Invalid, "mknod makes no links")),
+            Kind::Symlink => return Err(FsError::new(Code::Invalid, "mknod cannot create symlinks")),
             _ => {}
         }
         rules::new_name(cx, view, self.dir, &self.name)?;
         if self.is_device() && !self.is_whiteout() && !cx.who.may(Privilege::MakeDevice) {
-            let text = format!("user {} makes no device {}", cx.who.uid, self.name);
+            let text = format!("user {} may not create device {}", cx.who.uid, self.name);
             return Err(FsError::new(Code::NotPermitted, text));
         }
         Ok(Verdict::Change(rules::names_items(self.dir, &[&self.name])))

@@ -1,8 +1,8 @@
-//! What each verb of the namespace does: which keys it touches, what must hold, what changes.
+//! The namespace operations: the keys that each touches, its preconditions, and its changes.
 //!
-//! An operation is data and three pure steps over a view of the store. The mutation
-//! pipeline takes the intents, runs `check`, lets clients forget what `check` names, and runs
-//! `effect` inside the next batch (PROTOCOL 3.2). Nothing here waits, locks or sends.
+//! An operation is data plus three pure steps over a view of the store. The mutation pipeline takes
+//! the intents, runs `check`, invalidates the items that `check` returns, and runs `effect` in the
+//! next batch (PROTOCOL 3.2). Nothing here waits, locks or sends.
 
 mod attributes;
 mod clone;
@@ -74,7 +74,7 @@ use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
-/// What an operation found or did: attributes after it. Kept as its stored answer.
+/// The attributes after an operation. Stored as its reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// The inode the call is about (created, changed, moved, unlinked).
@@ -87,12 +87,12 @@ pub struct Outcome {
     pub replaced: Option<Attr>,
     /// Whether `object` is new.
     pub created: bool,
-    /// Where the directories were that it has moved: programs of others may work in them.
+    /// The former parents of moved directories, which other clients' processes may be using.
     pub moved_from: Vec<Ino>,
 }
 
 impl Outcome {
-    /// The directory that was made.
+    /// The directory that was created, if any.
     pub fn made_directory(&self) -> Option<&Attr> {
         self.object.as_ref().filter(|attr| self.created && attr.kind == Kind::Directory)
     }
@@ -102,33 +102,33 @@ impl Outcome {
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug)]
 pub enum Verdict {
-    /// Nothing needs to change; this is the answer.
+    /// Nothing needs to change; this is the reply.
     Done(Outcome),
-    /// Change it, after everybody forgot these.
+    /// Make the change after invalidating these items.
     Change(Vec<Item>),
 }
 
-/// Whether the answer of an operation waits until its effect survives a power loss.
+/// Whether an operation's reply waits until its effect is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flush {
-    /// In every mode: so for content that `fsync` speaks of.
+    /// In every mode. Used for content covered by `fsync`.
     Always,
     /// If the server runs `--durability strict`.
     AsSet,
-    /// In no mode. It is durable after the next flush, within 10 ms. Not for changes of names: a
-    /// client cannot repeat one that a power loss has undone (`docs/design/durability.md`).
+    /// Never; the next flush, within 10 ms, makes it durable. Not for namespace changes, which a
+    /// client cannot repeat after a power loss (`docs/design/durability.md`).
     Later,
 }
 
-/// A verb with its arguments.
+/// An operation with its arguments.
 pub trait Op: Send + Sync {
-    /// Name of the verb, for logs and metrics.
+    /// The name of the operation, for logs and metrics.
     fn verb(&self) -> &'static str;
-    /// When its answer waits for the flush.
+    /// When its reply waits for the flush.
     fn flush(&self) -> Flush {
         Flush::AsSet
     }
-    /// Whether it may need room: refused when little is left, so that what frees room still goes.
+    /// Whether it may need space. If so, a nearly full disk rejects it; deletions still work.
     fn grows(&self) -> bool {
         true
     }
@@ -136,17 +136,17 @@ pub trait Op: Send + Sync {
     fn is_large(&self) -> bool {
         false
     }
-    /// The keys it touches, as the view shows them now. Asked again once they are held: if the
-    /// answer differs, the pipeline starts over.
+    /// The keys it touches in the current view. Called again once they are held; if the result
+    /// differs, the pipeline starts over.
     fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>>;
-    /// Permission, existence, preconditions; then what others must forget.
+    /// Checks permissions and preconditions, and returns the items to invalidate.
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict>;
-    /// Writes the change. `check` has passed and its intents were held since; only what several
-    /// operations may change at once (times and counters of a parent) can have moved.
+    /// Writes the change. `check` has passed and the intents have been held since, so only state
+    /// under shared intents (a parent's times and counters) can have changed.
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome>;
 }
 
-/// Numbers a transaction may draw.
+/// Allocates inode and version numbers for a transaction.
 pub trait Allocate {
     /// An inode number never used before.
     fn new_ino(&mut self, batch: &mut Batch) -> Ino;
@@ -160,14 +160,14 @@ pub struct Txn<'a> {
     pub store: &'a dyn Read,
     /// What changes.
     pub batch: &'a mut Batch,
-    /// Where new numbers come from.
+    /// The allocator of new numbers.
     pub numbers: &'a mut dyn Allocate,
     /// The server's wall time, the same for the whole operation.
     pub now: Timestamp,
 }
 
 impl Txn<'_> {
-    /// The store with this batch over it.
+    /// The store with this batch overlaid.
     pub fn view(&self) -> Overlay<'_> {
         Overlay { store: self.store, batch: self.batch }
     }

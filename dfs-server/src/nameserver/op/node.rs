@@ -11,7 +11,7 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
-/// Read, write and execute of everybody.
+/// The read, write and execute bits of owner, group and others.
 const PERMISSIONS: u32 = 0o777;
 
 /// The root directory of a new file system.
@@ -22,30 +22,31 @@ pub fn root(root: RootDir, now: Timestamp) -> Inode {
     Inode { attr, unit: STRIPE_UNIT }
 }
 
-/// What a verb says about the inode it makes.
+/// The parameters of a new inode.
 pub(super) struct NewNode<'a> {
     pub kind: Kind,
     pub mode: NewMode,
     pub rdev: u32,
     pub link_target: &'a [u8],
-    /// Made by the client before it said so: its number and its time (`docs/design/delegated-directories.md`).
+    /// The inode number and time, if the client created it locally first
+    /// (`docs/design/delegated-directories.md`).
     pub made: Option<(Ino, Timestamp)>,
 }
 
 impl NewNode<'_> {
-    /// Plain, of this kind and mode.
+    /// An inode of this kind and mode, with defaults for the rest.
     pub fn new(kind: Kind, mode: NewMode) -> NewNode<'static> {
         NewNode { kind, mode, rdev: 0, link_target: b"", made: None }
     }
 
-    /// What hides a name of a lower layer: a character device 0:0 without permissions (Linux
+    /// A whiteout, which hides a name of a lower layer: a character device 0:0 with mode 0 (Linux
     /// `vfs_whiteout`).
     pub fn whiteout() -> NewNode<'static> {
         NewNode::new(Kind::CharDevice, 0.into())
     }
 
-    /// Makes the inode and its name and stamps the directory; `check` has seen that the name is
-    /// absent.
+    /// Creates the inode and its entry, and updates the directory's times. `check` has verified
+    /// that the name is absent.
     pub fn make(
         &self,
         cx: &Context<'_>,
@@ -59,7 +60,7 @@ impl NewNode<'_> {
         Ok(Outcome { object, dir, created: true, ..Outcome::default() })
     }
 
-    /// Makes the inode and has the name stand for it, whatever it named before.
+    /// Creates the inode and points the name at it, replacing any previous target.
     pub fn place(
         &self,
         cx: &Context<'_>,
@@ -85,7 +86,7 @@ impl NewNode<'_> {
             Some(made) => made,
             None => (txn.numbers.new_ino(txn.batch), txn.now),
         };
-        // What links lead to has permissions of its own.
+        // Symbolic links inherit no ACL: their targets have their own permissions.
         let default = match self.kind {
             Kind::Symlink => None,
             _ => resolve::default_acl(&txn.view(), &parent)?,
@@ -108,8 +109,8 @@ impl NewNode<'_> {
     }
 }
 
-/// Lists and mode of something new in a directory with this default list (acl(5), "object creation
-/// and default ACLs"). A list that says no more than the mode is not kept.
+/// Sets the ACLs and mode of a new inode from its directory's default ACL (acl(5), "object creation
+/// and default ACLs"). An ACL that is equivalent to the mode is not stored.
 fn inherit_acl(txn: &mut Txn<'_>, attr: &mut Attr, default: &Acl) -> Result<()> {
     let acl = default.inherited(attr.mode);
     attr.mode = attr.mode & !PERMISSIONS | acl.mode();

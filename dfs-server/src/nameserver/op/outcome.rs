@@ -1,4 +1,4 @@
-//! Stored answers: an [`Outcome`] as bytes (PROTOCOL 2.7).
+//! The encoding of an [`Outcome`] as a stored reply (PROTOCOL 2.7).
 
 use super::Outcome;
 use crate::metastore::codec::attr::{StoredAttr, load, store};
@@ -6,8 +6,8 @@ use dfs_core::attr::Attr;
 use dfs_core::{Code, FsError, Ino, Result};
 use prost::Message;
 
-/// Number of this layout. Fields are only added; a change that an older server must not read over
-/// raises it.
+/// The format version. Fields may only be added; raise it for a change that an older server must
+/// not ignore.
 const FORMAT: u32 = 1;
 
 #[derive(Message)]
@@ -29,7 +29,7 @@ struct StoredOutcome {
 }
 
 impl Outcome {
-    /// The bytes to keep.
+    /// Encodes the outcome for storage.
     pub fn encode(&self) -> Vec<u8> {
         let stored = |attr: &Option<Attr>| attr.as_ref().map(store);
         let message = StoredOutcome {
@@ -44,9 +44,9 @@ impl Outcome {
         message.encode_to_vec()
     }
 
-    /// What [`Outcome::encode`] kept. `Io` for bytes it did not write.
+    /// The inverse of [`Outcome::encode`]. Fails with `Io` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Outcome> {
-        let broken = |text: String| FsError::new(Code::Io, format!("stored answer: {text}"));
+        let broken = |text: String| FsError::new(Code::Io, format!("stored reply: {text}"));
         let message = StoredOutcome::decode(bytes).map_err(|e| broken(e.to_string()))?;
         if message.format != FORMAT {
             return Err(broken(format!("format {} is not {FORMAT}", message.format)));
@@ -89,12 +89,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn stored_answer_is_read_back_as_it_was(outcome in outcome()) {
+        fn stored_reply_round_trips(outcome in outcome()) {
             prop_assert_eq!(Outcome::decode(&outcome.encode()).unwrap(), outcome);
         }
 
         #[test]
-        fn foreign_bytes_are_an_error_and_no_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             if let Ok(outcome) = Outcome::decode(&bytes) {
                 prop_assert_eq!(Outcome::decode(&outcome.encode()).unwrap(), outcome);
             }

@@ -10,13 +10,13 @@ use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::xattr::CAPABILITY;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module.
+/// Removes an extended attribute.
 #[derive(Clone, Debug)]
 pub struct RemoveXattr {
     /// Inode.
     pub ino: Ino,
-    /// Name with its namespace; absent: `NoData`, but an access control list that is not there is
-    /// removed well (Linux `ext4_set_acl`).
+    /// The name with its namespace. A missing attribute fails with `NoData`, but removing a missing
+    /// ACL succeeds (Linux `ext4_set_acl`).
     pub name: Vec<u8>,
 }
 
@@ -35,9 +35,9 @@ impl Op for RemoveXattr {
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let attr = resolve::attr(view, self.ino)?;
-        // As on Linux nobody is refused to remove a default list where none can be.
+        // As on Linux, any user may remove the default ACL of a non-directory, which has none.
         let no_default = self.name == ACL_DEFAULT && attr.kind != Kind::Directory;
-        // The kernel takes it away in the name of whoever writes the file or changes its owner.
+        // The kernel removes it with the credentials of the user who writes or chowns the file.
         let spent = self.name == CAPABILITY && xattr::may_spend(cx, view, &attr)?;
         if !no_default && !spent {
             xattr::permit_write(cx, view, &attr, &self.name)?;

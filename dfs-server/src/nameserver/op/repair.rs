@@ -1,7 +1,7 @@
-//! Corrects what a check has found (`dfs_core::fsck`). No content goes, and no inode.
+//! Repairs the findings of `dfs_core::fsck`. No content or inode is ever deleted.
 //!
-//! The tree has changed since it was checked. Counts are corrected by what was wrong with them then: every
-//! change since has kept the difference. All else is corrected if it is still as it was.
+//! The tree may have changed since the check. Counts are corrected by the error found then, which
+//! later changes preserve. Everything else is repaired only if it is unchanged.
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
@@ -13,17 +13,17 @@ use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module.
+/// Repairs one inconsistency.
 #[derive(Clone, Debug)]
 pub struct Repair {
     /// What is wrong.
     pub damage: Damage,
-    /// The directory in which an inode without a name gets one.
+    /// The directory into which an unreachable inode is linked.
     pub found_in: Ino,
 }
 
 impl Repair {
-    /// The name that an inode without one gets.
+    /// The name under which an unreachable inode is linked.
     pub fn name_of(ino: Ino) -> Name {
         Name::new(format!("#{ino}").as_bytes()).expect("a number is a name")
     }
@@ -59,10 +59,10 @@ impl Repair {
 }
 
 fn cannot(damage: &Damage) -> FsError {
-    FsError::new(Code::NotSupported, format!("nothing repairs this: {damage}"))
+    FsError::new(Code::NotSupported, format!("cannot repair automatically: {damage}"))
 }
 
-/// A count that was wrong, as it should be now.
+/// The current count, corrected by the error that the check found.
 fn corrected(now: u64, said: u64, found: u64) -> u64 {
     now.saturating_add(found).saturating_sub(said)
 }

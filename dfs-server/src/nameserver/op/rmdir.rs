@@ -9,14 +9,14 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
-/// See the module. The inode stays, with `nlink` 0, until `FreeOrphan`; no name can be made in it.
+/// Removes a directory. Its inode stays with `nlink` 0 until `FreeOrphan`, and accepts no entries.
 #[derive(Clone, Debug)]
 pub struct Rmdir {
-    /// Directory that holds it.
+    /// The parent directory.
     pub dir: Ino,
-    /// Name; of anything else than a directory it fails with `NotDirectory`.
+    /// The name. Fails with `NotDirectory` if it is not a directory.
     pub name: Name,
-    /// When, if the caller has shown it before; kept near the server's clock.
+    /// The time at which the client applied it locally, if it did; clamped near the server's clock.
     pub at: Option<Timestamp>,
 }
 

@@ -1,4 +1,4 @@
-//! Preconditions that several verbs share, in the order Linux checks them (`fs/namei.c`:
+//! Preconditions shared by several operations, in the order Linux checks them (`fs/namei.c`:
 //! `filename_create`, `may_create`, `may_delete`).
 
 use super::Context;
@@ -34,7 +34,7 @@ pub(super) fn absent_name(
     Ok(dir_attr)
 }
 
-/// What an existing name stands for. Fails with `NotFound` and as `resolve::search`.
+/// The inode of an existing entry. Fails with `NotFound` and as `resolve::search`.
 pub(super) fn named(cx: &Context<'_>, view: &dyn Read, dir: Ino, name: &Name) -> Result<Attr> {
     let absent = || FsError::new(Code::NotFound, format!("no {name} in directory {dir}"));
     resolve::lookup(cx, view, dir, name)?.ok_or_else(absent)
@@ -45,7 +45,7 @@ pub(super) fn named(cx: &Context<'_>, view: &dyn Read, dir: Ino, name: &Name) ->
 pub(super) fn removable(cx: &Context<'_>, view: &dyn Read, dir: &Attr, child: &Attr) -> Result<()> {
     resolve::demand_writable(cx, view, dir)?;
     if !may_remove_entry(cx.who, dir, child) {
-        let text = format!("directory {} is sticky, inode {} of another", dir.ino, child.ino);
+        let text = format!("sticky directory {}: another user owns inode {}", dir.ino, child.ino);
         return Err(FsError::new(Code::NotPermitted, text));
     }
     Ok(())
@@ -55,7 +55,7 @@ pub(super) fn removable(cx: &Context<'_>, view: &dyn Read, dir: &Attr, child: &A
 pub(super) fn of_kind(child: &Attr, directory: bool) -> Result<()> {
     match (directory, child.kind == Kind::Directory) {
         (true, false) => {
-            Err(FsError::new(Code::NotDirectory, format!("inode {} is no directory", child.ino)))
+            Err(FsError::new(Code::NotDirectory, format!("inode {} is not a directory", child.ino)))
         }
         (false, true) => {
             Err(FsError::new(Code::IsDirectory, format!("inode {} is a directory", child.ino)))
@@ -73,8 +73,8 @@ pub(super) fn empty(dir: &Attr) -> Result<()> {
     Ok(())
 }
 
-/// `TooManyLinks` if the inode cannot take one more: files as on ext4, directories (one link per
-/// subdirectory) as far as the number goes.
+/// `TooManyLinks` at the link limit: that of ext4 for files, and `u32::MAX` for directories (one
+/// link per subdirectory).
 pub(super) fn one_more_link(attr: &Attr) -> Result<()> {
     let most = if attr.kind == Kind::Directory { u32::MAX } else { LINK_MAX };
     if attr.nlink >= most {
@@ -84,7 +84,7 @@ pub(super) fn one_more_link(attr: &Attr) -> Result<()> {
     Ok(())
 }
 
-/// `Invalid` if the nanoseconds are none.
+/// `Invalid` if the nanoseconds are out of range.
 pub(super) fn valid_time(time: Timestamp) -> Result<()> {
     if time.nanos >= 1_000_000_000 {
         return Err(FsError::new(Code::Invalid, format!("{} nanoseconds", time.nanos)));
@@ -92,7 +92,7 @@ pub(super) fn valid_time(time: Timestamp) -> Result<()> {
     Ok(())
 }
 
-/// What a client has made before it said so: `Invalid` if an inode has this number, or the time is none.
+/// Checks a client's local creation: `Invalid` if the inode exists or the time is malformed.
 pub(super) fn made_ahead(view: &dyn Read, (ino, at): (Ino, Timestamp)) -> Result<()> {
     valid_time(at)?;
     match view.inode(ino)? {
@@ -101,13 +101,13 @@ pub(super) fn made_ahead(view: &dyn Read, (ino, at): (Ino, Timestamp)) -> Result
     }
 }
 
-/// What others forget when `names` of `dir` change.
+/// The invalidations for a change of `names` in `dir`.
 pub(super) fn names_items(dir: Ino, names: &[&Name]) -> Vec<Item> {
     let names = names.iter().map(|&name| name.clone()).collect();
     vec![Item::DirNames { dir, names }, Item::Attr { ino: dir }]
 }
 
-/// What others forget when one name of `child` goes away.
+/// The invalidation for removing one link of `child`.
 pub(super) fn unlink_item(child: &Attr) -> Item {
     let last = child.kind == Kind::Directory || child.nlink == 1;
     if last { Item::Nlink0 { ino: child.ino } } else { Item::Attr { ino: child.ino } }

@@ -1,29 +1,29 @@
-//! The records of sessions and of what they were told (PROTOCOL 2.1, 2.2, 2.7): changes that ride
-//! in a batch beside those of the operations.
+//! The rows for sessions and their stored replies (PROTOCOL 2.1, 2.2, 2.7). They are committed in
+//! the same batches as the operations.
 
 use super::Outcome;
 use crate::metastore::{Batch, LostRow, SessionRow};
 use dfs_core::{OpId, SessionId};
 
-/// A session exists; recorded before its client hears of it.
+/// Records a session. Must be durable before the client gets the reply.
 pub fn open_session(batch: &mut Batch, row: SessionRow) {
     batch.sessions.insert(row.sid, Some(row));
 }
 
-/// A session ended: its losses and answers go with it. Recorded before anything it held is given
-/// to another.
+/// Deletes a session with its revocation records and replies. Must be durable before anything that
+/// it held is granted to another session.
 pub fn close_session(batch: &mut Batch, sid: SessionId) {
     batch.sessions.insert(sid, None);
     batch.forget_sessions.insert(sid);
 }
 
-/// Something was taken from a session by force; recorded before another gets it.
+/// Records a revocation. Must be durable before another session gets the lease or lock.
 pub fn record_loss(batch: &mut Batch, row: LostRow) {
     batch.lost.insert(row);
 }
 
-/// What an operation answered, in the batch of its change; answers below `done_below` were received
-/// and go.
+/// Stores an operation's reply in the batch of its change, and deletes the replies below
+/// `done_below`, which the client has received.
 pub fn keep_answer(
     batch: &mut Batch,
     sid: SessionId,
@@ -42,7 +42,7 @@ mod tests {
     use dfs_core::{Fence, Ino};
 
     #[test]
-    fn session_records_ride_in_one_batch() {
+    fn session_records_share_one_batch() {
         let (sid, mut batch) = (SessionId(4), Batch::default());
         let (uuid, verifier, description) = ([1; 16], [2; 16], "host".to_string());
         let (epoch, floor, absent) = (9, 0, false);
@@ -53,7 +53,7 @@ mod tests {
         keep_answer(&mut batch, sid, OpId(9), OpId(5), &Outcome::default());
         assert_eq!(batch.sessions[&sid].as_ref().unwrap().epoch, 9);
         assert_eq!((batch.lost.len(), batch.answers.len()), (1, 2));
-        assert_eq!(batch.answers_done[&sid], OpId(7), "what is done stays done");
+        assert_eq!(batch.answers_done[&sid], OpId(7), "done_below never decreases");
         let mut batch = Batch::default();
         close_session(&mut batch, sid);
         assert_eq!(batch.sessions[&sid], None);

@@ -10,17 +10,17 @@ use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module.
+/// Changes the attributes of an inode, except its size.
 #[derive(Clone, Debug)]
 pub struct SetAttributes {
-    /// Inode, with or without names.
+    /// The inode, which may be unlinked.
     pub ino: Ino,
-    /// What to change; a size fails with `Invalid`. Nothing: the answer is what is there.
+    /// What to change; a size fails with `Invalid`. If empty, the current attributes are returned.
     pub set: SetAttr,
     /// Permission to write was checked when the handle was opened; counts for `drop_suid` and for
     /// times set to now.
     pub opened: bool,
-    /// When, if the caller has shown it before; kept near the server's clock.
+    /// The time at which the client applied it locally, if it did; clamped near the server's clock.
     pub at: Option<Timestamp>,
 }
 
@@ -40,7 +40,7 @@ impl Op for SetAttributes {
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let attr = resolve::attr(view, self.ino)?;
         if self.set.size.is_some() {
-            return Err(FsError::new(Code::Invalid, "a new size goes through truncate"));
+            return Err(FsError::new(Code::Invalid, "use truncate to change the size"));
         }
         if self.set.is_empty() {
             return Ok(Verdict::Done(Outcome { object: Some(attr), ..Outcome::default() }));

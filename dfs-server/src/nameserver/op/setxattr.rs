@@ -21,14 +21,14 @@ pub enum XattrMode {
     Never,
 }
 
-/// See the module.
+/// Sets an extended attribute.
 #[derive(Clone, Debug)]
 pub struct SetXattr {
     /// Inode.
     pub ino: Ino,
     /// Name with its namespace, 1 to 255 bytes, else `OutOfRange`.
     pub name: Vec<u8>,
-    /// Value, up to 65,536 bytes, else `ArgumentsTooLong`; an access control list must be one.
+    /// Value, up to 65,536 bytes, else `ArgumentsTooLong`. An ACL must be well-formed.
     pub value: Vec<u8>,
     /// When to set it.
     pub mode: XattrMode,

@@ -1,5 +1,5 @@
-//! Takes and gives back standing locks. A row beside the extended attributes of the file has who holds it, under a
-//! name that no user can give.
+//! Takes and releases persistent locks. The holders are stored in the file's xattr table, under a
+//! name that users cannot set.
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict};
@@ -11,18 +11,19 @@ use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::standing::{Holder, Holders, Owner};
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module. Fails with `WouldBlock` if others are in the way, with `Fenced` if there is nothing to give back.
+/// Takes or releases a persistent lock. Fails with `WouldBlock` on a conflict, or with `Fenced` if
+/// the owner has no lock to release.
 #[derive(Clone, Debug)]
 pub struct Stand {
     /// The file.
     pub ino: Ino,
-    /// Whose lock.
+    /// The lock owner.
     pub owner: Owner,
-    /// To write, or to read; none: it is given back.
+    /// `Some(true)` locks for writing, `Some(false)` for reading, and `None` unlocks.
     pub write: Option<bool>,
 }
 
-/// Who has locked a file.
+/// The holders of a file's persistent lock.
 pub fn holders(view: &dyn Read, ino: Ino) -> Result<Holders> {
     let rows = view.xattrs(ino)?;
     let row = rows.iter().find(|(name, _)| name == STANDING);
@@ -30,7 +31,7 @@ pub fn holders(view: &dyn Read, ino: Ino) -> Result<Holders> {
 }
 
 impl Stand {
-    /// Who has it afterwards.
+    /// The holders after the operation.
     fn changed(&self, view: &dyn Read) -> Result<Holders> {
         let mut holders = holders(view, self.ino)?;
         match self.write {
@@ -47,7 +48,7 @@ impl Stand {
     }
 }
 
-/// What is said to who has to wait for somebody.
+/// The error for a request that conflicts with the lock of `other`.
 pub fn in_the_way(ino: Ino, other: &Holder) -> FsError {
     let Owner { uid, client } = &other.owner;
     FsError::new(Code::WouldBlock, format!("file {ino} is locked by '{client}' of user {uid}"))

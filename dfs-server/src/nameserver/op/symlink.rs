@@ -10,14 +10,14 @@ use dfs_core::limits::SYMLINK_MAX;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module.
+/// Creates a symbolic link.
 #[derive(Clone, Debug)]
 pub struct Symlink {
     /// Directory.
     pub dir: Ino,
     /// Name.
     pub name: Name,
-    /// Target: 1 to 4095 bytes without NUL, not looked at any further. An empty one fails with
+    /// The target: 1 to 4095 bytes without NUL, otherwise uninterpreted. An empty one fails with
     /// `NotFound`, a longer one with `NameTooLong`.
     pub target: Vec<u8>,
 }
@@ -41,7 +41,7 @@ impl Op for Symlink {
             return Err(FsError::new(Code::NameTooLong, text));
         }
         if self.target.contains(&0) {
-            return Err(FsError::new(Code::Invalid, "target of a symbolic link holds NUL"));
+            return Err(FsError::new(Code::Invalid, "target of a symbolic link contains NUL"));
         }
         rules::new_name(cx, view, self.dir, &self.name)?;
         Ok(Verdict::Change(rules::names_items(self.dir, &[&self.name])))

@@ -1,4 +1,4 @@
-//! What must hold for a name to move, in the order Linux checks it (`do_renameat2`, `vfs_rename`).
+//! The preconditions of a rename, in the order Linux checks them (`do_renameat2`, `vfs_rename`).
 
 use super::Rename;
 use crate::metastore::Read;
@@ -9,7 +9,7 @@ use dfs_core::access::WRITE;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// What stands at both ends.
+/// The directories and inodes at the source and the target.
 pub(super) struct Ends {
     pub from_dir: Attr,
     pub to_dir: Attr,
@@ -18,7 +18,7 @@ pub(super) struct Ends {
 }
 
 impl Rename {
-    /// Reads both ends and settles what the flags demand of them.
+    /// Reads the source and target, and checks them against the flags.
     pub(super) fn ends(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Ends> {
         if self.exchange && (self.noreplace || self.whiteout) {
             return Err(FsError::new(Code::Invalid, "exchanging names excludes the other flags"));
@@ -42,8 +42,8 @@ impl Rename {
         Ok(Ends { from_dir, to_dir, moved, target })
     }
 
-    /// No directory may end up inside itself (Linux `lock_rename` and its callers): `Invalid`; a
-    /// target that holds the moved name is `NotEmpty`.
+    /// Fails with `Invalid` if a directory would move into itself, or with `NotEmpty` if the target
+    /// contains the source (Linux `lock_rename` and its callers).
     pub(super) fn check_loop(&self, view: &dyn Read, ends: &Ends) -> Result<()> {
         if !self.crosses() {
             return Ok(());
@@ -56,7 +56,7 @@ impl Rename {
             && is_inside(view, self.from_dir, target)?
         {
             let code = if self.exchange { Code::Invalid } else { Code::NotEmpty };
-            return Err(FsError::new(code, format!("inode {} holds the old name", target.ino)));
+            return Err(FsError::new(code, format!("inode {} contains the source", target.ino)));
         }
         Ok(())
     }
@@ -109,8 +109,8 @@ impl Rename {
     }
 }
 
-/// Whether `dir` is `ancestor` or lies below it. Ends at the root: the parents of a directory with
-/// names form no loop, which is what this check keeps true.
+/// Whether `dir` is `ancestor` or lies below it. The walk ends at the root, because this check
+/// keeps linked directories free of cycles.
 fn is_inside(view: &dyn Read, dir: Ino, ancestor: &Attr) -> Result<bool> {
     if ancestor.kind != Kind::Directory {
         return Ok(false);

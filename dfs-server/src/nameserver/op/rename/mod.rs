@@ -1,4 +1,4 @@
-//! Moves a name (renameat2(2)): onto nothing, over something, or swapped with something.
+//! Renames an entry (renameat2(2)): to a new name, over an existing one, or by exchange.
 
 mod check;
 
@@ -13,7 +13,7 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
-/// See the module. Two names of one inode: nothing happens (POSIX rename()).
+/// Renames an entry. A no-op if both names refer to the same inode (POSIX rename()).
 #[derive(Clone, Debug)]
 pub struct Rename {
     /// Directory of the old name.
@@ -30,7 +30,7 @@ pub struct Rename {
     pub exchange: bool,
     /// Leave a whiteout under the old name (`RENAME_WHITEOUT`), as overlay file systems ask for.
     pub whiteout: bool,
-    /// When, if the caller has shown it before; kept near the server's clock.
+    /// The time at which the client applied it locally, if it did; clamped near the server's clock.
     pub at: Option<Timestamp>,
 }
 
@@ -40,7 +40,7 @@ impl Rename {
         self.from_dir != self.to_dir
     }
 
-    /// What others must forget.
+    /// The items to invalidate.
     fn items(&self, moved: &Attr, target: Option<&Attr>) -> Vec<Item> {
         let mut items = if self.crosses() {
             let mut items = rules::names_items(self.from_dir, &[&self.from_name]);
@@ -134,7 +134,7 @@ impl Op for Rename {
     }
 }
 
-/// Stamps an inode whose name moves; a directory learns its parent.
+/// Updates the ctime of a renamed inode, and the parent of a directory.
 fn move_to(txn: &mut Txn<'_>, ino: Ino, dir: Ino) -> Result<Attr> {
     txn.change(ino, |attr| {
         if attr.kind == Kind::Directory {

@@ -1,5 +1,5 @@
-//! Access control lists on the server: who gets in, what is inherited, what chmod does to them; and
-//! the capabilities of programs, which fall with their content.
+//! ACLs on the server: access checks, inheritance and chmod; and the removal of file capabilities
+//! on a write.
 
 use super::harness::{World, name, user};
 use crate::nameserver::op::*;
@@ -21,7 +21,7 @@ fn acl(lines: &[(Tag, u32)]) -> Acl {
     Acl::new(lines.iter().map(|&(tag, perm)| Entry { tag, perm }).collect()).unwrap()
 }
 
-/// Bob gets `perm`, as far as `mask` lets him; nobody else but the owner gets anything.
+/// An ACL that gives Bob `perm`, limited by `mask`. Only the owner has any other access.
 fn for_bob(perm: u32, mask: u32) -> Acl {
     use Tag::*;
     acl(&[(UserObj, 7), (User(1001), perm), (GroupObj, 0), (Mask, mask), (Other, 0)])
@@ -49,7 +49,7 @@ fn can(w: &World, who: &Credentials, ino: Ino, mask: u32) -> bool {
 }
 
 #[test]
-fn acl_decides_who_gets_in_and_moves_the_mode() {
+fn acl_controls_access_and_updates_the_mode() {
     let mut w = World::new();
     let f = file(&mut w, Ino::ROOT, 0o2755, 0).ino;
     let sets = |perm, mask| set(f, ACL_ACCESS, for_bob(perm, mask).encode());
@@ -64,13 +64,13 @@ fn acl_decides_who_gets_in_and_moves_the_mode() {
     w.must(&SetAttributes { ino: f, set: chmod, opened: false, at: None });
     assert_eq!(stored(&w, f, ACL_ACCESS).unwrap().mode(), 0o620);
     assert!(can(&w, &bob(), f, WRITE) && !can(&w, &bob(), f, READ), "chmod moves the mask");
-    // The owner left the group: as with chmod, the bit goes.
+    // The owner is no longer in the group, so set-group-ID is cleared, as with chmod.
     let outside = user(1000, 102, &[]);
     assert_eq!(w.run(&outside, &sets(6, 7)).unwrap().object.unwrap().mode, 0o770);
 }
 
 #[test]
-fn acl_that_is_only_a_mode_is_not_kept() {
+fn acl_equivalent_to_the_mode_is_not_stored() {
     let mut w = World::new();
     let f = file(&mut w, Ino::ROOT, 0o644, 0).ino;
     w.must(&set(f, ACL_ACCESS, for_bob(6, 7).encode()));
@@ -78,14 +78,14 @@ fn acl_that_is_only_a_mode_is_not_kept() {
     let after = w.must(&set(f, ACL_ACCESS, plain.encode()));
     assert_eq!((after.mode, after.has_xattrs), (0o604, false));
     let remove = RemoveXattr { ino: f, name: ACL_ACCESS.to_vec() };
-    w.run(&alice(), &remove).expect("a list that is not there is removed well");
+    w.run(&alice(), &remove).expect("removing a missing ACL succeeds");
     assert_eq!(w.run(&bob(), &remove).unwrap_err(), Code::NotPermitted);
     let default = RemoveXattr { ino: f, name: ACL_DEFAULT.to_vec() };
     w.run(&bob(), &default).expect("files have no default list");
 }
 
 #[test]
-fn acl_of_a_directory_replaces_the_umask_for_what_is_made_in_it() {
+fn default_acl_replaces_the_umask_for_new_inodes() {
     let mut w = World::new();
     let dir =
         w.must(&Mkdir { dir: Ino::ROOT, name: name("d"), mode: 0o777.into(), made: None }).ino;
@@ -107,7 +107,7 @@ fn acl_of_a_directory_replaces_the_umask_for_what_is_made_in_it() {
 }
 
 #[test]
-fn acl_in_a_form_of_its_own_is_refused() {
+fn malformed_acl_is_rejected() {
     let mut w = World::new();
     let f = file(&mut w, Ino::ROOT, 0o644, 0).ino;
     let good = for_bob(6, 7).encode();
@@ -122,7 +122,7 @@ fn acl_in_a_form_of_its_own_is_refused() {
 }
 
 #[test]
-fn regression_capabilities_of_a_program_fall_with_its_content_and_owner() {
+fn regression_file_capabilities_are_removed_on_write_and_chown() {
     let capable = |w: &World, ino| {
         let (attr, all) = resolve::xattrs(&w.store, ino).unwrap();
         assert_eq!(attr.has_xattrs, !all.is_empty());
@@ -144,7 +144,7 @@ fn regression_capabilities_of_a_program_fall_with_its_content_and_owner() {
         w.must(op);
         assert_eq!(capable(&w, f), stays, "{}", op.verb());
     }
-    // The kernel removes them in the name of whoever writes.
+    // The kernel removes them with the writer's credentials.
     w.must(&set(f, CAPABILITY, b"value".to_vec()));
     let remove = RemoveXattr { ino: f, name: CAPABILITY.to_vec() };
     assert_eq!(w.run(&bob(), &remove).unwrap_err(), Code::NotPermitted);

@@ -1,4 +1,4 @@
-//! Modes, owners and times: who may, and what follows.
+//! Permissions and side effects of changing modes, owners and times.
 
 use super::harness::{World, name, user};
 use crate::nameserver::op::*;
@@ -17,7 +17,7 @@ fn bob() -> Credentials {
     user(1001, 100, &[])
 }
 
-/// Nobody to it.
+/// Neither the owner nor in the file's group.
 fn eve() -> Credentials {
     user(1002, 102, &[])
 }
@@ -91,7 +91,7 @@ fn new_owner_strips_suid_and_sgid_of_files_only() {
 }
 
 #[test]
-fn writing_drops_suid_for_who_may_write() {
+fn write_by_permitted_user_drops_suid() {
     let (mut w, f) = file();
     set(&mut w, &alice(), f, mode(0o6775)).unwrap();
     let drop = SetAttr { drop_suid: true, ..SetAttr::default() };
@@ -129,7 +129,7 @@ fn truncating_with_mtime_now_needs_write_permission_only() {
     let op = Truncate { ino: f, size: 10, set: ride, opened: false };
     assert_eq!(w.run(&eve(), &op).unwrap_err(), Code::AccessDenied);
     assert_eq!(w.run(&bob(), &op).unwrap().object.unwrap().size, 10);
-    // The owner is no exception once the mode says so.
+    // The mode restricts the owner too.
     set(&mut w, &alice(), f, mode(0o444)).unwrap();
     assert_eq!(w.run(&alice(), &op).unwrap_err(), Code::AccessDenied);
 }
@@ -175,9 +175,9 @@ fn new_inodes_inherit_from_a_set_group_id_directory() {
 }
 
 #[test]
-fn directory_is_made_as_its_client_has_made_it() {
+fn locally_created_directory_keeps_its_inode_number_and_time() {
     let mut w = World::new();
-    // The world's next moment; that a time before it is kept is seen through the protocol.
+    // The next clock value. Protocol tests cover an earlier time being kept.
     let at = Timestamp { seconds: w.clock + 1, nanos: 0 };
     let make = |ino, text| Mkdir {
         dir: Ino::ROOT,

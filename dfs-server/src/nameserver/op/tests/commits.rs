@@ -30,7 +30,7 @@ fn commit_that_does_not_fit_is_refused() {
     let many =
         (0..=COMMIT_INLINE_MAX / UNIT).map(|i| inline(i * UNIT, &[0; UNIT as usize])).collect();
     for (what, size, extents) in [
-        ("behind the end", 4, vec![inline(0, b"hello")]),
+        ("beyond the end", 4, vec![inline(0, b"hello")]),
         ("out of order", 9, vec![inline(4, b"b"), inline(0, b"a")]),
         ("overlapping", 9, vec![inline(0, b"ab"), inline(1, b"b")]),
         ("empty", 9, vec![inline(3, b"")]),
@@ -52,14 +52,14 @@ fn commit_that_does_not_fit_is_refused() {
     assert_eq!(bytes(&w, f), b"hello");
 }
 
-/// A commit by `who`, with attributes riding along.
+/// Commits as `who`, with attribute changes.
 fn commit_as(w: &mut World, who: &Credentials, f: Ino, set: SetAttr) -> Result<Attr, Code> {
     let op = Commit { set, ..commit(w, f, 0, 1, vec![inline(0, b"x")]) };
     Ok(w.run(who, &op)?.object.unwrap())
 }
 
 #[test]
-fn commit_holds_the_time_of_a_foreign_write_near_now() {
+fn commit_clamps_the_mtime_of_a_non_owner() {
     let mut w = World::new();
     let f = file(&mut w, "f");
     let bob = user(1001, 101, &[]);
@@ -99,7 +99,7 @@ fn commit_carries_attributes_alone_or_with_content() {
 }
 
 #[test]
-fn orphan_takes_commits_until_it_is_freed() {
+fn orphan_accepts_commits_until_it_is_freed() {
     let mut w = World::new();
     let f = file(&mut w, "f");
     w.must(&Unlink { dir: Ino::ROOT, name: name("f"), at: None });
@@ -111,7 +111,7 @@ fn orphan_takes_commits_until_it_is_freed() {
 }
 
 #[test]
-fn truncating_to_the_same_size_moves_no_version() {
+fn truncating_to_the_same_size_keeps_the_version() {
     let mut w = World::new();
     let f = file(&mut w, "f");
     let op = commit(&w, f, 0, 1, vec![inline(0, b"x")]);
@@ -141,13 +141,13 @@ fn compaction_replaces_only_the_record_it_read() {
 }
 
 #[test]
-fn compaction_leaves_alone_what_was_written_meanwhile() {
+fn compaction_preserves_concurrent_writes() {
     let mut w = World::new();
     let f = file(&mut w, "f");
     let op = commit(&w, f, 0, 9, vec![inline(0, b"abc"), inline(7, b"yz")]);
     w.must(&op);
     let read = w.store.stripes(f, 0, 0).unwrap().pop().unwrap().1;
-    // Appended, overwritten, and the end of the file cut off in between.
+    // Meanwhile the file is appended to, overwritten and truncated.
     let op = commit(&w, f, 8, 12, vec![inline(1, b"B"), inline(9, b"new")]);
     w.must(&op);
     let object = ObjectName { ino: f, born: 99, n: 0 };

@@ -50,7 +50,7 @@ fn piece_bytes(piece: &Extent) -> Vec<u8> {
     }
 }
 
-/// A commit on what is current.
+/// A commit based on the current version.
 pub(super) fn commit(
     w: &World,
     ino: Ino,
@@ -108,7 +108,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// Runs a step on file `which` and checks what it announced against what changed.
+    /// Runs a step on file `which` and checks its invalidations against the actual changes.
     fn run(&mut self, which: usize, step: &Step) {
         let (ino, old) = (self.inos[which], self.naive[which].clone());
         let before = self.world.attr(ino);

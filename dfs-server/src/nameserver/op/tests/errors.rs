@@ -1,4 +1,4 @@
-//! One line per refusal: which call fails how.
+//! The error code of each rejected call.
 
 use super::harness::{World, name, user};
 use crate::nameserver::op::*;
@@ -70,7 +70,7 @@ fn tree() -> Tree {
 #[track_caller]
 fn refused(world: &mut World, who: &Credentials, op: &dyn Op, code: Code) {
     assert_eq!(world.run(who, op).unwrap_err(), code, "{}", op.verb());
-    assert!(world.items.is_empty(), "a refusal tells nobody to forget");
+    assert!(world.items.is_empty(), "a rejected call invalidates nothing");
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub struct World {
     pub store: MemoryStore,
     /// Seconds; moves with every operation.
     pub clock: i64,
-    /// What the last operation told others to forget.
+    /// The items that the last operation invalidated.
     pub items: Vec<Item>,
     epoch: u16,
     seq: Sequencer,
@@ -69,7 +69,7 @@ impl World {
         world
     }
 
-    /// Replaces a row behind the back of the operations.
+    /// Replaces a row directly, bypassing the operations.
     pub fn edit(&mut self, row: Inode) {
         let mut batch = Batch::default();
         batch.inodes.insert(row.attr.ino, Some(row));
@@ -118,8 +118,8 @@ impl World {
         outcome.object.unwrap()
     }
 
-    /// Every directory counts its entries and subdirectories, knows its parent and stands in the
-    /// tree once; every inode counts its names; nothing is unreachable except orphans.
+    /// Checks the tree: each directory has the right counts and parent and appears once, each inode
+    /// has the right link count, and only orphans are unreachable.
     pub fn check_tree(&self) {
         let mut names: BTreeMap<Ino, u32> = BTreeMap::new();
         let mut dirs = vec![Ino::ROOT];
@@ -164,7 +164,7 @@ impl World {
     }
 }
 
-/// What a batch may do, given what was held and announced.
+/// Checks that the intents and invalidations of an operation cover its batch.
 struct Covered<'a> {
     store: &'a MemoryStore,
     intents: &'a [(IntentKey, Hold)],
@@ -188,7 +188,7 @@ impl Covered<'_> {
         }
         for ((dir, cookie), row) in &batch.dentries {
             if self.store.inode(*dir).unwrap().is_none() {
-                continue; // Nobody knows of what is new.
+                continue; // No client can have cached a new directory.
             }
             let old = self.store.dentries(*dir, *cookie, *cookie, 1).unwrap().pop();
             for entry in row.iter().chain(old.iter()) {
@@ -208,8 +208,8 @@ impl Covered<'_> {
         }
     }
 
-    /// A visible change moves version and `ctime` once, or once for each change of a transaction, and is
-    /// announced.
+    /// A visible change is invalidated, and updates the version and `ctime` once (in a transaction,
+    /// once per change).
     fn check_change(&self, op: &dyn Op, old: &Attr, new: &Attr) {
         let verb = op.verb();
         let times = if verb == "transaction" { u64::MAX } else { old.attr_ver + 1 };

@@ -1,4 +1,4 @@
-//! What others are told to forget, and which keys are held.
+//! The invalidations and intents of each operation.
 
 use super::harness::{KEY, World, name};
 use crate::nameserver::op::*;
@@ -40,7 +40,7 @@ fn intents(w: &World, op: &dyn Op) -> Vec<(IntentKey, Hold)> {
 }
 
 #[test]
-fn creating_tells_of_the_name_and_its_directory() {
+fn create_invalidates_the_name_and_its_directory() {
     let mut w = World::new();
     create(&mut w, ROOT, "f");
     assert_eq!(w.items, [names(ROOT, &["f"]), Item::Attr { ino: ROOT }]);
@@ -54,7 +54,7 @@ fn creating_tells_of_the_name_and_its_directory() {
 }
 
 #[test]
-fn opening_what_exists_tells_nobody() {
+fn opening_an_existing_file_invalidates_nothing() {
     let mut w = World::new();
     let f = create(&mut w, ROOT, "f");
     let op = Create { dir: ROOT, name: name("f"), mode: 0.into(), exclusive: false };
@@ -64,7 +64,7 @@ fn opening_what_exists_tells_nobody() {
 }
 
 #[test]
-fn unlinking_tells_whether_it_was_the_last_name() {
+fn unlink_reports_whether_it_removed_the_last_link() {
     let mut w = World::new();
     let f = create(&mut w, ROOT, "f");
     w.must(&Link { ino: f, dir: ROOT, name: name("g"), at: None });
@@ -78,7 +78,7 @@ fn unlinking_tells_whether_it_was_the_last_name() {
 }
 
 #[test]
-fn removing_a_directory_holds_it_alone() {
+fn rmdir_holds_the_directory_exclusively() {
     let mut w = World::new();
     let d = mkdir(&mut w, ROOT, "d");
     let op = Rmdir { dir: ROOT, name: name("d"), at: None };
@@ -90,7 +90,7 @@ fn removing_a_directory_holds_it_alone() {
 }
 
 #[test]
-fn renaming_tells_of_both_names_and_every_inode() {
+fn rename_invalidates_both_names_and_every_inode() {
     let mut w = World::new();
     let (d, f) = (mkdir(&mut w, ROOT, "d"), create(&mut w, ROOT, "f"));
     let version = w.attr(ROOT).dir_ver;

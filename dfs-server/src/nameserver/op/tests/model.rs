@@ -1,5 +1,5 @@
-//! A plain POSIX tree that keeps nothing it can count: links, sizes and parents of directories are
-//! found by looking at every entry.
+//! A reference model of a POSIX tree. It stores no derived state: link counts, directory sizes and
+//! parents are computed by scanning all entries.
 
 use dfs_core::Code;
 use dfs_core::access::Credentials;

@@ -158,7 +158,7 @@ impl Pair {
         assert_eq!(got, wanted, "{step:?}: {} as {}", op.verb(), who.uid);
     }
 
-    /// The store and the model say the same of every inode; some orphans are freed.
+    /// Checks that the store and the model agree on every inode; if `free`, frees the orphans.
     fn compare(&mut self, free: bool) {
         self.world.check_tree();
         let ids: Vec<Id> = self.model.nodes.keys().copied().collect();

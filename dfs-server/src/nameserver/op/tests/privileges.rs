@@ -1,4 +1,4 @@
-//! What single privileges give, and what their lack takes.
+//! What each privilege permits, and what fails without it.
 
 use super::harness::{World, name, user};
 use crate::nameserver::op::*;
@@ -21,7 +21,7 @@ fn without(privilege: Privilege) -> Credentials {
     Credentials { privileges: root.privileges.clone().without(privilege), ..root }
 }
 
-/// A file and a closed directory of user 1000 and group 100.
+/// A file and a private directory of user 1000 and group 100.
 fn world() -> (World, Ino, Ino) {
     let mut w = World::new();
     let alice = user(1000, 100, &[]);
@@ -33,7 +33,7 @@ fn world() -> (World, Ino, Ino) {
 }
 
 #[test]
-fn privileges_are_what_they_are_named_for() {
+fn each_privilege_permits_its_operations() {
     let change = |ino, set| SetAttributes { ino, set, opened: false, at: None };
     let time = Some(SetTime::To(Timestamp { seconds: 1, nanos: 0 }));
     let set_xattr = |ino, text: &[u8]| SetXattr {
@@ -50,7 +50,7 @@ fn privileges_are_what_they_are_named_for() {
         rdev: 0x103,
     };
     let ops = |f, d| -> Vec<(Privilege, Box<dyn Op>)> {
-        // As the driver sends it: the bits go with a new owner.
+        // As the FUSE driver sends it: a chown drops the set-ID bits.
         let chown = SetAttr { uid: Some(7), drop_suid: true, ..SetAttr::default() };
         let chmod = SetAttr { mode: Some(0o600), ..SetAttr::default() };
         let touch = SetAttr { mtime: time, atime: time, ..SetAttr::default() };
@@ -70,7 +70,7 @@ fn privileges_are_what_they_are_named_for() {
     for number in 0..count {
         let (mut w, f, d) = world();
         let (privilege, op) = ops(f, d).swap_remove(number);
-        assert!(w.run(&user(1002, 102, &[]), &*op).is_err(), "nobody in particular: {}", op.verb());
+        assert!(w.run(&user(1002, 102, &[]), &*op).is_err(), "unprivileged user: {}", op.verb());
         assert!(w.run(&without(privilege), &*op).is_err(), "no {privilege:?}: {}", op.verb());
         let got = w.run(&with(privilege), &*op).err();
         assert_eq!(got, None, "{privilege:?} alone: {}", op.verb());
@@ -83,7 +83,7 @@ fn privileges_are_what_they_are_named_for() {
 }
 
 #[test]
-fn privileges_of_set_id_bits_keep_them() {
+fn set_id_privilege_preserves_set_id_bits() {
     let set = |mode| SetAttr { mode: Some(mode), ..SetAttr::default() };
     let change = |ino, set| SetAttributes { ino, set, opened: true, at: None };
     let dropping = SetAttr { drop_suid: true, ..SetAttr::default() };
@@ -97,7 +97,7 @@ fn privileges_of_set_id_bits_keep_them() {
 }
 
 #[test]
-fn privileges_to_give_away_take_no_bits() {
+fn chown_privilege_does_not_clear_set_id_bits() {
     let give = SetAttr { uid: Some(7), drop_suid: true, ..SetAttr::default() };
     let (giver, outside) = (with(Privilege::Chown), Code::NotPermitted);
     let member = Credentials { gid: 100, ..giver.clone() };
@@ -120,7 +120,7 @@ fn privileges_to_give_away_take_no_bits() {
 }
 
 #[test]
-fn privileges_of_a_namespace_reach_what_it_knows() {
+fn user_namespace_privileges_cover_only_mapped_ids() {
     let realm = Realm { uids: vec![Range::new(1000, 1003)], gids: vec![Range::new(100, 103)] };
     let inside = |realm| Credentials {
         privileges: Privileges::of_user(0).within(realm),

@@ -1,4 +1,4 @@
-//! A transaction leaves what its changes leave one after the other, or nothing.
+//! A transaction has the same effect as its changes applied in sequence, or no effect.
 
 use super::content::{bytes, inline};
 use super::harness::{KEY, World, name};
@@ -32,7 +32,7 @@ fn run(w: &mut World, conditions: &[Condition], changes: &[Change]) -> Result<()
     w.run(&root, &transaction).map(drop)
 }
 
-/// What is there: kind, links, permissions and content by path.
+/// The kind, link count, mode and content of every path.
 fn tree(w: &World) -> BTreeMap<String, (Kind, u32, u32, Vec<u8>)> {
     let (mut found, mut dirs) = (BTreeMap::new(), vec![(String::new(), Ino::ROOT)]);
     while let Some((above, dir)) = dirs.pop() {
@@ -77,7 +77,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn all_changes_at_once_leave_what_they_leave_one_by_one(
+    fn transaction_equals_its_changes_in_sequence(
         before in prop::collection::vec(change(), 0..12),
         changes in prop::collection::vec(change(), 1..12),
     ) {
@@ -96,7 +96,7 @@ proptest! {
         if let Some(change) = refused {
             match run(&mut singly, &[], std::slice::from_ref(&change)) {
                 Ok(()) => done.push(change),
-                // It fails also as the last one of all, and none of them happens.
+                // It also fails as the last change of the transaction, which then has no effect.
                 Err(code) => {
                     let (with_it, old) = ([done.clone(), vec![change]].concat(), tree(&at_once));
                     prop_assert_eq!(run(&mut at_once, &[], &with_it), Err(code));
@@ -111,7 +111,7 @@ proptest! {
 }
 
 #[test]
-fn condition_that_does_not_hold_is_named_and_nothing_happens() {
+fn failed_condition_is_reported_and_changes_nothing() {
     let mut w = World::new();
     run(&mut w, &[], &[store("a", "old")]).unwrap();
     let version = w.attr(Ino(2)).content_ver;
