@@ -9,7 +9,7 @@ import dfs
 
 _, name, line = sys.argv
 
-# Nobody else writes the file until it is closed.
+# No other client can write the file until it is closed.
 with dfs.open(name, "a") as notes:
     notes.write(line + "\n")
 

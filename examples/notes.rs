@@ -1,4 +1,4 @@
-//! Appends a line to a file of a dfs server and waits until somebody else does.
+//! Appends a line to a file on a dfs server, then waits for another client to change the file.
 //!
 //! Usage: notes HOST:PORT FILE LINE
 
@@ -16,7 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         Err(error) if error.code == Code::Exists => dfs.open_file(path, Access::ReadWrite)?,
         made => made?,
     };
-    // Nobody else writes until it is closed: the end stays where it is.
+    // No other client can write until the close, so the size cannot change.
     file.write_at(format!("{line}\n").as_bytes(), file.stat()?.size)?;
     file.close()?;
 

@@ -1,8 +1,7 @@
-//! Answers to those who ask this daemon on its socket (`proto/src/mount.rs`): root, and the user who
-//! mounted.
+//! The daemon's control socket (`proto/src/mount.rs`), open to root and the user who mounted.
 //!
-//! A thread and a runtime of their own, which sleep until somebody comes: an answer does not wait for
-//! what hangs. There is a socket as long as there is a mount.
+//! It has its own thread and runtime, so it responds even when the mount hangs. The socket exists
+//! as long as the mount does.
 
 use crate::driver::Insight;
 use crate::mountinfo;
@@ -26,36 +25,36 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
-/// Who asks has so long to say what, and to hear the answer.
+/// Timeout for reading a request, and for writing its reply.
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
-/// Pause after a connection that could not be taken.
+/// Pause after a failed `accept`.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Longest question: it may name a million files.
+/// Maximum request size in bytes. A request may list a million files.
 const QUESTION_MAX: u64 = 32 * 1024 * 1024;
-/// Questions that are answered at a time; further ones wait in the socket.
+/// Maximum concurrent requests; further connections wait in the backlog.
 const AT_ONCE: usize = 16;
-/// Of those who may not ask so many at a time hear why; they take nobody's place.
+/// Maximum concurrent error replies to unauthorized peers, separate from `AT_ONCE`.
 const REFUSED_AT_ONCE: usize = 4;
-/// Bytes of their questions that are read.
+/// Maximum bytes read from an unauthorized peer.
 const REFUSED_MAX: u64 = 4096;
 
-/// What there is to tell of.
+/// The state that the control socket reports on.
 pub struct Asked {
     /// The client.
     pub vfs: Arc<Vfs>,
-    /// What the driver knows.
+    /// The driver's diagnostics.
     pub insight: Insight,
     /// Where it is mounted.
     pub mountpoint: PathBuf,
 }
 
-/// The socket; gone when this is dropped.
+/// Closes the socket when dropped.
 pub struct Listening {
     _end: oneshot::Sender<()>,
 }
 
 impl Asked {
-    /// Listens from now on. Fails if the mount is not in the table of mounts, and with the system.
+    /// Starts listening. Fails if the mount is not in the mount table, or on a system error.
     pub fn listen(self) -> io::Result<Listening> {
         let mounted = mountinfo::find(&self.mountpoint).ok_or(io::ErrorKind::NotFound)?;
         let socket = Socket { device: mounted.device, pid: std::process::id() };
@@ -73,7 +72,7 @@ impl Asked {
                 }
             };
             if let Err(error) = runtime.block_on(serve) {
-                tracing::warn!(%error, "nobody can ask this mount any more");
+                tracing::warn!(%error, "the control socket has failed");
             }
         })?;
         Ok(Listening { _end: end })
@@ -87,8 +86,8 @@ impl Asked {
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    // Too many files are open, say.
-                    tracing::warn!(%error, "a question to this mount is not heard");
+                    // For example, too many open files.
+                    tracing::warn!(%error, "cannot accept a control connection");
                     sleep(PAUSE).await;
                     continue;
                 }
@@ -104,7 +103,7 @@ impl Asked {
             let asked = self.clone();
             tokio::spawn(async move {
                 if let Err(error) = asked.converse(stream, may_ask).await {
-                    tracing::debug!(%error, "who asked has left");
+                    tracing::debug!(%error, "control connection closed early");
                 }
                 drop(place);
             });
@@ -130,7 +129,7 @@ impl Asked {
 
     async fn answer(&self, question: &[u8]) -> Result<Answer> {
         let unknown =
-            || FsError::new(Code::NotSupported, "this dfs-fuse does not know the question");
+            || FsError::new(Code::NotSupported, "this dfs-fuse does not support the request");
         let vfs = self.vfs.clone();
         Ok(match from_bytes::<MountReq>(question)?.ask.ok_or_else(unknown)? {
             Ask::Status(_) => Answer::Status(self.status()),
@@ -175,12 +174,12 @@ impl Asked {
     }
 }
 
-/// Whether a user may ask a daemon that runs as `ours`.
+/// Whether `uid` may query a daemon that runs as `ours`.
 fn may_ask(uid: Uid, ours: Uid) -> Result<()> {
     match uid.is_root() || uid == ours {
         true => Ok(()),
         false => {
-            let text = "only root and the user who mounted may ask";
+            let text = "only root and the user who mounted may query this mount";
             Err(FsError::new(Code::AccessDenied, text))
         }
     }
@@ -191,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_root_and_who_mounted_may_ask() {
+    fn only_root_and_the_mounting_user_may_query() {
         let [root, ann, bob] = [0, 1000, 1001].map(Uid::from_raw);
         for (uid, ours, may) in [
             (root, root, true),

@@ -1,4 +1,4 @@
-//! Attributes, kinds, times, flags and errors between `dfs-core` and `fuser`.
+//! Converts attributes, file types, times, flags and errors between `dfs-core` and `fuser`.
 
 use dfs_core::access::Owners;
 use dfs_core::attr::{Attr, Kind, MODE_MASK, NewMode, SetAttr, SetTime};
@@ -8,18 +8,18 @@ use fuser::{Errno, FileAttr, FileType, Generation as Reuse, INodeNo, TimeOrNow};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How often the number of an inode was used before (`generation` in fuse.h): never.
+/// The inode generation (fuse.h). Always 0, because inode numbers are never reused.
 pub const NO_REUSE: Reuse = Reuse(0);
 /// `st_blksize`: programs read and write in pieces of this many bytes.
 const BLOCK_SIZE: u32 = 64 * 1024;
 
-/// What a program asked for something new; `mode` as mknod(2) has it.
+/// The mode requested for a new inode; `mode` is as in mknod(2).
 pub fn new_mode(mode: u32, umask: u32) -> NewMode {
     NewMode { mode: mode & MODE_MASK, umask }
 }
 
-/// Inodes, users and groups of the server and of the kernel: the same numbers, except that the kernel's root
-/// is 1, and for who acts as another user there.
+/// Maps inode, user and group numbers between server and kernel. They are identical, except that
+/// the kernel's root inode is 1 and the mount may act as a different server user.
 #[derive(Clone, Debug)]
 pub struct Numbers {
     root: Ino,
@@ -43,7 +43,7 @@ impl Numbers {
         if ino == INodeNo::ROOT { self.root } else { Ino(ino.0) }
     }
 
-    /// Attributes as the kernel wants them.
+    /// Converts attributes for the kernel.
     pub fn file_attr(&self, attr: &Attr) -> FileAttr {
         let (uid, gid) = match &self.owners {
             Some(owners) => owners.to_here(attr.uid, attr.gid),
@@ -68,7 +68,7 @@ impl Numbers {
         }
     }
 
-    /// A new owner and group, as the server calls them.
+    /// Maps a new owner and group to the server's IDs.
     pub fn set_owner(&self, set: &mut SetAttr) {
         if let Some(owners) = &self.owners {
             set.uid = set.uid.map(|uid| owners.user_to_there(uid));
@@ -76,13 +76,13 @@ impl Numbers {
         }
     }
 
-    /// Attributes of which only number and kind count, for `.` and `..` of a listing.
+    /// Attributes with only inode number and type, for `.` and `..` in a listing.
     pub fn bare_attr(&self, ino: Ino, kind: Kind) -> FileAttr {
         FileAttr { ino: self.to_kernel(ino), kind: file_type(kind), ..NO_ATTR }
     }
 }
 
-/// Attributes of nothing: inode number 0 tells the kernel that a name does not exist.
+/// Attributes of a negative entry: inode number 0 tells the kernel that a name does not exist.
 pub const NO_ATTR: FileAttr = FileAttr {
     ino: INodeNo(0),
     size: 0,
@@ -101,7 +101,7 @@ pub const NO_ATTR: FileAttr = FileAttr {
     flags: 0,
 };
 
-/// What an inode is, in fuser's words.
+/// Converts a file type for fuser.
 pub fn file_type(kind: Kind) -> FileType {
     match kind {
         Kind::File => FileType::RegularFile,
@@ -159,8 +159,7 @@ pub fn set_time(time: TimeOrNow) -> SetTime {
     }
 }
 
-/// The errno of a failure. ENOSYS would make the kernel stop asking for good, so it never leaves
-/// here.
+/// The errno of a failure. Never ENOSYS, which makes the kernel disable the operation.
 pub fn errno(error: &FsError) -> Errno {
     match Errno::from_i32(error.errno()) {
         Errno::ENOSYS => Errno::EOPNOTSUPP,

@@ -1,9 +1,9 @@
-//! Looking out for the next request (`docs/design/threads-and-calls.md`).
+//! Busy polling for the next request (`docs/design/threads-and-calls.md`).
 //!
-//! Who reads many small files asks for the next thing some 20 us after an answer. A thread that went to
-//! sleep meanwhile has to be woken on another processor, and that takes longer than the answer. So the
-//! thread that answered looks out for a moment before it sleeps, as long as one program asks quickly, and
-//! for nothing that leaves the server work.
+//! A program that reads many small files sends its next request about 20 us after a reply. Waking a
+//! sleeping thread on another CPU takes longer than serving the request. So the thread that replied
+//! polls briefly before it sleeps, but only while a single program sends requests rapidly, and not
+//! after requests that leave work for the server.
 
 use crate::waitlist;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -11,31 +11,30 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Longest look.
+/// Maximum duration of one poll.
 const LOOK_MAX: Duration = Duration::from_micros(50);
-/// A request that comes so soon after an answer is a quick one. Who sleeps gets it later than it was
-/// made, by the time it takes to be woken.
+/// A request within this time after a reply counts as quick. This includes the wake-up latency.
 const SOON: Duration = Duration::from_micros(100);
-/// Quick requests in a row after which it pays to look.
+/// Number of consecutive quick requests after which polling starts.
 const QUICK_MIN: u32 = 8;
-/// Pauses between two looks, each of which takes the lock of the kernel's queue.
+/// Spins between two poll(2) calls, each of which takes the lock of the kernel's queue.
 const PAUSES: u32 = 8;
 
-/// How quickly requests follow each other. Times are those since any fixed moment.
+/// Tracks the request rate. Times are relative to an arbitrary fixed instant.
 #[derive(Debug, Default)]
 struct Pace {
-    /// The thread that asked last.
+    /// The thread that sent the last request.
     caller: u32,
     /// When it was answered.
     answered: Duration,
     /// Quick requests in a row.
     quick: u32,
-    /// Whether a thread looks out.
+    /// Whether a thread is polling.
     looking: bool,
 }
 
 impl Pace {
-    /// A request of the thread `caller` was read; 0: the kernel names none.
+    /// Records a request from thread `caller`, which is 0 if the kernel names none.
     fn asked(&mut self, now: Duration, caller: u32, kind: Kind) {
         let same = caller == 0 || caller == self.caller;
         let soon = same && now.saturating_sub(self.answered) <= SOON;
@@ -50,7 +49,7 @@ impl Pace {
         }
     }
 
-    /// It was answered: whether the thread that did it shall look out. One at a time does.
+    /// Records a reply. Returns whether this thread should poll; only one polls at a time.
     fn answered(&mut self, now: Duration, kind: Kind) -> bool {
         self.answered = now;
         let look = kind == Kind::Reads && self.quick >= QUICK_MIN && !self.looking;
@@ -58,7 +57,7 @@ impl Pace {
         look
     }
 
-    /// A look has ended; `seen`: with a request.
+    /// Records the end of a poll. `seen`: it found a request.
     fn looked(&mut self, seen: bool) {
         self.looking = false;
         if !seen {
@@ -67,17 +66,17 @@ impl Pace {
     }
 }
 
-/// Looks out on the kernel's queue.
+/// Polls the kernel's request queue.
 #[derive(Debug)]
 pub struct BusyPoll {
-    /// `/dev/fuse`, or what else has requests.
+    /// `/dev/fuse`, or a substitute in tests.
     device: OnceLock<OwnedFd>,
     since: Instant,
     pace: Mutex<Pace>,
 }
 
 impl BusyPoll {
-    /// Nobody looks before [`attach`](BusyPoll::attach).
+    /// Polling is inactive until [`attach`](BusyPoll::attach).
     pub fn new() -> BusyPoll {
         BusyPoll { device: OnceLock::new(), since: Instant::now(), pace: Mutex::default() }
     }
@@ -87,7 +86,7 @@ impl BusyPoll {
         let _ = self.device.set(device);
     }
 
-    /// The thread `tid` (0: nobody) asks for the operation `op`, which this thread has read.
+    /// Records that this thread has read operation `op` from thread `tid` (0: none).
     pub fn asked(&self, tid: u32, op: &str) -> Turn<'_> {
         let kind = Kind::of(op);
         self.pace().asked(self.since.elapsed(), tid, kind);
@@ -102,13 +101,13 @@ impl BusyPoll {
         }
     }
 
-    /// Whether there was a request within a moment.
+    /// Polls for up to `LOOK_MAX`. Returns whether a request arrived.
     fn look(&self) -> bool {
         let Some(device) = self.device.get() else { return false };
         let mut queue = [PollFd::new(device.as_fd(), PollFlags::POLLIN)];
         let begun = Instant::now();
         while begun.elapsed() < LOOK_MAX {
-            // Whatever is wrong with it, reading it tells.
+            // On an error, the next read reports it.
             if poll(&mut queue, PollTimeout::ZERO) != Ok(0) {
                 return true;
             }
@@ -128,14 +127,14 @@ impl Default for BusyPoll {
     }
 }
 
-/// What an operation tells of those that follow.
+/// What an operation predicts about the next ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// It is one of those that reading a file or a directory takes: the next one comes soon.
+    /// Part of reading a file or directory; the next request comes soon.
     Reads,
-    /// A question. Programs that ask nothing else are served on their own processor.
+    /// A metadata query. Programs that send only these are served on their own CPU.
     Asks,
-    /// The server works for us when it was answered, and the processor is better left to it.
+    /// A modification. The server works on it after the reply, so leave the CPU free.
     Changes,
 }
 
@@ -150,7 +149,7 @@ impl Kind {
     }
 }
 
-/// A request on the thread that has read it. When it ends, that thread may look out.
+/// A request on the thread that read it. On drop, that thread may start polling.
 #[derive(Debug)]
 pub struct Turn<'a> {
     busy_poll: &'a BusyPoll,
@@ -159,7 +158,7 @@ pub struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// The request is answered elsewhere, and this thread goes back to the queue at once.
+    /// Hands the request off; this thread returns to the queue without polling.
     pub fn leave(mut self) {
         self.answers = false;
     }
@@ -180,18 +179,18 @@ mod tests {
 
     const GAP: Duration = Duration::from_micros(20);
 
-    /// Programs that ask and are answered.
+    /// Simulates programs that send requests.
     struct Asking {
         pace: Pace,
         now: Duration,
     }
 
     impl Asking {
-        /// One thread, 7, has read so often in a row that its last answer was the first with a look,
-        /// which has ended.
+        /// The state after thread 7 has sent just enough reads to trigger one poll, which
+        /// succeeded.
         fn quickly() -> Asking {
             let mut asking = Asking { pace: Pace::default(), now: Duration::from_secs(5) };
-            assert!(!asking.once(7, Kind::Reads), "nobody was answered before");
+            assert!(!asking.once(7, Kind::Reads), "first request");
             for nth in 1..QUICK_MIN {
                 assert!(!asking.once(7, Kind::Reads), "{nth}");
             }
@@ -200,7 +199,7 @@ mod tests {
             asking
         }
 
-        /// Whether the one who answers shall look out.
+        /// Serves one request. Returns whether the replying thread should poll.
         fn once(&mut self, caller: u32, kind: Kind) -> bool {
             self.now += GAP;
             self.pace.asked(self.now, caller, kind);
@@ -209,9 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn look_follows_quick_requests_until_one_finds_nothing() {
+    fn poll_follows_quick_requests_until_it_finds_nothing() {
         let mut asking = Asking::quickly();
-        assert!(asking.once(0, Kind::Reads), "a release names nobody");
+        assert!(asking.once(0, Kind::Reads), "a release has no caller");
         asking.pace.looked(true);
         assert!(asking.once(7, Kind::Reads));
         asking.pace.looked(false);
@@ -219,16 +218,16 @@ mod tests {
     }
 
     #[test]
-    fn look_is_of_one_thread_at_a_time() {
+    fn only_one_thread_polls_at_a_time() {
         let mut asking = Asking::quickly();
         assert!(asking.once(7, Kind::Reads));
-        assert!(!asking.once(7, Kind::Reads), "another thread looks");
+        assert!(!asking.once(7, Kind::Reads), "another thread is polling");
         asking.pace.looked(true);
         assert!(asking.once(7, Kind::Reads));
     }
 
     #[test]
-    fn look_ends_with_another_caller_a_change_or_a_pause() {
+    fn polling_stops_on_another_caller_a_change_or_a_pause() {
         let ends: [fn(&mut Asking) -> bool; 3] = [
             |asking| asking.once(8, Kind::Reads),
             |asking| asking.once(7, Kind::Changes),
@@ -240,12 +239,12 @@ mod tests {
         for (nth, end) in ends.into_iter().enumerate() {
             let mut asking = Asking::quickly();
             assert!(!end(&mut asking), "{nth}");
-            assert!(!asking.once(asking.pace.caller, Kind::Reads), "{nth}: it begins anew");
+            assert!(!asking.once(asking.pace.caller, Kind::Reads), "{nth}: the count restarts");
         }
     }
 
     #[test]
-    fn look_does_not_follow_a_question_and_goes_on_after_it() {
+    fn metadata_query_neither_triggers_nor_resets_polling() {
         let mut asking = Asking::quickly();
         assert!(!asking.once(7, Kind::Asks));
         assert!(asking.once(7, Kind::Reads));
@@ -253,11 +252,11 @@ mod tests {
         for _ in 0..2 * QUICK_MIN {
             assert!(!asking.once(7, Kind::Asks));
         }
-        assert!(!asking.once(7, Kind::Reads), "questions do not count");
+        assert!(!asking.once(7, Kind::Reads), "queries do not count");
     }
 
     #[test]
-    fn look_sees_a_request_and_does_not_wait_for_one() {
+    fn poll_sees_a_request_and_does_not_block() {
         let busy_poll = BusyPoll::new();
         assert!(!busy_poll.look(), "there is no queue yet");
         let (queue, mut kernel) = std::io::pipe().unwrap();
@@ -268,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn look_ends_when_the_queue_is_gone() {
+    fn poll_ends_when_the_queue_is_closed() {
         let busy_poll = BusyPoll::new();
         let (queue, kernel) = std::io::pipe().unwrap();
         busy_poll.attach(queue.into());
@@ -277,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn turn_that_was_left_answers_nothing() {
+    fn handed_off_request_records_no_reply() {
         let busy_poll = BusyPoll::new();
         busy_poll.asked(7, "lookup").leave();
         assert_eq!(busy_poll.pace().answered, Duration::ZERO);
@@ -286,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn operation_tells_of_those_that_follow() {
+    fn operations_are_classified_by_name() {
         for (kind, ops) in [
             (Kind::Reads, ["open", "read", "release", "readdirplus"]),
             (Kind::Asks, ["lookup", "getattr", "access", "readlink"]),

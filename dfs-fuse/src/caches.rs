@@ -4,8 +4,8 @@ use crate::exit::{Failure, Result};
 use dfs_client::cache::home::{Unused, caches, unused};
 use std::path::Path;
 
-/// Lists the caches of this user below the default folder that no mount uses, and removes those unused for
-/// so many days, unless they may hold bytes that are nowhere else.
+/// Lists this user's unused caches in the default directory. Removes those unused for
+/// `remove_after` days, unless they may hold unsaved data.
 pub fn run(remove_after: Option<u64>) -> Result<()> {
     let caches = caches();
     for cache in unused(&caches).map_err(|e| fail("list", &caches, &e))? {
@@ -24,7 +24,7 @@ fn line(cache: &Unused) -> String {
     let (folder, mib, days) = (cache.folder.display(), cache.bytes >> 20, cache.days());
     let line = format!("{folder}: {}, {mib} MiB, unused for {days} days", cache.source);
     match cache.precious {
-        true => line + ", may hold work that is nowhere else: mount it, or look into it",
+        true => line + ", may hold unsaved data: mount it or inspect it",
         false => line,
     }
 }

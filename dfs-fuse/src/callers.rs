@@ -1,26 +1,26 @@
-//! Who is asking: the kernel tells user and group, `/proc` the supplementary groups and capabilities.
+//! The credentials of a request. The kernel supplies user and group, and `/proc` supplies the
+//! supplementary groups and capabilities.
 //!
-//! They are read for each request: a process that has just joined or left a group must not be judged
-//! by what it was in before.
+//! They are read for each request, so that a change of groups takes effect immediately.
 //!
-//! Of what a superuser without capabilities may not do the kernel has refused nearly all before it
-//! asks us (`default_permissions`). It alone can: overlayfs, the NFS server and others ask under
-//! credentials that are not those of their thread. So user 0 costs no look at `/proc`, except where
-//! the kernel leaves the decision to us: [`exactly`].
+//! The kernel itself rejects nearly everything that a superuser without capabilities may not do
+//! (`default_permissions`). Only the kernel can decide this, because overlayfs, the NFS server and
+//! others use credentials that differ from their thread's. So for user 0, `/proc` is read only
+//! where the kernel leaves the decision to the daemon: see [`exactly`].
 
 use crate::task_status::{self, Identity};
 use dfs_core::access::{Credentials, Privilege, Privileges, Realm};
 use nix::unistd::{Gid, Pid, getegid, geteuid};
 
-/// Who runs this program.
+/// The credentials of this process.
 pub fn own() -> Credentials {
     let groups = nix::unistd::getgroups().unwrap_or_default();
     let groups = groups.into_iter().map(Gid::as_raw).collect();
     Credentials::new(geteuid().as_raw(), getegid().as_raw(), groups)
 }
 
-/// Credentials of the thread `tid` that asks as `uid` and `gid`; 0: none (read-ahead, write-back) or
-/// not visible from here.
+/// The credentials of thread `tid`, which acts as `uid` and `gid`. `tid` is 0 if there is no thread
+/// (read-ahead, write-back) or it is not visible from here.
 pub fn credentials(tid: u32, uid: u32, gid: u32) -> Credentials {
     let plain = Credentials::new(uid, gid, Vec::new());
     if uid == 0 || tid == 0 {
@@ -29,15 +29,15 @@ pub fn credentials(tid: u32, uid: u32, gid: u32) -> Credentials {
     let Some(status) = task_status::read(tid) else { return plain };
     let identity = Identity::parse(&status);
     if (identity.uid, identity.gid) != (uid, gid) {
-        // The thread acts for somebody else; what it may do itself says nothing.
+        // The thread acts for another user, so its own groups and capabilities do not apply.
         return plain;
     }
     let privileges = in_realm(tid, Privileges::of_capabilities(identity.capabilities));
     Credentials { groups: identity.groups, privileges, ..plain }
 }
 
-/// As [`credentials`], for a request where the kernel leaves it to us whether the superuser has these
-/// privileges.
+/// Like [`credentials`], for a request where the daemon must check whether the superuser has the
+/// `decisive` privileges.
 pub fn exactly(tid: u32, uid: u32, gid: u32, decisive: &[Privilege]) -> Credentials {
     let who = credentials(tid, uid, gid);
     let missing = |privileges: &Privileges| {
@@ -64,8 +64,8 @@ fn capabilities(tid: u32) -> Option<u64> {
     Some(sets.effective.bits())
 }
 
-/// Privileges of a thread of another user namespace reach as far as the users and groups that this
-/// one knows; where that is not known: nowhere.
+/// Confines the privileges of a thread in another user namespace to the IDs mapped there. If the
+/// mapping is unknown, the thread has no privileges.
 fn in_realm(tid: u32, privileges: Privileges) -> Privileges {
     if privileges.is_empty() {
         return privileges;
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_those_of_the_thread_if_it_asks_for_itself() {
+    fn credentials_come_from_the_thread_if_its_ids_match() {
         let me = std::process::id();
         let identity = Identity::parse(&task_status::read(me).unwrap());
         let (uid, gid) = (identity.uid, identity.gid);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_are_told_alike_by_both_sources() {
+    fn capabilities_from_syscall_and_proc_agree() {
         let me = std::process::id();
         let identity = Identity::parse(&task_status::read(me).unwrap());
         assert_eq!(capabilities(me), Some(identity.capabilities));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn privileges_of_our_own_namespace_reach_everywhere() {
+    fn privileges_in_the_own_namespace_apply_system_wide() {
         let all = Privileges::of_user(0);
         assert_eq!(in_realm(std::process::id(), all.clone()), all);
         assert!(in_realm(u32::MAX, all).is_empty(), "thread is gone");

@@ -23,24 +23,24 @@ pub enum Invocation {
     Mount(Box<MountArgs>),
     /// Unmount.
     Unmount(UnmountArgs),
-    /// List the caches that no mount uses, and remove those unused for so many days.
+    /// List the unused caches, and remove those unused for this many days.
     Caches(Option<u64>),
-    /// Let mount(8) find this program.
+    /// Install the helpers through which mount(8) finds this program.
     InstallHelpers,
 }
 
-/// A mount to make.
+/// The arguments of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountArgs {
     /// The source as written, shown in the mount table.
     pub source_text: String,
     /// The same, parsed.
     pub source: Source,
-    /// Where.
+    /// The mount point.
     pub mountpoint: PathBuf,
-    /// How.
+    /// The parsed options.
     pub options: Options,
-    /// The same as written: all lists in one.
+    /// The options as written, with all lists joined.
     pub option_text: String,
     /// Stay in the foreground.
     pub foreground: bool,
@@ -48,10 +48,10 @@ pub struct MountArgs {
     pub fake: bool,
 }
 
-/// A mount to end.
+/// The arguments of an unmount.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnmountArgs {
-    /// Where.
+    /// The mount point.
     pub mountpoint: PathBuf,
     /// Fail all requests that wait.
     pub force: bool,
@@ -59,7 +59,7 @@ pub struct UnmountArgs {
     pub lazy: bool,
     /// If it is busy, make it read-only.
     pub read_only: bool,
-    /// Say what happens.
+    /// Print progress.
     pub verbose: bool,
     /// The mount namespace of the mount point, if it is not the caller's: a process ID or a path.
     pub namespace: Option<OsString>,

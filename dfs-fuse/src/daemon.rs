@@ -1,4 +1,4 @@
-//! One mount from beginning to end.
+//! The life cycle of one mount.
 //!
 //! Threads: the main thread runs fuser's loop (which has its own), one drives the client's runtime,
 //! two send notifications, one watches waiting requests, one waits for signals.
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// Longest wait for a server that took the connection, longer than the client waits for its parts.
+/// Startup timeout once the server accepts the connection; longer than the client's own timeouts.
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// Mounts. Without `-f` returns when the mount can be used, else when it has ended.
@@ -43,7 +43,7 @@ pub fn mount(args: MountArgs) -> Result<()> {
         Side::Daemon(mut reporter) => {
             let result = serve(&args, mountpoint, &place, lock, &mut reporter);
             if let Err(failure) = &result {
-                tracing::error!(%failure, "mount ends");
+                tracing::error!(%failure, "mount failed");
                 if reporter.failed(failure) {
                     std::process::exit(failure.status.into()); // The caller prints it.
                 }
@@ -84,7 +84,7 @@ fn serve(
     if options.background {
         wait_for_server(&args.source.server, reporter)?;
     }
-    let runtime = start_runtime().map_err(|e| Failure::system(format!("cannot start: {e}")))?;
+    let runtime = start_runtime().map_err(|e| Failure::system(format!("cannot start the runtime: {e}")))?;
     // The client must be dropped inside its runtime.
     let _inside = runtime.enter();
     let notifier = Notifier::new(Threads::Many);
@@ -98,7 +98,7 @@ fn serve(
     let (session, insight) =
         start_session(args, &mountpoint, &place.cache, &ending).inspect_err(|_| ending.finish())?;
     let connection = session.as_fd().try_clone_to_owned();
-    let connection = connection.map_err(|e| Failure::system(format!("cannot start: {e}")))?;
+    let connection = connection.map_err(|e| Failure::system(format!("cannot duplicate the FUSE descriptor: {e}")))?;
     let own = Arc::new(Own::at(&mountpoint, connection));
     mounting::raise_read_ahead(&mountpoint);
     ending.announce(|holder| holder.mountpoint = Some(mountpoint.clone()));
@@ -110,48 +110,48 @@ fn serve(
     let asked = Asked { vfs: ending.vfs.clone(), insight, mountpoint: mountpoint.clone() };
     let listening = asked.listen();
     if let Err(error) = &listening {
-        tracing::warn!(%error, "nobody can ask this mount how it is");
+        tracing::warn!(%error, "cannot open the control socket");
     }
     reporter.ready();
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::debug!(%error, "service manager does not listen");
+        tracing::debug!(%error, "cannot notify the service manager");
     }
 
     ending.serves(own);
-    // It ends in `Ending::end`, unless it cannot begin.
+    // The process exits in `Ending::end`, unless the session fails to start.
     let ended = session.run();
     ending.finish();
     ended.map_err(|e| Failure::system(format!("the kernel connection failed: {e}")))
 }
 
-/// mount(8) starts this program by other names than people do; the process list shows one.
+/// Sets one process name, because mount(8) starts this program under other names.
 fn one_name() {
     if let Err(error) = nix::sys::prctl::set_name(c"dfs-fuse") {
-        tracing::debug!(%error, "the process keeps the name it was started by");
+        tracing::debug!(%error, "cannot set the process name");
     }
 }
 
-/// The first touch of a huge page clears 2 MiB while a program waits for its answer.
+/// Disables huge pages: the first touch of one clears 2 MiB while a request waits.
 fn small_pages() {
     if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
-        tracing::debug!(%error, "cannot do without huge pages");
+        tracing::debug!(%error, "cannot disable huge pages");
     }
 }
 
-/// Each large file in use takes descriptors of this process: all that the system allows may.
+/// Raises the descriptor limit to the hard limit, because each large file in use needs some.
 fn many_files() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = raised {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "cannot raise the limit on open files");
     }
 }
 
 /// Waits for a server that cannot be reached yet, in the background. A signal ends the process.
 fn wait_for_server(server: &Address, reporter: &mut Reporter) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let fail = |e: std::io::Error| Failure::system(format!("cannot start: {e}"));
+    let fail = |e: std::io::Error| Failure::system(format!("cannot wait for the server: {e}"));
     let runtime = runtime.map_err(fail)?;
     signals::may_end(true).map_err(|e| fail(e.into()))?;
     runtime.block_on(reach::wait_for(server, |failure| {
@@ -171,8 +171,8 @@ fn start_runtime() -> std::io::Result<Handle> {
     Ok(handle)
 }
 
-/// Has the server let this machine in, if an option says how: with an invitation, unless that was done before, or
-/// with a ticket.
+/// Enrolls this machine if an option requests it: with a Kerberos ticket, or with an invitation
+/// unless it is already enrolled.
 async fn enter(args: &MountArgs) -> Result<()> {
     let Address::Tcp(server) = &args.source.server else { return Ok(()) };
     let (option, entered) = match &args.options.invitation {
@@ -182,16 +182,16 @@ async fn enter(args: &MountArgs) -> Result<()> {
     };
     let name = entered.map_err(|e| Failure::mount(format!("option '{option}': {}", e.message)))?;
     if let Some(name) = name {
-        tracing::info!(server, name, "the server has let this machine in");
+        tracing::info!(server, name, "the server has admitted this machine");
     }
     Ok(())
 }
 
-/// Refuses a mount on which everybody would be nobody.
+/// Refuses a multiuser mount on which every user would map to `nobody`.
 async fn check_multiuser(server: &Address) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return Err(Failure::usage(
-            "option 'multiuser' is for root, who can show the tickets of others",
+            "option 'multiuser' requires root, to present the tickets of other users",
         ));
     }
     reach::server(server).await?;
@@ -211,7 +211,7 @@ fn start_client(runtime: &Handle, config: Config, notifier: Arc<Notifier>) -> Re
             }
             Ok(Err(error)) => Err(Failure::mount(error.to_string())),
             Err(_) => Err(Failure::mount(format!(
-                "server {server} took the connection but did not answer within {} s",
+                "server {server} accepted the connection but did not answer within {} s",
                 START_MAX.as_secs()
             ))),
         }
@@ -233,7 +233,7 @@ fn start_session(
         let (busy_poll, insight) = (driver.busy_poll(), driver.insight());
         let session = Session::new(driver, mountpoint, &mounting::config(args))?;
         if let Err(error) = crate::watchdog::start(mountpoint) {
-            tracing::debug!(%error, "no watchdog aborts the connection if this daemon is killed");
+            tracing::debug!(%error, "cannot start the watchdog for the FUSE connection");
         }
         ending.follow_cache();
         let device = || session.as_fd().try_clone_to_owned();

@@ -1,5 +1,5 @@
-//! Becoming a daemon: the process that was started waits until its child has mounted, prints what
-//! went wrong, and exits with mount(8)'s codes.
+//! Daemonizing. The original process waits until its child has mounted, prints any error, and exits
+//! with the codes of mount(8).
 
 use crate::exit::{Failure, INTERNAL, Result};
 use std::fs::OpenOptions;
@@ -13,7 +13,7 @@ pub enum Side {
     Daemon(Reporter),
 }
 
-/// Tells the caller how the mount went; in the foreground there is no caller.
+/// Reports the mount result to the caller. In the foreground there is no caller.
 pub struct Reporter(Option<PipeWriter>);
 
 /// Forks, unless `foreground`. Must be called while the process has one thread.
@@ -22,7 +22,7 @@ pub fn split(foreground: bool) -> Result<Side> {
         return Ok(Side::Daemon(Reporter(None)));
     }
     let (reader, writer) =
-        std::io::pipe().map_err(|e| Failure::system(format!("cannot make a pipe: {e}")))?;
+        std::io::pipe().map_err(|e| Failure::system(format!("cannot create a pipe: {e}")))?;
     if fork()? {
         drop(writer);
         return Ok(Side::Caller(result_of(reader)));
@@ -63,7 +63,7 @@ impl Reporter {
         }
     }
 
-    /// The mount will come later: says so, and lets the caller go.
+    /// Prints that the mount is deferred, and lets the caller exit.
     pub fn later(&mut self, message: &str) {
         if self.0.is_some() {
             eprintln!("dfs-fuse: {message}");
@@ -71,7 +71,7 @@ impl Reporter {
         }
     }
 
-    /// The mount failed. True if the caller was still there to be told.
+    /// Reports a failure. Returns true if the caller was still waiting.
     pub fn failed(&mut self, failure: &Failure) -> bool {
         let Some(mut pipe) = self.0.take() else { return false };
         let mut report = vec![failure.status];

@@ -1,4 +1,4 @@
-//! The notifier against the real kernel: a small file system counts what the kernel asks.
+//! Tests the notifier against the real kernel, with a small file system that counts requests.
 //!
 //! Needs root and `/dev/fuse`; without them the tests say so and pass.
 
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 const LONG: Duration = Duration::from_secs(600);
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// What the kernel asked; lookups of `slow` wait at the gate.
+/// Counts kernel requests. Lookups of `slow` wait at the gate.
 #[derive(Default)]
 struct Asked {
     lookups: AtomicUsize,
@@ -107,7 +107,7 @@ fn stale(name: &str) -> StaleEntry {
     StaleEntry { dir: Ino(1), name, deleted: None, lapsed: false }
 }
 
-/// What blocks while it is polled.
+/// Runs a future that blocks while it is polled.
 fn now<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(work)
 }
@@ -120,7 +120,7 @@ fn notifications_make_the_kernel_ask_again() {
     assert_eq!(mounted.stat("a"), (0, 0), "cached");
     assert!(device.attr(Ino(2)));
     assert_eq!(mounted.stat("a"), (0, 1));
-    assert!(device.attr(Ino(9)), "nobody was told of it");
+    assert!(device.attr(Ino(9)), "the inode was never sent to the kernel");
     mounted.arriving.told(Ino(9));
     assert!(!device.attr(Ino(9)), "the kernel will have it");
     for lapsed in [false, true] {
@@ -129,7 +129,7 @@ fn notifications_make_the_kernel_ask_again() {
         assert_eq!(mounted.stat("a"), (0, 0));
     }
     if device.epoch() == Epoch::Raised {
-        // Who is there when a name lapses stays there.
+        // A path that is in use stays valid when its entry merely lapses.
         for (lapsed, name) in [(true, "a"), (false, "a (deleted)")] {
             let path = mounted.folder.path().join("a");
             let there = nix::fcntl::open(&path, OFlag::O_PATH, Mode::empty()).unwrap();
@@ -141,14 +141,14 @@ fn notifications_make_the_kernel_ask_again() {
         assert_eq!(mounted.stat("a").0, 1);
         assert_eq!(mounted.stat("a"), (0, 0));
     } else {
-        eprintln!("this kernel knows no epoch");
+        eprintln!("this kernel does not support epochs");
     }
     now(device.entry(&StaleEntry { deleted: Some(Ino(2)), ..stale("a") }));
     assert_eq!(mounted.stat("a").0, 1);
 }
 
-/// The deadlock of PROTOCOL 5.3: a lookup that is not answered holds the directory, so forgetting a
-/// name in it blocks; the batch must be done all the same, and nothing stale may be believed.
+/// The deadlock of PROTOCOL 5.3: an unanswered lookup holds the directory lock, so invalidating a
+/// name in it blocks. The batch must complete anyway, and no stale entry may be used.
 #[test]
 fn a_hanging_lookup_does_not_hold_up_a_batch() {
     let mut mounted = Mounted::new();

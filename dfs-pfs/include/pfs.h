@@ -1,9 +1,10 @@
-/* Files of a dfs server for C programs, without a mount.
+/* Access to the files of a dfs server from C, without a mount.
  *
- * The server is that of the environment variable DFS_SERVER: HOST[:PORT][/DIR], or whatever else can be mounted.
- * Calls that fail return -1 and set errno: EIO if the server does not answer for half a minute. What a call has
- * changed is at the server when it returns, and every other client and mount sees it. Threads may call at the same
- * time. A child of fork(2) calls pfs_initialize again, and has no descriptors then.
+ * The environment variable DFS_SERVER names the server: HOST[:PORT][/DIR], or any other mount
+ * source. On failure, calls return -1 and set errno; it is EIO if the server does not respond for
+ * 30 s. When a call returns, its changes are on the server and visible to all clients and mounts.
+ * All calls are thread-safe. A child of fork(2) must call pfs_initialize again, and inherits no
+ * descriptors.
  */
 #ifndef DFS_PFS_H
 #define DFS_PFS_H
@@ -17,46 +18,47 @@
 extern "C" {
 #endif
 
-/* What pfs_open opens a file for. */
+/* Access modes for pfs_open. */
 #define PFS_READ 1
 #define PFS_READ_WRITE 2
 
-/* What a file is like. New fields come at the end. */
+/* File attributes. New fields are only ever appended. */
 struct pfs_metadata {
-    char filename[256]; /* the name it was opened by, cut if it is longer */
+    char filename[256]; /* the name it was opened by, truncated to 255 bytes */
     uint64_t file_size;
     time_t ctime;
     time_t mtime;
-    int stripe_width; /* over how many file stores its bytes are spread */
+    int stripe_width; /* number of file stores that its data is spread over */
 };
 
-/* Connects. Returns the positive number by which the server knows this client, and no other one that is there.
- * Fails if the server or one of its file stores is away. A second call returns the same number. */
+/* Connects to the server and returns this client's positive ID, which is unique among current
+ * clients. Fails if the server or one of its file stores is unreachable. A second call returns the
+ * same ID. */
 int pfs_initialize(void);
 
-/* Makes an empty file, whose bytes will be spread over that many file stores. Fails with EEXIST, and with EINVAL
- * unless there are so many. */
+/* Creates an empty file that is striped over stripe_width file stores. Fails with EEXIST if it
+ * exists, and with EINVAL unless stripe_width is between 1 and the number of file stores. */
 int pfs_create(const char *filename, int stripe_width);
 
-/* Opens a file and returns a positive descriptor. Fails with ENOENT, and with EBUSY if this client has it open. Other
- * clients may have it open for the same. */
+/* Opens a file and returns a positive descriptor. Fails with ENOENT if it does not exist, and with
+ * EBUSY if this client already has it open. Other clients may open it at the same time. */
 int pfs_open(const char *filename, int mode);
 
-/* Reads at an offset. Returns how many bytes there were: fewer near the end of the file, 0 at the end. Fails with
- * EINVAL behind it. All bytes are of one version of the file. */
+/* Reads at an offset and returns the number of bytes read, which is short near the end of the file
+ * and 0 at the end. Fails with EINVAL past the end. All bytes come from one version of the file. */
 int pfs_read(int fd, void *buf, size_t num_bytes, off_t offset);
 
-/* Writes at an offset, which must not be behind the end of the file (EINVAL). Returns the number of bytes. Fails with
- * EBADF if the file is open for reading only. */
+/* Writes at an offset and returns the number of bytes written. Fails with EINVAL if the offset is
+ * past the end of the file, and with EBADF if the file is open read-only. */
 int pfs_write(int fd, const void *buf, size_t num_bytes, off_t offset);
 
 /* Closes a descriptor. */
 int pfs_close(int fd);
 
-/* Removes a file. Descriptors of it fail with ENOENT from then on. */
+/* Removes a file. Later calls on its descriptors fail with ENOENT. */
 int pfs_delete(const char *filename);
 
-/* Asks the server what a file is like. */
+/* Fetches the current attributes of a file from the server. */
 int pfs_fstat(int fd, struct pfs_metadata *meta_data);
 
 #ifdef __cplusplus

@@ -1,22 +1,23 @@
-//! The one client of a process, and its descriptors.
+//! The process-wide client and its descriptors.
 
 use dfs_library::{Access, Attr, Code, FsError, Kind, Result, Session};
 use std::collections::BTreeMap;
 use std::ffi::c_int;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Mode of a descriptor for reading.
+/// `PFS_READ`.
 const READ: c_int = 1;
-/// Mode of one for reading and writing.
+/// `PFS_READ_WRITE`.
 const READ_WRITE: c_int = 2;
 
-/// See the module.
+/// A session and the table of open descriptors.
 pub struct Client {
     session: Session,
     open: Mutex<BTreeMap<c_int, Open>>,
 }
 
-/// What a descriptor stands for. The file itself is open only while a call reads or writes it, so that others can.
+/// The state of a descriptor. The file itself is open only during a read or write, so that other
+/// clients can use it.
 #[derive(Clone)]
 struct Open {
     name: String,
@@ -24,25 +25,26 @@ struct Open {
     writes: bool,
 }
 
-/// What a file is like.
+/// The result of `pfs_fstat`.
 pub struct Found {
     /// The name it was opened by.
     pub name: String,
     /// Its attributes.
     pub attr: Attr,
-    /// Over how many places its bytes go.
+    /// Its stripe width.
     pub width: c_int,
 }
 
 impl Client {
-    /// Connects to `$DFS_SERVER`. Errors: `Invalid` without it, `Unavailable` if a server is away.
+    /// Connects to `$DFS_SERVER`. Errors: `Invalid` if it is unset, `Unavailable` if the server or
+    /// a file store is unreachable.
     pub fn start() -> Result<Client> {
         let server = std::env::var("DFS_SERVER")
-            .map_err(|_| FsError::new(Code::Invalid, "DFS_SERVER names no server"))?;
+            .map_err(|_| FsError::new(Code::Invalid, "DFS_SERVER is not set"))?;
         let session = Session::open(&server)?;
         let known = session.stores()?;
         if known.stores.len() < known.planned as usize {
-            return Err(FsError::new(Code::Unavailable, "a file store is away"));
+            return Err(FsError::new(Code::Unavailable, "a file store is unreachable"));
         }
         Ok(Client { session, open: Mutex::default() })
     }
@@ -51,34 +53,34 @@ impl Client {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether it works in this process, and not in its parent only.
+    /// Whether this process created the client, instead of inheriting it through fork(2).
     pub fn is_ours(&self) -> bool {
         self.session.is_ours()
     }
 
-    /// The number of this client.
+    /// The ID of this client.
     pub fn id(&self) -> c_int {
         self.session.id()
     }
 
     /// See `pfs_create`.
     pub fn create(&self, name: &str, width: c_int) -> Result<()> {
-        let wrong = |_| FsError::new(Code::Invalid, format!("a width of {width}"));
+        let wrong = |_| FsError::new(Code::Invalid, format!("invalid stripe width {width}"));
         self.session.create_wide(name, u32::try_from(width).map_err(wrong)?)?.close()
     }
 
     /// See `pfs_open`.
     pub fn open(&self, name: &str, mode: c_int) -> Result<c_int> {
         if ![READ, READ_WRITE].contains(&mode) {
-            return Err(FsError::new(Code::Invalid, format!("mode {mode}")));
+            return Err(FsError::new(Code::Invalid, format!("invalid mode {mode}")));
         }
         let attr = self.session.stat_afresh(name)?;
         if attr.kind != Kind::File {
-            return Err(FsError::new(Code::IsDirectory, format!("'{name}' is no file")));
+            return Err(FsError::new(Code::IsDirectory, format!("'{name}' is not a file")));
         }
         let mut open = self.open_files();
         if open.values().any(|open| open.ino == attr.ino.0) {
-            return Err(FsError::new(Code::Busy, format!("'{name}' is open here")));
+            return Err(FsError::new(Code::Busy, format!("'{name}' is already open")));
         }
         let free = (1..).find(|fd| !open.contains_key(fd));
         let fd = free.ok_or_else(|| FsError::new(Code::TooManyOpen, "no descriptor is left"))?;
@@ -104,7 +106,7 @@ impl Client {
     pub fn write(&self, fd: c_int, bytes: &[u8], offset: u64) -> Result<()> {
         let open = self.get(fd)?;
         if !open.writes {
-            return Err(FsError::new(Code::BadHandle, format!("descriptor {fd} only reads")));
+            return Err(FsError::new(Code::BadHandle, format!("descriptor {fd} is read-only")));
         }
         let file = self.session.open_file(&open.name, Access::Shared)?;
         open.check(&file.stat()?, offset)?;
@@ -139,14 +141,14 @@ impl Client {
 }
 
 impl Open {
-    /// Fails unless this is still the file that was opened, and long enough.
+    /// Fails unless this is still the file that was opened and `offset` is not past its end.
     fn check(&self, attr: &Attr, offset: u64) -> Result<()> {
         if attr.ino.0 != self.ino {
-            let text = format!("'{}' is another file than it was", self.name);
+            let text = format!("'{}' was replaced since it was opened", self.name);
             return Err(FsError::new(Code::NotFound, text));
         }
         if offset > attr.size {
-            let text = format!("offset {offset} of '{}' with {} bytes", self.name, attr.size);
+            let text = format!("offset {offset} is past the end of '{}' ({} bytes)", self.name, attr.size);
             return Err(FsError::new(Code::Invalid, text));
         }
         Ok(())

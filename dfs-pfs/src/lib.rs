@@ -1,4 +1,5 @@
-//! `libdfs_pfs`: the calls of `include/pfs.h`. What they do is in [`client`]; this file turns it into C.
+//! `libdfs_pfs`: the C API of `include/pfs.h`. [`client`] implements the calls; this file converts
+//! arguments and errors.
 #![allow(unsafe_code)]
 
 mod client;
@@ -13,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 static CLIENT: Mutex<Option<Arc<Client>>> = Mutex::new(None);
 
 unsafe extern "C" {
-    /// Of the C library: calls a function when the program ends by itself.
+    /// atexit(3): registers a function that runs at normal program exit.
     safe fn atexit(function: extern "C" fn()) -> c_int;
 }
 
@@ -27,7 +28,7 @@ pub struct Metadata {
     stripe_width: c_int,
 }
 
-/// What C gets: -1 and `errno` for a failure.
+/// Runs a call and converts an error or panic into -1 and `errno`.
 fn answer(work: impl FnOnce() -> Result<c_int>) -> c_int {
     let done = catch_unwind(AssertUnwindSafe(work));
     let error = match done {
@@ -44,11 +45,11 @@ fn present() -> MutexGuard<'static, Option<Arc<Client>>> {
 }
 
 fn client() -> Result<Arc<Client>> {
-    let missing = || FsError::new(Code::NotConnected, "pfs_initialize comes first");
+    let missing = || FsError::new(Code::NotConnected, "pfs_initialize was not called");
     present().clone().ok_or_else(missing)
 }
 
-/// Ends the session, so that nobody waits for what it may still hold.
+/// Ends the session at exit, so that other clients do not wait for its leases to expire.
 extern "C" fn end() {
     answer(|| {
         let client = present().take();
@@ -65,17 +66,17 @@ fn wrong(what: &str) -> FsError {
 /// `text` is null or a C string.
 unsafe fn text<'a>(text: *const c_char) -> Result<&'a str> {
     if text.is_null() {
-        return Err(wrong("no name"));
+        return Err(wrong("the name is null"));
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `text` is a C string.
     let text = unsafe { CStr::from_ptr(text) };
-    text.to_str().map_err(|_| wrong("the name is no UTF-8"))
+    text.to_str().map_err(|_| wrong("the name is not valid UTF-8"))
 }
 
-/// How many bytes a call can report, and where they are. Errors: `Invalid`.
+/// Validates a buffer and offset, and caps the length at `INT_MAX`. Errors: `Invalid`.
 fn span(buf: *const c_void, num_bytes: usize, offset: i64) -> Result<(usize, u64)> {
     if buf.is_null() && num_bytes > 0 {
-        return Err(wrong("no buffer"));
+        return Err(wrong("the buffer is null"));
     }
     let offset = u64::try_from(offset).map_err(|_| wrong("the offset is negative"))?;
     Ok((num_bytes.min(c_int::MAX as usize), offset))
@@ -103,7 +104,7 @@ pub extern "C" fn pfs_initialize() -> c_int {
 /// `filename` is a C string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pfs_create(filename: *const c_char, stripe_width: c_int) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `filename` is a C string.
     answer(|| client()?.create(unsafe { text(filename) }?, stripe_width).map(|()| 0))
 }
 
@@ -113,7 +114,7 @@ pub unsafe extern "C" fn pfs_create(filename: *const c_char, stripe_width: c_int
 /// `filename` is a C string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pfs_open(filename: *const c_char, mode: c_int) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `filename` is a C string.
     answer(|| client()?.open(unsafe { text(filename) }?, mode))
 }
 
@@ -132,7 +133,7 @@ pub unsafe extern "C" fn pfs_read(
         let (length, offset) = span(buf, num_bytes, offset)?;
         let buffer = match length {
             0 => &mut [][..],
-            // SAFETY: the caller's promise.
+            // SAFETY: the caller guarantees that `buf` is writable for `num_bytes`.
             _ => unsafe { std::slice::from_raw_parts_mut(buf.cast::<u8>(), length) },
         };
         client()?.read(fd, buffer, offset).map(|read| read as c_int)
@@ -142,7 +143,7 @@ pub unsafe extern "C" fn pfs_read(
 /// See `pfs.h`.
 ///
 /// # Safety
-/// `buf` has `num_bytes`.
+/// `buf` is readable for `num_bytes`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pfs_write(
     fd: c_int,
@@ -154,7 +155,7 @@ pub unsafe extern "C" fn pfs_write(
         let (length, offset) = span(buf, num_bytes, offset)?;
         let bytes = match length {
             0 => &[][..],
-            // SAFETY: the caller's promise.
+            // SAFETY: the caller guarantees that `buf` is readable for `num_bytes`.
             _ => unsafe { std::slice::from_raw_parts(buf.cast::<u8>(), length) },
         };
         client()?.write(fd, bytes, offset).map(|()| length as c_int)
@@ -173,7 +174,7 @@ pub extern "C" fn pfs_close(fd: c_int) -> c_int {
 /// `filename` is a C string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pfs_delete(filename: *const c_char) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `filename` is a C string.
     answer(|| client()?.delete(unsafe { text(filename) }?).map(|()| 0))
 }
 
@@ -185,7 +186,7 @@ pub unsafe extern "C" fn pfs_delete(filename: *const c_char) -> c_int {
 pub unsafe extern "C" fn pfs_fstat(fd: c_int, meta_data: *mut Metadata) -> c_int {
     answer(|| {
         if meta_data.is_null() {
-            return Err(wrong("no room for the answer"));
+            return Err(wrong("meta_data is null"));
         }
         let found = client()?.stat(fd)?;
         let mut filename = [0; 256];
@@ -200,7 +201,7 @@ pub unsafe extern "C" fn pfs_fstat(fd: c_int, meta_data: *mut Metadata) -> c_int
             mtime: found.attr.mtime.seconds,
             stripe_width: found.width,
         };
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that `meta_data` is writable.
         unsafe { meta_data.write(metadata) };
         Ok(0)
     })

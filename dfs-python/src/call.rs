@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
 thread_local! {
-    /// The exception that a signal handler raised during the present call.
+    /// The exception that a signal handler raised during the current call.
     static RAISED: RefCell<Option<PyErr>> = const { RefCell::new(None) };
     /// A signal handler is running in the middle of a call.
     static IN_HANDLER: Cell<bool> = const { Cell::new(false) };

@@ -17,7 +17,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-/// Longest delay of a termination, for a server that does not answer.
+/// Maximum time by which an unresponsive server can delay termination.
 const TERMINATE_MAX: Duration = Duration::from_secs(2);
 
 /// The process that has the thread waiting for SIGTERM. A forked child inherits only the handler.

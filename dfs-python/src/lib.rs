@@ -53,7 +53,7 @@ impl From<Attr> for Stat {
     }
 }
 
-/// One client of a server; in a child process it connects again.
+/// A client of a server. It reconnects automatically in a forked child.
 #[pyclass(frozen)]
 struct Session {
     server: String,

@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::sync::Mutex;
 
-/// Changes that are committed atomically; none after the commit.
+/// Changes that are committed atomically. The object is unusable after the commit.
 #[pyclass(frozen)]
 pub struct Transaction(Mutex<Option<dfs_library::Transaction>>);
 

@@ -1,4 +1,4 @@
-"""A server in a folder of its own, and the package that uses it."""
+"""Fixtures: a test server in a temporary directory, unique paths and random seeds."""
 
 import os
 import random

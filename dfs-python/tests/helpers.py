@@ -1,4 +1,4 @@
-"""Other programs, and outcomes that two implementations can be compared by."""
+"""Helpers for running subprocesses and for comparing the outcomes of two implementations."""
 
 import http.client
 import io

@@ -12,16 +12,16 @@ import pytest
 import dfs
 
 
-def test_new_file_is_no_wider_than_there_are_stores():
+def test_stripe_width_is_limited_by_the_number_of_stores():
     dfs.create("narrow", stripe_width=1)
     assert dfs.read("narrow") == b""
     with pytest.raises(FileExistsError):
         dfs.create("narrow")
-    with pytest.raises(OSError, match="a width of 2 with 1 file stores"):
+    with pytest.raises(OSError, match="stripe width 2 is not between 1 and 1"):
         dfs.create("wide", 2)
 
 
-def test_file_object_does_what_one_of_python_does():
+def test_file_object_supports_the_standard_methods():
     with dfs.open("lines", "w") as file:
         file.write("eins\nzwei\nünf\n")
     with dfs.open("lines") as file:
@@ -48,7 +48,7 @@ def test_file_object_does_what_one_of_python_does():
         dfs.open("lines", "rw")
 
 
-def test_functions_by_name_go_on_in_an_open_file():
+def test_functions_by_name_use_the_position_of_an_open_file():
     dfs.write("named", b"0123456789")
     dfs.open("named", "rb")
     assert (dfs.read("named", 3), dfs.read("named", 3), dfs.read("named")) == (b"012", b"345", b"6789")
@@ -68,7 +68,7 @@ def test_files_are_fetched_and_stored_by_their_number():
     assert dfs.fetch(number) == dfs.read("renamed") == b"new"
 
 
-def test_another_program_waits_for_a_writer_and_is_heard():
+def test_second_writer_waits_and_its_change_wakes_a_watch():
     dfs.write("shared", b"first")
     watch = dfs.watch("shared")
     code = "import dfs; dfs.stat('shared'); print('ready', flush=True); dfs.write('shared', b'second')"
@@ -112,7 +112,7 @@ def test_child_process_has_a_session_of_its_own():
     assert dfs.read("parent") == b"by the parent"
 
 
-def test_transaction_happens_as_a_whole_or_not_at_all():
+def test_transaction_is_atomic():
     dfs.write("total", "7")
     with dfs.transaction() as change:
         change.mkdir("ledger")
@@ -122,7 +122,7 @@ def test_transaction_happens_as_a_whole_or_not_at_all():
     assert (dfs.read("total"), dfs.read("ledger/old")) == (b"8", b"7")
 
 
-def test_transaction_that_fails_or_meets_others_changes_nothing():
+def test_failed_or_conflicting_transaction_changes_nothing():
     def change(between):
         with dfs.transaction() as change:
             change.write("copy", change.read("counted"))
@@ -138,7 +138,7 @@ def test_transaction_that_fails_or_meets_others_changes_nothing():
     assert dfs.read("copy") == b"2"
 
 
-def test_what_was_read_is_not_kept_when_the_program_itself_writes():
+def test_own_write_invalidates_the_memory_cache():
     dfs.write("own", b"old")
     assert dfs.read("own") == b"old"
     file = dfs.session().open("own", True)

@@ -1,4 +1,4 @@
-//! Time as the rules see it: a boot-time clock for leases, wall time for file times only.
+//! Time types: a boot-time clock for leases, and wall time for file times only.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -49,8 +49,8 @@ impl Timestamp {
     pub fn as_nanos(self) -> i128 {
         i128::from(self.seconds) * 1_000_000_000 + i128::from(self.nanos)
     }
-    /// The day of a moment, and the second in it, UTC. Counted in the proleptic Gregorian calendar, whose
-    /// pattern of leap years repeats every 400 years; a year begins in March here, so that a leap day ends it.
+    /// The UTC date and the second within that day, in the proleptic Gregorian calendar, which
+    /// repeats every 400 years. Years start in March here, so that the leap day comes last.
     pub fn date(self) -> (String, i64) {
         const DAYS_OF_400_YEARS: i64 = 146_097;
         // From 0000-03-01 to 1970-01-01.
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_is_that_of_the_calendar() {
+    fn timestamp_is_formatted_as_a_calendar_date() {
         for (seconds, text) in [
             (0, "1970-01-01T00:00:00.000000012Z"),
             (-1, "1969-12-31T23:59:59.000000012Z"),

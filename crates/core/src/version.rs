@@ -1,8 +1,8 @@
-//! Which program this is.
+//! The version of this build.
 
 use std::sync::LazyLock;
 
-/// What `--version` says: the number, and the commit if the build was told by `DFS_COMMIT`.
+/// The output of `--version`: the version number, and the commit if `DFS_COMMIT` was set.
 pub static VERSION: LazyLock<String> = LazyLock::new(|| {
     let number = env!("CARGO_PKG_VERSION");
     match option_env!("DFS_COMMIT").filter(|commit| !commit.is_empty()) {

@@ -1,4 +1,4 @@
-//! Which extended attributes exist (xattr(7)).
+//! The supported namespaces of extended attributes (xattr(7)).
 
 use crate::access::{ACL_ACCESS, ACL_DEFAULT};
 use crate::{Code, FsError, Result};
@@ -6,27 +6,27 @@ use crate::{Code, FsError, Result};
 /// Longest name in bytes (XATTR_NAME_MAX).
 const NAME_MAX: usize = 255;
 
-/// Capabilities of a program (capabilities(7)): they go with the first write.
+/// File capabilities (capabilities(7)). The first write removes them.
 pub const CAPABILITY: &[u8] = b"security.capability";
 
-/// Part of the name before the first dot, and who may write there.
+/// The part of the name before the first dot, which determines the access rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Namespace {
-    /// Anybody with permission on the content, on files and directories only.
+    /// Follows the data permissions. Only on files and directories.
     User,
-    /// The superuser, who alone sees them.
+    /// Only the superuser may read and write.
     Trusted,
-    /// The superuser; everybody reads.
+    /// The superuser may write; everyone may read.
     Security,
-    /// An access control list: the owner.
+    /// An access control list. The owner may write.
     Acl,
 }
 
 /// The namespace of a name. Fails with `OutOfRange` (name too long or empty), `Invalid` (nothing
-/// behind the dot), `NotSupported` (no such namespace).
+/// after the dot) or `NotSupported` (unknown namespace).
 pub fn namespace(name: &[u8]) -> Result<Namespace> {
     if name.is_empty() || name.len() > NAME_MAX {
-        let text = format!("attribute name of {} bytes", name.len());
+        let text = format!("invalid attribute name length: {} bytes", name.len());
         return Err(FsError::new(Code::OutOfRange, text));
     }
     let known = [
@@ -38,7 +38,7 @@ pub fn namespace(name: &[u8]) -> Result<Namespace> {
         match name.strip_prefix(prefix) {
             Some(b"") => return Err(FsError::new(Code::Invalid, "empty attribute name")),
             Some(rest) if rest.contains(&0) => {
-                return Err(FsError::new(Code::Invalid, "attribute name holds NUL"));
+                return Err(FsError::new(Code::Invalid, "attribute name contains NUL"));
             }
             Some(_) => return Ok(namespace),
             None => {}
@@ -47,7 +47,7 @@ pub fn namespace(name: &[u8]) -> Result<Namespace> {
     if name == ACL_ACCESS || name == ACL_DEFAULT {
         return Ok(Namespace::Acl);
     }
-    let text = format!("no attributes like {}", name.escape_ascii());
+    let text = format!("unsupported attribute namespace in {}", name.escape_ascii());
     Err(FsError::new(Code::NotSupported, text))
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn namespace_is_told_by_the_name() {
+    fn namespace_is_derived_from_the_name() {
         let long = [&b"user."[..], &[b'x'; 251]].concat();
         for (name, wanted) in [
             (&b"user.a"[..], Ok(Namespace::User)),

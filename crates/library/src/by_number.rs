@@ -1,12 +1,12 @@
-//! Files that a program names by inode number.
+//! Access to files by inode number.
 
 use crate::client::Client;
 use dfs_core::{Ino, Result};
 use dfs_proto::v1::AccessReq;
 
 impl Client {
-    /// Demands a path to the inode that the user may search, unless this client has looked it up.
-    /// A server that lets the client act as any user checks this only on request. Errors:
+    /// Requires a path to the inode that the user may search, unless this client has already looked
+    /// it up. A server that lets the client act as any user checks this only on request. Errors:
     /// `AccessDenied`, `Stale`.
     pub async fn demand_path(&self, ino: Ino) -> Result<()> {
         if self.who.uid == 0 || self.vfs().last_path(ino).is_some() {

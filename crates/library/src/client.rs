@@ -1,4 +1,4 @@
-//! The client that all sessions, open files and watches share, and its life.
+//! The client state shared by a session's clones, open files and watches, and its life cycle.
 
 use crate::cancel::{self, CHECK_EVERY};
 use crate::creating::Creating;
@@ -24,9 +24,9 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// No call waits longer for a server that does not answer, or for somebody else who writes.
+/// Longest wait for an unresponsive server or for another client's write lease.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The cache on disk grows to this.
+/// Size limit of the disk cache.
 const CACHE_BYTES: u64 = 1 << 30;
 
 /// What happens to unsaved writes when a session ends.
@@ -34,33 +34,33 @@ const CACHE_BYTES: u64 = 1 << 30;
 pub enum Unsaved {
     /// They are committed first.
     Commit,
-    /// They stay in the cache, as those of a killed program do.
+    /// They stay in the cache, as they do when a program is killed.
     Keep,
 }
 
-/// See the module. Dropping it ends the session.
+/// The connection, cache and runtime of one session. Dropping it ends the session.
 pub(crate) struct Client {
-    /// Taken when it is dropped.
+    /// `None` only during drop.
     vfs: Option<Arc<Vfs>>,
     runtime: Handle,
-    /// Who runs the program.
+    /// The credentials of this process.
     pub who: Credentials,
-    /// The directory of the server that is opened, without slashes at its ends.
+    /// The opened directory on the server, without leading or trailing slashes.
     pub dir: Vec<u8>,
     /// The files that threads are creating.
     pub creating: Creating,
-    /// What was read lately.
+    /// Recently read small files.
     pub memory: Memory,
-    /// What the server tells of changes.
+    /// Change notifications from the server.
     pub news: Arc<News>,
-    /// The process that has the threads; a child that it made by fork(2) has none.
+    /// The process that owns the runtime threads. A forked child does not inherit them.
     process: u32,
     /// The session is ending or has ended.
     is_ending: AtomicBool,
     /// Held while it ends, so that a second caller does not exit the process too early.
     ending: Mutex<()>,
     _claim: Claim,
-    /// Dropped: the runtime ends.
+    /// Dropping it stops the runtime.
     _running: oneshot::Sender<()>,
 }
 
@@ -92,7 +92,7 @@ impl Client {
         self.vfs.as_ref().expect("it is taken only by drop")
     }
 
-    /// Whether this process has opened the session.
+    /// Whether this process opened the session.
     pub fn is_ours(&self) -> bool {
         self.process == std::process::id()
     }
@@ -102,10 +102,11 @@ impl Client {
         self.is_ours() && !self.is_ending.load(Ordering::SeqCst)
     }
 
-    /// Waits for a call. Errors also: `NotConnected` in a child process, which needs a session of its own.
+    /// Blocks on a call. Fails with `NotConnected` after the session has ended, and in a forked
+    /// child.
     pub fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         if !self.is_ours() {
-            let text = "the session is that of the parent process";
+            let text = "the session belongs to the parent process";
             return Err(FsError::new(Code::NotConnected, text));
         }
         if !self.is_usable() {
@@ -157,7 +158,7 @@ impl Client {
         drop(std::thread::Builder::new().spawn(work).map(JoinHandle::join));
     }
 
-    /// What is at a path. A link that stands last is followed.
+    /// The attributes at a path, following a final symbolic link.
     pub fn stat(&self, path: &Path) -> Result<Attr> {
         self.run(async { follow(self.vfs(), &self.who, path, true).await?.found(path) })
     }
@@ -175,7 +176,7 @@ impl Drop for Client {
     }
 }
 
-/// Connects, with the first cache folder that is free.
+/// Connects, using the first free cache directory.
 async fn start(source: &Source, news: &Arc<News>, runtime: &Handle) -> Result<(Vfs, Claim)> {
     for folder in place::folders(&source.server) {
         let Some(claim) = place::claim(&folder) else { continue };
@@ -208,7 +209,7 @@ fn config(source: &Source, cache: &Path) -> Config {
     }
 }
 
-/// How others are told of this program.
+/// The description of this program that other clients see.
 pub(crate) fn description() -> String {
     let program = std::env::current_exe().unwrap_or_default();
     let program = program.file_name().unwrap_or_default().to_string_lossy();
@@ -217,23 +218,23 @@ pub(crate) fn description() -> String {
 
 /// A thread that drives the client's tasks until the sender is dropped.
 fn start_runtime() -> Result<(Handle, oneshot::Sender<()>)> {
-    let fail = |e: std::io::Error| FsError::new(Code::NoMemory, format!("cannot start: {e}"));
+    let fail = |e: std::io::Error| FsError::new(Code::NoMemory, format!("cannot start the client runtime: {e}"));
     let runtime = Builder::new_current_thread().enable_all().build().map_err(fail)?;
     let (handle, (running, over)) = (runtime.handle().clone(), oneshot::channel::<()>());
     let thread = std::thread::Builder::new().name("dfs-library".to_owned());
-    // An error of the receiver is what it waits for.
+    // The receiver completes with an error when the sender is dropped.
     thread.spawn(move || drop(runtime.block_on(over))).map_err(fail)?;
     Ok((handle, running))
 }
 
-/// Who runs this program.
+/// The credentials of this process.
 fn caller() -> Credentials {
     use nix::unistd::{getegid, geteuid, getgroups};
     let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
     Credentials::new(geteuid().as_raw(), getegid().as_raw(), groups)
 }
 
-/// The present umask of the process. umask(2) cannot read it without changing it.
+/// The current umask of the process. umask(2) cannot read it without changing it.
 pub(crate) fn umask() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("Umask:"));

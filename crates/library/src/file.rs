@@ -7,20 +7,21 @@ use dfs_core::attr::{Attr, SetAttr};
 use dfs_core::{Ino, Result};
 use std::sync::Arc;
 
-/// Bytes asked for at a time.
+/// Bytes per read or write request.
 pub(crate) const PIECE: usize = 1 << 20;
 /// Largest append that other threads cannot split. It must fit into the cache.
 const APPEND_MAX: usize = 256 << 20;
 
-/// What a file is opened for.
+/// The access mode of an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Reading: all that is read is of the version that was the newest at the time.
+    /// Reading. All reads return the version that was current when the file was opened.
     Read,
     /// Reading and writing. No other client writes the file until it is closed, and other clients
     /// see the changes only after [`File::sync`] or [`File::close`].
     ReadWrite,
-    /// Reading and writing beside others: each call is carried out at the server, and is on its disk when it returns.
+    /// Reading and writing concurrently with other clients. Each call executes on the server, and a
+    /// write is durable when it returns.
     Shared,
 }
 
@@ -31,7 +32,7 @@ impl Access {
     }
 }
 
-/// An open file. Dropping it saves what was written, but only [`close`](File::close) tells whether that went well.
+/// An open file. Dropping it saves pending writes, but only [`close`](File::close) reports errors.
 pub struct File {
     client: Arc<Client>,
     pub(crate) ino: Ino,
@@ -44,12 +45,13 @@ impl File {
         File { client, ino, fh, flags }
     }
 
-    /// Whether this process has opened it. In a child made by fork(2) every call fails.
+    /// Whether this process opened the file. In a child created by fork(2), every call fails.
     pub fn is_ours(&self) -> bool {
         self.client.is_ours()
     }
 
-    /// Reads at an offset. Returns how many bytes there were, fewer than asked only at the end of the file.
+    /// Reads at an offset and returns the number of bytes read, which is less than the buffer
+    /// length only at the end of the file.
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let mut read = 0;
         while read < buffer.len() {
@@ -85,20 +87,20 @@ impl File {
         self.client.run(self.client.vfs().size(self.ino, self.fh))
     }
 
-    /// Cuts the file to a size, or fills it up with zeros.
+    /// Truncates the file to `size`, or extends it with zeros.
     pub fn set_len(&self, size: u64) -> Result<()> {
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
         let change = self.client.vfs().setattr(&self.client.who, self.ino, Some(self.fh), set);
         self.client.run(async { change.await.map(drop) })
     }
 
-    /// What it is like now.
+    /// The current attributes of the file.
     pub fn stat(&self) -> Result<Attr> {
         let attr = self.client.vfs().getattr(self.ino, Some(self.fh));
         self.client.run(async { Ok(attr.await?.attr) })
     }
 
-    /// Returns when the server has everything that was written.
+    /// Commits all writes, and returns when the server has them.
     pub fn sync(&self) -> Result<()> {
         if !self.flags.write {
             // It would publish what another `File` of this session is still writing.
@@ -107,7 +109,7 @@ impl File {
         self.client.run(self.client.vfs().fsync(self.fh))
     }
 
-    /// Saves what was written and closes the file.
+    /// Commits all writes and closes the file.
     pub fn close(self) -> Result<()> {
         self.sync()
     }
@@ -115,7 +117,7 @@ impl File {
 
 impl Drop for File {
     fn drop(&mut self) {
-        // What is not saved yet is saved in the background.
+        // Unsaved data is committed in the background.
         let _ = self.client.run(async { self.client.vfs().release(self.fh) });
     }
 }

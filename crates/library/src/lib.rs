@@ -1,8 +1,8 @@
-//! The files of a dfs server for programs that need no mount.
+//! Access to the files of a dfs server without a mount.
 //!
-//! A [`Session`] is a client like a mount: it keeps what it has read in a cache on disk, hears from the server what
-//! others change, and takes the write lease of a file while it writes. What a call has changed is at the server when
-//! it returns.
+//! A [`Session`] is a full client, like a mount. It caches data on disk, receives invalidations
+//! from the server, and holds a file's write lease while it writes. Changes made by path are on the
+//! server when the call returns. Writes through a [`File`] are on the server after a sync or close.
 //!
 //! ```
 //! # fn main() -> dfs_library::Result<()> {
@@ -14,7 +14,7 @@
 //! dfs.write("notes.txt", b"first line\n")?;
 //! assert_eq!(dfs.read("notes.txt")?, b"first line\n");
 //!
-//! // True as soon as somebody, on any machine, has changed it.
+//! // True as soon as any client has changed the file.
 //! let mut notes = dfs.watch("notes.txt")?;
 //! dfs.write("notes.txt", b"another\n")?;
 //! assert!(notes.changes_within(Duration::from_secs(60))?);
@@ -22,7 +22,7 @@
 //! # }
 //! ```
 //!
-//! Calls block. In asynchronous programs they belong on a thread that may, such as `tokio::task::spawn_blocking` has.
+//! All calls block. In asynchronous programs, use `tokio::task::spawn_blocking` or an equivalent.
 
 mod by_number;
 mod cancel;

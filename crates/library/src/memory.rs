@@ -1,4 +1,4 @@
-//! Small files that were read lately, in memory.
+//! An in-memory cache of recently read small files.
 
 use dfs_core::Ino;
 use dfs_core::attr::Attr;
@@ -6,20 +6,20 @@ use dfs_core::time::Timestamp;
 use lru::LruCache;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Bytes of all of them.
+/// Size limit of the cache in bytes.
 const ALL_MAX: usize = 64 << 20;
 /// Larger files are read from the disk.
 const ONE_MAX: usize = 1 << 20;
 
-/// What tells one content from another: also from one that this client has not saved yet.
+/// Identifies the contents of a file, including changes that this client has not committed.
 pub(crate) type Stamp = (u64, u64, Timestamp);
 
-/// That of a file with these attributes, of whose changes the client is told.
+/// The stamp of a file. Valid only while the client receives invalidations for `attr`.
 pub(crate) fn stamp(attr: &Attr) -> Stamp {
     (attr.content_ver, attr.size, attr.mtime)
 }
 
-/// See the module.
+/// An LRU cache of file contents, validated by stamp.
 pub(crate) struct Memory(Mutex<Kept>);
 
 struct Kept {
@@ -38,14 +38,14 @@ impl Memory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A content of a file, if it is there.
+    /// The cached contents of a file, if the stamp matches.
     pub fn get(&self, ino: Ino, stamp: Stamp) -> Option<Arc<[u8]>> {
         let mut kept = self.lock();
         let (known, bytes) = kept.files.get(&ino)?;
         (*known == stamp).then(|| bytes.clone())
     }
 
-    /// Keeps a content instead of an older one, and as many other files as there is room for.
+    /// Caches the contents of a file, replacing an older version and evicting others as needed.
     pub fn put(&self, ino: Ino, stamp: Stamp, bytes: &[u8]) {
         if bytes.len() > ONE_MAX {
             return;

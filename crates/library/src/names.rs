@@ -112,7 +112,7 @@ impl Session {
         })
     }
 
-    /// Gives what is at `from` the path `to`; a file there is replaced.
+    /// Renames `from` to `to`, replacing an existing file.
     pub fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<()> {
         self.change(async |vfs, who| {
             let (from, to) = (from.as_ref(), to.as_ref());
@@ -133,7 +133,7 @@ impl Session {
         self.set(path.as_ref(), SetAttr { mode: Some(mode & MODE_MASK), ..SetAttr::default() })
     }
 
-    /// Sets the access and modification times to the server's present time.
+    /// Sets the access and modification times to the server's current time.
     pub fn touch(&self, path: impl AsRef<Path>) -> Result<()> {
         let now = Some(SetTime::Now);
         self.set(path.as_ref(), SetAttr { atime: now, mtime: now, ..SetAttr::default() })

@@ -1,4 +1,4 @@
-//! What the server tells of changes, for those who wait for one.
+//! Change notifications from the server, which wake up watches.
 
 use dfs_client::kernel::{KernelCache, StaleEntry};
 use dfs_core::Ino;
@@ -6,7 +6,7 @@ use dfs_core::range::Range;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Counts the messages that something has changed. It stands where a mount has the kernel, and keeps nothing.
+/// Counts invalidations. It takes the place of a mount's kernel cache but caches nothing.
 #[derive(Default)]
 pub(crate) struct News {
     count: Mutex<u64>,
@@ -14,12 +14,12 @@ pub(crate) struct News {
 }
 
 impl News {
-    /// How many there were.
+    /// The number of invalidations so far.
     pub fn count(&self) -> u64 {
         *self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until there were more than `known`, for at most `time`.
+    /// Waits at most `time` for the count to exceed `known`.
     pub fn wait(&self, known: u64, time: Duration) {
         let count = self.count.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.more.wait_timeout_while(count, time, |count| *count == known);

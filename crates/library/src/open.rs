@@ -35,7 +35,7 @@ pub struct OpenOptions {
 }
 
 impl Session {
-    /// Opens a file that exists. For writing this waits until no other client writes it.
+    /// Opens an existing file. [`Access::ReadWrite`] waits until no other client is writing it.
     pub fn open_file(&self, path: impl AsRef<Path>, access: Access) -> Result<File> {
         let path = path.as_ref();
         let spot = self.0.run(follow(self.0.vfs(), &self.0.who, path, true))?;
@@ -54,7 +54,7 @@ impl Session {
         self.open_with(path, OpenOptions { create_new: true, ..options })
     }
 
-    /// Gives a file these bytes instead of what it had, and makes it if it is missing.
+    /// Replaces the contents of a file, creating it if it does not exist.
     pub fn write(&self, path: impl AsRef<Path>, bytes: &[u8]) -> Result<()> {
         let replace = OpenOptions { write: true, truncate: true, ..OpenOptions::default() };
         let file = self.open_with(path, OpenOptions { create: true, ..replace })?;

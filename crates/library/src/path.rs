@@ -1,4 +1,4 @@
-//! Where a path leads. The kernel does this for a mount.
+//! Path resolution, which the kernel performs for a mount.
 
 use dfs_client::vfs::{Found, Vfs};
 use dfs_core::access::{self, Credentials};
@@ -8,30 +8,30 @@ use std::collections::VecDeque;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// As many links as Linux follows.
+/// Maximum number of symbolic links to follow, as on Linux.
 const LINKS_MAX: usize = 40;
 
-/// What a path leads to.
+/// A resolved path.
 pub(crate) struct Spot {
-    /// The directory that has the last name.
+    /// The directory that contains the last component.
     pub dir: Ino,
     /// The last name; empty if the path is that of the root or ends with `.` or `..`.
     pub name: Vec<u8>,
-    /// How it is called from the root on, without links.
+    /// The canonical path from the root, without symbolic links.
     pub path: Vec<u8>,
-    /// What is there, if anything.
+    /// The attributes, if the entry exists.
     pub attr: Option<Attr>,
 }
 
 impl Spot {
-    /// What is there. Errors: `NotFound`.
+    /// The attributes. Errors: `NotFound`.
     pub fn found(self, path: &Path) -> Result<Attr> {
         self.attr.ok_or_else(|| missing(path))
     }
 }
 
 fn missing(path: &Path) -> FsError {
-    FsError::new(Code::NotFound, format!("there is no '{}'", path.display()))
+    FsError::new(Code::NotFound, format!("'{}' does not exist", path.display()))
 }
 
 pub(crate) fn exists(path: &Path) -> FsError {
@@ -47,8 +47,9 @@ pub(crate) fn has_trailing_slash(path: &Path) -> bool {
     path.as_os_str().as_bytes().ends_with(b"/")
 }
 
-/// Follows a path from the root on, with or without a link that stands last. Errors: `NotFound` and `NotDirectory` on
-/// the way, `AccessDenied`, `Loop`; `CrossDevice` for links that lead out of the tree.
+/// Resolves a path from the root, following a final symbolic link if `last_link` is set. Errors:
+/// `NotFound` or `NotDirectory` for an intermediate component, `AccessDenied`, `Loop`, and
+/// `CrossDevice` for an absolute link target.
 pub(crate) async fn follow(
     vfs: &Vfs,
     who: &Credentials,
@@ -80,11 +81,11 @@ pub(crate) async fn follow(
             Kind::Symlink if last_link || !names.is_empty() => {
                 links += 1;
                 if links > LINKS_MAX {
-                    return Err(FsError::new(Code::Loop, format!("'{shown}' has too many links")));
+                    return Err(FsError::new(Code::Loop, format!("cannot resolve '{shown}'")));
                 }
                 let target = vfs.readlink(entry.attr.ino).await?;
                 if target.starts_with(b"/") {
-                    let text = format!("a link on the way of '{shown}' leads out of the tree");
+                    let text = format!("cannot resolve '{shown}': a symbolic link is absolute");
                     return Err(FsError::new(Code::CrossDevice, text));
                 }
                 let mut target = names_of(&target);
@@ -107,7 +108,7 @@ pub(crate) async fn follow(
     }
 }
 
-/// The names of a path. A `.` stays, because what precedes it must be a directory.
+/// The components of a path. A `.` stays, because the preceding component must be a directory.
 fn names_of(path: &[u8]) -> VecDeque<Vec<u8>> {
     let names = path.split(|byte| *byte == b'/');
     names.filter(|name| !name.is_empty()).map(<[u8]>::to_vec).collect()

@@ -1,4 +1,4 @@
-//! What a program does with a server, by path.
+//! Path-based operations on a server.
 
 use crate::client::Client;
 use crate::exit;
@@ -19,27 +19,28 @@ use std::sync::Arc;
 pub(crate) const FILE_MODE: u32 = 0o666;
 pub(crate) const DIR_MODE: u32 = 0o777;
 
-/// One client of a server. Clones are the same client; it ends with the last of them and of its open files.
+/// A client of a server. Clones share the session, which ends when the last clone and its open
+/// files are dropped.
 ///
-/// Paths lead from the directory that was opened; a `/` in front makes no difference. Calls fail with `Unavailable`
-/// (`EIO`) if the server does not answer for half a minute.
+/// Paths are relative to the directory that was opened, with or without a leading `/`. Calls fail
+/// with `Unavailable` (`EIO`) if the server does not respond for 30 s.
 #[derive(Clone)]
 pub struct Session(pub(crate) Arc<Client>);
 
 impl Session {
-    /// Opens a session with `HOST[:PORT][/DIR]`, or whatever else can be mounted. The calls are those of the user who
-    /// runs the program.
+    /// Opens a session with `HOST[:PORT][/DIR]` or any other mount source. Calls use the
+    /// credentials of this process.
     ///
-    /// Errors: `Invalid` for a wrong source; `Unavailable` if the server cannot be reached, `NotFound` if it has no
-    /// such directory.
+    /// Errors: `Invalid` for a malformed source, `Unavailable` if the server is unreachable,
+    /// `NotFound` if the directory does not exist.
     pub fn open(source: &str) -> Result<Session> {
         let client = Arc::new(Client::open(source)?);
         exit::register(&client);
         Ok(Session(client))
     }
 
-    /// Whether this process has opened it. In a child made by fork(2) every call fails, which needs a session of its
-    /// own.
+    /// Whether this process opened the session. In a child created by fork(2), every call fails;
+    /// the child must open its own session.
     pub fn is_ours(&self) -> bool {
         self.0.is_ours()
     }
@@ -50,17 +51,17 @@ impl Session {
         self.0.is_usable()
     }
 
-    /// The positive number that the server gave this client. No other that is there has it.
+    /// The positive ID that the server assigned to this client, unique among current sessions.
     pub fn id(&self) -> i32 {
         SessionId(self.0.vfs().client().session.identity().sid).short()
     }
 
-    /// The file stores, as the name server knows them now; none if it has all objects itself.
+    /// The file stores currently known to the name server. Empty if it stores all objects itself.
     pub fn stores(&self) -> Result<StoresRep> {
         self.0.run(self.0.vfs().client().rpc.file_stores())
     }
 
-    /// All bytes of a file.
+    /// Reads a whole file.
     pub fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>> {
         let attr = self.stat(path)?;
         if let Some(known) = self.0.memory.get(attr.ino, stamp(&attr)) {
@@ -68,7 +69,7 @@ impl Session {
             return Ok(known.to_vec());
         }
         let file = self.open_id(attr.ino.0, Access::Read)?;
-        // One more than it had: a small file takes one call.
+        // Request one byte more than the size, so that a small file takes a single call.
         let (mut bytes, piece) = (Vec::new(), PIECE.min(attr.size as usize + 1));
         loop {
             let had = bytes.len();
@@ -85,13 +86,14 @@ impl Session {
         Ok(bytes)
     }
 
-    /// As [`create`](Session::create), of a file whose bytes are spread over `width` file stores, whatever those of
-    /// others are. Errors: `Invalid` if there are not so many; a server without file stores counts as one.
+    /// Like [`create`](Session::create), but stripes the file over `width` file stores instead of
+    /// the default. Errors: `Invalid` if `width` is 0 or exceeds the number of stores. A server
+    /// without file stores counts as one.
     pub fn create_wide(&self, path: impl AsRef<Path>, width: u32) -> Result<File> {
         let (path, known) = (path.as_ref(), self.stores()?);
         let stores = known.stores.len().max(known.planned as usize).clamp(1, WIDTH_MAX as usize);
         if !(1..=stores).contains(&(width as usize)) {
-            let text = format!("a width of {width} with {stores} file stores");
+            let text = format!("stripe width {width} is not between 1 and {stores}");
             return Err(FsError::new(Code::Invalid, text));
         }
         let file = self.create(path)?;
@@ -103,14 +105,14 @@ impl Session {
             vfs.setxattr(who, file.ino, WIDTH, value.as_bytes(), XattrMode::Any).await
         });
         if let Err(error) = told {
-            // What is left of it is an empty file.
+            // If the removal fails, an empty file remains.
             let _ = self.remove(path);
             return Err(error);
         }
         Ok(file)
     }
 
-    /// Over how many file stores the bytes of a file are spread.
+    /// The stripe width of a file: the number of file stores that its data is spread over.
     pub fn width(&self, path: impl AsRef<Path>) -> Result<u32> {
         let path = path.as_ref();
         let all = Stripes { width: self.stores()?.width.max(1), ..Stripes::default() };
@@ -126,7 +128,7 @@ impl Session {
         }
     }
 
-    /// What is at a path. A link that stands last is followed.
+    /// The attributes at a path, following a final symbolic link.
     pub fn stat(&self, path: impl AsRef<Path>) -> Result<Attr> {
         self.0.stat(path.as_ref())
     }
@@ -137,7 +139,7 @@ impl Session {
         self.0.run(follow(self.0.vfs(), &self.0.who, path, false))?.found(path)
     }
 
-    /// As [`stat`](Session::stat), of the server itself: fails if that cannot be reached.
+    /// Like [`stat`](Session::stat), but always queries the server. Fails if it is unreachable.
     pub fn stat_afresh(&self, path: impl AsRef<Path>) -> Result<Attr> {
         let path = path.as_ref();
         self.0.run(async {
@@ -148,7 +150,7 @@ impl Session {
         })
     }
 
-    /// Watches a path from now on, whether something is there or not.
+    /// Starts watching a path, which need not exist.
     pub fn watch(&self, path: impl AsRef<Path>) -> Result<Watch> {
         Watch::new(self.0.clone(), path.as_ref())
     }

@@ -1,4 +1,4 @@
-//! Changes of many files at one moment.
+//! Atomic changes to multiple files.
 
 use crate::client::{description, umask};
 use crate::path::{follow, require_name, split};
@@ -13,8 +13,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Changes that happen when [`commit`](Transaction::commit) is called: everybody sees all of them at once, or none
-/// if one is not possible. Dropping it changes nothing.
+/// A set of changes that [`commit`](Transaction::commit) applies atomically. If one change fails,
+/// none is applied. Dropping the transaction discards the changes.
 ///
 /// ```
 /// # fn main() -> dfs_library::Result<()> {
@@ -22,7 +22,7 @@ use std::path::Path;
 /// # let dfs = dfs_library::Session::open(&server)?;
 /// # dfs.write("total", b"7")?;
 /// let mut change = dfs.transaction();
-/// let total = change.read("total")?; // If somebody else changes it, the commit fails.
+/// let total = change.read("total")?; // If another client changes it, the commit fails.
 /// change.write("total.old", total)?;
 /// change.write("total", b"8")?;
 /// change.commit()?;
@@ -35,14 +35,15 @@ pub struct Transaction {
 }
 
 impl Session {
-    /// Begins to gather changes that are to happen at one moment.
+    /// Starts an empty transaction.
     pub fn transaction(&self) -> Transaction {
         Transaction { session: self.clone(), all: transaction::Transaction::default() }
     }
 }
 
 impl Transaction {
-    /// All bytes of a file, without the changes gathered here. The transaction fails if it has others by then.
+    /// Reads a whole file, ignoring this transaction's changes. The commit fails if the file's
+    /// contents have changed by then.
     pub fn read(&mut self, path: impl AsRef<Path>) -> Result<Vec<u8>> {
         let path = path.as_ref();
         loop {
@@ -57,14 +58,14 @@ impl Transaction {
         }
     }
 
-    /// The transaction fails unless something is at a path, or nothing.
+    /// Makes the commit fail unless the existence of `path` matches `exists`.
     pub fn require(&mut self, path: impl AsRef<Path>, exists: bool) -> Result<()> {
         let place = self.place(path.as_ref(), false)?;
         self.all.demand(place, Expected::Exists(exists));
         Ok(())
     }
 
-    /// Gives a file these bytes instead of what it has, and makes it if it is missing.
+    /// Replaces the contents of a file, creating it if it does not exist.
     pub fn write(&mut self, path: impl AsRef<Path>, bytes: impl Into<Vec<u8>>) -> Result<()> {
         self.store(path.as_ref(), Content::Bytes(bytes.into().into()))
     }
@@ -87,7 +88,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Makes a directory.
+    /// Creates a directory.
     pub fn create_dir(&mut self, path: impl AsRef<Path>) -> Result<()> {
         let mode = DIR_MODE & !umask();
         self.change(path.as_ref(), What::MakeDir(mode))
@@ -99,7 +100,7 @@ impl Transaction {
         self.change(path.as_ref(), What::Remove(true))
     }
 
-    /// Gives what is at `from` the path `to`; a file there is replaced.
+    /// Renames `from` to `to`, replacing an existing file.
     pub fn rename(&mut self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<()> {
         let (from, to) = (from.as_ref(), to.as_ref());
         require_name(from)?;
@@ -108,8 +109,9 @@ impl Transaction {
         self.change(from, What::Move(to))
     }
 
-    /// Carries it out. Errors: `TxnConflict` says what somebody else has changed; those of the changes. In all cases
-    /// nothing is changed, but after `Unavailable` and `Interrupted` it may have happened.
+    /// Applies the changes. Errors: `TxnConflict`, which identifies the condition that failed, and
+    /// the errors of the individual changes. After `Unavailable` or `Interrupted` the outcome is
+    /// unknown. After any other error nothing has changed.
     pub fn commit(self) -> Result<()> {
         let client = &self.session.0;
         let who = client.who.clone();
@@ -125,7 +127,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// A path as the server has it, which follows no links. What is not there yet is taken as it is written.
+    /// Resolves a path for the server, which does not follow symbolic links. Components that do not
+    /// exist yet are kept as written.
     fn place(&self, path: &Path, last_link: bool) -> Result<Place> {
         let client = &self.session.0;
         let (mut known, mut missing) = (path.as_os_str().as_bytes(), Vec::new());

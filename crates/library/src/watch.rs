@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The server tells of changes as long as it has room to remember who wants to know: then it is worth a look.
+/// Polling interval, as a fallback for when the server has no room for another callback promise.
 const LOOK: Duration = Duration::from_secs(5);
 
 /// Waits for changes at a path: see [`Session::watch`](crate::Session::watch).
@@ -24,8 +24,8 @@ impl Watch {
         Ok(Watch { client, path: path.to_owned(), known })
     }
 
-    /// Waits until what is at the path is not as it was at the last look: another content, other attributes, other
-    /// names in a directory, something else or nothing. False: the time is over.
+    /// Waits until the path differs from the last check: its contents, attributes or directory
+    /// entries changed, or it was created, replaced or removed. Returns false on timeout.
     pub fn changes_within(&mut self, time: Duration) -> Result<bool> {
         let (start, is_cancelled) = (Instant::now(), cancel::check());
         let longest = if is_cancelled.is_some() { CHECK_EVERY } else { LOOK };
@@ -48,7 +48,7 @@ impl Watch {
     }
 }
 
-/// What tells one state from another.
+/// The inode and attribute version that identify a state; `None` if the path does not exist.
 fn version(found: Result<Attr>) -> Result<Option<(Ino, u64)>> {
     match found {
         Ok(attr) => Ok(Some((attr.ino, attr.attr_ver))),

@@ -1,4 +1,4 @@
-//! Conversions and back.
+//! Round trips of the conversions.
 
 use super::*;
 use dfs_core::Code;
@@ -43,9 +43,9 @@ fn file_attr_carries_every_field() {
 }
 
 #[test]
-fn times_before_1970_survive_both_ways() {
+fn times_before_1970_round_trip() {
     for time in [ts(0, 0), ts(1, 5), ts(-1, 0), ts(-1, 500_000_000), ts(-2, 1), ts(-1 << 40, 7)] {
-        // What fuser makes of the kernel's (seconds, nanoseconds).
+        // How fuser converts the kernel's (seconds, nanoseconds).
         let from_kernel = if time.seconds >= 0 {
             UNIX_EPOCH + Duration::new(time.seconds as u64, time.nanos)
         } else {
@@ -53,7 +53,7 @@ fn times_before_1970_survive_both_ways() {
                 + Duration::new(0, time.nanos)
         };
         assert_eq!(timestamp(from_kernel), time);
-        // What fuser makes of our answer.
+        // How fuser converts our reply.
         let shown = system_time(time);
         let exact = match shown.duration_since(UNIX_EPOCH) {
             Ok(after) => after.as_nanos() as i128,

@@ -16,7 +16,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
-/// One request: who asks for what.
+/// The context of one FUSE request.
 pub struct Call<'a> {
     pub driver: &'a Driver,
     pub op: &'static str,
@@ -25,7 +25,7 @@ pub struct Call<'a> {
     pub tid: u32,
     /// The inode or directory it is about.
     pub ino: Ino,
-    /// Ends with the request, or when that goes on elsewhere.
+    /// Dropped when the request completes or is handed to the runtime.
     pub turn: Turn<'a>,
 }
 
@@ -46,13 +46,14 @@ impl<'a> Call<'a> {
         (self.request.uid().unwrap_or(NOBODY), self.request.gid().unwrap_or(NOBODY))
     }
 
-    /// Nobody waits for the answer, so no signal may end the request. The thread named in it may be
-    /// long gone.
+    /// Marks a request that no thread waits for, so that no signal interrupts it. The thread that
+    /// it names may have exited.
     pub fn unattended(self) -> Self {
         Call { tid: 0, ..self }
     }
 
-    /// Replies with the result of `work` if it has one at once, else gives the reply back.
+    /// Replies with the result of `work` if it is available immediately; otherwise returns the
+    /// reply.
     pub fn serve_now<R: Fail, T>(
         &self,
         reply: R,
@@ -68,9 +69,9 @@ impl<'a> Call<'a> {
         None
     }
 
-    /// Runs the operation `work` and gives its result to `answer`, which replies. What is ready at
-    /// once, or when a call is sent, is answered on this thread; the rest goes on in the client's
-    /// runtime and stands on the wait list meanwhile.
+    /// Runs `work` and passes its result to `answer`, which replies. Work that completes on the
+    /// first poll, which may send a call, is answered on this thread. Other work continues in the
+    /// client's runtime and is on the wait list meanwhile.
     pub fn serve<R, T>(
         self,
         reply: R,
@@ -83,8 +84,8 @@ impl<'a> Call<'a> {
         self.prepared(reply, work, answer).begin();
     }
 
-    /// As [`serve`](Call::serve), for what always waits for the server: nothing of it is done on this
-    /// thread, for the runtime would be woken twice.
+    /// Like [`serve`](Call::serve), for work that always waits for the server. It is not polled on
+    /// this thread, which would wake the runtime twice.
     pub fn serve_asking<R, T>(
         self,
         reply: R,
@@ -120,7 +121,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// A request with all that serves it.
+/// A request and the task that serves it.
 struct Prepared<'a> {
     driver: &'a Driver,
     task: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -129,10 +130,10 @@ struct Prepared<'a> {
 }
 
 impl Prepared<'_> {
-    /// Begins it on this thread, which may send.
+    /// Polls the task once on this thread, with sending allowed.
     fn begin(mut self) {
         let _runtime = self.driver.runtime.enter();
-        // Nobody is woken by this poll; the runtime polls again as soon as it has the task.
+        // No waker is needed: the runtime polls again as soon as it has the task.
         let mut cx = Context::from_waker(Waker::noop());
         let polled = sending::allowed(|| self.task.as_mut().poll(&mut cx));
         if polled.is_pending() {
@@ -140,7 +141,7 @@ impl Prepared<'_> {
         }
     }
 
-    /// Runs it in the client's runtime; meanwhile it stands on the wait list.
+    /// Runs the task in the client's runtime and keeps it on the wait list meanwhile.
     fn run(self) {
         let Prepared { driver, task, waiting, turn } = self;
         turn.leave();
@@ -152,10 +153,10 @@ impl Prepared<'_> {
     }
 }
 
-/// Runs `work`, and `then` with its result, to the end or to a panic. A panic is our bug: it is logged,
-/// and the reply, dropped with `then`, becomes EIO.
+/// Runs `work` and passes its result to `then`. A panic is logged as a bug, and the reply, dropped
+/// with `then`, becomes EIO.
 ///
-/// No `async` block: what such a block takes in and then awaits lies in it twice, and some are 4 KiB.
+/// Not an `async` block, which would store a captured and awaited future twice; some are 4 KiB.
 fn guarded<T>(
     op: &'static str,
     mut work: Pin<Box<impl Future<Output = T>>>,

@@ -1,16 +1,16 @@
-//! What we agree with the kernel when the mount begins (PROTOCOL 5.1).
+//! Negotiates capabilities with the kernel at mount time (PROTOCOL 5.1).
 
 use fuser::{InitFlags, KernelConfig};
 
-/// Largest write of one request, and with it the largest read: what Linux allows.
+/// Maximum size of a read or write request; the largest that Linux allows.
 const MAX_WRITE: u32 = 1 << 20;
-/// Requests of the background (read-ahead, asynchronous direct I/O) that may run at once.
+/// Maximum concurrent background requests (read-ahead, asynchronous direct I/O).
 const MAX_BACKGROUND: u16 = 128;
 
-/// Never among them: WRITEBACK_CACHE (the kernel would not believe our sizes), AUTO_INVAL_DATA (it
-/// would drop our pages after our own commits), EXPLICIT_INVAL_DATA (the kernel would believe a new
-/// size before the page with the old end is gone, and readers would see zeros between the two; see
-/// docs/design/kernel.md), NO_OPEN, and what fuser cannot parse.
+/// The capabilities to request, each with the effect of its absence. Deliberately omitted:
+/// WRITEBACK_CACHE (the kernel would ignore our sizes), AUTO_INVAL_DATA (it would drop pages after
+/// our own commits), EXPLICIT_INVAL_DATA (it would adopt a new size before dropping the old last
+/// page, so readers would see zeros; docs/design/kernel.md), NO_OPEN, and flags unknown to fuser.
 const WANTED: &[(InitFlags, &str)] = &[
     (InitFlags::FUSE_ASYNC_READ, "reads are slower"),
     (InitFlags::FUSE_ASYNC_DIO, "direct reads and writes are slower"),
@@ -26,15 +26,15 @@ const WANTED: &[(InitFlags, &str)] = &[
     (InitFlags::FUSE_CACHE_SYMLINKS, "symbolic links are slower"),
     (InitFlags::FUSE_POSIX_ACL, "access control lists are checked by the server only"),
     (InitFlags::FUSE_DONT_MASK, "default access control lists do not replace the umask"),
-    (InitFlags::FUSE_POSIX_LOCKS, "fcntl locks reach this machine only"),
-    (InitFlags::FUSE_FLOCK_LOCKS, "flock locks reach this machine only"),
+    (InitFlags::FUSE_POSIX_LOCKS, "fcntl locks are local to this machine"),
+    (InitFlags::FUSE_FLOCK_LOCKS, "flock locks are local to this machine"),
     (
         InitFlags::FUSE_EXPORT_SUPPORT,
         "open_by_handle_at(2) finds only what the kernel has in memory",
     ),
 ];
 
-/// Asks for everything wanted; what the kernel lacks is logged once, with what follows from it.
+/// Requests all wanted capabilities, and logs each missing one with its effect.
 pub fn configure(config: &mut KernelConfig) {
     for (flag, without) in WANTED {
         if config.add_capabilities(*flag).is_err() {

@@ -1,5 +1,5 @@
-//! The list with real processes: a child that blocks a signal keeps it pending, just as a thread
-//! inside a FUSE request does.
+//! Tests the wait list with real processes. A child that blocks a signal keeps it pending, like a
+//! thread inside a FUSE request.
 
 use super::*;
 use dfs_client::interrupt;
@@ -24,9 +24,9 @@ fn interrupted(token: Interrupt, limit: Duration) -> bool {
 /// A child that ends with the test.
 struct Process(Child);
 
-/// A child that runs `script`, once it has said that it is ready.
+/// Starts a child that runs `script`, and waits for its ready line.
 fn child(script: &str) -> Process {
-    // A shell cannot catch what was ignored before it began, as behind `&` in a script.
+    // A shell cannot trap a signal that was ignored at its start, as after `&` in a script.
     let mut child = Command::new("env")
         .args(["--default-signal=INT", "sh", "-c", script])
         .stdin(Stdio::piped())
@@ -51,7 +51,7 @@ fn send(child: &Process, signal: nix::sys::signal::Signal) {
     nix::sys::signal::kill(pid, signal).unwrap();
 }
 
-/// Stops a child: what is sent to it then stays pending.
+/// Stops a child, so that signals sent to it stay pending.
 fn stop(child: &Process) {
     use nix::sys::wait::{WaitPidFlag, waitpid};
     send(child, nix::sys::signal::Signal::SIGSTOP);
@@ -89,7 +89,7 @@ fn waitlist_leaves_callers_alone_that_ignore_the_signal() {
     assert!(!interrupted(token, 4 * PATIENCE));
 }
 
-/// A name that the driver does not use would make its operation deaf to Ctrl-C.
+/// An operation whose name differs from the driver's would not react to Ctrl-C.
 #[test]
 fn waitlist_names_operations_of_the_driver() {
     let driver = include_str!("../driver/filesystem.rs");
@@ -138,7 +138,7 @@ fn interrupt_of_a_hidden_caller_ends_only_what_may_fail_with_eintr() {
 }
 
 #[test]
-fn due_takes_rounds_oldest_first_and_skips_the_young() {
+fn due_returns_batches_oldest_first_and_skips_recent_requests() {
     let mut state = State::default();
     for number in 0..(ROUND as u64 + 10) {
         let waiting = Waiting::new(7, "read", Ino(1), number as u32 + 1, Interrupt::default());

@@ -1,6 +1,6 @@
-"""Files of a dfs server, without a mount.
+"""Access the files of a dfs server without a mount.
 
-The server is that of the environment variable DFS_SERVER, or of a call of `connect`:
+The environment variable DFS_SERVER names the server, unless the program calls `connect`:
 
     import dfs
 
@@ -75,7 +75,7 @@ def session() -> Session:
 
 
 def create(name: AnyPath, stripe_width: int | None = None) -> None:
-    """Make an empty file, whose bytes will be spread over so many file stores; there must be as many."""
+    """Create an empty file, striped over `stripe_width` file stores. That many stores must exist."""
     session().create(name, stripe_width).close()
 
 
@@ -95,7 +95,7 @@ def open(
 
 
 def read(name: AnyPath, num_bytes: int | None = None) -> str | bytes:
-    """Read on in an open file, or from the start of one that is not open: all there is without a number."""
+    """Read `num_bytes` (default: all) at the position of an open file, or else from the file's start."""
     file: IO[str] | IO[bytes] | None = _named.use(name)
     if file is not None:
         return file.read(-1 if num_bytes is None else num_bytes)
@@ -106,7 +106,7 @@ def read(name: AnyPath, num_bytes: int | None = None) -> str | bytes:
 
 
 def write(name: AnyPath, data: str | ReadableBuffer) -> int:
-    """Write on in an open file, or give one that is not open this content."""
+    """Write at the position of an open file, or replace the contents of a file that is not open."""
     file = _named.use(name)
     if file is not None:
         return file.write(data)
@@ -117,21 +117,21 @@ def write(name: AnyPath, data: str | ReadableBuffer) -> int:
 
 
 def _to_bytes(data: str | ReadableBuffer) -> memoryview:
-    """Convert a new content, so that a wrong one fails before the file is emptied."""
+    """Convert the data first, so that a wrong type fails before the file is emptied."""
     if isinstance(data, str):
         data = data.encode(io.TextIOWrapper(io.BytesIO()).encoding)
     return memoryview(data)
 
 
 def close(name: AnyPath) -> None:
-    """Close an open file; changes are at the server when this returns."""
+    """Close an open file; its changes are on the server when this returns."""
     _named.close(name)
 
 
 def fetch(id: int, mode: str = "r") -> bytes:
-    """Return the content of the file with this number, `stat(name).id`.
+    """Return the content of the file with this inode number, `stat(name).id`.
 
-    With mode "w" nobody else writes it until `store`.
+    Mode "w" locks the file against other writers until `store` is called.
     """
     writes = mode.strip("b") not in {"r", ""}
     raw = RawFile(session().open_id(id, writes), id, "r+b" if writes else "rb")
@@ -145,7 +145,7 @@ def fetch(id: int, mode: str = "r") -> bytes:
 
 
 def store(id: int, data: ReadableBuffer) -> None:
-    """Give the file with this number another content."""
+    """Replace the contents of the file with this inode number, and release the lock of `fetch`."""
     content = memoryview(data)
     with _lock:
         raw = _fetched.pop(id, None)
@@ -156,7 +156,7 @@ def store(id: int, data: ReadableBuffer) -> None:
 
 
 def stat(name: AnyPath) -> Stat:
-    """Return what a file or directory is like."""
+    """Return the attributes of a file or directory."""
     return session().stat(name)
 
 
@@ -166,7 +166,7 @@ def listdir(name: AnyPath = "/") -> list[str]:
 
 
 def mkdir(name: AnyPath) -> None:
-    """Make a directory."""
+    """Create a directory."""
     session().mkdir(name)
 
 
@@ -176,19 +176,19 @@ def remove(name: AnyPath) -> None:
 
 
 def rename(old: AnyPath, new: AnyPath) -> None:
-    """Give a file or directory another path; a file there is replaced."""
+    """Rename a file or directory, replacing an existing file."""
     session().rename(old, new)
 
 
 @contextmanager
 def transaction() -> Iterator[Transaction]:
-    """Gather changes that all happen at one moment, when the block ends; none if it fails.
+    """Collect changes and commit them atomically when the block ends, or discard them if it raises.
 
         with dfs.transaction() as t:
             total = int(t.read("total"))
             t.write("total", str(total + 1))
 
-    If somebody else has changed meanwhile what was read, that is an OSError, and nothing happens.
+    If a file that the transaction read has changed since, the commit raises OSError and changes nothing.
     """
     changes = session().transaction()
     yield changes
@@ -196,5 +196,5 @@ def transaction() -> Iterator[Transaction]:
 
 
 def watch(name: AnyPath) -> Watch:
-    """Watch a path from now on: `watch(name).changes_within(60)`."""
+    """Start watching a path for changes: `watch(name).changes_within(60)`."""
     return session().watch(name)

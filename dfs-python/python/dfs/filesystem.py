@@ -1,4 +1,4 @@
-"""The server for fsspec, and with it for pandas, pyarrow, dask and others: dfs://HOST[:PORT]/PATH.
+"""An fsspec file system, for pandas, pyarrow, dask and others: dfs://HOST[:PORT]/PATH.
 
 The calls behave like those of fsspec's `LocalFileSystem`. docs/LIBRARY.md lists the differences.
 """
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 _PREFIX = "dfs://"
-# Errors that mean that a path leads nowhere. A server that does not answer is not one of them.
+# Errors that mean that a path does not resolve. An unreachable server is not one of them.
 _ABSENT = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EXDEV, errno.ENAMETOOLONG, errno.EACCES}
 
 
@@ -119,7 +119,7 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
         return (found := self._find(path, follow=False)) is not None and found.target is not None
 
     def info(self, path: Any, **_: Any) -> dict[str, Any]:
-        """Describe what a path leads to, or the link itself if it leads out of the tree."""
+        """Describe the target of a path, or the link itself if it points outside the tree."""
         path = self._strip_protocol(path)
         found = self._session.lstat(path)
         if found.target is None:
@@ -217,14 +217,14 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
         return super().cat(_text(path), *arguments, **options)
 
     def pipe_file(self, path: Any, value: Any, mode: str = "overwrite", **options: Any) -> None:
-        """Give a file this content. With `mode="create"` it must not exist."""
+        """Replace the contents of a file. With `mode="create"` it must not exist."""
         # A wrong type must fail before the file is emptied.
         data = memoryview(value)
         with self.open(path, "xb" if mode == "create" else "wb", **options) as file:
             file.write(data if data.c_contiguous else data.tobytes())
 
     def pipe(self, path: Any, *arguments: Any, **options: Any) -> None:
-        """Give a file, or each file of a dictionary, its content."""
+        """Write a file, or each file of a dictionary that maps paths to contents."""
         super().pipe(_text(path), *arguments, **options)
 
     def get(self, rpath: Any, lpath: Any, *arguments: Any, **options: Any) -> None:
@@ -380,7 +380,7 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
         self._session.rename(source, destination)
 
     def _refuse_pending(self, path: str) -> None:
-        """Refuse to move or remove a path at once that the open transaction would write later."""
+        """Refuse to move or remove a path that the open transaction will write when it commits."""
         if self._intrans and self.transaction.writes_below(path):
             raise OSError(errno.EBUSY, "the open transaction has written this path", path)
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 AnyPath: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 
-# Bytes that are read ahead and gathered before a write.
+# Default size in bytes of the read and write buffers.
 BUFFER = 1 << 20
 
 
@@ -162,7 +162,7 @@ class RawFile(Layer, io.RawIOBase):
         return self.native.write_next(data)
 
     def truncate(self, size: int | None = None, /) -> int:
-        """Cut the file, or extend it with zeros."""
+        """Truncate the file, or extend it with zeros."""
         if not self.writable():
             raise io.UnsupportedOperation("File not open for writing")
         size = self.tell() if size is None else operator.index(size)
@@ -261,7 +261,7 @@ class Text(Layer, io.TextIOWrapper):
             return super().seek(cookie, whence)
 
     def truncate(self, size: int | None = None, /) -> int:
-        """Cut the file, or extend it with zeros."""
+        """Truncate the file, or extend it with zeros."""
         with self._implicit:
             return super().truncate(size)
 
