@@ -1,8 +1,8 @@
-//! Ending a wait because the calling process got a signal (PROTOCOL 5.4).
+//! Interrupts waits when the calling process gets a signal (PROTOCOL 5.4).
 //!
-//! A driver runs each request inside [`scope`]. Code that waits for something that may never come
-//! (a lease, a lock, a lost server) waits through [`wait`]; nothing else is ever cut short, so a
-//! change that was sent is always followed to its end.
+//! A driver runs each request inside [`scope`]. Unbounded waits (for a lease, a lock or an
+//! unreachable server) go through [`wait`]. Nothing else is cancelled, so a change that was sent
+//! always runs to completion.
 
 use dfs_core::{Code, FsError, Result};
 use pin_project_lite::pin_project;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use tokio::sync::Notify;
 
-/// Tells one request that its caller wants it to end. Cheap to clone.
+/// Signals to one request that its caller was interrupted. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Interrupt(Arc<State>);
 
@@ -46,8 +46,8 @@ impl Interrupt {
 
 /// Runs a request so that `interrupt` can end its waits.
 ///
-/// This is no `async fn`, and neither is [`wait`]: what such a function is given and then awaits lies in
-/// its future twice, in that of its caller four times, and a request is some KiB.
+/// Neither this nor [`wait`] is an `async fn`, whose future would store the awaited argument twice,
+/// and its caller's four times. A request takes several KiB.
 pub fn scope<F: Future>(interrupt: Interrupt, request: F) -> impl Future<Output = F::Output> {
     CURRENT.scope(interrupt, request)
 }
@@ -62,7 +62,7 @@ pin_project! {
     struct Wait<F> {
         #[pin]
         event: F,
-        // Once the event let itself be waited for, inside of a request.
+        // Set once the event is pending inside a request.
         raised: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     }
 }
@@ -110,7 +110,7 @@ mod tests {
 
     /// See `docs/design/threads-and-calls.md`: an `async fn` would make each of them twice as large.
     #[test]
-    fn request_is_in_memory_once() {
+    fn scope_and_wait_do_not_duplicate_the_request_future() {
         let request = async {
             let bytes = [1_u8; 4096];
             std::future::pending::<()>().await;

@@ -1,7 +1,10 @@
-//! One machine's side of dfs: session, metadata cache, leases, whole-file cache and POSIX calls.
+//! The dfs client: session, metadata cache, leases, whole-file cache and POSIX operations.
 //!
-//! [`vfs::Vfs`] is what a FUSE driver, a command or a library calls. It decides nothing about
-//! other clients itself: the rules are in `dfs-core`, the truth is at the server.
+//! The FUSE driver, the commands and the libraries call [`vfs::Vfs`]. It serves metadata from
+//! [`metadata`] and file data from [`content`], which stores it in [`cache`]. Misses and changes go
+//! to the server through [`rpc`], and [`session`] keeps the lease alive and receives invalidations.
+//! Cached metadata is used only under a valid lease and callback promise. The coherence rules are
+//! in `dfs-core`, and the server is authoritative.
 
 pub mod cache;
 pub mod client;
@@ -23,7 +26,7 @@ pub mod transport;
 pub mod types;
 pub mod vfs;
 
-/// New files that an earlier daemon left in this file, for those who try that with broken ones. Fails with `Io`.
+/// Reads the deferred creates of an earlier daemon, for tests with corrupt input. Fails with `Io`.
 #[doc(hidden)]
 pub fn left_by_earlier(path: &std::path::Path) -> dfs_core::Result<Vec<dfs_proto::v1::CommitReq>> {
     pending::creates::Creates::default().keep_in(path)

@@ -1,7 +1,6 @@
-//! Record locks held here, as the server must hear of them again after it restarted.
+//! The record locks this client holds, kept so that they can be reclaimed after a server restart.
 //!
-//! The server decides who gets a lock; this only remembers what it gave, split and merged by range
-//! as fcntl(2) says.
+//! The server grants the locks; this module only tracks them, split and merged as in fcntl(2).
 
 use crate::types::RecordLock;
 use dfs_core::Ino;
@@ -21,15 +20,15 @@ struct Held {
     pid: u32,
 }
 
-/// Held locks by inode and owner; those of one owner that know of each other never overlap.
+/// Held locks by inode and owner. One owner's locks of interacting kinds never overlap.
 #[derive(Debug, Default)]
 pub struct HeldLocks(Mutex<Locks>);
 
 #[derive(Debug, Default)]
 struct Locks {
     held: BTreeMap<(Ino, u64), Vec<Held>>,
-    /// Owners that may hold more: a request of theirs was interrupted while the server was away, or
-    /// would change a flock.
+    /// Owners that may hold further locks, because a request was interrupted while the server was
+    /// unreachable, or would convert a flock.
     doubtful: BTreeSet<(Ino, u64, Kind)>,
 }
 
@@ -46,8 +45,8 @@ impl HeldLocks {
         self.0.lock().expect("a panic under this lock is a bug already reported")
     }
 
-    /// A lock was given: it replaces what its owner held of the range. `one_client`: this mount
-    /// alone shares it.
+    /// Records a granted lock, replacing the owner's locks in the range. `one_client`: it is shared
+    /// only within this mount.
     pub fn add(&self, ino: Ino, lock: &RecordLock, one_client: bool) {
         let (range, RecordLock { exclusive, pid, .. }) = (range_of(lock), *lock);
         let mut all = self.all();
@@ -56,7 +55,7 @@ impl HeldLocks {
         held.push(Held { range, kind: lock.kind, exclusive, one_client, pid });
     }
 
-    /// The owner gave a range back.
+    /// Records that the owner unlocked a range.
     pub fn remove(&self, ino: Ino, lock: &RecordLock) {
         let mut all = self.all();
         if range_of(lock) == Range::ALL {
@@ -88,13 +87,12 @@ impl HeldLocks {
         held.is_some_and(|held| held.iter().any(is_one))
     }
 
-    /// The owner may hold a lock that nobody here knows of: at the latest when it closes the file,
-    /// everything must be given back.
+    /// Records that the owner may hold an untracked lock, so everything must be unlocked at close.
     pub fn doubt(&self, ino: Ino, lock: &RecordLock) {
         self.all().doubtful.insert((ino, lock.owner, lock.kind));
     }
 
-    /// Whether the owner holds, or may hold, any lock of the inode that this one knows of.
+    /// Whether the owner holds or may hold a lock on the inode that interacts with this kind.
     pub fn any(&self, ino: Ino, lock: &RecordLock) -> bool {
         let (all, owner) = (self.all(), lock.owner);
         let mut held = all.held.get(&(ino, owner)).into_iter().flatten();
@@ -103,7 +101,7 @@ impl HeldLocks {
         held.any(|h| h.kind.meets(lock.kind)) || doubtful.any(|kind| kind.meets(lock.kind))
     }
 
-    /// Everything held, to be restated.
+    /// All held locks, for reclaiming.
     pub fn restate(&self) -> Vec<v1::ReclaimLock> {
         let all = self.all();
         let each = all.held.iter().flat_map(|(key, held)| held.iter().map(move |h| (*key, *h)));
@@ -139,7 +137,7 @@ impl HeldLocks {
     }
 }
 
-/// Takes a range out of one owner's locks of a kind.
+/// Removes a range from one owner's locks of a kind.
 fn cut(held: &mut Vec<Held>, range: Range, kind: Kind) {
     let (of_kind, mut rest) = held.drain(..).partition::<Vec<_>, _>(|h| h.kind.meets(kind));
     for h in of_kind {
@@ -183,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn held_locks_of_flock_and_fcntl_are_apart() {
+    fn flock_and_fcntl_locks_are_independent() {
         let locks = HeldLocks::default();
         let whole = lock(0, u64::MAX, true);
         let flock = RecordLock { kind: Kind::Flock, ..whole };

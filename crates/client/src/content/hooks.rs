@@ -1,4 +1,4 @@
-//! What the metadata side and the session ask of the content layer.
+//! The content layer's handlers for events from the metadata layer and the session.
 
 use super::Content;
 use crate::client::{ContentHooks, Later, Restated};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 impl Content {
-    /// Whether a handle reads the file from what is kept here.
+    /// Whether a handle reads the file through the cache.
     pub(crate) fn is_read_here(&self, ino: Ino) -> bool {
         let reads = |file: Arc<File>| {
             let state = file.lock();
@@ -30,7 +30,7 @@ impl ContentHooks for Content {
     }
 
     fn data_changed(&self, ino: Ino, old_ver: u64, _unchanged_below: Option<u64>) -> Option<u64> {
-        // What is the same is found by comparing extents: it holds over several changes, too.
+        // Unchanged ranges are found by comparing extents, which also works across versions.
         let file = self.find(ino)?;
         let mut state = file.lock();
         self.announce(&file, &mut state);
@@ -80,11 +80,11 @@ impl ContentHooks for Content {
             let has = |machine: &InodeState| {
                 machine.committable().is_some_and(|held| held.fence == fence)
             };
-            // One request runs at a time: a grant that nobody knows answers that one.
+            // Only one request runs at a time, so an unknown grant is the reply to that one.
             (has(&state.machine), has(&state.readers) || state.readers.is_waiting())
         };
         match (is_written && !planted(Fault::SharedLeaseKept), is_read) {
-            // A reader who came to a writer's lease has the same one, and it goes back once.
+            // A reader that joined a write lease shares its grant, which is released only once.
             (true, _) => {
                 self.step_reader(&file, Event::Revoked(fence));
                 self.step(&file, event);
@@ -93,7 +93,7 @@ impl ContentHooks for Content {
             (false, false) => self.step(&file, event),
         }
         if file.lock().appenders > 0 {
-            // The next look at all deadlines comes too late for that.
+            // The next periodic deadline check would be too late.
             let content = self.arc();
             self.client.runtime.spawn(async move {
                 tokio::time::sleep(LEASE_HOLD_MIN_APPEND).await;
@@ -123,7 +123,7 @@ impl ContentHooks for Content {
             self.step(&file, Event::SessionGone);
             self.step_reader(&file, Event::SessionGone);
             let mut state = file.lock();
-            // The new session has no pins; what is read further must be local.
+            // The new session has no pins, so further snapshot reads need cached data.
             state.pins.clear();
             state.uploading.clear();
             state.batch = None;
@@ -136,7 +136,7 @@ impl ContentHooks for Content {
     }
 
     fn resumed(&self) {
-        // Promises are gone: open handles look whether their file changed meanwhile.
+        // Callback promises are gone, so open files must be revalidated.
         for file in self.all() {
             if file.lock().open > 0 {
                 self.carry_out(&file, Effect::Advance);

@@ -1,4 +1,4 @@
-//! Getting a lease, keeping it, giving it back (PROTOCOL 4.1).
+//! Acquiring, holding and releasing leases (PROTOCOL 4.1).
 
 use super::file::handle::Handle;
 use crate::cache::Owner;
@@ -16,13 +16,13 @@ use dfs_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause before a commit that failed is tried again while the server waits for the lease.
+/// Delay before a failed commit is retried during a recall.
 const RETURN_RETRY: Duration = Duration::from_secs(1);
 
-/// How a lease is asked for.
+/// The options of a lease request.
 #[derive(Clone, Debug)]
 pub(crate) struct Ask {
-    /// Who wants it.
+    /// The caller's credentials.
     pub(crate) who: Credentials,
     /// Fail with `WouldBlock` instead of waiting.
     pub(crate) nonblock: bool,
@@ -30,12 +30,12 @@ pub(crate) struct Ask {
     pub(crate) append: bool,
     /// Permission to write was checked at open.
     pub(crate) opened: bool,
-    /// Send the bytes too if they are few: not for a file that is about to be truncated.
+    /// Include the data of a small file in the reply. Unset if it is about to be truncated.
     pub(crate) with_data: bool,
 }
 
 impl Ask {
-    /// What a handle asks for at its first write.
+    /// The request for a handle's first write.
     pub(crate) fn by(handle: &Handle) -> Ask {
         Ask {
             who: handle.who.clone(),
@@ -48,8 +48,8 @@ impl Ask {
 }
 
 impl Content {
-    /// Returns when a write lease is held, at once if it is now. It may be on its way back already
-    /// when the caller looks: whoever writes checks again behind the gate.
+    /// Returns when a write lease is held. It may already be in release by then, so writers check
+    /// again under the gate.
     ///
     /// Errors: `WouldBlock` with `nonblock`; `Busy` after `lease_wait`; `Interrupted`.
     pub(crate) async fn lease(&self, file: &Arc<File>, ask: &Ask) -> Result<()> {
@@ -77,7 +77,7 @@ impl Content {
         if file.lock().machine.step(self.now(), Event::Wanted) != Some(Effect::Request) {
             return Ok(());
         }
-        // Whoever gives up waiting, even by being dropped, leaves no trace (row I3).
+        // A request that is abandoned, even by a drop, leaves no state behind (row I3).
         let mut waiting = Waiting { content: self, file, over: false };
         let acquire = self.acquire(&ask.who, self.acquire_req(file, ask, true));
         let (held, update) = interrupt::wait(acquire).await??;
@@ -110,15 +110,14 @@ impl Content {
         Ok(())
     }
 
-    /// Lets the server know whether bytes are appended under a lease that is here already: whoever opens a
-    /// file elsewhere that is appended to has them published first. Of a file that the server has not heard of
-    /// nobody can ask.
+    /// Tells the server whether a held lease is used for appending, so that an open on another
+    /// client has the appends published first. Not needed while the file's create is deferred.
     pub(crate) async fn tell_whether_it_appends(&self, file: &Arc<File>, ask: &Ask) -> Result<()> {
         let is_known = {
             let state = file.lock();
             let fence = state.machine.writable().map(|held| held.fence);
             let appends = fence.is_some() && state.appends_under == fence;
-            // While somebody appends it stays so.
+            // The flag stays set while any handle appends.
             fence.is_none() || appends == ask.append || appends && state.appenders > 0
         };
         if is_known || self.client.pending.creates.get(file.ino).is_some() {
@@ -129,25 +128,25 @@ impl Content {
         {
             let mut state = file.lock();
             if state.machine.is_waiting() {
-                // The lease went back meanwhile, and this may be the next one. Who waits for that gets it with
-                // the content that others have committed since.
+                // The lease was released meanwhile, and this may be the next one. The waiter gets
+                // it along with the data that other clients have committed since.
                 return Ok(());
             }
             state.appends_under = ask.append.then_some(held.fence);
         }
-        // The same one, unless it has just been taken back.
+        // The same lease, unless it was just revoked.
         self.step(file, Event::Granted(held));
         Ok(())
     }
 
-    /// The last handle that appended is closed, and others go on writing.
+    /// Clears the append flag after the last appending handle is closed while others still write.
     pub(crate) fn tell_that_it_stops(&self, file: &Arc<File>) {
         let (content, file) = (self.arc(), Arc::clone(file));
         let (who, append) = (system(), false);
         let ask = Ask { who, nonblock: false, append, opened: true, with_data: false };
         self.client.runtime.spawn(async move {
             if let Err(error) = content.tell_whether_it_appends(&file, &ask).await {
-                tracing::debug!(ino = %file.ino, %error, "others wait for what is not appended");
+                tracing::debug!(ino = %file.ino, %error, "cannot clear the lease's append flag");
             }
         });
     }
@@ -167,13 +166,13 @@ impl Content {
         }
     }
 
-    /// Lets the journal of unsaved work say who works, under which fence.
+    /// Records the writer and the fence for the journal.
     pub(crate) fn own(&self, file: &File, who: &Credentials, held: Held) -> Result<()> {
         let path = self.client.metadata.last_path(file.ino);
         file.view().working.set_owner(Owner { fence: held.fence, path, uid: who.uid })
     }
 
-    /// Takes a read lease under `rwlock`; kept as long as the server does not want it back.
+    /// Takes a read lease under `rwlock`, which is kept until the server recalls it.
     pub(crate) async fn read_lease(&self, file: &Arc<File>, ask: &Ask) -> Result<()> {
         loop {
             if file.lock().readers.writable().is_some() {
@@ -195,8 +194,8 @@ impl Content {
         }
     }
 
-    /// The server would answer a reader with the write lease that was kept after a close, and then ask for
-    /// both at once.
+    /// Releases a write lease kept after a close. Otherwise the server would grant it to the reader
+    /// too and then recall both at once.
     fn end_idle_lease(&self, file: &Arc<File>) {
         let idle = {
             let state = file.lock();
@@ -207,7 +206,7 @@ impl Content {
         }
     }
 
-    /// Steps the machine of the read lease.
+    /// Steps the state machine of the read lease.
     pub(crate) fn step_reader(&self, file: &Arc<File>, event: Event) {
         let effect = file.lock().readers.step(self.now(), event);
         if file.lock().readers.next_deadline().is_some() {
@@ -235,13 +234,13 @@ impl Content {
         }
     }
 
-    /// Rows I6 and I7: waits for writes in progress, commits, gives the write lease back.
+    /// Rows I6 and I7: waits for writes in progress, commits, and releases the write lease.
     pub(crate) async fn return_lease(&self, file: &Arc<File>) {
         drop(file.gate.write().await);
         loop {
             let Some(held) = file.lock().machine.committable() else { return };
             if let Err(error) = self.collect_stores(file).await {
-                tracing::warn!(path = self.client.metadata.named(file.ino), %error, "stores of a mapping are saved later");
+                tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot collect mapped stores; will commit them later");
             }
             let dirty = file.lock().has_work();
             if !dirty || planted(Fault::LeaseLeftDirty) {
@@ -252,7 +251,7 @@ impl Content {
                 Ok(true) => break,
                 Ok(false) => {}
                 Err(error) => {
-                    // Until it works, or until the server takes the lease by force.
+                    // Retries until it succeeds or the server revokes the lease.
                     tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot commit under a recall");
                     tokio::time::sleep(RETURN_RETRY).await;
                 }
@@ -269,7 +268,7 @@ fn would_block(file: &File) -> FsError {
     FsError::new(Code::WouldBlock, format!("the lease on inode {} is not free", file.ino))
 }
 
-/// A request for the write lease; withdrawn when dropped before it is over.
+/// A request for the write lease, withdrawn if dropped before it completes.
 struct Waiting<'a> {
     content: &'a Content,
     file: &'a Arc<File>,

@@ -1,17 +1,17 @@
-//! File content on this machine: leases, staging, fetching, committing (PROTOCOL 4, 9.4).
+//! The content layer: leases, staging, fetching and committing of file data (PROTOCOL 4, 9.4).
 //!
-//! [`Content`] owns every [`file::File`] and every open handle. What a file may do next is decided
-//! by `dfs_core::inode_state`; this module carries it out. It never answers for metadata: attributes
-//! come from, and replies go to, [`Client`].
+//! [`Content`] owns every [`file::File`] and every open handle. The state machine in
+//! `dfs_core::inode_state` decides a file's next action, and this module executes it. Metadata is
+//! owned by [`Client`], which supplies attributes and receives those in replies.
 //!
-//! | | what it does |
+//! | Module | Purpose |
 //! |---|---|
-//! | [`file`] | one file on this machine: its lease, what is known of its versions, who has it open |
-//! | [`read`], [`write`] | bytes that programs read and write |
-//! | [`commit`] | what was written becomes a version |
-//! | [`kernel`] | what the kernel keeps of a file |
+//! | [`file`] | per-inode state: lease, known versions, open handles |
+//! | [`read`], [`write`] | application reads and writes |
+//! | [`commit`] | turning writes into a new version |
+//! | [`kernel`] | the kernel's page cache and passthrough |
 //!
-//! Locks: see [`file::File`]. The list of files is taken last and held only to look things up.
+//! Lock order: see [`file::File`]. The file list is locked last, and only for lookups.
 
 mod background;
 mod commit;
@@ -47,29 +47,29 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::Semaphore;
 
-/// Files without open handle that are remembered with their extents.
+/// Number of closed files that are remembered with their extents.
 const IDLE_FILES_MAX: usize = 1024;
-/// Leases remembered that were given back before they came.
+/// Number of remembered leases that were released before their grant arrived.
 const DISOWNED_MAX: usize = 256;
 
 /// The content layer of one client.
 pub struct Content {
     /// The rest of the client.
     pub(crate) client: Arc<Client>,
-    /// Local bytes.
+    /// The on-disk cache.
     pub(crate) cache: Arc<Cache>,
-    /// Where unsaved bytes go that cannot be committed.
+    /// The destination of unsaved bytes that cannot be committed.
     pub(crate) recovered: Arc<RecoveryArea>,
     handles: file::handle::Table,
-    /// Uploads ahead of a commit that may be under way at a time.
+    /// Limits the concurrent uploads ahead of commits.
     ahead_slots: Arc<Semaphore>,
     files: Mutex<Files>,
     wakes: Arc<background::Wakes>,
-    /// Taken before any other lock, and for a moment.
+    /// Taken before any other lock, and only briefly.
     prefetch: Mutex<prefetch::Prefetch>,
     passthrough: passthrough::Passthrough,
     preload: preload::Preload,
-    /// What tells the server of files that an earlier daemon made; held by who tells.
+    /// Deferred creates of an earlier daemon. Locked while they are sent.
     left_over: tokio::sync::Mutex<Vec<v1::CommitReq>>,
     me: Weak<Content>,
 }
@@ -77,17 +77,17 @@ pub struct Content {
 #[derive(Debug)]
 struct Files {
     known: HashMap<Ino, Arc<File>>,
-    /// Files that have a lease, unsaved bytes or a promise to look after: `Tick` is for them.
+    /// Files that receive `Tick`, because they have a lease, unsaved bytes or a promise to renew.
     active: BTreeSet<Ino>,
-    /// Files without names that `Tick` is to let go.
+    /// Unlinked files that the next `Tick` drops.
     removed: Vec<Ino>,
-    /// Leases given back last that nobody here had: the answer that gives one may come later still.
+    /// Recently released leases that were unknown here; their grant may still arrive.
     disowned: VecDeque<Fence>,
-    /// What the kernel may have of files that are not `known`.
+    /// The page cache state of files that are not `known`.
     pages: pages::Remembered,
     /// Files whose unsaved bytes are in the recovery area, with the names of the entries there.
     conflicts: HashMap<Ino, String>,
-    /// Number of known files at which the idle ones are looked for.
+    /// Number of known files at which idle ones are dropped.
     sweep_at: usize,
 }
 
@@ -123,11 +123,11 @@ impl Content {
     /// attribute `user.dfs.conflict`).
     pub fn conflict_of(&self, ino: Ino) -> Option<String> {
         let entry = self.files().conflicts.get(&ino).cloned()?;
-        // Somebody may have dealt with it.
+        // The user may have restored or discarded it.
         self.recovered.has(&entry).then_some(entry)
     }
 
-    /// Whether there are writes here that no version holds yet.
+    /// Whether the file has uncommitted writes.
     pub(crate) fn is_written(&self, ino: Ino) -> bool {
         self.find(ino).is_some_and(|file| file.lock().written_at.is_some())
     }
@@ -142,7 +142,7 @@ impl Content {
 
     /// A reference that a task can keep.
     fn arc(&self) -> Arc<Content> {
-        self.me.upgrade().expect("a method runs on a living value")
+        self.me.upgrade().expect("`self` keeps the Arc alive")
     }
 
     fn now(&self) -> BootTime {
@@ -165,7 +165,7 @@ impl Content {
         if let Some(file) = files.known.get(&ino) {
             return Ok(Arc::clone(file));
         }
-        // Nobody uses what the cache has of a file that is not known, or will before the lock is free.
+        // The cached data of an unknown file is unused while this lock is held.
         working.begin_with(ver, size)?;
         let file = Arc::new(File::new(working, None));
         file.lock().pages = files.pages.take(ino, ver);
@@ -174,12 +174,12 @@ impl Content {
         Ok(file)
     }
 
-    /// Steps the machine of a file's write lease and carries out what it says.
+    /// Steps the state machine of a file's write lease and executes its effect.
     fn step(&self, file: &Arc<File>, event: Event) {
         self.step_locked(file, &mut file.lock(), event);
     }
 
-    /// As [`step`](Content::step), by a caller who looks at the state in the same moment.
+    /// Like [`step`](Content::step), for a caller that holds the state lock.
     fn step_locked(&self, file: &Arc<File>, state: &mut State, event: Event) {
         let was_dirty = state.machine.is_dirty();
         let had_lock = state.machine.is_locked() && state.machine.writable().is_some();
@@ -203,7 +203,7 @@ impl Content {
         }
     }
 
-    /// Carries out an effect in the background. `Request` is the caller's own business.
+    /// Executes an effect in the background. The caller handles `Request` itself.
     fn carry_out(&self, file: &Arc<File>, effect: Effect) {
         if let Effect::Disown(_, fence) = effect {
             self.files().disowns(fence);
@@ -224,7 +224,7 @@ impl Content {
         self.client.runtime.spawn(task);
     }
 
-    /// Looks after the file's deadlines from now on.
+    /// Adds the file to the periodic deadline checks.
     fn watch(&self, ino: Ino) {
         self.files().active.insert(ino);
         self.wakes.deadlines.end();
@@ -232,7 +232,7 @@ impl Content {
 }
 
 impl Files {
-    /// A lease is given back that nobody here has.
+    /// Records the release of a lease that is not held here.
     fn disowns(&mut self, fence: Fence) {
         if planted(Fault::DisownedLeaseHeld) {
             return;
@@ -243,7 +243,7 @@ impl Files {
         self.disowned.push_back(fence);
     }
 
-    /// Forgets files that nobody uses, if there are many.
+    /// Drops idle files if there are too many.
     fn limit(&mut self) {
         if self.known.len() <= self.sweep_at {
             return;
@@ -262,7 +262,7 @@ impl Files {
             let pages = file.lock().pages;
             self.pages.put(ino, pages);
         }
-        // Those that are in use were looked at in vain: not again before there are half as many more.
+        // To amortize scanning the files in use, wait until the list has grown by half.
         self.sweep_at = self.known.len() + self.known.len().max(IDLE_FILES_MAX) / 2;
     }
 }

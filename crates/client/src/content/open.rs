@@ -57,21 +57,21 @@ impl Content {
             self.outlast_closing(&file).await;
         }
         if flags.read && flags.write && file.lock().is_passed() {
-            // Once a mapping has stored something, older corruption would pass for a store.
+            // Once a mapping has stored something, older corruption would be mistaken for a store.
             let working = Arc::clone(&file.view().working);
             self.off_thread(move || working.check(Range::ALL)).await?;
             self.refill(&file).await?;
-            // What a newer version changes must be known exactly beside stores of a mapping.
+            // The exact changes of a newer version must be distinguishable from mapped stores.
             self.know_extents(&file, &file.view(), Range::ALL).await?;
-            // And by the next daemon, if this one is killed, what its bytes were.
+            // The next daemon needs the checksums too, if this one is killed.
             self.persist().await;
         }
         let flags = if flags.truncate { past_pages(flags) } else { flags };
         Ok(self.opened(counted, who, flags, snapshot))
     }
 
-    /// As [`open`](Content::open) to read a small file, if nothing has to be waited for; none: the file is
-    /// not opened. What fails here that way meets again, and tells.
+    /// The non-blocking path of [`open`](Content::open) for reading a small file. On `None` the
+    /// caller must use `open`, which reports any error.
     pub fn open_now(&self, who: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
         let reads = flags.read && !flags.write && !flags.truncate;
         let config = &self.client.config;
@@ -102,7 +102,7 @@ impl Content {
     ) -> Result<Opened> {
         if let Some(held) = grant {
             let opened = self.open_new(who, attr, held, flags);
-            // Somebody else wanted the file before its maker had the answer.
+            // The lease was recalled before the reply to the create arrived.
             let is_gone = self.files().disowned.contains(&held.fence);
             if let Some(file) = self.find(attr.ino).filter(|_| is_gone) {
                 self.step(&file, Event::Revoked(held.fence));
@@ -116,7 +116,7 @@ impl Content {
         Ok(self.opened_new(counted, who, flags))
     }
 
-    /// Opens a file that nobody else can have opened yet, with its lease.
+    /// Opens a new file that no other client can have opened yet, with its lease.
     pub(super) fn open_new(
         &self,
         who: &Credentials,
@@ -126,7 +126,7 @@ impl Content {
     ) -> Result<Opened> {
         let (file, counted) = self.count_new(attr, flags)?;
         self.own(&file, who, held)?;
-        // Nobody else can have asked for the lease of a file that did not exist.
+        // No other client can have requested the lease of a file that did not exist.
         file.lock().machine.step(self.now(), Event::Wanted);
         self.step(&file, Event::Granted(held));
         Ok(self.opened_new(counted, who, flags))
@@ -139,7 +139,7 @@ impl Content {
         Ok((file, counted))
     }
 
-    /// The file, if it is here or its attributes are: no question is needed before the lease.
+    /// The file, if it or its attributes are cached, so that no request must precede the lease.
     pub(super) fn known(&self, ino: Ino) -> Result<Option<Arc<File>>> {
         if let Some(attr) = self.client.metadata.attr(ino) {
             if attr.kind != Kind::File {
@@ -171,7 +171,8 @@ impl Content {
             let had = file.lock().machine.committable().is_some();
             return match self.lease(file, &attempt).await {
                 Ok(()) => {
-                    // Whether it will write nobody knows yet: until then it yields to who does.
+                    // The handle may never write, so until it does the lease yields to other
+                    // writers.
                     if !had {
                         self.step(file, Event::Rested);
                     }
@@ -190,8 +191,8 @@ impl Content {
         self.lease(file, &ask).await
     }
 
-    /// The version a reader stays on under `reads=snapshot`, with all its extents: the server tells
-    /// those of the current version only.
+    /// The version that a reader stays on under `reads=snapshot`. All extents are fetched now,
+    /// because the server lists only those of the current version.
     async fn snapshot(&self, file: &Arc<File>, flags: OpenFlags) -> Result<Option<Arc<View>>> {
         if self.client.config.reads != Reads::Snapshot || flags.write {
             return Ok(None);
@@ -229,14 +230,14 @@ impl Content {
         self.decide(added)
     }
 
-    /// As [`opened`](Content::opened), for the handle that came with a new file: the server may have to
-    /// be told of the file when it is closed, whatever it was opened for.
+    /// Like [`opened`](Content::opened), for the handle of a new file. Its close may have to send
+    /// the deferred create, whatever the access mode.
     fn opened_new(&self, counted: Counted<'_>, who: &Credentials, flags: OpenFlags) -> Opened {
         Opened { flush: true, ..self.opened(counted, who, past_pages(flags), None) }
     }
 
-    /// An open handle implies a promise or a hold (PROTOCOL 3.6): asks for both if there is no
-    /// promise. One that could not follow a newer version under the lease does so now.
+    /// An open handle needs a callback promise or a hold (PROTOCOL 3.6), so both are requested if
+    /// there is no promise. A file that its lease kept on an old version advances now.
     pub(crate) fn keep_promise(&self, file: &Arc<File>) {
         match self.client.metadata.attr(file.ino) {
             Some(attr) if self.is_current(file, &attr) => {}
@@ -248,10 +249,10 @@ impl Content {
         }
     }
 
-    /// close(2): commits, and tells what became of everything written.
+    /// close(2): commits and reports the outcome of all writes.
     ///
-    /// Errors: why bytes are still unsaved; `Io` if they were put aside; a failure in the background
-    /// that no call has reported yet.
+    /// Errors: the cause of a failed commit; `Io` if the data went to the recovery area; an
+    /// unreported background failure.
     pub async fn flush(&self, fh: u64) -> Result<()> {
         let settled = self.settle(fh, self.aim_of_close(fh)).await.map(drop);
         if let Ok(handle) = self.handles.get(fh) {
@@ -262,10 +263,10 @@ impl Content {
         settled
     }
 
-    /// fsync(2): returns when everything written survives a power loss of the servers. Errors as
-    /// [`flush`](Content::flush), and `Io` if they cannot say so.
+    /// fsync(2): returns when all writes survive a power loss of the servers. Errors as for
+    /// [`flush`](Content::flush), and `Io` if the servers cannot confirm it.
     pub async fn fsync(&self, fh: u64) -> Result<()> {
-        // A commit also flushes all that was changed before it.
+        // A commit also flushes all earlier changes.
         if !self.settle(fh, Aim::Sync).await? {
             self.client.flush().await?;
         }
@@ -283,14 +284,14 @@ impl Content {
         self.handles.get(fh)?.usable(false)
     }
 
-    /// True: that took a commit.
+    /// Commits for a close or fsync. Returns whether a commit was needed.
     async fn settle(&self, fh: u64, aim: Aim) -> Result<bool> {
         let handle = self.handles.get(fh)?;
         if !handle.flags.write && !handle.file.lock().has_work() {
             return Ok(false);
         }
-        // Also when a descriptor is closed the handle may have others, in a child process perhaps: the
-        // guaranteed term goes on until the kernel lets go of the handle.
+        // The handle may have other descriptors, for example in a child process, so the guaranteed
+        // hold time continues until the kernel releases the handle.
         let sent = aim.sent();
         let committed = match self.commit_for(&handle.file, aim).await {
             Err(error) if error.code == Code::Interrupted => return Err(error),
@@ -301,7 +302,7 @@ impl Content {
             Ok(committed) => committed,
         };
         if !committed {
-            // The name of a new file without content.
+            // An empty new file still needs its create.
             self.tell_to_close(&handle.file, sent).await?;
         }
         handle.usable(handle.flags.write)?;
@@ -309,7 +310,7 @@ impl Content {
         Ok(committed)
     }
 
-    /// The last reference to a handle is gone. What mapped pages brought after the last close is
+    /// The last reference to a handle is gone. Mapped pages written after the last close are
     /// committed in the background.
     pub fn release(&self, fh: u64) -> Result<()> {
         let handle = self.handles.remove(fh)?;
@@ -368,7 +369,7 @@ impl Content {
     }
 }
 
-/// Who writes a file from its beginning and does not read it does so past the kernel's pages
+/// A write-only handle that starts from an empty file bypasses the page cache
 /// (`docs/design/kernel.md`).
 fn past_pages(flags: OpenFlags) -> OpenFlags {
     OpenFlags { direct: flags.direct || (flags.write && !flags.read), ..flags }
@@ -388,7 +389,7 @@ fn data_max(flags: OpenFlags) -> u32 {
     if flags.read && !flags.truncate { REPLY_DATA_MAX } else { 0 }
 }
 
-/// A file that is counted as open; not any more when dropped, unless it was kept.
+/// Counts a file as open until this guard is dropped or kept.
 struct Counted<'a> {
     content: &'a Content,
     file: Option<Arc<File>>,
@@ -432,7 +433,7 @@ impl Drop for Counted<'_> {
 }
 
 impl Content {
-    /// The cache may have given a file without open handle up: goes on with an empty one then.
+    /// The cache may have evicted a closed file; in that case continues with an empty one.
     fn reattach(&self, file: &Arc<File>) -> Result<()> {
         let view = file.view();
         let (ver, size) = (view.working.version(), view.working.size());

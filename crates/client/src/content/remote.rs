@@ -1,4 +1,4 @@
-//! What the content layer asks of the servers, in the words of the core.
+//! The content layer's requests to the name server, in `dfs_core` types.
 
 use super::Content;
 use crate::content::file::manifest::Manifest;
@@ -15,23 +15,23 @@ use dfs_proto::call::Reply;
 use dfs_proto::{convert, v1};
 use std::time::Duration;
 
-/// What the server said about a file's content at one moment.
+/// The server's atomic description of a file's data.
 #[derive(Debug)]
 pub(crate) struct Update {
     /// Attributes; version and size are those of the content.
     pub(crate) attr: Attr,
-    /// Extents of a part; none if the version asked about is current.
+    /// The extents of a range; `None` if the cached version is current.
     pub(crate) page: Option<(Range, Vec<Extent>)>,
     /// The whole content.
     pub(crate) data: Option<Bytes>,
-    /// Versions below are of earlier runs of the server than the one that said so.
+    /// Lower versions were created by earlier runs of the server that replied.
     pub(crate) first_version: u64,
 }
 
-/// What a reader wants to know.
+/// The options of a `GetContent` request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted {
-    /// Version that is here already, so that nothing is sent if it is current. 0: none.
+    /// The cached version, or 0. Nothing is sent if it is current.
     pub(crate) have_ver: u64,
     /// Send the bytes of a file up to this size.
     pub(crate) data_max: u32,
@@ -51,7 +51,7 @@ impl Update {
         manifest
     }
 
-    /// Whether the version `here` is to be left for this one: it is older, or was undone.
+    /// Whether this version replaces `here`, which is older or was rolled back.
     pub(crate) fn replaces(&self, here: u64) -> bool {
         let there = self.attr.content_ver;
         there > here || there < here && here < self.first_version
@@ -108,22 +108,22 @@ fn whole(size: u64, (part, extents): &(Range, Vec<Extent>)) -> Option<Bytes> {
     Some(content.into())
 }
 
-/// Taken before a question is sent: what its answer is measured by.
+/// State captured before a request is sent, against which its reply is validated.
 #[derive(Clone, Copy)]
 struct Asking {
     ticket: Asked,
-    /// [`Session::first_version`](crate::session::Session::first_version) of then: the answer comes
-    /// from that run of the server or from a later one.
+    /// [`Session::first_version`](crate::session::Session::first_version) at that time. The reply
+    /// comes from that run of the server or a later one.
     first_version: u64,
 }
 
-/// Calls that need no permission check: the lease or the handle is proof.
+/// Credentials for calls that a lease or an open handle already authorizes.
 pub(crate) fn system() -> Credentials {
     Credentials::root()
 }
 
 impl Content {
-    /// Asks for the current content.
+    /// Requests the current content.
     pub(crate) async fn get_content(
         &self,
         who: &Credentials,
@@ -143,8 +143,8 @@ impl Content {
         self.learn(asked, reply, wanted.from)
     }
 
-    /// Asks for the current contents of small files, with one call: for each, in this order, what the
-    /// server said; it may answer for the first ones only.
+    /// Requests the current content of several small files in one call. The results are in order;
+    /// the server may reply for only a prefix.
     pub(super) async fn get_contents(&self, inos: &[Ino]) -> Result<Vec<Result<Update>>> {
         let asked = self.asking();
         let numbers = inos.iter().map(|ino| ino.0).collect();
@@ -154,7 +154,7 @@ impl Content {
         Ok(reply.contents.into_iter().map(learn).collect())
     }
 
-    /// Asks for a lease; the reply says what it is on.
+    /// Requests a lease. The reply includes the content that it is based on.
     pub(crate) async fn acquire(
         &self,
         who: &Credentials,
@@ -165,7 +165,7 @@ impl Content {
         self.granted(asked, reply)
     }
 
-    /// Asks for a lost lease on the same base.
+    /// Requests a lost lease on the same base.
     pub(crate) async fn ask_rescue(
         &self,
         ino: Ino,
@@ -189,7 +189,7 @@ impl Content {
         Asking { ticket: self.client.metadata.asked(), first_version }
     }
 
-    /// Takes over what an answer says of the inode. `from`: the offset that was asked about.
+    /// Caches the attributes of a reply and decodes it. `from` is the requested offset.
     fn learn(&self, asked: Asking, reply: v1::ContentRep, from: u64) -> Result<Update> {
         let attr = convert::need_attr(reply.attr.clone())?;
         let mark = reply.mark.unwrap_or_default();
@@ -197,14 +197,14 @@ impl Content {
         Update::from_wire(reply, from, asked.first_version, kept)
     }
 
-    /// Gives a grant back that is not held any more; that it is gone already is fine.
+    /// Releases a grant that is no longer used. An already expired grant is not an error.
     pub(crate) async fn disown(&self, ino: Ino, grant: GrantId, fence: Fence) {
         let request = v1::ReleaseReq { caller: None, ino: ino.0, grant: grant.0, fence: fence.0 };
         match self.client.call_about(&[ino], &system(), request).await {
             Ok(_) => {}
             Err(e) if e.code == Code::Fenced => {}
-            // The server takes it by force in the end.
-            Err(error) => tracing::warn!(%ino, %grant, %error, "cannot give a grant back"),
+            // The server eventually revokes it.
+            Err(error) => tracing::warn!(%ino, %grant, %error, "cannot release a grant"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What to tell a name server that restarted (PROTOCOL 2.5).
+//! The state to reclaim after a name server restart (PROTOCOL 2.5).
 
 use super::Content;
 use crate::client::Restated;
@@ -10,7 +10,7 @@ use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
 impl Content {
-    /// Grants held, inodes open, versions pinned and uploads under way.
+    /// Held grants, open inodes, pinned versions and uploads in flight.
     pub(crate) fn restated(&self) -> Restated {
         let files: Vec<Arc<File>> = self.files().known.values().cloned().collect();
         let mut all = Restated::default();

@@ -1,4 +1,4 @@
-//! What is on this machine only, for people who ask.
+//! Reports the work that exists only on this machine.
 
 use super::Content;
 use super::file::State;
@@ -48,7 +48,7 @@ impl Content {
         UnsavedFile { ino: ino.0, path: path.into(), since_ms, ..UnsavedFile::default() }
     }
 
-    /// For how long there has been unsaved work: content has its own clock, attributes that of the server.
+    /// The age of the unsaved work. Data uses the local clock; staged attributes use the server's.
     fn working_since(&self, state: &State) -> Duration {
         let age = |now: Timestamp, then: Timestamp| now.as_nanos() - then.as_nanos();
         let age = match state.view.working.unsaved() {

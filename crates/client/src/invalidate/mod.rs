@@ -1,8 +1,8 @@
-//! What happens to the caches when the server says that something changes (PROTOCOL 5.3).
+//! Applies the server's invalidations to the caches (PROTOCOL 5.3).
 //!
-//! Order: first nothing here knows the old state any more, then the content layer, then the kernel,
-//! and when the kernel has forgotten, the acknowledgement. Runs on the control thread and never
-//! waits: the kernel's own waiting is done by threads of [`KernelCache`](crate::kernel::KernelCache).
+//! The order is: metadata cache, content layer, kernel, and only then the acknowledgement. This
+//! runs on the control thread and never blocks; the threads of
+//! [`KernelCache`](crate::kernel::KernelCache) wait for the kernel.
 
 mod moved;
 
@@ -39,8 +39,8 @@ impl Events for Client {
         if let [ino] = deleted[..]
             && let [entry] = &mut stale.entries[..]
         {
-            // One name and one inode that loses its last name: they belong together, so that those
-            // who watch the file see it go.
+            // One name and one inode that loses its last link belong together. Pairing them lets
+            // inotify watchers see the deletion.
             entry.deleted = Some(ino);
         }
         let ack = self.ack_when_told(untold, given_back, ack);
@@ -64,7 +64,7 @@ impl Events for Client {
             stale,
             self.ack_when_told(self.pending.creates.all(), self.pending.in_flight.under_way(), ack),
         );
-        // Nobody would tell them of newer versions.
+        // Open files would otherwise get no invalidations for newer versions.
         if let Some(hooks) = self.hooks() {
             hooks.resumed();
         }
@@ -158,7 +158,7 @@ impl Events for Client {
 }
 
 impl Client {
-    /// Tells the content layer of one change and notes its answer in the acknowledgement.
+    /// Passes one change to the content layer and adds its response to the acknowledgement.
     fn tell_content(&self, what: What, ack: &mut v1::Ack, deleted: &mut Vec<Ino>) {
         let Some(hooks) = self.hooks() else { return };
         let ino = match what {
@@ -186,8 +186,8 @@ impl Client {
         }
     }
 
-    /// The acknowledgement, unless the server must first hear of these files, or of removals in these
-    /// directories; then it follows that.
+    /// Returns the acknowledgement, unless these deferred creates or removals in these directories
+    /// must reach the server first. In that case it is sent afterwards.
     fn ack_when_told(
         &self,
         files: Vec<Arc<PendingCreate>>,
@@ -213,8 +213,8 @@ impl Client {
         None
     }
 
-    /// Makes the kernel forget, then acknowledges. Calls that concern nothing the kernel can have
-    /// are left out (rule 3). Attributes are gone too when `forget_entries` says that it is done.
+    /// Invalidates the kernel's caches, then acknowledges. Skips what the kernel cannot have cached
+    /// (rule 3). The completion of `forget_entries` also covers the attributes.
     pub(crate) fn forget_in_kernel(&self, stale: Stale, ack: Option<v1::Ack>) {
         let nothing = stale.is_empty();
         for ino in stale.attrs {
@@ -237,7 +237,8 @@ impl Client {
         self.kernel.forget_entries(stale.entries, stale.listings, Box::new(done));
     }
 
-    /// Gives promises up: the kernel first, then those inodes that must stay alive, then the server.
+    /// Releases callback promises: invalidates the kernel, holds open inodes, then tells the
+    /// server.
     fn give_up(&self, given_up: GivenUp, ack: Option<v1::Ack>) {
         let GivenUp { attrs, dirs, stale } = given_up;
         let nothing = stale.is_empty();
@@ -257,7 +258,7 @@ impl Client {
         self.kernel.forget_entries(stale.entries, stale.listings, Box::new(done));
     }
 
-    /// Makes the kernel forget what a change made here touched, because nobody knows its outcome.
+    /// Invalidates in the kernel what a local change with an unknown outcome touched.
     pub(crate) fn tell_kernel(&self, touched: &[Key]) {
         let mut entries = Vec::new();
         for key in touched {

@@ -1,9 +1,9 @@
-//! Directories that others move while somebody works in them here.
+//! Tracks directories that another client moves while a local process works in them.
 //!
-//! The kernel finds out where a directory is when its new name is looked up. Until then getcwd(2) tells who
-//! works in it, or below, the old path, and fails once the old name was looked for. So the new name is looked
-//! up as soon as the server has it. The server asks for that: behind the move it pushes a change of no name,
-//! whose answer the mover waits for.
+//! The kernel learns a directory's new location only by looking up its new name. Until then
+//! getcwd(2) in or below it returns the old path, and fails once the old name has been looked up.
+//! So the new name is looked up as soon as the server has it. After the move, the server sends an
+//! invalidation without names, and the moving client waits for its acknowledgement.
 
 use crate::client::Client;
 use crate::metadata::{Stale, Target};
@@ -18,17 +18,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest time that a mover waits: whoever looks up a path may be in the way of a program that waits.
+/// Maximum delay of the moving client, because the lookup may be blocked by a waiting program.
 const FOLLOWED: Duration = Duration::from_millis(50);
 
-/// Whether a push asks that moved directories were looked up.
+/// Whether an invalidation waits for the lookup of moved directories.
 pub(super) fn is_behind_a_move(push: &v1::Inval) -> bool {
     let no_names = |what: &What| matches!(what, What::DirNames(dir) if dir.names.is_empty());
     push.items.iter().filter_map(|item| item.what.as_ref()).all(no_names)
 }
 
 impl Client {
-    /// Makes the kernel forget, then acknowledges, as soon as moved directories were looked up.
+    /// Invalidates the kernel and acknowledges, once moved directories were looked up.
     pub(super) fn ack_when_followed(self: &Arc<Self>, stale: Stale, ack: Option<v1::Ack>) {
         let client = Arc::clone(self);
         self.runtime.spawn(async move {
@@ -39,7 +39,7 @@ impl Client {
         });
     }
 
-    /// Has the kernel look where these directories are from now on. `names`: those that are about to change.
+    /// Makes the kernel look up the new paths of `dirs`. `names` are the names about to change.
     pub(super) fn follow_moved(self: &Arc<Self>, dirs: Vec<Ino>, names: &[(Ino, Name)]) {
         for dir in dirs {
             let (client, names) = (Arc::clone(self), names.to_vec());
@@ -48,17 +48,17 @@ impl Client {
                 match client.way_from(dir, &names).await {
                     Ok(path) => client.kernel.look_up(path, Box::new(move || drop(under_way))),
                     Err(error) => {
-                        tracing::debug!(%dir, %error, "a moved directory is not looked up")
+                        tracing::debug!(%dir, %error, "cannot look up a moved directory")
                     }
                 }
             });
         }
     }
 
-    /// The way to a directory when the change is over that was pushed.
+    /// The path of a directory after the announced change has completed.
     async fn way_from(&self, dir: Ino, names: &[(Ino, Name)]) -> Result<PathBuf> {
         let old = (self.metadata.last_dir(dir), self.metadata.last_name(dir));
-        // A change of nothing waits for its turn, as every other one.
+        // An empty change queues behind the move like any other change.
         let set = Some(v1::SetAttr::default());
         let request = v1::SetAttrReq { ino: dir.0, set, ..Default::default() };
         let reply = self.rpc.call(&Credentials::root(), request).await?;
@@ -73,13 +73,13 @@ impl Client {
         Ok(self.way_to(above).await?.join(OsStr::from_bytes(name.as_bytes())))
     }
 
-    /// The way to a directory from the root of this mount on.
+    /// The path of a directory relative to the root of this mount.
     async fn way_to(&self, dir: Ino) -> Result<PathBuf> {
         let (mut at, mut names) = (dir, Vec::new());
         while at != self.metadata.root() {
             let above = self.attr(at).await?.parent;
             if above == at {
-                return Err(FsError::new(Code::NotFound, "it is outside of this mount"));
+                return Err(FsError::new(Code::NotFound, "the directory is outside this mount"));
             }
             names.push(self.name_in(above, at).await?);
             at = above;
@@ -103,6 +103,6 @@ impl Client {
                 break;
             }
         }
-        Err(FsError::new(Code::NotFound, format!("directory {above} does not name it")))
+        Err(FsError::new(Code::NotFound, format!("directory {above} has no entry for it")))
     }
 }

@@ -1,4 +1,4 @@
-//! What is known and promised, and what the kernel may still believe. Pure: no clock, no locks.
+//! The metadata cache's state, including what the kernel may have cached. No clock and no locks.
 
 use super::listing::{Edit, LISTING_MAX, Listing};
 use super::recent::Recent;
@@ -11,11 +11,11 @@ use lru::LruCache;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// Longer listings are dropped when a name goes here: to look for it costs more than to ask again.
+/// A local removal drops a longer listing, since searching it costs more than fetching it again.
 const SEARCHED_MAX: usize = 4096;
 
-/// An inode under promise. `attr` is missing after a change made here whose outcome is not known in
-/// full; what the kernel was told must still be remembered then.
+/// An inode under a callback promise. `attr` is missing after a local change with a partly unknown
+/// outcome; the kernel's cache time must still be remembered then.
 #[derive(Default)]
 pub(super) struct Node {
     pub(super) attr: Option<Attr>,
@@ -23,7 +23,7 @@ pub(super) struct Node {
     pub(super) kernel_until: BootTime,
     /// Another client appends to it.
     pub(super) appended: bool,
-    /// While this delegation lasts: the directory that all its names were in.
+    /// The directory that contains all its names, valid while this delegation lasts.
     pub(super) home: Option<(Ino, Delegation)>,
 }
 
@@ -42,33 +42,33 @@ pub(super) struct Dir {
     pub(super) listing: Option<Listing>,
     /// The kernel may have a listing.
     pub(super) in_kernel: bool,
-    /// Nobody else knows anything of it.
+    /// The directory is delegated: no other client has anything of it cached.
     pub(super) delegated: Option<Delegation>,
 }
 
 impl Dir {
-    /// What it costs against the bound on names.
+    /// Its cost against the limit on cached names.
     pub(super) fn weight(&self) -> usize {
         self.names.len() + self.listing.as_ref().map_or(0, |l| l.items.len())
     }
 }
 
-/// See the module.
+/// Attributes and names cached under callback promises, in LRU order.
 pub(super) struct Cache {
     pub(super) nodes: LruCache<Ino, Node>,
     pub(super) dirs: LruCache<Ino, Dir>,
-    /// Both as they were when all promises became void.
+    /// `nodes` and `dirs` as they were when all promises were last dropped.
     pub(super) before: Option<(LruCache<Ino, Node>, LruCache<Ino, Dir>)>,
     /// Sum of the weights of `dirs`.
     pub(super) weight: usize,
     pub(super) recent: Recent,
     pub(super) era: u64,
-    /// Keys that a change made here touches while it runs.
+    /// Keys touched by running local changes.
     changing: HashMap<Key, usize>,
-    /// What the server has not heard of.
+    /// Local changes that the server has not seen yet.
     pub(super) untold: Untold,
-    /// Promises given up, until the server is known to have heard of it: a reply that crossed the
-    /// message on the wire carries a promise the server is about to drop.
+    /// Released promises, until the server confirms the release. A reply that crosses it on the
+    /// wire carries a promise that the server is about to drop.
     pub(super) leaving: HashSet<Key>,
 }
 
@@ -87,7 +87,7 @@ impl Cache {
         }
     }
 
-    // Questions.
+    // Lookups.
 
     pub(super) fn hidden(&self, key: &Key) -> bool {
         !self.changing.is_empty() && self.changing.contains_key(key)
@@ -123,7 +123,7 @@ impl Cache {
 
     /// See [`Metadata::relied_on`](super::Metadata::relied_on).
     pub(super) fn relied_on(&self) -> (Vec<Ino>, Vec<Ino>) {
-        // Of what is private to a delegated directory its promise speaks.
+        // The promise of a delegated directory covers the inodes private to it.
         let private =
             |ino, node: &Node| node.home.is_some_and(|(dir, _)| self.is_private(dir, ino));
         let known = self.nodes.iter().filter(|(_, node)| node.attr.is_some());
@@ -133,7 +133,7 @@ impl Cache {
         (attrs.collect(), dirs.map(|(ino, _)| *ino).collect())
     }
 
-    /// What a name led to when the kernel was told of it last, whatever became of the promise.
+    /// The target of a name as last reported to the kernel, even if the promise has ended.
     pub(super) fn last_lent(&self, dir: Ino, name: &Name) -> Option<Attr> {
         let lent = |nodes: &LruCache<Ino, Node>, dirs: &LruCache<Ino, Dir>| {
             let entry = dirs.peek(&dir)?.names.get(name)?;
@@ -252,7 +252,7 @@ impl Cache {
         }
     }
 
-    // Changes made here.
+    // Local changes.
 
     pub(super) fn begin(&mut self, keys: &[Key]) {
         for key in keys {
@@ -270,8 +270,8 @@ impl Cache {
         }
     }
 
-    /// A read that was answered before a change made here is void, like after a push; one answered
-    /// at the very number of the change has seen it.
+    /// Invalidates replies older than a local change, as an invalidation would. A reply with the
+    /// change's own sequence number includes it.
     pub(super) fn changed_here(&mut self, key: Key, as_of: Seq) {
         self.recent.raise(key, Seq(as_of.0.saturating_sub(1)));
     }
@@ -294,8 +294,8 @@ impl Cache {
         }
     }
 
-    /// The directory of a name changed here. An earlier promise of its attributes stays (PROTOCOL
-    /// H8), also where the reply gives none.
+    /// Stores the attributes of a directory whose names changed locally. An earlier promise stays
+    /// (PROTOCOL H8) even if the reply grants none.
     pub(super) fn own_dir(&mut self, asked: Asked, as_of: Seq, promised: bool, attr: Attr) {
         let known = self.nodes.peek(&attr.ino).is_some_and(|node| node.attr.is_some());
         self.own_attr(asked, as_of, promised || known, attr);
@@ -325,7 +325,7 @@ impl Cache {
         self.edit_listing(allowed, dir, dir_ver, edit);
     }
 
-    /// Shows a change in a listing, if that is allowed; else there is none any more.
+    /// Applies a change to a listing if `allowed`; otherwise drops the listing.
     pub(super) fn edit_listing(&mut self, allowed: bool, dir: Ino, dir_ver: u64, edit: &Edit) {
         let Some(known) = self.dirs.get_mut(&dir) else { return };
         self.weight -= known.weight();
@@ -338,7 +338,7 @@ impl Cache {
         self.weight += known.weight();
     }
 
-    /// Forgets what is known of a key, but neither the promise nor what the kernel was told.
+    /// Drops the cached value of a key, but keeps the promise and the kernel's cache time.
     pub(super) fn forget(&mut self, key: &Key) {
         match key {
             Key::Attr(ino) => {
@@ -368,7 +368,7 @@ impl Cache {
         }
     }
 
-    // Pushes.
+    // Invalidations.
 
     /// Attributes of `ino` change at `seq`; the promise is used up.
     pub(super) fn push_attr(&mut self, ino: Ino, seq: Seq, now: BootTime, stale: &mut Stale) {
@@ -413,14 +413,14 @@ impl Cache {
         known.names.iter().for_each(|(name, entry)| stale.entry(dir, name, entry, now));
     }
 
-    /// Everything promised up to `seq` is void. Tells what the kernel may believe after `now`.
+    /// Drops all promises up to `seq`. Returns what the kernel may still cache after `now`.
     pub(super) fn push_all(&mut self, seq: Seq, now: BootTime) -> Stale {
         self.recent.raise_floor(seq);
         self.clear(now)
     }
 
-    /// All promises are void, also those of replies still on their way. What changed before matters only
-    /// to those, and the server may be another one that counts from less.
+    /// Drops all promises, including those in replies in flight. The history of changes is reset
+    /// too: only those replies needed it, and a new server may use lower sequence numbers.
     pub(super) fn next_era(&mut self, now: BootTime) -> Stale {
         self.era += 1;
         self.recent = Recent::default();
@@ -441,7 +441,7 @@ impl Cache {
 
     // Bounds.
 
-    /// Gives up the least used inode and the least used directory, if there are more than so many.
+    /// Releases the least recently used inode and directory if their limits are exceeded.
     pub(super) fn give_up(
         &mut self,
         nodes: usize,
@@ -460,7 +460,7 @@ impl Cache {
             && let Some((&dir, _)) = self.dirs.peek_lru()
         {
             if self.untold.dirs.contains_key(&dir) {
-                // The server must hear first.
+                // Its pending changes must reach the server first.
                 self.dirs.promote(&dir);
                 return;
             }

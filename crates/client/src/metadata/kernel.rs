@@ -1,4 +1,4 @@
-//! What the kernel was told, how long it may believe it, and what it must forget.
+//! Tracks what the kernel has cached, for how long, and what it must invalidate.
 
 use super::cache::{Cache, Entry, Node};
 use super::{Key, Metadata, Stale, Target};
@@ -48,8 +48,8 @@ impl Cache {
         true
     }
 
-    /// The kernel has moved a name by itself: it believes it as long as it believed the old one, `until` at
-    /// the latest. False: nobody would tell it of the next change.
+    /// The kernel renamed an entry itself and caches it with the old TTL, at most `until`. Returns
+    /// false if no invalidation would announce the next change.
     pub(in crate::metadata) fn moved_in_kernel(
         &mut self,
         dir: Ino,
@@ -65,7 +65,7 @@ impl Cache {
         is_known
     }
 
-    /// Everything the kernel may still believe after `now`.
+    /// Everything the kernel may still have cached after `now`.
     pub(in crate::metadata) fn believed(&self, now: BootTime) -> Stale {
         let mut stale = Stale::default();
         let nodes = self.nodes.iter().filter(|(_, node)| node.kernel_until > now);
@@ -80,13 +80,13 @@ impl Cache {
 }
 
 impl Metadata {
-    /// What a name led to when the kernel was told of it last.
+    /// The target of a name as last reported to the kernel.
     pub fn told_name(&self, dir: Ino, name: &Name) -> Option<Attr> {
         self.cache().last_lent(dir, name)
     }
 
-    /// Directories that the kernel knows by a name that is about to change elsewhere, and that stay; and all
-    /// names that are about to change.
+    /// Returns the surviving directories that the kernel knows by a name that another client is
+    /// about to change, and all names about to change.
     pub fn told_directories(&self, push: &v1::Inval) -> (Vec<Ino>, Vec<(Ino, Name)>) {
         let cache = self.cache();
         let (mut all, mut removed) = (Vec::new(), Vec::new());
@@ -137,9 +137,9 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    /// The kernel moves a name with the lifetime that the old one had, and asks nobody.
+    /// The kernel renames an entry without a lookup and keeps its old TTL.
     #[test]
-    fn regression_renamed_name_is_forgotten_by_the_kernel_when_it_changes_elsewhere() {
+    fn regression_renamed_entry_is_invalidated_when_it_changes_elsewhere() {
         let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::ZERO)));
         let (asked, dir, ttl) = (metadata.asked(), Ino(5), Duration::from_secs(10));
         let push = |seq| {
@@ -149,13 +149,13 @@ mod tests {
         };
         metadata.store_name(asked, &promised(1), dir, &name(1), Target::Present(Ino(7)));
         assert!(push(2).is_empty(), "the kernel never asked for it");
-        assert!(!metadata.moved_in_kernel(dir, &name(1), ttl), "nobody knows what it is now");
+        assert!(!metadata.moved_in_kernel(dir, &name(1), ttl), "the name is not cached");
         metadata.store_name(asked, &promised(3), dir, &name(1), Target::Present(Ino(8)));
         assert!(metadata.moved_in_kernel(dir, &name(1), ttl));
         assert_eq!(push(4).entries.len(), 1);
     }
 
-    /// Of a directory that is busy the kernel may keep no names, but has what they lead to.
+    /// The kernel may cache no names of a busy directory, but it still holds their inodes.
     #[test]
     fn regression_directory_is_known_by_a_name_without_a_lifetime() {
         let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::from_secs(100))));
@@ -168,6 +168,6 @@ mod tests {
         assert!(metadata.told_directories(&push).0.is_empty(), "the kernel never asked for it");
         assert!(metadata.lend_name(dir, &name(1), Target::Present(inside), Duration::ZERO));
         assert_eq!(metadata.told_directories(&push).0, [inside]);
-        assert!(metadata.push(&push).is_empty(), "there is nothing to forget");
+        assert!(metadata.push(&push).is_empty(), "nothing to invalidate");
     }
 }

@@ -1,4 +1,4 @@
-//! A complete listing of a directory as of one moment.
+//! An atomic snapshot of a complete directory listing.
 
 use dfs_core::Ino;
 use dfs_core::attr::Kind;
@@ -18,11 +18,11 @@ pub const LISTING_MAX: usize = 65_536;
 pub struct Item {
     /// The name.
     pub name: Name,
-    /// What it names.
+    /// The inode it names.
     pub ino: Ino,
-    /// Kind of that.
+    /// The type of that inode.
     pub kind: Kind,
-    /// Position: a listing goes on after it.
+    /// The position after which a listing resumes.
     pub cookie: u64,
 }
 
@@ -33,11 +33,11 @@ pub struct Listing {
     pub dir_ver: u64,
     /// Names in order of their cookies.
     pub items: Arc<Vec<Item>>,
-    /// No other listing has this number, be it of the same version.
+    /// Unique ID, which differs even between listings of the same version.
     pub id: u64,
 }
 
-/// How a change made here shows in a listing.
+/// The effect of a local change on a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
     /// A new name.
@@ -51,7 +51,7 @@ pub enum Edit {
 }
 
 impl Listing {
-    /// A listing of its own.
+    /// A listing with a new ID.
     pub fn new(dir_ver: u64, items: Arc<Vec<Item>>) -> Listing {
         static LAST: AtomicU64 = AtomicU64::new(0);
         Listing { dir_ver, items, id: LAST.fetch_add(1, Ordering::Relaxed) + 1 }

@@ -7,7 +7,7 @@ use dfs_core::{Code, Ino};
 use std::sync::Arc;
 
 impl Content {
-    /// Does in the background what is left to do for a file that was closed.
+    /// Starts the background cleanup of a closed file.
     pub(crate) fn look_after_closed(&self, file: &Arc<File>) {
         let (idle, unsaved) = {
             let state = file.lock();
@@ -19,12 +19,13 @@ impl Content {
         }
     }
 
-    /// After a close: commits what is left, and lets an inode without names go.
+    /// After a close: commits the remaining work, or drops an unlinked inode.
     async fn closed(&self, file: &Arc<File>, unsaved: bool) {
         if self.buried(file).await {
             return;
         }
-        // What a writer that came since has half written is not ours to publish.
+        // A writer that opened the file since may be halfway through; its data must not be
+        // published.
         if unsaved && file.lock().machine.writers() == 0 {
             self.commit_in_background(file).await;
         }
@@ -42,7 +43,7 @@ impl Content {
         }
     }
 
-    /// Whether it is known without asking that the inode has names; nearly always it is.
+    /// Whether the cache shows that the inode is linked, which is nearly always the case.
     fn has_names(&self, ino: Ino) -> bool {
         let attr = self.client.metadata.attr(ino);
         !self.client.ttl().is_zero() && attr.is_some_and(|attr| attr.nlink > 0)
@@ -55,7 +56,7 @@ impl Content {
         }
     }
 
-    /// Lets a file go that has no name and is not open. False: it has, or is.
+    /// Drops a file that is unlinked and not open. Returns whether it did.
     pub(crate) async fn buried(&self, file: &Arc<File>) -> bool {
         let is_open = || file.lock().open > 0;
         if is_open() || !self.is_orphan(file.ino).await || is_open() {
@@ -65,8 +66,8 @@ impl Content {
         true
     }
 
-    /// Lets files go whose last name was removed. What is open or unsaved ends at its close or commit; what
-    /// has a name after all is fetched again.
+    /// Drops files whose last name was removed. Open or unsaved ones are dropped at their close or
+    /// commit. A file that turns out to be linked is fetched again.
     pub(crate) async fn let_go(&self, removed: Vec<Ino>) {
         for ino in removed {
             match self.find(ino) {
@@ -88,7 +89,7 @@ impl Content {
         }
     }
 
-    /// Forgets an inode that nobody can open any more, unsaved bytes included.
+    /// Drops an inode that can no longer be opened, including its unsaved bytes.
     async fn bury(&self, file: &Arc<File>) {
         let (held, pages) = {
             let state = file.lock();
@@ -97,7 +98,7 @@ impl Content {
         {
             let mut files = self.files();
             files.known.remove(&file.ino);
-            // A server that dies between the news and the removal has the file still.
+            // A server that crashes between the invalidation and the removal still has the file.
             if !planted(Fault::PagesOfRemovedKept) {
                 files.pages.put(file.ino, pages);
             }

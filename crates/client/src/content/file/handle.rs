@@ -1,4 +1,4 @@
-//! Open files.
+//! Open file handles.
 
 use super::view::View;
 use crate::content::file::File;
@@ -12,13 +12,13 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Smallest step of reading ahead.
+/// Minimum read-ahead window.
 const AHEAD_MIN: u64 = 256 * 1024;
-/// Largest distance that is read ahead.
+/// Maximum read-ahead window.
 const AHEAD_MAX: u64 = 32 * 1024 * 1024;
-/// What lies so far behind a reader it has done with.
+/// Distance behind a sequential reader at which pages are dropped.
 const BEHIND: u64 = 8 * 1024 * 1024;
-/// It is told of so many bytes at a time.
+/// Granularity of dropping those pages.
 const BEHIND_STEP: u64 = 4 * 1024 * 1024;
 
 /// One open file.
@@ -28,11 +28,11 @@ pub(crate) struct Handle {
     pub(crate) file: Arc<File>,
     /// How it was opened.
     pub(crate) flags: OpenFlags,
-    /// Who opened it.
+    /// The credentials of the opener.
     pub(crate) who: Credentials,
     /// The version a handle with `reads=snapshot` stays on.
     pub(crate) snapshot: Option<Arc<View>>,
-    /// `losses`, `lock_losses` and `lock_breaks` of the file at open: a later one fails the handle.
+    /// The file's `losses`, `lock_losses` and `lock_breaks` at open. An increase fails the handle.
     born: (u64, u64, u64),
     recent: Mutex<Recent>,
 }
@@ -41,10 +41,10 @@ pub(crate) struct Handle {
 struct Recent {
     /// Failures of the file this handle has reported.
     reported: u64,
-    /// Where a sequential reader goes on, and how much it has read so.
+    /// The next offset of a sequential reader, and the length of its run.
     next: u64,
     run: u64,
-    /// The end of what was read, but for a jump; and up to where it was told as left behind.
+    /// The furthest offset read since the last seek, and the end of the range already dropped.
     front: u64,
     left: u64,
 }
@@ -64,7 +64,7 @@ impl Handle {
         Handle { file, flags, who, snapshot, born, recent: Mutex::new(recent) }
     }
 
-    /// What it is for, as far as that decides how the kernel opens it.
+    /// The kind of access, which determines how the kernel opens the handle.
     pub(crate) fn kind(&self) -> OpenKind {
         if self.flags.append || self.flags.direct || self.snapshot.is_some() {
             OpenKind::Direct
@@ -80,8 +80,8 @@ impl Handle {
         self.snapshot.clone().unwrap_or_else(|| self.file.view())
     }
 
-    /// What the pages show that the kernel asks for through this handle. All handles share them: those of a
-    /// mapping show the version it stays on only as long as nobody reads the newest one through them.
+    /// The view that fills the page cache through this handle. All handles share the pages, so a
+    /// mapping sees its snapshot only while no handle reads the newest version through them.
     pub(crate) fn view_of_pages(&self) -> Arc<View> {
         self.file.gave_pages.store(true, Ordering::SeqCst);
         let mut state = self.file.lock();
@@ -96,8 +96,8 @@ impl Handle {
         }
     }
 
-    /// Fails with `Io` for good if record locks of the owner were lost (PROTOCOL 2.3 step 7), or if
-    /// this handle wrote bytes that had to be put aside (9.4).
+    /// Fails permanently with `Io` if the owner's record locks were lost (PROTOCOL 2.3 step 7), or
+    /// if this handle's writes were moved to the recovery area (9.4).
     pub(crate) fn usable(&self, to_write: bool) -> Result<()> {
         let state = self.file.lock();
         let ino = self.file.ino;
@@ -116,8 +116,8 @@ impl Handle {
         Ok(())
     }
 
-    /// A failed commit that this handle has not reported yet. Each handle hears of it once, as
-    /// fsync(2) has it.
+    /// Returns a commit failure that this handle has not reported. As with fsync(2), each handle
+    /// reports it once.
     pub(crate) fn unreported(&self) -> Result<()> {
         let state = self.file.lock();
         let mut recent = self.recent();
@@ -131,7 +131,7 @@ impl Handle {
         }
     }
 
-    /// This handle has heard of every failure so far.
+    /// Marks all failures so far as reported by this handle.
     pub(crate) fn reported(&self) {
         let failures = self.file.lock().failures;
         self.recent().reported = failures;
@@ -142,15 +142,15 @@ impl Handle {
         self.recent().ahead(off, end)
     }
 
-    /// What a reader from front to back is done with, after a read from `off` to `end`: each byte once,
-    /// so not again of one that starts over.
+    /// The range that a sequential reader has left behind after a read from `off` to `end`. Each
+    /// byte is returned once, even if the reader starts over.
     pub(crate) fn leaves_behind(&self, off: u64, end: u64) -> Option<Range> {
         let mut recent = self.recent();
         if recent.front.abs_diff(off) > BEHIND {
             recent.front = end;
             recent.left = recent.left.max(off);
         }
-        // Reads under way at the same time come in any order.
+        // Concurrent reads arrive in any order.
         recent.front = recent.front.max(end);
         let stop = recent.front.saturating_sub(BEHIND) / BEHIND_STEP * BEHIND_STEP;
         let left = Range::new(recent.left, stop);
@@ -164,10 +164,10 @@ impl Handle {
 }
 
 impl Recent {
-    /// Nothing unless the reader is sequential, else twice as far as it has come so.
+    /// Zero unless the reader is sequential; then twice the length of its run.
     fn ahead(&mut self, off: u64, end: u64) -> u64 {
         let len = end - off;
-        // Of the requests of a sequential reader some are under way at a time, and come in any order.
+        // A sequential reader has several requests in flight, which arrive in any order.
         let slack = if self.run > 0 { 2 * len } else { 0 };
         let goes_on = off.abs_diff(self.next) <= slack;
         if goes_on && end <= self.next {
@@ -179,7 +179,7 @@ impl Recent {
     }
 }
 
-/// All open files by number. Numbers are not used again.
+/// The open handles by number. Numbers are never reused.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     open: Mutex<HashMap<u64, Arc<Handle>>>,
@@ -187,7 +187,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Adds a handle; answers it with its number.
+    /// Adds a handle and returns it with its number.
     pub(crate) fn add(&self, handle: Handle) -> (u64, Arc<Handle>) {
         let fh = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         let handle = Arc::new(handle);
@@ -201,7 +201,7 @@ impl Table {
         handle.ok_or_else(|| FsError::new(Code::BadHandle, format!("handle {fh} is not open")))
     }
 
-    /// Takes a handle out; `BadHandle` if there is none.
+    /// Removes a handle; `BadHandle` if there is none.
     pub(crate) fn remove(&self, fh: u64) -> Result<Arc<Handle>> {
         let handle = self.lock().remove(&fh);
         handle.ok_or_else(|| FsError::new(Code::BadHandle, format!("handle {fh} is not open")))
@@ -233,29 +233,29 @@ mod tests {
 
     const MIB: u64 = 1024 * 1024;
 
-    /// How far is read ahead after reads of so many bytes at such offsets, counted in them.
+    /// The read-ahead windows after reads of `len` bytes at `offsets`, in units of `len`.
     fn ahead<const N: usize>(len: u64, offsets: [u64; N]) -> [u64; N] {
         let mut recent = Recent::default();
         offsets.map(|off| recent.ahead(off * len, (off + 1) * len))
     }
 
     #[test]
-    fn reading_ahead_goes_twice_as_far_as_was_read_in_a_row() {
+    fn read_ahead_window_is_twice_the_sequential_run() {
         assert_eq!(ahead(MIB, [0, 1, 2]), [2 * MIB, 4 * MIB, 6 * MIB]);
         assert_eq!(ahead(MIB, std::array::from_fn::<_, 40, _>(|n| n as u64))[39], AHEAD_MAX);
         assert_eq!(ahead(4096, [0, 1]), [AHEAD_MIN, AHEAD_MIN]);
-        assert_eq!(ahead(4096, [7, 8, 9]), [0, AHEAD_MIN, AHEAD_MIN], "begins where it will");
+        assert_eq!(ahead(4096, [7, 8, 9]), [0, AHEAD_MIN, AHEAD_MIN], "a run starts at any offset");
         assert_eq!(Recent::default().ahead(0, 0), 0, "an empty file");
     }
 
     #[test]
-    fn reading_ahead_goes_on_when_requests_change_places() {
+    fn read_ahead_tolerates_reordered_requests() {
         let ahead = ahead(MIB, [0, 1, 3, 2, 4, 5]);
         assert_eq!(ahead, [2, 4, 6, 0, 8, 10].map(|mib| mib * MIB));
     }
 
     #[test]
-    fn reading_ahead_ends_with_the_row() {
+    fn read_ahead_stops_on_random_access() {
         assert_eq!(ahead(MIB, [0, 1, 9, 30, 3]), [2 * MIB, 4 * MIB, 0, 0, 0]);
         assert_eq!(ahead(MIB, [0, 1, 9, 10]), [2 * MIB, 4 * MIB, 0, 2 * MIB]);
         let back = ahead(4096, [9, 8, 7, 6, 5]);

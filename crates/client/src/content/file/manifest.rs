@@ -10,7 +10,7 @@ const COMMITTED_INLINE_MAX: u64 = 256 * 1024;
 /// Approximate memory of one extent without its bytes.
 const EXTENT_BYTES: u64 = 128;
 
-/// Extents of one version of a file, as far as they were asked for.
+/// The extents of one version of a file, as far as they were fetched.
 #[derive(Clone, Debug)]
 pub(crate) struct Manifest {
     ver: u64,
@@ -53,7 +53,7 @@ impl Manifest {
         self.size
     }
 
-    /// Takes in what a reply says about `part`.
+    /// Records the extents that a reply lists for `part`.
     pub(crate) fn learn(&mut self, part: Range, extents: Vec<Extent>) {
         self.clear(part);
         for extent in extents {
@@ -65,7 +65,7 @@ impl Manifest {
         self.known.insert(part);
     }
 
-    /// The first part of `r` that must be asked for.
+    /// The first part of `r` whose extents are unknown.
     pub(crate) fn unknown(&self, r: Range) -> Option<Range> {
         self.known.gaps(r.intersect(Range::new(0, self.size))).first().copied()
     }
@@ -91,8 +91,8 @@ impl Manifest {
         sources
     }
 
-    /// The manifest of version `ver`, made from this one by a commit: what lay behind `min_size`
-    /// is gone, then `changes` replace what was there. Inline parts may become unknown.
+    /// Applies a commit that creates version `ver`: truncates to `min_size`, then applies
+    /// `changes`. Inline parts may become unknown.
     pub(crate) fn commit(&mut self, ver: u64, min_size: u64, size: u64, changes: &[Extent]) {
         let behind = Range::new(min_size, u64::MAX);
         self.clear(behind);
@@ -142,7 +142,7 @@ impl Manifest {
         same
     }
 
-    /// Takes the extents inside `r` out, cutting those that reach out of it.
+    /// Removes the extents inside `r`, trimming those that overlap its ends.
     fn clear(&mut self, r: Range) {
         let hit: Vec<u64> = self.overlapping(r).map(|extent| extent.range.start).collect();
         for start in hit {
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_names_the_first_part_to_ask_for() {
+    fn unknown_returns_the_first_range_without_extents() {
         let mut manifest = Manifest::new(1, 100);
         manifest.learn(Range::new(0, 40), Vec::new());
         assert_eq!(manifest.unknown(Range::new(10, 60)), Some(Range::new(40, 60)));

@@ -1,4 +1,4 @@
-//! The content of one inode on this machine: its view, its lease, what is unsaved.
+//! The local state of one inode's data: its view, its lease and its unsaved work.
 
 pub(super) mod batch;
 pub(super) mod closed;
@@ -26,22 +26,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Mutex as Queue, Notify, RwLock};
 
-/// The content of one inode. Order of locks: `lease_queue`, `commit_queue`, `gate`, state; the state
-/// is never held across a wait.
+/// The local state of one inode. Lock order: `lease_queue`, `commit_queue`, `gate`, state. The
+/// state is never held across an await.
 #[derive(Debug)]
 pub(crate) struct File {
     /// The inode.
     pub(crate) ino: Ino,
-    /// Shared: reads and writes at a given place. Exclusive: whatever moves the version, the size
-    /// or the end of the file, and the end of the lease.
+    /// Shared for positional reads and writes. Exclusive for changes of the version, the size or
+    /// the end of the file, and for ending the lease.
     pub(crate) gate: RwLock<()>,
-    /// Those who ask the server for a lease, one at a time.
+    /// Serializes lease requests.
     pub(crate) lease_queue: Queue<()>,
-    /// Commits, and changes that must not happen while one uploads.
+    /// Serializes commits, and changes that must not overlap an upload.
     pub(crate) commit_queue: Queue<()>,
-    /// The lease or the error of the file changed, or the kernel was told something.
+    /// Notified when the lease or error state changes, or a kernel invalidation completes.
     pub(crate) changed: Notify,
-    /// The kernel was given pages since a direct handle last had it forget some. Set behind the gate.
+    /// The kernel received pages since a direct handle last invalidated some. Set under the gate.
     pub(crate) gave_pages: AtomicBool,
     state: Mutex<State>,
 }
@@ -57,53 +57,53 @@ pub(crate) struct State {
     pub(crate) view: Arc<View>,
     /// Open handles.
     pub(crate) open: u32,
-    /// How many of them read and write at the server.
+    /// Open handles that bypass the cache (strict mode).
     pub(crate) strict: u32,
-    /// One that writes was closed, but for a mapping perhaps, since the first of them was opened.
+    /// A writing handle was closed since the file was first opened; a mapping may remain.
     pub(crate) closed: bool,
-    /// Those of them that append.
+    /// Open handles that append.
     pub(crate) appenders: u32,
-    /// Those of them that read and write, which a writable shared mapping needs.
+    /// Open read-write handles, which a writable shared mapping needs.
     pub(crate) read_writers: u32,
     /// The fence of the lease under which the server knows that this client appends.
     pub(crate) appends_under: Option<Fence>,
-    /// Those of them that stay on `view`.
+    /// Open handles that stay on `view`.
     pub(crate) snapshots: u32,
-    /// Attributes that ride on the next commit.
+    /// Attribute changes staged for the next commit.
     pub(crate) staged: SetAttr,
     /// Time of the last write since the last commit, by the server's clock.
     pub(crate) written_at: Option<Timestamp>,
     /// When attributes were last staged, by the same clock.
     pub(crate) staged_at: Timestamp,
-    /// What the kernel may have.
+    /// What the kernel's page cache may hold.
     pub(crate) pages: Pages,
     /// How the kernel uses the inode, and for how many handles.
     pub(crate) mode: OpenMode,
-    /// Bytes counted for it as lent ([`crate::content::kernel::passthrough`]).
+    /// Bytes counted against the limit of [`crate::content::kernel::passthrough`].
     pub(crate) lent: u64,
-    /// Who may have mapped it so that stores reach the working file past the daemon.
+    /// The user who may have a writable passthrough mapping of the file.
     pub(crate) mapped_by: Option<Credentials>,
-    /// Notifications to the kernel that are under way.
+    /// Number of kernel invalidations in flight.
     pub(crate) telling: u32,
-    /// The size before the first move that the kernel is being told of ([`crate::content::kernel::barrier`]).
+    /// The size before the invalidations in flight ([`crate::content::kernel::barrier`]).
     pub(crate) shown_size: u64,
     /// Readers wait until the file is on this version or a newer one (the acquire fence of a record
     /// lock, PROTOCOL 4.6).
     pub(crate) must_reach: u64,
     /// It was created without a name and may still get its first one.
     pub(crate) linkable: bool,
-    /// A background refresh is under way.
+    /// A background refresh is running.
     pub(crate) refreshing: bool,
     /// An earlier commit may or may not have happened.
     pub(crate) unsure: bool,
-    /// The log says that the server has no room for what is unsaved.
+    /// It was logged that the server has no space for the unsaved work.
     pub(crate) told_full: bool,
-    /// How often unsaved bytes had to be put aside; handles opened before fail.
+    /// Number of moves of unsaved bytes to the recovery area. Handles opened earlier fail.
     pub(crate) losses: u64,
     /// The lost bytes are still in the working file, and the first attempt to move them to the
     /// recovery area has not ended.
     pub(crate) saving_aside: bool,
-    /// Why the last unsaved bytes were lost, for people.
+    /// Human-readable reason for the last such move.
     pub(crate) loss_reason: &'static str,
     /// How often the record locks were lost; handles opened before fail.
     pub(crate) lock_losses: u64,
@@ -111,28 +111,27 @@ pub(crate) struct State {
     pub(crate) lock_lost_at: Option<u64>,
     /// How often another client changed the file after such a loss; writers opened before fail.
     pub(crate) lock_breaks: u64,
-    /// Failed commits that no caller has heard of, by count, and the last of them.
+    /// The number of failed commits.
     pub(crate) failures: u64,
-    /// See `failures`.
+    /// The error of the last failed commit.
     pub(crate) failure: Option<FsError>,
     /// Versions the server keeps for handles that stay on them, with the number of such handles.
     pub(crate) pins: BTreeMap<u64, u32>,
-    /// Version numbers reserved for uploads that no commit has named yet.
+    /// Version numbers reserved for uploads that no commit references yet.
     pub(crate) uploading: BTreeSet<u64>,
-    /// What is uploaded before the next commit, and the objects of that.
+    /// The schedule and the objects of uploads ahead of the next commit.
     pub(crate) ahead: Ahead,
     pub(crate) batch: Option<Arc<Batch>>,
-    /// A commit is about to look at what was written.
+    /// A commit is about to take its snapshot.
     pub(crate) committing: bool,
-    /// A commit was answered when it was sent, and its answer is still to come.
+    /// A close returned when its commit was sent, and the reply is outstanding.
     pub(crate) closing: bool,
-    /// The commit that gives the lease back is under way, with all that is unsaved.
+    /// The final commit, which releases the lease, is in flight.
     pub(crate) leaving: bool,
 }
 
 impl File {
-    /// A file whose working file holds `working`, clean or with work from an earlier life that was
-    /// done under the fence `adrift`.
+    /// Wraps a working file. `adrift` is the fence of an earlier daemon's unsaved work, if any.
     pub(crate) fn new(working: Arc<WorkingFile>, adrift: Option<Fence>) -> File {
         let (ver, size) = (working.version(), base_size(&working));
         let machine = match adrift {
@@ -190,12 +189,12 @@ impl File {
         }
     }
 
-    /// The state, for a moment.
+    /// Locks the state. Hold it only briefly.
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The kernel asks for some pages: it does not have all of them, or not any more.
+    /// The kernel requested pages, so it does not have all of them.
     pub(crate) fn asked_for_pages(&self) {
         let mut state = self.lock();
         state.pages = state.pages.some();
@@ -231,7 +230,7 @@ impl State {
             && self.mapped_by.is_none()
     }
 
-    /// The unsaved bytes are about to be put aside: handles opened before fail from now on.
+    /// The unsaved bytes are going to the recovery area, so existing handles fail from now on.
     pub(crate) fn lose(&mut self) {
         self.losses += 1;
         self.saving_aside = true;
@@ -260,12 +259,12 @@ impl State {
         self.machine.set_pace(every, hold);
     }
 
-    /// Lays local changes over attributes of the server. False if there are none. Content below
-    /// `first_version` that is newer than the server's was undone.
+    /// Overlays local changes on the server's attributes; false if there are none. A local version
+    /// that is below `first_version` but newer than the server's was rolled back.
     pub(crate) fn overlay(&self, attr: &mut Attr, first_version: u64) -> bool {
         let (size, here) = (self.view.working.size(), self.view.working.version());
         let committed = here > attr.content_ver && here >= first_version;
-        // Nobody else commits before the lease is back: a newer version is that of the last commit, or has it.
+        // No other client commits before the release, so a newer version includes our commit.
         let taken_over = self.leaving && attr.content_ver > here;
         let newer_here = self.machine.is_dirty() && !taken_over || committed;
         if !newer_here {
@@ -275,7 +274,7 @@ impl State {
             }
             return is_behind;
         }
-        // Holes count nothing: programs tell sparse files by this.
+        // Holes do not count, because programs detect sparse files by the block count.
         let stored = attr.blocks.saturating_add(self.view.working.dirty_bytes().div_ceil(512));
         attr.size = size;
         attr.blocks = size.div_ceil(512).min(stored);
@@ -304,7 +303,7 @@ impl State {
         }
     }
 
-    /// Adds attribute changes of this moment to those that ride on the next commit; the later one wins.
+    /// Stages attribute changes for the next commit. A later value replaces an earlier one.
     pub(crate) fn stage(&mut self, set: &SetAttr, now: Timestamp) {
         self.staged_at = now;
         let staged = &mut self.staged;
@@ -313,7 +312,7 @@ impl State {
         staged.gid = set.gid.or(staged.gid);
         staged.atime = set.atime.or(staged.atime);
         staged.mtime = set.mtime.or(staged.mtime);
-        // A mode set later says itself which of the two bits stay.
+        // A later explicit mode determines both bits itself.
         staged.drop_suid = set.drop_suid || (staged.drop_suid && set.mode.is_none());
     }
 }

@@ -1,21 +1,21 @@
-//! What the kernel may have in its page cache, as far as it is known here.
+//! Tracks which version of a file the kernel's page cache may hold.
 
 use dfs_core::Ino;
 use dfs_core::planted::{Fault, planted};
 use lru::LruCache;
 use std::num::NonZeroUsize;
 
-/// Inodes of which is remembered what the kernel may have in its page cache.
+/// Maximum number of inodes whose page cache state is remembered.
 const REMEMBERED_MAX: usize = 65_536;
 
-/// What the kernel may have of an inode.
+/// The page cache state of an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pages {
     /// Nothing, or only pages that equal this version with the local changes.
     Of(u64),
-    /// As `Of`, and it was given all of them.
+    /// Like `Of`, and the kernel has received all pages.
     All(u64),
-    /// Pages of several versions, or nobody knows.
+    /// Pages of several versions, or unknown.
     Mixed,
 }
 
@@ -40,11 +40,11 @@ impl Pages {
     }
 }
 
-/// What the kernel may have of inodes that are not kept in mind otherwise.
+/// The page cache state of inodes that have no `File`.
 #[derive(Debug)]
 pub(crate) struct Remembered {
     inodes: LruCache<Ino, Pages>,
-    /// Some were dropped for want of room.
+    /// Some entries were evicted.
     lost: bool,
 }
 
@@ -59,8 +59,7 @@ impl Remembered {
         self.lost |= dropped.is_some_and(|(other, _)| other != ino);
     }
 
-    /// What the kernel may have of an inode that begins with version `ver`: of one that never was
-    /// known here it has nothing.
+    /// Takes the state of an inode that starts at version `ver`. One never seen here has no pages.
     pub(crate) fn take(&mut self, ino: Ino, ver: u64) -> Pages {
         let unknown = if self.lost { Pages::Mixed } else { Pages::Of(ver) };
         self.inodes.pop(&ino).unwrap_or(unknown)
@@ -72,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_known_of_an_inode_once_some_were_dropped() {
+    fn unknown_inode_has_mixed_pages_after_an_eviction() {
         let mut remembered = Remembered::new();
         remembered.put(Ino(7), Pages::Mixed);
         remembered.put(Ino(7), Pages::All(3));

@@ -1,4 +1,4 @@
-//! One version of a file as far as it is here: its local bytes, its extents, and who is fetching.
+//! One version of a file: its cached bytes, its extents, and the fetches in flight.
 
 use super::manifest::Manifest;
 use crate::cache::WorkingFile;
@@ -8,8 +8,8 @@ use tokio::sync::Notify;
 
 /// Local bytes and extents of one version.
 ///
-/// Usually it is the current version of its inode and moves on with it; a view that is set aside
-/// for handles with `reads=snapshot` stays as it is.
+/// A view usually follows the current version of its inode. One that is kept for handles with
+/// `reads=snapshot` stays unchanged.
 #[derive(Debug)]
 pub(crate) struct View {
     /// The bytes.
@@ -17,7 +17,7 @@ pub(crate) struct View {
     manifest: Mutex<Manifest>,
     /// Being fetched now.
     claimed: Mutex<RangeSet>,
-    /// Something was fetched, or given up.
+    /// Notified when a fetch completes or is abandoned.
     fetched: Notify,
 }
 
@@ -37,7 +37,7 @@ impl View {
         self.manifest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the parts of `wanted` that nobody is fetching; none if all are being fetched.
+    /// Claims the parts of `wanted` that are not being fetched; `None` if there are none.
     pub(crate) fn claim(self: &Arc<View>, wanted: &[Range]) -> Option<Claim> {
         let mut claimed = self.claimed();
         let mine: Vec<Range> = wanted.iter().flat_map(|r| claimed.gaps(*r)).collect();
@@ -50,7 +50,7 @@ impl View {
         Some(Claim { view: Arc::clone(self), ranges: mine, left })
     }
 
-    /// Waits until nobody fetches anything of `wanted` any more.
+    /// Waits until no part of `wanted` is being fetched.
     pub(crate) async fn wait_for_fetch(&self, wanted: &[Range]) {
         loop {
             let fetched = self.fetched.notified();
@@ -73,12 +73,12 @@ pub(crate) fn base_size(working: &WorkingFile) -> u64 {
     working.unsaved().map_or_else(|| working.size(), |unsaved| unsaved.header.base_size)
 }
 
-/// Ranges that one task fetches; given up when dropped.
+/// Ranges that one task fetches; released on drop.
 #[derive(Debug)]
 pub(crate) struct Claim {
     view: Arc<View>,
     ranges: Vec<Range>,
-    /// What of them was not filled yet.
+    /// The parts not filled yet.
     left: Mutex<RangeSet>,
 }
 
@@ -88,7 +88,7 @@ impl Claim {
         &self.ranges
     }
 
-    /// A part of it is here: nobody needs to wait for the rest.
+    /// Marks a part as filled and wakes the readers that wait for it.
     pub(crate) fn filled(&self, part: Range) {
         self.left.lock().unwrap_or_else(PoisonError::into_inner).remove(part);
         self.view.claimed().remove(part);

@@ -1,13 +1,12 @@
-//! Telling the kernel that a file moved, and waiting until it has heard.
+//! Invalidates the kernel's cache after a version change, and waits for that to complete.
 //!
-//! A reply with attributes or bytes that meets a notification about the same inode counts as overtaken:
-//! the kernel keeps the size it had, and the program that asked reads up to an old end, or zeros up to
-//! it (`fuse_change_attributes`, `fuse_short_read` in Linux). So whoever is owed the newest content
-//! (open(2), a record lock, PROTOCOL 4.3 and 4.6) goes on only when nothing is under way.
+//! The kernel ignores the size in a reply that races with an invalidation of the same inode, so the
+//! program would read up to the old end, or zeros (`fuse_change_attributes`, `fuse_short_read` in
+//! Linux). Operations that must see the newest data (open(2), record locks; PROTOCOL 4.3 and 4.6)
+//! therefore wait until no invalidation is in flight.
 //!
-//! A page that was read at the end of a file has zeros behind it. The kernel would show them as soon as it
-//! hears that the file has grown: it hears of a new size only when such pages are gone, and until then
-//! that the file is as it was.
+//! The last page of a file is padded with zeros, which the kernel would expose once it learns that
+//! the file has grown. The old size is therefore reported until such pages are dropped.
 
 use crate::content::Content;
 use crate::content::file::{File, State};
@@ -19,7 +18,7 @@ use dfs_core::range::Range;
 use std::sync::Arc;
 
 impl Content {
-    /// Makes the kernel forget attributes, and pages from `off` on, in the background.
+    /// Invalidates the kernel's attributes and its pages from `off` on, in the background.
     pub(crate) fn tell_kernel(&self, file: &Arc<File>, off: u64) {
         file.lock().telling += 2;
         let done = || {
@@ -34,18 +33,18 @@ impl Content {
         self.client.kernel.forget_entries(Vec::new(), Vec::new(), done());
     }
 
-    /// Whether programs that have the file open cannot be shown yet what `attr` says of it.
+    /// Whether `attr` cannot be shown yet to programs that have the file open.
     pub(crate) fn is_behind(&self, attr: &Attr) -> bool {
         self.find(attr.ino).is_some_and(|file| file.lock().is_behind(attr))
     }
 
-    /// Returns when they can. Errors: those of asking for the content; `Interrupted`.
+    /// Returns when `attr` can be shown. Errors: those of fetching the data; `Interrupted`.
     pub(crate) async fn follow_up(&self, attr: &Attr) -> Result<()> {
         let file = self.current(&system(), attr.ino, true, 0).await?;
         interrupt::wait(self.told(&file)).await
     }
 
-    /// Returns when the kernel has heard of every move so far. May wait for reads of this file.
+    /// Returns when all invalidations so far are complete. May wait for reads of this file.
     pub(crate) async fn told(&self, file: &File) {
         file.wait_until(|state| state.telling == 0).await;
     }
@@ -59,7 +58,7 @@ impl State {
         self.open > self.strict && !ours && (moves || self.lags())
     }
 
-    /// How large the file is as far as the kernel has its pages.
+    /// The file size that matches the kernel's pages.
     pub(crate) fn size_of_pages(&self) -> u64 {
         let moves = self.telling > 0 || self.lags();
         if moves { self.shown_size } else { self.view.working.size() }

@@ -1,4 +1,4 @@
-//! What the kernel keeps of a file: pages it was given or has read, and files that it serves by itself.
+//! Interaction with the kernel's page cache: invalidation, preloading and passthrough.
 
 pub(super) mod barrier;
 mod overwritten;

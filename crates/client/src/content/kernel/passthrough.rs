@@ -1,8 +1,8 @@
-//! Handles that the kernel serves from the working file by itself (`docs/design/kernel.md`).
+//! Passthrough handles, which the kernel serves directly from the working file
+//! (`docs/design/kernel.md`).
 //!
-//! Which they are `dfs_core::open_mode` decides, under the lock of the file's state; this file finds
-//! out what it must know, and keeps what such readers see whole: a newer version is written over the
-//! one they have.
+//! `dfs_core::open_mode` picks the mode under the file's state lock. This module supplies its
+//! inputs and keeps such files complete by overwriting them in place with newer versions.
 
 use crate::config::{Config, Reads};
 use crate::content::Content;
@@ -21,22 +21,21 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What all files share.
+/// The passthrough state of the whole mount.
 #[derive(Debug)]
 pub(crate) struct Passthrough {
-    /// Whether there is any.
+    /// Whether passthrough is enabled.
     on: AtomicBool,
-    /// Most bytes that files with such handles take together.
+    /// Maximum total size of files in passthrough mode.
     most: u64,
-    /// What they take.
+    /// Their current total size.
     lent: AtomicU64,
-    /// Files into which somebody may store through a mapping.
+    /// Files that a program may modify through a mapping.
     mapped: Mutex<BTreeSet<Ino>>,
 }
 
 impl Passthrough {
-    /// As the options of the mount have it. Readers that stay on a version, or hold a lease, are
-    /// served by the daemon.
+    /// Follows the mount options. Snapshot reads and read leases rule out passthrough.
     pub(crate) fn new(config: &Config) -> Passthrough {
         let on = config.passthrough && config.reads == Reads::Follow && !config.rwlock;
         Passthrough {
@@ -51,13 +50,13 @@ impl Passthrough {
         self.mapped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts `bytes` more as lent, if there may be so many.
+    /// Reserves `bytes` of the passthrough limit, if available.
     fn take(&self, bytes: u64) -> bool {
         let more = |lent: u64| lent.checked_add(bytes).filter(|sum| *sum <= self.most);
         self.lent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
-    /// Whether `bytes` more could be lent now.
+    /// Whether `bytes` of the passthrough limit are available.
     fn has_room(&self, bytes: u64) -> bool {
         let sum = self.lent.load(Ordering::Relaxed).checked_add(bytes);
         self.on.load(Ordering::Relaxed) && sum.is_some_and(|sum| sum <= self.most)
@@ -100,19 +99,19 @@ impl Content {
             self.passthrough.mapped().insert(handle.file.ino);
         }
         if opened_as == OpenAs::Cached && flags.write {
-            // What is lent takes no write after its answer.
+            // Writes are not buffered in passthrough mode.
             state.view.working.take_back();
         }
         let opened = self.answer(state, (fh, flags), opened_as);
-        // What moves the bytes has closed the gate.
+        // Anything that changes the bytes holds the gate exclusively.
         if is_first && gate.is_ok() && kind == OpenKind::Read && opened.keep_cache {
             self.give(&handle.file, state);
         }
         opened
     }
 
-    /// Waits a moment for handles that are being closed, if a reader would be passthrough without them:
-    /// the end of a handle (RELEASE) follows close(2), and the next open may be served before it.
+    /// Waits briefly for closing handles if only they prevent passthrough: RELEASE follows close(2)
+    /// asynchronously, and the next open may be served first.
     pub(crate) async fn outlast_closing(&self, file: &File) {
         let waits = |state: &State| {
             let size = || state.view.working.size();
@@ -127,9 +126,8 @@ impl Content {
         }
     }
 
-    /// The only reader of a file that comes here, on its way to passthrough, has read up to `end`: the
-    /// kernel forgets the pages far behind it. The next `open` would have to wait for that, and the
-    /// pages of the working file hold the same bytes.
+    /// Drops the pages far behind the only reader of a file that will qualify for passthrough. The
+    /// next `open` would have to wait for that, and the working file's pages hold the same bytes.
     pub(crate) fn drop_behind(&self, handle: &Handle, off: u64, end: u64) {
         if handle.kind() != OpenKind::Read {
             return;
@@ -160,13 +158,13 @@ impl Content {
                 let ver = state.view.working.version();
                 let keep = state.pages.show(ver);
                 if !keep {
-                    // Without leave to keep them the kernel drops its pages now.
+                    // Without `keep_cache` the kernel drops its pages now.
                     state.pages = Pages::Of(ver);
                 }
                 keep
             }
             OpenAs::Direct => false,
-            // What they change the kernel does not see in the pages it had.
+            // Changes through these handles bypass the kernel's existing pages.
             OpenAs::Passthrough | OpenAs::PassthroughDirect => {
                 state.pages = Pages::Mixed;
                 false
@@ -176,12 +174,12 @@ impl Content {
             state.pages = state.pages.some();
         }
         let direct_io = matches!(opened_as, OpenAs::Direct | OpenAs::PassthroughDirect);
-        // Who only reads has nothing to save. Of large files every end is awaited (`outlast_closing`).
+        // A reader has nothing to flush, but `outlast_closing` needs every close of a large file.
         let flush = flags.write || state.view.working.size() >= PASSTHROUGH_MIN;
         Opened { fh, keep_cache, direct_io, flush, backing }
     }
 
-    /// The kernel did not take the file that backs a handle, which it does not know yet.
+    /// Reopens a handle without passthrough after the kernel refused its backing file.
     pub(crate) fn open_without_passthrough(&self, fh: u64) -> Result<Opened> {
         self.stop_passthrough();
         let handle = self.handles.get(fh)?;
@@ -191,24 +189,24 @@ impl Content {
         Ok(self.answer(&mut state, (fh, handle.flags), opened_as))
     }
 
-    /// No handle is backed by a file any more, but for those of inodes that have such handles.
+    /// Disables passthrough, except for inodes that already have such handles.
     pub(crate) fn stop_passthrough(&self) {
         self.passthrough.on.store(false, Ordering::Relaxed);
     }
 
-    /// The handle `fh`, which was counted, is closed.
+    /// Records that the counted handle `fh` is closed.
     pub(crate) fn closed_one(&self, file: &File, fh: u64) {
         let state = &mut *file.lock();
         state.mode.close(fh);
-        // What may be mapped for stores stays in the cache.
+        // A file that may have a writable mapping stays in the cache.
         if state.mode.mode() == Mode::Idle && state.mapped_by.is_none() {
             self.passthrough.give_back(std::mem::take(&mut state.lent));
         }
         file.changed.notify_waiters();
     }
 
-    /// Looks after files into which somebody could store past a daemon that was killed. What was stored
-    /// is committed like that of this life: unless the file has a newer version by now, as a whole.
+    /// Resumes tracking files that were mapped when the previous daemon was killed. Their stores
+    /// are committed as usual, unless the file has a newer version by now.
     pub(crate) fn recover_mapped(&self) -> Result<()> {
         for working in self.cache.mapped_before()? {
             let (ver, size) = (working.version(), working.size());
@@ -260,8 +258,8 @@ impl Content {
         !self.passthrough.mapped().is_empty()
     }
 
-    /// Makes what was stored into a mapped file unsaved work, under the lease like a write. Also while
-    /// the lease is on its way back.
+    /// Turns the stores into a mapped file into unsaved work, under the lease like a write. Also
+    /// works while the lease is being released.
     ///
     /// Errors: those of waiting for the lease, and of the cache's file system.
     pub(crate) async fn collect_stores(&self, file: &Arc<File>) -> Result<()> {
@@ -284,13 +282,13 @@ impl Content {
             }
             self.lease(file, &ask).await?;
         }
-        // Whoever reads through the page cache does not know of them.
+        // The page cache does not have these stores.
         self.tell_kernel(file, first.start);
         Ok(())
     }
 
-    /// Brings here what a newer version changed in a file that the kernel reads by itself. Without
-    /// room for it its readers keep what they see, and the next ones ask the daemon.
+    /// Fetches the ranges that a newer version changed in a passthrough file. If there is no space,
+    /// its readers keep the old data and later ones are served by the daemon.
     ///
     /// Errors: those of fetching.
     pub(crate) async fn refill(&self, file: &Arc<File>) -> Result<()> {
@@ -309,39 +307,39 @@ impl Content {
 }
 
 impl State {
-    /// Whether the kernel reads the working file by itself.
+    /// Whether the file is in passthrough mode.
     pub(crate) fn is_passed(&self) -> bool {
         self.mode.mode() == Mode::Passthrough
     }
 
-    /// Whether another small reader has nothing to wait for.
+    /// Whether the file is small and a new reader need not wait.
     pub(crate) fn is_quiet(&self) -> bool {
         let small = self.view.working.size() < PASSTHROUGH_MIN;
         small && !self.is_passed() && self.telling == 0
     }
 
-    /// Whether such readers see parts of an older version.
+    /// Whether passthrough readers see parts of an older version.
     pub(crate) fn lags(&self) -> bool {
         self.is_passed() && !self.view.working.missing(Range::ALL).is_empty()
     }
 
-    /// Whether the kernel shows version `ver` to every reader: it keeps nothing of its own.
+    /// Whether passthrough readers, which bypass the page cache, all see version `ver`.
     pub(crate) fn shows(&self, ver: u64) -> bool {
         self.is_passed() && self.view.working.version() == ver && !self.lags()
     }
 }
 
-/// Whether the file is lent now.
+/// Tries to put the working file into passthrough mode.
 fn lend(state: &State) -> bool {
     state.view.working.lend().unwrap_or_else(|error| {
-        tracing::warn!(%error, "a file of the cache cannot be read past the daemon");
+        tracing::warn!(%error, "cannot use a cache file for passthrough");
         false
     })
 }
 
 fn backing(state: &State) -> Option<std::fs::File> {
     state.view.working.on_disk().unwrap_or_else(|error| {
-        tracing::warn!(%error, "a file of the cache cannot be read past the daemon");
+        tracing::warn!(%error, "cannot use a cache file for passthrough");
         None
     })
 }

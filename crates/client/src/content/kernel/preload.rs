@@ -1,4 +1,4 @@
-//! Small files whose pages the kernel is given before an open is answered (`docs/design/kernel.md`).
+//! Preloads small files into the page cache before replying to an open (`docs/design/kernel.md`).
 
 use crate::cache::ReadOutcome;
 use crate::content::Content;
@@ -8,19 +8,19 @@ use dfs_core::limits::PAGES_GIVEN_MAX;
 use dfs_core::range::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// What those who opened small files last did with them.
+/// How small files were most recently accessed.
 #[derive(Debug, Default)]
 pub(crate) struct Preload {
     copies: AtomicBool,
 }
 
 impl Preload {
-    /// A small file was copied without its pages (copy_file_range): the next one is likely to be, too.
+    /// A small file was copied with copy_file_range, without its pages; the next probably will be.
     pub(crate) fn copied(&self) {
         self.copies.store(true, Ordering::Relaxed);
     }
 
-    /// The kernel asked for pages.
+    /// The kernel requested pages.
     pub(crate) fn read(&self) {
         if self.copies.load(Ordering::Relaxed) {
             self.copies.store(false, Ordering::Relaxed);
@@ -29,9 +29,8 @@ impl Preload {
 }
 
 impl Content {
-    /// Gives the kernel all pages of a small file whose bytes are here, before the answer to the open of
-    /// its first handle. As long as nobody has it open the kernel waits for no read of it, so that none
-    /// of its pages is locked. Called with the gate held.
+    /// Stores a small cached file in the page cache before replying to its first open. No read is
+    /// in flight then, so none of its pages is locked. Called with the gate held.
     pub(crate) fn give(&self, file: &File, state: &mut State) {
         let (ver, size) = (state.view.working.version(), state.view.working.size());
         let small = 1..=PAGES_GIVEN_MAX;
@@ -43,7 +42,7 @@ impl Content {
         }
         let mut bytes = Vec::with_capacity(size as usize);
         let read = state.view.working.read(Range::new(0, size), &mut bytes);
-        // What is not here, or cannot be read, the reader asks for, and hears of.
+        // The reader requests missing or unreadable data itself and gets any error.
         if !matches!(read, Ok(ReadOutcome::Bytes(len)) if len as u64 == size) {
             return;
         }

@@ -1,4 +1,4 @@
-//! Moving to a newer version (PROTOCOL 4.3): what is the same in both stays local.
+//! Moves a file to a newer version (PROTOCOL 4.3), keeping the unchanged ranges cached.
 
 use crate::cache::WorkingFile;
 use crate::content::Content;
@@ -16,14 +16,13 @@ use dfs_core::{Code, Ino, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// First and longest pause before a push is looked after again, while the server does not promise.
+/// Backoff bounds for revalidation while the server grants no callback promise.
 const FOLLOW_PAUSE_MIN: Duration = Duration::from_millis(20);
 const FOLLOW_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Content {
-    /// The file at its current version, asking the server if that is not known; with the bytes if
-    /// there are at most `data_max`, or if the kernel reads them by itself. `opened`: permission to
-    /// read was checked before.
+    /// The file at its current version, revalidated if necessary. Includes the data if it is at
+    /// most `data_max` bytes or in passthrough mode. `opened`: read permission was checked.
     pub(crate) async fn current(
         &self,
         who: &Credentials,
@@ -54,7 +53,7 @@ impl Content {
                 (Some(attr), Some(file)) if !appended && self.is_current(file, attr) => {
                     return Ok(Arc::clone(file));
                 }
-                // Nobody else can commit while we hold the lease.
+                // No other client can commit while we hold the lease.
                 (None, Some(file)) if file.lock().machine.writable().is_some() => {
                     return Ok(Arc::clone(file));
                 }
@@ -79,16 +78,16 @@ impl Content {
         }
     }
 
-    /// Whether the file is on the version of `attr`, or the lease keeps it where it is: one that is on
-    /// its way back may be another's already.
+    /// Whether the file is on the version of `attr` or under our lease. A lease being released does
+    /// not count, since another client may already hold it.
     pub(crate) fn is_current(&self, file: &File, attr: &Attr) -> bool {
         let state = file.lock();
         state.machine.writable().is_some() || state.view.working.version() == attr.content_ver
     }
 
-    /// Takes over what the server said. Older news, and news about our own commits under way, change
-    /// nothing; a version that was undone is left. False: it is newer than what is here, but the lease
-    /// or unsaved work keeps the file on its version.
+    /// Applies a reply of the server. Older versions and our own commits in flight change nothing;
+    /// a rolled-back version is replaced. Returns false if the reply is newer but the lease or
+    /// unsaved work keeps the file on its version.
     pub(crate) async fn adopt(&self, file: &Arc<File>, update: Update) -> Result<bool> {
         let gate = file.gate.write().await;
         let view = file.view();
@@ -110,8 +109,8 @@ impl Content {
             let working = Arc::clone(&file.view().working);
             let room = self.room(data.len() as u64);
             if let Err(error) = room.and_then(|()| working.fill(there, 0, &data)) {
-                // Whoever reads asks for the bytes again, and gets them past the cache.
-                tracing::debug!(ino = %file.ino, %error, "content that came along is not kept");
+                // A reader fetches the bytes again, bypassing the cache.
+                tracing::debug!(ino = %file.ino, %error, "cannot cache the data of a reply");
             }
         }
         drop(gate);
@@ -124,7 +123,7 @@ impl Content {
         state.machine.committable().is_none() && !state.machine.is_dirty() && !state.saving_aside
     }
 
-    /// Puts the file on the version of `manifest`. Called with the gate closed.
+    /// Switches the file to the version of `manifest`. Called with the gate held exclusively.
     pub(crate) fn move_to(
         &self,
         file: &Arc<File>,
@@ -140,7 +139,7 @@ impl Content {
         let same = view.manifest().same_as(&manifest);
         let changed = same.gaps(Range::new(0, size.max(old_size)));
         if file.lock().snapshots > 0 {
-            // The old working file lives on in the handles that stay on it.
+            // Snapshot handles keep the old working file.
             self.cache.remove(file.ino)?;
             let working = self.cache.open_file(file.ino, ver, size)?;
             self.cache.set_open(file.ino, true);
@@ -164,20 +163,20 @@ impl Content {
         Ok(())
     }
 
-    /// Looks after a push in the background until the server promises again, so that open handles
-    /// follow and hear of the next change (PROTOCOL 4.3).
+    /// Revalidates after an invalidation until the server grants a callback promise again, so that
+    /// open handles follow this change and the next (PROTOCOL 4.3).
     pub(crate) async fn follow(&self, file: &Arc<File>) {
         let mut pause = FOLLOW_PAUSE_MIN;
         while begin_refresh(file) {
             let asked = self.current(&system(), file.ino, true, 0).await;
             file.lock().refreshing = false;
             if let Err(error) = asked {
-                tracing::debug!(ino = %file.ino, %error, "cannot look after a changed file");
+                tracing::debug!(ino = %file.ino, %error, "cannot revalidate a changed file");
                 if matches!(error.code, Code::NotFound | Code::Stale) {
                     return;
                 }
             }
-            // Looked at after the end of the refresh: a push from now on starts another one.
+            // Checked after the refresh has ended, so a later invalidation starts a new one.
             if self.client.metadata.attr(file.ino).is_some() && !file.lock().lags() {
                 return;
             }
@@ -204,7 +203,7 @@ impl Content {
     }
 }
 
-/// Whether a refresh shall begin now: somebody has the file open and reads it here, and no other one is under way.
+/// Starts a refresh if the file is open through the cache and none is running.
 fn begin_refresh(file: &File) -> bool {
     let mut state = file.lock();
     let begin = state.open > state.strict && !state.refreshing;
@@ -212,8 +211,8 @@ fn begin_refresh(file: &File) -> bool {
     begin
 }
 
-/// The version to name as here: with bytes wanted only if nothing of it is missing, because a
-/// server leaves out what is here already.
+/// The version to report as cached. The server omits the data of that version, so an incomplete
+/// file whose data is wanted reports 0.
 pub(crate) fn have_ver(working: &WorkingFile, data_max: u32) -> u64 {
     let whole = data_max == 0 || working.missing(Range::ALL).is_empty();
     if whole { working.version() } else { 0 }
@@ -235,7 +234,7 @@ fn advance_in_place(
     Ok(())
 }
 
-/// A version to go on with.
+/// A version to switch to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target {
     /// Its number; 0: any other one is newer.

@@ -1,5 +1,5 @@
-//! Bringing bytes here: extents first, then what they name; each byte is fetched once, however many
-//! readers want it.
+//! Fetches file data: first the extents, then the objects they reference. Each byte is fetched
+//! once, however many readers need it.
 
 use crate::content::Content;
 use crate::content::file::File;
@@ -16,21 +16,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
-/// Most bytes of one request to a file store; requests do not cross its multiples.
+/// Maximum size of a request to a file store. Requests do not cross its multiples.
 pub(crate) const PIECE: u64 = 2 * 1024 * 1024;
-/// Requests to file stores that one fetch has under way.
+/// Concurrent file store requests per fetch.
 const AT_ONCE: usize = 4;
-/// Rounds after which a fetch gives up: each means that the version moved, or that the bytes were
+/// Maximum attempts per fetch. A retry means that the version changed or that the bytes were
 /// evicted before they were read.
 pub(crate) const ROUNDS: usize = 16;
-/// Pages of extents of one manifest that are asked for before the server is taken for confused.
+/// Maximum number of extent pages per manifest, as a guard against a faulty server.
 const PAGES_MAX: usize = 100_000;
-/// Times a fetch asks for new extents because an object is gone: compaction replaces objects.
+/// Maximum reloads of the extents after a missing object, which compaction may have replaced.
 const REFETCHES: usize = 3;
 
 impl Content {
-    /// Makes `range` of `view` local. It may be outdated when this returns, or evicted: who reads
-    /// looks again.
+    /// Caches `range` of `view`. It may be outdated or evicted on return, so readers must recheck.
     pub(crate) async fn ensure(
         &self,
         file: &Arc<File>,
@@ -39,7 +38,7 @@ impl Content {
     ) -> Result<()> {
         let mut refetches = 0;
         let passed = file.lock().is_passed();
-        // What the kernel reads by itself is filled as a whole, in order.
+        // A passthrough file is filled completely and in order.
         let range = if passed { Range::ALL } else { range };
         for _ in 0..ROUNDS {
             let missing = view.working.missing(range);
@@ -53,7 +52,7 @@ impl Content {
             let fetched = interrupt::wait(Box::pin(self.fetch(file, view, &claim))).await?;
             match fetched {
                 Ok(()) => {}
-                // The objects may have been replaced or collected: the newest extents know.
+                // The objects may have been replaced or collected, so reload the extents.
                 Err(e)
                     if refetches < REFETCHES
                         && matches!(e.code, Code::NotFound | Code::BadChecksum) =>
@@ -79,7 +78,7 @@ impl Content {
         file.lock().pins.contains_key(&view.working.version())
     }
 
-    /// Makes what was claimed local.
+    /// Fetches the claimed ranges into the cache.
     pub(crate) async fn fetch(
         &self,
         file: &Arc<File>,
@@ -91,7 +90,7 @@ impl Content {
             let ver = view.working.version();
             self.know_extents(file, view, *range).await?;
             let manifest = view.manifest();
-            // The version moved, or all came with the extents.
+            // The version changed, or the data arrived with the extents.
             if manifest.ver() != ver || view.working.version() != ver {
                 return Ok(());
             }
@@ -100,7 +99,7 @@ impl Content {
             }
         }
         if file.lock().is_passed() {
-            // Most of it goes where older bytes are.
+            // Most of it overwrites older bytes.
             let grown = view.working.size().saturating_sub(view.working.disk_bytes());
             self.make_room_to_fetch(grown).await?;
             return self.fill_in_order(view, pieces).await;
@@ -111,7 +110,7 @@ impl Content {
         self.fill_all(view, claim, pieces).await
     }
 
-    /// Fills what needs no request at once, and the rest with some requests at a time.
+    /// Fills holes and inline data immediately, and the rest with concurrent requests.
     async fn fill_all(
         &self,
         view: &Arc<View>,
@@ -126,7 +125,7 @@ impl Content {
         if let [parts] = requests.as_slice() {
             return self.fetch_parts(view, parts).await;
         }
-        // Who waits for a part that is here goes on.
+        // Wakes the readers of each part as soon as it is filled.
         let done = |claim: &Claim, ended| {
             let parts: Vec<Part> = joined(ended)?.unwrap_or_default();
             parts.iter().for_each(|part| claim.filled(part.range));
@@ -173,8 +172,8 @@ impl Content {
         rpc.read_object_in_pieces(&system(), (file, name), off, range.len()).await
     }
 
-    /// As [`fill_all`](Content::fill_all), from the first byte to the last: nobody shall see a file
-    /// that grows with a gap in it.
+    /// Like [`fill_all`](Content::fill_all), but in order, so that no reader sees a gap in a
+    /// growing file.
     async fn fill_in_order(&self, view: &Arc<View>, pieces: Vec<(u64, Extent)>) -> Result<()> {
         let mut parts = Vec::new();
         for (ver, extent) in pieces {
@@ -191,7 +190,7 @@ impl Content {
         self.fill_parts(view, &mut parts).await
     }
 
-    /// Fetches parts at a time, and fills them in one after the other.
+    /// Fetches parts concurrently and fills them in order.
     async fn fill_parts(&self, view: &Arc<View>, parts: &mut Vec<Part>) -> Result<()> {
         let mut running = Vec::new();
         for part in parts.drain(..) {
@@ -207,8 +206,7 @@ impl Content {
         Ok(())
     }
 
-    /// Asks for the extents of `range` as far as they are not known. The file may move on to the
-    /// version that the answer is about.
+    /// Fetches the unknown extents of `range`. The file may move to the version in the reply.
     pub(crate) async fn know_extents(
         &self,
         file: &Arc<File>,
@@ -226,7 +224,7 @@ impl Content {
                 (manifest.unknown(range), manifest.size())
             };
             let Some(unknown) = unknown else { return Ok(()) };
-            // Small files come whole, unless a part is here already.
+            // Small files are fetched whole, unless a part is already cached.
             let whole = size <= u64::from(REPLY_DATA_MAX) && view.working.present().is_empty();
             let wanted = Wanted {
                 have_ver: 0,
@@ -255,17 +253,17 @@ impl Content {
                 outlasted = Some(ver);
             }
         }
-        Err(FsError::new(Code::Io, format!("extents of inode {} never end", file.ino)))
+        Err(FsError::new(Code::Io, format!("inode {} has too many extent pages", file.ino)))
     }
 
-    /// The server has another version than the one the file stays on: that of a commit of ours whose
-    /// answer is still on its way, or, while the lease goes back or is lost, that of the next holder.
+    /// Waits out a version mismatch. The server's version is either from our own commit, whose
+    /// reply is outstanding, or from the next holder of a lease that is being released or is lost.
     async fn outlast_work(&self, file: &File) -> Result<()> {
         drop(interrupt::wait(file.commit_queue.lock()).await?);
         interrupt::wait(file.wait_until(|state| !state.machine.in_transit())).await
     }
 
-    /// Forgets the extents and asks for them again.
+    /// Discards the extents and fetches them again.
     pub(crate) async fn refetch_extents(&self, file: &Arc<File>, view: &Arc<View>) -> Result<()> {
         let ver = view.working.version();
         *view.manifest() = Manifest::new(ver, base_size(&view.working));
@@ -284,7 +282,7 @@ struct Part {
 }
 
 impl Part {
-    /// The offset in the object behind its last byte.
+    /// The object offset just past its last byte.
     fn end(&self) -> u64 {
         self.off + self.range.len()
     }
@@ -311,7 +309,7 @@ fn coalesce(parts: Vec<Part>) -> Vec<Vec<Part>> {
     groups
 }
 
-/// Fills what came with an extent, or answers what is to be fetched for it.
+/// Fills a hole or inline extent. For an object, returns the parts to fetch.
 fn fill_given(view: &View, ver: u64, extent: Extent) -> Result<Vec<Part>> {
     let Extent { range, source } = extent;
     match source {
@@ -335,7 +333,7 @@ fn slices(pieces: &[Bytes]) -> Vec<&[u8]> {
     pieces.iter().map(AsRef::as_ref).collect()
 }
 
-/// The result of a task; one that ended otherwise met a bug, which was reported by its panic.
+/// The result of a task. A join error is a bug, which the task's panic has already reported.
 pub(crate) fn joined<T>(
     result: Option<std::result::Result<Result<T>, tokio::task::JoinError>>,
 ) -> Result<Option<T>> {

@@ -19,14 +19,14 @@ use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 
-/// What is read ahead for one reader takes at most this part of the cache.
+/// One reader's read-ahead takes at most 1/`AHEAD_PART` of the cache.
 const AHEAD_PART: u64 = 8;
 
 impl Content {
     /// Reads up to `len` bytes at `off`; fewer only at the end of the file. All bytes are of one
     /// version (G4).
     ///
-    /// Errors: `BadHandle` if the file is not open for reading; `Io` if bytes cannot be had.
+    /// Errors: `BadHandle` if the file is not open for reading; `Io` if bytes cannot be fetched.
     pub async fn read(&self, fh: u64, off: u64, len: u32) -> Result<Vec<u8>> {
         let handle = self.handles.get(fh)?;
         self.preload.read();
@@ -41,7 +41,7 @@ impl Content {
         self.read_for(&handle, off, len, true).await
     }
 
-    /// As [`read`](Content::read), for others than the kernel.
+    /// Like [`read`](Content::read), for callers other than the kernel.
     pub(super) async fn read_through(
         &self,
         handle: &Handle,
@@ -80,7 +80,7 @@ impl Content {
             };
             match self.ensure(&handle.file, &view, whole_pieces(&view, range)).await {
                 Err(e) if e.code == Code::NoSpace => {
-                    tracing::debug!(ino = %handle.file.ino, error = %e, "read past the cache");
+                    tracing::debug!(ino = %handle.file.ino, error = %e, "bypassing the cache");
                     if let Some(bytes) = self.past_the_cache(&handle.file, &view, range).await? {
                         return Ok(bytes);
                     }
@@ -101,21 +101,21 @@ impl Content {
         let next = whole_requests(end, window);
         let missing = view.working.missing(next);
         let Some(first) = missing.first() else { return };
-        // Half of the window is still to come: one bigger request later is cheaper.
+        // Half of the window is still cached, and one larger request later is cheaper.
         if first.start > end + window / 2 {
             return;
         }
         let (content, file, view) = (self.arc(), Arc::clone(&handle.file), Arc::clone(view));
         self.client.runtime.spawn(async move {
             if let Err(error) = content.ensure(&file, &view, next).await {
-                // The reader asks again and hears of it.
+                // The reader retries and gets the error itself.
                 tracing::debug!(ino = %file.ino, %error, "cannot read ahead");
             }
         });
     }
 
-    /// What is asked for, past a cache whose disk is full or has failed: from the server, with
-    /// what is unsaved here laid over it. Nothing if the version moved meanwhile.
+    /// Reads from the server with unsaved changes overlaid, bypassing a full or failed cache.
+    /// `None` if the version changed meanwhile.
     async fn past_the_cache(
         &self,
         file: &Arc<File>,
@@ -123,7 +123,7 @@ impl Content {
         range: Range,
     ) -> Result<Option<Vec<u8>>> {
         match self.read_uncached(file, view, range).await {
-            // The objects may have been replaced or collected: the newest extents know.
+            // The objects may have been replaced or collected, so reload the extents.
             Err(e) if matches!(e.code, Code::NotFound | Code::BadChecksum) => {
                 self.refetch_extents(file, view).await?;
                 self.read_uncached(file, view, range).await
@@ -170,8 +170,8 @@ impl Content {
     }
 }
 
-/// What is fetched ahead of a reader that has come to `end`: whole requests to a file store, as soon as
-/// `window` is as long as one.
+/// The read-ahead range from `end`, aligned to whole file store requests once `window` is at least
+/// that long.
 fn whole_requests(end: u64, window: u64) -> Range {
     let unit = if window < PIECE { CHUNK as u64 } else { PIECE };
     Range::of_len(end, window).align_out(unit)
@@ -191,11 +191,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_ahead_are_whole_once_the_window_is_as_long_as_one() {
+    fn read_ahead_is_aligned_to_requests_once_the_window_is_large() {
         const CHUNK: u64 = super::CHUNK as u64;
         assert_eq!(whole_requests(5, 3), Range::new(0, CHUNK));
         assert_eq!(whole_requests(CHUNK, 2 * CHUNK), Range::of_len(CHUNK, 2 * CHUNK));
-        // A reader by chunks fetches, as three of its windows tell:
+        // The fetches for three windows of a reader that reads chunk by chunk.
         let mut here = 4 * CHUNK;
         for read in [4, 8, 20].map(|chunks| chunks * CHUNK) {
             let next = whole_requests(read, 2 * read);

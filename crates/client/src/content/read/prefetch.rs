@@ -1,5 +1,5 @@
-//! Small files that will be read next: whoever has read some of a directory reads the others, too, as
-//! a rule. They are fetched in the background, at most twice as many as were read.
+//! Prefetches small files. A program that reads some files of a directory usually reads the others
+//! too, so up to twice as many as were read are fetched in the background.
 
 use crate::content::Content;
 use crate::content::file::File;
@@ -19,39 +19,38 @@ use std::sync::Arc;
 const READ_MIN: usize = 3;
 /// Files fetched for each one read.
 const PER_READ: usize = 2;
-/// Files of a directory that are here and were not read yet.
+/// Maximum number of prefetched, unread files per directory.
 const AHEAD_MAX: usize = 32;
-/// Entries of a listing that are looked at for one choice.
+/// Maximum number of listing entries scanned per selection.
 const LOOK_MAX: usize = 256;
-/// Fewer are fetched later, with the next ones.
+/// Minimum batch size; smaller batches are postponed.
 const BATCH_MIN: usize = 4;
-/// A call that brings so many bytes asks for no other file: who opens one of them waits for all.
+/// Bytes at which a batch ends, because an open of any of its files waits for all of it.
 const BATCH_BYTES: u64 = 256 * 1024;
-/// Directories that are remembered.
+/// Number of directories that are tracked.
 const DIRS_MAX: usize = 256;
-/// Caches smaller than this have no room for what may be of no use.
+/// Minimum cache size for prefetching.
 const CACHE_MIN: u64 = 64 * 1024 * 1024;
 
-/// What was read in directories lately. Pure.
+/// Recent reads per directory. Does no I/O.
 #[derive(Debug)]
 pub(crate) struct Prefetch {
     dirs: LruCache<Ino, Reader>,
     /// Fetched and not read yet, with the directory.
     ahead: LruCache<Ino, Ino>,
-    /// Files that were fetched and then read, less those fetched since: so many are fetched in a
-    /// directory of which little was read. Who reads one directory after the other has earned them
-    /// in those before.
+    /// Credit: prefetch hits minus the files prefetched since. It lets a program that reads
+    /// directory after directory start prefetching at the first read of the next one.
     earned: usize,
 }
 
 #[derive(Debug, Default)]
 struct Reader {
-    /// Files read that were not here before somebody read in this directory.
+    /// Reads of files that were fetched on demand or prefetched.
     read: usize,
-    /// Files fetched before they were read, and those of them that were not read yet.
+    /// Prefetched files, and those of them not read yet.
     fetched: usize,
     unread: usize,
-    /// The place in the listing that is looked at next, and how many have been.
+    /// The next position in the listing, and the number of entries scanned.
     next: usize,
     seen: usize,
 }
@@ -66,7 +65,7 @@ impl Prefetch {
         }
     }
 
-    /// `ino` is opened to be read. Tells in which directory it was fetched ahead, if it was.
+    /// Records that `ino` is opened for reading. Returns its directory if it was prefetched.
     fn opened(&mut self, ino: Ino) -> Option<Ino> {
         let dir = self.ahead.pop(&ino)?;
         self.earned = AHEAD_MAX.min(self.earned + 1);
@@ -76,20 +75,19 @@ impl Prefetch {
         Some(dir)
     }
 
-    /// A file of `dir` was read that had to be fetched, now or ahead. How many more are to be fetched
-    /// now.
+    /// Records a read of a fetched or prefetched file of `dir`. Returns how many to prefetch now.
     fn read(&mut self, dir: Ino) -> usize {
         let reader = self.dirs.get_or_insert_mut(dir, Reader::default);
         reader.read += 1;
         let here = if reader.read < READ_MIN { 0 } else { PER_READ * reader.read };
         let allowed = here.saturating_sub(reader.fetched).max(self.earned);
         let room = AHEAD_MAX.saturating_sub(reader.unread);
-        // Several at a time.
+        // Prefetch in batches.
         if room < AHEAD_MAX / 2 || allowed < BATCH_MIN { 0 } else { allowed.min(room) }
     }
 
-    /// The files to fetch, at most `count`: those behind `ino` in the listing that are `wanted`. Each
-    /// is looked at once, and again only when all have been.
+    /// Selects up to `count` `wanted` files after `ino` in the listing. Each entry is scanned once
+    /// per pass through the listing.
     fn choose(
         &mut self,
         dir: Ino,
@@ -127,8 +125,8 @@ impl Prefetch {
 }
 
 impl Content {
-    /// A file is opened to be read: fetches it if it is small and not here, because the first read is
-    /// on its way, and others of its directory.
+    /// At an open for reading, fetches the file if it is small and uncached, and prefetches others
+    /// of its directory.
     pub(crate) fn fetch_early(&self, file: &Arc<File>) {
         let view = file.view();
         let whole = Range::new(0, view.working.size());
@@ -140,8 +138,8 @@ impl Content {
             let (content, file) = (self.arc(), Arc::clone(file));
             self.client.runtime.spawn(async move {
                 if let Err(error) = content.ensure(&file, &view, whole).await {
-                    // The reader asks again and hears of it.
-                    tracing::debug!(ino = %file.ino, %error, "cannot fetch what was opened");
+                    // The reader retries and gets the error itself.
+                    tracing::debug!(ino = %file.ino, %error, "cannot fetch an opened file");
                 }
             });
         }
@@ -169,15 +167,15 @@ impl Content {
         if !chosen.is_empty() {
             let content = self.arc();
             self.client.runtime.spawn(async move {
-                // Who reads one of them asks again.
+                // A reader of one of them fetches it again.
                 if let Err(error) = content.fetch_all(chosen).await {
-                    tracing::debug!(%dir, %error, "cannot fetch what may be read next");
+                    tracing::debug!(%dir, %error, "cannot prefetch files");
                 }
             });
         }
     }
 
-    /// Fetches small files, many with one call.
+    /// Fetches small files in batches.
     pub(crate) async fn fetch_all(&self, inos: Vec<Ino>) -> Result<()> {
         let mut left = VecDeque::from(inos);
         loop {
@@ -190,18 +188,18 @@ impl Content {
             if updates.is_empty() {
                 return Err(FsError::new(Code::Invalid, "reply without contents"));
             }
-            // What did not fit into the answer is asked for again.
+            // Files that did not fit into the reply are requested again.
             left.extend(inos.into_iter().skip(updates.len()));
             for (one, update) in batch.into_iter().zip(updates) {
                 let ino = one.file.ino;
                 if let Err(error) = self.take_in(one, update).await {
-                    tracing::debug!(%ino, %error, "cannot fetch what may be read next");
+                    tracing::debug!(%ino, %error, "cannot prefetch a file");
                 }
             }
         }
     }
 
-    /// The next files, of as many bytes as one call shall bring; who opens one of them waits for it.
+    /// Claims the next batch of files. An open of one of them waits for the batch.
     fn next_batch(&self, left: &mut VecDeque<Ino>) -> Vec<Fetching> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < CONTENTS_MAX
@@ -215,7 +213,7 @@ impl Content {
         batch
     }
 
-    /// None if somebody else fetches the file, or nothing of it is missing.
+    /// Claims a file. `None` if it is fully cached or another task is fetching it.
     fn begin_to_fetch(&self, ino: Ino) -> Option<Fetching> {
         let attr = self.client.metadata.attr(ino)?;
         let file = self.file(ino, attr.content_ver, attr.size).ok()?;
@@ -231,7 +229,7 @@ impl Content {
     }
 }
 
-/// A file that is fetched whole, and what of it is not here.
+/// A file that is being fetched whole, with the claim on its missing ranges.
 struct Fetching {
     file: Arc<File>,
     view: Arc<View>,
@@ -269,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn next_directory_is_fetched_at_the_first_read_by_who_has_read_one() {
+    fn next_directory_is_prefetched_from_the_first_read() {
         let (mut prefetch, count) = (Prefetch::new(), 20);
         // Listings of different directories name different files.
         let listing = |dir: Ino| -> Vec<Item> {
@@ -287,7 +285,7 @@ mod tests {
         };
         let waited = [DIR, Ino(2000), Ino(3000)].map(&mut read_all);
         assert_eq!(waited, [READ_MIN as u32, 1, 1]);
-        // Who then reads one file here and there does not go on so.
+        // The credit runs out if only one file per directory is read.
         let mut fetched = 0;
         for dir in (0..1000).map(|n| Ino(10_000 + n * count)) {
             let allowed = prefetch.read(dir);
@@ -297,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn files_fetched_for_nothing_are_few() {
+    fn useless_prefetches_are_bounded() {
         let (items, mut prefetch) = (items(10_000), Prefetch::new());
         let mut fetched = HashSet::new();
         let mut choose = |prefetch: &mut Prefetch| {
@@ -310,7 +308,7 @@ mod tests {
         for reads in 1..=1000 {
             assert!(choose(&mut prefetch) <= AHEAD_MAX.min(PER_READ * reads));
         }
-        // Those that are read make room for others, and all are looked at.
+        // Files that are read make room for others, until all entries are scanned.
         for _ in 0..4000 {
             let unread: Vec<Ino> = prefetch.ahead.iter().map(|(ino, _)| *ino).collect();
             assert!(unread.len() <= AHEAD_MAX);

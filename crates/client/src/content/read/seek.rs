@@ -9,7 +9,7 @@ use dfs_core::{Code, FsError, Result};
 impl Content {
     /// The next byte from `off` on that is in data, or in a hole.
     ///
-    /// Errors: `NoDevice` (ENXIO) behind the end, or if no data follows.
+    /// Errors: `NoDevice` (ENXIO) past the end, or if no data follows.
     pub async fn lseek(&self, fh: u64, off: u64, seek: Seek) -> Result<u64> {
         let handle = self.handles.get(fh)?;
         handle.usable(false)?;
@@ -17,7 +17,7 @@ impl Content {
         let size = view.working.size();
         let rest = Range::new(off, size);
         if off >= size {
-            return Err(FsError::new(Code::NoDevice, format!("{off} is behind the end")));
+            return Err(FsError::new(Code::NoDevice, format!("offset {off} is past the end")));
         }
         self.know_extents(&handle.file, &view, rest).await?;
         let _gate = handle.file.gate.read().await;
@@ -25,7 +25,7 @@ impl Content {
         let rest = Range::new(off, view.working.size());
         let mut data: RangeSet = RangeSet::new();
         let unsaved = view.working.unsaved();
-        // What the base has to say ends at the smallest size since.
+        // The base version applies only up to the smallest size since.
         let base_end = unsaved.as_ref().map_or(rest.end, |work| work.min_size);
         let base = rest.intersect(Range::new(0, base_end));
         for extent in view.manifest().sources(base) {
@@ -40,7 +40,7 @@ impl Content {
         }
         if let Some(work) = unsaved {
             work.ranges.iter().for_each(|r| data.insert(*r));
-            // A snapshot would make that of a running commit void; zeros may pass for data then.
+            // A snapshot would invalidate that of a running commit; zeros then count as data.
             if let Ok(_turn) = handle.file.commit_queue.try_lock() {
                 let holes = view.working.dirty_snapshot()?.holes;
                 holes.iter().for_each(|hole| data.remove(*hole));
@@ -50,6 +50,6 @@ impl Content {
             Seek::Data => data.within(rest).next().map(|r| r.start),
             Seek::Hole => Some(data.gaps(rest).first().map_or(rest.end, |gap| gap.start)),
         };
-        found.ok_or_else(|| FsError::new(Code::NoDevice, format!("no data behind {off}")))
+        found.ok_or_else(|| FsError::new(Code::NoDevice, format!("no data after offset {off}")))
     }
 }

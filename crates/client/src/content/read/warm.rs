@@ -1,4 +1,4 @@
-//! Fetching files before anybody reads them, because a user asks for it.
+//! Warms the cache at the user's request.
 
 use super::Content;
 use crate::content::remote::system;
@@ -6,14 +6,14 @@ use dfs_core::limits::REPLY_DATA_MAX;
 use dfs_core::range::Range;
 use dfs_core::{Ino, Result};
 
-/// Bytes that are fetched for one question: some requests to the file store at a time.
+/// Bytes fetched per call, enough for several concurrent file store requests.
 const STEP: u64 = 8 * 1024 * 1024;
 
 impl Content {
-    /// Brings a part of the current version from `from` on here; says where the next one begins, if that was not
-    /// the last.
+    /// Caches one part of the current version, starting at `from`. Returns the offset of the next
+    /// part, if any.
     ///
-    /// Errors: those of opening and reading; `NoSpace` if the cache has no room.
+    /// Errors: those of opening and reading; `NoSpace` if the cache is full.
     pub(crate) async fn warm(&self, ino: Ino, from: u64) -> Result<Option<u64>> {
         let file = self.current(&system(), ino, true, REPLY_DATA_MAX).await?;
         let view = file.view();

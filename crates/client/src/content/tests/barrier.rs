@@ -1,4 +1,4 @@
-//! Nobody who is owed the newest content goes on while the kernel is being told.
+//! Operations that must see the newest data wait for kernel invalidations in flight.
 
 use super::rig::{Rig, flags, root, run};
 use crate::kernel::{KernelCache, StaleEntry};
@@ -7,7 +7,7 @@ use dfs_core::range::Range;
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 
-/// A kernel that takes its time: nothing is done before `go_on`.
+/// A kernel whose invalidations complete only at `go_on`.
 #[derive(Default)]
 struct SlowKernel(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
 
@@ -30,7 +30,7 @@ impl KernelCache for SlowKernel {
         _: Vec<Ino>,
         done: Box<dyn FnOnce() + Send>,
     ) {
-        // Only what concerns content is slow here; acknowledgements go on.
+        // Only data invalidations are slow; acknowledgements proceed.
         match entries.is_empty() {
             true => self.0.lock().unwrap().push(done),
             false => done(),
@@ -42,13 +42,13 @@ impl KernelCache for SlowKernel {
     fn bump_epoch(&self) {}
 }
 
-/// Runs `work` to its end, but lets the kernel go on only when it has to; says whether it had to.
+/// Runs `work`, completing invalidations only if it blocks on them. Returns whether it did.
 async fn waited(rig: &Rig, kernel: &SlowKernel, work: impl Future) -> bool {
     let mut work = std::pin::pin!(work);
     tokio::select! {
         biased;
         _ = &mut work => return false,
-        () = rig.until("the kernel is told", |_| kernel.is_busy()) => {}
+        () = rig.until("an invalidation is in flight", |_| kernel.is_busy()) => {}
     }
     // What is left of the work must be the wait.
     for _ in 0..100 {
@@ -73,7 +73,7 @@ async fn rig_with_reader(kernel: &Arc<SlowKernel>) -> Rig {
 }
 
 #[test]
-fn regression_open_waits_until_the_kernel_has_heard_of_the_new_version() {
+fn regression_open_waits_for_the_invalidation_of_the_old_version() {
     run(async {
         let kernel = Arc::new(SlowKernel::default());
         let rig = rig_with_reader(&kernel).await;
@@ -84,14 +84,14 @@ fn regression_open_waits_until_the_kernel_has_heard_of_the_new_version() {
 }
 
 #[test]
-fn regression_record_lock_waits_until_the_kernel_has_heard_of_the_new_version() {
+fn regression_record_lock_waits_for_the_invalidation_of_the_old_version() {
     run(async {
         let kernel = Arc::new(SlowKernel::default());
         let rig = rig_with_reader(&kernel).await;
         let attr = rig.fake.lock().attr(7);
         assert!(waited(&rig, &kernel, rig.content.advance(&attr)).await);
         let file = rig.content.find(Ino(7)).unwrap();
-        // No read of the lock's owner moves the file any more.
+        // The file is on the new version before the lock's owner reads.
         assert_eq!(file.view().working.version(), attr.content_ver);
     });
 }

@@ -81,7 +81,7 @@ async fn give_back(rig: &Rig) {
     if let Some(fence) = held {
         let recall = dfs_proto::v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0 };
         crate::client::ContentHooks::recall(&*rig.content, recall);
-        rig.until("the lease is back", |rig| rig.fake.lock().files[&7].held.is_none()).await;
+        rig.until("the lease is released", |rig| rig.fake.lock().files[&7].held.is_none()).await;
         let file = rig.content.find(Ino(7)).unwrap();
         file.wait_until(|state| !state.machine.in_transit()).await;
     }

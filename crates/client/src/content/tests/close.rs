@@ -1,4 +1,5 @@
-//! New files whose close is answered when their commit is sent (`docs/design/delegated-directories.md`).
+//! Closes of new files that return once the commit is sent
+//! (`docs/design/delegated-directories.md`).
 
 use super::creates::{DIR, alone_at, alone_with, make, stopped_clock};
 use super::rig::{Rig, asked, root, run};
@@ -16,7 +17,7 @@ use tokio::task::JoinHandle;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A client that has an empty directory to itself, of a server that has room, and the line to that one.
+/// A client with an empty delegated directory and an open call stream to a server with free space.
 async fn sending() -> Rig {
     sending_at(stopped_clock()).await
 }
@@ -24,7 +25,7 @@ async fn sending() -> Rig {
 async fn sending_at(clock: Arc<ManualClock>) -> Rig {
     let rig = alone_at(clock, |config| config.patience = Patience::Hard).await;
     rig.fake.lock().roomy = true;
-    // The answer to the first one says that there is room, the second one opens the line.
+    // The first reply reports free space; the second commit opens the call stream.
     for name in ["first", "second"] {
         let (_, fh) = written(&rig, name, b"content").await;
         close(&rig, fh).await.unwrap().unwrap();
@@ -49,16 +50,16 @@ fn commits(rig: &Rig) -> usize {
     rig.fake.lock().commits.len()
 }
 
-/// A close that is answered although the answer to its commit is held; then that is given.
+/// Checks that a close returns while the commit's reply is withheld, then releases the reply.
 async fn close_early(rig: &Rig, fh: u64) {
     rig.fake.lock().slow_commits = true;
     let closed = tokio::time::timeout(DEADLINE, close(rig, fh)).await;
-    closed.expect("it is answered").unwrap().unwrap();
-    assert!(!rig.client.pending.creates.is_empty(), "nobody has answered");
+    closed.expect("the close returns").unwrap().unwrap();
+    assert!(!rig.client.pending.creates.is_empty(), "the reply is outstanding");
     answer(rig).await;
 }
 
-/// A close that waits for the answer to its commit, which is then given.
+/// Checks that a close waits for the commit's reply, then releases the reply.
 async fn close_waits(rig: &Rig, fh: u64) {
     waits(rig, || close(rig, fh)).await;
 }
@@ -68,7 +69,7 @@ async fn waits(rig: &Rig, close: impl FnOnce() -> JoinHandle<Result<()>>) {
     rig.fake.lock().slow_commits = true;
     let closed = close();
     rig.until("it is sent", |rig| commits(rig) > before).await;
-    // Another thread that is asked meanwhile comes back.
+    // Requests on other threads complete meanwhile.
     for _ in 0..100 {
         asked(async {}).await;
     }
@@ -79,11 +80,11 @@ async fn waits(rig: &Rig, close: impl FnOnce() -> JoinHandle<Result<()>>) {
 
 async fn answer(rig: &Rig) {
     rig.fake.lock().slow_commits = false;
-    rig.until("it is told", |rig| rig.client.pending.creates.is_empty()).await;
+    rig.until("the create is confirmed", |rig| rig.client.pending.creates.is_empty()).await;
 }
 
 #[test]
-fn close_of_a_new_file_is_answered_when_its_commit_is_sent() {
+fn close_of_a_new_file_returns_when_its_commit_is_sent() {
     run(async {
         let rig = sending().await;
         let (ino, fh) = written(&rig, "a", b"content").await;
@@ -93,16 +94,16 @@ fn close_of_a_new_file_is_answered_when_its_commit_is_sent() {
         let file = rig.content.find(ino).unwrap();
         assert!(
             rig.client.pending.creates.has(ino) && file.lock().has_work(),
-            "nobody has answered"
+            "the reply is outstanding"
         );
-        let shown = rig.content.changed_at(ino).expect("what is known here stays known");
+        let shown = rig.content.changed_at(ino).expect("the attributes stay cached");
         let client = Arc::clone(&rig.client);
         let question = tokio::spawn(async move { client.tell_all().await });
         rig.until("it has arrived", |rig| commits(rig) == 3).await;
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }
-        assert!(!question.is_finished(), "questions come after it");
+        assert!(!question.is_finished(), "later requests wait for it");
         rig.fake.lock().slow_commits = false;
         question.await.unwrap();
         rig.until("it is saved", |_| !file.lock().has_work()).await;
@@ -112,9 +113,9 @@ fn close_of_a_new_file_is_answered_when_its_commit_is_sent() {
     });
 }
 
-/// Who opens a file again may have looked at its version before that answer moved the file on.
+/// A reopen may have read the version before the commit's reply advanced it.
 #[test]
-fn file_opened_again_while_its_commit_is_answered_keeps_its_bytes() {
+fn file_reopened_during_its_commit_keeps_its_bytes() {
     run(async {
         let rig = sending().await;
         let (ino, fh) = written(&rig, "a", b"content").await;
@@ -134,7 +135,7 @@ fn file_opened_again_while_its_commit_is_answered_keeps_its_bytes() {
 }
 
 #[test]
-fn close_of_a_new_file_without_content_is_answered_when_it_is_sent() {
+fn close_of_an_empty_new_file_returns_when_its_create_is_sent() {
     run(async {
         let rig = sending().await;
         let (ino, fh) = make(&rig, "a").unwrap();
@@ -160,15 +161,15 @@ fn close_waits_where_its_commit_may_be_refused_or_cannot_be_sent() {
         rig.fake.lock().roomy = false;
         let (_, fh) = written(&rig, "d", b"content").await;
         close(&rig, fh).await.unwrap().unwrap();
-        rig.until("it is told", |rig| rig.client.pending.creates.is_empty()).await;
+        rig.until("the create is confirmed", |rig| rig.client.pending.creates.is_empty()).await;
         let (_, fh) = written(&rig, "e", b"content").await;
-        // The server has little room.
+        // The server is low on space.
         close_waits(&rig, fh).await;
         let (_, known) = written(&rig, "f", b"content").await;
         close(&rig, known).await.unwrap().unwrap();
         rig.fake.lock().roomy = true;
         rig.content.write(known, 0, b"C", false).await.unwrap();
-        // Others may know the file.
+        // Other clients may know the file.
         close_waits(&rig, known).await;
     });
 }
@@ -207,10 +208,10 @@ fn closed_file_that_is_refused_is_not_lost() {
         rig.fake.lock().refuse = Some(Code::NoSpace);
         close(&rig, fh).await.unwrap().unwrap();
         let file = rig.content.find(ino).unwrap();
-        rig.until("its end", |_| !file.lock().closing).await;
+        rig.until("the commit ends", |_| !file.lock().closing).await;
         assert!(rig.client.pending.creates.has(ino) && file.lock().has_work());
         let next = close(&rig, other).await.unwrap();
-        assert_eq!(next.unwrap_err().code, Code::NoSpace, "what is known to be full says so");
+        assert_eq!(next.unwrap_err().code, Code::NoSpace, "a server known to be full fails the close");
         rig.fake.lock().refuse = None;
         rig.content.fsync(other).await.unwrap();
         rig.content.fsync(fh).await.unwrap_err();
@@ -220,14 +221,14 @@ fn closed_file_that_is_refused_is_not_lost() {
 }
 
 #[test]
-fn closed_file_that_is_never_made_is_in_the_recovery_area() {
+fn closed_file_whose_create_is_refused_goes_to_the_recovery_area() {
     run(async {
         let rig = sending().await;
         let (ino, fh) = written(&rig, "taken", b"precious").await;
         rig.fake.lock().refuse = Some(Code::Exists);
         close(&rig, fh).await.unwrap().unwrap();
         rig.content.release(fh).unwrap();
-        rig.until("the bytes are aside", |rig| rig.content.conflict_of(ino).is_some()).await;
+        rig.until("the recovery entry exists", |rig| rig.content.conflict_of(ino).is_some()).await;
         assert!(rig.client.pending.creates.is_empty());
     });
 }
@@ -243,9 +244,9 @@ impl EarlyChange<v1::RenameRep> for Change {
     fn refused(&self, _: &Client) {}
 }
 
-/// The close of a large file asks the server before it is sent, and what it asks waits for changes of names.
+/// The close of a large file makes a request before its commit, and that request waits for renames.
 #[test]
-fn regression_change_of_a_name_follows_no_close_that_is_not_sent() {
+fn regression_rename_is_not_ordered_after_an_unsent_close() {
     run(async {
         let rig = sending().await;
         let (ino, _) = written(&rig, "a", b"content").await;

@@ -1,4 +1,4 @@
-//! Files that are made before the server hears of them.
+//! Tests of deferred creates.
 
 use super::rig::{Rig, flags, root, run};
 use crate::client::ContentHooks;
@@ -21,7 +21,7 @@ fn name(text: &str) -> Name {
     Name::new(text.as_bytes()).unwrap()
 }
 
-/// A client that has an empty directory to itself, and numbers.
+/// A client with an empty delegated directory and reserved inode numbers.
 async fn alone() -> Rig {
     alone_with(|_| {}).await
 }
@@ -44,8 +44,8 @@ pub(super) async fn alone_at(clock: Arc<ManualClock>, change: impl FnOnce(&mut C
     metadata.store_attr(asked, &mark, dir);
     metadata.store_listing(asked, Seq(mark.as_of), DIR, Listing::new(0, Arc::default()));
     metadata.delegated(asked, Seq(mark.as_of), DIR);
-    assert!(make(&rig, "first").is_none(), "there are no numbers yet");
-    rig.until("there are numbers", |rig| {
+    assert!(make(&rig, "first").is_none(), "no inodes are reserved yet");
+    rig.until("inodes are reserved", |rig| {
         match rig.client.pending.creates.draw(Default::default()) {
             Some(drawn) => {
                 rig.client.pending.creates.put_back(drawn);
@@ -69,13 +69,13 @@ fn commits(rig: &Rig) -> usize {
 }
 
 #[test]
-fn deferred_file_is_made_by_the_commit_of_its_content() {
+fn deferred_file_is_created_by_its_first_commit() {
     run(async {
         let rig = alone().await;
         let (ino, fh) = make(&rig, "a").unwrap();
         assert_eq!(rig.client.metadata.name(DIR, &name("a")), Some(Target::Present(ino)));
         assert_eq!(rig.client.metadata.attr(DIR).unwrap().size, 1);
-        assert!(make(&rig, "a").is_none(), "there is such a name");
+        assert!(make(&rig, "a").is_none(), "the name exists");
         rig.content.write(fh, 0, b"content", false).await.unwrap();
         rig.content.flush(fh).await.unwrap();
         assert_eq!((commits(&rig), rig.fake.lock().bytes(ino.0)), (1, b"content".to_vec()));
@@ -83,12 +83,12 @@ fn deferred_file_is_made_by_the_commit_of_its_content() {
         assert_eq!(rig.client.metadata.name(DIR, &name("a")), Some(Target::Present(ino)));
         rig.content.write(fh, 0, b"C", false).await.unwrap();
         rig.content.flush(fh).await.unwrap();
-        assert!(rig.fake.lock().commits[1].create.is_none(), "it is made once");
+        assert!(rig.fake.lock().commits[1].create.is_none(), "it is created once");
     });
 }
 
 #[test]
-fn deferred_file_is_told_with_the_mode_and_owner_it_got_since() {
+fn deferred_create_carries_later_mode_and_owner_changes() {
     run(async {
         let rig = alone().await;
         let new = SetAttr { mode: Some(0o600), gid: Some(7), ..SetAttr::default() };
@@ -105,12 +105,12 @@ fn deferred_file_is_told_with_the_mode_and_owner_it_got_since() {
         let (alone, _) = make(&rig, "b").unwrap();
         assert!(rig.client.pending.creates.change(alone, &new));
         rig.client.tell_all().await;
-        assert_eq!(told(&rig, 1), (Some(0o600), None, Some(7)), "others see it at once");
+        assert_eq!(told(&rig, 1), (Some(0o600), None, Some(7)), "sent with the create");
     });
 }
 
 #[test]
-fn deferred_file_is_told_at_close_after_a_while_and_before_anything_is_asked() {
+fn deferred_create_is_sent_at_close_on_timeout_and_before_requests() {
     run(async {
         let clock = stopped_clock();
         let rig = alone_at(Arc::clone(&clock), |_| {}).await;
@@ -119,11 +119,11 @@ fn deferred_file_is_told_at_close_after_a_while_and_before_anything_is_asked() {
         assert_eq!(commits(&rig), 1);
         assert!(
             !rig.client.pending.unflushed.is_flushed(),
-            "a name without content may not be flushed"
+            "an empty file's create need not be flushed"
         );
         make(&rig, "open").unwrap();
         clock.advance(TELL_WITHIN);
-        rig.until("it is told", |rig| rig.client.pending.creates.is_empty()).await;
+        rig.until("the create is confirmed", |rig| rig.client.pending.creates.is_empty()).await;
         let (ino, _) = make(&rig, "asked").unwrap();
         let request = v1::GetContentReq { ino: ino.0, ..Default::default() };
         rig.client.call(&root(), request).await.unwrap();
@@ -132,7 +132,7 @@ fn deferred_file_is_told_at_close_after_a_while_and_before_anything_is_asked() {
 }
 
 #[test]
-fn deferred_file_is_not_told_for_a_question_about_the_content_of_another() {
+fn deferred_create_is_not_sent_for_a_data_request_on_another_file() {
     run(async {
         let rig = alone().await;
         rig.fake.lock().put(7, b"another");
@@ -147,7 +147,7 @@ fn deferred_file_is_not_told_for_a_question_about_the_content_of_another() {
 }
 
 #[test]
-fn deferred_file_is_told_before_others_look() {
+fn deferred_create_is_sent_before_the_delegation_is_released() {
     run(async {
         let rig = alone().await;
         make(&rig, "a").unwrap();
@@ -170,16 +170,16 @@ fn refused_file_is_forgotten_and_its_bytes_are_kept() {
         rig.content.write(fh, 0, b"precious", false).await.unwrap();
         rig.fake.lock().refuse = Some(Code::Exists);
         assert_eq!(rig.content.flush(fh).await.unwrap_err().code, Code::Io);
-        rig.until("the bytes are aside", |rig| rig.content.conflict_of(ino).is_some()).await;
-        assert_eq!(rig.client.metadata.name(DIR, &name("taken")), None, "the server is asked");
+        rig.until("the recovery entry exists", |rig| rig.content.conflict_of(ino).is_some()).await;
+        assert_eq!(rig.client.metadata.name(DIR, &name("taken")), None, "the name is not cached");
         assert!(rig.client.pending.creates.is_empty());
         assert_eq!(rig.content.write(fh, 0, b"more", false).await.unwrap_err().code, Code::Io);
-        assert!(make(&rig, "next").is_none(), "for a while files are made by asking");
+        assert!(make(&rig, "next").is_none(), "creates are synchronous for a while");
     });
 }
 
 #[test]
-fn file_for_which_there_is_no_room_is_told_again() {
+fn deferred_create_is_retried_after_no_space() {
     run(async {
         let rig = alone().await;
         let (ino, fh) = make(&rig, "a").unwrap();
@@ -187,9 +187,9 @@ fn file_for_which_there_is_no_room_is_told_again() {
         rig.fake.lock().refuse = Some(Code::NoSpace);
         assert_eq!(rig.content.flush(fh).await.unwrap_err().code, Code::NoSpace);
         assert!(!rig.client.pending.creates.is_empty());
-        // It may just be told again, for it is open.
+        // The create may be in the middle of a retry, because the file is open.
         let is_known = |rig: &Rig| rig.client.metadata.attr(ino).is_some();
-        rig.until("it is known: the server could not say", is_known).await;
+        rig.until("the attributes are cached again", is_known).await;
         rig.fake.lock().refuse = None;
         rig.content.fsync(fh).await.unwrap();
         assert_eq!(rig.fake.lock().bytes(ino.0), b"content");
@@ -198,7 +198,7 @@ fn file_for_which_there_is_no_room_is_told_again() {
 }
 
 #[test]
-fn file_for_which_there_is_no_room_can_be_removed() {
+fn deferred_file_refused_with_no_space_can_be_removed() {
     run(async {
         let rig = alone().await;
         let (ino, _) = make(&rig, "a").unwrap();
@@ -211,9 +211,9 @@ fn file_for_which_there_is_no_room_can_be_removed() {
     });
 }
 
-/// A server that was started anew learns from the grant that the number was drawn.
+/// A restarted server learns from the reclaimed grant that the inode number was reserved.
 #[test]
-fn deferred_file_restates_its_grant_and_other_numbers_are_void() {
+fn restart_reclaims_a_deferred_file_and_drops_other_reserved_inodes() {
     run(async {
         let rig = alone().await;
         let (ino, _) = make(&rig, "a").unwrap();
@@ -227,7 +227,7 @@ fn deferred_file_restates_its_grant_and_other_numbers_are_void() {
 }
 
 #[test]
-fn changes_of_the_directory_are_not_mixed_with_files_that_are_made_in_it() {
+fn create_is_not_deferred_during_a_change_of_the_directory() {
     run(async {
         let rig = alone().await;
         let running = [Key::Attr(DIR)];

@@ -1,4 +1,4 @@
-//! Uploads before the commit that names them.
+//! Tests of uploads ahead of their commit.
 
 use super::rig::{Rig, root, run};
 use crate::client::ContentHooks;
@@ -6,7 +6,7 @@ use dfs_core::limits::{AHEAD_AT_ONCE, AHEAD_STRIPES};
 use dfs_core::{Code, Ino};
 use dfs_proto::v1;
 
-/// Stripes of the server, in bytes.
+/// The server's stripe unit in bytes.
 const UNIT: u64 = 64 * 1024;
 /// Bytes of one write.
 const STEP: usize = 16 * 1024;
@@ -19,7 +19,7 @@ fn bytes(len: u64) -> Vec<u8> {
     (0..len).map(|i| (i % 251) as u8 ^ (i / 9001) as u8).collect()
 }
 
-/// Writes from front to back, with pauses in which uploads go on.
+/// Writes sequentially, yielding so that uploads can proceed.
 async fn write(rig: &Rig, fh: u64, from: u64, bytes: &[u8]) {
     for (n, part) in bytes.chunks(STEP).enumerate() {
         let at = from + (n * STEP) as u64;
@@ -43,7 +43,7 @@ fn count(rig: &Rig, verb: &str) -> u64 {
 }
 
 #[test]
-fn ahead_of_the_commit_whole_stripes_are_stored_and_the_rest_follows() {
+fn early_upload_stores_whole_stripes_and_the_commit_sends_the_rest() {
     run(async {
         let rig = rig().await;
         let fh = rig.create(7).await;
@@ -51,7 +51,7 @@ fn ahead_of_the_commit_whole_stripes_are_stored_and_the_rest_follows() {
         write(&rig, fh, 0, &want).await;
         until_stored(&rig, 10).await;
         assert!(rig.fake.lock().commits.is_empty());
-        // Of what changes again the old object is of no use.
+        // A rewritten stripe makes its uploaded object obsolete.
         want[3 * UNIT as usize + 5] ^= 1;
         let at = 3 * UNIT as usize + 5;
         rig.content.write(fh, at as u64, &want[at..=at], false).await.unwrap();
@@ -59,7 +59,7 @@ fn ahead_of_the_commit_whole_stripes_are_stored_and_the_rest_follows() {
         assert!(rig.fake.lock().bytes(7) == want);
         assert_eq!((count(&rig, "new_upload"), count(&rig, "commit")), (1, 1));
         assert_eq!(rig.fake.lock().objects.len(), 11, "ten, and one of them again");
-        // What is local is known to be what was committed.
+        // The cached data is known to match the committed version.
         let calls = rig.calls();
         let read = rig.open(7, "r").await;
         let now = rig.content.read(read, 0, want.len() as u32).await.unwrap();
@@ -69,7 +69,7 @@ fn ahead_of_the_commit_whole_stripes_are_stored_and_the_rest_follows() {
 }
 
 #[test]
-fn ahead_of_the_commit_nothing_is_uploaded_of_small_files_or_scattered_writes() {
+fn early_upload_skips_small_files_and_scattered_writes() {
     run(async {
         let rig = rig().await;
         let fh = rig.create(7).await;
@@ -84,7 +84,7 @@ fn ahead_of_the_commit_nothing_is_uploaded_of_small_files_or_scattered_writes() 
 }
 
 #[test]
-fn ahead_of_the_commit_a_truncation_takes_objects_back() {
+fn truncation_discards_early_uploads() {
     run(async {
         let rig = rig().await;
         let fh = rig.create(7).await;
@@ -100,9 +100,9 @@ fn ahead_of_the_commit_a_truncation_takes_objects_back() {
     });
 }
 
-/// Objects of a grant that is gone may be collected: a commit under the next one names none of them.
+/// Objects of a lost grant may be collected, so a commit under the next grant references none.
 #[test]
-fn ahead_of_the_commit_objects_of_a_lost_lease_are_not_named() {
+fn early_uploads_of_a_lost_lease_are_not_committed() {
     run(async {
         let rig = rig().await;
         let fh = rig.create(7).await;
@@ -119,7 +119,7 @@ fn ahead_of_the_commit_objects_of_a_lost_lease_are_not_named() {
 }
 
 #[test]
-fn ahead_of_the_commit_a_full_server_fails_the_commit_and_not_the_writes() {
+fn early_upload_to_a_full_server_fails_the_commit_not_the_writes() {
     run(async {
         let rig = rig().await;
         let fh = rig.create(7).await;
@@ -139,9 +139,9 @@ fn ahead_of_the_commit_a_full_server_fails_the_commit_and_not_the_writes() {
     });
 }
 
-/// Uploads go on while a commit is sent; each commit names what was written before it.
+/// Uploads continue during a commit; each commit references what was written before it.
 #[test]
-fn ahead_of_several_commits_each_object_is_in_one() {
+fn early_upload_belongs_to_exactly_one_commit() {
     run(async {
         let rig = rig().await;
         let fh = rig.create(7).await;

@@ -37,34 +37,34 @@ pub(super) struct Store {
     next: u64,
     /// Refuse commits with this.
     pub(super) refuse: Option<Code>,
-    /// The lease is somebody else's.
+    /// Another client holds the lease.
     pub(super) taken: bool,
-    /// Names that commits made.
+    /// Names created by commits.
     pub(super) names: Vec<Vec<u8>>,
-    /// How many these were at each question about content.
+    /// The length of `names` at each content request.
     pub(super) told_before: Vec<usize>,
-    /// What every commit said.
+    /// All commit requests.
     pub(super) commits: Vec<CommitReq>,
     pub(super) releases: usize,
-    /// Releases and rescues are not answered yet.
+    /// Replies to releases and rescues are withheld.
     pub(super) slow_releases: bool,
-    /// Commits are carried out, and not answered yet.
+    /// Commits are executed, but their replies are withheld.
     pub(super) slow_commits: bool,
-    /// The stripe unit it tells, in bytes; 0: it tells none.
+    /// The announced stripe unit in bytes; 0: none is announced.
     pub(super) unit: u64,
     /// The announced message limit; 0: none is announced.
     pub(super) message_max: u32,
-    /// It says that it runs `--durability relaxed`.
+    /// The server announces `--durability relaxed`.
     pub(super) relaxed: bool,
-    /// It says that it has much room.
+    /// The server reports plenty of free space.
     pub(super) roomy: bool,
-    /// There is no room for objects.
+    /// There is no space for objects.
     pub(super) full: bool,
     /// Objects refused.
     pub(super) refused: u64,
-    /// Files whose contents fit into an answer.
+    /// Number of files that fit into one `GetContents` reply.
     pub(super) fit: usize,
-    /// Files whose contents were asked for with one call.
+    /// The inodes of each `GetContents` request.
     pub(super) asked_together: Vec<Vec<u64>>,
 }
 
@@ -78,7 +78,7 @@ impl Store {
         self.next
     }
 
-    /// Puts a version there as another client would.
+    /// Publishes a version as another client would.
     pub(super) fn put(&mut self, ino: u64, bytes: &[u8]) {
         let (ver, size) = (self.number(), bytes.len() as u64);
         let name = dfs_core::extent::ObjectName { ino: Ino(ino), born: ver, n: 0 };
@@ -357,14 +357,14 @@ impl Coherence for Fake {
         Err(Status::unimplemented("locks"))
     }
     async fn read_range(&self, _: Request<ReadRangeReq>) -> Answer<ReadRangeRep> {
-        Err(Status::unimplemented("files of which nothing is kept"))
+        Err(Status::unimplemented("strict mode"))
     }
     async fn write_range(&self, _: Request<WriteRangeReq>) -> Answer<CommitRep> {
-        Err(Status::unimplemented("files of which nothing is kept"))
+        Err(Status::unimplemented("strict mode"))
     }
 }
 
-/// The stream of calls, with those that tests send over it.
+/// The call stream, with the calls that tests send over it.
 #[tonic::async_trait]
 impl Calls for Fake {
     type RunStream = ReceiverStream<std::result::Result<OneAnswer, Status>>;

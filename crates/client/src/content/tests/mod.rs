@@ -37,7 +37,7 @@ fn create_write_close_costs_one_commit() {
         rig.content.release(fh).unwrap();
         assert_eq!(rig.calls(), 1, "{:?}", rig.client.rpc.counts());
         assert_eq!(rig.fake.lock().bytes(7), b"hello");
-        // The lease is kept: the next writer asks nobody.
+        // The lease is kept, so the next writer needs no request.
         let fh = rig.open(7, "rw").await;
         rig.content.write(fh, 5, b" there", false).await.unwrap();
         assert_eq!(rig.content.read(fh, 0, 100).await.unwrap(), b"hello there");
@@ -80,16 +80,16 @@ fn open_handle_follows_a_newer_version() {
         rig.publish(3, b"new");
         let ver = rig.fake.lock().attr(3).content_ver;
         let current = |rig: &Rig| rig.content.find(Ino(3)).unwrap().view().working.version() == ver;
-        // The version was published after the push: an eager answer may be one too old.
+        // The version was published after the invalidation, so an early reply may be stale.
         rig.content.find(Ino(3)).unwrap().lock().must_reach = ver;
         assert_eq!(rig.content.read(fh, 0, 100).await.unwrap(), b"new");
         rig.until("the file follows", current).await;
     });
 }
 
-/// Nothing is promised any more, so nobody would tell of the next version.
+/// Without a callback promise, no invalidation would announce the next version.
 #[test]
-fn regression_open_handle_follows_on_after_everything_was_to_be_forgotten() {
+fn regression_open_handle_renews_its_promise_after_drop_all() {
     run(async {
         let rig = Rig::new().await;
         rig.fake.lock().put(3, b"old content");
@@ -105,10 +105,10 @@ fn regression_open_handle_follows_on_after_everything_was_to_be_forgotten() {
     });
 }
 
-/// The answer to a record lock names the version of our own commit before the commit's answer does:
-/// that is nobody else's work, and nothing goes to the recovery area.
+/// A lock reply reports the version of our own commit before the commit's reply arrives. That is
+/// not a conflict, so nothing goes to the recovery area.
 #[test]
-fn regression_record_lock_that_overtakes_the_answer_to_a_commit_loses_nothing() {
+fn regression_lock_reply_overtaking_a_commit_reply_loses_nothing() {
     run(async {
         let rig = Rig::new().await;
         let fh = rig.create(7).await;
@@ -190,7 +190,7 @@ fn unsaved_work(dir: &Path, ver: u64) {
     file.write(3, b"work").unwrap();
 }
 
-/// A client after a daemon that died with [`unsaved_work`] on `0123456789`, and what the server has since.
+/// A client restarted with [`unsaved_work`] on `0123456789`; `newest` is a later server version.
 async fn after_work(newest: Option<&[u8]>) -> Rig {
     let before = |dir: &Path, fake: &fake::Fake| {
         fake.lock().put(7, b"0123456789");
@@ -201,7 +201,7 @@ async fn after_work(newest: Option<&[u8]>) -> Rig {
 }
 
 #[test]
-fn unsaved_work_of_an_earlier_life_is_committed_on_the_same_base() {
+fn recovered_work_is_committed_if_the_base_is_unchanged() {
     run(async {
         let rig = after_work(None).await;
         rig.until("it is committed", |rig| rig.fake.lock().bytes(7) == b"012work789").await;
@@ -209,11 +209,11 @@ fn unsaved_work_of_an_earlier_life_is_committed_on_the_same_base() {
 }
 
 #[test]
-fn unsaved_work_of_an_earlier_life_is_put_aside_on_another_base() {
+fn recovered_work_goes_to_the_recovery_area_if_the_base_changed() {
     run(async {
         let rig = after_work(Some(b"newer")).await;
         rig.promise(7);
-        rig.until("it is put aside", |rig| rig.content.conflict_of(Ino(7)).is_some()).await;
+        rig.until("the recovery entry exists", |rig| rig.content.conflict_of(Ino(7)).is_some()).await;
         assert_eq!(rig.fake.lock().bytes(7), b"newer");
         let fh = rig.open(7, "rw").await;
         assert_eq!(rig.content.read(fh, 0, 9).await.unwrap(), b"newer");
@@ -223,15 +223,15 @@ fn unsaved_work_of_an_earlier_life_is_put_aside_on_another_base() {
     });
 }
 
-/// The daemon died when its commit was carried out, before it heard so.
+/// The daemon died after its commit was executed but before the reply arrived.
 #[test]
-fn unsaved_work_of_an_earlier_life_that_was_committed_is_not_put_aside() {
+fn recovered_work_that_was_already_committed_is_not_a_conflict() {
     run(async {
         let rig = after_work(Some(b"012work789")).await;
         let file = rig.content.find(Ino(7)).unwrap();
         rig.until("it is settled", |_| !file.lock().has_work()).await;
         let ver = rig.fake.lock().attr(7).content_ver;
-        rig.until("it is given up", |_| file.view().working.version() == ver).await;
+        rig.until("the file is on the new version", |_| file.view().working.version() == ver).await;
         assert_eq!(rig.content.conflict_of(Ino(7)), None);
         let fh = rig.open(7, "r").await;
         assert_eq!(rig.content.read(fh, 0, 99).await.unwrap(), b"012work789");
@@ -264,7 +264,7 @@ fn regression_reader_that_truncates_empties_the_file() {
 }
 
 #[test]
-fn staged_attributes_ride_on_the_commit() {
+fn staged_attributes_are_sent_with_the_commit() {
     run(async {
         let rig = Rig::new().await;
         let fh = rig.create(7).await;
@@ -276,18 +276,18 @@ fn staged_attributes_ride_on_the_commit() {
         let mut attr = rig.client.attr(Ino(7)).await.unwrap();
         ContentHooks::overlay(&*rig.content, &mut attr);
         assert_eq!((attr.mode, attr.mtime, attr.size), (0o600, at, 1));
-        assert!(attr.ctime >= now, "that of the change, not of the write");
+        assert!(attr.ctime >= now, "the ctime is that of the setattr");
         rig.content.flush(fh).await.unwrap();
         let attr = rig.fake.lock().attr(7);
         assert_eq!((attr.mode, attr.mtime, attr.size), (0o600, at, 1));
         assert_eq!(rig.calls(), 1);
         rig.content.release(fh).unwrap();
-        assert!(!rig.content.stage_attrs(Ino(7), &set), "nobody would commit it");
+        assert!(!rig.content.stage_attrs(Ino(7), &set), "no writer is left to commit it");
     });
 }
 
 #[test]
-fn regression_removed_files_are_let_go() {
+fn regression_removed_files_leave_the_cache() {
     run(async {
         let rig = Rig::new().await;
         for (ino, is_known) in [(7, true), (8, false)] {
@@ -301,13 +301,13 @@ fn regression_removed_files_are_let_go() {
             ContentHooks::removed(&*rig.content, Ino(ino));
             rig.content.tick();
             let is_gone = |rig: &Rig| rig.content.cache.get(Ino(ino)).unwrap().is_none();
-            rig.until("the file is let go", is_gone).await;
+            rig.until("the file is dropped", is_gone).await;
             assert!(rig.content.find(Ino(ino)).is_none());
         }
     });
 }
 
-/// The news of a removal has come, but the server died before it was carried out.
+/// The invalidation for a removal arrived, but the server died before executing it.
 #[test]
 fn regression_pages_of_a_file_that_was_to_be_removed_are_remembered() {
     run(async {
@@ -320,9 +320,9 @@ fn regression_pages_of_a_file_that_was_to_be_removed_are_remembered() {
         }
         ContentHooks::removed(&*rig.content, Ino(7));
         rig.content.tick();
-        rig.until("the file is let go", |rig| rig.content.find(Ino(7)).is_none()).await;
+        rig.until("the file is dropped", |rig| rig.content.find(Ino(7)).is_none()).await;
         rig.publish(7, b"two");
-        assert!(!rig.opened(7, "r").await.keep_cache, "the kernel has pages of before");
+        assert!(!rig.opened(7, "r").await.keep_cache, "the kernel's pages are stale");
     });
 }
 
@@ -334,7 +334,7 @@ fn regression_capability_given_to_unsaved_writes_stays() {
         for (ino, name, commits) in [(7, &b"user.x"[..], 0), (8, b"security.capability", 1)] {
             let fh = rig.create(ino).await;
             rig.content.write(fh, 0, b"program", false).await.unwrap();
-            // This server keeps no attributes; what was written before must be there already.
+            // The fake server has no xattrs, but the earlier writes must already be committed.
             let set = vfs.setxattr(&root(), Ino(ino), name, b"value", XattrMode::Any).await;
             assert!(set.is_err());
             assert_eq!(rig.fake.lock().commits.len(), commits);
@@ -397,7 +397,7 @@ fn snapshot_handle_stays_on_its_version() {
 }
 
 #[test]
-fn big_file_travels_as_objects_and_comes_back() {
+fn large_file_round_trips_as_objects() {
     run(async {
         let rig = Rig::new().await;
         let fh = rig.create(7).await;
@@ -449,7 +449,7 @@ fn append_truncate_holes_seek_and_copy() {
         assert_eq!(rig.content.copy_file_range(fh, 8000, to, 10, 1 << 30).await.unwrap(), 22_000);
         rig.content.fsync(to).await.unwrap();
         assert!(rig.fake.lock().bytes(9)[10..] == want[8000..]);
-        // What would become an object is shared at the server.
+        // A range large enough for an object is cloned on the server.
         rig.fake.lock().put(4, &[b'c'; 200_000]);
         rig.promise(4);
         let (large, to) = (rig.open(4, "r").await, rig.create(10).await);

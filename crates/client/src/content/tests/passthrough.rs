@@ -1,5 +1,4 @@
-//! How handles are opened: readers that the kernel serves by itself, those that close without a word,
-//! and writers past its pages.
+//! Tests of open modes: passthrough readers, closes without a flush, and direct writers.
 
 use super::rig::{Kernel, Rig, flags, root, run};
 use crate::types::Opened;
@@ -10,7 +9,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 
-/// A file wholly here, whose writer is open.
+/// Creates a fully cached file and returns its open writer.
 async fn written(rig: &Rig) -> u64 {
     let fh = rig.create(7).await;
     rig.content.write(fh, 0, &vec![5; PASSTHROUGH_MIN as usize], false).await.unwrap();
@@ -35,7 +34,7 @@ fn passthrough_open_after_a_close_waits_for_the_end_of_the_handle() {
 }
 
 #[test]
-fn passthrough_open_does_not_wait_long_nor_again_for_a_handle_with_another_descriptor() {
+fn passthrough_open_waits_briefly_and_once_for_a_duplicated_handle() {
     run(async {
         let rig = Rig::new().await;
         let writer = written(&rig).await;
@@ -55,7 +54,7 @@ fn handles_that_only_read_a_small_file_need_no_flush() {
         let made = rig.fake.lock().attr(8);
         rig.promise(8);
         let made = rig.content.open_created(&root(), &made, None, flags("r")).await.unwrap();
-        assert!(made.flush, "the server may have to be told of a new file");
+        assert!(made.flush, "the close may have to send the create");
         rig.content.release(made.fh).unwrap();
         assert!(!rig.opened(8, "r").await.flush);
         assert!(rig.opened(8, "w").await.flush && rig.opened(8, "rw").await.flush);
@@ -85,7 +84,7 @@ fn handles_that_only_write_from_the_beginning_are_direct() {
 }
 
 #[test]
-fn writes_past_the_pages_have_the_kernel_forget_those_it_was_given_since() {
+fn direct_write_invalidates_pages_read_since_the_last_one() {
     run(async {
         let kernel = Arc::new(Kernel::default());
         let rig = Rig::under(Arc::clone(&kernel) as _, |_| {}, |_, _| {}).await;
@@ -95,7 +94,7 @@ fn writes_past_the_pages_have_the_kernel_forget_those_it_was_given_since() {
         let reader = rig.open(7, "r").await;
         assert_eq!(write_now(3), Some(Ok(3)), "nothing was read");
         assert_eq!(rig.content.read_pages(reader, 0, 9).await.unwrap(), b"newnew");
-        // Closed again, it leaves its pages behind.
+        // The reader's pages stay cached after its close.
         rig.content.release(reader).unwrap();
         assert_eq!(write_now(6), None);
         assert_eq!(kernel.forgotten(), []);
@@ -111,7 +110,7 @@ fn writes_past_the_pages_have_the_kernel_forget_those_it_was_given_since() {
 }
 
 #[test]
-fn passthrough_that_cannot_come_leaves_the_kernel_its_pages() {
+fn pages_are_kept_if_the_file_is_too_large_for_passthrough() {
     run(async {
         let kernel = Arc::new(Kernel::default());
         let len = 24 << 20;
@@ -128,7 +127,7 @@ fn passthrough_that_cannot_come_leaves_the_kernel_its_pages() {
 }
 
 #[test]
-fn passthrough_to_come_the_kernel_forgets_once_what_a_lone_reader_is_done_with() {
+fn pages_behind_a_lone_reader_are_dropped_once_before_passthrough() {
     const LENGTH: u64 = 24 << 20;
     const STEP: u32 = 1 << 20;
     run(async {
@@ -147,7 +146,7 @@ fn passthrough_to_come_the_kernel_forgets_once_what_a_lone_reader_is_done_with()
         assert_eq!(read(reader).await, steps);
         assert_eq!(read(reader).await, [], "from the start again");
         let (second, third) = (rig.open(7, "r").await, rig.open(7, "r").await);
-        assert_eq!(read(second).await, [], "beside others");
+        assert_eq!(read(second).await, [], "with other readers");
         for fh in [reader, second, third] {
             rig.content.release(fh).unwrap();
         }

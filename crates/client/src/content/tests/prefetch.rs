@@ -1,4 +1,4 @@
-//! Files that are fetched before they are read.
+//! Tests of prefetching.
 
 use super::rig::{Rig, run};
 use dfs_core::Ino;
@@ -26,7 +26,7 @@ fn files_fetched_together_cost_few_calls_and_reading_them_none() {
         let begun = rig.calls();
         rig.content.fetch_all(all.iter().copied().map(Ino).collect()).await.unwrap();
         let asked = rig.fake.lock().asked_together.clone();
-        assert_eq!(asked, [&all[..], &all[4..], &all[8..]], "what did not fit is asked for again");
+        assert_eq!(asked, [&all[..], &all[4..], &all[8..]], "the rest is requested again");
         assert_eq!(rig.calls() - begun, 3, "{:?}", rig.client.rpc.counts());
         for ino in all.iter().filter(|ino| **ino != 103) {
             let fh = rig.open(*ino, "r").await;
@@ -54,11 +54,11 @@ fn file_that_is_opened_while_it_is_fetched_is_fetched_once() {
 }
 
 #[test]
-fn answer_without_contents_ends_the_fetch() {
+fn empty_reply_ends_the_prefetch() {
     run(async {
         let rig = with_files(&[100]).await;
         assert!(rig.content.fetch_all(vec![Ino(100)]).await.is_err());
         let fh = rig.open(100, "r").await;
-        assert_eq!(rig.content.read(fh, 0, 10).await.unwrap(), b"100", "nobody waits for it");
+        assert_eq!(rig.content.read(fh, 0, 10).await.unwrap(), b"100", "the claim is released");
     });
 }

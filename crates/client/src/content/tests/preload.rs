@@ -1,11 +1,11 @@
-//! Small files whose pages the kernel is given when they are opened.
+//! Tests of preloading small files into the page cache at open.
 
 use super::rig::{Kernel, Rig, flags, root, run};
 use dfs_core::Ino;
 use dfs_core::limits::PAGES_GIVEN_MAX;
 use std::sync::Arc;
 
-/// A client with a kernel, and the files 7 and 8, which are here and closed.
+/// A client with a kernel and the cached, closed files 7 and 8.
 async fn with_files() -> (Rig, Arc<Kernel>) {
     let kernel = Arc::new(Kernel::default());
     let rig = Rig::under(kernel.clone(), |_| {}, |_, _| {}).await;
@@ -15,16 +15,16 @@ async fn with_files() -> (Rig, Arc<Kernel>) {
         rig.content.flush(fh).await.unwrap();
         rig.content.release(fh).unwrap();
     }
-    assert!(kernel.given().is_empty(), "nobody reads them yet");
+    assert!(kernel.given().is_empty(), "no reader yet");
     (rig, kernel)
 }
 
-/// The file 12, which another client made and this one has read.
+/// Adds file 12, which another client created and this one has read.
 async fn of_others(rig: &Rig, kernel: &Kernel) {
     rig.fake.lock().put(12, b"twelve");
     rig.promise(12);
     let fh = rig.open(12, "r").await;
-    assert!(kernel.given().is_empty(), "its bytes are not here");
+    assert!(kernel.given().is_empty(), "it is not cached");
     assert_eq!(rig.content.read(fh, 0, 100).await.unwrap(), b"twelve");
     rig.content.release(fh).unwrap();
 }
@@ -35,7 +35,7 @@ async fn open_and_close(rig: &Rig, ino: u64, how: &str) {
 }
 
 #[test]
-fn pages_are_given_once_and_again_when_they_may_be_gone() {
+fn pages_are_preloaded_once_and_again_after_eviction() {
     run(async {
         let (rig, kernel) = with_files().await;
         open_and_close(&rig, 7, "w").await;
@@ -53,7 +53,7 @@ fn pages_are_given_once_and_again_when_they_may_be_gone() {
         rig.content.write(fh, 0, b"other", false).await.unwrap();
         rig.content.flush(fh).await.unwrap();
         let reader = rig.open(7, "r").await;
-        assert!(kernel.given().is_empty(), "a read may be under way while it is open");
+        assert!(kernel.given().is_empty(), "a read may be in flight while it is open");
         rig.content.release(fh).unwrap();
         rig.content.release(reader).unwrap();
         open_and_close(&rig, 7, "r").await;
@@ -62,7 +62,7 @@ fn pages_are_given_once_and_again_when_they_may_be_gone() {
 }
 
 #[test]
-fn pages_of_an_older_version_are_dropped_before_new_ones_are_given() {
+fn stale_pages_are_dropped_before_preloading() {
     run(async {
         let (rig, kernel) = with_files().await;
         of_others(&rig, &kernel).await;
@@ -79,7 +79,7 @@ fn pages_of_an_older_version_are_dropped_before_new_ones_are_given() {
 }
 
 #[test]
-fn pages_are_not_given_to_who_copies_without_them() {
+fn pages_are_not_preloaded_after_copy_file_range() {
     run(async {
         let (rig, kernel) = with_files().await;
         let to = rig.create(9).await;
@@ -93,14 +93,14 @@ fn pages_are_not_given_to_who_copies_without_them() {
         assert_eq!(rig.content.read(fh, 0, 100).await.unwrap(), b"eight");
         rig.content.release(fh).unwrap();
         open_and_close(&rig, 7, "r").await;
-        assert!(kernel.given().is_empty(), "a copy asks for no pages, so it still has them");
+        assert!(kernel.given().is_empty(), "a copy requests no pages, so it still has them");
         open_and_close(&rig, 8, "r").await;
         assert_eq!(kernel.given(), [b"eight"]);
     });
 }
 
 #[test]
-fn pages_of_large_files_are_left_to_the_reader() {
+fn large_files_are_not_preloaded() {
     run(async {
         let (rig, kernel) = with_files().await;
         for (ino, size, given) in [(10, PAGES_GIVEN_MAX, 1), (11, PAGES_GIVEN_MAX + 1, 0)] {
@@ -115,7 +115,7 @@ fn pages_of_large_files_are_left_to_the_reader() {
 }
 
 #[test]
-fn readers_of_what_is_here_are_let_in_at_once_and_writers_are_not() {
+fn open_now_serves_cached_readers_but_not_writers() {
     run(async {
         let (rig, kernel) = with_files().await;
         of_others(&rig, &kernel).await;

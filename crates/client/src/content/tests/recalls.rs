@@ -1,4 +1,4 @@
-//! Leases that the server wants back while their answer, or another one, is on its way.
+//! Tests of recalls that race with the reply to a request.
 
 use super::rig::{Rig, flags, root, run};
 use crate::client::ContentHooks;
@@ -9,9 +9,9 @@ use dfs_core::inode_state::{Event, Held};
 use dfs_proto::v1;
 use std::time::Duration;
 
-/// Somebody wants a new file before its maker has heard that it is made.
+/// The lease of a new file is recalled before the reply to its create arrives.
 #[test]
-fn regression_lease_that_went_back_before_it_came_is_not_held() {
+fn regression_lease_recalled_before_its_grant_arrives_is_not_held() {
     run(async {
         let rig = Rig::new().await;
         let grant = {
@@ -36,7 +36,7 @@ fn regression_lease_that_went_back_before_it_came_is_not_held() {
 
 /// A reader waits for its lease while a writer here still has one.
 #[test]
-fn regression_writers_lease_is_asked_for_while_a_reader_waits() {
+fn regression_write_lease_is_recalled_while_a_reader_waits() {
     run(async {
         let rig = Rig::new().await;
         let fh = rig.create(7).await;
@@ -47,13 +47,13 @@ fn regression_writers_lease_is_asked_for_while_a_reader_waits() {
         let (grant, fence) = (held.grant.0, held.fence.0);
         let recall = v1::Recall { ino: 7, grant, fence, ..v1::Recall::default() };
         ContentHooks::recall(&*rig.content, recall);
-        assert_eq!(file.lock().machine.writable(), None, "it goes back");
+        assert_eq!(file.lock().machine.writable(), None, "it is being released");
     });
 }
 
-/// The server is asked whether bytes are appended; before it answers, the lease has gone back and is wanted anew.
+/// While the append flag is being updated, the lease is released and requested again.
 #[test]
-fn regression_answer_to_another_question_is_not_the_lease_that_is_waited_for() {
+fn regression_reply_to_append_flag_update_is_not_the_awaited_lease() {
     run(async {
         let rig = Rig::new().await;
         let _fh = rig.create(7).await;
@@ -64,7 +64,7 @@ fn regression_answer_to_another_question_is_not_the_lease_that_is_waited_for() {
         let mut question = std::pin::pin!(rig.content.tell_whether_it_appends(&file, &ask));
         tokio::select! {
             biased;
-            _ = &mut question => panic!("nobody has answered yet"),
+            _ = &mut question => panic!("returned before the reply"),
             () = std::future::ready(()) => {}
         }
         let recall = Event::Recall { grant, fence, hold: Duration::ZERO };
@@ -72,6 +72,6 @@ fn regression_answer_to_another_question_is_not_the_lease_that_is_waited_for() {
             file.lock().machine.step(rig.content.now(), event);
         }
         question.await.unwrap();
-        assert!(file.lock().machine.is_waiting(), "the content comes with the other answer");
+        assert!(file.lock().machine.is_waiting(), "the content comes with the other reply");
     });
 }

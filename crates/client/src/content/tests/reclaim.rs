@@ -1,4 +1,4 @@
-//! A cache without room: unsaved work is committed early, reads go past the cache.
+//! Tests of a full cache: unsaved work is committed early, and reads bypass the cache.
 
 use super::rig::{Rig, root, run};
 use crate::client::ContentHooks;
@@ -26,7 +26,7 @@ fn cache_full_of_unsaved_work_is_committed_early() {
             assert!(rig.content.cache.stats().used_bytes <= 1024 * KIB as u64);
             open.push((ino, fh));
         }
-        assert!(rig.fake.lock().bytes(1) == content(1, 200 * KIB), "committed before its time");
+        assert!(rig.fake.lock().bytes(1) == content(1, 200 * KIB), "committed early");
         for (ino, fh) in open {
             rig.content.flush(fh).await.unwrap();
             assert!(rig.fake.lock().bytes(ino) == content(ino, 200 * KIB));
@@ -48,7 +48,7 @@ fn cache_smaller_than_a_write_takes_it_in_parts() {
 }
 
 #[test]
-fn cache_full_of_work_that_cannot_be_saved_says_no_space_and_keeps_it() {
+fn cache_full_of_uncommittable_work_fails_with_no_space_and_keeps_it() {
     run(async {
         let rig = with_cache(512).await;
         let fh = rig.create(7).await;
@@ -65,7 +65,7 @@ fn cache_full_of_work_that_cannot_be_saved_says_no_space_and_keeps_it() {
         rig.fake.lock().refuse = None;
         let written = rig.content.write(other, 0, &[2; 400 * KIB], false).await;
         assert_eq!(written.unwrap(), 400 * KIB);
-        // The refusal was the last word on these bytes; now they are saved.
+        // The earlier refusal is reported once, although the bytes are committed now.
         assert_eq!(rig.content.fsync(fh).await.unwrap_err().code, Code::NoSpace);
         rig.content.fsync(fh).await.unwrap();
         assert!(rig.fake.lock().bytes(7) == content(7, 200 * KIB));
@@ -73,7 +73,7 @@ fn cache_full_of_work_that_cannot_be_saved_says_no_space_and_keeps_it() {
 }
 
 #[test]
-fn reads_without_room_come_past_the_cache_with_unsaved_work_over_them() {
+fn reads_bypass_a_full_cache_with_unsaved_work_overlaid() {
     run(async {
         let rig = with_cache(100).await;
         let mut want = content(3, 600 * KIB);
@@ -86,7 +86,7 @@ fn reads_without_room_come_past_the_cache_with_unsaved_work_over_them() {
         rig.content.write(fh, 70_000, b"unsaved", false).await.unwrap();
         want[70_000..70_007].copy_from_slice(b"unsaved");
         assert!(read(65_000, 128 << 10).await.unwrap() == want[65_000..65_000 + (128 << 10)]);
-        // Cut and grown again: the base has nothing to say about the end any more.
+        // After truncating and extending, the tail no longer comes from the base.
         rig.content.set_size(&root(), Ino(3), Some(fh), 100_000).await.unwrap();
         rig.content.set_size(&root(), Ino(3), Some(fh), 150_000).await.unwrap();
         want.truncate(100_000);

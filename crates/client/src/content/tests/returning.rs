@@ -1,5 +1,5 @@
-//! A lease on its way back. As soon as the server has it the next holder may commit, also before the
-//! answer is here.
+//! Tests of a lease in release. Once the server has it, the next holder may commit, even before the
+//! reply arrives.
 
 use super::rig::{Rig, flags, root, run};
 use crate::client::ContentHooks;
@@ -26,7 +26,7 @@ impl Rig {
         ContentHooks::recall(&*self.content, recall);
     }
 
-    /// Somebody wants the lease of file 7 and gets it; the answer to its return waits.
+    /// Recalls the lease of file 7 and withholds the reply to its release.
     async fn lose_the_lease(&self) {
         let fence = self.fake.lock().files[&7].held.unwrap();
         {
@@ -43,7 +43,7 @@ impl Rig {
         self.until("the return is sent", sent).await;
     }
 
-    /// The answer comes when `work` has begun.
+    /// Releases the withheld reply after `work` has started.
     async fn answer_during<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -61,42 +61,42 @@ impl Rig {
 }
 
 #[test]
-fn recall_of_idle_and_dirty_lease_gives_it_back() {
+fn recall_commits_and_releases_a_dirty_lease() {
     run(async {
         let (rig, fh) = Rig::written().await;
         let fence = rig.fake.lock().files[&7].held.unwrap();
         rig.recall(fence);
-        rig.until("the lease is back", |rig| rig.fake.lock().files[&7].held.is_none()).await;
+        rig.until("the lease is released", |rig| rig.fake.lock().files[&7].held.is_none()).await;
         assert_eq!(rig.fake.lock().bytes(7), b"one");
         assert!(rig.fake.lock().commits[0].release);
         // The handle goes on with a new lease, on the newest version.
-        rig.fake.lock().put(7, b"somebody else's");
+        rig.fake.lock().put(7, b"some other client's");
         rig.content.write(fh, 0, b"Some", false).await.unwrap();
         rig.content.flush(fh).await.unwrap();
-        assert_eq!(rig.fake.lock().bytes(7), b"Somebody else's");
-        // A grant nobody knows here is released, the one held is not.
+        assert_eq!(rig.fake.lock().bytes(7), b"Some other client's");
+        // An unknown grant is released, but the held one is not.
         let stray = v1::Recall { grant: 999, fence: 999, ino: 8, hold_ms: 5000 };
         ContentHooks::recall(&*rig.content, stray);
-        rig.until("it is disowned", |rig| rig.client.rpc.counts().contains_key("release")).await;
+        rig.until("it is released", |rig| rig.client.rpc.counts().contains_key("release")).await;
         assert!(rig.fake.lock().files[&7].held.is_some());
     });
 }
 
-/// The commit of the recall finds nothing left to do: the lease must go back nevertheless.
+/// The recall's commit finds nothing left to do, but the lease must still be released.
 #[test]
-fn regression_recall_during_a_commit_gives_the_lease_back() {
+fn regression_recall_during_a_commit_releases_the_lease() {
     run(async {
         let (rig, fh) = Rig::written().await;
         let fence = rig.fake.lock().files[&7].held.unwrap();
         let recalled = async { rig.recall(fence) };
         let (synced, ()) = tokio::join!(rig.content.fsync(fh), recalled);
         synced.unwrap();
-        rig.until("the lease is back", |rig| rig.fake.lock().files[&7].held.is_none()).await;
+        rig.until("the lease is released", |rig| rig.fake.lock().files[&7].held.is_none()).await;
     });
 }
 
-/// What the next holder publishes is heard of before the answer to the return of the lease, under
-/// which a file does not move: it moves afterwards.
+/// The next holder's version is announced before the reply to the release. The file cannot advance
+/// under the lease, so it must advance afterwards.
 #[test]
 fn regression_reader_follows_a_version_that_overtook_the_return_of_the_lease() {
     run(async {
@@ -108,7 +108,7 @@ fn regression_reader_follows_a_version_that_overtook_the_return_of_the_lease() {
         rig.recall(fence);
         rig.publish(7, b"two, longer");
         let ver = rig.fake.lock().attr(7).content_ver;
-        // Somebody asks for the size: nobody looks after the push any more.
+        // A stat renews the promise, which ends the revalidation.
         rig.promise(7);
         for _ in 0..100 {
             tokio::task::yield_now().await;
@@ -120,7 +120,7 @@ fn regression_reader_follows_a_version_that_overtook_the_return_of_the_lease() {
 }
 
 #[test]
-fn regression_open_while_a_lease_goes_back_sees_what_the_next_holder_committed() {
+fn regression_open_during_a_release_sees_the_next_holders_commit() {
     for (unsaved, known) in [(false, false), (false, true), (true, false), (true, true)] {
         run(async {
             let (rig, fh) = Rig::written().await;
@@ -143,7 +143,7 @@ fn regression_open_while_a_lease_goes_back_sees_what_the_next_holder_committed()
 }
 
 #[test]
-fn regression_size_while_a_lease_goes_back_is_that_of_the_next_holder() {
+fn regression_size_during_a_release_is_that_of_the_next_holder() {
     run(async {
         let (rig, _) = Rig::written().await;
         let mut before = rig.fake.lock().attr(7);
@@ -158,7 +158,7 @@ fn regression_size_while_a_lease_goes_back_is_that_of_the_next_holder() {
 }
 
 #[test]
-fn regression_extents_unknown_while_a_lease_goes_back_are_asked_for_after_the_answer() {
+fn regression_unknown_extents_are_fetched_after_the_release_reply() {
     run(async {
         let rig = Rig::with(|config| config.passthrough = false).await;
         let long = vec![1; REPLY_DATA_MAX as usize + 1];

@@ -1,4 +1,4 @@
-//! A client of the content layer with a server of its own.
+//! The test fixture of the content layer: a client with a fake server.
 
 use super::fake::Fake;
 use crate::cache::Cache;
@@ -41,7 +41,7 @@ pub(super) struct Rig {
     _dir: TempDir,
 }
 
-/// A kernel that remembers what became of its pages.
+/// A fake kernel that records page invalidations and preloads.
 #[derive(Default)]
 pub(super) struct Kernel {
     forgotten: Mutex<Vec<Range>>,
@@ -49,12 +49,12 @@ pub(super) struct Kernel {
 }
 
 impl Kernel {
-    /// What it was told to forget since this was asked last.
+    /// The ranges invalidated since the last call.
     pub(super) fn forgotten(&self) -> Vec<Range> {
         std::mem::take(&mut *self.forgotten.lock().unwrap())
     }
 
-    /// What it was given since this was asked last.
+    /// The data preloaded since the last call.
     pub(super) fn given(&self) -> Vec<Vec<u8>> {
         std::mem::take(&mut *self.given.lock().unwrap())
     }
@@ -110,7 +110,7 @@ impl Rig {
         Rig::build(change, |_, _| {}).await
     }
 
-    /// `before`: what an earlier life left in the cache folder and at the server.
+    /// `before` sets up what an earlier daemon left in the cache directory and on the server.
     pub(super) async fn build(
         change: impl FnOnce(&mut Config),
         before: impl FnOnce(&Path, &Fake),
@@ -189,7 +189,7 @@ impl Rig {
         Rig { fake, content, client, _dir: dir }
     }
 
-    /// Makes the attributes known under a promise, as a lookup does.
+    /// Caches the attributes under a callback promise, as a lookup does.
     pub(super) fn promise(&self, ino: u64) {
         let asked = self.client.metadata.asked();
         let (mark, attr) = {
@@ -199,7 +199,7 @@ impl Rig {
         self.client.metadata.store_attr(asked, &mark, attr);
     }
 
-    /// Another client publishes a version: first the push, then the change.
+    /// Simulates a commit by another client: first the invalidation, then the change.
     pub(super) fn publish(&self, ino: u64, bytes: &[u8]) {
         let old_ver = self.fake.lock().attr(ino).content_ver;
         let seq = self.fake.lock().mark().as_of;
@@ -238,7 +238,7 @@ impl Rig {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+        tokio::time::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("timed out: {what}"));
     }
 }
 
@@ -246,7 +246,7 @@ fn is_session(verb: &str) -> bool {
     ["establish", "control", "reclaim", "reclaim_done", "close"].contains(&verb)
 }
 
-/// Asks as a driver does: on a thread that may send, and what that leaves in the runtime.
+/// Runs a request as a driver does: first on a thread that may send, then in the runtime.
 pub(super) async fn asked<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     let runtime = tokio::runtime::Handle::current();
     let begun = tokio::task::spawn_blocking(move || {

@@ -1,4 +1,4 @@
-//! What a commit asks of the server's disk.
+//! Tests of the durability that commits request.
 
 use super::rig::{Rig, flags, root, run};
 use crate::content::remote::{Update, Wanted};
@@ -8,7 +8,7 @@ use dfs_core::{Code, Ino};
 use std::sync::Arc;
 
 #[test]
-fn commit_of_a_close_is_shown_and_that_of_an_fsync_is_flushed() {
+fn close_commits_for_visibility_and_fsync_for_durability() {
     run(async {
         for relaxed in [false, true] {
             let rig = Rig::build(|_| {}, |_, fake| fake.lock().relaxed = relaxed).await;
@@ -25,7 +25,7 @@ fn commit_of_a_close_is_shown_and_that_of_an_fsync_is_flushed() {
             rig.content.write(fh, 0, b"synced", false).await.unwrap();
             rig.content.fsync(fh).await.unwrap();
             assert!(!later());
-            assert!(rig.client.pending.unflushed.is_flushed(), "with what was answered before");
+            assert!(rig.client.pending.unflushed.is_flushed(), "along with earlier changes");
             let sync = OpenFlags { sync: true, ..flags("w") };
             let fh = rig.content.open(&root(), Ino(7), sync).await.unwrap().fh;
             rig.content.write(fh, 0, b"O_SYNC", false).await.unwrap();
@@ -54,7 +54,7 @@ fn syncfs_makes_all_open_files_durable_or_fails() {
 }
 
 #[test]
-fn version_is_left_for_an_older_one_only_if_it_was_undone() {
+fn older_version_is_adopted_only_after_a_rollback() {
     run(async {
         let rig = Rig::build(|_| {}, |_, fake| fake.lock().put(7, b"older")).await;
         let fh = rig.open(7, "r").await;

@@ -1,5 +1,5 @@
-//! copy_file_range(2): the target shares the objects of the source, no data moves. Of a few bytes, which
-//! would not become an object, a copy is written here and saved with the rest.
+//! copy_file_range(2). The target shares the source's objects, so no data is transferred. A range
+//! too small to become an object is copied locally and committed like a write.
 
 use crate::client::Client;
 use crate::content::Content;
@@ -77,8 +77,8 @@ impl Content {
         }
     }
 
-    /// Called with the target clean, leased and its gate closed. It is the writer's doing: without
-    /// privileges it takes set-user-id from the target.
+    /// Requires a clean, leased target with its gate held exclusively. Runs with the writer's
+    /// credentials, so an unprivileged copy clears set-user-ID.
     async fn clone_under(
         &self,
         from: &Arc<File>,
@@ -111,7 +111,7 @@ impl Content {
         let view = to.view();
         let known = view.manifest().unknown(dfs_core::range::Range::ALL).is_none();
         let manifest = match known {
-            // With the new extents it is known exactly what stayed the same.
+            // The new extents show exactly which ranges are unchanged.
             true => self.get_content(&system(), to.ino, wanted).await?.manifest(),
             false => crate::content::file::manifest::Manifest::new(attr.content_ver, attr.size),
         };

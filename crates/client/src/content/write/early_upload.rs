@@ -1,8 +1,8 @@
-//! Uploads before the commit that will name them: `dfs_core::ahead` says of what, a [`Batch`] is what
-//! one commit takes over.
+//! Uploads ahead of a commit. `dfs_core::ahead` selects the stripes, and a [`Batch`] collects the
+//! objects for one commit.
 //!
-//! Nothing depends on them. What was not uploaded, failed, or changed since, the commit uploads; what
-//! no commit names the server collects with the grant or the session it belongs to.
+//! This is only an optimization. The commit uploads whatever was skipped, failed or changed since,
+//! and the server collects unreferenced objects when their grant or session ends.
 
 use crate::cache::Sent;
 use crate::content::Content;
@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::OwnedSemaphorePermit;
 
 impl Content {
-    /// Bytes were written: uploads what is not going to change any more, as far as anybody can tell.
+    /// After a write, uploads the stripes that are unlikely to change again.
     pub(crate) fn upload_ahead(&self, file: &Arc<File>, written: Range) {
         let unit = self.stripe_unit();
         let mut state = file.lock();
@@ -27,7 +27,7 @@ impl Content {
     fn begin_uploads(&self, file: &Arc<File>, state: &mut State, unit: u64) {
         let Some(held) = state.machine.writable().filter(|_| !state.committing) else { return };
         while let Some(stripe) = state.ahead.take(unit) {
-            // Files of which many are written at a time share the memory for that.
+            // The slots bound the upload memory across all files.
             let Ok(slot) = Arc::clone(&self.ahead_slots).try_acquire_owned() else {
                 state.ahead.put_back(stripe);
                 return;
@@ -64,7 +64,7 @@ impl Content {
             progress.running -= 1;
             if let Err(error) = &result {
                 tracing::debug!(ino = %file.ino, %error, "not uploaded ahead of the commit");
-                // The commit finds out, and somebody waits for its answer.
+                // The commit hits the error again and reports it to its caller.
                 progress.void |= error.code != Code::NoSpace;
                 state.ahead.stop();
             }
@@ -100,8 +100,8 @@ impl Content {
         Ok(())
     }
 
-    /// What was uploaded for a commit that begins now; returns when no upload of the file is under
-    /// way. None begins until [`taken_up`](State::taken_up).
+    /// Waits for the file's uploads in flight and takes them for the commit that starts now. No new
+    /// upload starts until [`taken_up`](State::taken_up).
     pub(crate) async fn end_uploads(&self, file: &Arc<File>) -> Option<Taken> {
         let batch = {
             let mut state = file.lock();

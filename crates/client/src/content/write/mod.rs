@@ -20,22 +20,22 @@ use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A file with more unsaved bytes than this part of the cache is committed in the background; with
-/// twice as many its writers wait for that.
+/// A file with more unsaved bytes than 1/`DIRTY_PART` of the cache is committed in the background.
+/// At twice that amount its writers wait for the commit.
 const DIRTY_PART: u64 = 4;
-/// A write is not parted below this many bytes.
+/// Minimum size of the parts into which a write is split.
 const PART_MIN: usize = CHECKSUM_BLOCK as usize;
 
-/// How the working file takes bytes.
+/// A write method of the working file.
 type Write = fn(&WorkingFile, u64, &[u8]) -> Result<()>;
 
-/// Where bytes go.
+/// The position of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum At {
     Offset(u64),
-    /// Wherever the file ends then.
+    /// The current end of the file.
     End,
-    /// Where the kernel has them in its pages, which wait for this write.
+    /// An offset written back from the page cache, whose pages wait for this write.
     Pages(u64),
 }
 
@@ -50,13 +50,13 @@ impl At {
 }
 
 impl Content {
-    /// Writes `data` at `off`; a handle that appends writes at the end of the file instead. Answers
-    /// the bytes written: less than all only if the cache has no room for the rest. `kill_suid`: the
-    /// writer is unprivileged, set-user-id and set-group-id go.
+    /// Writes `data` at `off`, or at the end of the file for an appending handle. Returns the bytes
+    /// written, which is short only if the cache is full. `kill_suid`: the writer is unprivileged,
+    /// so set-user-ID and set-group-ID are cleared.
     ///
-    /// Errors: `BadHandle` if the file is not open for writing; `FileTooBig`; `NoSpace` if the cache
-    /// is full of what cannot be saved; `Io` after unsaved bytes were lost; those of waiting for the
-    /// lease.
+    /// Errors: `BadHandle` if the file is not open for writing; `FileTooBig`; `NoSpace` if the
+    /// cache is full of data that cannot be committed; `Io` after unsaved bytes were lost; those of
+    /// waiting for the lease.
     pub async fn write(&self, fh: u64, off: u64, data: &[u8], kill_suid: bool) -> Result<usize> {
         let handle = self.writer(fh)?;
         let at = if handle.flags.append { At::End } else { At::Offset(off) };
@@ -100,8 +100,8 @@ impl Content {
         Ok(written)
     }
 
-    /// As [`write`](Content::write), if that can be done without waiting for anything; none: it was
-    /// not. It may be carried out later: [`wrote`](Content::wrote) is to be called when it is answered.
+    /// The non-blocking path of [`write`](Content::write); `None` if the write would have to wait.
+    /// It may only be buffered, so call [`wrote`](Content::wrote) after replying.
     pub fn write_now(
         &self,
         fh: u64,
@@ -121,7 +121,7 @@ impl Content {
         }
         let (_shared, _alone);
         if flags.direct {
-            // Nobody reads meanwhile, and the kernel has nothing to forget.
+            // Excludes readers, so that the kernel gets no pages to invalidate.
             _alone = file.gate.try_write().ok()?;
             if file.gave_pages.load(Ordering::SeqCst) {
                 return None;
@@ -137,27 +137,27 @@ impl Content {
         }
     }
 
-    /// Carries out what [`write_now`](Content::write_now) left for after the answer.
+    /// Applies the writes that [`write_now`](Content::write_now) buffered.
     pub fn wrote(&self, fh: u64) {
         let Ok(handle) = self.handles.get(fh) else { return };
         let working = Arc::clone(&handle.file.view().working);
         let Err(error) = working.settle_soon() else { return };
-        // Whoever looks at the file tries again; reads and commits say why they fail.
-        tracing::warn!(path = self.client.metadata.named(handle.file.ino), %error, "a write that was answered has to wait");
+        // The next access retries; reads and commits report the error.
+        tracing::warn!(path = self.client.metadata.named(handle.file.ino), %error, "cannot apply a buffered write yet");
         if error.code == Code::NoSpace {
             let content = self.arc();
             self.client.runtime.spawn(async move {
                 let room = content.squeeze(JOURNAL_ROOM).await;
                 if let Err(error) = room.and_then(|()| working.settle_soon()) {
-                    tracing::warn!(path = content.client.metadata.named(working.ino()), %error, "a write cannot be carried out");
+                    tracing::warn!(path = content.client.metadata.named(working.ino()), %error, "cannot apply a buffered write");
                 }
             });
         }
     }
 
-    /// Writes all of `data`, in smaller parts if the cache has no room for all of it at once: what
-    /// is committed in between makes room for the rest. What appends is never parted (P18). Answers
-    /// how much is written, less than all if the room ran out on the way.
+    /// Writes `data`, split into parts if the cache is too full, so that commits in between free
+    /// space. Appends are never split (P18). Returns the bytes written, which is short if space
+    /// runs out.
     async fn write_parts(
         &self,
         handle: &Handle,
@@ -236,7 +236,7 @@ impl Content {
         Ok(handle)
     }
 
-    /// Stages bytes behind the gate; none if the lease is gone again. Answers where they are.
+    /// Stages bytes under the gate and returns their offset; `None` if the lease was lost.
     fn stage(
         &self,
         file: &Arc<File>,
@@ -255,8 +255,7 @@ impl Content {
         Ok(Some(at))
     }
 
-    /// Notes that the content changes now, before it does: from here on the file counts as dirty.
-    /// False: the lease is gone.
+    /// Marks the file as dirty before its data changes. Returns false if the lease was lost.
     pub(crate) fn begin_change(&self, file: &Arc<File>, kill_suid: bool) -> bool {
         let mut state = file.lock();
         if state.machine.writable().is_none() {
@@ -267,14 +266,14 @@ impl Content {
         self.changes_now(file, &mut state);
         drop(state);
         if is_first {
-            // It leaves the bits to us, but goes by the mode it has when it starts the program.
+            // The kernel leaves clearing the bits to us, but uses its cached mode at exec.
             self.client.kernel.forget_attr_now(file.ino);
         }
         true
     }
 
-    /// As [`begin_change`](Content::begin_change) for what was stored past us, also while the lease is
-    /// on its way back.
+    /// Like [`begin_change`](Content::begin_change) for stores through a mapping. Also works while
+    /// the lease is being released.
     pub(crate) fn begin_found(&self, file: &Arc<File>) -> bool {
         let mut state = file.lock();
         if state.machine.committable().is_none() {
@@ -291,14 +290,14 @@ impl Content {
         self.step_locked(file, state, Event::Wrote);
     }
 
-    /// The server's wall clock, as far as renewals tell (PROTOCOL 4.6, "file times").
+    /// The server's wall clock, estimated from renewals (PROTOCOL 4.6, "file times").
     pub(crate) fn server_time(&self) -> Timestamp {
         self.client.session.server_time()
     }
 
-    /// Before the kernel sends what a direct handle writes it drops the pages where it believes that to
-    /// go; a reader may have had them filled again before it was written. The kernel locks no page
-    /// during such a write, so that dropping them can be waited for.
+    /// The kernel drops the affected pages before a direct write, but a reader may refill them
+    /// before the write is applied. No page is locked during such a write, so it is safe to wait
+    /// for another invalidation.
     async fn forget_wrong_pages(&self, handle: &Handle, at: u64) {
         let direct = handle.kind() == OpenKind::Direct;
         if direct && handle.file.gave_pages.swap(false, Ordering::SeqCst) {
@@ -307,7 +306,7 @@ impl Content {
         }
     }
 
-    /// Unsaved bytes of a file from which on they are committed.
+    /// The unsaved bytes per file at which a commit starts.
     fn dirty_bound(&self) -> u64 {
         self.client.config.cache_bytes / DIRTY_PART
     }

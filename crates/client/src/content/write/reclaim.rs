@@ -1,14 +1,14 @@
-//! Room in the cache and on its disk: clean content makes way, and what is unsaved is committed early
-//! so that it can.
+//! Frees cache space by evicting clean data, and by committing unsaved data early so that it
+//! becomes evictable.
 
 use crate::cache::{Cache, RoomOutcome};
 use crate::content::Content;
 use dfs_core::inode_state::Effect;
 use dfs_core::{Code, FsError, Result};
 
-/// How often commits are waited for and eviction is tried again.
+/// Maximum rounds of committing and evicting.
 const ROUNDS: usize = 3;
-/// Room for the journal of a change that the full disk refused.
+/// Space to free for a journal record after the disk was full.
 pub(crate) const JOURNAL_ROOM: u64 = 64 * 1024;
 
 impl Content {
@@ -39,10 +39,9 @@ impl Content {
         self.by_commits(|cache| cache.squeeze(bytes)).await
     }
 
-    /// Makes room for `bytes` more in the cache, at once. What only a commit can free is committed
-    /// in the background.
+    /// Frees space for `bytes` without waiting. Necessary commits run in the background.
     ///
-    /// Errors: `NoSpace` if there is no room and nothing to commit.
+    /// Errors: `NoSpace` if there is no space and nothing to commit.
     pub(crate) fn room(&self, bytes: u64) -> Result<()> {
         let outcome = self.cache.make_room(bytes)?;
         for ino in &outcome.flush {
@@ -65,7 +64,7 @@ impl Content {
                 match self.commit(&file).await {
                     Ok(()) => committed = true,
                     Err(e) if e.code == Code::Interrupted => return Err(e),
-                    // The bytes stay unsaved here, and their own handles hear of it.
+                    // The bytes stay unsaved, and their own handles report the error.
                     Err(e) => {
                         let text = format!(
                             "{}, and inode {} cannot be saved: {e}",

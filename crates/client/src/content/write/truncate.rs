@@ -1,4 +1,4 @@
-//! Sizes, holes and reserved room: changes of a file's shape, staged like writes.
+//! Truncation and fallocate, which are staged like writes.
 
 use crate::cache::WorkingFile;
 use crate::content::Content;
@@ -18,8 +18,8 @@ use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
 impl Content {
-    /// Changes the shape of a file under its lease. Waits for a commit under way: its bytes are
-    /// read while it uploads.
+    /// Changes the size or holes of a file under its lease. Waits for a running commit, which reads
+    /// the file while it uploads.
     pub(crate) async fn reshape(
         &self,
         file: &Arc<File>,
@@ -49,8 +49,8 @@ impl Content {
         }
     }
 
-    /// Changes the size of a file: through an open handle it is staged like a write; by name it is
-    /// done when this returns (G1). Answers the attributes at the server.
+    /// Changes the size of a file. Through a handle the change is staged like a write; by path it
+    /// is committed on return (G1). Returns the server's attributes.
     pub(crate) async fn set_size(
         &self,
         who: &Credentials,
@@ -72,12 +72,12 @@ impl Content {
             self.reshape(&handle.file, &ask, kill_suid, |working| working.truncate(size)).await?;
             return self.client.attr(ino).await;
         }
-        // Of what is no file here, or has no room, nobody gets a lease.
+        // No lease is possible for an inode that is not a known file or cannot be cached.
         let Some(file) = self.known(ino).ok().flatten() else {
             return self.set_size_remotely(who, ino, size, kill_suid).await;
         };
         {
-            // Nobody here asks for the lease meanwhile: it could come with the content of before.
+            // Blocks local lease requests, whose reply could carry the old content.
             let _turn = interrupt::wait(file.lease_queue.lock()).await?;
             if !has_lease(&file) {
                 return self.set_size_remotely(who, ino, size, kill_suid).await;
@@ -109,7 +109,7 @@ impl Content {
         let reply = self.client.change(who, vec![Key::Attr(ino)], request, apply).await?;
         let attr = convert::need_attr(reply.attr)?;
         if let Some(file) = self.find(ino).filter(|file| file.lock().open > 0) {
-            // Open handles follow at once: their reader may be the caller.
+            // Open handles advance immediately, since the caller may read through them.
             self.current(&system(), file.ino, true, 0).await?;
         }
         Ok(attr)
@@ -121,9 +121,9 @@ impl Content {
         attr.is_some_and(|attr| attr.mode & (S_ISGID | S_IXGRP) == S_ISGID)
     }
 
-    /// Takes set-group-id from a file that nobody in its group may execute, if who changes the
-    /// content is outside the group (Linux `setattr_should_drop_sgid`): the commit that brings the
-    /// change is not done by who made it. `who` is asked only if it matters.
+    /// Clears set-group-ID on a file that is not group-executable if the writer is outside the
+    /// group (Linux `setattr_should_drop_sgid`). The commit cannot do so, because it does not carry
+    /// the writer's credentials. `who` is called only if needed.
     pub(crate) async fn leave_group(
         &self,
         ino: Ino,
@@ -151,14 +151,14 @@ impl Content {
         Ok(())
     }
 
-    /// fallocate(2): fails for what the servers have no room for, and reserves nothing; holes and zeros are
-    /// staged as holes.
+    /// fallocate(2). Fails if the servers lack the space, but reserves none. Punched and zeroed
+    /// ranges are staged as holes.
     ///
     /// Errors: `NotSupported` for modes Linux does not have; `NoSpace`; those of a write.
     pub async fn fallocate(&self, fh: u64, off: u64, len: u64, how: Fallocate) -> Result<()> {
         let handle = self.writer(fh)?;
         if len == 0 {
-            return Err(FsError::new(Code::Invalid, "length 0"));
+            return Err(FsError::new(Code::Invalid, "cannot allocate a range of length 0"));
         }
         if how.punch_hole && (how.zero_range || !how.keep_size) {
             return Err(FsError::from(Code::NotSupported));
@@ -172,7 +172,7 @@ impl Content {
         if !zero && range.end > size {
             let room = self.client.call(&system(), v1::StatFsReq::default()).await?.available_bytes;
             if range.end - size.max(range.start) > room {
-                let text = format!("{len} bytes do not fit where {room} are free");
+                let text = format!("cannot allocate {len} bytes: only {room} are free");
                 return Err(FsError::new(Code::NoSpace, text));
             }
         }
@@ -186,7 +186,7 @@ impl Content {
     }
 }
 
-/// Whether the size is ours to change: work is unsaved, or the lease is here or wanted.
+/// Whether the size must be changed locally, because the lease is held or work is unsaved.
 fn has_lease(file: &File) -> bool {
     let state = file.lock();
     state.machine.committable().is_some() || state.machine.is_dirty()

@@ -1,4 +1,4 @@
-//! Its file store.
+//! The fake server's file store.
 
 use super::{Answer, Fake, Pieces};
 use dfs_core::{Code, FsError};
@@ -83,5 +83,5 @@ impl FileStore for Fake {
 }
 
 fn not_for_mounts() -> Status {
-    Status::unimplemented("no mount asks this")
+    Status::unimplemented("not used by mounts")
 }
