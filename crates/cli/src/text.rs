@@ -1,4 +1,4 @@
-//! Names, sizes and times as people read them.
+//! Formats and parses names, sizes and times for users.
 
 use dfs_core::time::Timestamp;
 use std::borrow::Cow;
@@ -7,8 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// A name that cannot move the cursor or change the terminal: control characters, marks that turn the
-/// direction of writing, and bytes that are no text are written as C writes them (`\n`, `\033`).
+/// Escapes a name so that it cannot control the terminal. Control characters, bidirectional marks
+/// and invalid UTF-8 become C escapes (`\n`, `\033`).
 pub fn safe(name: &[u8]) -> Cow<'_, str> {
     if let Some(plain) = str::from_utf8(name).ok().filter(|text| !text.chars().any(is_harmful)) {
         return Cow::Borrowed(plain);
@@ -16,7 +16,7 @@ pub fn safe(name: &[u8]) -> Cow<'_, str> {
     let mut safe = String::with_capacity(name.len() + 8);
     let octal = |safe: &mut String, bytes: &[u8]| {
         for byte in bytes {
-            write!(safe, "\\{byte:03o}").expect("a string takes everything");
+            write!(safe, "\\{byte:03o}").expect("writing to a string cannot fail");
         }
     };
     for chunk in name.utf8_chunks() {
@@ -34,7 +34,7 @@ pub fn safe(name: &[u8]) -> Cow<'_, str> {
     Cow::Owned(safe)
 }
 
-/// A path of this machine, made safe likewise.
+/// Escapes a local path, as [`safe`] does.
 pub fn shown(path: &Path) -> Cow<'_, str> {
     safe(path.as_os_str().as_bytes())
 }
@@ -44,19 +44,19 @@ fn is_harmful(c: char) -> bool {
         || matches!(c, '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Bytes with one digit behind the point: `1.2 GiB`.
+/// Formats a size with one decimal: `1.2 GiB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if bytes < 1024 {
         return format!("{bytes} B");
     }
     let unit = (bytes.ilog2() / 10) as usize;
-    // Rounded down, so that never more is free than is.
+    // Round down, so that free space is never overstated.
     let tenths = (u128::from(bytes) * 10) >> (10 * unit);
     format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit - 1])
 }
 
-/// Bytes as they are typed: `500`, `64M`, `1.5G`.
+/// Parses a size: `500`, `64M`, `1.5G`.
 pub fn bytes(typed: &str) -> Result<u64, String> {
     let (number, unit) = match typed.char_indices().next_back() {
         Some((at, unit)) if unit.is_ascii_alphabetic() => (&typed[..at], unit.to_ascii_uppercase()),
@@ -66,7 +66,7 @@ pub fn bytes(typed: &str) -> Result<u64, String> {
     let number = number.parse().ok().filter(|number: &f64| number.is_finite() && *number >= 0.0);
     match (number, power) {
         (Some(number), Some(power)) => Ok((number * 1024_f64.powi(power as i32)) as u64),
-        _ => Err("write a number of bytes, such as 500K, 64M or 1.5G".into()),
+        _ => Err("expected a number of bytes, such as 500K, 64M or 1.5G".into()),
     }
 }
 
@@ -75,7 +75,7 @@ pub fn millis(ms: u64) -> String {
     duration(Duration::from_millis(ms))
 }
 
-/// A length of time in its two largest units: `3 d 4 h`.
+/// Formats a duration in its two largest units: `3 d 4 h`.
 pub fn duration(time: Duration) -> String {
     let seconds = time.as_secs();
     let two = |large: u64, small: u64, names: [&str; 2]| match small {
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_typed_with_or_without_a_unit() {
+    fn size_parses_with_or_without_a_unit() {
         for (typed, wanted) in [("0", 0), ("500", 500), ("64M", 64 << 20), ("1.5g", 3 << 29)] {
             assert_eq!(bytes(typed), Ok(wanted), "{typed}");
         }
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn safe_name_holds_nothing_that_a_terminal_obeys() {
+    fn safe_name_has_no_terminal_control_characters() {
         assert_eq!(safe("Straße 1".as_bytes()), "Straße 1");
         assert_eq!(safe(b"a\x1b[2Jb\n\xff"), "a\\033[2Jb\\n\\377");
         assert_eq!(safe("x\u{202E}y\u{9b}".as_bytes()), "x\\342\\200\\256y\\302\\233");
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn minute_is_cut_not_rounded() {
+    fn minute_is_truncated_not_rounded() {
         let t = Timestamp { seconds: 1_777_627_859, nanos: 999_999_999 };
         assert_eq!(minute(t), "2026-05-01 09:30Z");
     }

@@ -1,4 +1,4 @@
-//! The extended attributes that users give to files (`user.*`).
+//! User extended attributes (`user.*`) of local files.
 
 use rustix::fs::{XattrFlags, lgetxattr, listxattr, llistxattr, removexattr, setxattr};
 use rustix::io::Errno;
@@ -14,12 +14,12 @@ use std::path::Path;
 /// Names, each with its namespace, and values.
 pub type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// How the names begin.
+/// The namespace prefix.
 const USER: &[u8] = b"user.";
-/// Most bytes of all names of a file, and of one value (Linux `XATTR_LIST_MAX`, `XATTR_SIZE_MAX`).
+/// Size limit of a file's name list, and of one value (Linux `XATTR_LIST_MAX`, `XATTR_SIZE_MAX`).
 const BYTES_MAX: usize = 65_536;
 
-/// Those of a file, by name; none where the file system has no such thing.
+/// Reads a file's attributes, sorted by name. Empty if the file system does not support them.
 pub fn read(file: &Path) -> io::Result<Xattrs> {
     let mut names = vec![0; BYTES_MAX];
     let len = match llistxattr(file, &mut names[..]) {
@@ -40,7 +40,7 @@ pub fn read(file: &Path) -> io::Result<Xattrs> {
     Ok(all)
 }
 
-/// Gives a file these and no others. A link is followed: it is to be one to an open file.
+/// Replaces all attributes of a file. Follows links, so that `/proc/self/fd` paths work.
 pub fn write(file: &Path, wanted: &Xattrs) -> io::Result<()> {
     while_writable(file, || {
         remove_others(file, wanted)?;
@@ -48,7 +48,7 @@ pub fn write(file: &Path, wanted: &Xattrs) -> io::Result<()> {
     })
 }
 
-/// Gives a file these, too. As many as it can have: an error may be about one of them. A link is followed.
+/// Adds as many of the attributes as possible, and returns the first error. Follows links.
 pub fn add(file: &Path, more: &Xattrs) -> io::Result<()> {
     while_writable(file, || set(file, more))
 }
@@ -58,7 +58,7 @@ fn while_writable(file: &Path, change: impl FnOnce() -> io::Result<()>) -> io::R
     if permissions.mode() & 0o200 != 0 {
         return change();
     }
-    // Its owner has taken the permission to write from himself.
+    // The owner has removed their own write permission.
     std::fs::set_permissions(file, Permissions::from_mode(permissions.mode() | 0o200))?;
     let changed = change();
     std::fs::set_permissions(file, permissions)?;
@@ -80,11 +80,11 @@ fn set(file: &Path, wanted: &Xattrs) -> io::Result<()> {
     let set = |(name, value): &(Vec<u8>, Vec<u8>)| {
         Ok(setxattr(file, OsStr::from_bytes(name), value, XattrFlags::empty())?)
     };
-    // All are tried.
+    // Try all of them, even after an error.
     wanted.iter().map(set).fold(Ok(()), io::Result::and)
 }
 
-/// Tells one set of attributes from another; 0: none.
+/// A checksum of a set of attributes; 0 for the empty set.
 pub fn checksum(all: &Xattrs) -> u128 {
     let mut sum = SipHasher13::new();
     for part in all.iter().flat_map(|(name, value)| [name, value]) {

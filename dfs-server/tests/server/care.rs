@@ -1,4 +1,4 @@
-//! Checks of a server that serves: damage is found, named and repaired; and nothing else is.
+//! Online checks: corruption is found, reported and repaired, and there are no false positives.
 
 use crate::harness::process::{Process, until_it_listens};
 use crate::harness::program::{Program, at, root};
@@ -21,17 +21,17 @@ async fn care(server: &Running) -> CareClient<Channel> {
     CareClient::new(until_it_listens(server).await)
 }
 
-/// What a check finds: path or inode, what is wrong, and what was done.
+/// The findings of a check: path or inode, problem, and repair.
 async fn found(server: &Running, request: CheckReq) -> Vec<[String; 3]> {
     let request = CheckReq { user: root(), ..request };
     let mut replies = care(server).await.check(request).await.unwrap().into_inner();
     let mut all = Vec::new();
     loop {
-        let reply = replies.message().await.unwrap().expect("an end is said");
+        let reply = replies.message().await.unwrap().expect("the stream has an end marker");
         let reply = reply.into_result().unwrap();
         all.extend(reply.findings.into_iter().map(|finding| {
             let who = finding.path.unwrap_or_else(|| format!("inode {}", finding.file_id));
-            // Names of objects differ each time.
+            // Object names differ between runs.
             let what = finding.what.split(": object").next().unwrap().to_owned();
             let why = finding.what.rsplit_once(".0 ").map_or("", |(_, why)| why);
             [who, if why.is_empty() { what } else { format!("{what}: {why}") }, finding.repair]
@@ -67,7 +67,7 @@ const LOST: [[&str; 3]; 2] = [
 const FLIPPED: [&str; 3] =
     ["flipped", "bytes 65536 to 131072 are lost: is not as it was written", ""];
 
-/// Files that are about to be hurt, by name.
+/// Creates the files to be corrupted, and returns their inode numbers by name.
 async fn make_files(data: &Path) -> BTreeMap<&'static str, u64> {
     let (process, server) = Process::start(data);
     until_it_listens(&server).await;
@@ -109,7 +109,7 @@ fn hurt(data: &Path, inos: &BTreeMap<&str, u64>) {
 }
 
 #[test]
-fn check_names_what_is_hurt_and_repairs_what_it_can() {
+fn check_reports_corruption_and_repairs_what_it_can() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
@@ -152,7 +152,7 @@ fn check_names_what_is_hurt_and_repairs_what_it_can() {
 }
 
 #[test]
-fn check_beside_changes_finds_nothing() {
+fn check_during_changes_finds_nothing() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let (_process, server) = Process::start(&dir.path().join("data"));
@@ -187,7 +187,7 @@ fn check_beside_changes_finds_nothing() {
 }
 
 #[test]
-fn removed_inode_that_nothing_frees_is_found_and_freed() {
+fn leaked_orphan_inode_is_found_and_freed() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -211,7 +211,7 @@ fn removed_inode_that_nothing_frees_is_found_and_freed() {
 }
 
 #[test]
-fn objects_that_no_file_has_are_counted_before_they_go() {
+fn unreferenced_objects_are_counted_before_removal() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
@@ -249,7 +249,7 @@ fn objects_that_no_file_has_are_counted_before_they_go() {
 }
 
 #[test]
-fn regression_file_whose_bytes_are_lost_is_answered_without_them() {
+fn regression_file_with_lost_data_is_returned_without_inline_data() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;

@@ -1,4 +1,4 @@
-//! What programs that keep a copy of a tree ask for.
+//! The conditional calls that sync clients need.
 
 use crate::harness::program::{Program, at, header, pieces, root};
 use crate::harness::{Client, Running, run};
@@ -13,7 +13,7 @@ async fn delete(program: &mut Program, request: DeleteReq) -> Result<u64, Code> 
 }
 
 #[test]
-fn delete_of_something_that_has_changed_is_refused() {
+fn delete_of_a_changed_entry_is_refused() {
     run(async {
         let folder = tempfile::tempdir().unwrap();
         let server = Running::start(folder.path()).await;
@@ -85,9 +85,9 @@ fn user_attributes_are_replaced_as_a_whole() {
     });
 }
 
-/// A file that was only made has version 0, as one that is not there.
+/// A file that was created but never written has version 0, like one that does not exist.
 #[test]
-fn store_by_number_replaces_what_never_had_content() {
+fn store_by_inode_replaces_a_file_that_never_had_data() {
     run(async {
         let folder = tempfile::tempdir().unwrap();
         let server = Running::start(folder.path()).await;

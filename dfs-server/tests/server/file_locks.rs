@@ -1,4 +1,4 @@
-//! Files that a program locks with one call and stores with another.
+//! Timed locks: a client locks a file with one call and stores it with another.
 
 use crate::harness::program::{Program, at, header, pieces, rest, root};
 use crate::harness::{Client, Running, run};
@@ -7,13 +7,13 @@ use dfs_proto::call::Reply;
 use dfs_proto::v1::*;
 use std::time::{Duration, Instant};
 
-/// A request for a file that is going to be written.
+/// A fetch request that also locks the file for writing.
 fn to_write(path: &str) -> FetchReq {
     let mode = FetchMode::Write.into();
     FetchReq { user: root(), place: at(path), mode, ..FetchReq::default() }
 }
 
-/// The content and the lock.
+/// Fetches a file, and returns its data and its lock.
 async fn fetch(a: &mut Program, request: FetchReq) -> dfs_core::Result<(Vec<u8>, FileLock)> {
     let mut stream = a.paths.fetch(request).await.unwrap().into_inner();
     let first = stream.message().await.unwrap().unwrap().into_result()?;
@@ -31,7 +31,7 @@ async fn unlock(a: &mut Program, user: Option<User>, lock: &str) -> dfs_core::Re
 }
 
 #[test]
-fn locked_file_is_written_by_nobody_else_until_it_is_unlocked() {
+fn locked_file_excludes_other_writers_until_it_is_unlocked() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -49,7 +49,7 @@ fn locked_file_is_written_by_nobody_else_until_it_is_unlocked() {
         let wish = AcquireReq { ino, write: true, nonblock: true, ..AcquireReq::default() };
         let wish = mount.ask(wish);
         let refused = mount.coherence.acquire(wish).await.unwrap().into_inner().into_result();
-        assert_eq!(refused.unwrap_err().code, Code::WouldBlock, "nor by a mount");
+        assert_eq!(refused.unwrap_err().code, Code::WouldBlock, "a mount is excluded too");
 
         let other = tokio::spawn(async move { b.put("f", b"3").await });
         while a.admin.grants(GrantsReq::default()).await.unwrap().into_inner().grants[0].waiters
@@ -69,7 +69,7 @@ fn locked_file_is_written_by_nobody_else_until_it_is_unlocked() {
 }
 
 #[test]
-fn lock_of_a_program_that_left_ends_with_its_term() {
+fn lock_of_a_disconnected_client_expires_after_its_term() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -90,7 +90,7 @@ fn lock_of_a_program_that_left_ends_with_its_term() {
 }
 
 #[test]
-fn program_that_leaves_the_line_gets_no_lock() {
+fn waiter_that_cancels_gets_no_lock() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -112,7 +112,7 @@ fn program_that_leaves_the_line_gets_no_lock() {
 }
 
 #[test]
-fn lock_is_of_one_user_one_file_and_one_start_of_the_server() {
+fn lock_is_bound_to_one_user_one_file_and_one_server_start() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -128,7 +128,7 @@ fn lock_is_of_one_user_one_file_and_one_start_of_the_server() {
         let somebody = Some(User { uid: 1000, gid: 1000, ..User::default() });
         let foreign = unlock(&mut a, somebody.clone(), &lock.token).await.unwrap_err();
         assert_eq!(foreign.code, Code::NotPermitted);
-        // Who may not write does not lock, either.
+        // A user without write permission cannot lock either.
         let refused = fetch(&mut a, FetchReq { user: somebody, ..to_write("g") }).await;
         assert_eq!(refused.unwrap_err().code, Code::AccessDenied);
         assert_eq!(

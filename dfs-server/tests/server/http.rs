@@ -1,4 +1,4 @@
-//! Files and the state of the server over HTTP, and who is kept away.
+//! Files and server state over HTTP, and the requests that are refused.
 
 use crate::harness::site::Site;
 use crate::harness::{Client, run};
@@ -37,7 +37,7 @@ fn file_is_stored_and_read_whole_or_in_part() {
             let place = format!("bytes {}-{}/{size}", part.start, part.end - 1);
             assert_eq!(answer.header("content-range"), Some(&place[..]));
             assert!(answer.body == bytes[part]);
-            // Of another version the rest is of no use.
+            // If the version differs, the whole file is sent instead of the range.
             let other =
                 site.with("GET /v1/files/f", &format!("{range}\nIf-Range: \"1-1\""), b"").await;
             assert_eq!((other.status, other.body.len()), (200, size));
@@ -59,7 +59,7 @@ fn file_is_stored_and_read_whole_or_in_part() {
 }
 
 #[test]
-fn store_on_a_condition_meets_the_version_it_names_or_nothing() {
+fn conditional_put_succeeds_only_for_the_named_version() {
     run(async {
         let site = Site::of(Credentials::root()).await;
         let put = async |condition: &str, bytes: &[u8]| {
@@ -69,7 +69,7 @@ fn store_on_a_condition_meets_the_version_it_names_or_nothing() {
         assert_eq!(put("If-Match: *", b"0").await.0, 412);
         let (status, first) = put("If-None-Match: *", b"1").await;
         assert_eq!(status, 201);
-        // However much is sent: who is refused hears it.
+        // The client receives the refusal even with a large body.
         assert_eq!(put("If-None-Match: *", &noise(9 * MIB)).await.0, 412);
         let (status, second) = put(&format!("If-Match: \"7-7\", {first}"), b"2").await;
         assert_eq!(status, 204);
@@ -105,7 +105,7 @@ fn body_that_ends_early_changes_nothing() {
 }
 
 #[test]
-fn browser_saves_what_it_could_run() {
+fn active_content_is_served_as_an_attachment() {
     run(async {
         let site = Site::of(Credentials::root()).await;
         for (name, kind, way) in [
@@ -154,7 +154,7 @@ fn name_is_any_bytes() {
 }
 
 #[test]
-fn tree_is_made_listed_page_by_page_moved_and_removed() {
+fn tree_is_created_listed_page_by_page_moved_and_removed() {
     run(async {
         let site = Site::of(Credentials::root()).await;
         assert_eq!(site.ask("POST /v1/directories/t/a/b").await.status, 404);
@@ -199,7 +199,7 @@ fn tree_is_made_listed_page_by_page_moved_and_removed() {
 }
 
 #[test]
-fn everybody_may_what_the_chosen_user_may() {
+fn requests_have_the_permissions_of_the_configured_user() {
     run(async {
         let site = Site::of(Credentials::nobody()).await;
         let mut mount = Client::connect(&site.running, 1).await;
@@ -246,9 +246,9 @@ fn operator_sees_clients_leases_locks_and_space() {
     });
 }
 
-/// A name of another site may lead here, and its pages may send requests; they get nothing.
+/// DNS rebinding and cross-site requests get no access.
 #[test]
-fn pages_of_other_sites_are_kept_away() {
+fn requests_from_other_sites_are_refused() {
     run(async {
         let site = Site::of(Credentials::root()).await;
         let port = site.address.port();
@@ -284,7 +284,7 @@ fn pages_of_other_sites_are_kept_away() {
 }
 
 #[test]
-fn page_is_whole_and_runs_its_own_script_only() {
+fn page_is_complete_and_runs_only_its_own_script() {
     run(async {
         let site = Site::of(Credentials::nobody()).await;
         let page = site.ask("GET /").await;
@@ -301,14 +301,14 @@ fn page_is_whole_and_runs_its_own_script_only() {
 }
 
 #[test]
-fn description_has_every_route_and_no_other() {
+fn openapi_description_matches_the_routes() {
     run(async {
         let site = Site::of(Credentials::nobody()).await;
         let described = site.ask("GET /v1/openapi.json").await.json();
         let described = described["paths"].as_object().unwrap();
         let mut served = BTreeSet::new();
         for (path, _) in http::routes() {
-            // What cannot be done is answered with what can.
+            // An unsupported method is answered with the allowed ones.
             let refused = site.ask(&format!("PATCH {}", path.replace(['{', '*', '}'], ""))).await;
             assert_eq!((refused.status, refused.code().as_str()), (405, "NotSupported"));
             let allowed = refused.header("allow").unwrap().to_lowercase();

@@ -1,4 +1,4 @@
-//! Clients that stay over HTTP: they lock files, and hear of changes.
+//! Long-lived HTTP clients, which lock files and receive change events.
 
 use crate::harness::program::{Program, root};
 use crate::harness::site::{Answer, Site};
@@ -18,7 +18,7 @@ impl Events {
         Events(BufReader::new(site.send(&head, b"").await))
     }
 
-    /// The next one: its name and what it says.
+    /// The name and data of the next event.
     async fn next(&mut self) -> (String, Value) {
         let (mut name, mut line) = (None, String::new());
         loop {
@@ -33,7 +33,7 @@ impl Events {
         }
     }
 
-    /// The next one of this name, whatever comes before.
+    /// Skips to the next event with this name.
     async fn named(&mut self, wanted: &str) -> Value {
         loop {
             let (name, data) = self.next().await;
@@ -49,7 +49,7 @@ async fn inode(site: &Site, path: &str) -> u64 {
 }
 
 #[test]
-fn file_is_locked_stored_by_its_number_and_unlocked() {
+fn file_is_locked_stored_by_inode_and_unlocked() {
     run(async {
         let site = Site::of(Credentials::root()).await;
         site.put("f", b"1").await;
@@ -92,7 +92,7 @@ fn file_is_locked_stored_by_its_number_and_unlocked() {
 }
 
 #[test]
-fn names_lead_to_numbers_however_many_there_are() {
+fn names_map_to_inode_numbers_across_pages() {
     run(async {
         let site = Site::of(Credentials::root()).await;
         assert_eq!(site.ask("GET /v1/names").await.json(), json!({}));
@@ -123,20 +123,20 @@ fn names_lead_to_numbers_however_many_there_are() {
 }
 
 #[test]
-fn changes_below_a_path_are_told_as_they_happen() {
+fn changes_below_a_path_are_sent_as_they_happen() {
     run(async {
         let site = Site::of(Credentials::root()).await;
         site.ask("POST /v1/directories/d/e?parents=true").await;
         site.put("d/old", b"").await;
         let (mut all, mut flat) =
             (Events::of(&site, "/d").await, Events::of(&site, "/d?recursive=false").await);
-        assert_eq!(all.next().await.0, "ready", "what is there is not told");
+        assert_eq!(all.next().await.0, "ready", "existing entries are not sent");
         assert_eq!(flat.next().await.0, "ready");
         site.put("outside", b"").await;
         site.put("d/e/f%20g", b"x").await;
         let changed = loop {
             let changed = all.named("changed").await;
-            // That it has one more name may be told first.
+            // The change of the parent directory may arrive first.
             if changed["url_path"] != "/d/e" {
                 break changed;
             }
@@ -144,7 +144,7 @@ fn changes_below_a_path_are_told_as_they_happen() {
         assert_eq!((&changed["url_path"], &changed["size"]), (&json!("/d/e/f%20g"), &json!(1)));
         site.ask("DELETE /v1/files/d/old").await;
         assert_eq!(all.named("removed").await["url_path"], "/d/old");
-        // Deeper names are not told, only that the directory has changed.
+        // Without recursion, only the change of the subdirectory itself is sent.
         let (name, first) = flat.next().await;
         assert!(name == "removed" || first["url_path"] == "/d/e", "{name} {first}");
         while flat.next().await.0 != "removed" {}
@@ -165,8 +165,8 @@ fn client_is_called_back_when_a_file_changes_that_it_has_fetched() {
         let (a, b) = (inode(&site, "a").await, inode(&site, "b").await);
         site.ask(&format!("GET /v1/fetch/{a}?client=me")).await;
         site.ask("GET /v1/files/b?client=me").await;
-        site.ask("GET /v1/files/other?client=somebody").await;
-        // Before it listens: that is told, too.
+        site.ask("GET /v1/files/other?client=another").await;
+        // A change before the client listens is delivered too.
         let tag = site.put("a", b"2").await.header("etag").unwrap().to_owned();
         let mut events = Events::of(&site, "?client=me").await;
         assert_eq!(events.next().await, ("changed".into(), json!({"inode": a, "etag": tag})));
@@ -182,7 +182,7 @@ fn client_is_called_back_when_a_file_changes_that_it_has_fetched() {
 }
 
 #[test]
-fn streams_are_bounded_and_one_that_is_not_read_delays_nobody() {
+fn streams_are_bounded_and_an_unread_one_delays_no_other_client() {
     run(async {
         let site = Site::of(Credentials::root()).await;
         let mut open = Vec::new();
@@ -199,7 +199,7 @@ fn streams_are_bounded_and_one_that_is_not_read_delays_nobody() {
         assert_eq!(site.ask("GET /v1/files/f").await.body, b"49");
         drop(open.pop());
         loop {
-            // Its place is free as soon as it is known to have left.
+            // The slot is free once the server notices the disconnect.
             let mut events = Events::of(&site, "").await;
             let mut line = String::new();
             events.0.read_line(&mut line).await.unwrap();

@@ -11,7 +11,7 @@ const BEFORE: &str = "Sun, 09 Sep 2001 01:46:39 GMT";
 const MODIFIED: &str = "Sun, 09 Sep 2001 01:46:40 GMT";
 const AFTER: &str = "Sun, 09 Sep 2001 01:46:41 GMT";
 
-/// Stores `f` with this time of modification; its entity tag.
+/// Stores `f` with this modification time, and returns its entity tag.
 async fn put_at(site: &Site, seconds: i64) -> String {
     let tag = site.put("f", b"0123456789").await.header("etag").unwrap().to_owned();
     let time = Timestamp { seconds, nanos: 500 };

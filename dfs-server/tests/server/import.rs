@@ -1,4 +1,4 @@
-//! A server that takes in a plain directory first.
+//! Importing a plain directory at startup (`--import`).
 
 use crate::harness::process::{Process, until_it_listens};
 use crate::harness::program::{Program, root};
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Starts a server that takes `source` in, and waits until it serves.
+/// Starts a server that imports `source`, and waits until it listens.
 async fn import(data: &Path, source: &Path) -> (Process, Running) {
     let args = [format!("--import={}", source.display())];
     let (process, running) = Process::start_with(data, args);
@@ -20,7 +20,7 @@ async fn import(data: &Path, source: &Path) -> (Process, Running) {
     (process, running)
 }
 
-/// What a server says that does not start.
+/// The error output of a server that refuses to start.
 fn refusal(data: &Path, args: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dfs-server"));
     command.arg("--data").arg(data).args(["--listen", "127.0.0.1:0"]).args(args);
@@ -29,7 +29,7 @@ fn refusal(data: &Path, args: &[&str]) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// Everything there is, by path.
+/// All entries, by path.
 async fn tree(a: &mut Program) -> BTreeMap<String, Attr> {
     let mut request = ListReq { user: root(), recursive: true, ..ListReq::default() };
     request.place = crate::harness::program::at("");
@@ -38,7 +38,7 @@ async fn tree(a: &mut Program) -> BTreeMap<String, Attr> {
         let page = a.paths.list(request.clone()).await.unwrap().into_inner();
         let page = page.into_result().unwrap();
         for node in page.nodes {
-            assert_eq!(found.insert(node.path, node.attr.unwrap()), None, "nothing is doubled");
+            assert_eq!(found.insert(node.path, node.attr.unwrap()), None, "no duplicates");
         }
         request.after = page.next;
         if request.after.is_empty() {
@@ -48,7 +48,7 @@ async fn tree(a: &mut Program) -> BTreeMap<String, Attr> {
 }
 
 #[test]
-fn directory_is_taken_in_as_it_is() {
+fn directory_is_imported_unchanged() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let (data, source) = (dir.path().join("data"), dir.path().join("a b"));
@@ -106,7 +106,7 @@ fn directory_is_taken_in_as_it_is() {
 }
 
 #[test]
-fn import_that_is_killed_goes_on_and_is_done_once() {
+fn killed_import_resumes_and_runs_only_once() {
     run(async {
         const FILES: usize = 1500;
         let dir = tempfile::tempdir().unwrap();
@@ -130,15 +130,15 @@ fn import_that_is_killed_goes_on_and_is_done_once() {
                 {
                     break;
                 }
-                assert!(began.elapsed() < DEADLINE, "it takes nothing in");
-                // Between two looks: a server that takes files in tells nobody yet.
+                assert!(began.elapsed() < DEADLINE, "the import makes no progress");
+                // Poll, because an importing server does not listen yet.
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             killed += usize::from(process.kill() && noted().starts_with(b"unfinished"));
         }
         assert!(killed > 0);
         if noted().starts_with(b"unfinished") {
-            assert!(refusal(&data, &[]).contains("start with --import"), "half is not served");
+            assert!(refusal(&data, &[]).contains("start with --import"), "a partial import is not served");
         }
         let (process, running) = import(&data, &source).await;
         let mut a = Program::new(&running).await;
@@ -154,7 +154,7 @@ fn import_that_is_killed_goes_on_and_is_done_once() {
 
         let (process, running) = import(&data, &source).await;
         let mut a = Program::new(&running).await;
-        assert!(!tree(&mut a).await.contains_key("0"), "the flag may stay: it was done");
+        assert!(!tree(&mut a).await.contains_key("0"), "a finished import is not repeated");
         drop(process);
         let other = dir.path().join("other");
         fs::create_dir(&other).unwrap();
@@ -164,7 +164,7 @@ fn import_that_is_killed_goes_on_and_is_done_once() {
 }
 
 #[test]
-fn directory_that_cannot_be_taken_in_is_named() {
+fn directory_that_cannot_be_imported_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let (data, none) = (dir.path().join("data"), dir.path().join("none"));
     assert!(refusal(&data, &["--import", none.to_str().unwrap()]).contains("none: No such file"));

@@ -1,4 +1,4 @@
-//! What operators are told: who has a file, and who does how much.
+//! Monitoring calls: which clients cache a file, and the traffic of each client.
 
 use crate::harness::program::{Program, at, header, pieces, root};
 use crate::harness::{Client, DEADLINE, Running, run};
@@ -12,13 +12,13 @@ async fn who_has(program: &mut Program, path: &str) -> dfs_core::Result<WhoHasRe
     program.admin.who_has(request).await.unwrap().into_inner().into_result()
 }
 
-/// Session, version and whether it writes, of each.
+/// The session, version and write flag of each holder.
 fn holders(found: &WhoHasRep) -> Vec<(u64, u64, bool)> {
     found.holders.iter().map(|holder| (holder.sid, holder.ver, holder.writes)).collect()
 }
 
 #[test]
-fn file_is_with_those_who_are_told_of_its_changes_in_the_version_they_have() {
+fn who_has_lists_caching_clients_with_their_versions() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -37,7 +37,7 @@ fn file_is_with_those_who_are_told_of_its_changes_in_the_version_they_have() {
         assert_eq!((found.ver, holders(&found)), (old, vec![(sid, old, false), (0, old, false)]));
         assert_eq!(found.holders[0].client, "test");
 
-        // Until the reader has heard of the change, there is none.
+        // The change does not take effect until the reader acknowledges it.
         let stored = tokio::spawn({
             let mut program = Program::new(&server).await;
             async move { program.store(pieces(header("f"), b"two", 0)).await.unwrap() }
@@ -45,7 +45,7 @@ fn file_is_with_those_who_are_told_of_its_changes_in_the_version_they_have() {
         let (number, _) = control.push().await;
         let found = who_has(&mut program, "f").await.unwrap();
         assert!(found.ver == old && holders(&found).contains(&(sid, old, false)), "{found:?}");
-        // It has the file open, and reads the old version on.
+        // The reader has the file open, and keeps reading the old version.
         let keep = vec![Version { ino: file.ino, ver: old }];
         control.say(from_client::Kind::Ack(Ack { number, open: vec![file.ino], keep })).await;
         let new = stored.await.unwrap().attr.unwrap().content_ver;
@@ -61,7 +61,7 @@ fn file_is_with_those_who_are_told_of_its_changes_in_the_version_they_have() {
             {
             }
         };
-        timeout(DEADLINE, told).await.expect("the watcher is told");
+        timeout(DEADLINE, told).await.expect("the watcher is notified");
         let found = who_has(&mut program, "f").await.unwrap();
         assert_eq!((found.ver, holders(&found)), (new, vec![(sid, old, false), (0, new, false)]));
 
@@ -82,7 +82,7 @@ fn file_is_with_those_who_are_told_of_its_changes_in_the_version_they_have() {
 }
 
 #[test]
-fn regression_watcher_hears_of_a_change_that_was_under_way_when_it_began() {
+fn regression_watcher_receives_a_change_that_was_in_flight_when_it_started() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -95,7 +95,7 @@ fn regression_watcher_hears_of_a_change_that_was_under_way_when_it_began() {
         let stored = tokio::spawn(async move {
             other.store(pieces(header("f"), b"two!", 0)).await.unwrap().attr.unwrap()
         });
-        // It waits until the reader has answered.
+        // The store waits for the reader's acknowledgement.
         let (number, _) = control.push().await;
         let watch = WatchTableReq { user: root(), place: at(""), flat: false };
         let mut watcher = program.paths.watch_table(watch).await.unwrap().into_inner();
@@ -103,7 +103,7 @@ fn regression_watcher_hears_of_a_change_that_was_under_way_when_it_began() {
         assert!(table.complete && table.nodes[0].attr.as_ref().unwrap().size == 3, "{table:?}");
         control.ack(number).await;
         let new = stored.await.unwrap();
-        let told = timeout(DEADLINE, watcher.message()).await.expect("the change is told");
+        let told = timeout(DEADLINE, watcher.message()).await.expect("the change is sent");
         assert_eq!(told.unwrap().unwrap().nodes[0].attr.as_ref(), Some(&new));
         server.kill().await;
     });
@@ -119,7 +119,7 @@ fn bytes_are_counted_for_the_client_that_sent_or_asked_for_them() {
         let fetch = FetchReq { user: root(), place: at("large"), ..FetchReq::default() };
         let mut fetched = program.paths.fetch(fetch).await.unwrap().into_inner();
         while !fetched.message().await.unwrap().unwrap().end {}
-        // Nobody is promised anything before: a bare client does not answer.
+        // Connect only now: a minimal client would not acknowledge invalidations.
         let mut mount = Client::connect(&server, 1).await;
         let file = mount.make("small", b"12345").await;
         let request = mount.ask(GetContentReq { ino: file.ino, ..GetContentReq::default() });

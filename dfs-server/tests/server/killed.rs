@@ -1,4 +1,4 @@
-//! A client that is killed while the server has much to answer it (`docs/design/delegated-directories.md`).
+//! A client is killed with many replies outstanding (`docs/design/delegated-directories.md`).
 
 use crate::harness::process::{Process, until_it_listens};
 use crate::harness::{Client, DEADLINE, Running, run};
@@ -9,20 +9,20 @@ use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpListener, UnixStream};
 use tokio::sync::oneshot;
 
-/// More than the server reads at a time, and less than it lets a stream send ahead. Over the Unix socket:
-/// TCP throws away what has not left a host whose program dies with answers unread.
+/// More than the server reads at a time, and less than the stream's window. The test uses the Unix
+/// socket, because TCP discards unsent data when a process dies with unread replies.
 const CALLS: u64 = 2_000;
 const LAST: &[u8] = b"the-last-one";
 
-/// Passes on what a client and a server say, until the client says `LAST` after `hold`: what it said
-/// from then on comes to the server in one piece, and the next moment nobody is there any more.
+/// A proxy. After `hold`, it buffers the client's bytes until `LAST`, sends them to the server in
+/// one piece, and disconnects immediately.
 async fn dies_speaking(client: TcpListener, socket: PathBuf, hold: oneshot::Receiver<()>) {
     let (client, _) = client.accept().await.unwrap();
     let (mut said, mut to_client) = client.into_split();
     let (from_server, mut to_server) = UnixStream::connect(socket).await.unwrap().into_split();
     let answers = tokio::spawn(async move {
         let mut from_server = from_server;
-        // It ends when it is aborted, or the server ends.
+        // The copy ends when this task is aborted or the server exits.
         let _ = tokio::io::copy(&mut from_server, &mut to_client).await;
     });
     tokio::select! {
@@ -44,7 +44,7 @@ async fn last_words(said: &mut OwnedReadHalf) -> Vec<u8> {
 }
 
 #[test]
-fn killed_client_has_all_carried_out_that_it_sent() {
+fn all_requests_sent_by_a_killed_client_are_executed() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("socket");
@@ -78,9 +78,10 @@ fn killed_client_has_all_carried_out_that_it_sent() {
         let mut control = b.attach().await;
         let name = "the-last-one";
         if b.lookup(name).await.attr.is_none() {
-            // It was promised that there is none: it hears of it first.
+            // This client has a callback promise on the missing name, so an invalidation comes
+            // first.
             let push = tokio::time::timeout(DEADLINE, control.push()).await;
-            control.ack(push.expect("what was sent last is carried out").0).await;
+            control.ack(push.expect("the last request is executed").0).await;
             let change = b.lookup(name);
             assert!(change.await.attr.is_some());
         }

@@ -1,5 +1,5 @@
-//! What a thousand sessions cost a server process. Not part of every run:
-//! `cargo test --release -p dfs-server --test server -- many:: --ignored --nocapture`.
+//! The cost of a thousand sessions to a server process. Ignored by default; run it with `cargo test
+//! --release -p dfs-server --test server -- many:: --ignored --nocapture`.
 
 use crate::harness::process::{Process, until_it_listens};
 use crate::harness::{Client, Control, Running, run};
@@ -10,13 +10,13 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 const SESSIONS: u16 = 1000;
-/// Sessions that are opened side by side.
+/// Number of sessions that are opened concurrently.
 const AT_ONCE: usize = 100;
-/// A session with its connection and its stream; the measurements for the design found 47 KiB for
-/// an idle connection alone.
+/// Memory limit for a session with its connection and stream. An idle connection alone measured 47
+/// KiB.
 const SESSION_BYTES_MAX: u64 = 256 << 10;
 
-/// A session with its stream that was promised to hear of `f` and of the root.
+/// Opens a session and attaches its control stream.
 async fn watcher(server: &Running, n: u16) -> (Client, Control) {
     let mut uuid = [7; 16];
     uuid[..2].copy_from_slice(&n.to_le_bytes());
@@ -30,8 +30,8 @@ async fn sessions(admin: &mut AdminClient<Channel>) -> usize {
 }
 
 #[test]
-#[ignore = "takes 1,100 file descriptors; its figures are for people"]
-fn many_sessions_cost_little_and_all_hear_of_a_change() {
+#[ignore = "needs 1,100 file descriptors; prints figures for manual review"]
+fn many_sessions_cost_little_and_all_are_notified_of_a_change() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let (process, server) = Process::start(&dir.path().join("data"));
@@ -78,7 +78,7 @@ fn many_sessions_cost_little_and_all_hear_of_a_change() {
         let told = acks.join_all().await;
         let last = told.iter().map(|(_, _, at)| at.duration_since(began)).max().unwrap();
         println!(
-            "a change told to all: last ack sent after {last:?}, change done after {changed:?}"
+            "invalidation sent to all: last ack sent after {last:?}, change done after {changed:?}"
         );
         println!(
             "memory then: {} KiB more than without sessions",
@@ -88,6 +88,6 @@ fn many_sessions_cost_little_and_all_hear_of_a_change() {
         for (mut client, _control, _) in told {
             assert_eq!(client.ask_code(CloseReq::default()).await, None);
         }
-        assert_eq!(sessions(&mut admin).await, 1, "nothing of them is left");
+        assert_eq!(sessions(&mut admin).await, 1, "all other sessions are closed");
     });
 }

@@ -1,7 +1,8 @@
-//! Random messages: honest ones with bytes changed and fields appended, to every call and on the
-//! control stream. Nothing panics, and an honest client is served after each.
+//! Fuzzing: valid messages with mutated bytes and appended fields, for every call and the control
+//! stream. Nothing panics, and a well-behaved client is still served.
 //!
-//! Repeat a failure with `SEED=N cargo test --workspace --test server -- mutated::`; `ROUNDS=N` does more.
+//! Replay a failure with `SEED=N cargo test --workspace --test server -- mutated::`. `ROUNDS=N`
+//! sets the length of the run.
 
 use crate::harness::calls::{Call, mutated};
 use crate::harness::{Client, Running, run};
@@ -15,19 +16,19 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio_stream::StreamExt;
 
-/// A call that waits is left after this time.
+/// Timeout after which a blocked call is abandoned.
 const PATIENCE: Duration = Duration::from_millis(20);
 /// Messages of one run without `ROUNDS`.
 const ROUNDS: u64 = 500;
 
-/// What panicked anywhere in this process.
+/// The panics of all threads in this process.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// Honest requests of every kind, about the root, a directory and the file `ino`.
+/// Valid requests of every kind, about the root, a directory and the file `ino`.
 fn honest(ino: u64, grant: &Grant) -> Vec<Call> {
     let (dir, mode, id, fence) = (1, 0o755, grant.id, grant.fence);
     let name = || "n".into();
@@ -91,7 +92,7 @@ fn honest(ino: u64, grant: &Grant) -> Vec<Call> {
     ]
 }
 
-/// Honest words on the control stream.
+/// Valid messages for the control stream.
 fn words(ino: u64, grant: &Grant) -> Vec<FromClient> {
     let version = Version { ino, ver: 1 };
     let all = [
@@ -106,7 +107,7 @@ fn words(ino: u64, grant: &Grant) -> Vec<FromClient> {
     all.map(|kind| FromClient { kind: Some(kind) }).to_vec()
 }
 
-/// A server and a client that is up to no good.
+/// A server and a misbehaving client.
 struct Duel {
     server: Running,
     rogue: Client,
@@ -125,7 +126,7 @@ impl Duel {
         Duel { server, rogue, control, ino, grant }
     }
 
-    /// One message. Waits end with `PATIENCE`; the rogue comes back if it cost it its session.
+    /// Sends one round of messages, with `PATIENCE` as timeout. Reconnects if the session was lost.
     async fn round(&mut self, rng: &mut StdRng) {
         if rng.random_range(0..8) == 0 {
             let words = words(self.ino, &self.grant);
@@ -154,7 +155,7 @@ impl Duel {
         }
     }
 
-    /// In a session that ends at once, so that no change has to wait for its promises.
+    /// Uses a short-lived session, so that no change has to wait for its callback promises.
     async fn honest_is_served(&mut self) {
         self.control.offer(Word::Renew(Renew::default()));
         let mut honest = Client::connect(&self.server, 1).await;
@@ -184,7 +185,7 @@ fn mutated_messages_never_stop_the_server() {
             }
         }
         duel.honest_is_served().await;
-        // In grace, where sessions are believed.
+        // Continue in the grace period, when reclaims are trusted.
         let rogue = duel.rogue.identity;
         duel.server.kill().await;
         let server = Running::start(dir.path()).await;
@@ -195,7 +196,7 @@ fn mutated_messages_never_stop_the_server() {
             let call = claims.mutated(&mut rng).by(rogue.caller(0));
             rogue.send(call).await.unwrap();
         }
-        // Too many claims of what is not its own may have cost it its session.
+        // Too many invalid reclaims may have cost it its session.
         rogue.ask_code(ReclaimDoneReq::default()).await;
         assert_eq!(honest.create("after").await.fail, None);
         let panics = PANICS.lock().unwrap();
@@ -204,5 +205,5 @@ fn mutated_messages_never_stop_the_server() {
 }
 
 fn honest_claims(ino: u64, grant: &Grant) -> Call {
-    honest(ino, grant).pop().expect("the claims stand last")
+    honest(ino, grant).pop().expect("the reclaim request is last")
 }

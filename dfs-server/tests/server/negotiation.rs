@@ -1,4 +1,4 @@
-//! What a server agrees on with older, newer and more demanding clients.
+//! Protocol and feature negotiation with older and newer clients.
 
 use crate::harness::{Client, Running, hello, run};
 use dfs_proto::v1::*;
@@ -41,7 +41,7 @@ fn newer_client_gets_the_protocol_and_the_features_both_know() {
 }
 
 #[test]
-fn client_that_needs_what_the_server_lacks_is_refused_by_name() {
+fn missing_required_feature_is_refused_by_name() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;

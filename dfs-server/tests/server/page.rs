@@ -13,10 +13,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// How an element is named in answers.
+/// The key of an element reference in WebDriver replies.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// A browser with one window, which goes with the test.
+/// A browser with one window, which is closed when the test ends.
 struct Browser {
     driver: Child,
     address: SocketAddr,
@@ -36,7 +36,7 @@ impl Browser {
         });
         let address = SocketAddr::from(([127, 0, 0, 1], port.expect("the driver names its port")));
         let mut browser = Browser { driver, address, session: String::new() };
-        // Nothing but the page is to be asked for. Root's browser has no sandbox to start.
+        // Disable all other network traffic. As root, Chromium cannot start its sandbox.
         let mut args = vec![
             "--headless",
             "--disable-gpu",
@@ -63,7 +63,7 @@ impl Browser {
         browser
     }
 
-    /// One command and its answer.
+    /// Sends one WebDriver command and returns its result.
     async fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
         let answer = tokio::time::timeout(DEADLINE * 2, async {
             let mut conn = tokio::net::TcpStream::connect(self.address).await.unwrap();
@@ -94,12 +94,12 @@ impl Browser {
         )
     }
 
-    /// A command in the window.
+    /// Sends a command to the browser session.
     async fn tell(&self, command: &str, body: Value) -> Value {
         self.ask("POST", &format!("/session/{}/{command}", self.session), &body).await
     }
 
-    /// What a JavaScript expression is.
+    /// Evaluates a JavaScript expression.
     async fn value(&self, expression: &str) -> Value {
         let script = format!("return {expression}");
         self.tell("execute/sync", json!({"script": script, "args": []})).await
@@ -113,12 +113,12 @@ impl Browser {
                 let page = self.value("document.body.innerText").await;
                 panic!("never true: {expression}\n{}", page.as_str().unwrap());
             }
-            // Between two looks: the page tells nobody.
+            // Poll, because the page sends no notification.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// Waits until the names in the directory are these.
+    /// Waits until the page lists exactly these names.
     async fn until_names(&self, names: &[&str]) {
         let found = "[...document.querySelectorAll('#entries a')].map(a => a.innerText)";
         self.until(&format!("JSON.stringify({found}) === JSON.stringify({})", json!(names))).await;
@@ -135,7 +135,7 @@ impl Browser {
         self.tell(&format!("{element}/click"), json!({})).await;
     }
 
-    /// Answers what the page asks: with a text, or yes.
+    /// Accepts a dialog, after entering `text` if given.
     async fn answer(&self, text: Option<&str>) {
         if let Some(text) = text {
             self.tell("alert/text", json!({"text": text})).await;
@@ -146,7 +146,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // The driver ends the browser, also of a test that fails; whatever is left ends with its group.
+        // The driver closes the browser, even after a failure. Killing the group ends the rest.
         let end = self.request("DELETE", &format!("/session/{}", self.session), &json!({}));
         if let Ok(mut conn) = TcpStream::connect(self.address) {
             let _ = conn.set_read_timeout(Some(DEADLINE));
@@ -169,7 +169,7 @@ fn page_manages_files_and_shows_what_others_change() {
         browser.tell("url", json!({"url": format!("http://{}/", site.address)})).await;
         browser.until_names(&["old"]).await;
 
-        // What others do appears by itself, and a name is no more than a text.
+        // Changes by other clients appear without a reload, and names are not interpreted as HTML.
         let evil = "<img src=x onerror=window.ran=1>";
         browser.until("changes.readyState === EventSource.OPEN").await;
         site.put("%3Cimg%20src%3Dx%20onerror%3Dwindow.ran%3D1%3E", b"").await;
@@ -195,7 +195,7 @@ fn page_manages_files_and_shows_what_others_change() {
         let (saved, began) = (folder.path().join("saved/f.bin"), Instant::now());
         while std::fs::read(&saved).unwrap_or_default() != bytes {
             assert!(began.elapsed() < DEADLINE, "the file was not saved");
-            // Between two looks: the browser saves it by itself.
+            // Poll while the browser saves the file.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
 

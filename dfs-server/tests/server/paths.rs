@@ -1,4 +1,4 @@
-//! Files by their path: what programs without a mount are promised.
+//! The guarantees of the path API, for clients without a mount.
 
 use crate::harness::program::{MIB, Program, at, header, pieces, rest, root};
 use crate::harness::{Client, Control, Running, run};
@@ -15,7 +15,7 @@ fn noise(len: usize, seed: u8) -> Vec<u8> {
 }
 
 #[test]
-fn stored_file_is_whole_whatever_its_length_and_holes() {
+fn stored_file_is_intact_for_any_length_and_holes() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let mut a = Program::new(&Running::start(dir.path()).await).await;
@@ -35,7 +35,7 @@ fn stored_file_is_whole_whatever_its_length_and_holes() {
 }
 
 #[test]
-fn file_of_a_superuser_who_is_nobody_is_stored_as_that_of_nobody() {
+fn file_of_a_squashed_root_belongs_to_nobody() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let change = |settings| {
@@ -51,7 +51,7 @@ fn file_of_a_superuser_who_is_nobody_is_stored_as_that_of_nobody() {
 }
 
 #[test]
-fn store_that_is_cut_or_damaged_changes_nothing() {
+fn truncated_or_corrupt_store_changes_nothing() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let mut a = Program::new(&Running::start(dir.path()).await).await;
@@ -73,11 +73,11 @@ fn store_that_is_cut_or_damaged_changes_nothing() {
 }
 
 #[test]
-fn file_is_fetched_as_it_was_though_it_is_replaced_and_removed() {
+fn fetch_keeps_its_version_when_the_file_is_replaced_and_removed() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let mut a = Program::new(&Running::start(dir.path()).await).await;
-        // More than fits into the queues on the way.
+        // More than the buffers in between can hold.
         let old = noise(40 * MIB, 3);
         a.put("f", &old).await;
         let mut reading = a.fetching("f", None).await;
@@ -92,7 +92,7 @@ fn file_is_fetched_as_it_was_though_it_is_replaced_and_removed() {
     });
 }
 
-/// Answers what a mount is told, until it is asked for this grant, or for good.
+/// Acknowledges a mount's pushes until this grant is recalled, or forever.
 async fn answer(control: &mut Control, until: Option<u64>) {
     loop {
         let message = control.message().await;
@@ -104,7 +104,7 @@ async fn answer(control: &mut Control, until: Option<u64>) {
 }
 
 #[test]
-fn store_and_delete_wait_for_who_writes_the_file() {
+fn store_and_delete_wait_for_the_lease_holder() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -121,7 +121,7 @@ fn store_and_delete_wait_for_who_writes_the_file() {
             };
             tokio::pin!(change);
             tokio::select! {
-                _ = &mut change => panic!("{name} beside a writer"),
+                _ = &mut change => panic!("{name} while another client holds the lease"),
                 () = answer(&mut control, Some(grant.id)) => {}
             }
             let mut commit = mount.inline(&attr, &grant, b"of the mount");
@@ -130,7 +130,7 @@ fn store_and_delete_wait_for_who_writes_the_file() {
             saved.into_result().unwrap();
             tokio::select! {
                 changed = change => changed.unwrap(),
-                () = answer(&mut control, None) => unreachable!("it answers for good"),
+                () = answer(&mut control, None) => unreachable!("it never returns"),
             }
         }
         assert_eq!(a.get("stored", None).await.unwrap(), b"of the program");
@@ -139,7 +139,7 @@ fn store_and_delete_wait_for_who_writes_the_file() {
 }
 
 #[test]
-fn who_stores_has_the_file_until_the_stream_ends_or_is_cut() {
+fn store_holds_the_lease_until_its_stream_ends_or_breaks() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;

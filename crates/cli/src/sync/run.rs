@@ -29,7 +29,7 @@ const CHECKPOINTED: Duration = Duration::from_secs(1);
 /// report writes through mappings.
 const BLIND: Duration = Duration::from_secs(60);
 const UNTOLD: Duration = Duration::from_secs(3600);
-/// `--once` waits no longer for a server that does not answer.
+/// `--once` gives up after the server has been unreachable for this long.
 const AWAY_MAX: Duration = Duration::from_secs(30);
 /// `--once` gives up after this many runs.
 const RUNS_MAX: usize = 20;
@@ -109,7 +109,7 @@ struct Run<'a> {
     reported: (Report, Instant),
     /// When the last full scan began.
     scanned: Instant,
-    /// A report is due that would have come too soon after the last one.
+    /// A report is pending because it would have followed the last one too soon.
     late: bool,
 }
 

@@ -1,4 +1,4 @@
-//! One path: looks at both sides, decides, and carries the step out.
+//! Synchronizes one path: examines both sides, decides on a step, and executes it.
 
 use super::examine::Examination;
 use super::journal::Record;
@@ -14,45 +14,45 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
-/// What whoever wants to fill or empty a directory needs.
+/// The permissions that the owner needs to add and remove directory entries.
 pub const FILLABLE: u32 = 0o700;
 
-/// How far a path is.
+/// The outcome of a step.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Settled {
     /// Both sides agree.
     InStep,
-    /// Something was done: look again, after all that is below it if `last`.
+    /// A step was executed, and the path must be examined again.
     Again {
-        /// See there.
+        /// Examine it only after its descendants.
         last: bool,
     },
-    /// Something is to be removed on one side, which needs a permission.
+    /// The path is to be deleted on one side, which needs approval.
     Remove {
-        /// Whether here, or at the server.
+        /// Whether to delete locally or on the server.
         here: bool,
-        /// Whether it counts: it is no directory.
+        /// Whether it counts toward the mass deletion limit; directories do not.
         file: bool,
     },
-    /// It was removed on one side and is to come back there, as the other has changed it. If it was renamed, that
-    /// comes first.
+    /// One side deleted the path and the other changed it, so it is to be restored. Rename
+    /// detection runs first.
     ComesBack,
-    /// What was here has another name now, which is to be looked at, too.
+    /// The local entry became a conflict copy at this path, which must be examined too.
     Copied(Vec<u8>),
-    /// It was at this path before, and the other side is to rename it, too.
+    /// The entry was renamed from this path, and the other side must follow.
     Renamed(Vec<u8>, Follow),
 }
 
-/// When a path is decided.
+/// The context in which a step runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Turn {
-    /// All that is below it is done.
+    /// All descendants are done.
     pub last: bool,
-    /// It may be removed, or come back.
+    /// The path may be deleted or restored.
     pub remove: bool,
 }
 
-/// Brings one path a step further.
+/// Executes the next step for a path.
 pub async fn settle(sides: &Arc<Sides>, path: &[u8], turn: Turn) -> Result<Settled, Trouble> {
     sides.with_access(&[path], || advance(sides, path, turn)).await
 }
@@ -86,7 +86,7 @@ async fn advance(sides: &Arc<Sides>, path: &[u8], turn: Turn) -> Result<Settled,
     if let (true, Step::DeleteThere, Some(known), Some(there)) =
         (was_compared, step, &known, &there)
     {
-        // Only its time has changed. That is noted, so that the removal finds what was agreed.
+        // Only the time has changed. Record it, so that the deletion finds the expected state.
         sides.journal().set(path, Some(Record { stored: there.clone(), stamp: known.stamp }))?;
         return Ok(Settled::Again { last: false });
     }
@@ -142,7 +142,7 @@ async fn advance(sides: &Arc<Sides>, path: &[u8], turn: Turn) -> Result<Settled,
 }
 
 impl Sides {
-    /// Notes that both sides have what is here.
+    /// Records the local entry as the synchronized state.
     pub fn agree(
         &self,
         path: &[u8],
@@ -152,7 +152,7 @@ impl Sides {
     ) -> Result<(), Trouble> {
         let state = State { thing: here.state.thing.clone(), kept };
         let stored = Stored { state, ..*there };
-        // Other extended attributes show in nothing but the ctime: without it they are compared again.
+        // Only the ctime reveals a change of extended attributes. Clear it to force a comparison.
         let same = here.state.kept.xattrs == kept.xattrs;
         let ctime = if same { here.stamp.ctime } else { Timestamp::default() };
         let record = Record { stored, stamp: Stamp { ctime, ..here.stamp } };
@@ -168,7 +168,7 @@ impl Sides {
         }
     }
 
-    /// Gives both sides the same attributes. Their content is the same.
+    /// Gives both sides the same attributes. Their data is already equal.
     async fn keep(
         &self,
         path: &[u8],
@@ -177,14 +177,14 @@ impl Sides {
         known: Option<&Record>,
         kept: Kept,
     ) -> Result<Settled, Trouble> {
-        // Before anything is changed: cut off, it is decided in the same way again.
+        // Record the state first, so that an interrupted step leads to the same decision again.
         let before = known.map_or(here.state.kept, |known| known.stored.state.kept);
         self.agree(path, &here, &there, before)?;
         let place = self.place(path);
         let xattrs = self.xattrs_to_give(&place, &here, &there, kept).await?;
         let mut has = there.state.kept;
         if has.xattrs != kept.xattrs {
-            // Its owner may have taken the permission to write from himself.
+            // The owner may have removed their own write permission.
             let writable = Kept { mode: has.mode | 0o200, ..has };
             self.client.change(&place, has, writable).await?;
             self.client.user_xattrs(&place, xattrs.as_deref()).await?;
@@ -197,8 +197,8 @@ impl Sides {
             if !here.spot.keep(kept, xattrs.as_ref(), &here.stamp)? {
                 return Err(Trouble::Changed);
             }
-            // Somebody may have written in between, which the new time would hide: without its ctime the
-            // file is read once more.
+            // The new mtime would hide a concurrent write. Clear the ctime so that the file is read
+            // again.
             let ctime = Timestamp::default();
             stamp = Stamp { ctime, mtime: kept.mtime, ..here.stamp };
         }
@@ -206,7 +206,7 @@ impl Sides {
         Ok(Settled::Again { last: true })
     }
 
-    /// The extended attributes that one side has and the other is to get. `Changed` if it has others by now.
+    /// The extended attributes to copy to the other side. Fails with `Changed` if they changed.
     async fn xattrs_to_give(
         &self,
         place: &TreePath,
@@ -227,9 +227,9 @@ impl Sides {
         }
     }
 
-    /// Removes what is here. `other`: the server has something else of that name.
+    /// Deletes the local entry. `other`: the server has a different entry with that name.
     async fn delete_here(&self, path: &[u8], here: Local, other: bool) -> Result<Settled, Trouble> {
-        // A tree that is away as a whole was not emptied.
+        // If the whole remote directory is missing, its files were not deleted by a user.
         self.guard_remote_directory().await?;
         if here.state.thing != Thing::Directory {
             self.take_out(&here.spot, path, &here.stamp)?;
@@ -253,7 +253,7 @@ impl Sides {
         Ok(Settled::Again { last: false })
     }
 
-    /// Removes what is at the server.
+    /// Deletes the server's entry.
     async fn delete_there(
         &self,
         path: &[u8],
@@ -277,8 +277,8 @@ impl Sides {
         Ok(Settled::Again { last: false })
     }
 
-    /// A directory at the server that should go has something in it. What is synced goes or comes first, or
-    /// stays if `here` is in its way; what is not brings the directory back here.
+    /// Handles a non-empty server directory that is to be deleted. Synced entries are handled
+    /// first, or stay if `here` is in their way. Ignored entries bring the directory back locally.
     async fn emptied_there(&self, path: &[u8], here: Option<Local>) -> Result<Settled, Trouble> {
         let filter = crate::client::Filter::default();
         let mut pages = self.client.pages(&self.place(path), filter);
@@ -299,7 +299,7 @@ impl Sides {
         Ok(Settled::Again { last: false })
     }
 
-    /// Whether a path cannot be here because something above it is no directory.
+    /// Whether a local ancestor of the path is not a directory.
     fn is_blocked_here(&self, path: &[u8]) -> Result<bool, Trouble> {
         for above in above(path) {
             let meta = self.root.meta(above)?;
@@ -310,7 +310,7 @@ impl Sides {
         Ok(false)
     }
 
-    /// The same at the server.
+    /// Whether an ancestor of the path on the server is not a directory.
     pub async fn is_blocked_there(&self, path: &[u8]) -> Result<bool, Trouble> {
         for above in above(path) {
             let found = self.client.look(&self.place(above)).await?;
@@ -321,7 +321,7 @@ impl Sides {
         Ok(false)
     }
 
-    /// Gives what is here another name, so that the server's has its place.
+    /// Renames the local entry to a conflict copy, to make room for the server's.
     fn conflict(&self, path: &[u8], here: &Local) -> Result<Settled, Trouble> {
         let copy = self.rename_to_copy(&here.spot.at(), path)?;
         Ok(Settled::Copied(copy))
@@ -351,7 +351,7 @@ impl Sides {
         Ok(true)
     }
 
-    /// Makes the directories above a path here, as they are at the server.
+    /// Creates the missing local ancestors of a path, with the server's attributes.
     pub async fn make_above_here(&self, path: &[u8]) -> Result<(), Trouble> {
         for above in above(path) {
             let Some(spot) = self.root.spot(above)? else { return Err(Trouble::Changed) };
@@ -366,8 +366,8 @@ impl Sides {
         Ok(())
     }
 
-    /// Makes a directory that its owner can fill, and notes it at once: whoever sees it may rename it. Its mode
-    /// is that of the server when it is filled.
+    /// Creates a local directory that its owner can fill, and records it immediately, because a
+    /// user may rename it at any time. It gets the server's mode once it is filled.
     pub fn make_dir_here(&self, path: &[u8], spot: &Spot, there: &Stored) -> Result<(), Trouble> {
         std::fs::create_dir(spot.at())?;
         let kept = Kept { mode: there.state.kept.mode | FILLABLE, ..Kept::default() };
@@ -379,7 +379,8 @@ impl Sides {
         Ok(self.journal().set(path, Some(Record { stored, stamp: Stamp::default() }))?)
     }
 
-    /// Makes the directories above a path at the server, as they are here. `Changed` if there were none to make.
+    /// Creates the missing ancestors of a path on the server. Fails with `Changed` if none is
+    /// missing.
     pub async fn make_above_there(&self, path: &[u8]) -> Result<(), Trouble> {
         self.guard_remote_directory().await?;
         let parent = split(path).0;

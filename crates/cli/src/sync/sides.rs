@@ -1,4 +1,4 @@
-//! Both sides of what is synced, and what is at a path of either.
+//! The local and the remote side of a sync, and reading a path on either.
 
 use super::content;
 use super::host::Host;
@@ -21,21 +21,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A file that was written so lately may be written on. Longer than the steps in which a file system counts
-/// time, so that a later change always shows in it.
+/// A file changed this recently may still be being written. Longer than the file system's timestamp
+/// granularity, so that any later write changes the time.
 pub const QUIET: Duration = Duration::from_millis(200);
 
-/// The two sides, and what they agreed on.
+/// The two sides and their last synchronized state.
 pub struct Sides {
     /// The local directory.
     pub root: Arc<Root>,
     /// The server.
     pub client: Client,
-    /// The directory there.
+    /// The directory on the server.
     pub remote: TreePath,
-    /// The inode number of that one.
+    /// Its inode number.
     pub remote_ino: u64,
-    /// What is left alone.
+    /// The ignore rules.
     pub ignore: Ignore,
     /// This machine.
     pub host: Arc<dyn Host>,
@@ -69,19 +69,19 @@ pub struct Baseline {
     pub server: ServerState,
 }
 
-/// What is at a local path.
+/// A local entry.
 #[derive(Debug)]
 pub struct Local {
-    /// Where.
+    /// Its location.
     pub spot: Spot,
-    /// What it is.
+    /// Its type, data and attributes.
     pub state: State,
-    /// The file at that moment.
+    /// Its stamp when it was read.
     pub stamp: Stamp,
 }
 
 impl Sides {
-    /// Puts them together.
+    /// Assembles the state of a run.
     pub fn new(
         (root, journal, retention): (Arc<Root>, Journal, Retention),
         Remote { client, path: remote, ino: remote_ino }: Remote,
@@ -89,7 +89,7 @@ impl Sides {
         host: Arc<dyn Host>,
         log: Log,
     ) -> Sides {
-        // What an earlier run left has lower numbers, even if the clock went back a little.
+        // Start from the clock, so that leftovers of an earlier run have lower numbers.
         let first = now().as_nanos() as u64;
         Sides {
             root,
@@ -107,7 +107,7 @@ impl Sides {
         }
     }
 
-    /// The journal, for a moment.
+    /// Locks the journal. Hold the guard only briefly.
     pub fn journal(&self) -> MutexGuard<'_, Journal> {
         // A panic while it was held ends the program.
         self.journal.lock().unwrap_or_else(PoisonError::into_inner)
@@ -128,12 +128,12 @@ impl Sides {
         self.number.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Where a path is at the server.
+    /// The server path for a relative path.
     pub fn place(&self, path: &[u8]) -> TreePath {
         self.remote.below(path)
     }
 
-    /// The name of a conflict copy, beside the path.
+    /// The path of a conflict copy, in the same directory.
     pub fn copy_of(&self, path: &[u8], attempt: usize) -> Vec<u8> {
         let time = now().to_string();
         let time: String = time.chars().take(19).filter(char::is_ascii_alphanumeric).collect();
@@ -144,7 +144,7 @@ impl Sides {
         with_suffix(path, &end)
     }
 
-    /// What is at the server.
+    /// Reads the server's entry.
     pub async fn there(&self, path: &[u8]) -> Result<Option<Stored>, Trouble> {
         let place = self.place(path);
         let Some(entry) = self.client.look(&place).await? else { return Ok(None) };
@@ -156,8 +156,8 @@ impl Sides {
         Ok(Some(there))
     }
 
-    /// What is here. A checksum is counted only if `there` or the journal has a file of the same size to
-    /// compare it with.
+    /// Reads the local entry. Computes a checksum only if `there` or the journal has a file of the
+    /// same size to compare it with.
     pub async fn here(
         self: &std::sync::Arc<Self>,
         path: &[u8],
@@ -215,10 +215,10 @@ impl Sides {
     }
 }
 
-/// `Wait` if a file was changed just now.
+/// Fails with `Wait` if the file changed within `QUIET`.
 fn is_quiet(stamp: &Stamp) -> Result<(), Trouble> {
     let age = now().as_nanos() - stamp.ctime.as_nanos();
-    // A time that has not come yet was set by a clock that is wrong.
+    // A time in the future comes from a wrong clock.
     match age >= 0 && age < QUIET.as_nanos() as i128 {
         true => Err(Trouble::Wait(QUIET)),
         false => Ok(()),
@@ -229,14 +229,14 @@ fn sized(stamp: &Stamp) -> Thing {
     Thing::File { size: stamp.size, checksum: None }
 }
 
-/// What the server says of something, but for extended attributes.
+/// Converts a server entry, without its extended attributes.
 pub fn stored(entry: &Entry) -> Result<Stored, Trouble> {
     let attr = &entry.attr;
     let thing = match attr.kind {
         Kind::File => Thing::File { size: attr.size, checksum: None },
         Kind::Directory => Thing::Directory,
         Kind::Symlink => Thing::Link(attr.link_target.clone()),
-        _ => return Err(Trouble::Refused(Why::Rule("skipped: a special file at the server"))),
+        _ => return Err(Trouble::Refused(Why::Rule("skipped: a special file on the server"))),
     };
     let kept = Kept::of(attr.kind, attr.mode, attr.mtime, 0);
     let version = if attr.kind == Kind::File { attr.content_ver } else { 0 };

@@ -61,7 +61,7 @@ impl<'a> Start<'a> {
         let lock = created.and_then(|()| open_lock(folder)).map_err(|error| {
             let subject = format_args!("cannot create the journal in {}", text::shown(folder));
             Failure::of_system(subject, &error)
-                .hint("set HOME or XDG_STATE_HOME to a writable place")
+                .hint("set HOME or XDG_STATE_HOME to a writable directory")
         })?;
         let locks = [Some(locked(&root, lock)?), None];
         let written = args.remote.as_ref().map_or(&b"."[..], |remote| remote.as_bytes());
@@ -265,7 +265,7 @@ fn locked(root: &Root, lock: File) -> Result<File> {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => {
             let failure = Failure::new(text::shown(&root.path), "another `dfs sync` runs for it");
-            Err(failure.hint("`dfs sync DIR --status` says what it does"))
+            Err(failure.hint("`dfs sync DIR --status` shows its status"))
         }
         Err(TryLockError::Error(error)) => Err(Failure::of_local(&root.path, &error)),
     }

@@ -1,4 +1,4 @@
-//! What the server tells of its side: all that is there, and then every change.
+//! Follows the server's side: a full listing, and then every change.
 
 use crate::client::{Client, Told};
 use crate::path::TreePath;
@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-/// Messages that may wait; then the server waits, and at last tells all again.
+/// Capacity of the channel. When it is full the server waits, and eventually resends the listing.
 const QUEUE: usize = 16;
-/// Pause before a server that has gone is asked again.
+/// Delay before reconnecting to an unreachable server.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Listens until nobody wants to hear more. An error says why nothing is heard for the moment.
+/// Forwards the watch stream until the receiver is dropped. An error reports an interruption.
 pub fn listen(client: Client, remote: TreePath) -> mpsc::Receiver<Result<Told>> {
     let (send, told) = mpsc::channel(QUEUE);
     tokio::spawn(async move {

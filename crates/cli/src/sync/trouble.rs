@@ -1,4 +1,4 @@
-//! Why a path could not be brought in step, and what follows from that.
+//! The reasons why a path could not be synchronized, and how each is handled.
 
 use super::place::is_absent;
 use crate::failure::Failure;
@@ -6,14 +6,14 @@ use dfs_core::{Code, FsError};
 use std::io;
 use std::time::Duration;
 
-/// What came between.
+/// The reason why a step failed.
 #[derive(Debug)]
 pub enum Trouble {
-    /// Something has changed since it was decided: decide again.
+    /// The path changed after the decision, so it must be examined again.
     Changed,
-    /// It is not the time yet.
+    /// Retry after this delay.
     Wait(Duration),
-    /// On the other side something else is in the place of its directory, which is decided first.
+    /// An ancestor is not a directory on the other side, and must be synchronized first.
     Blocked,
     /// A directory that is to be removed still has entries, which are decided first.
     NotEmpty,
@@ -23,7 +23,7 @@ pub enum Trouble {
     Refused(Why),
     /// The run must end, so that the next one validates the journal again.
     Restart(Cause),
-    /// Nothing can be.
+    /// The sync cannot continue.
     Fatal(Failure),
 }
 
@@ -52,19 +52,19 @@ impl Trouble {
     }
 }
 
-/// Who refused.
+/// The origin of a refusal.
 #[derive(Debug)]
 pub enum Why {
     /// The server.
     Server(FsError),
     /// This machine.
     System(io::Error),
-    /// We.
+    /// A rule of sync itself.
     Rule(&'static str),
 }
 
 impl Why {
-    /// For people.
+    /// Builds the error message for a path.
     pub fn about(&self, path: &[u8]) -> Failure {
         let path = crate::text::safe(if path.is_empty() { b"." } else { path });
         match self {

@@ -1,4 +1,4 @@
-//! A local file that nobody sees before it is whole.
+//! Writes a downloaded file under a temporary name, and renames it once it is complete.
 
 use super::attributes::Attributes;
 use crate::client::Piece;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-/// Gives a copy the attributes of what it was made from.
+/// Sets the mode and modification time of a copy.
 pub fn keep(file: &File, kept: Kept) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(kept.mode))?;
     file.set_times(FileTimes::new().set_modified(system_time(kept.mtime)?))
@@ -24,10 +24,10 @@ fn system_time(t: Timestamp) -> io::Result<SystemTime> {
         false => SystemTime::UNIX_EPOCH.checked_add(seconds),
     };
     let time = whole.and_then(|whole| whole.checked_add(Duration::from_nanos(t.nanos.into())));
-    time.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a time that is out of range"))
+    time.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the timestamp is out of range"))
 }
 
-/// The file, under a temporary name in the directory it will be in. Dropped before its end, it goes.
+/// A download under a temporary name in its target directory. It is removed if dropped unfinished.
 struct Arriving {
     file: File,
     temporary: PathBuf,
@@ -55,13 +55,13 @@ impl Arriving {
 
 impl Drop for Arriving {
     fn drop(&mut self) {
-        // After `end` there is nothing of that name.
+        // After `end` the temporary name no longer exists.
         let _ = std::fs::remove_file(&self.temporary);
     }
 }
 
-/// Writes a file from its pieces, in place of what is there. If they end before [`Piece::End`], nothing
-/// changes. An error of [`Attributes::give`] is that of a file that is there without them.
+/// Writes a file from its pieces, replacing `target`. If they end before [`Piece::End`], nothing
+/// changes. After an error of [`Attributes::give`], the file exists without those attributes.
 pub fn write(
     target: &Path,
     (kept, others): (Kept, &Attributes),
@@ -102,7 +102,7 @@ mod tests {
     const KEPT: Kept = Kept { mode: 0o640, mtime: Timestamp { seconds: -2, nanos: 5 }, xattrs: 0 };
 
     #[test]
-    fn file_arrives_whole_with_its_hole_mode_and_time() {
+    fn download_keeps_holes_mode_and_time() {
         let folder = tempfile::tempdir().unwrap();
         let target = folder.path().join("a");
         std::fs::write(&target, "old").unwrap();
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn file_that_cannot_have_its_attributes_arrives_without_and_that_is_said() {
+    fn download_without_its_attributes_is_kept_and_reported() {
         let folder = tempfile::tempdir().unwrap();
         let target = folder.path().join("a");
         let others = Attributes::of_users(vec![(b"user.".into(), b"no name".into())]);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn file_that_is_cut_leaves_the_old_one_alone() {
+    fn interrupted_download_leaves_the_old_file() {
         let folder = tempfile::tempdir().unwrap();
         let target = folder.path().join("a");
         std::fs::write(&target, "old").unwrap();

@@ -1,5 +1,5 @@
-//! Owners and extended attributes of copies. What cannot have them is there without, and that is said.
-//! Calls for them are on the heap: few copies need any, and each copy under way would have the room.
+//! Owners and extended attributes of copies. If they cannot be set, the copy stays and an error is
+//! reported. The calls are boxed: few copies need them, but they would enlarge every future.
 
 use crate::client::Client;
 use crate::failure::{Failure, Result};
@@ -17,10 +17,10 @@ use std::path::Path;
 const XATTRS: &str = "extended attributes";
 const OWNER: &str = "owner";
 
-/// What a copy gets beside content, permissions and time of change.
+/// The attributes of a copy other than its mode and modification time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
-    /// What users gave the original (`user.*`).
+    /// The original's user extended attributes (`user.*`).
     xattrs: Xattrs,
     owner: Option<Owner>,
 }
@@ -28,27 +28,27 @@ pub struct Attributes {
 /// User and group.
 type Owner = (u32, u32);
 
-/// Who has a copy of something that this user and this group have. `None`: whoever makes it, as only root may
-/// give files away.
+/// The owner for a copy of a file with this owner. `None` keeps the creator as the owner, because
+/// only root may change it.
 pub fn owner(uid: u32, gid: u32) -> Option<Owner> {
     local::is_root().then_some((uid, gid))
 }
 
 impl Attributes {
-    /// These extended attributes alone.
+    /// Only these extended attributes, and no owner.
     #[cfg(test)]
     pub fn of_users(xattrs: Xattrs) -> Attributes {
         Attributes { xattrs, owner: None }
     }
 
-    /// Those of something here.
+    /// Reads the attributes of a local file.
     pub fn here(path: &Path, local: &Metadata) -> Result<Attributes> {
         let xattrs = xattrs::read(path)
             .map_err(|error| Failure::of_local(path, &without(XATTRS, &error)))?;
         Ok(Attributes { xattrs, owner: owner(local.uid(), local.gid()) })
     }
 
-    /// Those of something at the server, as far as there is no failure.
+    /// Reads the attributes of a server file. Returns what could be read, and any error.
     pub async fn there(client: &Client, path: &TreePath, attr: &Attr) -> (Attributes, Result<()>) {
         let (xattrs, read) = match Box::pin(client.xattrs_of(attr)).await {
             Ok(xattrs) => (xattrs, Ok(())),
@@ -57,12 +57,12 @@ impl Attributes {
         (Attributes { xattrs, owner: owner(attr.uid, attr.gid) }, read)
     }
 
-    /// Whether something at the server may lack any of them.
+    /// Whether the server's file may lack any of these attributes.
     pub fn may_lack(&self, there: &Attr) -> bool {
         !self.xattrs.is_empty() || self.owner != owner(there.uid, there.gid)
     }
 
-    /// The same but for what a local file has already.
+    /// Drops the extended attributes that a local file already has.
     pub fn beyond(mut self, path: &Path) -> io::Result<Attributes> {
         if !self.xattrs.is_empty() {
             let has = xattrs::read(path)?;
@@ -71,7 +71,7 @@ impl Attributes {
         Ok(self)
     }
 
-    /// Gives them to something here.
+    /// Applies the attributes to a local file.
     pub fn give(&self, to: &File) -> io::Result<()> {
         let path = format!("/proc/self/fd/{}", to.as_raw_fd());
         let added = match self.xattrs.is_empty() {
@@ -81,7 +81,7 @@ impl Attributes {
         let has = to.metadata()?;
         let other = self.owner.filter(|owner| *owner != (has.uid(), has.gid()));
         let owned = match other.map(|(uid, gid)| chown(&path, Some(uid), Some(gid))) {
-            // Not every root may: that of a container, for instance.
+            // Root may lack the privilege, for example in a container.
             Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
             _ => Ok(()),
         };
@@ -89,7 +89,7 @@ impl Attributes {
         owned.map_err(|error| without(OWNER, &error))
     }
 
-    /// Gives them to something at the server, which has these attributes.
+    /// Applies the attributes to a server file, whose current attributes are `there`.
     pub async fn store(&self, client: &Client, path: &TreePath, there: &Attr) -> Result<()> {
         let added = match self.xattrs.is_empty() {
             true => Ok(()),
@@ -101,14 +101,14 @@ impl Attributes {
         };
         added.map_err(|error| refused(path, XATTRS, &error))?;
         match owned {
-            // Nor where the server takes root for nobody.
+            // A server with root squashing refuses this.
             Err(error) if error.code == Code::NotPermitted => Ok(()),
             owned => owned.map_err(|error| refused(path, OWNER, &error)),
         }
     }
 }
 
-/// The copy is there. That there is no room may be said of these attributes alone, so others are tried.
+/// The copy exists. `ENOSPC` may concern only these attributes, so the error is not fatal.
 fn without(what: &str, error: &io::Error) -> io::Error {
     io::Error::other(Failure::of_system(missing(what), error).brief().to_owned())
 }

@@ -1,4 +1,4 @@
-//! `dfs cp`: from one path of the server to another. No content comes here.
+//! `dfs cp`: server-side copies. No file data passes through this machine.
 
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
@@ -14,20 +14,20 @@ use std::ffi::{OsStr, OsString};
 /// `dfs cp`
 #[derive(Debug, Args)]
 pub struct Cp {
-    /// Copy directories with all that is in them
+    /// Copy directories recursively
     #[arg(short)]
     pub recursive: bool,
     /// Files and directories on the server
     #[arg(required = true)]
     pub from: Vec<OsString>,
-    /// A directory to copy them into, or a name for the copy; a file that has it is replaced
+    /// Destination directory or new name; an existing file is replaced
     pub to: OsString,
 }
 
-/// What the owner of a directory needs to fill it.
+/// The permissions that the owner needs to add directory entries.
 const FILLABLE: u32 = 0o700;
 
-/// Copies files and trees. Each file is there with all its content, or not at all.
+/// Copies files and trees. Each file is copied atomically.
 pub async fn run(client: &Client, here: &[u8], args: &Cp) -> Result<()> {
     let to = client.resolve(here, &args.to).await?;
     let there = client.find(&to).await?;
@@ -47,7 +47,7 @@ struct Copying<'c> {
 }
 
 impl Copying<'_> {
-    /// Copies one argument: a file, or a directory with all in it.
+    /// Copies one argument: a file or a directory tree.
     async fn add(
         &mut self,
         (here, written): (&[u8], &OsStr),
@@ -58,7 +58,7 @@ impl Copying<'_> {
         let source = self.client.stat(from).await?;
         let is_dir = source.attr.kind == Kind::Directory;
         if is_dir && !args.recursive {
-            let hint = "`dfs cp -r` copies a directory with all that is in it";
+            let hint = "`dfs cp -r` copies a directory and its contents";
             return Err(Failure::new(from, "is a directory").hint(hint));
         }
         let sources = args.from.len();
@@ -105,7 +105,7 @@ impl Copying<'_> {
             }
             false => self.make(to, source).await?,
         }
-        // To the end before anything is made: it would be found, too, if it is made there.
+        // Finish the listing first: it could otherwise include the new copies.
         let mut page = self.client.pages(from, all).rest().await?;
         for closed in &page.closed {
             let failure = Failure::new(from.below(closed), "permission denied");
@@ -142,7 +142,7 @@ impl Copying<'_> {
         self.client.make_dir(to, Some(mode), false).await.map(drop)
     }
 
-    /// Begins to copy a file or a symbolic link, unless it is there.
+    /// Starts copying a file or a symbolic link, unless the destination is up to date.
     async fn one(
         &mut self,
         from: &TreePath,

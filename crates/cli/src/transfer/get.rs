@@ -30,17 +30,17 @@ pub struct Get {
     /// Files and directories on the server
     #[arg(required = true)]
     pub remote: Vec<OsString>,
-    /// A directory to copy them into, or a name for the copy
+    /// Local destination directory, or a name for the copy
     pub local: PathBuf,
 }
 
-/// What is to be copied. The directories are there already.
+/// The pending copies. Their directories already exist.
 struct Plan {
     files: Vec<(TreePath, PathBuf)>,
-    /// Written into what is there: a device or a pipe.
+    /// Downloads into an existing device or pipe.
     streams: Vec<(TreePath, PathBuf)>,
     bytes: u64,
-    /// Files whose content is there already, but maybe not all attributes.
+    /// Files whose data is up to date, but whose attributes may not be.
     known: Vec<Original>,
     dirs: Vec<Original>,
     links: Vec<Original>,
@@ -48,14 +48,14 @@ struct Plan {
     targets: Targets,
 }
 
-/// Something at the server, and where its copy is.
+/// A server entry and its local destination.
 struct Original {
     from: TreePath,
     to: PathBuf,
     attr: Attr,
 }
 
-/// Copies files and trees. Ended by a signal, it removes what is not whole.
+/// Copies files and trees. On a signal, removes the partial files.
 pub async fn run(client: &Client, here: &[u8], args: &Get) -> Result<()> {
     let ended = |kind| signal(kind).map_err(|error| Failure::of_system("signals", &error));
     let mut interrupt = ended(SignalKind::interrupt())?;
@@ -79,7 +79,7 @@ async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
         plan.complaints.take(planned)?;
     }
     plan.execute(client).await?;
-    // Those within first: what is made in a directory changes its time.
+    // Innermost first, because changes in a directory update its time.
     for original in plan.dirs.iter().rev() {
         plan.complaints.take(finish(client, original).await)?;
     }
@@ -103,7 +103,7 @@ impl Plan {
         }
         self.complaints = crew.end().await?;
         progress.end();
-        // Last, so that nothing is written through one of them.
+        // Create links last, so that nothing is written through one.
         for Original { from, to, attr } in self.links.drain(..) {
             let (others, read) = Attributes::there(client, &from, &attr).await;
             let made = link(&to, &attr, &others).map_err(|error| Failure::of_local(&to, &error));
@@ -112,7 +112,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Adds one argument: a file, or a directory with all in it.
+    /// Adds one argument: a file or a directory tree.
     async fn add(&mut self, client: &Client, from: TreePath, args: &Get) -> Result<()> {
         let entry = client.stat(&from).await?;
         let is_dir = entry.attr.kind == Kind::Directory;
@@ -121,7 +121,7 @@ impl Plan {
         let landing = landing.ok_or_else(|| {
             Failure::new(text::shown(&args.local), "no such directory")
                 .final_for_all()
-                .hint("make it first")
+                .hint("create it first")
         })?;
         let name = path::name_inside(to, &from.written, is_dir && args.remote.len() == 1);
         let name = name.filter(|_| landing == Landing::Inside);
@@ -165,13 +165,13 @@ impl Plan {
         }
     }
 
-    /// Adds all that is in a directory.
+    /// Adds the contents of a directory.
     async fn tree(&mut self, client: &Client, from: &TreePath, to: &Path) -> Result<()> {
         let page = client.pages(from, Filter { recursive: true, glob: "" }).rest().await?;
         for closed in &page.closed {
             self.complaints.add(Failure::new(from.below(closed), "permission denied"))?;
         }
-        // All below it follows it at once.
+        // The descendants of a directory directly follow it in the listing.
         let mut refused: Option<PathBuf> = None;
         for entry in &page.entries {
             let (from, to) = (from.below(&entry.path), to.join(OsStr::from_bytes(&entry.path)));
@@ -191,7 +191,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Adds a file or a symbolic link, unless it is there.
+    /// Adds a file or a symbolic link, unless the destination is up to date.
     fn file(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
         let attr = &entry.attr;
         if !matches!(attr.kind, Kind::File | Kind::Symlink) {
@@ -200,7 +200,7 @@ impl Plan {
         let there = to.symlink_metadata().ok();
         let stays = |there: &Metadata| !there.is_file() && !there.is_symlink() && !there.is_dir();
         if there.as_ref().is_some_and(stays) {
-            let text = "a device, pipe or socket is there, which a file does not replace";
+            let text = "is a device, pipe or socket, which a copy does not replace";
             return Err(Failure::new(text::shown(&to), text));
         }
         if there.as_ref().is_some_and(Metadata::is_dir) {
@@ -227,21 +227,21 @@ impl Plan {
         Ok(())
     }
 
-    /// Makes a directory, unless it is there.
+    /// Creates a directory, unless it exists.
     fn dir(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
         // Other users never have more access than they will have at the end.
         let mode = entry.attr.mode & PERMISSIONS | 0o700;
         match DirBuilder::new().mode(mode).create(&to) {
             Err(_) if to.symlink_metadata().is_ok_and(|there| there.is_dir()) => {}
             Err(error) => return Err(Failure::of_local(&to, &error)),
-            // One that was there keeps its attributes, as with cp(1).
+            // An existing directory keeps its attributes, as with cp(1).
             Ok(()) => self.dirs.push(Original { from, to, attr: entry.attr.clone() }),
         }
         Ok(())
     }
 }
 
-/// Makes a symbolic link in place of what has its name, unless it is there.
+/// Creates a symbolic link, replacing the destination unless it is the same link.
 fn link(to: &Path, attr: &Attr, others: &Attributes) -> io::Result<()> {
     let target = OsStr::from_bytes(&attr.link_target);
     if to.read_link().ok().is_none_or(|there| there != target) {
@@ -253,7 +253,7 @@ fn link(to: &Path, attr: &Attr, others: &Attributes) -> io::Result<()> {
     others.give(&local::reach(to)?)
 }
 
-/// Gives a file whose content is there the attributes that it lacks.
+/// Adds the missing attributes to a file whose data is up to date.
 async fn complete(client: Client, Original { from, to, attr }: Original) -> Result<()> {
     let (others, read) = Attributes::there(&client, &from, &attr).await;
     let given = others.beyond(&to).and_then(|others| others.give(&local::reach(&to)?));
@@ -265,7 +265,7 @@ async fn complete(client: Client, Original { from, to, attr }: Original) -> Resu
     given.and(permitted).map_err(|error| Failure::of_local(&to, &error)).and(read)
 }
 
-/// Gives a directory, which is filled, all its attributes.
+/// Sets the final attributes of a directory after it has been filled.
 async fn finish(client: &Client, Original { from, to, attr }: &Original) -> Result<()> {
     let (others, read) = Attributes::there(client, from, attr).await;
     let set = File::open(to).and_then(|file| {
@@ -296,11 +296,11 @@ async fn stream(client: Client, from: TreePath, to: PathBuf, progress: Progress)
     let writing = tokio::task::spawn_blocking(write);
     let received = receive(&mut content, pieces, &progress).await;
     let written = joined(writing.await).map_err(|error| Failure::of_local(&to, &error));
-    // Whoever does not read on says more than a transfer that was cut.
+    // The writer's error is the cause of an interrupted transfer, so it takes precedence.
     written.and(received)
 }
 
-/// Without set-id bits: a copy must not lend its owner's rights to others.
+/// Drops the set-ID bits: a copy must not grant its owner's privileges to others.
 fn kept(attr: &Attr) -> Kept {
     Kept { mode: attr.mode & 0o777, mtime: attr.mtime, xattrs: 0 }
 }

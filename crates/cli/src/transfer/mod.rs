@@ -1,4 +1,7 @@
-//! Copies between this machine and the server, and on the server: several files at a time.
+//! `dfs get`, `put` and `cp`: copy files from, to and on the server, several at a time.
+//!
+//! Each command plans its arguments, skips files with the same size and time, and runs the rest in
+//! a worker pool. A file is replaced atomically, so an interrupted copy leaves the old one.
 
 pub mod arriving;
 pub mod attributes;
@@ -24,14 +27,14 @@ use std::os::unix::fs::MetadataExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// Files that are copied at a time.
+/// Maximum number of concurrent file copies.
 const FILES_AT_ONCE: usize = 8;
 /// Most symbolic links on one path (Linux `MAXSYMLINKS`).
 const LINKS_MAX: usize = 40;
-/// Pieces of one file between network and disk.
+/// Maximum number of pieces of one file buffered between network and disk.
 pub const PIECES_AHEAD: usize = 4;
 
-/// Copies under way.
+/// A pool of copies in flight.
 struct Crew {
     copies: JoinSet<Result<()>>,
     complaints: Complaints,
@@ -42,7 +45,7 @@ impl Crew {
         Crew { copies: JoinSet::new(), complaints }
     }
 
-    /// Begins a copy as soon as there are not too many. Fails if it is of no use to go on.
+    /// Starts a copy once a slot is free. Fails after a fatal error.
     async fn begin(
         &mut self,
         copy: impl Future<Output = Result<()>> + Send + 'static,
@@ -76,8 +79,8 @@ impl Crew {
     }
 }
 
-/// [`path::landing`] for a target on the server, where `there` is. Fails if it is not the directory
-/// that is needed.
+/// [`path::landing`] for a destination on the server, whose entry is `there`. Fails if a directory
+/// is required and the destination is not one.
 pub fn landing(
     sources: usize,
     from_directory: bool,
@@ -88,7 +91,7 @@ pub fn landing(
     landing.ok_or_else(|| match there {
         Some(_) => Failure::new(to, "not a directory").final_for_all(),
         None => {
-            let hint = format!("`dfs mkdir -p {to}` makes it");
+            let hint = format!("`dfs mkdir -p {to}` creates it");
             Failure::new(to, "no such directory").final_for_all().hint(hint)
         }
     })
@@ -98,7 +101,7 @@ fn is_directory(entry: Option<&Entry>) -> bool {
     entry.is_some_and(|entry| entry.attr.kind == Kind::Directory)
 }
 
-/// Hands all of a file to who writes it. If that one has gone, it says itself why.
+/// Forwards a download to its writer. A writer that stops early reports its own error.
 pub async fn receive(
     content: &mut Content,
     to: mpsc::Sender<Piece>,
@@ -115,7 +118,7 @@ pub async fn receive(
     }
 }
 
-/// Bytes of the file that a piece stands for.
+/// The number of file bytes that a piece covers.
 pub fn length(piece: &Piece) -> u64 {
     match piece {
         Piece::Data(data) => data.len() as u64,
@@ -124,7 +127,7 @@ pub fn length(piece: &Piece) -> u64 {
     }
 }
 
-/// When a local file was changed last.
+/// The modification time of a local file.
 pub fn mtime(local: &Metadata) -> Timestamp {
     Timestamp { seconds: local.mtime(), nanos: local.mtime_nsec() as u32 }
 }

@@ -27,19 +27,19 @@ use tokio::sync::mpsc;
 /// `dfs put`
 #[derive(Debug, Args)]
 pub struct Put {
-    /// Files and directories of this machine
+    /// Local files and directories
     #[arg(required = true)]
     pub local: Vec<PathBuf>,
-    /// A directory to copy them into, or a name for the copy
+    /// Destination directory on the server, or a name for the copy
     pub remote: OsString,
 }
 
-/// What the owner of a directory needs to fill it.
+/// The permissions that the owner needs to add directory entries.
 const FILLABLE: u32 = 0o700;
 /// Attempts to read a file that is being changed.
 const READ_ATTEMPTS: usize = 3;
 
-/// What is to be copied. The directories are there already.
+/// The pending copies. Their directories already exist.
 struct Plan<'c> {
     client: &'c Client,
     files: Vec<Offer>,
@@ -48,12 +48,12 @@ struct Plan<'c> {
     targets: Targets,
 }
 
-/// A local directory, and where it goes.
+/// A local directory and its destination.
 struct Dir {
     from: PathBuf,
     to: TreePath,
     local: Metadata,
-    /// Whether there is a directory already.
+    /// Whether the destination directory exists.
     there: bool,
 }
 
@@ -64,16 +64,16 @@ impl Dir {
     }
 }
 
-/// A local file, and where it goes.
+/// A local file and its destination.
 struct Offer {
     from: PathBuf,
     to: TreePath,
     local: Metadata,
-    /// What is there.
+    /// The existing destination, if any.
     old: Option<Attr>,
 }
 
-/// Copies files and trees. A file that is cut off leaves the old one, or none.
+/// Copies files and trees. An interrupted upload leaves the destination unchanged.
 pub async fn run(client: &Client, here: &[u8], args: &Put) -> Result<()> {
     let to = client.resolve(here, &args.remote).await?;
     let there = client.find(&to).await?;
@@ -101,7 +101,7 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Adds one argument: a file, or a directory with all in it.
+    /// Adds one argument: a file or a directory tree.
     async fn add(
         &mut self,
         from: &Path,
@@ -177,7 +177,7 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Makes a directory, unless it is there, adds the files in it, and gives the directories in it.
+    /// Creates a directory if necessary, adds its files, and returns its subdirectories.
     async fn dir(&mut self, dir: Dir) -> Result<Vec<Dir>> {
         let inside = inside(&dir.from).map_err(|error| Failure::of_local(&dir.from, &error))?;
         let known: HashMap<Vec<u8>, Entry> = match dir.there {
@@ -208,7 +208,7 @@ impl Plan<'_> {
         Ok(dirs)
     }
 
-    /// Adds a file, or makes a symbolic link, unless it is there.
+    /// Adds a file or creates a symbolic link, unless the destination is up to date.
     async fn file(
         &mut self,
         from: PathBuf,
@@ -239,7 +239,7 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Makes a symbolic link in place of what has its name, unless it is there.
+    /// Creates a symbolic link, replacing the destination unless it is the same link.
     async fn link(&self, from: &Path, to: &TreePath, there: Option<&Entry>) -> Result<Attr> {
         let target = from.read_link().map_err(|error| Failure::of_local(from, &error))?;
         let (target, old) = (target.as_os_str().as_bytes(), there.map(|there| &there.attr));
@@ -258,7 +258,7 @@ fn has_content(there: &Attr, local: &Metadata) -> bool {
     there.kind == Kind::File && there.size == local.len() && there.mtime == mtime(local)
 }
 
-/// Gives what is at the server the attributes that it lacks.
+/// Adds the missing attributes to the copy on the server.
 async fn attributes(
     client: &Client,
     from: &Path,
@@ -341,7 +341,7 @@ async fn upload(
         })
     });
     let stored = client.store(to, header, read).await;
-    // A local failure is the reason why the server did not get all.
+    // Report a local error first: it is the cause of an incomplete upload.
     match joined(reading.await) {
         Err(error) => Ok(Err(error)),
         Ok(false) => Ok(Ok(None)),
@@ -349,7 +349,7 @@ async fn upload(
     }
 }
 
-/// What is in a local directory.
+/// Lists a local directory.
 fn inside(dir: &Path) -> io::Result<Vec<(OsString, Metadata)>> {
     let mut found = Vec::new();
     for entry in dir.read_dir()? {

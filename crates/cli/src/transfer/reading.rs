@@ -14,8 +14,8 @@ use std::time::UNIX_EPOCH;
 /// A file modified this recently is read twice. Writes through a mapping, and writes within one
 /// tick of the clock, do not move its times; writeback ends that state within about 35 s.
 const RECENT_SECONDS: i64 = 60;
-/// Bytes that are read and sent at a time. Small enough that each of several files gets on in time on a
-/// slow line: the server gives up a file of which nothing comes.
+/// Bytes read and sent at a time. Small enough that concurrent uploads all make progress on a slow
+/// link, because the server aborts an idle upload.
 const PIECE: u64 = 64 * 1024;
 
 /// Opens a regular file. It does not wait if a pipe has taken its name.
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(read((1 << 20) + 2).unwrap(), (1 << 20) + 2);
         assert_eq!(read(3 << 20).unwrap(), 3 << 20);
         read(4 << 20).unwrap_err();
-        assert_ne!(pieces.last(), Some(&Piece::End), "what is cut is not whole");
+        assert_ne!(pieces.last(), Some(&Piece::End), "a truncated file must not be completed");
     }
 
     #[test]

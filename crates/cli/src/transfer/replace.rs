@@ -1,4 +1,4 @@
-//! Puts a copy in place of what has its name on the server.
+//! Replaces an existing entry on the server with a copy.
 
 use crate::client::{Client, Entry};
 use crate::failure::{Failure, Result};
@@ -11,7 +11,7 @@ pub const PERMISSIONS: u32 = 0o777;
 /// Read permission for the group and for others.
 const READ_BY_OTHERS: u32 = 0o044;
 
-/// What a copy is going to be.
+/// The type of the copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewNode {
     /// A file with these permissions; `None` keeps those of the old file.

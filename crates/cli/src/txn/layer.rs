@@ -58,7 +58,7 @@ pub struct Layer<'a> {
 
 /// The error for a path that another client has changed.
 pub fn conflict(path: impl Display) -> Failure {
-    Failure::new(path, "somebody else has changed it meanwhile, so nothing is changed")
+    Failure::new(path, "another client has changed it meanwhile, so nothing is changed")
 }
 
 impl Layer<'_> {
@@ -80,7 +80,7 @@ impl Layer<'_> {
     }
 }
 
-/// Something in the lower layer, as other clients see it now.
+/// An entry of the lower layer, as other clients see it now.
 struct Old {
     path: PathBuf,
     meta: Metadata,
@@ -207,7 +207,7 @@ impl Walk<'_> {
             // The process that listened on a socket has ended.
             Ok(())
         } else {
-            Err(Failure::new(label(path), "pipes and devices are made without a transaction"))
+            Err(Failure::new(label(path), "pipes and devices cannot be created in a transaction"))
         }
     }
 
@@ -301,7 +301,7 @@ impl Walk<'_> {
         Ok(is_changed)
     }
 
-    /// Removes `old`, which is at `path` by now, with all that is in it.
+    /// Removes `old`, which is now at `path`, and its contents.
     fn remove(&mut self, path: &Path, old: &Old) -> Result<()> {
         self.demand_unchanged(old)?;
         if old.meta.is_dir() {

@@ -1,4 +1,8 @@
-//! `dfs txn`: changes that happen at one moment, or not at all.
+//! `dfs txn`: applies a set of changes atomically.
+//!
+//! The changes come from a file (`script`), or from a command that runs in a private overlay
+//! (`private`, `layer`). Either becomes a `Plan` of conditions and changes, sent as one
+//! transaction.
 
 mod layer;
 mod plan;
@@ -28,15 +32,15 @@ use std::process::ExitStatus;
 use std::time::UNIX_EPOCH;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What `--help` says of the file.
+/// The description of the file format in `--help`.
 pub const LINES: &str = "\
-Lines of FILE, which happen in this order:
-  if-exists PATH           unless something is there, nothing happens
-  if-absent PATH           unless nothing is there
-  if-version PATH NUMBER   unless the file has this version, which `dfs stat` shows
-  put LOCAL PATH           store a file of this machine
+Lines of FILE; changes are applied in order, and only if all conditions hold:
+  if-exists PATH           require that PATH exists
+  if-absent PATH           require that PATH does not exist
+  if-version PATH NUMBER   require this file version, as shown by `dfs stat`
+  put LOCAL PATH           upload a local file
   mkdir PATH
-  rm PATH                  a file, a link or an empty directory
+  rm PATH                  remove a file, a link or an empty directory
   mv PATH NEW-PATH
   ln [-s] TARGET PATH
   chmod MODE PATH
@@ -46,10 +50,10 @@ Words may be quoted as in a shell; # begins a comment.";
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Txn {
-    /// What is to happen; -: read it from standard input
+    /// File that lists the conditions and changes, or - for standard input
     #[arg(required = true)]
     pub file: Option<PathBuf>,
-    /// Or this.
+    /// The alternative to a file.
     #[command(subcommand)]
     pub run: Option<Run>,
 }
@@ -57,20 +61,23 @@ pub struct Txn {
 /// `dfs txn run`
 #[derive(Debug, Subcommand)]
 pub enum Run {
-    /// Run a command in the current directory of a mount. Others see all that it changes when it ends, or
-    /// nothing if it fails or if somebody else has changed the same files. Of users who are not root that is
-    /// what they change in the topmost directory on the way there that is theirs
+    /// Run a command in a mount and commit its changes atomically
+    ///
+    /// The command runs in the current directory. Other clients see all of its changes when it
+    /// exits, or none if it fails or another client has changed the same files. For a user other
+    /// than root, the transaction covers the topmost directory that the user owns on the path to
+    /// the current directory.
     Run {
-        /// With its arguments
+        /// The command and its arguments
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<OsString>,
     },
-    /// Become the command, with a view of its own
+    /// Execute the command in a private overlay
     #[command(hide = true)]
     Inside(private::View),
 }
 
-/// Has the changes of a file carried out.
+/// Executes the transaction that a file describes.
 pub async fn file(client: &Client, here: &[u8], file: &Path) -> Result<()> {
     let mut said = Vec::new();
     let read = match file.as_os_str().as_bytes() {
@@ -96,12 +103,12 @@ async fn baseline(client: &Client, at: &Path) -> Result<Baseline> {
     Ok(Baseline { version: reply.version, time: reply.time, local_time })
 }
 
-/// Runs a command in a view of its own, and has what it changed there carried out.
+/// Runs a command in a private overlay, and commits its changes as one transaction.
 pub async fn run(command: &[OsString]) -> Result<()> {
     let here = mounts::current_dir();
     let mount = mounts::at(&mounts::table(), &here).ok_or_else(|| {
-        Failure::usage("the current directory is in no mount of dfs")
-            .hint("change to the directory that the command is to work in")
+        Failure::usage("the current directory is not in a dfs mount")
+            .hint("change to the directory in which the command should run")
     })?;
     let at = private::top(&mount.at, &here)?;
     let there = mount.source_of(&at).map_or(Vec::new(), |source| source.here);
@@ -115,11 +122,11 @@ pub async fn run(command: &[OsString]) -> Result<()> {
     let view = private::View::new(at.clone(), folder.path(), command)?;
     let upper = private::upper(folder.path());
     let top = upper::of_local(&upper, upper.metadata())?;
-    // Signals of the terminal are for the command.
+    // Leave signals from the terminal to the command.
     let patient = signal(SignalKind::interrupt());
     let _patient = patient.map_err(|error| Failure::of_system("signals", &error))?;
     let ended = tokio::task::spawn_blocking(move || view.run()).await;
-    let ended = ended.map_err(|_| Failure::line("the command was lost"))??;
+    let ended = ended.map_err(|_| Failure::line("cannot wait for the command"))??;
     if !ended.success() {
         return Err(Failure::Ended(code_of(ended)));
     }
@@ -141,7 +148,7 @@ pub async fn run(command: &[OsString]) -> Result<()> {
     })
 }
 
-/// As shells have it.
+/// The exit code by shell convention.
 fn code_of(ended: ExitStatus) -> u8 {
     let code = ended.code().or(ended.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(crate::failure::FAILED)

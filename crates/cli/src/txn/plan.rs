@@ -80,7 +80,7 @@ impl From<Refusal> for Failure {
     fn from(Refusal { error, label }: Refusal) -> Failure {
         match (error.code, label) {
             (Code::Unavailable, _) => Failure::of_server("transaction", &error)
-                .hint("it may have happened: look before you repeat it"),
+                .hint("it may have been committed: check before you retry"),
             (_, Some(label)) => Failure::of_server(format!("nothing is changed: {label}"), &error),
             // The message names the path.
             (code, None) if !error.message.is_empty() => {

@@ -1,5 +1,5 @@
-//! A view of a directory for one command: what it changes lies in a folder above the files that are there, which the
-//! kernel shows as one (`overlay`), to this command alone.
+//! A private view of a directory for one command: an overlay mount in its own mount namespace. The
+//! command's changes go to the upper layer, and no other process sees them.
 
 use crate::failure::{Failure, Result};
 use crate::{local, mounts, text};
@@ -15,30 +15,30 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-/// Whose view it is, and of what.
+/// The directory and the command of an overlay.
 #[derive(Clone, Debug, Args)]
 pub struct View {
-    /// The directory that is shown
+    /// The directory to cover
     at: PathBuf,
-    /// Holds the layers
+    /// The directory that holds the layers
     folder: PathBuf,
-    /// With its arguments
+    /// The command and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<OsString>,
 }
 
-/// Where a folder has what was changed.
+/// The upper layer, which receives the changes.
 pub fn upper(folder: &Path) -> PathBuf {
     folder.join("changed")
 }
 
-/// Where the kernel prepares that.
+/// The overlay's work directory.
 fn work(folder: &Path) -> PathBuf {
     folder.join("work")
 }
 
-/// What a view is of: the whole mount for root. The kernel copies each directory on the way to a change with its
-/// owner, which it lets others do with their own only.
+/// The directory to cover: for root, the whole mount. Copy-up recreates each ancestor of a change
+/// with its owner, which other users can do only for their own directories.
 pub fn top(mount: &Path, here: &Path) -> Result<PathBuf> {
     if local::is_root() {
         return Ok(mount.into());
@@ -46,13 +46,13 @@ pub fn top(mount: &Path, here: &Path) -> Result<PathBuf> {
     let on_the_way = here.ancestors().take_while(|dir| dir.starts_with(mount));
     let is_own = |dir: &&Path| dir.metadata().is_ok_and(|dir| dir.uid() == local::user());
     on_the_way.filter(is_own).last().map(Into::into).ok_or_else(|| {
-        Failure::new(text::shown(here), "neither it nor a directory above it is yours")
-            .hint("root can run a command in every directory")
+        Failure::new(text::shown(here), "you own neither this directory nor any above it")
+            .hint("root can run a command in any directory")
     })
 }
 
 impl View {
-    /// With layers below `folder`, which is empty.
+    /// Creates the layers in the empty directory `folder`.
     pub fn new(at: PathBuf, folder: &Path, command: &[OsString]) -> Result<View> {
         for layer in [upper(folder), work(folder)] {
             std::fs::create_dir(&layer).map_err(|error| Failure::of_local(&layer, &error))?;
@@ -69,26 +69,27 @@ impl View {
         Ok(View { at, folder: folder.into(), command: command.into() })
     }
 
-    /// Runs the command to its end. Only a process with one thread can have a view of its own, so another one of
-    /// this program becomes the command.
+    /// Runs the command and waits for it. Only a single-threaded process can enter a new namespace,
+    /// so this starts a second `dfs` process, which executes the command.
     pub fn run(&self) -> Result<ExitStatus> {
         let own = std::env::current_exe().map_err(|error| Failure::of_system("dfs", &error))?;
         let mut inside = Command::new(own);
         inside.args(["txn", "inside"]).args([&self.at, &self.folder]).arg("--").args(&self.command);
         let ended = inside.status().map_err(|error| Failure::of_system("dfs", &error));
-        // The kernel leaves a directory that only root could remove. There is none if nothing was shown.
+        // The kernel leaves a directory that only root could remove. It is absent if the mount
+        // failed.
         let _ = set_permissions(work(&self.folder).join("work"), Permissions::from_mode(0o700));
         ended
     }
 
-    /// Becomes the command. Returns if that is not possible.
+    /// Mounts the overlay and executes the command. Returns only on failure.
     pub fn enter(&self) -> Result<()> {
         let here = mounts::current_dir();
         self.show().map_err(|error| {
-            Failure::of_system("no view of its own for the command", &error)
+            Failure::of_system("cannot mount an overlay for the command", &error)
                 .hint("TMPDIR must be a directory of a local file system")
         })?;
-        // The same directory, as it is in the view.
+        // Re-enter the current directory through the overlay.
         std::env::set_current_dir(&here).map_err(|error| Failure::of_local(&here, &error))?;
         let Some((program, args)) = self.command.split_first() else { return Ok(()) };
         let error = Command::new(program).args(args).exec();
@@ -101,7 +102,7 @@ impl View {
         if local::is_root() {
             unshare(CloneFlags::CLONE_NEWNS)?;
         } else {
-            // Who is not root may mount only where he seems to be.
+            // An unprivileged user can mount only inside a user namespace.
             unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)?;
             std::fs::write("/proc/self/setgroups", "deny")?;
             std::fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
@@ -123,9 +124,9 @@ impl View {
     }
 }
 
-/// The options of the mount. What `,` and `:` would end is written with `\`.
+/// The overlay's mount options. `,`, `:` and `\` in paths are escaped with a backslash.
 fn layers(lower: &Path, folder: &Path) -> OsString {
-    // Every file is there as a whole, under the name that it has. Nobody needs it after a power loss.
+    // Copy up whole files under their own names. The layers need not survive a power loss.
     let mut options = OsString::from("index=off,metacopy=off,volatile");
     for (name, path) in
         [("lowerdir", lower), ("upperdir", &upper(folder)), ("workdir", &work(folder))]
@@ -146,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sign_in_a_path_ends_no_option() {
+    fn separators_in_paths_are_escaped() {
         let options = layers(Path::new("/mnt/a,b:c"), Path::new("/t"));
         let wanted = r",lowerdir=/mnt/a\,b\:c,upperdir=/t/changed,workdir=/t/work";
         assert!(options.to_str().unwrap().ends_with(wanted), "{options:?}");

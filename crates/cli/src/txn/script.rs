@@ -1,4 +1,4 @@
-//! The lines of a transaction file: see `LINES`.
+//! Parses a transaction file, whose format is described in `LINES`.
 
 use super::plan::Plan;
 use crate::client::Client;
@@ -41,7 +41,7 @@ pub fn parse(name: &str, file: &[u8], here: &[u8]) -> Result<Vec<Line>> {
     for (n, line) in dfs_core::text::normalize(file).split(|byte| *byte == b'\n').enumerate() {
         let label = format!("{name}: line {}: {}", n + 1, text::safe(line.trim_ascii()));
         let wrong = |what: &str| {
-            Failure::usage(format!("{label}: {what}")).hint("`dfs txn --help` has all lines")
+            Failure::usage(format!("{label}: {what}")).hint("`dfs txn --help` describes the syntax")
         };
         let words = shlex::bytes::split(line).ok_or_else(|| wrong("a quote is not closed"))?;
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -90,7 +90,7 @@ fn parse_words(words: &[&[u8]], here: &[u8]) -> Result<(TreePath, Action), Strin
             let set = SetAttr { mode: Some(mode as u32), ..SetAttr::default() };
             (any(path)?, Action::Change(What::Set(set_attr_to(&set))))
         }
-        _ => return Err("not understood".into()),
+        _ => return Err("unknown command or wrong number of arguments".into()),
     })
 }
 
@@ -118,7 +118,7 @@ impl Line {
                 let meta = local.metadata().map_err(|error| Failure::of_system(&label, &error))?;
                 if !meta.is_file() {
                     let failure = Failure::new(label, "the source is not a regular file");
-                    return Err(failure.hint("`mkdir` makes directories"));
+                    return Err(failure.hint("`mkdir` creates directories"));
                 }
                 std::fs::File::open(&local).map_err(|error| Failure::of_system(&label, &error))?;
                 let mode = meta.permissions().mode() & MODE_MASK;
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn line_that_means_nothing_is_named() {
+    fn invalid_line_is_named_in_the_error() {
         let parse = |text: &str| parse("file", text.as_bytes(), b"here").map(|all| all.len());
         assert_eq!(parse("# nothing\n\n"), Ok(0));
         assert_eq!(parse("if-absent 'a b'\nmkdir 'a b' # new\nchmod 1755 x"), Ok(3));

@@ -18,7 +18,7 @@ fn value(path: &Path, name: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&value[..len]).into_owned())
 }
 
-/// The owner of something, as the server has it.
+/// The owner and group of a path on the server.
 fn owner_there(world: &World, path: &str) -> (u64, u64) {
     let said: serde_json::Value =
         serde_json::from_str(&world.ok(&format!("stat --json {path}"))).unwrap();
@@ -26,7 +26,7 @@ fn owner_there(world: &World, path: &str) -> (u64, u64) {
 }
 
 #[test]
-fn copies_keep_what_users_attach_and_those_of_root_their_owners() {
+fn copies_keep_user_xattrs_and_for_root_their_owners() {
     let world = World::new();
     let at = |path: &str| world.folder.join(path);
     std::fs::create_dir_all(at("tree/d")).unwrap();
@@ -56,9 +56,9 @@ fn copies_keep_what_users_attach_and_those_of_root_their_owners() {
     }
 }
 
-/// As after a copy that was cut off, or one of a program that copied no attributes.
+/// This state follows an interrupted copy, or one by a program that ignores attributes.
 #[test]
-fn file_that_is_there_gets_the_attributes_that_it_lacks() {
+fn existing_file_gets_its_missing_attributes() {
     let world = World::new();
     let at = |path: &str| world.folder.join(path);
     std::fs::write(at("f"), "f").unwrap();
@@ -71,5 +71,5 @@ fn file_that_is_there_gets_the_attributes_that_it_lacks() {
     world.ok("get f copy");
     assert_eq!(value(&at("copy"), "user.a").as_deref(), Some("new"));
     assert_eq!(value(&at("copy"), "user.own").as_deref(), Some("mine"));
-    assert_eq!(at("copy").metadata().unwrap().ino(), ino, "its content was there");
+    assert_eq!(at("copy").metadata().unwrap().ino(), ino, "the data was not copied again");
 }

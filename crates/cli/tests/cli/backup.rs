@@ -1,4 +1,4 @@
-//! Backups of a server that works, and what becomes of them.
+//! Backups of a running server, and restoring them.
 
 use crate::world::{World, run};
 use dfs_proto::call::Reply;
@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
-/// More than fits into the metadata.
+/// Too large to be stored inline in the metadata.
 const WORDS: usize = 12_000;
 
 impl World {
-    /// A server on what is restored from a backup in this folder.
+    /// Restores a backup in this world's directory, and starts a server on it.
     pub fn restored(&self, backup: &str) -> World {
         let world = World::without_server();
         let to = world.folder.join("data").display().to_string();
@@ -58,17 +58,17 @@ fn content(number: u64) -> Vec<u8> {
     number.to_le_bytes().repeat(WORDS)
 }
 
-/// The number that a file is made of.
+/// The number that a file is filled with.
 fn number(world: &World, path: &str) -> u64 {
     world.ok(&format!("get {path} got"));
     let bytes = std::fs::read(world.folder.join("got")).unwrap();
     let number = u64::from_le_bytes(bytes[..8].try_into().unwrap());
-    assert!(bytes == content(number), "{path} is of one piece");
+    assert!(bytes == content(number), "{path} is not torn");
     std::fs::remove_file(world.folder.join("got")).unwrap();
     number
 }
 
-/// Writes the same number into one file and then into another, again and again.
+/// Repeatedly writes the same number to one file and then to another.
 async fn write_pairs(folder: &Path, written: &AtomicU64, stop: &AtomicBool) {
     let mut program = Program::new(folder).await;
     while !stop.load(Ordering::Relaxed) {
@@ -79,7 +79,7 @@ async fn write_pairs(folder: &Path, written: &AtomicU64, stop: &AtomicBool) {
     }
 }
 
-/// Moves a directory with a file to and fro.
+/// Moves a directory with a file back and forth.
 async fn move_about(folder: &Path, stop: &AtomicBool) {
     let mut program = Program::new(folder).await;
     while !stop.load(Ordering::Relaxed) {
@@ -93,7 +93,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 #[test]
-fn backup_beside_writers_is_one_moment_with_the_right_bytes() {
+fn backup_during_writes_is_a_consistent_snapshot() {
     let world = World::new();
     world.ok("mkdir -p here/dir there");
     let (written, stop) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -124,12 +124,12 @@ fn backup_beside_writers_is_one_moment_with_the_right_bytes() {
         stop.store(true, Ordering::Relaxed);
         checked.unwrap();
     });
-    assert!(written.into_inner() > 3, "somebody wrote meanwhile");
+    assert!(written.into_inner() > 3, "files were written during the backups");
     world.ok("fsck --data");
 }
 
 #[test]
-fn backup_that_is_killed_leaves_the_one_before() {
+fn killed_backup_leaves_the_previous_one() {
     let world = World::new();
     world.shell("mkdir src; for n in 1 2 3; do seq 100000 > src/$n; done").status().unwrap();
     world.ok("put src /old");
@@ -162,7 +162,7 @@ fn backup_that_is_killed_leaves_the_one_before() {
 }
 
 #[test]
-fn backups_and_data_folders_are_not_mixed_up() {
+fn backups_and_data_directories_are_not_confused() {
     let world = World::new();
     std::fs::create_dir(world.folder.join("mine")).unwrap();
     std::fs::write(world.folder.join("mine/file"), "x").unwrap();
@@ -170,12 +170,12 @@ fn backups_and_data_folders_are_not_mixed_up() {
     assert!(world.fails("backup mine").contains("neither empty nor a backup"));
     assert!(world.fails("backup data").contains("neither empty nor a backup"));
     assert!(world.fails("restore bk new").contains("bk"));
-    assert!(!world.folder.join("new").exists(), "nothing is left of it");
+    assert!(!world.folder.join("new").exists(), "the failed restore left nothing behind");
     assert!(world.fails("restore mine new").contains("not a data folder"));
     world.ok("backup bk");
     assert!(world.fails("restore bk mine").contains("name a new folder"));
     assert!(world.fails("restore data new").contains("in use by another process"));
-    // A backup may be served as it is. Then it is no backup any more.
+    // A server can run directly on a backup, which then stops being a backup.
     let other = World::without_server();
     std::fs::rename(world.folder.join("bk"), other.folder.join("data")).unwrap();
     let other = other.served();

@@ -219,7 +219,7 @@ fn backup_of_a_secured_server_stays_closed_and_has_no_keys() {
         fs::rename(data, next.folder.join("data")).unwrap();
         let next = next.served();
         assert!(
-            next.ok("health").contains("only who was invited") && next.has_large("/file", b'a')
+            next.ok("health").contains("authentication required") && next.has_large("/file", b'a')
         );
     }
 }

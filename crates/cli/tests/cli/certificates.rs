@@ -1,4 +1,4 @@
-//! Certificates that another authority than the server's own has signed.
+//! Certificates signed by an external CA.
 
 use crate::login::{Secured, administer};
 use crate::world::World;
@@ -9,7 +9,7 @@ use rcgen::{
 };
 use std::path::Path;
 
-/// An authority whose certificates go into a folder.
+/// A CA that writes its certificates to a directory.
 struct Authority<'a>(&'a Path, Issuer<'static, KeyPair>);
 
 impl<'a> Authority<'a> {
@@ -41,7 +41,7 @@ fn write(path: &Path, what: &str, der: &[u8]) {
 }
 
 #[test]
-fn certificate_of_another_authority_lets_in_whom_it_names() {
+fn certificate_of_an_external_ca_authenticates_its_subject() {
     let folder = World::without_server().folder;
     let authority = Authority::new(&folder, "site");
     authority.certify("server", ExtendedKeyUsagePurpose::ServerAuth);
@@ -56,9 +56,9 @@ fn certificate_of_another_authority_lets_in_whom_it_names() {
 
     let user = server.user("user");
     let said = user.ok(&login("nobody", "site"));
-    assert!(said.contains("knows you as nobody"), "{said}");
+    assert!(said.contains("as nobody; try"), "{said}");
     assert_eq!(user.ok("ls"), "");
-    assert!(user.fails("mkdir d").contains("permission denied"), "he is that user");
+    assert!(user.fails("mkdir d").contains("permission denied"), "the client acts as that user");
     for (name, ca) in [("root", "site"), ("ops", "site"), ("daemon", "site"), ("nobody", "other")] {
         server.user("refused").fails(&login(name, ca));
     }
@@ -110,7 +110,7 @@ fn chains_bundles_and_traditional_keys_log_in_as_the_last_common_name() {
     for (key, ca) in [("p256", "bundle"), ("p384", "windows"), ("rsa", "root")] {
         let user = server.user(key);
         let said = user.ok(&format!("login --cert {key}.crt --key {key}.key --ca {ca}.crt"));
-        assert!(said.contains("knows you as nobody"), "{said}");
+        assert!(said.contains("as nobody; try"), "{said}");
         assert_eq!(user.ok("ls"), "", "the stored identity is complete");
     }
     let said = server.user("x").fails("login --cert rsa.crt --key encrypted.key --ca root.crt");

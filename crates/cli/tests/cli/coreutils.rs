@@ -60,7 +60,7 @@ fn plant(top: &Path, is_server: bool) {
     }
 }
 
-/// The kind, data and permissions of all that is below a directory.
+/// The type, data and permissions of everything below a directory.
 fn tree(top: &Path) -> Tree {
     let (mut found, mut dirs) = (Tree::new(), vec![top.to_owned()]);
     while let Some(dir) = dirs.pop() {

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
-/// Makes a file with a mode and a time of its own.
+/// Creates a file with this mode and a fixed modification time.
 fn file(path: &Path, content: &[u8], mode: u32) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     std::fs::write(path, content).unwrap();
@@ -21,7 +21,7 @@ fn file(path: &Path, content: &[u8], mode: u32) {
 }
 
 #[test]
-fn tree_comes_back_as_it_was_and_is_copied_once() {
+fn tree_round_trips_and_is_copied_only_once() {
     let world = World::new();
     let tree = world.folder.join("tree");
     file(&tree.join("a/b/program"), b"#!/bin/sh\n", 0o750);
@@ -38,7 +38,7 @@ fn tree_comes_back_as_it_was_and_is_copied_once() {
     world.ok("put tree /");
     world.ok("put tree /tree");
     world.ok("put tree/. tree");
-    assert_eq!(world.ok("stat --json tree/large"), before, "it was there already");
+    assert_eq!(world.ok("stat --json tree/large"), before, "the file was not copied again");
     assert_eq!(world.ok("ls tree"), "a\nempty\nlarge\n");
 
     world.ok("get tree copy");
@@ -53,11 +53,11 @@ fn tree_comes_back_as_it_was_and_is_copied_once() {
     }
     let inode = || world.folder.join("copy/large").metadata().unwrap().ino();
     let (before, _) = (inode(), world.ok("get tree/a tree/large copy"));
-    assert_eq!(inode(), before, "it was there already");
+    assert_eq!(inode(), before, "the file was not copied again");
 }
 
 #[test]
-fn links_are_copied_as_they_are_and_special_files_are_named() {
+fn links_are_copied_as_links_and_special_files_are_reported() {
     let world = World::new();
     let link = |target: &str, name: &str| {
         let _ = std::fs::remove_file(world.folder.join(name));
@@ -69,7 +69,7 @@ fn links_are_copied_as_they_are_and_special_files_are_named() {
     link("/nowhere", "d/link");
     world.ok("put d/. new");
     assert!(world.ok("ls -l new").contains("link -> /nowhere"));
-    // What a link leads to is not written to, though it has the name of a directory now.
+    // A local link is not followed, even though its name is now a directory on the server.
     link("d", "got");
     world.ok("get new/. got");
     assert_eq!(std::fs::read_link(world.folder.join("d/link")).unwrap(), Path::new("/nowhere"));
@@ -93,14 +93,14 @@ fn copies_go_where_cp_would_put_them() {
     file(&world.folder.join("a"), b"one", 0o644);
     file(&world.folder.join("b"), b"two", 0o644);
     let said = world.fails("put a b new");
-    assert_eq!(said, "dfs: new: no such directory\nhint: `dfs mkdir -p new` makes it\n");
+    assert_eq!(said, "dfs: new: no such directory\nhint: `dfs mkdir -p new` creates it\n");
     world.ok("mkdir -p x/new");
     world.ok("put a b x/new");
     world.ok("put a x/c");
     assert_eq!(world.ok("cat x/new/a x/new/b x/c"), "onetwoone");
     world.ok("get x/new/b x/c .");
     assert_eq!(std::fs::read(world.folder.join("c")).unwrap(), b"one");
-    // What is no file stays what it is.
+    // A destination that is not a regular file keeps its type.
     file(&world.folder.join("long"), b"what was there", 0o644);
     std::os::unix::fs::symlink("long", world.folder.join("link")).unwrap();
     let script =
@@ -131,7 +131,7 @@ fn names_are_moved_and_removed() {
 }
 
 #[test]
-fn server_copies_files_and_trees_by_itself() {
+fn cp_copies_files_and_trees_on_the_server() {
     let world = World::new();
     file(&world.folder.join("tree/a/program"), b"#!/bin/sh\n", 0o750);
     file(&world.folder.join("tree/f"), &[7; 5_000_000], 0o600);
@@ -147,7 +147,7 @@ fn server_copies_files_and_trees_by_itself() {
     let found: BTreeSet<&str> = found.lines().collect();
     assert_eq!(found, BTreeSet::from(["copy/a", "copy/a/f", "copy/a/program", "copy/f"]));
     assert_eq!(world.ok("cat copy/f"), "#!/bin/sh\n");
-    // As it was; what is there already is left alone.
+    // Attributes are preserved, and up-to-date files are skipped.
     let before = world.ok("stat --json copy/a/program");
     world.ok("cp -r tree/. copy");
     world.ok("rm -r tree");
@@ -160,7 +160,7 @@ fn server_copies_files_and_trees_by_itself() {
     assert_eq!(std::fs::read(world.folder.join("copy/f")).unwrap(), [7; 5_000_000]);
 }
 
-/// Whatever the moment is, nobody sees a file that is half old and half new.
+/// Whenever the copy is interrupted, no reader sees a mix of old and new data.
 #[test]
 fn file_whose_copy_is_interrupted_is_the_old_or_the_new_one() {
     let world = World::new();
@@ -196,7 +196,7 @@ fn get_that_is_interrupted_leaves_nothing_behind() {
 }
 
 #[test]
-fn reader_that_leaves_ends_the_command_quietly() {
+fn closed_pipe_ends_the_command_quietly() {
     let world = World::new();
     file(&world.folder.join("f"), &[b'\n'; 1_000_000], 0o644);
     world.ok("put f /");

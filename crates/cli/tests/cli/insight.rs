@@ -1,4 +1,4 @@
-//! What the server says of itself.
+//! The monitoring commands.
 
 use crate::world::{World, end_of, run, serve, until};
 use nix::sys::signal::{Signal, kill};
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Child;
 
 #[test]
-fn tables_are_there_for_people_and_for_programs() {
+fn listings_print_tables_and_json() {
     let world = World::new();
     let line = |command: &str, at: usize| {
         let text = world.ok(command);
@@ -19,7 +19,7 @@ fn tables_are_there_for_people_and_for_programs() {
     assert!(line("leases", 0).contains("FILE"));
     assert!(line("locks", 0).contains("KIND"));
     assert!(line("status", 1).starts_with("state"));
-    assert!(line("du", 1).ends_with("in all"));
+    assert!(line("du", 1).ends_with("total"));
     for command in ["df", "clients", "leases", "locks", "status", "du", "ls", "health", "find *"] {
         let json: serde_json::Value =
             serde_json::from_str(&world.ok(&format!("{command} --json"))).unwrap();
@@ -36,7 +36,7 @@ fn health_of_a_new_server_is_good() {
 }
 
 #[test]
-fn file_that_is_written_is_shown_with_its_path_and_who_writes_it() {
+fn leases_show_the_path_and_the_writer() {
     let world = World::new();
     world.ok("mkdir d");
     std::fs::write(world.folder.join("f"), vec![7; 20 << 20]).unwrap();
@@ -44,7 +44,7 @@ fn file_that_is_written_is_shown_with_its_path_and_who_writes_it() {
     std::thread::scope(|scope| {
         let mut writing = None;
         until("the lease is shown", || {
-            // It may have ended before somebody looked.
+            // The upload may finish before the lease is listed.
             if writing.as_ref().is_none_or(std::thread::ScopedJoinHandle::is_finished) {
                 let again = "touch f; \"$0\" put f /d/f";
                 writing = Some(scope.spawn(|| run(&mut world.shell(again))));
@@ -55,7 +55,7 @@ fn file_that_is_written_is_shown_with_its_path_and_who_writes_it() {
     });
 }
 
-/// What a command that goes on has said so far.
+/// The output so far of a running command.
 struct Said {
     stdout: PathBuf,
     stderr: PathBuf,
@@ -63,7 +63,7 @@ struct Said {
 }
 
 impl Said {
-    /// Starts a command of a world.
+    /// Starts a command in a world.
     fn by(world: &World, line: &str) -> Said {
         let [stdout, stderr] = ["stdout", "stderr"].map(|name| world.folder.join(name));
         let [to, beside] = [&stdout, &stderr].map(|path| File::create(path).unwrap());
@@ -75,21 +75,21 @@ impl Said {
         std::fs::read_to_string(&self.stdout).unwrap().lines().map(str::to_owned).collect()
     }
 
-    /// Waits for so many lines.
+    /// Waits for this many lines.
     fn until(&self, count: usize) -> Vec<String> {
-        until("the changes are told", || self.lines().len() >= count);
+        until("the changes are printed", || self.lines().len() >= count);
         self.lines()
     }
 }
 
 #[test]
-fn watch_tells_what_changes_also_while_the_server_was_away() {
+fn watch_reports_changes_across_a_server_restart() {
     let mut world = World::new();
     std::fs::write(world.folder.join("f"), "1").unwrap();
     world.ok("mkdir d");
     world.ok("put f d/f");
     let watch = Said::by(&world, "watch d");
-    until("it watches", || world.ok("who-has d/f").contains("dfs watch"));
+    until("the watch is registered", || world.ok("who-has d/f").contains("dfs watch"));
     world.ok("mkdir d/e");
     world.ok("mv d/f d/e");
     assert_eq!(watch.until(2), ["created d/e", "moved   d/f -> d/e/f"]);
@@ -97,11 +97,11 @@ fn watch_tells_what_changes_also_while_the_server_was_away() {
     kill(Pid::from_raw(world.server.id() as i32), Signal::SIGTERM).unwrap();
     world.server.wait().unwrap();
     let said = || std::fs::read_to_string(&watch.stderr).unwrap();
-    until("it says that the server is away", || said().contains("does not answer"));
+    until("the outage is reported", || said().contains("does not answer"));
     world.server = serve(&world.folder);
     world.ok("rm d/e/f");
     assert_eq!(watch.until(3)[2], "removed d/e/f");
-    until("it says that the server is back", || said().contains("is back"));
+    until("the reconnection is reported", || said().contains("is back"));
     assert_eq!(said().lines().count(), 2, "{}", said());
 
     kill(Pid::from_raw(watch.child.id() as i32), Signal::SIGINT).unwrap();
@@ -109,7 +109,7 @@ fn watch_tells_what_changes_also_while_the_server_was_away() {
 }
 
 #[test]
-fn watch_of_a_file_is_json_and_ends_when_nobody_reads_it() {
+fn watch_of_a_file_prints_json_and_ends_on_a_closed_pipe() {
     let world = World::new();
     std::fs::write(world.folder.join("f"), "1").unwrap();
     world.ok("put f f");
@@ -117,7 +117,7 @@ fn watch_of_a_file_is_json_and_ends_when_nobody_reads_it() {
     let watch = "{ \"$0\" watch --json f; echo \"ended with $?\" >&2; } | head -n1";
     std::thread::scope(|scope| {
         let watch = scope.spawn(|| run(&mut world.shell(watch)));
-        until("it watches", || world.ok("who-has f").contains("dfs watch"));
+        until("the watch is registered", || world.ok("who-has f").contains("dfs watch"));
         world.ok("put f other");
         std::fs::write(world.folder.join("f"), "22").unwrap();
         world.ok("put f f");
@@ -129,7 +129,7 @@ fn watch_of_a_file_is_json_and_ends_when_nobody_reads_it() {
 }
 
 #[test]
-fn top_shows_who_writes_how_much() {
+fn top_shows_write_throughput_per_client() {
     let world = World::new();
     std::fs::write(world.folder.join("f"), vec![7; 3_000_000]).unwrap();
     std::thread::scope(|scope| {
@@ -143,5 +143,5 @@ fn top_shows_who_writes_how_much() {
         let written = written.map(|client| client["written_bytes_per_second"].as_u64().unwrap());
         assert!(written.sum::<u64>() > 0, "{top}");
     });
-    assert!(world.ok("top --once").ends_with("in all\n"));
+    assert!(world.ok("top --once").ends_with("total\n"));
 }

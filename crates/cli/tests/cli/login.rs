@@ -1,4 +1,4 @@
-//! A server that lets in only whom it has invited.
+//! A server that admits only invited clients.
 
 use crate::world::{Said, World, run, serve_at, server, until};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
@@ -9,13 +9,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A secured server on a port of this machine.
+/// A server with authentication enabled, on a local port.
 pub struct Secured {
     world: World,
     address: String,
 }
 
-/// Somebody with identities of his own.
+/// A user with a separate identity directory.
 pub struct User<'a> {
     at: &'a Secured,
     identities: PathBuf,
@@ -26,7 +26,7 @@ impl Secured {
         Secured::with(World::without_server().folder, "")
     }
 
-    /// With options that may name files in the folder.
+    /// Starts a server with options that may name files in the directory.
     pub fn with(folder: PathBuf, options: &str) -> Secured {
         administer(&folder, "secure");
         let address = dfs_fixtures::free_address().to_string();
@@ -34,16 +34,16 @@ impl Secured {
         Secured { world: World { folder, server }, address }
     }
 
-    /// The line of an invitation.
-    fn invite(&self, whom: &str) -> String {
-        administer(&self.folder, &format!("invite {whom}")).trim().to_owned()
+    /// Creates an invitation code.
+    fn invite(&self, invitee: &str) -> String {
+        administer(&self.folder, &format!("invite {invitee}")).trim().to_owned()
     }
 
     pub fn user(&self, name: &str) -> User<'_> {
         User { at: self, identities: self.folder.join(format!("of-{name}")) }
     }
 
-    /// Somebody who has used an invitation.
+    /// Returns a user who has logged in with an invitation.
     pub fn invited(&self, name: &str, rights: &str) -> User<'_> {
         let user = self.user(name);
         user.ok(&format!("login {}", self.invite(&format!("{name} {rights}"))));
@@ -59,7 +59,7 @@ impl Deref for Secured {
     }
 }
 
-/// Runs a command of the server's program, which must succeed.
+/// Runs a `dfs-server` command, which must succeed.
 pub fn administer(folder: &Path, line: &str) -> String {
     let mut command = server();
     let said = run(command.args(line.split_whitespace()).arg("--data").arg(folder.join("data")));
@@ -92,13 +92,13 @@ impl User<'_> {
 }
 
 #[test]
-fn login_lets_one_in_until_he_is_revoked() {
+fn login_grants_access_until_revoked() {
     let server = Secured::new();
     let (line, laptop) = (server.invite("laptop --host --root"), server.user("laptop"));
     let said = laptop.fails("ls");
     assert!(said.contains("`dfs login INVITATION`"), "{said}");
     let said = laptop.ok(&format!("login {line}"));
-    let start = format!("{} knows you as laptop: `mount ", server.address);
+    let start = format!("logged in to {} as laptop; try `mount ", server.address);
     assert!(said.starts_with(&start) && said.lines().count() == 1, "{said}");
 
     let bytes: Vec<u8> = (0..3_000_000_u32).map(|at| (at / 7) as u8).collect();
@@ -111,9 +111,9 @@ fn login_lets_one_in_until_he_is_revoked() {
     let said = server.user("thief").fails(&format!("login {line}"));
     assert!(said.contains("was used already") && said.contains("\nhint: "), "{said}");
     laptop.ok(&format!("login {}", server.invite("laptop-2 --host --root")));
-    assert_eq!(laptop.ok("ls"), "f\n", "who he is now takes the place of who he was");
+    assert_eq!(laptop.ok("ls"), "f\n", "the new identity replaces the old one");
     administer(&server.folder, "revoke laptop-2");
-    until("he is let in no more", || laptop.says("ls").stderr.contains("`dfs login INVITATION`"));
+    until("access is denied", || laptop.says("ls").stderr.contains("`dfs login INVITATION`"));
     assert!(laptop.fails("ls").contains("the access of 'laptop-2' was revoked"));
 }
 
@@ -152,15 +152,15 @@ fn login_with_a_path_shows_that_directory_only() {
     }
     assert!(guest.fails("ls ../other").contains("no such file"));
     assert!(guest.fails("clients").contains("for operators only"));
-    assert!(guest.ok("health").contains("only who was invited"));
+    assert!(guest.ok("health").contains("authentication required"));
     admin.ok("clients");
 }
 
 #[test]
-fn login_that_fails_says_why_in_one_line() {
+fn failed_login_reports_the_cause_in_one_line() {
     let (server, other) = (Secured::new(), Secured::new());
-    let user = server.user("somebody");
-    let line = server.invite("somebody");
+    let user = server.user("alice");
+    let line = server.invite("alice");
     let free = dfs_fixtures::free_address().to_string();
     for (line, why) in [
         (line[..line.len() - 1].to_owned(), "some characters are missing or changed"),
@@ -175,7 +175,7 @@ fn login_that_fails_says_why_in_one_line() {
     user.ok(&format!("login {line}"));
 }
 
-/// A certificate of which more than a third has gone takes the place of a new one.
+/// A certificate that is past a third of its lifetime is replaced with a new one.
 #[test]
 fn certificate_is_renewed_in_time() {
     let server = Secured::new();
@@ -204,5 +204,5 @@ fn certificate_is_renewed_in_time() {
     let new = std::fs::read(file("client.crt")).unwrap();
     assert_ne!(new, old.to_vec());
     user.ok("ls");
-    assert_eq!(std::fs::read(file("client.crt")).unwrap(), new, "it is young");
+    assert_eq!(std::fs::read(file("client.crt")).unwrap(), new, "a recent certificate is not renewed");
 }

@@ -1,4 +1,4 @@
-//! The `dfs` command as its users meet it.
+//! Tests of the `dfs` command as a user runs it.
 
 mod attributes;
 mod backup;
@@ -20,17 +20,17 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use world::{Said, dfs, run};
 
-/// All that the help lists.
+/// The subcommands that the help lists.
 fn commands() -> Vec<String> {
     let help = run(dfs().arg("--help")).stdout;
     let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     listed.map_while(|line| Some(line.split_whitespace().next()?.to_owned())).collect()
 }
 
-/// What the program says of itself is read by people: a change of it is to be seen in a review.
-/// `DFS_WRITE_HELP=1` writes the file anew.
+/// Users read the help, so any change to it must show up in review. `DFS_WRITE_HELP=1` regenerates
+/// the file.
 #[test]
-fn help_is_that_of_the_snapshot() {
+fn help_matches_the_snapshot() {
     let mut help = run(dfs().arg("--help")).stdout;
     for command in commands() {
         help += &format!("\n$ dfs {command} --help\n");
@@ -48,7 +48,7 @@ fn help_is_that_of_the_snapshot() {
 }
 
 #[test]
-fn wrong_use_is_one_line_and_ends_with_2() {
+fn usage_error_is_one_line_and_exits_with_2() {
     for (line, start) in [
         ("lss", "dfs: unrecognized subcommand 'lss'\nhint: "),
         ("ls --wrong", "dfs: unexpected argument '--wrong' found\nhint: "),
@@ -68,7 +68,7 @@ fn wrong_use_is_one_line_and_ends_with_2() {
 }
 
 #[test]
-fn server_that_is_not_there_is_named_with_what_to_do() {
+fn unreachable_server_is_reported_with_a_hint() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let said = run(dfs().args(["ls", "--server", &free.to_string()]));
     assert_eq!(said.code, 1);
@@ -82,7 +82,7 @@ fn server_that_is_not_there_is_named_with_what_to_do() {
 }
 
 #[test]
-fn server_that_is_silent_holds_nobody() {
+fn silent_server_times_out() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let started = Instant::now();
@@ -93,7 +93,7 @@ fn server_that_is_silent_holds_nobody() {
 
 /// mount.fuse(8) runs `dfs SOURCE DIR -o OPTIONS`.
 #[test]
-fn source_and_directory_with_options_go_to_the_program_that_mounts() {
+fn mount_arguments_are_passed_to_dfs_fuse() {
     let said: Said = run(dfs().args([":0", "/nonexistent", "-o", "rw"]));
     assert!(said.stderr.starts_with("dfs-fuse: source ':0' lacks a host"), "{said:?}");
 }

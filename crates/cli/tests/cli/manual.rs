@@ -1,4 +1,4 @@
-//! Manual pages and completions are there for every command, and work.
+//! Every command has a valid manual page and working completions.
 
 use crate::commands;
 use crate::world::{dfs, run};
@@ -21,7 +21,7 @@ fn pages_are_valid_and_bash_completes_commands_and_options() {
     assert_eq!((shown.code, shown.stderr.as_str()), (0, ""), "see with: man --warnings -l PAGE");
     let text = shown.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
     for part in
-        ["dfs-who-has - List who", "--durability MODE", "mount -t dfs SOURCE", "soft[=TIME]"]
+        ["dfs-who-has - List the clients", "--durability MODE", "mount -t dfs SOURCE", "soft[=TIME]"]
     {
         assert!(text.contains(part), "{part}: {text}");
     }

@@ -4,8 +4,8 @@ use crate::world::World;
 use std::fs;
 use std::path::PathBuf;
 
-/// A file on the server, and a cache with unsaved work on it: `DE` was written over `de`, and of the rest of
-/// the file only `ab` was in the cache.
+/// A file on the server, and a cache with unsaved changes to it: `DE` was written over `de`, and of
+/// the rest of the file only `ab` was cached.
 struct Conflict {
     world: World,
     cache: PathBuf,
@@ -48,36 +48,36 @@ impl Conflict {
 }
 
 #[test]
-fn recovered_file_is_completed_by_the_version_it_builds_on() {
+fn recovered_file_is_completed_from_its_base_version() {
     let conflict = Conflict::new();
     assert!(conflict.ok("ls").lines().nth(1).unwrap().starts_with("e "), "it is listed");
     assert_eq!(conflict.ok("show e"), "abcDEfg");
     conflict.ok("apply e");
     assert_eq!(conflict.world.ok("cat /f"), "abcDEfg");
-    // Now the file is newer than the work.
-    assert!(conflict.fails("apply e").starts_with("dfs: /f: it has changed since\nhint: "));
+    // Now the file is newer than the recovered data.
+    assert!(conflict.fails("apply e").starts_with("dfs: /f: has changed on the server\nhint: "));
     conflict.ok("drop e");
     assert!(conflict.fails("show e").starts_with("dfs: e: no such recovered file\nhint: "));
     assert_eq!(fs::read_dir(conflict.cache.join("recovered")).unwrap().count(), 0);
 }
 
 #[test]
-fn recovered_file_never_silently_replaces_or_mixes_with_what_is_newer() {
+fn recovered_file_never_silently_replaces_or_mixes_with_newer_data() {
     let conflict = Conflict::new();
     let world = &conflict.world;
     fs::write(world.folder.join("g"), "ABCDEFG, newer").unwrap();
     world.ok("put g /f");
     world.ok("mv /f /moved");
     // It is found under its new name.
-    assert!(conflict.fails("apply e").starts_with("dfs: /moved: it has changed since\n"));
+    assert!(conflict.fails("apply e").starts_with("dfs: /moved: has changed on the server\n"));
     assert!(conflict.fails("apply e --to /beside").contains("3 B were not in the cache"));
     assert!(conflict.fails("show e").contains("recovered/e.data"));
     world.ok("put g /there");
-    assert!(conflict.fails("apply e --to /there").contains("there is another file"));
+    assert!(conflict.fails("apply e --to /there").contains("a different file exists"));
     assert_eq!(world.ok("cat /moved /there"), "ABCDEFG, newer".repeat(2));
     conflict.ok("apply e --force --to /beside");
     assert_eq!(world.ok("cat /beside"), "abCDEFG");
-    // The file is gone, and with it what was not in the cache.
+    // The file is deleted, so the uncached ranges are lost.
     world.ok("rm /moved");
     assert!(conflict.fails("apply e").contains("3 B were not in the cache"));
     conflict.ok("apply e --force");

@@ -1,4 +1,4 @@
-//! A server of a test's own, and the command run against it.
+//! Starts a private server for a test, and runs the command against it.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// No command and no start takes so long, however busy the machine is.
+/// Timeout for commands and server starts, generous enough for a loaded machine.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// What a command has said.
+/// The exit code and output of a command.
 #[derive(Debug)]
 pub struct Said {
     pub code: i32,
@@ -20,14 +20,14 @@ pub struct Said {
     pub stderr: String,
 }
 
-/// The command, without a server that the caller's environment names.
+/// The command, ignoring any `DFS_SERVER` of the caller's environment.
 pub fn dfs() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dfs"));
     command.env_remove("DFS_SERVER").current_dir("/");
     command
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub fn run(command: &mut Command) -> Said {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     end_of(command.spawn().unwrap())
@@ -50,7 +50,7 @@ pub fn end_of(child: Child) -> Said {
     }
 }
 
-/// Looks until the condition holds.
+/// Polls until the condition holds.
 pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
@@ -59,7 +59,7 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// A folder for a server.
+/// A directory for a server.
 pub struct Folder {
     pub folder: PathBuf,
 }
@@ -72,19 +72,19 @@ impl Folder {
     }
 }
 
-/// A folder that goes with the test, and a server that keeps its data there.
+/// A temporary directory, and a server that keeps its data there.
 pub struct World {
     pub folder: PathBuf,
     pub server: Child,
 }
 
 impl World {
-    /// Starts a server on a socket in a new folder.
+    /// Starts a server on a socket in a new directory.
     pub fn new() -> World {
         World::without_server().served()
     }
 
-    /// A new folder for a server that is to be started.
+    /// Creates a directory for a server that is started later.
     pub fn without_server() -> Folder {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -93,7 +93,7 @@ impl World {
         Folder { folder }
     }
 
-    /// The command for this server, run in the folder.
+    /// The command for this server, run in its directory.
     pub fn dfs(&self, line: &str) -> Command {
         let mut command = dfs();
         command.args(line.split_whitespace());
@@ -113,14 +113,14 @@ impl World {
         command
     }
 
-    /// Runs the command, which must succeed in silence, and gives its output.
+    /// Runs the command, which must succeed with empty stderr, and returns its output.
     pub fn ok(&self, line: &str) -> String {
         let said = run(&mut self.dfs(line));
         assert_eq!((said.code, said.stderr.as_str()), (0, ""), "dfs {line}");
         said.stdout
     }
 
-    /// Runs the command, which must fail, and gives what it says.
+    /// Runs the command, which must fail, and returns its stderr.
     pub fn fails(&self, line: &str) -> String {
         let said = run(&mut self.dfs(line));
         assert_eq!(said.code, 1, "dfs {line}: {said:?}");
@@ -128,19 +128,19 @@ impl World {
     }
 }
 
-/// The server's program.
+/// The `dfs-server` command.
 pub fn server() -> Command {
     let program = Path::new(env!("CARGO_BIN_EXE_dfs")).with_file_name("dfs-server");
     assert!(program.is_file(), "build it first: cargo build --workspace");
     Command::new(program)
 }
 
-/// Starts a server on a socket in a folder and waits until it is ready.
+/// Starts a server on a socket in a directory and waits until it is ready.
 pub fn serve(folder: &Path) -> Child {
     serve_at(folder, &format!("unix:{}/s", folder.display()), "")
 }
 
-/// The same on any address, with more options.
+/// Like [`serve`], but on any address and with more options.
 pub fn serve_at(folder: &Path, address: &str, options: &str) -> Child {
     let mut command = server();
     command.arg("--data").arg(folder.join("data")).args(["--listen", address]);
@@ -152,12 +152,12 @@ pub fn serve_at(folder: &Path, address: &str, options: &str) -> Child {
     let (send, ready) = mpsc::channel();
     std::thread::spawn(move || {
         for line in stdout.lines().map_while(Result::ok) {
-            // The test may have its answer.
+            // The receiver may already be gone.
             let _ = line.contains("ready on").then(|| send.send(()));
         }
     });
     if ready.recv_timeout(LIMIT).is_err() {
-        // Nobody else ends it.
+        // Nothing else would stop it.
         let _ = server.kill();
         panic!("the server is not ready");
     }
@@ -166,7 +166,7 @@ pub fn serve_at(folder: &Path, address: &str, options: &str) -> Child {
 
 impl Drop for World {
     fn drop(&mut self) {
-        // Both may have gone; a test that fails has said why.
+        // Either may already be gone; a failing test has reported the cause.
         let _ = self.server.kill();
         let _ = self.server.wait();
         let _ = std::fs::remove_dir_all(&self.folder);

@@ -1,4 +1,4 @@
-//! What file stores do by themselves, while no name server leads.
+//! What file stores do on their own while there is no leader.
 
 use super::site::{Server, get, have_made_up_for, put, site, until};
 use super::{bytes, object_files};
@@ -25,7 +25,7 @@ async fn deletion_reaches_all_stores_while_no_name_server_leads() {
     let deleted = stores[here].store().delete(request).await.unwrap().into_inner();
     assert!(deleted.into_result().unwrap().removed);
     let all_know = async |stores: &[Server], count| {
-        until("the others know of the deletion", async || {
+        until("the other stores have the tombstone", async || {
             let mut know = 0;
             for store in stores {
                 know += usize::from(knows_deletion(store, "/f").await);
@@ -40,9 +40,9 @@ async fn deletion_reaches_all_stores_while_no_name_server_leads() {
     for store in &stores {
         assert_eq!(get(&store.address, "/f").await.unwrap_err().code, Code::NotFound);
     }
-    // The next name server hears of it, too.
+    // The restarted name server learns of the deletion too.
     names.begin();
-    until("the file has lost its name", async || {
+    until("the file is no longer listed", async || {
         let listed = names.names().list(GlobReq::default()).await.ok()?.into_inner();
         (listed.into_result().ok()?.names == ["/g"]).then_some(())
     })
@@ -52,7 +52,7 @@ async fn deletion_reaches_all_stores_while_no_name_server_leads() {
 }
 
 #[tokio::test]
-async fn copies_are_made_while_no_name_server_leads() {
+async fn replicas_are_restored_while_no_name_server_leads() {
     let folder = tempfile::tempdir().unwrap();
     let (mut names, mut stores) = site(folder.path(), 4).await;
     let written = bytes(STRIPE_UNIT + 3, 9);
@@ -64,7 +64,7 @@ async fn copies_are_made_while_no_name_server_leads() {
 }
 
 #[tokio::test]
-async fn damaged_and_lost_copies_are_written_anew_without_a_reader() {
+async fn corrupt_and_lost_replicas_are_repaired_without_a_reader() {
     let folder = tempfile::tempdir().unwrap();
     let (mut names, mut stores) = site(folder.path(), 3).await;
     put(&names, "/f", &bytes(STRIPE_UNIT, 5)).await;
@@ -82,7 +82,7 @@ async fn damaged_and_lost_copies_are_written_anew_without_a_reader() {
         std::fs::write(&files[large], &damaged).unwrap();
         std::fs::remove_file(&files[1 - large]).unwrap();
         stores[1].begin();
-        until("both are there and whole", async || {
+        until("both replicas are intact", async || {
             let read = files.iter().map(|file| std::fs::read(file).ok());
             read.zip(&whole).all(|(read, whole)| read.as_ref() == Some(whole)).then_some(())
         })

@@ -1,4 +1,4 @@
-//! Many file stores, as programs see them that know only the services of the wire.
+//! A cluster of file stores, as seen by clients that use only the gRPC services.
 
 mod gossip;
 pub mod site;
@@ -15,7 +15,7 @@ fn bytes(len: u64, seed: u8) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn file_is_at_every_store_of_its_chain_and_has_its_name() {
+async fn file_is_on_every_store_of_its_chain_and_is_listed() {
     let folder = tempfile::tempdir().unwrap();
     let (names, stores) = site(folder.path(), 4).await;
     for (path, len) in [("/a/b.txt", 5), ("/large", STRIPE_UNIT * 2 + 7), ("/empty", 0)] {
@@ -60,7 +60,7 @@ async fn deleted_file_is_gone_everywhere_and_stays_so() {
     assert_eq!(delete("/f").await, Ok(()));
     assert_eq!(delete("/f").await, Err(Code::NotFound));
     assert_eq!(get(&stores[0].address, "/f").await.unwrap_err().code, Code::NotFound);
-    // The one that was away hears of it when it comes back.
+    // The store that was down learns of the deletion when it returns.
     stores[2].begin();
     until("each store has the tombstone", async || {
         let listed = stores[2].listed().await;
@@ -71,14 +71,14 @@ async fn deleted_file_is_gone_everywhere_and_stays_so() {
 }
 
 #[tokio::test]
-async fn lost_copies_are_made_again_and_names_outlive_the_name_server() {
+async fn lost_replicas_are_restored_and_names_outlive_the_name_server() {
     let folder = tempfile::tempdir().unwrap();
     let (mut names, mut stores) = site(folder.path(), 4).await;
     let written = bytes(STRIPE_UNIT + 3, 9);
     let place = put(&names, "/kept", &written).await;
     names.kill();
     let lost = stores.iter().position(|store| store.address == place.stores[0]).unwrap();
-    // Who has a copy sends it also while nobody knows the names.
+    // A store serves its replica even while the name server is down.
     assert_eq!(get(&place.stores[1], "/kept").await.unwrap().1, written);
     stores[lost].kill();
     names.begin();
@@ -93,7 +93,7 @@ fn object_files(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn damaged_copy_is_written_anew_and_a_drained_store_is_emptied() {
+async fn corrupt_replica_is_repaired_and_a_drained_store_is_emptied() {
     let folder = tempfile::tempdir().unwrap();
     let (names, stores) = site(folder.path(), 4).await;
     let written = bytes(STRIPE_UNIT, 5);
@@ -106,7 +106,7 @@ async fn damaged_copy_is_written_anew_and_a_drained_store_is_emptied() {
     damaged[2_000_000] ^= 1;
     std::fs::write(object, &damaged).unwrap();
     assert!(get(&place.stores[1], "/f").await.unwrap().1 == written);
-    assert!(std::fs::read(object).unwrap() == whole, "it is mended");
+    assert!(std::fs::read(object).unwrap() == whole, "the replica is repaired");
     let drain = async |store: &str, undo| {
         let request = DrainReq { store: store.into(), undo };
         names.names().drain(request).await.unwrap().into_inner().into_result().map(drop)
@@ -124,7 +124,7 @@ async fn damaged_copy_is_written_anew_and_a_drained_store_is_emptied() {
     drain(&place.stores[1], true).await.unwrap();
 }
 
-/// Who has an object that was never written.
+/// Looks up the holders of an object that was never written.
 async fn find(names: &site::Server) -> Result<Vec<Holders>, Code> {
     let objects = vec![ObjectName { ino: 5, born: 6, n: 0 }];
     let rep = names.names().find(FindReq { objects }).await.unwrap().into_inner();
@@ -132,22 +132,22 @@ async fn find(names: &site::Server) -> Result<Vec<Holders>, Code> {
 }
 
 #[tokio::test]
-async fn object_is_missing_only_when_all_stores_have_spoken() {
+async fn object_is_missing_only_after_all_stores_have_reported() {
     let folder = tempfile::tempdir().unwrap();
     let (names, _stores) = site(folder.path(), 2).await;
     assert!(matches!(find(&names).await, Err(Code::Grace(_))));
     let args = ["--role", "store", "--name-server", &names.address];
     let _third = site::Server::start(folder.path().join("third"), &args);
-    until("nobody has it", async || {
+    until("no store has the object", async || {
         (find(&names).await == Ok(vec![Holders::default()])).then_some(())
     })
     .await;
 }
 
 #[tokio::test]
-async fn regression_next_name_server_waits_for_the_last_roster_and_goes_on_draining() {
+async fn regression_next_name_server_waits_for_the_last_members_and_keeps_draining() {
     let folder = tempfile::tempdir().unwrap();
-    // One more than the cluster is to have.
+    // One store more than the configured number.
     let (mut names, mut stores) = site(folder.path(), 4).await;
     let request = DrainReq { store: stores[0].address.clone(), undo: false };
     names.names().drain(request).await.unwrap().into_inner().into_result().unwrap();
@@ -163,5 +163,5 @@ async fn regression_next_name_server_waits_for_the_last_roster_and_goes_on_drain
     }
     assert!(matches!(find(&names).await, Err(Code::Grace(_))), "the fourth may have it");
     stores[3].begin();
-    until("all have spoken", async || find(&names).await.ok()).await;
+    until("all stores have reported", async || find(&names).await.ok()).await;
 }

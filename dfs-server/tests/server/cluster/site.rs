@@ -1,4 +1,4 @@
-//! Name servers and file stores as processes of their own, on ports of the loopback.
+//! Name servers and file stores as separate processes on loopback ports.
 
 use dfs_proto::call::Reply;
 use dfs_proto::objects::{self, Reading};
@@ -11,10 +11,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tonic::transport::{Channel, Endpoint};
 
-/// What is awaited has happened by then, or has failed.
+/// Timeout for every wait.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// A server that is killed with the test.
+/// A server process that is killed when the test ends.
 pub struct Server {
     pub address: String,
     pub args: Vec<String>,
@@ -30,18 +30,18 @@ impl Drop for Server {
     }
 }
 
-/// An address that nobody listens at.
+/// An unused address.
 pub fn free_address() -> String {
     dfs_fixtures::free_address().to_string()
 }
 
 impl Server {
-    /// Starts one with its data in `folder`, which may have been used before.
+    /// Starts a server on the data directory `folder`, which may have been used before.
     pub fn start(folder: PathBuf, args: &[&str]) -> Server {
         Server::with_timers(folder, args, None)
     }
 
-    /// The same with shortened timers.
+    /// Like [`Server::start`], with shortened timers.
     pub fn with_timers(folder: PathBuf, args: &[&str], timers: Option<&'static str>) -> Server {
         let args = args.iter().map(|arg| arg.to_string()).collect();
         let mut server = Server { address: free_address(), args, folder, timers, child: None };
@@ -49,7 +49,7 @@ impl Server {
         server
     }
 
-    /// Starts it again where it was.
+    /// Starts the process, with the same address and directory as before.
     pub fn begin(&mut self) {
         let log = File::options().create(true).append(true).open(self.folder.with_extension("log"));
         let child = Command::new(env!("CARGO_BIN_EXE_dfs-server"))
@@ -61,7 +61,7 @@ impl Server {
             .stdout(Stdio::null())
             .stderr(log.expect("a log file"))
             .spawn();
-        self.child = Some(child.expect("it starts"));
+        self.child = Some(child.expect("the server starts"));
     }
 
     /// Everything that it has logged.
@@ -78,7 +78,7 @@ impl Server {
         self.log().lines().last().unwrap_or_default().to_owned()
     }
 
-    /// As the power does.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             // It may have ended by itself.
@@ -99,11 +99,11 @@ impl Server {
         FileStoreClient::new(self.channel())
     }
 
-    /// All that a store has, and has deleted.
+    /// The replicas and tombstones of a store.
     pub async fn listed(&self) -> Vec<Copy> {
         let Ok(listed) = self.store().list_files_and_tombstones(ListCopiesReq::default()).await
         else {
-            // It starts.
+            // The store is still starting.
             return Vec::new();
         };
         let (mut listed, mut all) = (listed.into_inner(), Vec::new());
@@ -118,7 +118,7 @@ pub fn to(address: &str) -> Channel {
     Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy()
 }
 
-/// Asks until the answer is as wished.
+/// Polls until `ask` returns a value.
 pub async fn until<T, A: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> A) -> T {
     let begun = Instant::now();
     loop {
@@ -126,12 +126,12 @@ pub async fn until<T, A: Future<Output = Option<T>>>(what: &str, mut ask: impl F
             return answer;
         }
         assert!(begun.elapsed() < DEADLINE, "{what}");
-        // Asks again soon.
+        // Polling interval.
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// A name server with `count` stores that are there; it is whole with three.
+/// Starts a name server that is configured for three stores, and `count` registered stores.
 pub async fn site(folder: &std::path::Path, count: usize) -> (Server, Vec<Server>) {
     let names = Server::start(folder.join("names"), &["--role", "name", "--num-file-servers", "3"]);
     let store = |i| {
@@ -139,7 +139,7 @@ pub async fn site(folder: &std::path::Path, count: usize) -> (Server, Vec<Server
         Server::start(folder.join(format!("store{i}")), &args)
     };
     let stores: Vec<_> = (0..count).map(store).collect();
-    until("all stores are there", async || {
+    until("all stores are registered", async || {
         let rep = names.names().stores(StoresReq {}).await.ok()?.into_inner();
         (rep.stores.len() == count).then_some(())
     })
@@ -147,7 +147,7 @@ pub async fn site(folder: &std::path::Path, count: usize) -> (Server, Vec<Server
     (names, stores)
 }
 
-/// Writes a file as a program does that knows only the two services.
+/// Writes a file using only the name server and file store services.
 pub async fn put(names: &Server, path: &str, bytes: &[u8]) -> DoCreateRep {
     let place = names.names().do_create(DoCreateReq { path: path.into() }).await.unwrap();
     let place = place.into_inner().into_result().unwrap();
@@ -174,10 +174,11 @@ pub async fn get(store: &str, path: &str) -> dfs_core::Result<(CopyHeader, Vec<u
     while let Some(piece) = reading.next().await? {
         bytes.extend_from_slice(&piece);
     }
-    Ok((reading.header.expect("it says what it is"), bytes))
+    Ok((reading.header.expect("the reply has a header"), bytes))
 }
 
-/// Waits until the stores but a lost one have three copies of `/kept`, of two objects, and reads each.
+/// Waits until the surviving stores have three replicas of the two-object file `/kept`, and reads
+/// each.
 pub async fn have_made_up_for(lost: &str, stores: &[Server], written: &[u8]) {
     let others: Vec<_> = stores.iter().filter(|store| store.address != lost).collect();
     until("three other stores have it", async || {

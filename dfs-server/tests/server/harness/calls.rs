@@ -1,4 +1,4 @@
-//! Every unary call of a client as one value, to be sent, forged and mutated alike.
+//! One type for every unary request, so that tests can send, forge and mutate them uniformly.
 
 use super::Client;
 use dfs_core::Code;
@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, seq::IndexedRandom};
 use tonic::Status;
 
-/// Numbers at the edges of what a field can hold.
+/// Boundary values for numeric fields.
 const EDGES: [u64; 12] = [
     0,
     1,
@@ -41,7 +41,7 @@ macro_rules! calls {
         })*
 
         impl Call {
-            /// Says who asks.
+            /// Sets the caller.
             pub fn by(mut self, caller: Caller) -> Call {
                 match &mut self {
                     $(Call::$request(request) => request.set_caller(caller),)*
@@ -49,7 +49,7 @@ macro_rules! calls {
                 self
             }
 
-            /// The same with some bytes changed that still make a message.
+            /// Returns a randomly mutated request that still decodes.
             pub fn mutated(&self, rng: &mut StdRng) -> Call {
                 match self {
                     $(Call::$request(request) => Call::$request(mutated(request, rng)),)*
@@ -58,11 +58,12 @@ macro_rules! calls {
         }
 
         impl Client {
-            /// Sends a request: how it was refused, if it was.
+            /// Sends a request and returns its error code, if any.
             pub async fn send(&mut self, call: Call) -> Result<Option<Code>, Status> {
                 match call {
                     $(Call::$request(request) => {
-                        // By reference: a call may be named as a method of the stub itself.
+                        // Call through a reference: an RPC may have the same name as a method of
+                        // the stub.
                         let stub = &mut self.$service;
                         stub.$method(request).await.map(|answer| code(&answer.into_inner()))
                     })*
@@ -106,13 +107,13 @@ calls! {
     session.close(CloseReq),
 }
 
-/// How a reply refuses, if it does.
+/// The error code of a reply, if any.
 pub fn code(reply: &impl Reply) -> Option<Code> {
     reply.refusal().map(|refusal| fail::from_wire(refusal).code)
 }
 
-/// A message with some of its bytes changed, and fields of any number appended: those replace or
-/// extend what is there.
+/// Mutates some bytes of a message, and appends arbitrary fields that replace or extend existing
+/// ones.
 pub fn mutated<M: Message + Default + Clone>(message: &M, rng: &mut StdRng) -> M {
     loop {
         let mut bytes = message.encode_to_vec();

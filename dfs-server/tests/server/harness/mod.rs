@@ -1,4 +1,4 @@
-//! A server in this process behind a real socket, and a bare client that speaks the protocol.
+//! The test harness: an in-process server on a real socket, and a minimal protocol client.
 
 pub mod calls;
 pub mod process;
@@ -29,19 +29,19 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// Everything ends within this time or has failed.
+/// Timeout for every wait.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A running server.
 pub struct Running {
     /// Where it listens.
     pub url: String,
-    /// What it serves, if it runs in this process.
+    /// The name server, if it runs in this process.
     pub server: Option<Arc<NameServer>>,
-    /// Its files, if it runs in this process.
+    /// The path service, if it runs in this process.
     pub paths: Option<Paths>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
-    /// While it lives the server takes calls.
+    /// The server stops accepting calls when this is dropped.
     _stop: Option<watch::Sender<bool>>,
 }
 
@@ -51,7 +51,7 @@ impl Running {
         Running::start_with(dir, |settings| settings).await
     }
 
-    /// The same with other settings.
+    /// Like [`Running::start`], with modified settings.
     pub async fn start_with(dir: &Path, change: impl FnOnce(Settings) -> Settings) -> Running {
         let store = Arc::new(metastore::open(&dir.join("meta.db")).unwrap());
         let objects = dir.join("objects");
@@ -99,13 +99,13 @@ impl Running {
         Running { url, server: None, paths: None, tasks: Vec::new(), _stop: None }
     }
 
-    /// Ends it without a farewell.
+    /// Stops the server abruptly, as a crash would.
     pub async fn kill(self) {
         for task in &self.tasks {
             task.abort();
         }
         for task in self.tasks {
-            // Cancelled, as was asked.
+            // The task was just cancelled.
             let _ = task.await;
         }
     }
@@ -113,16 +113,16 @@ impl Running {
 
 /// A client with a session.
 pub struct Client {
-    /// Names.
+    /// The metadata service.
     pub meta: MetaClient<Channel>,
-    /// Leases.
+    /// The lease and lock service.
     pub coherence: CoherenceClient<Channel>,
-    /// Sessions.
+    /// The session service.
     pub session: SessionClient<Channel>,
     channel: Channel,
     /// The session.
     pub rep: EstablishRep,
-    /// Identity, to come back with.
+    /// The UUID and verifier with which to resume the session.
     pub identity: ([u8; 16], [u8; 16]),
     op: u64,
 }
@@ -144,36 +144,36 @@ impl Client {
         Client { meta, coherence, session, channel, rep, identity, op: 0 }
     }
 
-    /// A request with the next operation number.
+    /// Fills in the caller of a request, with the next operation ID.
     pub fn ask<R: Request>(&mut self, mut request: R) -> R {
         self.op += 1;
         request.set_caller(self.caller(self.op));
         request
     }
 
-    /// Who asks next.
+    /// The caller for the next request.
     pub fn next_caller(&mut self) -> Caller {
         self.op += 1;
         self.caller(self.op)
     }
 
-    /// Sends a request of this client: how it was refused, if it was.
+    /// Sends a request as this client and returns its error code, if any.
     pub async fn ask_code(&mut self, request: impl Into<calls::Call>) -> Option<dfs_core::Code> {
         let caller = self.next_caller();
         self.send(request.into().by(caller)).await.unwrap()
     }
 
-    /// The service of calls over one stream.
+    /// The service that multiplexes calls over one stream.
     pub fn calls(&self) -> CallsClient<Channel> {
         CallsClient::new(self.channel.clone())
     }
 
-    /// The service of objects.
+    /// The file store service.
     pub fn objects(&self) -> FileStoreClient<Channel> {
         FileStoreClient::new(self.channel.clone())
     }
 
-    /// Who asks, with this operation number.
+    /// The caller with this operation ID.
     pub fn caller(&self, op_id: u64) -> Caller {
         Caller { sid: self.rep.sid, epoch: self.rep.epoch, op_id, ..Caller::default() }
     }
@@ -220,7 +220,7 @@ impl Client {
         self.meta.lookup(request).await.unwrap().into_inner()
     }
 
-    /// Makes a file of these bytes in the root.
+    /// Creates a file with these bytes in the root.
     pub async fn make(&mut self, name: &str, bytes: &[u8]) -> Attr {
         let created = self.create(name).await.into_result().unwrap();
         let (attr, grant) = (created.attr.unwrap(), created.grant.unwrap());
@@ -274,10 +274,10 @@ impl Control {
         self.message().await.kind.unwrap()
     }
 
-    /// The next message with the number of the push, if it is one.
+    /// The next message, with its push number if it has one.
     pub async fn message(&mut self) -> FromServer {
         let message = tokio::time::timeout(DEADLINE, self.stream.message()).await;
-        message.expect("a message in time").unwrap().expect("the stream goes on")
+        message.expect("a message in time").unwrap().expect("the stream stays open")
     }
 
     /// Whether the server ends the stream.
@@ -286,7 +286,7 @@ impl Control {
         matches!(message, Ok(Ok(None) | Err(_)))
     }
 
-    /// Says something.
+    /// Sends a message.
     pub async fn say(&self, kind: from_client::Kind) {
         self.tx.send(FromClient { kind: Some(kind) }).await.unwrap();
     }
@@ -303,12 +303,12 @@ impl Control {
         }
     }
 
-    /// Says something if there is room and somebody listens.
+    /// Sends a message, unless the channel is full or closed.
     pub fn offer(&self, kind: from_client::Kind) {
         let _ = self.tx.try_send(FromClient { kind: Some(kind) });
     }
 
-    /// The next push and its number; other messages are passed over.
+    /// The next invalidation and its push number. Other messages are skipped.
     pub async fn push(&mut self) -> (u64, Inval) {
         loop {
             if let FromServer { kind: Some(from_server::Kind::Inval(inval)), push } =
@@ -326,12 +326,12 @@ impl Control {
     }
 }
 
-/// Runs a test on a runtime of its own, with a deadline.
+/// Runs a test on its own runtime, with a deadline.
 pub fn run<F: Future>(test: F) -> F::Output {
     run_within(DEADLINE * 3, test)
 }
 
-/// The same with another deadline.
+/// Like [`run`], with another deadline.
 pub fn run_within<F: Future>(limit: Duration, test: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async { tokio::time::timeout(limit, test).await.expect("in time") })

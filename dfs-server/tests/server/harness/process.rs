@@ -1,4 +1,4 @@
-//! The server as a process of its own.
+//! The server as a separate process.
 
 use super::{DEADLINE, Running};
 use std::path::Path;
@@ -6,36 +6,36 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 
-/// A server process, ended with the test.
+/// A server process that is killed when the test ends.
 pub struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself, which the test has noticed.
+        // It may already have exited, which the test has noticed.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
 impl Process {
-    /// Starts it on a port of its own; it may not listen yet.
+    /// Starts a server on a free port. It may not be listening yet on return.
     pub fn start(dir: &Path) -> (Process, Running) {
         Process::start_at(dir, None)
     }
 
-    /// The same, which listens at a Unix socket as well.
+    /// Like [`Process::start`], but also listens on a Unix socket.
     pub fn start_at(dir: &Path, socket: Option<&Path>) -> (Process, Running) {
-        // First, so that it is there when the port opens, which is what tests wait for.
+        // List the socket first, so that it exists once the port that tests wait for is open.
         let socket = socket.map(|socket| format!("--listen=unix:{}", socket.display()));
         Process::start_with(dir, socket)
     }
 
-    /// The same with more arguments.
+    /// Like [`Process::start`], with more arguments.
     pub fn start_with(dir: &Path, args: impl IntoIterator<Item = String>) -> (Process, Running) {
         Process::spawn(Command::new(env!("CARGO_BIN_EXE_dfs-server")), dir, args)
     }
 
-    /// The same with so many bytes of memory; it aborts if it needs more.
+    /// Starts a server with a memory limit in bytes. It aborts if it needs more.
     pub fn start_capped(dir: &Path, bytes: u64, args: Vec<String>) -> (Process, Running) {
         let mut command = Command::new("prlimit");
         command.args(["--core=0", &format!("--data={bytes}"), env!("CARGO_BIN_EXE_dfs-server")]);
@@ -54,22 +54,22 @@ impl Process {
         (Process(child), Running::at(format!("http://{free}")))
     }
 
-    /// Bytes it has written so far, wherever to.
+    /// The bytes that the process has written so far, to any descriptor.
     pub fn written(&self) -> u64 {
         let said = std::fs::read_to_string(format!("/proc/{}/io", self.0.id())).unwrap_or_default();
         let line = said.lines().find_map(|line| line.strip_prefix("wchar: "));
         line.map_or(0, |bytes| bytes.parse().unwrap())
     }
 
-    /// Ends it with SIGKILL, unless it has ended; whether it still ran.
+    /// Kills it with SIGKILL. Returns whether it was still running.
     pub fn kill(mut self) -> bool {
         let ran = self.0.try_wait().unwrap().is_none();
-        // Dropped next.
+        // `drop` reaps the process.
         let _ = self.0.kill();
         ran
     }
 
-    /// Has it end in order. Its clients must see that.
+    /// Shuts it down with SIGTERM. The runtime keeps running, so that clients see the shutdown.
     pub async fn stop(mut self) {
         let pid = nix::unistd::Pid::from_raw(self.0.id() as i32);
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
@@ -77,7 +77,7 @@ impl Process {
         assert!(ended.await.unwrap().success());
     }
 
-    /// Bytes of memory it has now.
+    /// The resident memory in bytes.
     pub fn memory(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id())).unwrap();
         let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
@@ -93,7 +93,7 @@ pub async fn until_it_listens(server: &Running) -> Channel {
             Ok(channel) => return channel,
             Err(error) => assert!(Instant::now() < deadline, "no server: {error}"),
         }
-        // Between two looks: a port that opens tells nobody.
+        // Poll, because there is no notification when a port opens.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A program without a mount.
+//! A client of the path API.
 
 use super::Running;
 use dfs_proto::call::Reply;
@@ -11,11 +11,11 @@ use tonic::transport::Channel;
 /// Bytes in a MiB.
 pub const MIB: usize = 1 << 20;
 
-/// A program of the superuser.
+/// A path API client that acts as root.
 pub struct Program {
-    /// The service.
+    /// The path service.
     pub paths: PathsClient<Channel>,
-    /// The service.
+    /// The admin service.
     pub admin: AdminClient<Channel>,
 }
 
@@ -29,12 +29,12 @@ pub fn at(path: &str) -> Option<Place> {
     Some(Place { at: Some(place::At::Path(path.into())) })
 }
 
-/// A store to a path.
+/// The header of an upload to a path.
 pub fn header(path: &str) -> StoreHeader {
     StoreHeader { user: root(), place: at(path), ..StoreHeader::default() }
 }
 
-/// A store of these pieces; a number stands for so many zeros.
+/// The messages of an upload of `bytes`, followed by a hole of `hole` bytes.
 pub fn pieces(header: StoreHeader, bytes: &[u8], hole: u64) -> Vec<StoreReq> {
     let data = |piece: &[u8]| StoreReq {
         data: piece.to_vec().into(),
@@ -49,7 +49,7 @@ pub fn pieces(header: StoreHeader, bytes: &[u8], hole: u64) -> Vec<StoreReq> {
 }
 
 impl Program {
-    /// A program beside a server.
+    /// Connects to a server.
     pub async fn new(server: &Running) -> Program {
         let channel = Channel::from_shared(server.url.clone()).unwrap().connect().await.unwrap();
         Program { paths: PathsClient::new(channel.clone()), admin: AdminClient::new(channel) }
@@ -77,21 +77,21 @@ impl Program {
         rest(&mut self.fetching(path, range).await).await
     }
 
-    /// What is there.
+    /// The attributes of a path.
     pub async fn stat(&mut self, path: &str) -> dfs_core::Result<Attr> {
         let request = StatReq { user: root(), place: at(path) };
         let found = self.paths.stat(request).await.unwrap().into_inner().into_result()?;
         Ok(found.node.unwrap().attr.unwrap())
     }
 
-    /// Makes a directory and those above it.
+    /// Creates a directory and its parents.
     pub async fn make_dir(&mut self, path: &str) {
         let request =
             MakeDirReq { user: root(), place: at(path), parents: true, ..MakeDirReq::default() };
         self.paths.make_dir(request).await.unwrap().into_inner().into_result().unwrap();
     }
 
-    /// Removes something.
+    /// Removes a path.
     pub async fn delete(&mut self, path: &str, recursive: bool) -> dfs_core::Result<u64> {
         let request =
             DeleteReq { user: root(), place: at(path), recursive, ..DeleteReq::default() };
@@ -100,11 +100,11 @@ impl Program {
     }
 }
 
-/// What is left of a file.
+/// Reads the rest of a download.
 pub async fn rest(stream: &mut Streaming<FetchRep>) -> dfs_core::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     loop {
-        let rep = stream.message().await.unwrap().expect("an end is said").into_result()?;
+        let rep = stream.message().await.unwrap().expect("the stream has an end marker").into_result()?;
         assert_eq!(rep.crc, crc32c::crc32c(&rep.data));
         bytes.extend_from_slice(&rep.data);
         bytes.resize(bytes.len() + rep.hole_bytes as usize, 0);

@@ -17,18 +17,18 @@ pub struct Site {
     pub address: SocketAddr,
     /// The same server over gRPC.
     pub running: Running,
-    /// While it lives the server takes requests.
+    /// The server stops accepting requests when this is dropped.
     _stop: watch::Sender<bool>,
     _dir: tempfile::TempDir,
 }
 
-/// What came back.
+/// An HTTP response.
 pub struct Answer {
-    /// Its number; 0: nothing came.
+    /// The status code; 0 if there was no response.
     pub status: u16,
-    /// The headers, with the line before them.
+    /// The status line and the headers.
     pub head: String,
-    /// All that followed.
+    /// The body.
     pub body: Vec<u8>,
 }
 
@@ -39,19 +39,19 @@ impl Answer {
         lines.filter(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value).next()
     }
 
-    /// The document.
+    /// The body as JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).expect(&self.head)
     }
 
-    /// The code of a refusal.
+    /// The error code in the body.
     pub fn code(&self) -> String {
         self.json()["error"]["code"].as_str().unwrap().to_owned()
     }
 }
 
 impl Site {
-    /// Everybody is this user.
+    /// Starts a server that runs every request as this user.
     pub async fn of(who: Credentials) -> Site {
         let dir = tempfile::tempdir().unwrap();
         let running = Running::start(dir.path()).await;
@@ -64,19 +64,19 @@ impl Site {
         Site { address, running, _stop: stop, _dir: dir }
     }
 
-    /// Sends these lines and bytes as they are.
+    /// Sends a raw request and reads the response.
     pub async fn raw(&self, head: &str, body: &[u8]) -> Answer {
         answer(self.send(head, body).await).await
     }
 
-    /// Sends them and leaves.
+    /// Sends a raw request and closes the sending side.
     pub async fn cut(&self, head: &str, body: &[u8]) {
         let mut conn = self.send(head, body).await;
         conn.shutdown().await.unwrap();
         answer(conn).await;
     }
 
-    /// Sends them; the answer is still to come.
+    /// Sends a raw request without reading the response.
     pub async fn send(&self, head: &str, body: &[u8]) -> TcpStream {
         let mut conn = TcpStream::connect(self.address).await.unwrap();
         conn.write_all(head.replace('\n', "\r\n").as_bytes()).await.unwrap();
@@ -85,7 +85,7 @@ impl Site {
         conn
     }
 
-    /// A request such as `GET /`, with more headers, one a line.
+    /// Sends a request such as `GET /`, with extra headers, one per line.
     pub async fn with(&self, request: &str, headers: &str, body: &[u8]) -> Answer {
         let headers = if headers.is_empty() { String::new() } else { format!("\n{headers}") };
         let (address, len) = (self.address, body.len());
@@ -95,7 +95,7 @@ impl Site {
         self.raw(&head, body).await
     }
 
-    /// A request without more.
+    /// Sends a request without extra headers or a body.
     pub async fn ask(&self, request: &str) -> Answer {
         self.with(request, "", b"").await
     }
@@ -106,7 +106,7 @@ impl Site {
     }
 }
 
-/// All that comes until the server closes; status 0: nothing did.
+/// Reads a response until the server closes the connection. The status is 0 if nothing arrived.
 pub async fn answer(mut conn: TcpStream) -> Answer {
     let mut bytes = Vec::new();
     conn.read_to_end(&mut bytes).await.unwrap();
@@ -120,7 +120,7 @@ pub async fn answer(mut conn: TcpStream) -> Answer {
     Answer { status, head, body }
 }
 
-/// What pieces with their lengths before them are together.
+/// Decodes a chunked body.
 fn unchunked(mut rest: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     loop {

@@ -1,4 +1,4 @@
-//! Commits, clones and objects that do not fit.
+//! Invalid commits, clones and objects.
 
 use super::{MAX, Scene};
 use crate::harness::calls::{Call, code};
@@ -82,16 +82,16 @@ fn hostile_commits_and_clones_are_refused() {
     });
 }
 
-/// A file that is there is not made again, however often it is tried.
+/// A commit cannot create a file that exists, however often it is tried.
 #[test]
-fn hostile_makers_of_files_are_refused() {
+fn hostile_creating_commits_are_refused() {
     run(async {
         let mut scene = Box::pin(Scene::new()).await;
         let again = || {
             let name = b"again".to_vec().into();
             Some(Box::new(NewFile { dir: 1, name, mode: 0o644, ..NewFile::default() }))
         };
-        // Nobody left it, whatever the client says.
+        // The server does not trust the client's `left_over` flag.
         let left_over = || again().map(|file| Box::new(NewFile { left_over: true, ..*file }));
         let cases = vec![
             (scene.commit(|c| c.create = again()), Some(Invalid)),
@@ -104,7 +104,7 @@ fn hostile_makers_of_files_are_refused() {
 }
 
 #[test]
-fn hostile_objects_are_refused_and_none_is_named_beyond_its_end() {
+fn hostile_objects_and_extents_beyond_an_object_are_refused() {
     run(async {
         let mut scene = Box::pin(Scene::new()).await;
         let ino = scene.attr.ino;

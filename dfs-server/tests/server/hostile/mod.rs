@@ -1,5 +1,5 @@
-//! Requests that no client of ours sends: each is refused with the right code, changes nothing it
-//! must not, and the server goes on.
+//! Requests that no dfs client sends. Each is refused with the right code and has no side effects,
+//! and the server keeps working.
 
 mod content;
 
@@ -11,7 +11,7 @@ use dfs_proto::v1::*;
 use tokio_stream::StreamExt;
 
 const MAX: u64 = u64::MAX;
-/// Numbers no inode has.
+/// Inode numbers that do not exist.
 const NO_INODES: [u64; 5] = [0, 999_999, i64::MAX as u64, 1 << 63, MAX];
 
 /// A server, a client with a file under a write grant, and a directory.
@@ -35,7 +35,7 @@ impl Scene {
         Scene { _dir: dir, server, client, attr, grant }
     }
 
-    /// Every call is answered as it should be, and the next honest one as well.
+    /// Checks the reply to each call, and that a valid call still works afterwards.
     async fn refused(&mut self, cases: Vec<(Call, Option<Code>)>) {
         for (call, expected) in cases {
             let caller = self.client.next_caller();
@@ -128,7 +128,7 @@ fn hostile_names_are_refused_in_every_call_that_takes_one() {
 }
 
 #[test]
-fn hostile_inode_numbers_name_nothing() {
+fn hostile_inode_numbers_are_refused() {
     run(async {
         let mut scene = Box::pin(Scene::new()).await;
         let mut cases: Vec<(Call, Option<Code>)> = Vec::new();
@@ -177,7 +177,7 @@ fn hostile_inode_numbers_name_nothing() {
 }
 
 #[test]
-fn hostile_identities_are_no_session() {
+fn hostile_session_ids_are_refused() {
     run(async {
         let mut scene = Box::pin(Scene::new()).await;
         let (sid, epoch) = (scene.client.rep.sid, scene.client.rep.epoch);
@@ -203,7 +203,7 @@ fn hostile_identities_are_no_session() {
                 assert_eq!(found, Some(SessionExpired), "{call:?}");
             }
         }
-        // A change must say which it is, and nothing is restated outside of grace.
+        // A change needs an operation ID, and reclaims are refused outside the grace period.
         let mkdir = MkdirReq { dir: 1, name: "x".into(), ..Default::default() };
         let zero = Call::from(mkdir).by(scene.client.caller(0));
         assert_eq!(scene.client.send(zero).await.unwrap(), Some(Invalid));
@@ -278,7 +278,7 @@ fn hostile_sizes_times_and_attributes_are_refused() {
 }
 
 #[test]
-fn hostile_words_on_the_control_stream_do_no_harm() {
+fn hostile_control_messages_do_no_harm() {
     run(async {
         let mut scene = Box::pin(Scene::new()).await;
         let mut other = Client::connect(&scene.server, 2).await;
@@ -314,7 +314,7 @@ fn hostile_words_on_the_control_stream_do_no_harm() {
 }
 
 #[test]
-fn hostile_claims_in_grace_get_nothing_that_others_hold_or_nobody_had() {
+fn hostile_reclaims_get_no_foreign_or_invented_state() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -339,7 +339,7 @@ fn hostile_claims_in_grace_get_nothing_that_others_hold_or_nobody_had() {
         let claim = a.ask(claim);
         let rep = a.session.reclaim(claim).await.unwrap().into_inner();
         assert_eq!((rep.fail, rep.lost), (None, vec![]));
-        // Another one's, of the future, of two numbers, of no byte.
+        // Another client's grant, future grants, a mismatched ID and fence, and an empty range.
         let future = |id| ReclaimGrant { grant: id, fence: id, ino: 1, ..own };
         let empty = Some(Range { off: MAX, len: 0 });
         let wrong = vec![
@@ -366,7 +366,7 @@ fn hostile_claims_in_grace_get_nothing_that_others_hold_or_nobody_had() {
             let done = client.ask(ReclaimDoneReq::default());
             assert_eq!(code(&client.session.reclaim_done(done).await.unwrap().into_inner()), None);
         }
-        // The rightful holder still is.
+        // The rightful holder still has its lease.
         let attr = a.lookup("f").await.attr.unwrap();
         let commit = a.inline(&attr, &grant, b"mine");
         assert_eq!(code(&a.coherence.commit(commit).await.unwrap().into_inner()), None);

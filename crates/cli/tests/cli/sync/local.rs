@@ -8,14 +8,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-/// A directory of a test's world, and the daemon that syncs it, if one runs.
+/// A directory in a test's world, and the daemon that syncs it, if one is running.
 pub struct Dir<'w> {
     world: &'w World,
     name: String,
     daemon: Option<Child>,
 }
 
-/// All below a directory: what it is with its attributes, and its content.
+/// Each path below a directory, with its type and attributes, and its data.
 pub type Tree = BTreeMap<Vec<u8>, (String, Vec<u8>)>;
 
 impl<'w> Dir<'w> {
@@ -45,7 +45,7 @@ impl<'w> Dir<'w> {
         run(&mut command)
     }
 
-    /// Brings it in step, which must succeed in silence.
+    /// Runs `--once`, which must succeed without warnings.
     pub fn once(&self) {
         let said = self.sync("--once");
         assert_eq!((said.code, said.stderr.as_str()), (0, ""), "{}", self.name);
@@ -63,7 +63,7 @@ impl<'w> Dir<'w> {
         self.daemon = Some(command.spawn().unwrap());
     }
 
-    /// Kills the daemon without a warning.
+    /// Kills the daemon with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut daemon) = self.daemon.take() {
             daemon.kill().unwrap();
@@ -71,10 +71,10 @@ impl<'w> Dir<'w> {
         }
     }
 
-    /// Waits until the daemon says this of itself.
+    /// Waits until the daemon's status starts with this text.
     pub fn until_says(&self, start: &str) {
         let mut said = String::new();
-        until(&format!("{} says {start}", self.name), || {
+        until(&format!("{} reports {start}", self.name), || {
             said = self.sync("--status").stdout;
             said.starts_with(start)
         });
@@ -84,7 +84,7 @@ impl<'w> Dir<'w> {
         tree(&self.at(""))
     }
 
-    /// The names at the top whose beginning is this.
+    /// The paths that start with this prefix.
     pub fn names(&self, start: &str) -> Vec<String> {
         let tree = self.tree().into_keys();
         let names = tree.map(|path| String::from_utf8_lossy(&path).into_owned());
@@ -98,28 +98,28 @@ impl Drop for Dir<'_> {
     }
 }
 
-/// Kills the server without a warning.
+/// Kills the server with SIGKILL.
 pub fn kill_server(world: &mut World) {
     world.server.kill().unwrap();
     world.server.wait().unwrap();
 }
 
-/// Starts it again with its data.
+/// Restarts the server on its data directory.
 pub fn start_server(world: &mut World) {
     world.server = serve(&world.folder);
 }
 
-/// Where the daemon of a directory complains.
+/// The file that receives the stderr of a directory's daemon.
 pub fn log(folder: &Path, name: &str) -> File {
     let path = folder.join(format!("{name}.log"));
     File::options().create(true).append(true).open(path).unwrap()
 }
 
-/// All below a directory that is synced.
+/// Reads a synced directory recursively.
 pub fn tree(root: &Path) -> Tree {
     let (mut tree, mut left) = (Tree::new(), vec![root.to_owned()]);
     while let Some(dir) = left.pop() {
-        // What goes away meanwhile is looked at the next time.
+        // An entry that disappears meanwhile is skipped; the caller polls again.
         for entry in dir.read_dir().into_iter().flatten().flatten() {
             let Ok(meta) = entry.metadata() else { continue };
             let path = entry.path();

@@ -90,8 +90,8 @@ fn daemon_exits_when_its_directory_is_renamed_and_the_status_says_why() {
     a.start();
     a.until_says("in step");
     fs::rename(a.at(""), world.folder.join("old")).unwrap();
-    a.until_says("not running; at its end: stopped: ");
-    assert!(a.sync("--status").stdout.contains("the directory has gone or was replaced"));
+    a.until_says("not running; last status: stopped: ");
+    assert!(a.sync("--status").stdout.contains("the directory was removed or replaced"));
 }
 
 #[test]

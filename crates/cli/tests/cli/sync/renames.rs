@@ -1,4 +1,4 @@
-//! What is renamed on one side is renamed on the other: the file there stays the same one.
+//! A rename on one side is repeated on the other, where the file keeps its inode.
 
 use super::local::Dir;
 use crate::world::{World, until};
@@ -19,7 +19,7 @@ fn rename_sends_no_content() {
     a.once();
     b.once();
     let (file, inside, at_server) = (ino(&b, "f"), ino(&b, "d/e/7"), world.ok("stat d/e/7"));
-    // All files of the directory have left their paths, which is no removal of most of them.
+    // Every file of the directory has left its path, which must not count as a mass deletion.
     std::fs::rename(a.at("d"), a.at("new")).unwrap();
     std::fs::create_dir(a.at("above")).unwrap();
     std::fs::rename(a.at("f"), a.at("above/f")).unwrap();
@@ -52,12 +52,12 @@ fn rename_while_both_run_keeps_the_files() {
     }
     a.start();
     b.start();
-    until("b has all", || b.names("d/").len() == 30);
+    until("b has all files", || b.names("d/").len() == 30);
     b.until_says("in step");
     a.until_says("in step");
     let inside = ino(&b, "d/7");
     std::fs::rename(a.at("d"), a.at("e")).unwrap();
-    until("it has its new name", || b.names("e/").len() == 30 && b.names("d").is_empty());
+    until("the rename reaches b", || b.names("e/").len() == 30 && b.names("d").is_empty());
     assert_eq!(ino(&b, "e/7"), inside);
     world.ok("mv e f");
     until("both follow the server", || [&a, &b].iter().all(|dir| dir.names("f/").len() == 30));
@@ -66,7 +66,7 @@ fn rename_while_both_run_keeps_the_files() {
     b.until_says("in step\n");
 }
 
-/// A number of a removed file is given to the next one, which is no rename.
+/// A new file can reuse the inode number of a removed one. That is not a rename.
 #[test]
 fn new_file_with_an_old_inode_number_is_new() {
     let world = World::new();

@@ -1,4 +1,4 @@
-//! Each thing that can happen to a path.
+//! Each kind of change to a path.
 
 use super::local::{Dir, kill_server, start_server};
 use crate::world::{World, run, until};
@@ -9,7 +9,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::time::{Duration, SystemTime};
 
 #[test]
-fn directories_become_equal_with_all_that_is_kept() {
+fn directories_become_equal_including_attributes() {
     let world = World::new();
     let (a, b) = (Dir::new(&world, "a"), Dir::new(&world, "b"));
     a.write("d/e/f", "one");
@@ -27,7 +27,7 @@ fn directories_become_equal_with_all_that_is_kept() {
     assert_eq!(a.tree().len(), 8, "{:?}", a.tree());
     assert_eq!(a.tree(), b.tree());
 
-    // Attributes alone, and another target.
+    // Change only attributes, and the target of a link.
     std::fs::set_permissions(a.at("program"), Permissions::from_mode(0o700)).unwrap();
     std::fs::File::open(a.at("empty")).unwrap().set_modified(old).unwrap();
     std::fs::remove_file(b.at("link")).unwrap();
@@ -41,7 +41,7 @@ fn directories_become_equal_with_all_that_is_kept() {
 }
 
 #[test]
-fn attributes_that_users_make_go_with_the_file() {
+fn user_xattrs_are_synced_with_the_file() {
     let world = World::new();
     let (a, b) = (Dir::new(&world, "a"), Dir::new(&world, "b"));
     let set = |dir: &Dir<'_>, value: &str| {
@@ -58,7 +58,7 @@ fn attributes_that_users_make_go_with_the_file() {
     a.once();
     b.once();
     assert_eq!(get(&b), "one");
-    // With another content on the other side, and alone.
+    // Change them together with the data on the other side, and then alone.
     set(&b, "two");
     a.write("f", "other content");
     for dir in [&a, &b, &a] {
@@ -90,7 +90,7 @@ fn first_run_with_files_on_both_sides_keeps_all() {
     b.once();
     a.once();
     assert_eq!(a.tree(), b.tree());
-    // Whoever has it knows of it.
+    // Both sides report the conflict copy.
     for dir in [&a, &b] {
         let said = dir.sync("--status").stdout;
         assert!(said.contains("1 conflict copies\nother.conflict-"), "{said}");
@@ -129,7 +129,7 @@ fn change_wins_over_a_removal_and_a_removal_reaches_the_other_side() {
 }
 
 #[test]
-fn thing_becomes_one_of_another_kind() {
+fn entry_changes_between_file_and_directory() {
     let world = World::new();
     let (a, b) = (Dir::new(&world, "a"), Dir::new(&world, "b"));
     a.write("x", "file");
@@ -175,9 +175,10 @@ fn change_in_a_directory_that_became_a_file_is_kept() {
     }
 }
 
-/// An earlier version gave what it removed at the server another name first, and was killed then.
+/// An earlier release renamed entries on the server before removing them, and was killed in
+/// between.
 #[test]
-fn removal_that_an_earlier_version_began_is_ended() {
+fn removal_begun_by_an_earlier_release_is_finished() {
     let world = World::new();
     let a = Dir::new(&world, "a");
     for name in ["gone", "changed", "stays"] {
@@ -223,7 +224,7 @@ fn special_and_ignored_files_are_left_alone() {
 }
 
 #[test]
-fn daemons_hear_of_changes_and_catch_up_after_a_kill() {
+fn daemons_follow_changes_and_catch_up_after_a_kill() {
     let mut world = World::new();
     let folder = world.folder.clone();
     let write = |path: &str, text: &str| std::fs::write(folder.join(path), text).unwrap();
@@ -243,11 +244,11 @@ fn daemons_hear_of_changes_and_catch_up_after_a_kill() {
         is("a/x/y/z", "deep");
         std::fs::rename(folder.join("a/x"), folder.join("a/w")).unwrap();
         is("b/w/y/z", "deep");
-        until("the old name has gone", || !folder.join("b/x").exists());
+        until("the old name is removed", || !folder.join("b/x").exists());
         write("put", "by another");
         run(&mut world.dfs("put put /w/y"));
         is("a/w/y/put", "by another");
-        // The kernel tells only one name of what is written.
+        // The kernel reports only the name through which a file is written.
         std::fs::hard_link(folder.join("a/f"), folder.join("a/linked")).unwrap();
         is("b/linked", "one");
         write("a/f", "by the other name");
@@ -261,7 +262,7 @@ fn daemons_hear_of_changes_and_catch_up_after_a_kill() {
         is("a/g", "while it was dead");
         b.kill();
     }
-    // The server is away.
+    // The server is down.
     let state = folder.join("state");
     let daemon = || {
         let mut command = world.dfs("sync a");
@@ -272,7 +273,7 @@ fn daemons_hear_of_changes_and_catch_up_after_a_kill() {
     write("a/h", "offline");
     std::fs::remove_file(folder.join("a/g")).unwrap();
     start_server(&mut world);
-    until("the server has what was written", || {
+    until("the offline changes reach the server", || {
         run(&mut world.dfs("cat /h")).stdout == "offline"
             && run(&mut world.dfs("stat /g")).code == 1
     });

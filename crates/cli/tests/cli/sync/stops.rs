@@ -1,9 +1,9 @@
-//! Where a sync refuses or waits, so that nothing is lost.
+//! Situations in which sync refuses or waits, so that no data is lost.
 
 use super::local::Dir;
 use crate::world::{World, until};
 
-/// `count` files in a directory of both, `a` in step.
+/// A synchronized directory `a` with `count` files.
 fn filled<'w>(world: &'w World, count: usize) -> Dir<'w> {
     let a = Dir::new(world, "a");
     for number in 0..count {
@@ -27,7 +27,7 @@ fn second_sync_of_a_directory_is_refused() {
 }
 
 #[test]
-fn removal_of_more_than_half_waits_for_somebody() {
+fn removal_of_more_than_half_waits_for_confirmation() {
     let world = World::new();
     let mut a = filled(&world, 30);
     for number in 0..20 {
@@ -36,7 +36,7 @@ fn removal_of_more_than_half_waits_for_somebody() {
     let said = a.sync("--once");
     assert!(said.code == 1 && said.stderr.contains("20 of 30 files"), "{said:?}");
     assert_eq!(world.ok("ls d").lines().count(), 30);
-    // What is new is no reason to go on.
+    // New files must not bring the deletions under the threshold.
     for number in 0..25 {
         a.write(&format!("more/{number}"), "new");
     }
@@ -45,7 +45,7 @@ fn removal_of_more_than_half_waits_for_somebody() {
     a.start();
     a.until_says("stopped: 20 of 30 files would be removed at the server");
     a.write("new", "goes on");
-    until("the rest goes on", || world.ok("ls").contains("new"));
+    until("other changes are still synced", || world.ok("ls").contains("new"));
     assert_eq!(world.ok("ls d").lines().count(), 30);
     assert_eq!(a.sync("--confirm").code, 0);
     a.until_says("in step");
@@ -68,7 +68,7 @@ fn removal_of_more_than_half_waits_for_somebody() {
 }
 
 #[test]
-fn removal_that_was_taken_back_is_forgotten() {
+fn undone_removal_is_forgotten() {
     let world = World::new();
     let a = filled(&world, 30);
     let change = |numbers: std::ops::Range<usize>, text: Option<&str>| {
@@ -89,7 +89,7 @@ fn removal_that_was_taken_back_is_forgotten() {
 }
 
 #[test]
-fn directory_that_is_empty_or_away_was_not_emptied() {
+fn empty_or_missing_directory_is_not_treated_as_deletions() {
     let world = World::new();
     let mut a = filled(&world, 3);
     // As if its disk was not mounted.
@@ -115,10 +115,10 @@ fn directory_that_is_empty_or_away_was_not_emptied() {
     std::fs::remove_dir_all(away.join("d")).unwrap();
     until("the daemon ends", || a.sync("--status").stdout.starts_with("not running"));
     assert_eq!(world.ok("ls d").lines().count(), 3);
-    // With --confirm it is another first time.
+    // With --confirm it starts over as on a first run.
     assert_eq!(a.sync("--once --confirm").code, 0);
     assert_eq!(a.names(""), ["d", "d/0", "d/1", "d/2", "x"]);
-    // Emptied, but there.
+    // The directory exists, but has been emptied.
     std::fs::remove_dir_all(a.at("d")).unwrap();
     std::fs::remove_file(a.at("x")).unwrap();
     assert_eq!(a.sync("--once").code, 1);
@@ -126,7 +126,7 @@ fn directory_that_is_empty_or_away_was_not_emptied() {
 }
 
 #[test]
-fn directory_that_is_replaced_before_the_server_answers_is_not_taken_for_it() {
+fn directory_replaced_before_the_server_replies_is_detected() {
     let world = World::new();
     let mut a = filled(&world, 3);
     let (here, away) = (a.at(""), world.folder.join("away"));
@@ -142,7 +142,7 @@ fn directory_that_is_replaced_before_the_server_answers_is_not_taken_for_it() {
     assert_eq!(world.ok("ls d").lines().count(), 3);
 }
 
-/// Whoever holds a file open while it is replaced has lost nothing.
+/// A program that keeps a file open while it is replaced loses no writes.
 #[test]
 fn write_to_a_file_that_was_just_replaced_becomes_a_conflict_copy() {
     use std::io::Write;
@@ -159,7 +159,7 @@ fn write_to_a_file_that_was_just_replaced_becomes_a_conflict_copy() {
     b.write("f", "newer");
     std::fs::remove_file(b.at("g")).unwrap();
     b.once();
-    until("both have reached it", || a.read("f") == "newer" && !a.at("g").exists());
+    until("both changes arrive", || a.read("f") == "newer" && !a.at("g").exists());
     f.write_all(b" and mine").unwrap();
     g.write_all(b" and mine").unwrap();
     for name in ["f.conflict-", "g.conflict-"] {
