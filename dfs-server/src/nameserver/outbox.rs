@@ -1,8 +1,7 @@
-//! Messages on their way to clients: one bounded queue for each session with a control stream.
+//! Outgoing messages: one bounded queue for each session with a control stream.
 //!
-//! Losing a message is harmless: pushes are sent again after the next `Attach` until they are
-//! acknowledged, and recalls of a session are repeated then. A full queue therefore closes the
-//! stream, and the client comes back.
+//! Losing a message is harmless: unacknowledged invalidations and pending recalls are resent after
+//! the next `Attach`. A full queue therefore closes the stream, and the client reconnects.
 
 use bytes::Bytes;
 use dfs_core::hub::{Item, Push};
@@ -32,14 +31,13 @@ pub struct Outboxes {
 struct Outbox {
     /// Number of the stream, so that the end of an old one does not close its successor.
     stream: u64,
-    /// What the client understands beside the protocol's number.
+    /// The optional protocol features that the client supports.
     features: Vec<&'static str>,
     queue: mpsc::Sender<Message>,
 }
 
 impl Outboxes {
-    /// A session has a new stream, with this number and a client with these features; an older one
-    /// ends.
+    /// Registers a new stream for a session, replacing any older one. Returns its number and queue.
     pub fn open(
         &mut self,
         sid: SessionId,
@@ -54,8 +52,8 @@ impl Outboxes {
         (self.streams, rx)
     }
 
-    /// Asks the client of a session to open a new stream, which every release does when the server
-    /// says that it stops. The receiver sees a change when it has. `None`: the session has no stream.
+    /// Asks a session's client to reconnect by announcing a shutdown, which every release handles.
+    /// The receiver sees a change once it has reconnected. `None` if the session has no stream.
     pub fn probe(&mut self, sid: SessionId) -> Option<watch::Receiver<()>> {
         if self.open.contains_key(&sid) && !self.probes.contains_key(&sid) {
             self.send(sid, from_server::Kind::Shutdown(v1::Shutdown {}));
@@ -69,29 +67,29 @@ impl Outboxes {
         self.open.get(&sid).is_some_and(|outbox| outbox.features.contains(&feature))
     }
 
-    /// That stream is over.
+    /// Removes this stream, unless it was already replaced.
     pub fn close_stream(&mut self, sid: SessionId, stream: u64) {
         if self.open.get(&sid).is_some_and(|outbox| outbox.stream == stream) {
             self.open.remove(&sid);
         }
     }
 
-    /// The session has no stream any more.
+    /// Removes the session's stream.
     pub fn close(&mut self, sid: SessionId) {
         self.probes.remove(&sid);
         self.open.remove(&sid);
     }
 
-    /// Ends every stream with a farewell.
+    /// Ends every stream with a shutdown message.
     pub fn shutdown(&mut self) {
         let kind = from_server::Kind::Shutdown(v1::Shutdown {});
         for (_, outbox) in self.open.drain() {
-            // A full queue ends without farewell, which clients understand as well.
+            // If the queue is full the stream just ends, which clients also handle.
             let _ = outbox.queue.try_send(Message { kind: Some(kind.clone()), push: 0 });
         }
     }
 
-    /// Sends a message that is no push, if there is a stream.
+    /// Sends a message that needs no acknowledgement, if there is a stream.
     pub fn send(&mut self, sid: SessionId, kind: from_server::Kind) {
         self.send_message(sid, Message { kind: Some(kind), push: 0 });
     }
@@ -99,13 +97,13 @@ impl Outboxes {
     fn send_message(&mut self, sid: SessionId, message: Message) {
         let Some(outbox) = self.open.get(&sid) else { return };
         if outbox.queue.try_send(message).is_err() {
-            tracing::warn!(session = %sid, "control stream does not keep up, closed");
+            tracing::warn!(session = %sid, "control stream queue is full; closing it");
             self.open.remove(&sid);
         }
     }
 
-    /// Sends a push; one that is too large or unknown to the client asks it to forget everything
-    /// instead, whatever was promised up to `as_of`. `as_of` is the last sequence number given out.
+    /// Sends an invalidation. One that is too large or that the client does not support becomes a
+    /// `DropAll`. `as_of` is the last sequence number allocated.
     pub fn push(&mut self, sid: SessionId, push: Push, as_of: Seq) {
         let Some(outbox) = self.open.get(&sid) else { return };
         let number = push.number();
@@ -126,14 +124,14 @@ impl Outboxes {
         self.send_message(sid, Message { kind: Some(kind), push: number });
     }
 
-    /// Asks for a grant back.
+    /// Recalls a grant.
     pub fn recall(&mut self, sid: SessionId, ino: Ino, id: GrantId, fence: Fence, hold: Duration) {
         let hold_ms = hold.as_millis().min(u128::from(u32::MAX)) as u32;
         let recall = v1::Recall { grant: id.0, fence: fence.0, ino: ino.0, hold_ms };
         self.send(sid, from_server::Kind::Recall(recall));
     }
 
-    /// Tells that a grant was taken.
+    /// Notifies the client that a grant was revoked.
     pub fn revoked(&mut self, sid: SessionId, ino: Ino, id: GrantId, fence: Fence) {
         let revoked = v1::Revoked { grant: id.0, fence: fence.0, ino: ino.0 };
         self.send(sid, from_server::Kind::Revoked(revoked));
@@ -164,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn push_that_the_client_did_not_announce_asks_it_to_forget_everything() {
+    fn unsupported_push_becomes_drop_all() {
         let (mut out, sid) = (Outboxes::default(), SessionId(1));
         let trim = || Push::Trim { number: 7, count: 3 };
         for (features, kind) in [

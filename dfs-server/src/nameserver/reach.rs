@@ -1,4 +1,4 @@
-//! Which inodes a caller may name by number.
+//! Access checks for inodes that a caller refers to by number.
 //!
 //! Inode numbers can be guessed, so each one is checked twice. It must lie below the caller's root,
 //! or be unlinked and open in its session. And the caller needs a path to it that it may search, or
@@ -22,7 +22,7 @@ use dfs_core::{Code, FsError, Ino, Result, SessionId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Stands for the tree as a whole among what a change touches.
+/// The placeholder inode of the intent on the whole tree.
 const NO_INODE: Ino = Ino(0);
 
 impl Caller {
@@ -40,14 +40,14 @@ impl NameServer {
         self.demand_lookup(caller, ino)
     }
 
-    /// The same for everything that a change touches.
+    /// Applies [`reaches`](NameServer::reaches) to every inode that a change touches.
     pub(super) fn reaches_all(
         &self,
         caller: &Caller,
         mutation: &Mutation,
         intents: &[(IntentKey, Hold)],
     ) -> Result<()> {
-        // They are sorted: those of one inode follow each other.
+        // Intents are sorted, so those of one inode are adjacent.
         for keys in intents.chunk_by(|(one, _), (next, _)| one.ino() == next.ino()) {
             let ino = keys[0].0.ino();
             self.demand_below_root(caller, ino)?;
@@ -182,7 +182,7 @@ impl NameServer {
         }
     }
 
-    /// Whether the caller may read an object for the file `ino`. Files that were copied share objects.
+    /// Checks that the caller may read an object for file `ino`. Copied files share objects.
     pub fn may_fetch(&self, caller: &Caller, ino: Ino, name: ObjectName) -> Result<()> {
         self.may_read(caller)?;
         if caller.who.reads_all() {
@@ -198,11 +198,11 @@ impl NameServer {
         if reads_origin || objects_of(&*self.store, ino)?.contains(&name) {
             return Ok(());
         }
-        Err(FsError::new(Code::Stale, format!("{name:?} is no object of inode {ino}")))
+        Err(FsError::new(Code::Stale, format!("{name:?} is not an object of inode {ino}")))
     }
 
-    /// Whether an earlier start of the server could have given the caller a lease to `write` an inode, or else one to
-    /// read it, or a lock. Nothing is noted of these, and a lease is all that a commit needs.
+    /// Whether a previous run could have granted the caller a write lease (if `write`) or a read
+    /// lease or lock. Grants are not recorded, and a lease is all that a commit needs.
     pub(super) fn could_hold(&self, caller: &Caller, ino: Ino, write: bool) -> Result<bool> {
         if write && caller.who.reach.read_only {
             return Ok(false);
@@ -211,7 +211,7 @@ impl NameServer {
             return Ok(true);
         }
         let Some(Inode { attr, .. }) = self.store.inode(ino)? else {
-            // Made in a directory of its own, and not told yet.
+            // Created in a delegated directory and not yet sent to the server.
             return Ok(caller.who.openers == Openers::Anybody && ino < self.first_ino);
         };
         let cx = self.context(caller);
@@ -222,17 +222,17 @@ impl NameServer {
         Ok(is_permitted(permitted)? && self.could_have_open(caller, ino)?)
     }
 
-    /// Whether the identity of a session's client begins so.
+    /// Whether the client ID of a session starts with `tag`.
     pub fn has_client(&self, sid: SessionId, tag: &[u8]) -> bool {
         self.lock().rows.get(&sid).is_some_and(|row| row.uuid.starts_with(tag))
     }
 
-    /// How many sessions there are of clients whose identities begin so.
+    /// The number of sessions whose client ID starts with `tag`.
     pub fn clients(&self, tag: &[u8]) -> usize {
         self.lock().rows.values().filter(|row| row.uuid.starts_with(tag)).count()
     }
 
-    /// The directory that is to be all that somebody sees. May take long the first time.
+    /// Resolves the root directory to which a client is confined. May be slow the first time.
     pub fn confine(&self, path: &[Name]) -> Result<Ino> {
         let root = Credentials::root();
         let cx = Context { who: &root, cookie_key: &self.cookie_key };
@@ -249,7 +249,7 @@ impl NameServer {
     }
 
     fn is_reached(&self, caller: &Caller, root: Ino, ino: Ino) -> Result<bool> {
-        // Nothing is there yet, or any more: whoever looks at it says so.
+        // The inode does not exist; the operation itself reports that.
         let Some(row) = self.store.inode(ino)? else { return Ok(true) };
         if row.attr.nlink == 0 {
             return Ok(self.lock().hub.holders(ino).any(|sid| sid == caller.sid));

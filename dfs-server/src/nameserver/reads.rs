@@ -1,8 +1,8 @@
-//! Reads of names and attributes, with promises (PROTOCOL 3.1).
+//! Reads of entries and attributes, with callback promises (PROTOCOL 3.1).
 //!
-//! The order is always: promise, then state. A change that begins in between is pushed with a
-//! higher sequence number than the reply carries, so the client does not keep what it read.
-//! During grace everything is answered without promise (PROTOCOL 2.5).
+//! The promise is always registered before the state is read. A change that starts in between sends
+//! an invalidation with a higher sequence number than the reply's, so the client discards what it
+//! read. During the grace period, replies carry no promises (PROTOCOL 2.5).
 
 use super::op::{Op, Transaction};
 use super::resolve::Context;
@@ -16,10 +16,10 @@ use dfs_core::{Code, FsError, Ino, Result, Seq};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What a reply may say about the future.
+/// The callback promises that come with a reply.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Promised {
-    /// When the reply was true.
+    /// The sequence number as of which the reply is valid.
     pub as_of: Seq,
     /// The attributes are promised.
     pub attr: bool,
@@ -27,13 +27,13 @@ pub struct Promised {
     pub names: bool,
     /// Another client appends to the file, or to one of them.
     pub appended: bool,
-    /// This directory is delegated to another client, which may have changed it: what was read does
-    /// not count.
+    /// A directory that is delegated to another client, which may have changed it. The read must be
+    /// repeated after a recall.
     pub delegated: Option<Ino>,
 }
 
 impl Promised {
-    /// A reply that is about both.
+    /// Combines the promises of two reads in one reply.
     fn and(self, other: Promised) -> Promised {
         Promised {
             attr: other.attr,
@@ -44,7 +44,7 @@ impl Promised {
     }
 }
 
-/// Times the state may move under a read before the caller is asked to retry.
+/// Maximum rereads of changing state before the caller is asked to retry.
 pub(crate) const REREADS: usize = 16;
 
 impl NameServer {
@@ -86,7 +86,7 @@ impl NameServer {
         self.lock().sessions.check_read(caller.sid, caller.epoch, self.clock.now())
     }
 
-    /// Reads until what was read is delegated to nobody else.
+    /// Repeats a read, recalling delegations, until no other client's delegation covers it.
     async fn undelegated<T>(
         self: &Arc<Self>,
         read: impl Fn() -> Result<(T, Promised)>,
@@ -101,13 +101,13 @@ impl NameServer {
         Err(busy("directory"))
     }
 
-    /// Promises an attribute key; `as_of` is the moment before the state is read.
+    /// Promises the attributes of an inode; `as_of` precedes the read of the state.
     pub(super) fn promise_attr(&self, caller: &Caller, ino: Ino) -> Promised {
         let promised = self.promise(caller, Key::Attr(ino), None);
         Promised { attr: promised.names, names: false, ..promised }
     }
 
-    /// As `names`, whatever the key.
+    /// Promises a key. The result is in `names`, whatever the kind of key.
     fn promise(&self, caller: &Caller, key: Key, name: Option<&Name>) -> Promised {
         let now = self.clock.now();
         let mut machines = self.lock();
@@ -163,7 +163,7 @@ impl NameServer {
         let walk = |dir, path: &[Name]| {
             self.may_read(caller)?;
             self.reaches(caller, dir)?;
-            // Nothing is promised: the reply has no mark.
+            // No promise is given, because this reply cannot carry one.
             let delegated = self.lock().hub.delegated_from(caller.sid, Key::Dir(dir));
             let found = resolve::lookup_path(&self.context(caller), &*self.store, dir, path)?;
             found.iter().try_for_each(|attr| self.record_lookup(caller, attr.ino))?;
@@ -192,7 +192,7 @@ impl NameServer {
         self.undelegated(read).await
     }
 
-    /// All extended attributes of an inode, and the others.
+    /// The attributes and all extended attributes of an inode.
     pub async fn extended_attributes(
         self: &Arc<Self>,
         caller: &Caller,
@@ -208,7 +208,7 @@ impl NameServer {
                 if before.attr_ver == after.attr_ver {
                     let all = xattrs.len();
                     let xattrs = self.shown(caller, &after, xattrs)?;
-                    // A part is not to be kept: another user may come to the client, who may read all.
+                    // A filtered list must not be cached: another user of the client may see all.
                     let promised =
                         Promised { attr: promised.attr && xattrs.len() == all, ..promised };
                     return Ok(((after, xattrs), promised));
@@ -219,8 +219,8 @@ impl NameServer {
         self.undelegated(read).await
     }
 
-    /// The attributes that a caller may read. The kernel of a client that speaks for its users looks to that
-    /// itself.
+    /// The extended attributes that the caller may read. If the client acts on behalf of its users,
+    /// its kernel does the filtering.
     fn shown(&self, caller: &Caller, attr: &Attr, mut xattrs: Xattrs) -> Result<Xattrs> {
         let cx = self.context(caller);
         if !resolve::could_open(&cx, &*self.store, attr, READ)?
@@ -241,8 +241,8 @@ impl NameServer {
         resolve::access(&self.context(caller), &*self.store, ino, mask).map(|_| ())
     }
 
-    /// A page of a listing. The names are promised only on a page that no change in the directory
-    /// ran beside; a client keeps a listing if all its pages have one `dir_ver` and are promised.
+    /// A page of a listing. Its names are promised only if no change in the directory ran
+    /// concurrently. A client caches a listing if all pages are promised and have one `dir_ver`.
     pub async fn list(
         self: &Arc<Self>,
         caller: &Caller,
@@ -286,7 +286,7 @@ impl NameServer {
     }
 }
 
-/// The state moved under a read again and again.
+/// The error for state that changed during every reread.
 pub(crate) fn busy(what: &str) -> FsError {
     let after = std::time::Duration::from_millis(2);
     FsError::new(Code::Retry(after), format!("the {what} keeps changing"))

@@ -1,4 +1,4 @@
-//! Restating after a restart what a session held before it (PROTOCOL 2.5).
+//! Reclaiming a session's state after a server restart (PROTOCOL 2.5).
 //!
 //! Every claim is checked against the permissions and the recorded lookups of the session. Leases
 //! and locks that fail are reported as lost; open files, pins and uploads that fail are ignored.
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl NameServer {
-    /// Takes over what a session held before the restart (S12).
+    /// Restores what a session held before the restart (S12).
     pub fn reclaim(&self, caller: &Caller, req: v1::ReclaimReq) -> Result<v1::ReclaimRep> {
         self.check_meant(req.leader_epoch)?;
         self.lock().sessions.check_reclaim(caller.sid, caller.epoch)?;
@@ -57,7 +57,7 @@ impl NameServer {
         for item in &refused {
             machines.session(now, Event::Conflict { sid, item: *item });
         }
-        // Too many losses have ended it.
+        // Too many losses may have closed the session.
         machines.sessions.check_reclaim(sid, caller.epoch)?;
         machines.hub(now, hub::Event::ReclaimOpen { session: sid, inos });
         for pin in pins {
@@ -83,14 +83,14 @@ impl NameServer {
             || objects_of(&*self.store, ino)?.iter().all(|name| name.born != upload.ver))
     }
 
-    /// Whether a power loss undid the content that the holder of a grant is on (`docs/design/durability.md`).
-    /// Content that is older than the server's is a commit whose answer the holder does not know yet.
+    /// Whether a power loss undid the holder's content version (`docs/design/durability.md`). A
+    /// version older than the server's only means that the holder missed the reply to a commit.
     fn is_undone(&self, claim: &v1::ReclaimGrant) -> Result<bool> {
         let row = self.store.inode(ino_from(claim.ino))?;
         Ok(claim.content_ver > row.map_or(0, |row| row.attr.content_ver))
     }
 
-    /// The error is what is lost.
+    /// Reclaims one grant. The error is the item that was lost.
     fn reclaim_grant(
         &self,
         machines: &mut Machines,
@@ -120,21 +120,21 @@ impl NameServer {
         if machines.grants.holders(ino).any(own) { Ok(()) } else { Err(item) }
     }
 
-    /// Whether a grant is of an earlier start of the server. Its number and fence are one sequence number.
+    /// Whether a grant is from a previous run. Its ID and fence are the same sequence number.
     pub(super) fn was_given_before(&self, id: GrantId, fence: Fence) -> bool {
         id.0 == fence.0 && Seq(fence.0).epoch() < self.leader_epoch
     }
 
-    /// Whether a client speaks to this life of the server: what it told the one before counts for nothing.
+    /// Rejects a reclaim that was addressed to another leader epoch.
     fn check_meant(&self, leader_epoch: u32) -> Result<()> {
         if leader_epoch == 0 || leader_epoch == u32::from(self.leader_epoch) {
             return Ok(());
         }
-        let text = format!("a word for the server of epoch {leader_epoch}: attach first");
+        let text = format!("the request is for leader epoch {leader_epoch}: attach first");
         Err(FsError::new(Code::Retry(Duration::ZERO), text))
     }
 
-    /// Everything is restated (S13).
+    /// Marks a session's reclaim as complete (S13).
     pub fn reclaim_done(&self, caller: &Caller, leader_epoch: u32) -> Result<()> {
         self.check_meant(leader_epoch)?;
         let mut machines = self.lock();
@@ -157,7 +157,7 @@ fn lost_grant(claim: &v1::ReclaimGrant) -> LostItem {
     LostItem::Grant { ino: ino_from(claim.ino), fence: Fence(claim.fence) }
 }
 
-/// The error is what is lost.
+/// Reclaims one record lock. The error is the item that was lost.
 fn reclaim_lock(
     machines: &mut Machines,
     now: BootTime,
@@ -178,7 +178,7 @@ fn reclaim_lock(
     if matches!(answer.try_recv(), Ok(Ok(()))) { Ok(()) } else { Err(item) }
 }
 
-/// Pins beyond the bounds are passed over: their readers move on.
+/// Pins beyond the limits are ignored; their readers switch to the current version.
 fn reclaim_pin(
     machines: &mut Machines,
     now: BootTime,

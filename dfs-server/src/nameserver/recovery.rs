@@ -1,5 +1,5 @@
-//! Starting a name server: a new leader epoch, the sessions of the journal, the root directory, and
-//! the threads and tasks that keep it going (PROTOCOL 2.5, 6.6).
+//! Starts a name server: raises the leader epoch, loads the journaled sessions, creates the root
+//! directory, and starts the committer (PROTOCOL 2.5, 6.6).
 
 use super::activity::Activity;
 use super::committer::{Committer, Setup};
@@ -33,7 +33,7 @@ impl NameServer {
         NameServer::start_with(store, objects, clock, settings)
     }
 
-    /// Takes the lead over a store. Every batch of an earlier leader is refused from now on.
+    /// Becomes the leader of a store. All later commits of earlier leaders are rejected.
     pub fn start_with(
         store: Arc<dyn MetaStore>,
         objects: Objects,

@@ -1,8 +1,8 @@
-//! Exactly once: which operations of a session run now, and which may have run before
-//! (PROTOCOL 2.7). Answers to changes are rows of the metadata store, all others are kept here.
+//! Exactly-once execution: tracks which operations of a session are running or may have run
+//! (PROTOCOL 2.7). Replies to changes are stored in the metadata store; all others are cached here.
 //!
-//! A call may arrive any time after the repeated one was answered: whatever is older than the oldest answer
-//! that its client waits for is refused.
+//! A delayed request can arrive long after its retransmission was answered, so any operation older
+//! than the oldest one that the client still awaits is rejected.
 
 use super::op::Outcome;
 use dfs_core::limits::REPLAY_SLOTS;
@@ -14,20 +14,20 @@ use tokio::sync::oneshot;
 
 type Answer = Result<Outcome>;
 
-/// Answers kept here for a session.
+/// Maximum number of cached replies per session.
 const KEPT: usize = 4 * REPLAY_SLOTS;
 
 /// What to do with an operation that arrives.
 #[derive(Debug)]
 pub enum Arrival {
-    /// Run it. `asked_before`: look for a stored answer first.
+    /// Run it. If `asked_before`, check for a stored reply first.
     Run {
         /// Whether the number may have been used before.
         asked_before: bool,
     },
-    /// It runs already; here comes its answer.
+    /// It is already running; the receiver gets its reply.
     Attach(oneshot::Receiver<Answer>),
-    /// It was answered without a change.
+    /// It already completed without changing anything.
     Answered(Box<Answer>),
 }
 
@@ -40,18 +40,18 @@ pub struct Replay {
 #[derive(Default)]
 struct Slots {
     running: HashMap<OpId, Vec<oneshot::Sender<Answer>>>,
-    /// Answers that changed nothing, so that the store does not have them.
+    /// Replies of operations that changed nothing, which the store does not have.
     kept: BTreeMap<OpId, Answer>,
-    /// The client has all answers below.
+    /// The client has received the replies of all operations below this one.
     done_below: OpId,
-    /// Highest number seen, if the session was opened in this life of the server. An older session
-    /// may repeat any number.
+    /// The highest operation ID seen, if the session was opened since this server started. An older
+    /// session may repeat any ID.
     highest: Option<OpId>,
 }
 
 impl Replay {
-    /// Refuses an operation whose client does not wait for it any more: it was on its way for too long.
-    /// The client has all answers below `done_below`.
+    /// Rejects a delayed operation that its client no longer awaits. The client has received all
+    /// replies below `done_below`.
     pub fn admit(&mut self, sid: SessionId, op: OpId, done_below: OpId) -> Result<()> {
         let slots = self.sessions.entry(sid).or_default();
         if done_below > slots.done_below {
@@ -65,7 +65,7 @@ impl Replay {
         Err(FsError::new(Code::Io, format!("operation {op} of session {sid} arrives too late")))
     }
 
-    /// An admitted operation arrives. Fails with `Retry` when the session has too many running.
+    /// Registers an admitted operation. Fails with `Retry` if the session has too many running.
     pub fn arrive(&mut self, sid: SessionId, op: OpId) -> Result<Arrival> {
         let slots = self.sessions.entry(sid).or_default();
         if let Some(waiters) = slots.running.get_mut(&op) {
@@ -86,15 +86,15 @@ impl Replay {
         Ok(Arrival::Run { asked_before })
     }
 
-    /// A session is opened: it has asked for nothing yet.
+    /// Registers a new session, which has sent no operations yet.
     pub fn opened(&mut self, sid: SessionId) {
         self.sessions.entry(sid).or_default().highest = Some(OpId(0));
     }
 
-    /// An operation ends: everybody who asked for it gets the answer. `stored`: the store has it.
+    /// Completes an operation and wakes all its waiters. `stored`: the store has the reply.
     pub fn finish(&mut self, sid: SessionId, op: OpId, answer: &Answer, stored: bool) {
         let Some(slots) = self.sessions.get_mut(&sid) else { return };
-        // A grant that is gone stays gone, and who takes another one comes with the same number.
+        // `Fenced` is not cached: the caller retries with a new grant and the same operation ID.
         let comes_again = |e: &FsError| e.code.is_repeated() || e.code == Code::Fenced;
         if !stored && !answer.as_ref().is_err_and(comes_again) {
             slots.kept.insert(op, answer.clone());
@@ -105,12 +105,12 @@ impl Replay {
             slots.done_below = slots.done_below.max(OpId(oldest.0 + 1));
         }
         for waiter in slots.running.remove(&op).into_iter().flatten() {
-            // Whoever gave up waiting does not need it.
+            // The waiter may have been cancelled.
             let _ = waiter.send(answer.clone());
         }
     }
 
-    /// A session is over. Its running operations end by themselves.
+    /// Forgets a closed session. Its running operations still complete.
     pub fn forget(&mut self, sid: SessionId) {
         self.sessions.remove(&sid);
     }
@@ -149,9 +149,9 @@ mod tests {
         ));
     }
 
-    /// Of an operation that was sent twice, the first sending arrives when all is over.
+    /// The original of a retransmitted operation arrives after the retransmission completed.
     #[test]
-    fn regression_operation_that_arrives_late_is_not_done_again() {
+    fn regression_delayed_duplicate_is_not_executed_again() {
         let mut replay = opened();
         for (op, code) in [(OpId(1), Code::NotFound), (OpId(2), Code::Retry(Duration::ZERO))] {
             replay.admit(SID, op, OpId(1)).unwrap();
@@ -159,10 +159,10 @@ mod tests {
             replay.finish(SID, op, &refusal(code), false);
         }
         let Arrival::Answered(answer) = replay.arrive(SID, OpId(1)).unwrap() else {
-            panic!("what was refused is refused")
+            panic!("the cached error is replayed")
         };
         assert_eq!(answer.unwrap_err().code, Code::NotFound);
-        assert!(matches!(replay.arrive(SID, OpId(2)).unwrap(), Arrival::Run { .. }), "asked to");
+        assert!(matches!(replay.arrive(SID, OpId(2)).unwrap(), Arrival::Run { .. }), "a retry");
         replay.admit(SID, OpId(4), OpId(4)).unwrap();
         replay.admit(SID, OpId(2), OpId(1)).unwrap();
         assert_eq!(replay.admit(SID, OpId(1), OpId(1)).unwrap_err().code, Code::Io);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn replay_session_of_an_earlier_life_may_repeat_any_number() {
+    fn replay_session_from_before_a_restart_may_repeat_any_id() {
         let mut replay = Replay::default();
         for op in [OpId(5), OpId(6)] {
             let arrival = replay.arrive(SID, op).unwrap();
@@ -193,7 +193,7 @@ mod tests {
         for op in 1..=KEPT as u64 + 1 {
             replay.finish(SID, OpId(op), &refusal(Code::NotFound), false);
         }
-        assert!(replay.admit(SID, OpId(1), OpId(1)).is_err(), "nobody knows what became of it");
+        assert!(replay.admit(SID, OpId(1), OpId(1)).is_err(), "its reply was evicted");
         assert!(replay.admit(SID, OpId(2), OpId(1)).is_ok());
     }
 }

@@ -1,5 +1,5 @@
-//! Numbers for files and directories that clients make before they say so, and the making of files
-//! (`docs/design/delegated-directories.md`).
+//! Preallocated inode numbers, with which clients create files and directories locally before
+//! telling the server, and the creation of such files (`docs/design/delegated-directories.md`).
 
 use super::committer::Work;
 use super::mutation::{Applied, Guard, Mutation};
@@ -11,21 +11,21 @@ use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result, SessionId, limits};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Inode numbers that no inode has yet, each with the fence of its first write grant.
+/// Unused preallocated inode numbers, each with the fence of its first write grant.
 #[derive(Debug, Default)]
 pub struct Reserved {
     of: HashMap<SessionId, Own>,
-    /// Of a mount whose daemon was started anew, from the end of its old session to the begin of the
-    /// next.
+    /// The state of a mount whose daemon restarted, from the end of its old session to the start of
+    /// the new one.
     left: Option<(Mount, Own)>,
 }
 
-/// What a session has.
+/// The preallocation state of one session.
 #[derive(Debug, Default)]
 struct Own {
     numbers: BTreeMap<Ino, Fence>,
-    /// Directories that the session before it, of the same mount, had to itself to its end: nobody else
-    /// has looked for what was made there and not told.
+    /// Directories that stayed delegated to this mount's previous session until it ended, so no
+    /// other client has observed that its unsent creations are missing.
     left_dirs: BTreeSet<Ino>,
 }
 
@@ -33,7 +33,7 @@ struct Own {
 type Mount = [u8; 16];
 
 impl Reserved {
-    /// Gives a session a number. Of too many it loses the oldest.
+    /// Assigns a number to a session. Beyond the limit, the oldest is dropped.
     pub fn add(&mut self, sid: SessionId, ino: Ino, fence: Fence) {
         let own = &mut self.of.entry(sid).or_default().numbers;
         own.insert(ino, fence);
@@ -42,7 +42,7 @@ impl Reserved {
         }
     }
 
-    /// The number is used; whether the session had it, with this fence.
+    /// Consumes a number. Returns whether the session had it with this fence.
     pub fn take(&mut self, sid: SessionId, ino: Ino, fence: Fence) -> bool {
         let Some(Own { numbers, .. }) = self.of.get_mut(&sid) else { return false };
         let had = numbers.get(&ino) == Some(&fence);
@@ -52,24 +52,24 @@ impl Reserved {
         had
     }
 
-    /// A session is over.
+    /// Forgets a closed session.
     pub fn forget(&mut self, sid: SessionId) {
         self.of.remove(&sid);
     }
 
-    /// A session is over because its mount's daemon was started anew, which may still tell what the last
-    /// one made, in `dirs` above all, which were its own to the end.
+    /// Saves the state of a session whose daemon restarted. The new daemon may still send the old
+    /// one's creations, particularly in `dirs`, which were delegated until the end.
     pub fn leave(&mut self, sid: SessionId, mount: Mount, dirs: impl IntoIterator<Item = Ino>) {
         let numbers = self.of.remove(&sid).unwrap_or_default().numbers;
         self.left = Some((mount, Own { numbers, left_dirs: dirs.into_iter().collect() }));
     }
 
-    /// Whether the session's mount had this directory to itself until its daemon was started anew.
+    /// Whether this directory was delegated to the session's mount until its daemon restarted.
     fn was_left(&self, sid: SessionId, dir: Ino) -> bool {
         self.of.get(&sid).is_some_and(|own| own.left_dirs.contains(&dir))
     }
 
-    /// A session of a mount begins.
+    /// Passes the saved state to a new session of the same mount.
     pub fn inherit(&mut self, sid: SessionId, mount: Mount) {
         if let Some((of, own)) = self.left.take()
             && of == mount
@@ -79,25 +79,25 @@ impl Reserved {
     }
 }
 
-/// Numbers that follow each other.
+/// A range of preallocated inode numbers and fences.
 #[derive(Clone, Copy, Debug)]
 pub struct Drawn {
     /// The first inode number.
     pub ino: Ino,
     /// The first fence.
     pub fence: Fence,
-    /// How many.
+    /// The length of the range.
     pub count: u32,
 }
 
 impl NameServer {
-    /// Draws numbers for up to `count` files.
+    /// Preallocates numbers for up to `count` files.
     pub async fn reserve(self: &Arc<Self>, caller: &Caller, count: u32) -> Result<Drawn> {
         let count = count.clamp(1, limits::RESERVED_AT_ONCE);
         self.lock().sessions.check(caller.sid, caller.epoch, self.clock.now())?;
         let ino = Ino(self.commit_work(Work::Inos(count)).await?.number);
         let mut machines = self.lock();
-        // It may have ended meanwhile, and would be remembered for good.
+        // The session may have ended meanwhile; its numbers would then leak.
         machines.sessions.check(caller.sid, caller.epoch, self.clock.now())?;
         let fence = Fence(machines.draw(count).0);
         for n in 0..u64::from(count) {
@@ -106,12 +106,12 @@ impl NameServer {
         Ok(Drawn { ino, fence, count })
     }
 
-    /// Uses a number that was drawn for what needs no grant. Errors: `Invalid` where the superuser is
-    /// nobody, `Fenced` if it was not drawn for the session.
+    /// Consumes a preallocated number for an inode that needs no grant. Fails with `Invalid` under
+    /// root squash, or with `Fenced` if the number was not allocated to the session.
     pub(super) fn use_number(&self, caller: &Caller, (ino, fence): (Ino, Fence)) -> Result<()> {
         self.check_made_ahead()?;
-        // Drawn from an earlier start of the server: who had it is known no more. What is made with it is
-        // made only if there is none of this number.
+        // The owner of a number from a previous run is unknown. The inode is created only if the
+        // number is unused.
         let given = self.was_given_before(GrantId(fence.0), fence) && ino < self.first_ino;
         if given || self.lock().reserved.take(caller.sid, ino, fence) {
             return Ok(());
@@ -123,13 +123,13 @@ impl NameServer {
         if !self.settings.root_squash {
             return Ok(());
         }
-        let text = "nothing is made ahead where the superuser is nobody";
+        let text = "deferred creation is not supported with root squash";
         Err(FsError::new(Code::Invalid, text))
     }
 
-    /// Makes a file that its client has made before, with the write grant that the client gave it.
+    /// Creates a file that the client already created locally, with its preallocated write grant.
     ///
-    /// Errors: those of [`NameServer::make_received`]; `Invalid` where the superuser is nobody.
+    /// Fails as [`NameServer::make_received`], or with `Invalid` under root squash.
     pub async fn make_file(
         self: &Arc<Self>,
         caller: &Caller,
@@ -141,10 +141,10 @@ impl NameServer {
         self.make_received(caller, guard, make, left_over).await
     }
 
-    /// The same for a file that nobody has made before, such as one that a program without a mount sends.
+    /// Creates a file with a preallocated number, such as an upload through the path API.
     ///
-    /// Errors: those of creating and of committing; `Fenced` if the number was not drawn for the
-    /// session, or its grant is gone.
+    /// Fails as a create or a commit does, or with `Fenced` if the number was not allocated to the
+    /// session or its grant is gone.
     pub async fn make_received(
         self: &Arc<Self>,
         caller: &Caller,
@@ -154,13 +154,13 @@ impl NameServer {
     ) -> Result<Applied> {
         let drawn = match self.grant_to_maker(caller, guard, left_over.then_some(make.dir)) {
             Ok(drawn) => drawn,
-            // A call that is repeated has used the number, and may have given the grant back.
+            // A retransmitted call has already used the number, and may have released the grant.
             Err(error) => return self.answered(caller)?.ok_or(error),
         };
         let mutation = Mutation { guards: vec![guard], ..Mutation::new(make) };
         let made = self.mutate(caller.clone(), mutation).await;
         if drawn && made.is_err() {
-            // Nothing has the number: its client may try again.
+            // The inode number is still unused, so the client may retry with it.
             let mut machines = self.lock();
             let Guard { ino, grant: id, fence } = guard;
             let release = grant::Event::Release { session: caller.sid, ino, id, fence };
@@ -170,8 +170,8 @@ impl NameServer {
         made
     }
 
-    /// The grant of a new file: the one that was drawn for it (true), or that its maker has already.
-    /// `left_in`: an earlier daemon made it in this directory.
+    /// Ensures that the creator has the new file's grant; true if the preallocated one was
+    /// activated. `left_in` is the directory in which a previous daemon created the file.
     fn grant_to_maker(&self, caller: &Caller, guard: Guard, left_in: Option<Ino>) -> Result<bool> {
         if guard.ino < self.first_ino && !self.could_hold(caller, guard.ino, true)? {
             return Err(not_drawn(caller.sid, guard.ino));
@@ -186,8 +186,8 @@ impl NameServer {
             let text = format!("session {} has too many grants", caller.sid);
             return Err(FsError::new(Code::NoLocks, text));
         }
-        // Drawn from an earlier start of the server: who had it is known no more. The file is made only if
-        // there is none of this number.
+        // The owner of a number from a previous run is unknown. The file is created only if the
+        // number is unused.
         let given = self.was_given_before(guard.grant, guard.fence) && guard.ino < self.first_ino;
         let left = |dir| given && machines.reserved.was_left(caller.sid, dir);
         if left_in.is_some_and(left) || machines.reserved.take(caller.sid, guard.ino, guard.fence) {
@@ -210,7 +210,7 @@ impl NameServer {
 }
 
 fn not_drawn(sid: SessionId, ino: Ino) -> FsError {
-    FsError::new(Code::Fenced, format!("inode {ino} was not drawn for session {sid}"))
+    FsError::new(Code::Fenced, format!("inode {ino} was not allocated to session {sid}"))
 }
 
 #[cfg(test)]

@@ -1,29 +1,29 @@
-//! How long calls were alone at work, because what they share is behind a lock: a second has no more than one of these,
-//! however many threads and processors there are.
+//! Measures the time spent in serialized sections. Each can use at most one second per second,
+//! regardless of the number of threads and processors.
 
 use super::NameServer;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Time that adds up.
+/// An accumulated duration.
 #[derive(Debug, Default)]
 pub struct Spent(AtomicU64);
 
 impl Spent {
-    /// So much more.
+    /// Adds to the total.
     pub fn add(&self, time: Duration) {
         self.0.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
     }
 
-    /// All of it.
+    /// The total so far.
     pub fn total(&self) -> Duration {
         Duration::from_nanos(self.0.load(Ordering::Relaxed))
     }
 }
 
 impl NameServer {
-    /// What was done one call at a time, and how long that took since the start: the rules for leases, promises and
-    /// locks; and commits, with the disk that they wait for.
+    /// The total time since the start in each serialized section: the state machines for leases,
+    /// promises and locks; and commits, including their disk waits.
     pub fn serial(&self) -> [(&'static str, Duration); 2] {
         [("rules", self.ruled.total()), ("commits", self.committer.spent())]
     }

@@ -12,14 +12,14 @@ use dfs_proto::v1::{self, from_client, from_server, lost};
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 
-/// Whether a client may go to file stores itself. The objects of others go through this server.
+/// Whether a client may access the file stores directly. Otherwise this server relays the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoresFor {
-    /// Everybody may.
+    /// All clients may.
     All,
-    /// He may, with capabilities.
+    /// The client may, with capabilities.
     Guarded,
-    /// He may not.
+    /// The client may not.
     Nobody,
 }
 
@@ -38,23 +38,23 @@ pub(super) fn lost_to(item: LostItem) -> v1::Lost {
 
 fn identity(bytes: &[u8], what: &str) -> Result<[u8; 16]> {
     bytes.try_into().map_err(|_| {
-        FsError::new(Code::Invalid, format!("{what} of {} bytes instead of 16", bytes.len()))
+        FsError::new(Code::Invalid, format!("{what} has {} bytes instead of 16", bytes.len()))
     })
 }
 
 impl NameServer {
-    /// What a client says of itself; empty: it is gone.
+    /// The client's description of itself; empty if the session is gone.
     pub fn description(&self, sid: SessionId) -> String {
         self.lock().sessions.description(sid).unwrap_or_default().to_owned()
     }
 
-    /// Opens or resumes a session; answered after its opening is journaled.
+    /// Opens or resumes a session. Returns after the opening is journaled.
     pub async fn establish(&self, req: v1::EstablishReq) -> Result<v1::EstablishRep> {
         let protocol = negotiate::protocol(req.min_protocol, req.max_protocol)?;
         negotiate::demand(&req.required, negotiate::FEATURES)?;
         let (uuid, verifier) = (identity(&req.uuid, "uuid")?, identity(&req.verifier, "verifier")?);
         let description: String = req.description.chars().take(limits::DESCRIPTION_MAX).collect();
-        tracing::info!(client = %description, protocol, "client asks for a session");
+        tracing::info!(client = %description, protocol, "client requests a session");
         let uuid = self.client_id(uuid, verifier).await;
         let event = Event::Establish { uuid, verifier, description };
         let answer = self.lock().session(self.clock.now(), event);
@@ -83,13 +83,13 @@ impl NameServer {
                 })
             }
             Some(Effect::Refused(error)) => Err(error),
-            _ => Err(FsError::new(Code::Io, "the session table did not answer")),
+            _ => Err(FsError::new(Code::Io, "the session table returned no result")),
         }
     }
 
-    /// Binds a control stream to a session and numbers it. The queue begins with `Attached`, then come the pushes
-    /// and recalls that are still unanswered.
-    /// `squashed`: the superuser of this client is nobody.
+    /// Attaches a control stream to a session, and returns its number and queue. The queue starts
+    /// with `Attached`, followed by the unacknowledged invalidations and recalls. `squashed`: root
+    /// squash applies to this client.
     pub fn attach(
         &self,
         attach: &v1::Attach,
@@ -102,7 +102,7 @@ impl NameServer {
         let (lost, reclaim) = match machines.session(now, Event::Attach { sid, epoch }) {
             Some(Effect::Attached { lost, reclaim, .. }) => (lost, reclaim),
             Some(Effect::Refused(error)) => return Err(error),
-            _ => return Err(FsError::new(Code::Io, "the session table did not answer")),
+            _ => return Err(FsError::new(Code::Io, "the session table returned no result")),
         };
         let mut features = negotiate::common(&attach.features);
         if self.settings.followed {
@@ -137,7 +137,7 @@ impl NameServer {
         Ok((stream, queue))
     }
 
-    /// One message of a control stream. A refusal ends the stream.
+    /// Handles one message of a control stream. An error ends the stream.
     pub fn from_client(&self, sid: SessionId, epoch: Seq, kind: from_client::Kind) -> Result<()> {
         let now = self.clock.now();
         let inos = |inos: Vec<u64>| inos.into_iter().map(ino_from).collect::<Vec<_>>();
@@ -161,12 +161,12 @@ impl NameServer {
                             blocked_on: blocked_on.unwrap_or(0),
                         };
                         machines.outboxes.send(sid, from_server::Kind::RenewAck(ack));
-                        // It follows everything that the client had to say.
+                        // A renewal follows all earlier messages of the client.
                         machines.heard(now);
                         Ok(())
                     }
                     Some(Effect::Refused(error)) => Err(error),
-                    _ => Err(FsError::new(Code::Io, "the session table did not answer")),
+                    _ => Err(FsError::new(Code::Io, "the session table returned no result")),
                 };
             }
             from_client::Kind::Progress(progress) => {
@@ -199,13 +199,13 @@ impl NameServer {
         Ok(())
     }
 
-    /// A stream broke or was refused: it ends, the session lives on.
+    /// Removes a broken or rejected stream. The session continues.
     pub fn detached(&self, sid: SessionId, stream: u64) {
         tracing::debug!(session = %sid, stream, "control stream ended");
         self.lock().outboxes.close_stream(sid, stream);
     }
 
-    /// Ends a session; answered after its end is journaled.
+    /// Closes a session. Returns after the closing is journaled.
     pub async fn close(&self, caller: &Caller) -> Result<()> {
         {
             let mut machines = self.lock();
@@ -214,7 +214,7 @@ impl NameServer {
                 .sessions()
                 .any(|s| s.sid == caller.sid && s.epoch == caller.epoch);
             if !known {
-                let text = format!("session {} is over", caller.sid);
+                let text = format!("session {} has ended", caller.sid);
                 return Err(FsError::new(Code::SessionExpired, text));
             }
             machines.session(self.clock.now(), Event::Close { sid: caller.sid });

@@ -1,8 +1,8 @@
-//! Standing locks against leases: who locks a file waits until nobody writes it, and who wants to write it until
-//! nobody else has locked it.
+//! The interaction of persistent locks and leases: a locker waits for the file's writers, and a
+//! writer waits for other owners' locks.
 //!
-//! The locks themselves are rows (`op::Stand`). In memory there is a pool of turns that the numbers of files are
-//! spread over, of one size whatever is locked.
+//! The locks themselves are metadata rows. Memory holds only a fixed pool of slots, selected by
+//! inode number, that serialize requests and wake waiters.
 
 use super::guests::Guest;
 use super::leases::Wish;
@@ -23,25 +23,25 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout_at};
 
-/// Who has a file open no more gives it back within this time, which everybody waits.
+/// Minimum wait for the lease. A client that has closed the file releases it within this time.
 const IDLE_BACK: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// A fixed pool of slots that serialize persistent lock requests by inode number.
 pub(super) struct Pool {
     turns: Box<[Turn]>,
-    /// A lock was taken at some time: else nobody looks for any.
+    /// Whether any lock was ever taken. If not, lock checks are skipped.
     ever: AtomicBool,
 }
 
 #[derive(Default)]
 struct Turn {
     call: Mutex<()>,
-    /// A lock was given back.
+    /// Notified when a lock is released.
     freed: Notify,
 }
 
 impl Pool {
-    /// For so many calls at once.
+    /// A pool for `size` concurrent requests.
     pub fn new(size: usize, store: &dyn MetaStore) -> Result<Pool> {
         let turns = (0..size.max(1)).map(|_| Turn::default()).collect();
         Ok(Pool { turns, ever: AtomicBool::new(store.number(EVER_STOOD)?.is_some()) })
@@ -53,8 +53,8 @@ impl Pool {
 }
 
 impl NameServer {
-    /// Locks a file for this owner, once more if he has it already, as soon as nobody else has it in his way and, for
-    /// at most `wait`, nobody writes it. Errors: `WouldBlock` names who has it.
+    /// Takes a persistent lock, reentrantly for the same owner. Waits at most `wait` for writers
+    /// and conflicting holders. A `WouldBlock` error names the holder.
     pub async fn stand(
         self: &Arc<Self>,
         guest: &Guest,
@@ -64,7 +64,7 @@ impl NameServer {
     ) -> Result<()> {
         let until = Instant::now() + wait.min(LEASE_WAIT_MAX);
         let owner = self.owner(&guest.caller());
-        // Before the first one is there.
+        // Must be set before the first lock exists.
         self.standing.ever.store(true, Ordering::SeqCst);
         loop {
             let mut freed = pin!(self.standing.of(ino).freed.notified());
@@ -97,10 +97,10 @@ impl NameServer {
             min_hold: Duration::ZERO,
             append: false,
             passing: false,
-            // The operation itself checks what the caller may do.
+            // The operation checks the caller's permissions itself.
             opened: true,
         };
-        // Whoever writes the file has saved it then, and who comes next sees the lock.
+        // With the lease held, earlier writers have committed and later ones will see the lock.
         let lease =
             guest.ask(|caller| async move { self.acquire_beside_locks(&caller, wish).await });
         let lease = lease.await?;
@@ -114,7 +114,7 @@ impl NameServer {
         done.map(drop)
     }
 
-    /// Gives a lock back. Errors: `Fenced` if this owner has none.
+    /// Releases a lock. Fails with `Fenced` if this owner has none.
     pub async fn unstand(self: &Arc<Self>, guest: &Guest, ino: Ino) -> Result<()> {
         let stand = Stand { ino, owner: self.owner(&guest.caller()), write: None };
         let (mutation, turn) = (Mutation::new(stand), self.standing.of(ino));
@@ -124,13 +124,13 @@ impl NameServer {
         Ok(())
     }
 
-    /// Who has locked a file. Errors: `Stale`.
+    /// The holders of a file's lock. Fails with `Stale`.
     pub fn standing(&self, caller: &Caller, ino: Ino) -> Result<Holders> {
         self.reaches(caller, ino)?;
         op::holders(&*self.store, ino)
     }
 
-    /// `WouldBlock`, and who, if somebody else has locked a file.
+    /// Fails with `WouldBlock`, naming the holder, if another owner has locked the file.
     pub(super) fn not_locked_by_others(&self, caller: &Caller, ino: Ino) -> Result<()> {
         if !self.standing.ever.load(Ordering::SeqCst) {
             return Ok(());
@@ -139,7 +139,7 @@ impl NameServer {
         holders.against(&self.owner(caller)).map_or(Ok(()), |other| Err(op::in_the_way(ino, other)))
     }
 
-    /// Waits until nobody else has locked a file. `Busy` if that takes too long.
+    /// Waits until no other owner has locked the file. Fails with `Busy` on timeout.
     pub(super) async fn until_unlocked(
         &self,
         caller: &Caller,

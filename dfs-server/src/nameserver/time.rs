@@ -1,19 +1,19 @@
-//! Letting time pass for the machines: often while they work, else when something is due.
+//! The timer task of the state machines. It ticks while they are active, else at the next deadline.
 
 use super::NameServer;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often time passes for machines at work: all their deadlines are longer by far.
+/// The tick interval while the machines are active; far shorter than any of their deadlines.
 const TICK: Duration = Duration::from_millis(20);
-/// Longest rest: the machine may have been asleep, which the clock of timers does not count.
+/// Maximum sleep, because the timer clock does not advance while the host is suspended.
 const REST_MAX: Duration = Duration::from_secs(10);
 /// The interval between checks whether removed files can be freed, while there are any.
 const ORPHAN_CHECK: Duration = Duration::from_secs(1);
 
 impl NameServer {
-    /// Lets time pass until the server is dropped.
+    /// Runs the timers until the server is dropped.
     pub async fn keep_time(self: Arc<Self>) {
         let (me, rest) = (Arc::downgrade(&self), self.rest.clone());
         drop(self);
@@ -34,7 +34,7 @@ impl NameServer {
         }
     }
 
-    /// Does what is due; how long nothing else will be, unless the machines work.
+    /// Fires the expired timers. Returns the time until the next, assuming no new activity.
     fn pass_time(&self) -> Duration {
         self.tick();
         let now = self.clock.now();

@@ -1,4 +1,4 @@
-//! What each client does: calls, and the bytes that it sends and is sent.
+//! Per-client statistics: calls, and bytes read and written.
 
 use dfs_core::SessionId;
 use dfs_proto::v1::{ClientTraffic, SessionInfo};
@@ -7,10 +7,10 @@ use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// Clients that are counted; when there are more, counting begins anew.
+/// Maximum number of tracked clients. Beyond that, all counters are reset.
 const CLIENTS_MAX: usize = 4096;
 
-/// What one client did.
+/// The counters of one client.
 #[derive(Debug, Default)]
 pub struct Counts {
     calls: AtomicU64,
@@ -19,17 +19,17 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// It has called.
+    /// Counts a call.
     pub fn call(&self) {
         self.calls.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// It was sent bytes of a file.
+    /// Counts file data sent to the client.
     pub fn read(&self, bytes: u64) {
         self.read.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// It has sent bytes of a file.
+    /// Counts file data received from the client.
     pub fn written(&self, bytes: u64) {
         self.written.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -55,17 +55,17 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Those of a mount.
+    /// The counters of a mount.
     pub fn session(&self, sid: SessionId) -> Arc<Counts> {
         counts_of(&self.sessions, &sid)
     }
 
-    /// Those of a program without a mount, by what it says of itself.
+    /// The counters of a path API client, by its description.
     pub fn program(&self, client: &str) -> Arc<Counts> {
         counts_of(&self.programs, &client.to_owned())
     }
 
-    /// All counts. Sessions that are over are forgotten.
+    /// All counters. Those of closed sessions are discarded.
     pub fn all(&self, sessions: &[SessionInfo]) -> Vec<ClientTraffic> {
         let client = |sid: &SessionId| sessions.iter().find(|session| session.sid == sid.0);
         let mut mounts = self.sessions.write().unwrap_or_else(PoisonError::into_inner);

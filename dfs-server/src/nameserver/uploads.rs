@@ -1,5 +1,5 @@
-//! Objects that no stripe names (yet, or any more) and that must not be collected: those of live
-//! uploads and those of pinned old versions (PROTOCOL 4.3, 6.8).
+//! Protects unreferenced objects from garbage collection: those of active uploads, pinned old
+//! versions and snapshots (PROTOCOL 4.3, 6.8).
 
 use dfs_core::collect::Usage;
 use dfs_core::extent::ObjectName;
@@ -8,32 +8,32 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Who writes a file for longer begins anew.
+/// Maximum duration of a direct upload. A slower client must start over.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(24 * 3600);
 
 /// Most stored objects that are tracked until their uploads end; the audit finds the others.
 const STORED_MAX: usize = 1_000_000;
 
-/// What is protected.
+/// The objects that are protected from garbage collection.
 pub struct Uploads {
-    /// Version numbers of uploads, who writes them, and under which grant. A reclaimed upload of
-    /// a restricted client is valid only for the file that was checked.
+    /// The session and grant of each upload, by version number. A reclaimed upload of a restricted
+    /// client is valid only for the file that was checked.
     live: BTreeMap<(u64, Option<Ino>), (SessionId, Option<Fence>)>,
-    /// One above the highest number given to an upload in this life of the server.
+    /// One above the highest number given to an upload since this server started.
     next: u64,
     /// Version numbers from this one up to `next` were given out by this name server.
     first_own: u64,
-    /// Objects of uploads that the collector has not looked at yet.
+    /// Uploaded objects that the collector has not examined yet.
     stored: BTreeSet<ObjectName>,
     /// Whether an upload of one of them may have ended.
     has_ended: bool,
-    /// Objects of old versions that somebody still reads.
+    /// Objects of old versions that clients still read.
     pinned: HashMap<(Ino, u64), BTreeSet<ObjectName>>,
     /// Objects that the server itself reads, by the number of the reader.
     held: HashMap<u64, BTreeSet<ObjectName>>,
-    /// Numbers of files that programs are writing at the file stores, and since when.
+    /// The versions that path API clients are uploading to the file stores, with the start time.
     written: BTreeMap<u64, BootTime>,
-    /// Who reads everything as of one moment, and the first number born later.
+    /// For each snapshot reader, the first version number allocated after its snapshot.
     moments: HashMap<u64, u64>,
 }
 
@@ -49,7 +49,7 @@ impl Uploads {
         self.next = if self.next == u64::MAX { ver + 1 } else { self.next.max(ver + 1) };
     }
 
-    /// A session restates an upload of before the restart. That of another session stays its own.
+    /// Reclaims an upload from before the restart, unless another session has already done so.
     pub fn reclaim(&mut self, ver: u64, file: Option<Ino>, sid: SessionId) {
         if !self.live.contains_key(&(ver, file)) {
             self.insert((ver, file), sid, None);
@@ -66,7 +66,7 @@ impl Uploads {
         self.pinned.values().map(BTreeSet::len).sum()
     }
 
-    /// A commit of this session has named the objects of its upload.
+    /// Ends an upload that this session has committed.
     pub fn committed(&mut self, ver: u64, sid: SessionId) {
         self.live.extract_if(all_of(ver), |_, (owner, _)| *owner == sid).for_each(drop);
         self.has_ended = true;
@@ -78,7 +78,7 @@ impl Uploads {
         is_own(None) || is_own(Some(name.ino))
     }
 
-    /// A session is over: nobody will commit its uploads.
+    /// Ends all uploads of a closed session.
     pub fn forget(&mut self, sid: SessionId) {
         self.live.retain(|_, (owner, _)| *owner != sid);
         self.has_ended = true;
@@ -136,30 +136,30 @@ impl Uploads {
         self.pinned.entry((ino, ver)).or_default().extend(objects);
     }
 
-    /// Nobody reads that version any more.
+    /// Releases a pinned version.
     pub fn unpinned(&mut self, ino: Ino, ver: u64) {
         self.pinned.remove(&(ino, ver));
     }
 
-    /// Keeps all objects that are there for a reader, until it lets them go. Called again when the moment is
-    /// over, it keeps those of that moment.
+    /// Holds all objects for a snapshot reader. A second call, after the metadata was read, narrows
+    /// the hold to the objects that exist by then.
     pub fn hold_all(&mut self, reader: u64) {
         let first = !self.moments.contains_key(&reader);
         self.moments.insert(reader, if first { u64::MAX } else { self.next });
     }
 
-    /// A program is going to write a file under this number.
+    /// Records that a path API client will upload a file under this version.
     pub fn expect(&mut self, born: u64, now: BootTime) {
         self.written.retain(|_, since| now.since(*since) < WRITTEN_WITHIN);
         self.written.insert(born, now);
     }
 
-    /// The file is there.
+    /// Records that the expected file has been committed.
     pub fn arrived(&mut self, born: u64) {
         self.written.remove(&born);
     }
 
-    /// Whether somebody still reads this object of an old version, or writes the file that it is of.
+    /// Whether a reader or a direct upload still holds this object.
     pub fn is_pinned(&self, name: ObjectName) -> bool {
         if self.written.contains_key(&name.born) {
             return true;
@@ -171,12 +171,12 @@ impl Uploads {
         kept.any(|objects| objects.contains(&name))
     }
 
-    /// Keeps objects for a reader, until it lets them go.
+    /// Holds objects for a reader until it releases them.
     pub fn hold(&mut self, reader: u64, objects: Vec<ObjectName>) {
         self.held.insert(reader, objects.into_iter().collect());
     }
 
-    /// A reader has them, or does not want them any more.
+    /// Releases everything that a reader holds.
     pub fn let_go(&mut self, reader: u64) {
         self.held.remove(&reader);
         self.moments.remove(&reader);
@@ -235,12 +235,12 @@ mod tests {
     }
 
     #[test]
-    fn objects_of_a_moment_are_kept_until_its_reader_lets_go() {
+    fn snapshot_holds_objects_until_it_is_released() {
         let mut uploads = Uploads::default();
         let born = |born| ObjectName { ino: Ino(5), born, n: 0 };
         uploads.begin(7, A, None);
         uploads.hold_all(1);
-        assert!(uploads.is_pinned(born(7)) && uploads.is_pinned(born(8)), "it goes on");
+        assert!(uploads.is_pinned(born(7)) && uploads.is_pinned(born(8)), "the snapshot is being read");
         uploads.begin(8, A, None);
         uploads.hold_all(1);
         assert!(uploads.is_pinned(born(8)) && !uploads.is_pinned(born(9)));

@@ -1,4 +1,4 @@
-//! Making, moving and removing names.
+//! Creating, renaming and removing entries.
 
 use super::{Paths, Place, User};
 use crate::nameserver::guests::Guest;
@@ -8,12 +8,12 @@ use dfs_core::attr::{Attr, Kind, NewMode, SetAttr};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// Entries looked at before they are removed.
+/// Entries listed per page during a recursive removal.
 const AT_ONCE: usize = 100;
 
 impl Paths {
-    /// Makes a directory; with `parents` those above it too, and one that is there is no error. Errors:
-    /// `Exists`, `NotFound`, `NotDirectory`, `AccessDenied`.
+    /// Creates a directory. With `parents`, also creates its ancestors and accepts an existing
+    /// directory. Errors: `Exists`, `NotFound`, `NotDirectory`, `AccessDenied`.
     pub async fn make_dir(
         &self,
         user: &User,
@@ -30,7 +30,7 @@ impl Paths {
             return Ok(at);
         }
         if matches!(place, Place::Path(path) if path.is_empty()) {
-            return Err(FsError::new(Code::Exists, "the root directory is always there"));
+            return Err(FsError::new(Code::Exists, "the root directory already exists"));
         }
         let (dir, name, _) = self.entry(&guest, place).await?;
         self.make_one(&guest, dir.ino, &name, mode).await
@@ -45,7 +45,7 @@ impl Paths {
         let found = match look().await? {
             Some(found) => found,
             None => match self.make_one(guest, dir, name, mode).await {
-                // Somebody else was quicker.
+                // Another client created it first.
                 Err(error) if error.code == Code::Exists => look().await?.ok_or(error)?,
                 made => made?,
             },
@@ -53,7 +53,7 @@ impl Paths {
         if found.kind == Kind::Directory {
             return Ok(found);
         }
-        Err(FsError::new(Code::NotDirectory, format!("'{name}' is there and no directory")))
+        Err(FsError::new(Code::NotDirectory, format!("'{name}' is not a directory")))
     }
 
     async fn make_one(&self, guest: &Guest, dir: Ino, name: &Name, mode: u32) -> Result<Attr> {
@@ -62,7 +62,7 @@ impl Paths {
         self.change(guest, Mutation::new(mkdir)).await
     }
 
-    /// Makes a symbolic link. Errors: `Exists`, `NotFound`, `AccessDenied`, `NameTooLong`.
+    /// Creates a symbolic link. Errors: `Exists`, `NotFound`, `AccessDenied`, `NameTooLong`.
     pub async fn make_link(&self, user: &User, place: &Place, target: Vec<u8>) -> Result<Attr> {
         let guest = self.guest(user)?;
         let (dir, name, _) = self.entry(&guest, place).await?;
@@ -70,7 +70,7 @@ impl Paths {
         self.change(&guest, Mutation::new(symlink)).await
     }
 
-    /// Gives a file one more path. Errors: those of link(2).
+    /// Creates a hard link. Errors: those of link(2).
     pub async fn link(&self, user: &User, file: &Place, place: &Place) -> Result<Attr> {
         let guest = self.guest(user)?;
         let ino = self.find(&guest, file).await?.ino;
@@ -100,8 +100,7 @@ impl Paths {
         self.change(&guest, Mutation::new(set)).await
     }
 
-    /// Gives something another path, in place of what has it, unless `noreplace`. Errors: those of
-    /// rename(2).
+    /// Renames, replacing an existing target unless `noreplace`. Errors: those of rename(2).
     pub async fn rename(
         &self,
         user: &User,
@@ -125,13 +124,13 @@ impl Paths {
         self.change(&guest, Mutation::new(rename)).await
     }
 
-    /// Removes a file when nobody writes it, or an empty directory, or with `recursive` any directory
-    /// with all that is in it. Answers how many names went. Errors: `NotFound`, `NotEmpty`,
-    /// `AccessDenied`, `Busy` if somebody goes on writing.
+    /// Removes a file (after waiting for its writers), an empty directory, or with `recursive` a
+    /// whole tree. Returns the number of entries removed. Errors: `NotFound`, `NotEmpty`,
+    /// `AccessDenied`, `Busy` if a writer keeps the lease.
     pub async fn remove(&self, user: &User, place: &Place, recursive: bool) -> Result<u64> {
         let guest = self.guest(user)?;
         let (dir, name, found) = self.entry(&guest, place).await?;
-        let missing = || FsError::new(Code::NotFound, "there is nothing of that name");
+        let missing = || FsError::new(Code::NotFound, "the path does not exist");
         let mut way = vec![(dir.ino, name, found.ok_or_else(missing)?)];
         let mut removed = 0;
         while let Some((dir, name, attr)) = way.last() {
@@ -145,9 +144,9 @@ impl Paths {
                 }
             }
             match self.remove_one(&guest, dir, name, &attr).await {
-                // Somebody made something in it meanwhile.
+                // Another client created an entry in it meanwhile.
                 Err(error) if error.code == Code::NotEmpty && recursive => continue,
-                // Somebody else was quicker, with what is inside.
+                // Another client removed this descendant first.
                 Err(error) if error.code == Code::NotFound && way.len() > 1 => {}
                 done => {
                     done?;
@@ -159,7 +158,7 @@ impl Paths {
         Ok(removed)
     }
 
-    /// Removes what is no directory; answers how many, and a directory that is left, if any.
+    /// Removes non-directories up to the first subdirectory. Returns their count and that entry.
     async fn remove_files(&self, guest: &Guest, dir: Ino) -> Result<(u64, Option<Found>)> {
         let (mut removed, mut cookie) = (0, 0);
         loop {
@@ -199,7 +198,7 @@ impl Paths {
         self.unlink(guest, attr, unlink).await
     }
 
-    /// Carries out the removal of what is no directory: of a file when nobody writes it.
+    /// Removes a non-directory. For a regular file, first waits for its writers.
     pub(super) async fn unlink(&self, guest: &Guest, attr: &Attr, unlink: Mutation) -> Result<()> {
         if attr.kind != Kind::File {
             return self.change(guest, unlink).await.map(drop);
@@ -210,13 +209,13 @@ impl Paths {
         removed.await.map(drop)
     }
 
-    /// Carries out a change; answers what it was about.
+    /// Executes a change and returns the attributes of its inode.
     pub(super) async fn change(&self, guest: &Guest, mutation: Mutation) -> Result<Attr> {
         let applied = guest.ask(|caller| self.server.mutate(caller, mutation.clone())).await?;
-        let nothing = || FsError::new(Code::Io, "a change of nothing");
+        let nothing = || FsError::new(Code::Io, "the change returned no attributes");
         applied.outcome.object.ok_or_else(nothing)
     }
 }
 
-/// An entry of a directory, which comes first.
+/// A directory entry: its parent, name and attributes.
 type Found = (Ino, Name, Attr);

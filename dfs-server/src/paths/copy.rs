@@ -1,4 +1,4 @@
-//! Copies that share what is stored.
+//! Server-side copies, which share the stored data.
 
 use super::{Paths, Place, User};
 use crate::nameserver::guests::Guest;
@@ -7,13 +7,13 @@ use crate::nameserver::op::{CopyFile, CopyTo, Symlink};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Code, FsError, Result};
 
-/// Times that somebody else may make or remove the target meanwhile.
+/// Maximum attempts while another client concurrently creates or removes the target.
 const TRIES: usize = 8;
 
 impl Paths {
-    /// Copies a file or a symbolic link, in place of a file that has the name unless `noreplace`. Errors:
-    /// `NotFound`, `AccessDenied`, `Exists`, `IsDirectory`, `NotSupported` for other things, `Busy` if somebody
-    /// goes on writing the target.
+    /// Copies a file or a symbolic link, overwriting an existing file unless `noreplace`. Errors:
+    /// `NotFound`, `AccessDenied`, `Exists`, `IsDirectory`, `NotSupported` for other kinds, `Busy`
+    /// if a writer keeps the target's lease.
     pub async fn copy(
         &self,
         user: &User,
@@ -33,7 +33,7 @@ impl Paths {
                 copied => return copied,
             }
         }
-        Err(FsError::new(Code::Busy, "the target is made and removed all the time"))
+        Err(FsError::new(Code::Busy, "the target keeps being created and removed"))
     }
 
     async fn try_copy(
@@ -55,20 +55,20 @@ impl Paths {
                 let link = Symlink { dir: dir.ino, name, target: source.link_target };
                 self.change(guest, Mutation::new(link)).await
             }
-            (Kind::Directory, _) => refuse(Code::IsDirectory, "a directory is no file to copy"),
+            (Kind::Directory, _) => refuse(Code::IsDirectory, "the source is a directory"),
             (Kind::File, Some(found)) if found.kind == Kind::File && !noreplace => {
                 let ino = found.ino;
                 let copy = Mutation::new(CopyFile { src: source.ino, to: CopyTo::Old(ino) });
                 let copied = guest
                     .ask(|caller| self.server.mutate_under_lease(caller, ino, copy.clone()))
                     .await?;
-                let nothing = || FsError::new(Code::Io, "a change of nothing");
+                let nothing = || FsError::new(Code::Io, "the change returned no attributes");
                 copied.outcome.object.ok_or_else(nothing)
             }
             (_, Some(found)) if found.kind == Kind::Directory => {
-                refuse(Code::IsDirectory, "a directory has the name")
+                refuse(Code::IsDirectory, "the target is a directory")
             }
-            (_, Some(_)) => refuse(Code::Exists, "something has the name"),
+            (_, Some(_)) => refuse(Code::Exists, "the target already exists"),
             _ => refuse(Code::NotSupported, "only files and symbolic links are copied"),
         }
     }

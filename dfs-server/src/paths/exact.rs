@@ -1,4 +1,4 @@
-//! For programs that keep a copy of a tree: removals of what they know, and the attributes that users make.
+//! Operations for clients that synchronize a tree: conditional removal, and `user.*` attributes.
 
 use super::{Paths, Place, Precondition, User, not_found};
 use crate::nameserver::mutation::Mutation;
@@ -9,7 +9,7 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::identity::Identity;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// What the caller has seen under a name. `None`: whatever it is.
+/// The expected state of an entry. A field that is `None` matches anything.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Seen {
     /// The inode.
@@ -21,17 +21,17 @@ pub struct Seen {
 /// Names, each with its namespace, and values.
 pub type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The namespace that belongs to users.
+/// The prefix of user extended attributes.
 const USER: &[u8] = b"user.";
 
 impl Paths {
-    /// Removes a file when nobody writes it, a link, or an empty directory, if it is still what was seen.
-    /// Errors: `StaleVersion` if not, and those of [`Paths::remove`].
+    /// Removes a file (after waiting for its writers), a link or an empty directory, if it still
+    /// matches `seen`. Errors: `StaleVersion` if not, and those of [`Paths::remove`].
     pub async fn remove_seen(&self, user: &User, place: &Place, seen: Seen) -> Result<()> {
         let guest = self.guest(user)?;
         let (dir, name, found) = self.entry(&guest, place).await?;
         let dir = dir.ino;
-        let missing = || FsError::new(Code::NotFound, "there is nothing of that name");
+        let missing = || FsError::new(Code::NotFound, "the path does not exist");
         let found = found.ok_or_else(missing)?;
         let Seen { ino, version } = seen;
         if found.kind == Kind::Directory {
@@ -97,8 +97,8 @@ impl Paths {
         Ok(all.into_iter().filter(|(name, _)| name.starts_with(USER)).collect())
     }
 
-    /// Gives a file or a directory these attributes `user.*` and no others, one after the other. Errors:
-    /// `Invalid` for another name, and those of setxattr(2).
+    /// Replaces all `user.*` attributes of a file or directory, one at a time. Errors: `Invalid`
+    /// for another namespace, and those of setxattr(2).
     pub async fn set_user_xattrs(
         &self,
         user: &User,
@@ -106,13 +106,13 @@ impl Paths {
         wanted: Xattrs,
     ) -> Result<Attr> {
         if let Some((name, _)) = wanted.iter().find(|(name, _)| !name.starts_with(USER)) {
-            let text = format!("{} is not an attribute of users", name.escape_ascii());
+            let text = format!("{} is not a user.* attribute", name.escape_ascii());
             return Err(FsError::new(Code::Invalid, text));
         }
         let guest = self.guest(user)?;
         let mut attr = self.find(&guest, place).await?;
         let (ino, old) = (attr.ino, self.xattrs_of(&guest, attr.ino).await?);
-        // What goes makes room for what comes.
+        // Remove first, to free space for the new attributes.
         for (name, _) in &old {
             if !wanted.iter().any(|(other, _)| other == name) {
                 let remove = op::RemoveXattr { ino, name: name.clone() };

@@ -1,4 +1,4 @@
-//! Reading a file as it was at one moment.
+//! Reads one consistent version of a file.
 
 use super::{Paths, Piece, Place, User};
 use crate::nameserver::content::{HeldObjects, Wanted};
@@ -12,29 +12,29 @@ use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use tokio::sync::mpsc;
 
-/// Pieces that may wait for the network.
+/// Maximum number of pieces queued for the network.
 const QUEUE: usize = 4;
 
 /// A file that is being read.
 pub struct Fetched {
     /// Its attributes; the size is that of the whole file.
     pub attr: Attr,
-    /// The bytes asked for, in order, or why there are no more.
+    /// The requested bytes in order, or the error that ended the read.
     pub pieces: mpsc::Receiver<Result<Piece>>,
 }
 
-/// What a part of one version consists of.
+/// The extents of a range of one version.
 struct Version {
     attr: Attr,
     range: Range,
     extents: Vec<Extent>,
-    /// Keeps its objects, though others write the file.
+    /// Protects its objects while other clients overwrite the file.
     held: HeldObjects,
 }
 
 impl Paths {
-    /// Reads the part of a file that `part` chooses. Errors: `NotFound`, `IsDirectory`, `AccessDenied`; those
-    /// of the disk come in place of a piece.
+    /// Reads the range of a file that `part` selects. Errors: `NotFound`, `IsDirectory`,
+    /// `AccessDenied`. Disk errors are delivered in place of a piece.
     pub async fn fetch(
         &self,
         user: &User,
@@ -44,7 +44,7 @@ impl Paths {
         self.fetch_under(None, user, place, part).await
     }
 
-    /// The same, which uses a lock as long as somebody reads.
+    /// Like [`fetch`](Paths::fetch), and renews `lock` for as long as the client reads.
     pub(super) async fn fetch_under(
         &self,
         lock: Option<Token>,
@@ -61,10 +61,10 @@ impl Paths {
         let version = self.version(&guest, attr, part).await?;
         let (attr, (send, pieces)) = (version.attr.clone(), mpsc::channel(QUEUE));
         let (paths, lock) = (self.clone(), lock.map(|lock| (lock, user.clone())));
-        // Ends with the file or when nobody reads any more.
+        // The task ends at the end of the file or when the receiver is dropped.
         tokio::spawn(async move {
             if let Err(error) = paths.send(&version, &send, lock).await {
-                // Who has left does not need it.
+                // The receiver may be gone.
                 let _ = send.send(Err(error)).await;
             }
             drop((version.held, guest));
@@ -72,7 +72,7 @@ impl Paths {
         Ok(Fetched { attr, pieces })
     }
 
-    /// The attributes of a file, and where its bytes from `off` on are. Errors: `NotFound`, `IsDirectory`.
+    /// The attributes of a file and its extents from `off`. Errors: `NotFound`, `IsDirectory`.
     pub async fn layout(
         &self,
         user: &User,
@@ -102,7 +102,7 @@ impl Paths {
             let held = self.server.hold_objects(objects.collect());
             let now = self.reread(guest, attr.ino).await?;
             match extents {
-                // It is still the present one, so its objects were there when they were held.
+                // The version is still current, so its objects existed when they were held.
                 Some(extents) if now.content_ver == attr.content_ver => {
                     return Ok(Version { attr, range, extents, held });
                 }
@@ -128,7 +128,7 @@ impl Paths {
             if found.attr.content_ver != attr.content_ver {
                 return Ok(None);
             }
-            let missing = || FsError::new(Code::Io, "a file without extents");
+            let missing = || FsError::new(Code::Io, "the reply has no extents");
             let content = found.content.ok_or_else(missing)?;
             extents.extend(content.extents);
             match extents.last() {
@@ -138,7 +138,7 @@ impl Paths {
         }
     }
 
-    /// Sends the part, with holes where there are no extents, as long as somebody reads.
+    /// Sends the range, with holes between the extents, until the receiver is dropped.
     async fn send(
         &self,
         version: &Version,
@@ -160,7 +160,7 @@ impl Paths {
                     return Ok(());
                 }
                 if let Some((token, user)) = &lock {
-                    // It may have ended: whoever reads hears so when he uses it.
+                    // If the lock has expired, the client finds out at its next use.
                     let _ = self.lease_of(*token, user, None);
                 }
             }
@@ -168,7 +168,7 @@ impl Paths {
         Ok(())
     }
 
-    /// Bytes of an object, at most a stripe: a reader that takes its time must not hold a thread of the disk.
+    /// Buffers part of an object (at most a stripe), so that a slow client holds no disk thread.
     pub(super) async fn part_of_object(
         &self,
         name: ObjectName,

@@ -1,4 +1,4 @@
-//! Tells a program when a file changes that it has fetched.
+//! Callbacks that notify a path API client when a file that it has fetched changes.
 
 use super::{Paths, Place, User};
 use crate::nameserver::changes::Told as Changed;
@@ -11,15 +11,15 @@ use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
-/// Files that are remembered of one program; then the one that was fetched least recently is forgotten.
+/// Maximum number of files tracked per client; the least recently fetched is evicted.
 const FILES: NonZeroUsize = NonZeroUsize::new(10_000).expect("not 0");
-/// Messages that may wait for the network.
+/// Maximum number of messages queued for the network.
 const QUEUE: usize = 4;
 
-/// A file that has changed, and what it is now, if it is still there.
+/// A changed file and its current attributes; `None` if it was removed.
 pub type Callback = (Ino, Option<Attr>);
 
-/// The files that a program has fetched, with the version that it has at least.
+/// The files that a client has fetched, each with the oldest version that it may have.
 pub struct Known(Mutex<LruCache<Ino, u64>>);
 
 impl Default for Known {
@@ -33,12 +33,12 @@ impl Known {
         self.0.lock().expect("no panic under this lock")
     }
 
-    /// The program is about to get this version, or a later one.
+    /// Records that the client is about to get this version or a later one.
     pub fn note(&self, attr: &Attr) {
         self.files().put(attr.ino, attr.content_ver);
     }
 
-    /// Whether a file that the program has fetched is another one now, or none; it will know.
+    /// Whether a fetched file has changed or was removed. Records the new state as notified.
     fn learns(&self, ino: Ino, now: Option<&Attr>) -> bool {
         let mut files = self.files();
         match (files.peek_mut(&ino), now) {
@@ -50,7 +50,7 @@ impl Known {
         }
     }
 
-    /// Those that changes were about; all of them if some changes were missed.
+    /// The fetched files that these changes affect; all of them if changes were missed.
     fn touched(&self, changed: Option<&[Changed]>) -> BTreeSet<Ino> {
         let files = self.files();
         let Some(changed) = changed else { return files.iter().map(|(ino, _)| *ino).collect() };
@@ -63,8 +63,8 @@ impl Known {
 }
 
 impl Paths {
-    /// Tells what a program has fetched and is another file now, with its attributes, or none. The first
-    /// message says what changed before; it may be empty.
+    /// Streams callbacks for fetched files that change or are removed. The first message reports
+    /// earlier changes and may be empty.
     pub fn watch_known(
         &self,
         user: &User,
@@ -73,9 +73,9 @@ impl Paths {
         let guest = self.guest(user)?;
         let (send, told) = mpsc::channel(QUEUE);
         let paths = self.clone();
-        // Ends when nobody reads any more.
+        // The task ends when the receiver is dropped.
         tokio::spawn(async move {
-            // Before anything is looked at: what changes meanwhile is looked at again.
+            // Subscribe before reading, so that concurrent changes are not missed.
             let mut changes = paths.server.changes.listen();
             let (mut files, mut begun) = (known.touched(None), false);
             loop {

@@ -1,4 +1,4 @@
-//! Listings, a page at a time: of a directory or of all below it.
+//! Paginated listings of a directory or a subtree.
 
 use super::{Paths, Place, User};
 use crate::metastore::Dentry;
@@ -11,18 +11,19 @@ use std::collections::VecDeque;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-/// What is listed.
+/// Selects the entries to list.
 pub struct Filter {
-    /// All below the directory, not only what is in it.
+    /// Whether the whole subtree is listed.
     recursive: bool,
     glob: Option<GlobMatcher>,
-    /// The pattern is held against the last name alone.
+    /// The pattern is matched against the last component only.
     names_only: bool,
 }
 
 impl Filter {
-    /// Only what matches `glob`, or everything if that is empty. `Invalid` for a broken pattern, and for one of
-    /// more than [`GLOB_MAX`] bytes: it takes time by its length, in which nobody else is answered.
+    /// Selects the entries that match `glob`, or all if it is empty. Fails with `Invalid` for a
+    /// malformed pattern, or one over [`GLOB_MAX`] bytes: matching blocks other requests for a time
+    /// proportional to its length.
     pub fn new(recursive: bool, glob: &str) -> Result<Filter> {
         if glob.len() > GLOB_MAX {
             let text = format!("a pattern of {} bytes, longer than {GLOB_MAX}", glob.len());
@@ -43,25 +44,25 @@ impl Filter {
     }
 }
 
-/// A directory on the way to where a page ends.
+/// One directory level of a listing cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     /// The directory.
     pub dir: Ino,
-    /// Its name in the one before.
+    /// Its name in its parent.
     pub name: Vec<u8>,
-    /// The last entry that was passed.
+    /// The cookie of the last entry that was visited.
     pub cookie: u64,
 }
 
-/// A stretch of a listing.
+/// A page of a listing.
 #[derive(Debug, Default)]
 pub struct Page {
-    /// Paths from the listed directory on; without attributes where the user may not search.
+    /// Paths relative to the listed directory; without attributes where the user may not search.
     pub found: Vec<(Vec<u8>, Option<Attr>)>,
     /// Directories that the user may not list.
     pub closed: Vec<Vec<u8>>,
-    /// Where to go on; empty: nowhere.
+    /// The cursor of the next page; empty at the end.
     pub next: Vec<Step>,
 }
 
@@ -82,8 +83,8 @@ impl Level {
 }
 
 impl Paths {
-    /// Lists a directory from its beginning, or from where the last page ended; at least one entry is
-    /// looked at. Errors: `NotFound`, `NotDirectory`, `AccessDenied`.
+    /// Lists a directory from the start or from a cursor, examining at least one entry. Errors:
+    /// `NotFound`, `NotDirectory`, `AccessDenied`.
     pub async fn list(
         &self,
         user: &User,
@@ -101,7 +102,7 @@ impl Paths {
             way.push(Level::new(Step { dir, name: Vec::new(), cookie: 0 }));
         }
         let (mut page, mut seen, mut bytes) = (Page::default(), 0, 0);
-        // What matches nothing costs time as well.
+        // Entries that do not match count too, because they also cost time.
         while seen < READDIR_PAGE && page.found.len() < limit && bytes < PAGE_PATH_BYTES {
             let depth = way.len();
             let Some(level) = way.last_mut() else { return Ok(page) };
@@ -109,7 +110,7 @@ impl Paths {
                 match self.more(&guest, level, limit).await {
                     Ok(()) => {}
                     Err(error) if depth > 1 => {
-                        // One that was removed has nothing in it.
+                        // A directory that was removed counts as empty.
                         if error.code == Code::AccessDenied {
                             page.closed.push(path_of(&way, None));
                         } else if !matches!(error.code, Code::Stale | Code::NotFound) {
@@ -153,7 +154,7 @@ impl Paths {
     }
 }
 
-/// The path of the directory at the end of the way, or of an entry in it.
+/// The path of the deepest directory in `way`, or of an entry in it.
 fn path_of(way: &[Level], entry: Option<&[u8]>) -> Vec<u8> {
     let names = way.iter().skip(1).map(|level| &level.step.name[..]).chain(entry);
     names.collect::<Vec<_>>().join(&b'/')
@@ -164,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pattern_without_slash_is_about_the_last_name() {
+    fn pattern_without_slash_matches_the_last_component() {
         let lets = |glob: &str, path: &str| Filter::new(true, glob).unwrap().lets(path.as_bytes());
         assert!(lets("", "a/b") && lets("*.rs", "a/b.rs") && lets("{a,b}", "x/b"));
         assert!(!lets("*.rs", "a.rs/b"));

@@ -1,4 +1,4 @@
-//! Files that a program keeps locked between its calls: a write lease whose session lives on.
+//! Timed locks: write leases that a path API client keeps between calls, in a live session.
 
 use super::{Fetched, Paths, Place, User};
 use crate::nameserver::guests::Guest;
@@ -11,7 +11,7 @@ use rand::TryRng;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// The write lease of a file, and whose it is. It is free when this is dropped.
+/// The write lease of a file and its session. Released on drop.
 pub(super) struct Lease {
     /// The session.
     pub guest: Guest,
@@ -19,20 +19,20 @@ pub(super) struct Lease {
     pub guard: Guard,
 }
 
-/// All that are kept.
+/// The table of timed locks.
 pub(super) struct Locks(Mutex<FileLocks<Arc<Lease>>>);
 
-/// A lock as its program is told of it.
+/// A timed lock as reported to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// What it is used with.
+    /// The token that identifies the lock.
     pub token: Token,
-    /// It ends when it is not used for so long.
+    /// The lock expires if it is unused for this long.
     pub term: Duration,
 }
 
 impl Locks {
-    /// None, for this start of the server.
+    /// An empty table for the leader epoch `start`.
     pub fn new(start: u16) -> Locks {
         Locks(Mutex::new(FileLocks::new(start)))
     }
@@ -43,9 +43,9 @@ impl Locks {
 }
 
 impl Paths {
-    /// Fetches a file to write it: locks it, unless `lock` does already, as soon as nobody else writes it. A
-    /// `term` of zero, or a long one, is the longest. Errors: those of [`Paths::fetch`] and of a lock;
-    /// `Busy` if somebody goes on writing.
+    /// Fetches a file for writing. Unless `lock` is given, first waits for other writers and locks
+    /// the file. A `term` of zero or above the maximum means the maximum. Errors: those of
+    /// [`Paths::fetch`] and of locking; `Busy` if a writer keeps the lease.
     pub async fn fetch_to_write(
         &self,
         user: &User,
@@ -69,7 +69,7 @@ impl Paths {
                 self.keep(user, Lease { guest, guard }, term)?
             }
         };
-        // Not the path again: another file may have it by now.
+        // Use the inode number: the path may refer to another file by now.
         let ino = self.lease_of(token, user, None)?.guard.ino;
         match self.fetch_under(Some(token), user, &Place::File(ino), part).await {
             Ok(fetched) => {
@@ -78,7 +78,7 @@ impl Paths {
             }
             Err(error) => {
                 if lock.is_none() {
-                    // Nobody knows of it. It may have ended by itself.
+                    // The client never got the token. The lock may already have expired.
                     let _ = self.unlock(user, token);
                 }
                 Err(error)
@@ -96,11 +96,11 @@ impl Paths {
         let now = self.server.clock.now();
         let token = self.locks.table().take(now, number, whose, term, Arc::new(lease))?;
         let (server, locks) = (self.server.clone(), self.locks.clone());
-        // Ends with the lock.
+        // The task ends with the lock.
         tokio::spawn(async move {
             while let Some((_, ends)) = { locks.table().term(token) } {
                 tokio::time::sleep(ends.since(server.clock.now())).await;
-                // Their leases end outside of the table's lock.
+                // Release their leases after unlocking the table.
                 let ended = locks.table().ended(server.clock.now());
                 drop(ended);
             }
@@ -108,7 +108,7 @@ impl Paths {
         Ok(token)
     }
 
-    /// What a lock of this user, and of this file if one is named, stands for. It counts as used.
+    /// Renews a lock of this user (and of `ino`, if given) and returns its lease.
     pub(super) fn lease_of(
         &self,
         token: Token,
@@ -119,11 +119,11 @@ impl Paths {
         self.locks.table().renew(now, token, user.who.uid, ino).cloned()
     }
 
-    /// Ends a lock. Errors: `Fenced` if it has ended, `NotPermitted` if it is that of another user.
+    /// Releases a lock. Errors: `Fenced` if it has expired, `NotPermitted` if another user owns it.
     pub fn unlock(&self, user: &User, token: Token) -> Result<()> {
         let now = self.server.clock.now();
         let lease = self.locks.table().give_back(now, token, user.who.uid)?;
-        // At once, though a store may still use it. It can have been taken by force.
+        // Release now, even if an upload still uses it. It may already have been revoked.
         let _ = self.server.release(&lease.guest.caller(), lease.guard);
         Ok(())
     }

@@ -1,4 +1,9 @@
-//! What programs without a mount do with files. Every protocol that offers this ends here.
+//! The path API: file operations for clients without a mount, shared by every protocol that offers
+//! them.
+//!
+//! Each call opens an ephemeral session, resolves its paths, and runs ordinary name server
+//! operations, so it obeys the same permissions, leases and invalidations as a mount. Timed locks
+//! are the only state that this module keeps between calls.
 
 mod change;
 mod copy;
@@ -38,54 +43,54 @@ use dfs_core::{Code, FsError, Ino, Result};
 use locks::Locks;
 use std::sync::Arc;
 
-/// Who asks.
+/// The caller of a path API operation.
 #[derive(Clone, Debug)]
 pub struct User {
-    /// As whom.
+    /// The user's credentials.
     pub who: Credentials,
-    /// What the program says of itself.
+    /// The client's description of itself.
     pub client: String,
 }
 
-/// Refuses a change, given what is at its place.
+/// Decides whether a change may proceed, given the current attributes of its target.
 pub type Precondition<'a> = &'a (dyn Fn(Option<&Attr>) -> Result<()> + Sync);
 
-/// Permissions of new files, unless others are asked for.
+/// The default mode of new files.
 pub const FILE_MODE: u32 = 0o644;
-/// Permissions of new directories, unless others are asked for.
+/// The default mode of new directories.
 pub const DIR_MODE: u32 = 0o755;
 
-/// A stretch of a file, in order.
+/// One consecutive part of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
     /// Bytes, with their CRC-32C if the sender has it.
     Data(Bytes, Option<u32>),
-    /// So many zeros that are not stored.
+    /// A hole of this many bytes.
     Hole(u64),
 }
 
-/// The files of a server.
+/// The path API of a name server.
 #[derive(Clone)]
 pub struct Paths {
     server: Arc<NameServer>,
     locks: Arc<Locks>,
-    /// The server itself asks.
+    /// The caller is the server itself.
     own: bool,
 }
 
 impl Paths {
-    /// Those of this server. Clones share the locks of their users.
+    /// The path API of this server. Clones share the table of timed locks.
     pub fn new(server: Arc<NameServer>) -> Paths {
         let locks = Arc::new(Locks::new(server.leader_epoch));
         Paths { server, locks, own: false }
     }
 
-    /// The same for the server itself: root is root, also where that of a client is nobody.
+    /// The path API for the server's own use, without root squash.
     pub fn own(server: Arc<NameServer>) -> Paths {
         Paths { own: true, ..Paths::new(server) }
     }
 
-    /// Whose files they are.
+    /// The underlying name server.
     pub fn server(&self) -> &Arc<NameServer> {
         &self.server
     }
@@ -95,7 +100,7 @@ impl Paths {
         enter(&self.server, user.who.clone(), &user.client)
     }
 
-    /// Attributes of what is there. Errors: `NotFound`, `AccessDenied`, `NotDirectory`.
+    /// The attributes of a file or directory. Errors: `NotFound`, `AccessDenied`, `NotDirectory`.
     pub async fn stat(&self, user: &User, place: &Place) -> Result<Attr> {
         self.find(&self.guest(user)?, place).await
     }
@@ -127,12 +132,12 @@ impl Paths {
             .await
     }
 
-    /// The directory that has a name, and what the name leads to.
+    /// The parent directory, the last component, and its inode if it exists.
     async fn entry(&self, guest: &Guest, place: &Place) -> Result<(Attr, Name, Option<Attr>)> {
         let (name, above) = place.split()?;
         let dir = self.look(guest, above).await?.ok_or_else(no_directory)?;
         if dir.kind != Kind::Directory {
-            return Err(FsError::new(Code::NotDirectory, "what is above it is no directory"));
+            return Err(FsError::new(Code::NotDirectory, "the parent is not a directory"));
         }
         let found =
             guest.ask(|caller| async move { self.server.lookup(&caller, dir.ino, name).await });
@@ -142,7 +147,7 @@ impl Paths {
 }
 
 fn not_found() -> FsError {
-    FsError::new(Code::NotFound, "there is nothing of that name")
+    FsError::new(Code::NotFound, "the path does not exist")
 }
 
 fn stale_is_missing(error: FsError) -> FsError {

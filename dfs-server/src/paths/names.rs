@@ -1,4 +1,4 @@
-//! From numbers back to names.
+//! Maps inode numbers back to paths.
 
 use super::{Paths, Place, User};
 use crate::metastore::{Dentry, MetaStore};
@@ -9,19 +9,19 @@ use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Paths {
-    /// The names that lead to these inodes, as far as the user may see them. Reads every name there is.
+    /// The paths of these inodes that the user may see. Scans every directory entry.
     pub async fn names(&self, user: &User, inos: BTreeSet<Ino>) -> Result<Vec<(Place, Attr)>> {
         let guest = self.guest(user)?;
         let (store, root) = (self.server.store.clone(), user.who.reach.root);
         let read = self.server.beside(async move { paths_to(&*store, inos, root) });
         let paths =
-            read.await.map_err(|_| FsError::new(Code::Io, "reading names was cut off"))??;
+            read.await.map_err(|_| FsError::new(Code::Io, "the scan was interrupted"))??;
         let mut seen = Vec::new();
         for (ino, path) in paths {
             let place = Place::Path(path);
             match self.find(&guest, &place).await {
                 Ok(attr) if attr.ino == ino => seen.push((place, attr)),
-                // It has moved meanwhile, or is not for this user.
+                // It was renamed meanwhile, or the user may not access it.
                 Ok(_) => {}
                 Err(e) if matches!(e.code, Code::AccessDenied | Code::NotFound) => {}
                 Err(error) => return Err(error),

@@ -1,4 +1,4 @@
-//! Writing a whole file: its bytes come first, and then all of it is there at once.
+//! Writes a whole file: the data is uploaded first and then committed atomically.
 
 use super::{Paths, Piece, Place, Precondition, User};
 use crate::nameserver::guests::Guest;
@@ -23,47 +23,47 @@ use tokio::task::JoinHandle;
 
 /// Shorter holes are stored as zeros, so that a file is not cut into many objects.
 const HOLE_MIN: u64 = 64 * 1024;
-/// Nobody takes the file away from a sender that goes on: longer than any file takes.
+/// The minimum hold time of an upload's lease; longer than any upload takes.
 const UNTIL_DONE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// How a file is stored.
+/// Options for storing a file.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Storing {
     /// Permissions, if it is new.
     pub mode: u32,
-    /// When it was changed last; none: now.
+    /// The modification time; `None` means now.
     pub mtime: Option<Timestamp>,
-    /// The version it must have; 0: it must be new or, found by its number, never have had any content.
+    /// The required version. 0 means that the file is new or, by inode number, never had content.
     pub if_version: Option<u64>,
-    /// The user's lock of the file, which stays; none: it is locked as long as this takes.
+    /// The user's timed lock, which stays held. If `None`, the file is locked for this call only.
     pub lock: Option<Token>,
-    /// What else it gets in the same moment; no size.
+    /// Attribute changes that are committed with the data, excluding the size.
     pub set: SetAttr,
 }
 
-/// Where the bytes come from.
+/// The source of the data of an upload.
 pub trait Source: Send {
-    /// The next ones; `None`: that was all. An error leaves the file as it is.
+    /// The next piece; `None` at the end. An error leaves the file unchanged.
     fn next(&mut self) -> impl Future<Output = Result<Option<Piece>>> + Send;
 
-    /// The link over which they come. A sender has not stalled while it carries data.
+    /// The underlying connection. A sender has not stalled while it carries data.
     fn link(&self) -> Link {
         Link::default()
     }
 }
 
-/// The file that is going to have them.
+/// The destination file of an upload.
 struct Target {
     guard: Guard,
     base_ver: u64,
-    /// Where its name is to be, if it is new.
+    /// The directory and name, if the file is new.
     new: Option<(Ino, Name)>,
 }
 
 impl Paths {
-    /// Makes a file or replaces its content. Nobody else writes it meanwhile. Errors: those of the source;
-    /// `StaleVersion` if it is not as `how` wants it; `IsDirectory`, `NotFound`, `AccessDenied`, `NoSpace`;
-    /// `Exists` if somebody else made it meanwhile; those of a lock.
+    /// Creates a file or replaces its content, excluding other writers meanwhile. Errors: those of
+    /// the source and of the lock; `StaleVersion` if `how.if_version` does not match; `Exists` if
+    /// another client created it meanwhile; `IsDirectory`, `NotFound`, `AccessDenied`, `NoSpace`.
     pub async fn store(
         &self,
         user: &User,
@@ -74,7 +74,7 @@ impl Paths {
         self.store_if(user, place, (how, None), source).await
     }
 
-    /// The same if `precondition` accepts the file as it is once nobody else can write it.
+    /// Like [`store`](Paths::store), if `precondition` accepts the file once the lease is held.
     pub async fn store_if(
         &self,
         user: &User,
@@ -85,7 +85,7 @@ impl Paths {
         let lease = how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
         let own = lease.is_none().then(|| self.guest(user)).transpose()?;
         let guest = lease.as_ref().map(|lease| &lease.guest).or(own.as_ref());
-        let guest = guest.ok_or_else(|| FsError::new(Code::Io, "nobody stores"))?;
+        let guest = guest.ok_or_else(|| FsError::new(Code::Io, "the upload has no session"))?;
         let target = self.target((guest, user), place, how).await?;
         if let Some(precondition) = precondition {
             precondition(self.present(guest, place, &target).await?.as_ref())?;
@@ -103,13 +103,13 @@ impl Paths {
             self.server.upload_done(guest.caller().sid, ver);
         }
         if how.lock.is_none() {
-            // Taken by force since the commit: then it is given back already.
+            // Fails only if the lease was revoked since the commit.
             let _ = self.server.release(&guest.caller(), guard);
         }
         Ok(stored)
     }
 
-    /// Makes a file or replaces its content by what is in objects already. Errors: those of
+    /// Creates or replaces a file from objects that are already stored. Errors: those of
     /// [`store`](Paths::store).
     pub async fn adopt(
         &self,
@@ -122,7 +122,7 @@ impl Paths {
         let target = self.target((&guest, user), place, how).await?;
         let guard = target.guard;
         let stored = self.commit(&guest, target, how, content).await?;
-        // Taken by force since the commit: then it is given back already.
+        // Fails only if the lease was revoked since the commit.
         let _ = self.server.release(&guest.caller(), guard);
         Ok(stored)
     }
@@ -146,7 +146,7 @@ impl Paths {
                 return wrong("the file does not exist any more".into());
             }
             if how.lock.is_some() {
-                return Err(FsError::new(Code::Invalid, "the lock is that of another file"));
+                return Err(FsError::new(Code::Invalid, "the lock belongs to another file"));
             }
             return self.new_file(guest, dir).await;
         };
@@ -175,8 +175,8 @@ impl Paths {
         }
     }
 
-    /// The right to write a file, after whoever has it has saved what he wrote. Errors: `AccessDenied`; `Busy`
-    /// if he goes on for too long.
+    /// Acquires the write lease, after its holder has committed its writes. Errors: `AccessDenied`;
+    /// `Busy` on timeout.
     pub(super) async fn lease(&self, guest: &Guest, ino: Ino) -> Result<Guard> {
         let wish = Wish {
             ino,
@@ -196,7 +196,7 @@ impl Paths {
 
     async fn new_file(&self, guest: &Guest, place: Option<(Ino, Name)>) -> Result<Target> {
         if let Some((dir, _)) = &place {
-            // Not after all its bytes have come.
+            // Check now, so that a denial does not come after the whole upload.
             self.server.access(&guest.caller(), *dir, WRITE | EXEC)?;
         }
         let drawn =
@@ -248,7 +248,7 @@ impl Paths {
                     let make = make.clone();
                     async move { self.server.make_received(&caller, guard, make, false).await }
                 };
-                let nothing = || FsError::new(Code::Io, "a change of nothing");
+                let nothing = || FsError::new(Code::Io, "the change returned no attributes");
                 guest.ask(make).await?.outcome.object.ok_or_else(nothing)?
             }
         };
@@ -258,11 +258,11 @@ impl Paths {
     }
 }
 
-/// Bytes on their way to the disk, in stripes.
+/// Buffers uploaded data and writes it as one object per stripe.
 pub(super) struct Upload<'a> {
     paths: &'a Paths,
     guest: &'a Guest,
-    /// The number that its objects are named for.
+    /// The inode number in the names of its objects.
     ino: Ino,
     /// The version that they are written for.
     pub ver: Option<u64>,
@@ -270,7 +270,7 @@ pub(super) struct Upload<'a> {
     stripe: BytesMut,
     at: u64,
     extents: Vec<Extent>,
-    /// One object is written while the next one comes.
+    /// The in-flight object write, which overlaps with receiving the next stripe.
     writing: Option<JoinHandle<Result<()>>>,
 }
 
@@ -288,7 +288,7 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// Bytes that have come.
+    /// The number of bytes received.
     pub fn end(&self) -> u64 {
         self.at + self.stripe.len() as u64
     }
@@ -304,12 +304,12 @@ impl<'a> Upload<'a> {
             Piece::Hole(len) => *len,
         };
         if self.end().checked_add(len).is_none_or(|end| end > FILE_SIZE_MAX) {
-            return Err(FsError::new(Code::FileTooBig, "no file is that long"));
+            return Err(FsError::new(Code::FileTooBig, "the file would be too large"));
         }
         match piece {
             Piece::Data(bytes, crc) => {
                 if crc.is_some_and(|crc| crc32c::crc32c(&bytes) != crc) {
-                    let text = format!("bytes at {} were damaged on the way", self.end());
+                    let text = format!("bytes at {} were corrupted in transit", self.end());
                     return Err(FsError::new(Code::BadChecksum, text));
                 }
                 self.add(bytes).await
@@ -342,7 +342,7 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    /// Writes what is there of the stripe as an object.
+    /// Writes the buffered part of the stripe as an object.
     async fn write(&mut self) -> Result<()> {
         let bytes = std::mem::take(&mut self.stripe).freeze();
         let range = Range::of_len(self.at, bytes.len() as u64);
@@ -367,13 +367,13 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    /// Waits for the object that is under way.
+    /// Waits for the in-flight object write.
     async fn written(&mut self) -> Result<()> {
         let Some(writing) = self.writing.take() else { return Ok(()) };
-        writing.await.map_err(|_| FsError::new(Code::Io, "the disk task was cut off"))?
+        writing.await.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?
     }
 
-    /// All bytes have come: the size and where they are.
+    /// Completes the upload, and returns its size and extents.
     pub async fn finish(&mut self) -> Result<(u64, Vec<Extent>)> {
         let size = self.end();
         if self.stripe.len() as u64 > INLINE_MAX {

@@ -1,7 +1,7 @@
-//! Single reads and writes of open files that clients have no copy of (PROTOCOL 4.4).
+//! Uncached reads and writes of open files (PROTOCOL 4.4).
 //!
-//! Each takes a token for its bytes as long as it lasts, in the name of a guest, so that also what the same mount has
-//! not saved yet comes first.
+//! Each call holds a lease on its byte range in an ephemeral session, so that unsaved data is
+//! committed first, even that of the same mount.
 
 use super::store::Upload;
 use super::{Paths, Piece};
@@ -19,12 +19,12 @@ use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::time::Duration;
 
-/// Most bytes of one call.
+/// Maximum number of bytes in one call.
 const LEN_MAX: u64 = 4 << 20;
 
 impl Paths {
-    /// The bytes of a range as they are between two writes; fewer only at the end of the file. Errors: `Invalid` for
-    /// too many, `Busy` if somebody goes on writing.
+    /// Reads a range atomically with respect to writes; short only at the end of the file. Errors:
+    /// `Invalid` if the range is too long, `Busy` if a writer keeps the lease.
     pub async fn read_range(&self, caller: &Caller, ino: Ino, range: Range) -> Result<Vec<u8>> {
         check_len(range.len())?;
         let guest = self.guest_of(caller, ino)?;
@@ -35,7 +35,7 @@ impl Paths {
             let found =
                 guest.ask(|caller| async move { self.server.content(&caller, ino, wanted).await });
             let found = found.await?;
-            let missing = || FsError::new(Code::Io, "a file without extents");
+            let missing = || FsError::new(Code::Io, "the reply has no extents");
             let content = found.content.ok_or_else(missing)?;
             extents.extend(content.extents);
             match extents.last() {
@@ -60,8 +60,8 @@ impl Paths {
         Ok(bytes)
     }
 
-    /// Writes bytes at an offset, or behind the last one. `tell`: the caller, too. Errors as [`read_range`](Paths::read_range); `NoSpace`,
-    /// `FileTooBig`.
+    /// Writes at an offset, or appends. If `tell`, the caller's cache is invalidated too. Errors:
+    /// those of [`read_range`](Paths::read_range), `NoSpace`, `FileTooBig`.
     pub async fn write_range(
         &self,
         caller: Caller,
@@ -95,7 +95,7 @@ impl Paths {
         Guest::enter_as_is(&self.server, caller.who.clone(), &name)
     }
 
-    /// Waits until nobody who is in the way has the bytes. The token ends with the guest.
+    /// Acquires a lease on the range. It ends with the ephemeral session.
     async fn token(&self, guest: &Guest, ino: Ino, (mode, range): (Mode, Range)) -> Result<()> {
         let wish = Wish {
             ino,

@@ -1,24 +1,24 @@
-//! Which names lead where below a directory, as a watcher was told.
+//! The subtree of a watched directory, as last reported to the watcher.
 
 use dfs_core::Ino;
 use dfs_core::name::Name;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// A tree: each directory in it is the root, or has one name in another one of it. What is read while others
-/// move directories about may look like something else; it never becomes so here.
+/// Always a tree: every directory but the root has exactly one parent in it. This holds even when
+/// reads that race with renames appear to contradict it.
 pub(super) struct Table {
     root: Ino,
     dirs: HashMap<Ino, BTreeMap<Name, Ino>>,
-    /// Where an inode has its names.
+    /// The entries (directory and name) of each inode.
     places: HashMap<Ino, BTreeSet<(Ino, Name)>>,
 }
 
-/// Something that has a name in the table.
+/// An entry that was inserted into the table.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Placed {
-    /// From the root on.
+    /// The path relative to the root.
     pub path: Vec<u8>,
-    /// It is a directory that was not in the table: what is in it is not known yet.
+    /// It is a directory that is new to the table, so its contents are still unknown.
     pub is_new: bool,
 }
 
@@ -38,8 +38,8 @@ impl Table {
         self.places.get(&ino).into_iter().flatten()
     }
 
-    /// Takes in what a name leads to, and whether that is a directory. Paths that lead nowhere now, nor does
-    /// what was below them, are added to `gone`. `None`: nothing is there, or its directory is not in the table.
+    /// Records the target of an entry and whether it is a directory. The paths of removed subtrees
+    /// are added to `gone`. Returns `None` if the entry is absent or `dir` is not in the table.
     pub fn set(
         &mut self,
         dir: Ino,
@@ -54,7 +54,7 @@ impl Table {
         let (ino, is_dir) = to.filter(|(ino, _)| *ino != self.root)?;
         let old = self.places(ino).next().filter(|old| is_dir && **old != (dir, name.clone()));
         if let Some((above, old)) = old.cloned() {
-            // It has moved, and maybe `dir` was below it: that one is told under its own new name.
+            // The directory moved. If `dir` was below it, `dir` is reported under its new name.
             self.remove(above, &old, gone);
         }
         self.dirs.get_mut(&dir)?.insert(name.clone(), ino);
@@ -66,7 +66,7 @@ impl Table {
         Some(Placed { path: self.path(dir, name), is_new })
     }
 
-    /// Takes a name out, with all below it.
+    /// Removes an entry and its subtree.
     fn remove(&mut self, dir: Ino, name: &Name, gone: &mut Vec<Vec<u8>>) {
         gone.push(self.path(dir, name));
         let ino = self.dirs.get_mut(&dir).and_then(|names| names.remove(name));
@@ -113,9 +113,10 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is read, also what cannot be at one time, such as two directories that are in each other.
+        /// Holds for any reads, even inconsistent ones such as two directories containing each
+        /// other.
         #[test]
-        fn table_is_what_was_told(
+        fn table_matches_the_reported_changes(
             read in prop::collection::vec((1..FILES, 0..3u8, prop::option::of(1..FILES + 3)), 0..60),
         ) {
             let (mut table, mut told) = (Table::new(ROOT), BTreeMap::new());
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_that_has_moved_is_new_at_its_place() {
+    fn moved_directory_is_new_at_its_destination() {
         let (mut table, mut gone) = (Table::new(ROOT), Vec::new());
         let mut set = |dir, number, ino| {
             gone.clear();
@@ -146,7 +147,7 @@ mod tests {
         assert_eq!(set(2, 0, 3), (Some((b"a/a".to_vec(), true)), vec![]));
         assert_eq!(set(1, 0, 2), (Some((b"a".to_vec(), false)), vec![]));
         assert_eq!(set(1, 1, 3), (Some((b"b".to_vec(), true)), vec![b"a/a".to_vec()]));
-        // Read before it was known that 2 is not above 3 any more.
+        // A stale read, from before 2 stopped being an ancestor of 3.
         assert_eq!(set(3, 0, 2), (Some((b"b/a".to_vec(), true)), vec![b"a".to_vec()]));
         assert_eq!(set(2, 2, 3), (None, vec![b"b".to_vec()]));
     }

@@ -1,4 +1,4 @@
-//! Changes of many files at one moment: their bytes come first.
+//! Atomic changes to many files. Their data is uploaded before the commit.
 
 use super::store::Upload;
 use super::{Paths, Piece, Place, User};
@@ -18,17 +18,17 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Times that other files may take the names of those that are written.
+/// Maximum attempts while the files to be written keep being replaced.
 const TRIES: usize = 8;
 
-/// What a transaction consists of.
+/// One element of a transaction's request stream.
 #[derive(Clone)]
 pub enum Part {
-    /// Something that must hold.
+    /// A precondition.
     Condition(Condition),
-    /// What happens next. A `Store` says how many bytes follow for it, and names none of them.
+    /// The next change. A `Store` has no extents; its size says how many data bytes follow.
     Change(Change),
-    /// Bytes of the files that are stored, one after the other.
+    /// The data of the stored files, concatenated.
     Data(Bytes),
 }
 
@@ -81,10 +81,10 @@ impl Budget {
 
 /// Where the parts come from.
 pub trait Parts: Send {
-    /// The next one; `None`: that was all. After an error nothing is changed.
+    /// The next part; `None` at the end. After an error nothing is changed.
     fn next(&mut self) -> impl Future<Output = Result<Option<Part>>> + Send;
 
-    /// The link over which they come. A sender has not stalled while it carries data.
+    /// The underlying connection. A sender has not stalled while it carries data.
     fn link(&self) -> Link {
         Link::default()
     }
@@ -100,10 +100,10 @@ impl Parts for VecDeque<Part> {
 }
 
 impl Paths {
-    /// Carries out all changes at one moment, when nobody writes the files that get another content, or none.
-    /// Answers a number that is at least the version of every content that was stored until then. Errors:
-    /// `TxnConflict` with the number of a condition that does not hold; those of the source and of each change;
-    /// `Busy` if somebody goes on writing.
+    /// Applies all changes atomically, after waiting for the writers of the files that it replaces.
+    /// Returns an upper bound of all content versions stored so far. Errors: `TxnConflict` with the
+    /// index of a failed condition; those of the source and of each change; `Busy` if a writer
+    /// keeps a lease.
     pub async fn transact(&self, user: &User, parts: &mut impl Parts) -> Result<u64> {
         let guest = self.guest(user)?;
         let mut gathered = Gathered::new(self, &guest).await?;
@@ -148,7 +148,7 @@ impl Paths {
                 let mutation = Mutation { guards, ..Mutation::new(transaction.clone()) };
                 let done = guest.ask(|caller| self.server.mutate(caller, mutation.clone())).await;
                 match done {
-                    // Another file has the name by now, or a lease was taken by force.
+                    // A path now refers to another file, or a lease was revoked.
                     Err(error) if error.code == Code::Fenced => leases.clear(),
                     Err(error) => {
                         let caller = guest.caller();
@@ -161,29 +161,29 @@ impl Paths {
                     Ok(_) => return Ok(()),
                 }
             }
-            // In the order of their numbers, as all who take several.
+            // Lock order: ascending inode number, as for every taker of several leases.
             for ino in written {
                 if let Entry::Vacant(free) = leases.entry(ino) {
                     free.insert(self.lease(guest, ino).await?);
                 }
             }
         }
-        Err(FsError::new(Code::Busy, "the files are replaced all the time"))
+        Err(FsError::new(Code::Busy, "the files keep being replaced"))
     }
 }
 
-/// What has come so far.
+/// The parts received so far.
 struct Gathered<'a> {
     conditions: Vec<Condition>,
     changes: Vec<Change>,
     budget: Budget,
     /// Files whose bytes are still to come.
     due: VecDeque<Due>,
-    /// Bytes that metadata takes.
+    /// Bytes that are stored inline in the metadata.
     inline: u64,
-    /// All others, one content behind the other.
+    /// All other file data, concatenated.
     upload: Upload<'a>,
-    /// Which change has which of them.
+    /// The range of `upload` that belongs to each change.
     uploaded: Vec<(usize, Range)>,
 }
 
@@ -192,13 +192,13 @@ struct Due {
     /// Which change stores it.
     change: usize,
     missing: u64,
-    /// What has come of a small one.
+    /// The data received so far, if the file is stored inline.
     small: Option<BytesMut>,
 }
 
 impl<'a> Gathered<'a> {
     async fn new(paths: &'a Paths, guest: &'a Guest) -> Result<Gathered<'a>> {
-        // No file ever has this number.
+        // This number only names the objects; no file ever gets it.
         let drawn = guest.ask(|caller| async move { paths.server.reserve(&caller, 1).await });
         let upload = Upload::new(paths, guest, drawn.await?.ino);
         Ok(Gathered {
@@ -267,7 +267,7 @@ impl<'a> Gathered<'a> {
         }
     }
 
-    /// All bytes have come: gives each file those that are its own.
+    /// Completes the upload and assigns each file its extents.
     async fn store_uploaded(&mut self) -> Result<()> {
         if !self.due.is_empty() {
             return Err(FsError::new(Code::Invalid, "fewer bytes than the changes store"));

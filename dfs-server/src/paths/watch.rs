@@ -1,7 +1,7 @@
-//! A table of all that is below a directory, and its changes.
+//! Watches a directory: sends its contents, then every change.
 //!
-//! The server tells which names and inodes a change was about; each is looked up again, so that what is told is
-//! always what is there.
+//! The name server reports which entries and inodes a change affected. Each is looked up again, so
+//! the watcher always receives the current state.
 
 use super::table::{Placed, Table};
 use super::{Paths, Place, User};
@@ -15,28 +15,28 @@ use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::BTreeSet;
 use tokio::sync::mpsc;
 
-/// Messages that may wait for the network.
+/// Maximum number of messages queued for the network.
 const QUEUE: usize = 4;
 
-/// A path from the watched directory on, and what it leads to.
+/// A path relative to the watched directory, and its attributes.
 pub type Found = (Vec<u8>, Attr);
 
-/// What a watcher is told.
+/// One message to a watcher.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Told {
-    /// The table begins here; what was told before does not count.
+    /// A new full listing starts here; discard all earlier state.
     pub begins: bool,
-    /// Paths that lead nowhere any more, nor does what was below them. They count before what is found.
+    /// Paths that were removed, with their subtrees. Apply these before `found`.
     pub gone: Vec<Vec<u8>>,
-    /// What is there now, each directory before what is in it.
+    /// New or changed entries, each directory before its contents.
     pub found: Vec<Found>,
-    /// The whole table is told.
+    /// The full listing is complete.
     pub complete: bool,
 }
 
 impl Paths {
-    /// Tells of what is in a directory, or of all below it, and then of every change. Errors: `NotFound`,
-    /// `NotDirectory`, `AccessDenied`; later ones come in place of a message.
+    /// Streams the contents of a directory or subtree, and then every change. Errors: `NotFound`,
+    /// `NotDirectory`, `AccessDenied`. Later errors are delivered in place of a message.
     pub async fn watch(
         &self,
         user: &User,
@@ -46,18 +46,18 @@ impl Paths {
         let guest = self.guest(user)?;
         let root = self.find(&guest, place).await?;
         if root.kind != Kind::Directory {
-            return Err(FsError::new(Code::NotDirectory, "only a directory has a table"));
+            return Err(FsError::new(Code::NotDirectory, "only a directory can be watched"));
         }
         let (send, told) = mpsc::channel(QUEUE);
         let paths = self.clone();
-        // Ends when nobody reads any more.
+        // The task ends when the receiver is dropped.
         tokio::spawn(async move {
             let (table, told) = (Table::new(root.ino), Told::default());
             let (guest, send) = (&guest, &send);
             let (paths, root) = (&paths, root.ino);
             let mut watch = Watch { paths, guest, send, root, recursive, table, told, bytes: 0 };
             if let Err(error) = watch.run().await {
-                // Who has left does not need it.
+                // The receiver may be gone.
                 let _ = send.send(Err(error)).await;
             }
         });
@@ -71,7 +71,7 @@ struct Watch<'a> {
     send: &'a mpsc::Sender<Result<Told>>,
     root: Ino,
     recursive: bool,
-    /// What was told, and what is to be told next.
+    /// The state that was sent or is pending in `told`.
     table: Table,
     told: Told,
     /// Length of the paths in `told`.
@@ -79,11 +79,11 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// Ends with an error, also when nobody listens any more.
+    /// Always ends with an error, including when the receiver is dropped.
     async fn run(&mut self) -> Result<()> {
         let root = self.root;
         loop {
-            // Before anything is read: what changes meanwhile is looked at again.
+            // Subscribe before reading, so that concurrent changes are not missed.
             let mut changes = self.paths.server.changes.listen();
             (self.table, self.told) = (Table::new(root), Told { begins: true, ..Told::default() });
             self.list(root).await?;
@@ -109,7 +109,7 @@ impl Watch<'_> {
         self.send.send(Ok(told)).await.map_err(|_| left())
     }
 
-    /// Tells what is in a new directory, and below.
+    /// Reports the contents of a new directory, recursively if requested.
     async fn list(&mut self, dir: Ino) -> Result<()> {
         let (server, guest, mut left) = (&self.paths.server, self.guest, vec![dir]);
         while let Some(dir) = left.pop() {
@@ -120,7 +120,7 @@ impl Watch<'_> {
                 });
                 let page = match page.await {
                     Ok((page, _)) => page,
-                    // Of the one that was asked for nothing would ever be told.
+                    // Otherwise the watcher would never receive anything.
                     Err(error) if error.code == Code::AccessDenied && dir == self.root => {
                         return Err(error);
                     }
@@ -141,7 +141,7 @@ impl Watch<'_> {
         dir == self.root || (self.recursive && self.table.has(dir))
     }
 
-    /// Looks at everything that changes were about.
+    /// Looks up again everything that the changes affected.
     async fn look_again(&mut self, changed: &[Changed]) -> Result<()> {
         let mut names = BTreeSet::new();
         for item in changed.iter().flat_map(|items| items.iter()) {
@@ -152,7 +152,7 @@ impl Watch<'_> {
                 Item::Attr { ino } | Item::Data { ino, .. } | Item::Nlink0 { ino } => {
                     names.extend(self.table.places(*ino).cloned());
                 }
-                // No change is about the last two.
+                // Committed changes never contain the last two kinds.
                 Item::DirNames { .. } | Item::DirAll { .. } | Item::Undelegate { .. } => {}
             }
         }
@@ -171,7 +171,7 @@ impl Watch<'_> {
         self.tell().await
     }
 
-    /// Notes what a name leads to. Answers a directory whose content is to be told, too.
+    /// Records the target of an entry. Returns a new directory whose contents must be listed.
     async fn learn(&mut self, dir: Ino, name: &Name, attr: Option<Attr>) -> Result<Option<Ino>> {
         let mut gone = Vec::new();
         let to = attr.as_ref().map(|attr| (attr.ino, attr.kind == Kind::Directory));
@@ -197,10 +197,10 @@ impl Watch<'_> {
 }
 
 fn left() -> FsError {
-    FsError::new(Code::NotConnected, "whoever watched has left")
+    FsError::new(Code::NotConnected, "the watcher has disconnected")
 }
 
-/// What is gone, or not for this user, is not in the table.
+/// Whether an entry is omitted from the table because it is gone or inaccessible.
 fn is_hidden(error: &FsError) -> bool {
     matches!(error.code, Code::AccessDenied | Code::NotFound | Code::Stale | Code::NotDirectory)
 }

@@ -10,21 +10,21 @@ use dfs_core::attr::SetAttr;
 use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::{Ino, Result};
 
-/// See the module. A size that is already there changes times only, no version.
+/// Sets the size of a file. If the size is unchanged, only the times change, not the version.
 #[derive(Clone, Debug)]
 pub struct Truncate {
     /// File. A directory fails with `IsDirectory`, anything else with `Invalid`.
     pub ino: Ino,
     /// New size in bytes; over 2^63-1 fails with `FileTooBig`.
     pub size: u64,
-    /// Other changes that ride along; its size is not used.
+    /// Attribute changes to apply as well; its size is ignored.
     pub set: SetAttr,
     /// Permission to write was checked when the handle was opened (ftruncate(2)).
     pub opened: bool,
 }
 
 impl Truncate {
-    /// The changes with the size among them, so that permission to write is asked for.
+    /// The attribute changes including the size, so that write permission is checked.
     fn whole(&self) -> SetAttr {
         SetAttr { size: Some(self.size), ..self.set }
     }

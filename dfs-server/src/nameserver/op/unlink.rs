@@ -1,4 +1,4 @@
-//! Removes a name of something that is no directory (unlink(2)).
+//! Removes the entry of a non-directory (unlink(2)).
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
@@ -9,14 +9,14 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
-/// See the module. The inode that loses its last name stays, with `nlink` 0, until `FreeOrphan`.
+/// Removes an entry. An inode that loses its last link stays with `nlink` 0 until `FreeOrphan`.
 #[derive(Clone, Debug)]
 pub struct Unlink {
     /// Directory.
     pub dir: Ino,
-    /// Name; of a directory it fails with `IsDirectory`.
+    /// The name. Fails with `IsDirectory` if it is a directory.
     pub name: Name,
-    /// When, if the caller has shown it before; kept near the server's clock.
+    /// The time at which the client applied it locally, if it did; clamped near the server's clock.
     pub at: Option<Timestamp>,
 }
 

@@ -1,4 +1,4 @@
-//! Writes bytes into the present version of a file, whichever that is (PROTOCOL 4.4).
+//! Writes bytes into the current version of a file, whichever that is (PROTOCOL 4.4).
 
 use super::{Commit, Context, Flush, Op, Outcome, Txn, Verdict};
 use crate::metastore::Read;
@@ -11,26 +11,26 @@ use dfs_core::limits::FILE_SIZE_MAX;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// See the module.
+/// A write that the server applies to the current version of a file.
 #[derive(Clone, Debug)]
 pub struct Write {
     /// The file.
     pub ino: Ino,
-    /// The first byte; none: behind the last one.
+    /// The file offset; `None` appends.
     pub at: Option<u64>,
-    /// How many.
+    /// The length in bytes.
     pub len: u64,
-    /// Where they are, as if they were a file of their own.
+    /// The extents of the data, with offsets starting at 0.
     pub stored: Vec<Extent>,
 }
 
 impl Write {
-    /// As a new version of what is there.
+    /// The equivalent commit on the current version.
     fn commit(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Commit> {
         let row = resolve::inode(view, self.ino)?;
         let at = self.at.unwrap_or(row.attr.size);
         let end = at.checked_add(self.len).filter(|end| *end <= FILE_SIZE_MAX);
-        let end = end.ok_or_else(|| FsError::new(Code::FileTooBig, "no file is that long"))?;
+        let end = end.ok_or_else(|| FsError::new(Code::FileTooBig, "the file would be too large"))?;
         let drop_suid = !cx.who.may(Privilege::SetId);
         Ok(Commit {
             ino: self.ino,
@@ -52,7 +52,7 @@ impl Op for Write {
     }
 
     fn flush(&self) -> Flush {
-        // As on a local disk: fsync(2) is for that.
+        // As on a local disk, durability requires fsync(2).
         Flush::Later
     }
 
@@ -66,7 +66,7 @@ impl Op for Write {
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
         self.commit(cx, &txn.view())?.effect(cx, txn)?;
-        // Whoever writes is promised nothing, or the next one would have to tell him.
+        // The writer gets no promise, so the next writer need not invalidate it.
         Ok(Outcome::default())
     }
 }

@@ -1,4 +1,4 @@
-//! Who may change extended attributes, and what follows from it (xattr(7), Linux `xattr_permission`).
+//! Permissions and side effects of xattr changes (xattr(7), Linux `xattr_permission`).
 
 use super::{Context, Txn};
 use crate::metastore::Read;
@@ -24,7 +24,7 @@ pub(super) fn permit_write(
     match namespace(name)? {
         Namespace::User => match attr.kind {
             Kind::File => resolve::demand(cx, view, attr, WRITE),
-            // In a directory that everyone may write, everyone could fill the space of its owner.
+            // Otherwise any user could fill the owner's space in a world-writable directory.
             Kind::Directory if attr.mode & S_ISVTX != 0 && !owner => refuse(Code::NotPermitted),
             Kind::Directory => resolve::demand(cx, view, attr, WRITE),
             _ => refuse(Code::NotPermitted),
@@ -46,12 +46,12 @@ pub(super) fn permit_write(
     }
 }
 
-/// Whether the caller may make a change that takes the capabilities of a program away.
+/// Whether the caller may make a change that clears the file capabilities.
 pub(super) fn may_spend(cx: &Context<'_>, view: &dyn Read, attr: &Attr) -> Result<bool> {
     Ok(cx.who.uid == attr.uid || resolve::permits(cx, view, attr, WRITE)?)
 }
 
-/// Sets or, without value, removes an attribute of an inode whose row the caller puts.
+/// Sets an attribute, or removes it if `value` is `None`. The caller stores the inode row.
 pub(super) fn put(
     txn: &mut Txn<'_>,
     attr: &mut Attr,
@@ -66,8 +66,8 @@ pub(super) fn put(
     Ok(())
 }
 
-/// Sets an attribute. An access control list moves the mode with it, and is kept only if it says
-/// more than a mode does (Linux `posix_acl_update_mode`); `check_value` has seen it.
+/// Sets an attribute that passed `check_value`. An ACL updates the mode, and is stored only if the
+/// mode cannot express it (Linux `posix_acl_update_mode`).
 pub(super) fn set(
     cx: &Context<'_>,
     txn: &mut Txn<'_>,
@@ -86,7 +86,7 @@ pub(super) fn set(
     put(txn, attr, name, (!acl.is_mode()).then(|| acl.encode()))
 }
 
-/// Refuses a value that is none: access control lists have a form. Fails as [`Acl::decode`].
+/// Rejects a malformed ACL. Fails as [`Acl::decode`].
 pub(super) fn check_value(name: &[u8], value: &[u8]) -> Result<()> {
     match name == ACL_ACCESS || name == ACL_DEFAULT {
         true => Acl::decode(value).map(drop),

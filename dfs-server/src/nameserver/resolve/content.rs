@@ -1,4 +1,4 @@
-//! The extents of a file as one version has them.
+//! Reads the extents of one version of a file.
 
 use super::Context;
 use super::demand_content;
@@ -8,24 +8,24 @@ use dfs_core::extent::{self, Extent};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// Most extents in one answer.
+/// Maximum number of extents in one reply.
 const EXTENTS_MAX: usize = 16_384;
-/// Most inline bytes in one answer, so that it fits a message.
+/// Maximum inline bytes in one reply, so that it fits into a message.
 const INLINE_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Stripes read first; every further step doubles, so that a sparse file costs few steps and a
-/// dense one is not read much further than one answer reaches.
+/// Stripes in the first read. Each further read doubles, so a sparse file takes few reads and a
+/// dense one is not read far beyond what fits into a reply.
 const STRIPES_FIRST: u64 = 64;
 
-/// A stretch of the extents of one version.
+/// A page of the extents of one version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Content {
     /// Attributes; `content_ver` and `size` belong to the extents.
     pub attr: Attr,
     /// Stripe unit in bytes.
     pub unit: u64,
-    /// Extents in order, cut to the range asked for and the size.
+    /// Extents in order, clipped to the requested range and the file size.
     pub extents: Vec<Extent>,
-    /// Whether the answer was full: ask on from the end of the last extent.
+    /// Whether the reply was full. The client continues from the end of the last extent.
     pub more: bool,
 }
 
@@ -83,17 +83,17 @@ pub(in crate::nameserver) fn demand_all_stripes(
     Err(FsError::new(Code::Io, text))
 }
 
-/// `IsDirectory` or `Invalid` for what has no content.
+/// `IsDirectory` or `Invalid` unless the inode is a regular file.
 pub(in crate::nameserver) fn demand_file(attr: &Attr) -> Result<()> {
     let code = match attr.kind {
         Kind::File => return Ok(()),
         Kind::Directory => Code::IsDirectory,
         _ => Code::Invalid,
     };
-    Err(FsError::new(code, format!("inode {} is no regular file", attr.ino)))
+    Err(FsError::new(code, format!("inode {} is not a regular file", attr.ino)))
 }
 
-/// Appends the parts of `stripes` inside `range`; true: the answer is full before the last of them.
+/// Appends the parts of `stripes` inside `range`. Returns true if the reply filled up first.
 fn add(
     extents: &mut Vec<Extent>,
     inline: &mut u64,

@@ -1,4 +1,4 @@
-//! Where a name sits among the cookies of its directory.
+//! Maps a name to its cookie in a directory.
 
 use crate::metastore::{COOKIES_PER_HASH, Dentry, Read, cookie_base};
 use dfs_core::name::Name;
@@ -20,7 +20,7 @@ pub fn entry(key: &[u8; 16], view: &dyn Read, dir: Ino, name: &Name) -> Result<O
 pub fn free_cookie(key: &[u8; 16], view: &dyn Read, dir: Ino, name: &Name) -> Result<u64> {
     let base = cookie_base(key, name);
     let taken = neighbours(key, view, dir, name)?;
-    // Cookies come in order, so the first one off its place shows the gap.
+    // Cookies are sorted, so the first one out of sequence marks the gap.
     let gap = (base..).zip(&taken).take_while(|(cookie, dentry)| *cookie == dentry.cookie).count();
     if gap as u64 == COOKIES_PER_HASH {
         let text = format!("too many names with the hash of {name} in directory {dir}");

@@ -7,7 +7,7 @@ use dfs_core::access::{EXEC, READ};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// A stretch of a listing as of one moment.
+/// A page of a directory listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     /// The directory.
@@ -31,7 +31,7 @@ pub fn list(
 ) -> Result<Page> {
     let dir_attr = super::attr(view, dir)?;
     if dir_attr.kind != Kind::Directory {
-        return Err(FsError::new(Code::NotDirectory, format!("inode {dir} is no directory")));
+        return Err(FsError::new(Code::NotDirectory, format!("inode {dir} is not a directory")));
     }
     demand(cx, view, &dir_attr, READ)?;
     // Cookies stay below 2^63 (`cookie_base`), which is also what a signed column can hold.

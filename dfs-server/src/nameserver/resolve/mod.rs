@@ -1,7 +1,7 @@
-//! Reading the namespace: from names to inodes, with the permissions a caller needs on the way.
+//! Name resolution and permission checks.
 //!
-//! Everything here is a pure function of a view of the store. Whether an answer may be cached and
-//! what is promised with it is decided elsewhere (PROTOCOL 3.1).
+//! Everything here is a pure function of a view of the store. Caching and callback promises are
+//! decided elsewhere (PROTOCOL 3.1).
 
 mod content;
 mod entry;
@@ -28,7 +28,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 
 /// The caller and the rules of the file system, the same for all three steps.
 pub struct Context<'a> {
-    /// Who asks.
+    /// The caller's credentials.
     pub who: &'a Credentials,
     /// Key of the directory cookies.
     pub cookie_key: &'a [u8; 16],
@@ -52,16 +52,16 @@ pub fn attr(view: &dyn Read, ino: Ino) -> Result<Attr> {
     Ok(inode(view, ino)?.attr)
 }
 
-/// All extended attributes, whoever may read them, and the attributes at the same moment. The
-/// kernel of the client decides which caller sees which (xattr(7)). Fails with `Stale`.
+/// The attributes and all extended attributes of an inode, without a permission check. The client's
+/// kernel decides which caller sees which (xattr(7)). Fails with `Stale`.
 pub fn xattrs(view: &dyn Read, ino: Ino) -> Result<(Attr, Xattrs)> {
     Ok((attr(view, ino)?, given(view, ino)?))
 }
 
-/// The name of the row that says who has a standing lock of a file: not one that an attribute can have.
+/// The name of the row with a file's persistent lock holders. It is not a valid xattr name.
 pub const STANDING: &[u8] = b"dfs.standing";
 
-/// The extended attributes that somebody has given an inode.
+/// The extended attributes of an inode, without the persistent lock row.
 pub fn given(view: &dyn Read, ino: Ino) -> Result<Xattrs> {
     let mut all = view.xattrs(ino)?;
     all.retain(|(name, _)| name != STANDING);
@@ -81,7 +81,7 @@ pub fn acl(view: &dyn Read, attr: &Attr) -> Result<Option<Acl>> {
     list_named(view, attr, ACL_ACCESS)
 }
 
-/// The list that new entries of a directory inherit, if it has one.
+/// The default ACL of a directory, if it has one.
 pub fn default_acl(view: &dyn Read, dir: &Attr) -> Result<Option<Acl>> {
     list_named(view, dir, ACL_DEFAULT)
 }
@@ -94,9 +94,9 @@ fn list_named(view: &dyn Read, attr: &Attr, name: &[u8]) -> Result<Option<Acl>> 
     all.iter().find(|(found, _)| found == name).map(|(_, value)| Acl::decode(value)).transpose()
 }
 
-/// Whether the caller has all of `mask` on the inode, whose list decides where it has one.
+/// Whether the caller has all of `mask` on the inode, according to its ACL if it has one.
 pub fn permits(cx: &Context<'_>, view: &dyn Read, attr: &Attr, mask: u32) -> Result<bool> {
-    // The list says nothing of the privileged and the owner.
+    // The ACL does not affect privileged users or the owner.
     let listed = !access::overrides(cx.who, attr, mask) && cx.who.uid != attr.uid;
     let acl = if listed { acl(view, attr)? } else { None };
     Ok(access::permits(cx.who, attr, acl.as_ref(), mask))
@@ -107,12 +107,12 @@ pub fn demand(cx: &Context<'_>, view: &dyn Read, attr: &Attr, mask: u32) -> Resu
     if permits(cx, view, attr, mask)? {
         return Ok(());
     }
-    let text = format!("inode {} of user {} refuses user {}", attr.ino, attr.uid, cx.who.uid);
+    let text = format!("inode {} (owner {}) denies access to user {}", attr.ino, attr.uid, cx.who.uid);
     Err(FsError::new(Code::AccessDenied, text))
 }
 
-/// Whether the client of the caller is believed that the file was opened with one of the permissions `any`. That of
-/// the owner always is, as with NFS.
+/// Whether to trust the client's claim that the file was opened with one of the permissions `any`.
+/// The owner is always trusted, as in NFS.
 pub fn could_open(cx: &Context<'_>, view: &dyn Read, attr: &Attr, any: u32) -> Result<bool> {
     if cx.who.openers == Openers::Anybody || cx.who.uid == attr.uid {
         return Ok(true);
@@ -120,7 +120,7 @@ pub fn could_open(cx: &Context<'_>, view: &dyn Read, attr: &Attr, any: u32) -> R
     Ok(cx.who.openers.could_open(attr, acl(view, attr)?.as_ref(), any))
 }
 
-/// As [`demand`] for one permission, which the client says it has checked if the file is `opened`.
+/// Like [`demand`] for one permission, but trusts a plausible claim that the file is `opened`.
 pub fn demand_open(
     cx: &Context<'_>,
     view: &dyn Read,
@@ -134,8 +134,8 @@ pub fn demand_open(
     demand(cx, view, attr, want)
 }
 
-/// `AccessDenied` unless the caller may have the content of a file, whatever it is `opened` for: a client has
-/// files as a whole.
+/// `AccessDenied` unless the caller may fetch a file's content. Any open mode suffices, because
+/// clients cache whole files.
 pub fn demand_content(cx: &Context<'_>, view: &dyn Read, attr: &Attr, opened: bool) -> Result<()> {
     if opened
         && (could_open(cx, view, attr, READ | WRITE | EXEC)? || permits(cx, view, attr, WRITE)?)
@@ -149,7 +149,7 @@ pub fn demand_content(cx: &Context<'_>, view: &dyn Read, attr: &Attr, opened: bo
 pub fn search(cx: &Context<'_>, view: &dyn Read, dir: Ino) -> Result<Attr> {
     let attr = attr(view, dir)?;
     if attr.kind != Kind::Directory {
-        return Err(FsError::new(Code::NotDirectory, format!("inode {dir} is no directory")));
+        return Err(FsError::new(Code::NotDirectory, format!("inode {dir} is not a directory")));
     }
     demand(cx, view, &attr, EXEC)?;
     Ok(attr)

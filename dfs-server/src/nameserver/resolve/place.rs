@@ -1,4 +1,4 @@
-//! What a caller calls a file or a directory.
+//! A reference to a file or directory, by path or by inode number.
 
 use super::{Context, demand_path, lookup, lookup_path};
 use crate::metastore::Read;
@@ -11,15 +11,15 @@ use std::fmt;
 /// A file or a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// By the names from the root on.
+    /// By its path components from the root.
     Path(Vec<Name>),
-    /// By its number.
+    /// By its inode number.
     File(Ino),
 }
 
 impl Place {
-    /// Where these names lead from the root on; an empty one and `.` stay where they are. Errors: `Invalid`
-    /// and `NameTooLong` for what is no name, `NameTooLong` for too many.
+    /// Builds a path from components, skipping empty ones and `.`. Fails with `Invalid` or
+    /// `NameTooLong` for an invalid name, and with `NameTooLong` for too many components.
     pub fn of_names(names: impl IntoIterator<Item: AsRef<[u8]>>) -> Result<Place> {
         let mut path = Vec::new();
         for name in names {
@@ -36,7 +36,7 @@ impl Place {
         Ok(Place::Path(path))
     }
 
-    /// The names with `/` between them; nothing for a number.
+    /// The components joined by `/`; empty for an inode number.
     pub fn path(&self) -> Vec<u8> {
         match self {
             Place::Path(names) => names.iter().map(Name::as_bytes).collect::<Vec<_>>().join(&b'/'),
@@ -44,7 +44,7 @@ impl Place {
         }
     }
 
-    /// What is there; `None`: nothing. Errors: those of [`lookup_path`] and [`demand_path`].
+    /// Its attributes; `None` if it does not exist. Fails as [`lookup_path`] and [`demand_path`].
     pub fn find(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Option<Attr>> {
         match self {
             Place::Path(names) => lookup_path(cx, view, cx.who.reach.root, names),
@@ -55,8 +55,8 @@ impl Place {
         }
     }
 
-    /// The directory that has the last name, that name, and what it leads to. Errors: `Invalid` for a number,
-    /// `Busy` for the root, `NotFound` without the directory, and those of [`lookup`].
+    /// The parent directory, the last component, and its inode. Fails with `Invalid` for an inode
+    /// number, `Busy` for the root, `NotFound` for a missing parent, and as [`lookup`].
     pub fn entry(&self, cx: &Context<'_>, view: &dyn Read) -> Result<(Ino, Name, Option<Attr>)> {
         let (name, above) = self.split()?;
         let dir = lookup_path(cx, view, cx.who.reach.root, above)?.ok_or_else(no_directory)?.ino;
@@ -66,7 +66,7 @@ impl Place {
     /// The last name, and those before it. Errors: `Invalid` for a number, `Busy` for the root.
     pub fn split(&self) -> Result<(&Name, &[Name])> {
         let Place::Path(path) = self else {
-            return Err(FsError::new(Code::Invalid, "a name is wanted, not a number"));
+            return Err(FsError::new(Code::Invalid, "expected a path, not an inode number"));
         };
         let root = || FsError::new(Code::Busy, "the root directory has no name");
         path.split_last().ok_or_else(root)
@@ -82,7 +82,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// There is no directory that could have a name.
+/// The error for a missing parent directory.
 pub fn no_directory() -> FsError {
     FsError::new(Code::NotFound, "its directory does not exist")
 }

@@ -134,7 +134,7 @@ fn scatter(w: &mut World, ino: Ino, stripes: impl Iterator<Item = u64>, size: u6
     w.commit(&batch);
 }
 
-/// Reads on from the end of each answer.
+/// Reads all pages of extents, and returns them with the number of replies.
 fn read_all(store: &MemoryStore, ino: Ino) -> (Vec<Extent>, usize) {
     let root = Credentials::root();
     let (mut at, mut answers, mut extents) = (0, 0, Vec::new());
@@ -151,7 +151,7 @@ fn read_all(store: &MemoryStore, ino: Ino) -> (Vec<Extent>, usize) {
 }
 
 #[test]
-fn content_of_a_sparse_giant_is_found() {
+fn extents_of_a_huge_sparse_file_are_found() {
     let mut w = World::new();
     let f = create(&mut w, Ino::ROOT, "f");
     let size = i64::MAX as u64;
@@ -162,7 +162,7 @@ fn content_of_a_sparse_giant_is_found() {
 }
 
 #[test]
-fn content_comes_in_bounded_answers() {
+fn content_is_returned_in_bounded_pages() {
     let mut w = World::new();
     let f = create(&mut w, Ino::ROOT, "f");
     let unit = inode(&w.store, f).unwrap().unit;

@@ -33,7 +33,7 @@ fn node(w: &mut World, kind: Kind) -> Ino {
 }
 
 #[test]
-fn setting_and_removing_moves_the_flag() {
+fn setting_and_removing_update_has_xattrs() {
     let mut w = World::new();
     let f = node(&mut w, Kind::File);
     assert!(w.must(&set(f, "user.a", b"1")).has_xattrs);
@@ -94,7 +94,7 @@ fn namespaces_have_their_own_permissions() {
         let got = w.run(who, &set(ino, text, value)).err();
         assert_eq!(got, wanted, "user {} sets {text} of {ino}", who.uid);
         let got = w.run(who, &remove(ino, text)).err();
-        // There is none to remove, and nobody is told so.
+        // Removing the default ACL of a file silently succeeds.
         let wanted = wanted.filter(|_| ino != f || text != "system.posix_acl_default");
         assert_eq!(got, wanted, "user {} removes {text} of {ino}", who.uid);
     }

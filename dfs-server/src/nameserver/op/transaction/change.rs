@@ -1,4 +1,4 @@
-//! The changes that a transaction can make, as the operations of their verbs.
+//! The changes that a transaction can make, and their mapping to operations.
 
 use crate::metastore::Read;
 use crate::nameserver::op::{
@@ -11,41 +11,41 @@ use dfs_core::attr::{Attr, Kind, NewMode, SetAttr};
 use dfs_core::extent::Extent;
 use dfs_core::{Code, FsError, Ino, Result};
 
-/// One change. Every `place` is what it is about.
+/// One change. `place` is always its target.
 #[derive(Clone, Debug)]
-#[allow(missing_docs)] // The other fields are those of the verbs.
+#[allow(missing_docs)] // The other fields are documented on the operations.
 pub enum Change {
-    /// Makes a file, with these permissions, or gives one another content.
+    /// Creates a file with this mode, or replaces the content of an existing one.
     Store { place: Place, mode: u32, content: Content },
-    /// Makes a directory.
+    /// Creates a directory.
     MakeDir { place: Place, mode: u32 },
-    /// Makes a symbolic link.
+    /// Creates a symbolic link.
     MakeLink { place: Place, target: Vec<u8> },
-    /// Gives a file one more name.
+    /// Creates a hard link.
     Link { file: Place, place: Place },
-    /// Gives something another name, in place of what has it unless `noreplace`.
+    /// Renames, replacing an existing target unless `noreplace`.
     Move { from: Place, to: Place, noreplace: bool },
-    /// Removes a name, of a directory if that is empty.
+    /// Removes a file or an empty directory.
     Remove { place: Place },
     /// Changes permissions, owner or times.
     Set { place: Place, set: SetAttr },
-    /// Gives an extended attribute a value, or takes it away.
+    /// Sets or removes an extended attribute.
     SetXattr { place: Place, name: Vec<u8>, value: Option<Vec<u8>> },
 }
 
-/// What a file is going to have.
+/// The new content of a file.
 #[derive(Clone, Debug, Default)]
 pub struct Content {
     /// Its size.
     pub size: u64,
-    /// Where its bytes are, as a commit names them.
+    /// Its extents, as in a commit.
     pub extents: Vec<Extent>,
-    /// What else it gets; no size.
+    /// Attribute changes, excluding the size.
     pub set: SetAttr,
 }
 
 impl Content {
-    /// Gives it to a file as that is now.
+    /// The commit that installs this content on the current version of a file.
     pub(super) fn commit(&self, cx: &Context<'_>, attr: &Attr, is_new: bool) -> Commit {
         let drop_suid = !is_new && !cx.who.may(Privilege::SetId);
         Commit {
@@ -63,7 +63,7 @@ impl Content {
 }
 
 impl Change {
-    /// What it is about.
+    /// The files that it refers to.
     pub fn places(&self) -> Vec<&Place> {
         match self {
             Change::Store { place, .. }
@@ -79,7 +79,7 @@ impl Change {
         }
     }
 
-    /// What it does to which file, for people.
+    /// A description for error messages.
     pub(super) fn name(&self) -> String {
         let verb = match self {
             Change::Store { .. } => "store",
@@ -93,10 +93,10 @@ impl Change {
         format!("{verb} {}", places.join(" "))
     }
 
-    /// The operation, on a tree as `view` shows it.
+    /// The equivalent operation on the tree in `view`.
     pub(super) fn op(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Box<dyn Op>> {
         let found = |place: &Place| {
-            let missing = || FsError::new(Code::NotFound, "there is nothing of that name");
+            let missing = || FsError::new(Code::NotFound, "the path does not exist");
             place.find(cx, view)?.ok_or_else(missing)
         };
         let ino = |place: &Place| -> Result<Ino> { Ok(found(place)?.ino) };
@@ -142,7 +142,7 @@ impl Change {
                 }
             }
             Change::Set { set, .. } if set.size.is_some() => {
-                let text = "a transaction stores whole files, and cuts none";
+                let text = "a transaction cannot truncate a file";
                 return Err(FsError::new(Code::Invalid, text));
             }
             Change::Set { place, set } => {
@@ -159,7 +159,7 @@ impl Change {
     }
 }
 
-/// Permissions that no umask cuts.
+/// A mode without a umask.
 fn plain(mode: u32) -> NewMode {
     NewMode { mode, umask: 0 }
 }

@@ -1,4 +1,4 @@
-//! What a transaction depends on.
+//! The preconditions of a transaction.
 
 use crate::metastore::Read;
 use crate::nameserver::recent::{Key, RecentChanges};
@@ -7,36 +7,36 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};
 
-/// Something that must be so.
+/// A precondition on one file or path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
-    /// What it is about.
+    /// The file or path.
     pub place: Place,
-    /// How it must be.
+    /// Its required state.
     pub expected: Expected,
 }
 
-/// How a place must be.
+/// The required state of a file or path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// Nothing is there.
+    /// It does not exist.
     Absent,
-    /// Something is there.
+    /// It exists.
     Present,
     /// A file with this version of its content.
     Version(u64),
-    /// Something whose content is of this version or an older one.
+    /// It exists, with this content version or an older one.
     NotAfter(u64),
-    /// Nothing is there, and no name on the path has changed since this time.
+    /// It does not exist, and no name on the path has changed since this time.
     AbsentSince(Timestamp),
-    /// Something is there, and no name on the path has changed since this time.
+    /// It exists, and no name on the path has changed since this time.
     PresentSince(Timestamp),
     /// Both `NotAfter` and `PresentSince` hold, and the inode has not changed since this time.
     UnchangedSince(u64, Timestamp),
 }
 
 impl Condition {
-    /// `TxnConflict` with its number unless it holds. Errors also: those of [`Place::find`].
+    /// Fails with `TxnConflict(number)` unless it holds. Also fails as [`Place::find`].
     pub(super) fn check(
         &self,
         cx: &Context<'_>,

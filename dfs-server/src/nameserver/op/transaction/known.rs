@@ -1,4 +1,4 @@
-//! What the changes of a transaction touch together.
+//! The combined intents and invalidations of a transaction.
 
 use super::super::intents::Intents;
 use super::REHEARSED;
@@ -9,16 +9,16 @@ use dfs_core::hub::{Hold, IntentKey, Item};
 use dfs_core::name::Name;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Filled while the changes are carried out. What is new does not count: nobody else can know it.
+/// Collected while the changes execute. New inodes are omitted: no other client knows them.
 #[derive(Default)]
 pub(super) struct Known {
     intents: Intents,
     names: BTreeMap<Ino, BTreeSet<Name>>,
-    /// What is told of an inode, and of its content.
+    /// Invalidations by inode and by whether they concern its content.
     inodes: BTreeMap<(Ino, bool), Item>,
-    /// Files that were there before and get another content.
+    /// Existing files whose content is replaced.
     pub written: BTreeSet<Ino>,
-    /// Where directories were that have moved.
+    /// The former parents of moved directories.
     pub moved_from: Vec<Ino>,
     /// The number of changes that succeeded.
     pub completed: usize,
@@ -29,7 +29,7 @@ fn is_new(ino: Ino) -> bool {
 }
 
 impl Known {
-    /// What is at a place, and the names on the way to it, must stay as they are.
+    /// Adds shared intents on a place and on every component of its path.
     pub fn relies_on(&mut self, cx: &Context<'_>, view: &dyn Read, place: &Place) {
         let mut intents = Intents::default();
         let mut at = match place {
@@ -41,7 +41,7 @@ impl Known {
                 intents = intents.name_shared(at, name);
                 match resolve::entry(cx.cookie_key, view, at, name) {
                     Ok(Some(entry)) => at = entry.ino,
-                    // Who carries it out says why.
+                    // Executing the change reports the error.
                     _ => return self.touches(intents.done()),
                 }
             }
@@ -49,12 +49,12 @@ impl Known {
         self.touches(intents.attr_shared(at).done());
     }
 
-    /// One operation holds these.
+    /// Adds the intents of one operation.
     pub fn touches(&mut self, keys: Vec<(IntentKey, Hold)>) {
         self.intents = std::mem::take(&mut self.intents).also(keys, is_new);
     }
 
-    /// One operation tells others of these.
+    /// Adds the invalidations of one operation.
     pub fn tells(&mut self, items: Vec<Item>) {
         for item in items.into_iter().filter(|item| !is_new(item.ino())) {
             match item {
@@ -73,11 +73,11 @@ impl Known {
         self.intents.done()
     }
 
-    /// All that others must forget, each thing once.
+    /// All invalidations, without duplicates.
     pub fn items(mut self) -> Vec<Item> {
         let told = self.inodes.keys().filter(|(_, is_content)| *is_content);
         let contents: BTreeSet<Ino> = told.map(|(ino, _)| *ino).collect();
-        // Who hears of a new content asks for the attributes, too.
+        // A content invalidation also covers the attributes.
         self.inodes.retain(|(ino, _), item| {
             !(matches!(item, Item::Attr { .. }) && contents.contains(ino))
         });
@@ -88,7 +88,7 @@ impl Known {
     }
 }
 
-/// Two of a kind as one. Of two versions of a content the first is the one that others know.
+/// Merges two invalidations. Other clients know only the first one's content version.
 fn together(first: Item, then: Item) -> Item {
     match (first, then) {
         (

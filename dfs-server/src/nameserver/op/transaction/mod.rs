@@ -1,7 +1,7 @@
-//! Several changes that happen at one moment, if what they depend on holds (PROTOCOL 7).
+//! Transactions: several changes applied atomically if their preconditions hold (PROTOCOL 7).
 //!
-//! Each change is the operation of its own verb, on the tree as the changes before it leave it. What they
-//! touch is known from a rehearsal: they are carried out on a batch that nobody commits.
+//! Each change runs as an ordinary operation on the tree that the earlier changes leave. The
+//! intents and invalidations come from a dry run on a batch that is never committed.
 
 mod change;
 mod condition;
@@ -23,14 +23,14 @@ use std::sync::Arc;
 /// A transaction with more conditions and changes is large: see [`Op::is_large`].
 const SMALL_PARTS_MAX: usize = 100;
 
-/// See the module. A condition that does not hold fails with `TxnConflict`.
+/// An atomic list of changes. A condition that does not hold fails with `TxnConflict`.
 #[derive(Clone, Debug)]
 pub struct Transaction {
     /// What must hold before the first change.
     pub conditions: Arc<[Condition]>,
-    /// What happens, in this order.
+    /// The changes, in order.
     pub changes: Arc<[Change]>,
-    /// Files whose write lease the caller has for it. If it writes another one that was there before, it fails
+    /// The files on which the caller holds a write lease. Writing any other existing file fails
     /// with `Fenced`.
     pub leased: BTreeSet<Ino>,
     /// For conditions that refer to an earlier time.
@@ -38,9 +38,9 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Files that were there before and get another content.
+    /// The existing files whose content is replaced.
     pub fn written(&self, cx: &Context<'_>, view: &dyn Read) -> BTreeSet<Ino> {
-        // What fails here fails again when it is carried out, or has become possible by then.
+        // Errors are ignored: the real execution reports them if they persist.
         self.rehearse(cx, view).0.written
     }
 
@@ -67,7 +67,7 @@ impl Transaction {
         (known, played)
     }
 
-    /// Carries the changes out and notes what they touch, also that of the one that fails.
+    /// Executes the changes and records what they touch, including the one that fails.
     fn play(&self, cx: &Context<'_>, txn: &mut Txn<'_>, known: &mut Known) -> Result<()> {
         let mut made = BTreeSet::new();
         for change in &*self.changes {
@@ -75,7 +75,7 @@ impl Transaction {
             done.map_err(|e| FsError::new(e.code, format!("{}: {}", change.name(), e.message)))?;
             known.completed += 1;
         }
-        // Nobody else has ever seen them.
+        // Inodes created and removed within the transaction were never visible.
         for ino in made {
             if txn.attr(ino)?.nlink == 0 {
                 FreeOrphan { ino }.effect(cx, txn)?;
@@ -172,11 +172,11 @@ impl Op for Transaction {
     }
 }
 
-/// Numbers of a rehearsal, which nothing that is stored has.
+/// Allocates placeholder numbers for a dry run, which no stored inode or version has.
 #[derive(Default)]
 struct Rehearsed(u64);
 
-/// The first of them.
+/// The base of the placeholder numbers.
 const REHEARSED: u64 = 1 << 62;
 
 impl Allocate for Rehearsed {
