@@ -158,7 +158,7 @@ fn store_holds_the_lease_until_its_stream_ends_or_breaks() {
         let sessions =
             b.admin.sessions(SessionsReq::default()).await.unwrap().into_inner().sessions;
         let holder = sessions.iter().find(|session| session.sid == holders[0].sid).unwrap();
-        assert_eq!(holder.description, "test", "others see who has it");
+        assert_eq!(holder.description, "test", "the holder is listed");
         let began = Instant::now();
         storing.abort();
         drop(tx);
@@ -170,7 +170,7 @@ fn store_holds_the_lease_until_its_stream_ends_or_breaks() {
     });
 }
 
-/// A server that starts anew waits for mounts, which come back; programs do not.
+/// A restarted server waits for mounts to reconnect, but not for path API clients.
 #[test]
 fn restarted_server_does_not_wait_for_programs() {
     run(async {
@@ -251,7 +251,7 @@ async fn copy(a: &mut Program, from: &str, to: &str, noreplace: bool) -> dfs_cor
 }
 
 #[test]
-fn copy_has_all_of_the_file_and_lives_on_without_it() {
+fn copy_is_complete_and_outlives_its_source() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let mut a = Program::new(&Running::start(dir.path()).await).await;
@@ -280,7 +280,7 @@ fn copy_has_all_of_the_file_and_lives_on_without_it() {
 }
 
 #[test]
-fn copy_that_cannot_be_made_changes_nothing() {
+fn failed_copy_changes_nothing() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let mut a = Program::new(&Running::start(dir.path()).await).await;
@@ -308,7 +308,7 @@ fn copy_that_cannot_be_made_changes_nothing() {
 }
 
 #[test]
-fn program_may_what_its_user_may() {
+fn client_has_the_permissions_of_its_user() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let mut a = Program::new(&Running::start(dir.path()).await).await;
@@ -333,7 +333,7 @@ fn program_may_what_its_user_may() {
 }
 
 #[test]
-fn store_on_a_condition_meets_the_version_it_names_or_nothing() {
+fn conditional_store_succeeds_only_for_the_named_version() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let mut a = Program::new(&Running::start(dir.path()).await).await;
@@ -349,7 +349,7 @@ fn store_on_a_condition_meets_the_version_it_names_or_nothing() {
 }
 
 #[test]
-fn path_that_is_none_is_refused() {
+fn invalid_path_is_refused() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let mut a = Program::new(&Running::start(dir.path()).await).await;

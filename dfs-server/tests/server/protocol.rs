@@ -1,4 +1,4 @@
-//! The server behind a real socket: promises, leases, exactly-once, restart.
+//! The protocol over a real socket: callback promises, leases, exactly-once calls, restarts.
 
 use crate::harness::{Client, Control, Running, run};
 use dfs_core::Code;
@@ -24,7 +24,7 @@ fn commit_is_seen_by_the_next_reader_with_its_bytes() {
         let extents = content.manifest.unwrap().extents;
         let inline = Some(Source::Inline(bytes::Bytes::from_static(b"hello")));
         assert!(extents.len() == 1 && extents[0].source == inline, "{extents:?}");
-        assert_eq!(content.data, None, "the bytes do not come twice");
+        assert_eq!(content.data, None, "the data is not sent twice");
     });
 }
 
@@ -46,18 +46,18 @@ fn contents_are_answered_in_order_as_far_as_they_fit() {
             let manifest = content.into_result().map_err(|e| e.code)?.manifest.unwrap();
             match manifest.extents[0].source.as_ref().unwrap() {
                 Source::Inline(bytes) => Ok(bytes[0]),
-                Source::Object(_) => panic!("small content is no object"),
+                Source::Object(_) => panic!("small files are stored inline"),
             }
         };
         let found: Vec<_> = contents.into_iter().map(first).collect();
         let mut expected: Vec<_> = (0..18).map(Ok).collect();
         expected.insert(1, Err(Code::Stale));
-        assert_eq!(found, expected, "a MiB, and the file that ends it");
+        assert_eq!(found, expected, "the reply ends with the file that crosses 1 MiB");
     });
 }
 
 #[test]
-fn change_waits_until_the_holder_of_a_promise_has_forgotten() {
+fn change_waits_until_the_promise_holder_acknowledges() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -69,9 +69,9 @@ fn change_waits_until_the_holder_of_a_promise_has_forgotten() {
         tokio::pin!(create);
         let (number, push) = tokio::select! {
             (number, push) = control.push() => (number, push),
-            _ = &mut create => panic!("created before the holder has forgotten"),
+            _ = &mut create => panic!("created before the holder acknowledged"),
         };
-        // The old state is a legal answer until then, but nothing to keep.
+        // Until then the old state is a valid reply, but must not be cached.
         let meanwhile = b.lookup("new").await;
         assert!(meanwhile.attr.is_none() && !meanwhile.mark.unwrap().promised_dir);
         let names: Vec<_> = push
@@ -89,9 +89,9 @@ fn change_waits_until_the_holder_of_a_promise_has_forgotten() {
     });
 }
 
-/// The first call ends the upload, and with it the right to name its objects.
+/// The first commit ends the upload, and with it the right to refer to its objects.
 #[test]
-fn regression_repeated_commit_of_objects_gets_the_first_answer() {
+fn regression_repeated_commit_of_objects_gets_the_first_reply() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -124,7 +124,7 @@ fn regression_repeated_commit_of_objects_gets_the_first_answer() {
         let first = a.coherence.commit(commit.clone()).await.unwrap().into_inner();
         let again = a.coherence.commit(commit.clone()).await.unwrap().into_inner();
         assert_eq!(first.into_result().unwrap().attr, again.into_result().unwrap().attr);
-        // Another call may not name them any more.
+        // A different call may no longer refer to them.
         commit.caller = Some(a.next_caller());
         let other = a.coherence.commit(commit).await.unwrap().into_inner();
         assert_eq!(other.fail.unwrap().code(), ErrorCode::Fenced);
@@ -132,7 +132,7 @@ fn regression_repeated_commit_of_objects_gets_the_first_answer() {
 }
 
 #[test]
-fn repeated_operation_gets_the_first_answer_also_after_a_restart() {
+fn repeated_operation_gets_the_first_reply_even_after_a_restart() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -161,7 +161,7 @@ fn repeated_operation_gets_the_first_answer_also_after_a_restart() {
     });
 }
 
-/// The answer is lost, and somebody else writes the file before its maker asks again.
+/// The reply is lost, and another client takes the lease before the creator retries.
 #[test]
 fn regression_repeated_create_of_a_file_that_another_writes_is_answered() {
     run(async {
@@ -185,7 +185,7 @@ fn regression_repeated_create_of_a_file_that_another_writes_is_answered() {
 }
 
 #[test]
-fn second_writer_waits_for_the_first_to_give_back() {
+fn second_writer_waits_for_the_first_to_release() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -248,7 +248,7 @@ fn session_of_a_new_daemon_start_ends_the_old_one() {
     });
 }
 
-/// A stream of calls, and that of their answers.
+/// Opens a stream of calls and the stream of their replies.
 async fn call_stream(
     mut client: calls_client::CallsClient<tonic::transport::Channel>,
 ) -> (UnboundedSender<OneCall>, Streaming<OneAnswer>) {
@@ -258,7 +258,7 @@ async fn call_stream(
 }
 
 #[test]
-fn calls_over_one_stream_are_each_answered_by_number() {
+fn calls_over_one_stream_are_answered_independently_by_id() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -267,7 +267,7 @@ fn calls_over_one_stream_are_each_answered_by_number() {
         assert!(b.lookup("d").await.mark.unwrap().promised_dir);
         let (calls, mut answers) = call_stream(a.calls()).await;
         let ask = |id, request| calls.send(OneCall { id, after: 0, request }).unwrap();
-        // It waits for the other client, and nobody waits for it.
+        // This call waits for the other client, and does not delay later calls.
         let mkdir = a.ask(MkdirReq { dir: 1, name: "d".into(), mode: 0o755, ..Default::default() });
         ask(7, Some(one_call::Request::Mkdir(mkdir)));
         let refused = a.ask(GetAttrReq { ino: 99, ..Default::default() });
@@ -282,24 +282,25 @@ fn calls_over_one_stream_are_each_answered_by_number() {
         let Some(OneAnswer { id: 9, reply: Some(one_answer::Reply::Unread(unread)) }) =
             answers.message().await.unwrap()
         else {
-            panic!("what the server does not know is refused by itself");
+            panic!("an unknown call is refused without ending the stream");
         };
         assert_eq!(unread.code, i32::from(tonic::Code::Unimplemented));
-        // What was read is finished, though the client asks nothing more.
+        // Received calls are finished even though the client closes its side.
         drop(calls);
         let (number, _) = control.push().await;
         control.ack(number).await;
         let Some(OneAnswer { id: 7, reply: Some(one_answer::Reply::Mkdir(made)) }) =
             answers.message().await.unwrap()
         else {
-            panic!("the change is answered when the other client has forgotten");
+            panic!("the change is answered when the other client has acknowledged");
         };
         assert_eq!(made.into_result().unwrap().attr.unwrap().kind(), Kind::Directory);
         assert_eq!(answers.message().await.unwrap(), None);
     });
 }
 
-/// A client and its stream of calls, of which number 7 makes `d`: that waits for the one at the control stream.
+/// A client and its call stream. Call 7 creates `d`, and is blocked until the returned control
+/// stream acknowledges the invalidation.
 async fn held_up(
     server: &Running,
 ) -> (Client, UnboundedSender<OneCall>, Streaming<OneAnswer>, Control) {
@@ -366,12 +367,12 @@ fn call_that_follows_another_begins_when_that_one_is_answered() {
         ask(8, 7, one_call::Request::Rename(a.ask(rename)));
         let rmdir = a.ask(RmdirReq { dir: 1, name: "e".into(), ..Default::default() });
         ask(9, 8, one_call::Request::Rmdir(rmdir));
-        // It follows one that is not under way.
+        // This call follows one that is not in flight.
         let unknown = a.ask(GetAttrReq { ino: 99, ..Default::default() });
         ask(10, 6, one_call::Request::GetAttr(unknown));
         let mut order = Vec::new();
         while order.len() < 4 {
-            // Each of the changes waits for the other client, and once more where a directory has moved.
+            // Each change waits for the other client, and a directory move waits a second time.
             let answer = loop {
                 tokio::select! {
                     (number, _) = control.push(), if !order.is_empty() => control.ack(number).await,
@@ -392,11 +393,11 @@ fn call_that_follows_another_begins_when_that_one_is_answered() {
     });
 }
 
-/// A client may have answered for what it sent (`docs/design/delegated-directories.md`). Here the server
-/// finds the calls and
-/// the end of the connection at the same time.
+/// A client may already have reported success for what it sent
+/// (`docs/design/delegated-directories.md`). Here the server sees the calls and the end of the
+/// connection at the same time.
 #[test]
-fn what_a_client_sent_before_it_died_is_carried_out() {
+fn calls_sent_before_a_client_died_are_executed() {
     const CALLS: usize = 30;
     run(async {
         let dir = tempfile::tempdir().unwrap();
@@ -425,11 +426,11 @@ fn what_a_client_sent_before_it_died_is_carried_out() {
                     let request = Some(one_call::Request::Mkdir(request));
                     calls.send(OneCall { id: id as u64, after: 0, request }).unwrap();
                 }
-                // The connection writes whenever nothing else can go on.
+                // The connection task writes when no other task is ready.
                 for _ in 0..100 {
                     tokio::task::yield_now().await;
                 }
-                // Dead, as far as the server can tell: no call is ended, nobody says goodbye.
+                // To the server this looks like a crash: the stream is never closed.
                 std::mem::forget(calls);
             });
         });
@@ -445,10 +446,10 @@ fn what_a_client_sent_before_it_died_is_carried_out() {
     });
 }
 
-/// A directory that its client has made before it says so has the number that was drawn (0041): a call that is
-/// repeated makes it once, and a number is used once.
+/// A directory that a client creates locally first has a preallocated inode number (0041). A
+/// repeated call creates it once, and each number is used once.
 #[test]
-fn directory_is_made_once_with_the_number_that_was_drawn_for_it() {
+fn directory_is_created_once_with_its_preallocated_number() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -473,21 +474,21 @@ fn directory_is_made_once_with_the_number_that_was_drawn_for_it() {
         };
         let first = make(request.clone()).await.unwrap();
         let attr = first.attr.as_ref().unwrap();
-        assert_eq!((attr.ino, attr.mtime), (drawn.first_ino, Some(at)), "as it was shown");
+        assert_eq!((attr.ino, attr.mtime), (drawn.first_ino, Some(at)), "as the client reported it");
         let mark = first.mark.unwrap();
         assert!(mark.promised_attr && mark.promised_dir);
-        assert_eq!(make(request).await.unwrap().attr, first.attr, "the stored answer");
+        assert_eq!(make(request).await.unwrap().attr, first.attr, "the stored reply");
         let again = a.ask(made("e", 0));
         let refused = a.meta.mkdir(again).await.unwrap().into_inner().into_result().unwrap_err();
         assert_eq!(refused.code, Code::Fenced, "the number is used");
         let foreign = b.ask(made("e", 1));
         let refused = b.meta.mkdir(foreign).await.unwrap().into_inner().into_result().unwrap_err();
-        assert_eq!(refused.code, Code::Fenced, "it was drawn for somebody else");
+        assert_eq!(refused.code, Code::Fenced, "it was preallocated for another client");
         let taken = a.ask(made("d", 1));
         let refused = a.meta.mkdir(taken).await.unwrap().into_inner().into_result().unwrap_err();
         assert_eq!(refused.code, Code::Exists);
         let other = a.ask(made("e", 1));
         let made = a.meta.mkdir(other).await.unwrap().into_inner().into_result().unwrap();
-        assert_eq!(made.attr.unwrap().ino, drawn.first_ino + 1, "a refusal leaves the number");
+        assert_eq!(made.attr.unwrap().ino, drawn.first_ino + 1, "a refusal does not use up the number");
     });
 }

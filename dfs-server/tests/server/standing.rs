@@ -1,4 +1,4 @@
-//! Locks by the number of a file that stay until they are given back.
+//! Persistent locks: locks by inode number that last until they are released.
 
 use crate::harness::process::{Process, until_it_listens};
 use crate::harness::site::Site;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-/// A program that locks files.
+/// A client that locks files.
 struct Program {
     locks: LocksClient<Channel>,
     user: Option<User>,
@@ -25,7 +25,7 @@ impl Program {
         Program { locks: LocksClient::new(until_it_listens(server).await), user }
     }
 
-    /// `None`: it has the lock.
+    /// Returns `None` if the lock was granted.
     async fn lock(&mut self, file_id: u64, write: bool, wait_ms: u32) -> Option<Code> {
         let request = LockIdReq { user: self.user.clone(), file_id, write, wait_ms };
         let locked = self.locks.lock(request).await.unwrap().into_inner().into_result();
@@ -39,12 +39,12 @@ impl Program {
     }
 }
 
-/// A new file that nobody has open.
+/// Creates a file that no client has open.
 async fn file(server: &Running) -> u64 {
     program::Program::new(server).await.put("f", b"x").await.attr.unwrap().ino
 }
 
-/// Opens a file as a mount does that wants to write it.
+/// Opens a file for writing, as a mount does.
 async fn open(mount: &mut Client, ino: u64, wait_ms: u32) -> Result<Grant, Code> {
     let caller = Some(mount.next_caller());
     let wish = AcquireReq { caller, ino, write: true, wait_ms, opened: true, ..Default::default() };
@@ -53,7 +53,7 @@ async fn open(mount: &mut Client, ino: u64, wait_ms: u32) -> Result<Grant, Code>
 }
 
 #[test]
-fn lock_keeps_mounts_and_programs_from_writing_until_it_is_given_back() {
+fn lock_keeps_mounts_and_programs_from_writing_until_it_is_released() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -61,15 +61,15 @@ fn lock_keeps_mounts_and_programs_from_writing_until_it_is_given_back() {
         let ino = file(&server).await;
         let (mut a, mut b) = (Program::new(&server, "a").await, Program::new(&server, "b").await);
         assert_eq!(a.lock(ino, false, 0).await, None);
-        assert_eq!(b.lock(ino, false, 0).await, None, "many read");
+        assert_eq!(b.lock(ino, false, 0).await, None, "read locks are shared");
         assert_eq!(b.lock(ino, true, 0).await, Some(Code::WouldBlock));
         assert_eq!(open(&mut mount, ino, 10).await.err(), Some(Code::Busy));
         assert_eq!(b.unlock(ino).await, None);
-        assert_eq!(a.lock(ino, true, 0).await, None, "whoever reads alone may go on to write");
+        assert_eq!(a.lock(ino, true, 0).await, None, "the only reader can upgrade");
         assert_eq!(b.lock(ino, false, 0).await, Some(Code::WouldBlock));
         let mut opening = pin!(open(&mut mount, ino, 20_000));
         for _ in 0..2 {
-            assert!(timeout(Duration::from_millis(200), &mut opening).await.is_err(), "it waits");
+            assert!(timeout(Duration::from_millis(200), &mut opening).await.is_err(), "the open waits");
             assert_eq!(a.unlock(ino).await, None);
         }
         assert!(opening.await.unwrap().write);
@@ -77,9 +77,9 @@ fn lock_keeps_mounts_and_programs_from_writing_until_it_is_given_back() {
     });
 }
 
-/// A mount that was away for long comes back with bytes that it could not save.
+/// A mount returns after a long outage with data that it could not save.
 #[test]
-fn lost_lease_is_not_given_again_while_a_program_has_the_file() {
+fn lost_lease_is_not_granted_again_while_the_file_is_locked() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -120,7 +120,7 @@ fn lock_outlives_the_server() {
 }
 
 #[test]
-fn file_is_locked_over_http_by_clients_with_a_name() {
+fn file_is_locked_over_http_by_named_clients() {
     run(async {
         let site = Site::of(Credentials::root()).await;
         site.put("f", b"x").await;

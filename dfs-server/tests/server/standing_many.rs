@@ -1,4 +1,4 @@
-//! What ten million standing locks cost a server, and how many calls it takes. Not part of every run:
+//! The memory use and call rate of a server with ten million persistent locks. Ignored by default:
 //! `cargo test --release --test server -- standing_many:: --ignored --nocapture`.
 
 use crate::harness::process::{Process, until_it_listens};
@@ -15,13 +15,13 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 const LOCKS: u64 = 10_000_000;
-/// The cache of the metadata store, and what the server has without it.
+/// Memory limit: the cache of the metadata store plus the server's base usage.
 const MEMORY_MAX: u64 = 300 << 20;
 const FIRST: u64 = 1 << 32;
 const CALLERS: u64 = 64;
 const TIME: Duration = Duration::from_secs(5);
 
-/// Files that somebody has locked, as `like` is.
+/// Adds `LOCKS` locked files, as copies of the inode `like`.
 fn fill(data: &Path, like: u64) {
     let data = DataDir::open(data).unwrap();
     let store = metastore::open(&data.meta_db()).unwrap();
@@ -51,7 +51,7 @@ async fn call(locks: &mut LocksClient<Channel>, client: &str, file_id: u64, lock
 }
 
 #[test]
-#[ignore = "takes minutes and 5 GB of disk; its figures are for people"]
+#[ignore = "takes minutes and 5 GB of disk; prints figures for manual review"]
 fn ten_million_locks_are_held_within_the_bound() {
     let dir = tempfile::tempdir_in("/var/tmp").unwrap();
     let data = dir.path().join("data");
@@ -78,7 +78,7 @@ fn ten_million_locks_are_held_within_the_bound() {
                 callers.spawn(async move {
                     let (began, mut calls) = (Instant::now(), 0);
                     while began.elapsed() < TIME {
-                        // All over the table.
+                        // Spread the accesses over the whole table.
                         let file = FIRST + (caller + calls * 7_919 * CALLERS) % LOCKS;
                         assert!(!call(&mut locks, "b", file, true).await, "it is locked");
                         assert!(call(&mut locks, "a", file, false).await);

@@ -1,4 +1,4 @@
-//! Changes of many files at one moment, asked for over HTTP.
+//! Transactions over HTTP.
 
 use crate::harness::run;
 use crate::harness::site::{Answer, Site};
@@ -10,7 +10,7 @@ async fn transact(site: &Site, document: &Value) -> Answer {
     site.with("POST /v1/transactions", "", document.to_string().as_bytes()).await
 }
 
-/// What it must say to a document that it carries out.
+/// The response to a transaction that must succeed.
 async fn done(site: &Site, document: Value) -> Value {
     let answer = transact(site, &document).await;
     assert_eq!(answer.status, 200, "{document}: {}", String::from_utf8_lossy(&answer.body));
@@ -84,7 +84,7 @@ fn refusal_names_the_condition_or_the_change_and_nothing_happens() {
 }
 
 #[test]
-fn no_change_is_lost_between_those_who_count() {
+fn concurrent_counters_lose_no_update() {
     const EACH: usize = 25;
     run(async {
         let site = Arc::new(Site::of(Credentials::root()).await);
@@ -110,7 +110,7 @@ fn no_change_is_lost_between_those_who_count() {
     });
 }
 
-/// Adds 1 to both files, which are always equal. False: somebody else was faster.
+/// Increments both files, which are always equal. Returns false after a conflict.
 async fn count(site: &Site) -> bool {
     let reads = done(site, json!({"reads": ["a", "b"]})).await["reads"].clone();
     let text = reads[0]["text"].as_str().unwrap();
@@ -129,7 +129,7 @@ async fn count(site: &Site) -> bool {
 }
 
 #[test]
-fn files_that_came_together_do_not_share_their_fate() {
+fn files_of_one_transaction_are_removed_independently() {
     run(async {
         let site = Site::of(Credentials::root()).await;
         let text = |sign: &str, len| sign.repeat(len);

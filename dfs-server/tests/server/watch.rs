@@ -1,4 +1,4 @@
-//! The table of a tree: what a watcher is told is what is there.
+//! `WatchTable`: the state that a watcher receives matches the tree.
 
 use crate::harness::program::{Program, at, header, pieces, root};
 use crate::harness::{DEADLINE, Running, run};
@@ -14,7 +14,7 @@ use tonic::Streaming;
 /// Size and version of files, by path.
 type Known = BTreeMap<String, (u64, u64)>;
 
-/// What a watcher believes.
+/// The state that a watcher has received.
 struct Table {
     stream: Streaming<TableRep>,
     known: Known,
@@ -39,8 +39,8 @@ impl Table {
     }
 
     async fn hear(&mut self) -> dfs_core::Result<()> {
-        let message = timeout(DEADLINE, self.stream.message()).await.expect("news in time");
-        let told = message.unwrap().expect("it goes on").into_result()?;
+        let message = timeout(DEADLINE, self.stream.message()).await.expect("a message in time");
+        let told = message.unwrap().expect("the stream stays open").into_result()?;
         if told.begins {
             (self.known, self.complete) = (BTreeMap::new(), false);
         }
@@ -80,7 +80,7 @@ fn moving(from: &str, to: &str) -> MoveReq {
 }
 
 #[test]
-fn table_is_told_whole_and_then_every_change() {
+fn watcher_gets_a_full_listing_and_then_every_change() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -103,7 +103,7 @@ fn table_is_told_whole_and_then_every_change() {
 }
 
 #[test]
-fn table_of_a_directory_that_may_not_be_read_is_refused() {
+fn watch_of_an_unreadable_directory_is_refused() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -111,7 +111,7 @@ fn table_of_a_directory_that_may_not_be_read_is_refused() {
         let request =
             MakeDirReq { user: root(), place: at("t"), mode: Some(0o711), ..MakeDirReq::default() };
         program.paths.make_dir(request).await.unwrap().into_inner().into_result().unwrap();
-        // By nobody in particular.
+        // Without credentials.
         let request = WatchTableReq { place: at("t"), ..WatchTableReq::default() };
         let mut told = program.paths.watch_table(request).await.unwrap().into_inner();
         let told = timeout(DEADLINE, told.message()).await.unwrap().unwrap().unwrap();
@@ -120,7 +120,7 @@ fn table_of_a_directory_that_may_not_be_read_is_refused() {
 }
 
 #[test]
-fn flat_table_is_that_of_one_directory() {
+fn flat_watch_covers_only_one_directory() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -139,7 +139,7 @@ fn flat_table_is_that_of_one_directory() {
         let moved = a.paths.r#move(moving("t/f", "t/d/f")).await.unwrap().into_inner();
         moved.into_result().unwrap();
         table.until(|table| table.known.len() == 1).await;
-        // It is told of that one no more.
+        // The watcher is no longer notified about that file.
         let request = WhoHasReq { user: root(), place: at("t/d/f"), page: None };
         let found = a.admin.who_has(request).await.unwrap().into_inner();
         assert_eq!(found.into_result().unwrap().holders, []);
@@ -165,7 +165,7 @@ fn table_agrees_with_a_listing_after_random_changes() {
                 names.join("/")
             };
             let (one, other) = (path(), path());
-            // Most are refused, for what is there or is not.
+            // Most operations fail, because a path exists or is missing.
             match random.random_range(0..4) {
                 0 => drop(a.store(pieces(header(&one), &vec![7; round], 0)).await),
                 1 => {
@@ -185,7 +185,7 @@ fn table_agrees_with_a_listing_after_random_changes() {
 }
 
 #[test]
-fn watcher_that_does_not_read_delays_nobody() {
+fn watcher_that_does_not_read_delays_no_writer() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -200,7 +200,7 @@ fn watcher_that_does_not_read_delays_nobody() {
 }
 
 #[test]
-fn names_are_found_by_their_numbers() {
+fn names_are_found_by_inode_number() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
@@ -218,7 +218,7 @@ fn names_are_found_by_their_numbers() {
         let change = ChangeReq { user: root(), place: at("a"), set };
         a.paths.change(change).await.unwrap().into_inner().into_result().unwrap();
         let found = a.paths.names(request(None)).await.unwrap().into_inner();
-        assert_eq!(found.into_result().unwrap().nodes.len(), 1, "only the root is for everybody");
+        assert_eq!(found.into_result().unwrap().nodes.len(), 1, "only the root is visible to all users");
         let absent = Table::of(&mut a, "none").await.hear().await.unwrap_err();
         assert_eq!(absent.code, Code::NotFound);
     });

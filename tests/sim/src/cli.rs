@@ -21,7 +21,7 @@ Usage: scripts/sim [--seed N [--events] | --seeds N | --minutes N] [OPTION...]
 The same seed always gives the same simulation. The seeds in tests/sim/regressions.txt and those that
 failed in the previous run are run first.";
 
-/// A planted fault is found within this time.
+/// Default time limit for finding each planted fault.
 const FIND_WITHIN: Duration = Duration::from_secs(600);
 
 /// The command.
@@ -34,7 +34,7 @@ pub enum Options {
         planted: Option<Fault>,
     },
     Many(Seeds),
-    /// Every planted fault is to be found, each within this time.
+    /// Find every planted fault, each within this time.
     FindAll {
         time: Duration,
         jobs: usize,
@@ -75,7 +75,7 @@ fn read(mut args: lexopt::Parser) -> Result<Options, lexopt::Error> {
     if let Some(seed) = seed {
         return Ok(Options::One { seed, events, planted });
     }
-    // Whoever has time looks where nobody has looked before.
+    // A timed run starts from the clock, so that it tries new seeds.
     let new = || std::time::UNIX_EPOCH.elapsed().map_or(1, |since| since.as_secs() * 1000);
     let first = from.unwrap_or_else(|| if time.is_some() { new() } else { 1 });
     let jobs = jobs.or(std::thread::available_parallelism().ok()).map_or(1, usize::from);
@@ -89,10 +89,10 @@ fn read(mut args: lexopt::Parser) -> Result<Options, lexopt::Error> {
 fn scenario_named(name: &str) -> Result<&'static str, String> {
     let known = || Vec::from_iter(Scenario::names()).join(", ");
     let scenario = Scenario::names().find(|known| *known == name);
-    scenario.ok_or_else(|| format!("no such scenario: {name}; there are {}", known()))
+    scenario.ok_or_else(|| format!("no such scenario: {name}; choose from {}", known()))
 }
 
-/// What can be planted, for people.
+/// The list of faults that can be planted.
 fn faults() -> String {
     let line = |fault: &Fault| format!("  {fault:?}: {}", fault.what().trim_end_matches('.'));
     Fault::ALL.iter().map(line).collect::<Vec<_>>().join("\n")
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_say_which_seeds() {
+    fn arguments_select_the_seeds() {
         let read =
             |args: &[&str]| read(lexopt::Parser::from_args(["--jobs", "1"].iter().chain(args)));
         let many = |first, count| {

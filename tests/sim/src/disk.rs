@@ -1,7 +1,8 @@
-//! What a power loss leaves of the files of a machine: all that was synced, and any part of the rest.
+//! Simulates a power loss: everything that was synced survives, and an arbitrary part of the rest.
 //!
-//! The files are real ones, in memory. The calls that sync them give way to those of this program, as in
-//! [`machine`](crate::machine), which notes what each file and folder had then.
+//! The files are real, on a memory file system. This program overrides the C library's sync calls,
+//! as in [`machine`](crate::machine), and records the contents of each file and directory at each
+//! sync.
 #![allow(unsafe_code)]
 
 use crate::machine;
@@ -19,15 +20,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// Where a program finds the number of its machine's boot (random(4)).
+/// The file with the boot ID (random(4)).
 const BOOT_ID: &CStr = c"/proc/sys/kernel/random/boot_id";
 const BOOT_FILE: &str = "boot_id";
-/// So much of a file is written at once or not at all.
+/// The unit of atomic writes, in bytes.
 const PAGE: usize = 4096;
 
-/// What is durable, by number of the file or folder.
+/// The durable contents of each file and directory, by inode number.
 static SYNCED: Mutex<BTreeMap<u64, Synced>> = Mutex::new(BTreeMap::new());
-/// What stands for [`BOOT_ID`].
+/// The file that is opened in place of [`BOOT_ID`].
 static BOOT: Mutex<Option<CString>> = Mutex::new(None);
 
 /// Flushes a file that is on a disk with another model, or returns false.
@@ -42,7 +43,7 @@ fn synced() -> MutexGuard<'static, BTreeMap<u64, Synced>> {
     SYNCED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A program of the machine with the folder `disk` starts now: what it asks is answered for that machine.
+/// Called when a process starts on the machine with directory `disk`. Selects its boot ID.
 pub fn boot(disk: &Path) -> io::Result<()> {
     fs::create_dir_all(disk)?;
     let path = disk.join(BOOT_FILE);
@@ -55,10 +56,10 @@ pub fn boot(disk: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The power of the machine with this folder is lost, while no program of it runs.
+/// Simulates a power loss of the machine with this directory. None of its processes may be running.
 pub fn lose_power(disk: &Path, random: &mut StdRng) -> io::Result<()> {
     if !disk.exists() {
-        // It has not begun yet.
+        // The machine has not started yet.
         return Ok(());
     }
     fs::remove_file(disk.join(BOOT_FILE))?;
@@ -68,7 +69,7 @@ pub fn lose_power(disk: &Path, random: &mut StdRng) -> io::Result<()> {
     Ok(())
 }
 
-/// In their order: the simulation is the same each time.
+/// Sorted, to keep the simulation deterministic.
 fn children(folder: &Path) -> io::Result<Vec<DirEntry>> {
     let mut entries: Vec<_> = fs::read_dir(folder)?.collect::<io::Result<_>>()?;
     entries.sort_by_key(DirEntry::file_name);
@@ -97,7 +98,8 @@ fn lose(folder: &Path, synced: &BTreeMap<u64, Synced>, random: &mut StdRng) -> i
     Ok(())
 }
 
-/// What is left of a file with these bytes, of which some are durable.
+/// The contents after a power loss of a file that had `durable` at its last sync and has `last`
+/// now.
 fn left(durable: &[u8], last: &[u8], random: &mut StdRng) -> Vec<u8> {
     let (mut left, other) = match random.random_range(0..4) {
         _ if durable == last => return last.to_vec(),
@@ -117,7 +119,7 @@ fn left(durable: &[u8], last: &[u8], random: &mut StdRng) -> Vec<u8> {
     left
 }
 
-/// Notes what is durable now.
+/// Records the current contents as durable.
 fn note(fd: RawFd) -> io::Result<()> {
     let path = PathBuf::from(format!("/proc/self/fd/{fd}"));
     let file = fs::metadata(&path)?;
@@ -134,7 +136,7 @@ fn note(fd: RawFd) -> io::Result<()> {
 
 fn sync(fd: c_int, call: c_long) -> c_int {
     if !machine::is_simulated() {
-        // SAFETY: the call takes a number of any kind.
+        // SAFETY: the system call accepts any integer.
         return unsafe { libc::syscall(call, fd) } as c_int;
     }
     if !OTHER_DISKS.get().is_some_and(|flush| flush(fd)) {
@@ -160,7 +162,7 @@ extern "C" fn fdatasync(fd: c_int) -> c_int {
 ///
 /// # Safety
 ///
-/// As that of the C library: `stat` may be written.
+/// As for the C library function: `stat` must be writable.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn statvfs(_path: *const c_char, stat: *mut libc::statvfs) -> c_int {
     const BLOCKS: u64 = 1 << 24;
@@ -175,15 +177,15 @@ unsafe extern "C" fn statvfs(_path: *const c_char, stat: *mut libc::statvfs) -> 
     0
 }
 
-/// See open(2); `mode` is anything if no file is to be made.
+/// See open(2). `mode` is arbitrary unless a file is created.
 ///
 /// # Safety
 ///
-/// As that of the C library: `path` is a string.
+/// As for the C library function: `path` must be a NUL-terminated string.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     let boot = BOOT.lock().unwrap_or_else(PoisonError::into_inner);
-    // SAFETY: the caller says so.
+    // SAFETY: the caller guarantees that `path` is a valid string.
     let path = match &*boot {
         Some(boot) if unsafe { CStr::from_ptr(path) } == BOOT_ID => boot.as_ptr(),
         _ => path,

@@ -8,48 +8,49 @@ use std::ops::Range;
 use std::time::Duration;
 use turmoil::Sim;
 
-/// Programs are at work for about so long.
+/// Programs work for about this long.
 const BUSY_MS: u64 = 1_500;
 const FAULTS_MAX: usize = 3;
-/// How often a fault begins with the one before: a switch or a socket strip has several machines.
+/// The probability that a fault starts with the previous one, as with a shared switch or power
+/// strip.
 const TOGETHER: f64 = 0.4;
-/// In one of so many simulations a single machine fails, again and again.
+/// One in this many simulations has a single machine that fails repeatedly.
 const SHAKY_EVERY: u64 = 5;
 const SHAKES_MAX: usize = 10;
-/// What a machine sends takes no longer to be carried out.
+/// The longest time until a request that a machine has sent is executed.
 const UNHEARD: Duration = Duration::from_millis(200);
-/// The longest way of a message.
+/// The maximum latency of a message.
 pub const LATENCY_MAX_MS: u64 = 20;
 /// A change of names that returned when it was sent reaches the server within this time.
 const IN_FLIGHT: Duration = Duration::from_millis(80);
-/// A machine that is back before has its session still: 15 s from when it renewed that last.
+/// A machine that returns within this time still has its session, which lasts 15 s from a renewal.
 const WAITED_FOR: Duration = Duration::from_secs(10);
 
-/// Something that goes wrong, or is over.
+/// The start or the end of a fault.
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// A machine's program is killed.
+    /// A machine's process is killed.
     Killed(String),
-    /// So is its power: what was not synced may be lost.
+    /// The machine loses power, and perhaps data that was not synced.
     PowerLost(String),
-    /// It is started again.
+    /// The machine restarts.
     Started(String),
-    /// Nothing gets through between a machine and the server; it arrives later.
+    /// Traffic between a machine and the server is delayed.
     Held(String),
-    /// It does again.
+    /// The delayed traffic is delivered.
     Released(String),
-    /// What is sent between them is lost, and connections break.
+    /// Traffic between them is dropped, and connections break.
     Cut(String),
-    /// So is only what the machine sends.
+    /// Only traffic from the machine is dropped.
     OutboundCut(String),
-    /// So is only what is sent to it.
+    /// Only traffic to the machine is dropped.
     InboundCut(String),
-    /// Nothing is lost any more.
+    /// The partition ends.
     Reconnected(String),
 }
 
 impl Fault {
-    /// Whose fault it is.
+    /// The affected machine.
     fn machine(&self) -> &str {
         let (Fault::Killed(machine)
         | Fault::PowerLost(machine)
@@ -63,7 +64,7 @@ impl Fault {
         machine
     }
 
-    /// Makes it so. `lose_power` does what a power loss does to the disk of a machine.
+    /// Injects the fault. `lose_power` applies a power loss to the disk of a machine.
     pub fn happen<E>(
         &self,
         sim: &mut Sim<'_>,
@@ -93,8 +94,8 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Who had done something that nobody else has heard of, and when: just before and while it was away, or
-/// since the server was.
+/// The machines and periods whose changes other clients may not see: just before and during a
+/// machine's outage, or since the server went down.
 pub fn unheard(plan: &[(Duration, Fault)]) -> Vec<(String, (Duration, Duration))> {
     let mut unheard = Vec::new();
     let mut server_away = None;
@@ -125,9 +126,9 @@ pub fn unheard(plan: &[(Duration, Fault)]) -> Vec<(String, (Duration, Duration))
         };
         let back = plan[index..].iter().find(is_back).map_or(Duration::MAX, |(at, _)| *at);
         let is_heard = match fault {
-            // What it has sent arrives, unless the server dies as well (SEMANTICS P21).
+            // Its sent requests arrive, unless the server dies as well (SEMANTICS P21).
             Fault::Killed(_) => !server_dies,
-            // Who wants to know waits for it (P27).
+            // Readers wait for it (P27).
             Fault::Held(_) => back < *at + WAITED_FOR,
             // Simulated TCP does not retransmit, so even a brief loss can stall the connections until
             // their ping timeout, which is as long as a session term.

@@ -1,5 +1,5 @@
-//! Every call of every service, by everybody who must not: the rows come from the descriptors, and a new
-//! call without one fails.
+//! Every call of every service, by every kind of unauthorized caller. The calls come from the
+//! protobuf descriptors, so a new call without a row in `rows` fails the test.
 
 mod numbers;
 mod rows;
@@ -18,30 +18,30 @@ use site::{Site, signed};
 use tonic::Code;
 use wire::{Said, Wire, methods};
 
-/// What somebody without a name may call: to get one, and to be told that he has none.
+/// The calls open to an unauthenticated peer: to log in, and to learn that it is not logged in.
 const FOR_STRANGERS: [&str; 4] = ["Join", "Ticket", "WhoAmI", "Establish"];
 
-async fn is_a_stranger(whom: &str, wire: Wire) {
+async fn is_a_stranger(who: &str, wire: Wire) {
     for method in methods() {
         let said = wire.call(&method, Vec::new()).await;
         match said {
             Said::NoCall(status) if status.code() == Code::PermissionDenied => {}
             Said::Refused(_) | Said::Done(_) if FOR_STRANGERS.contains(&method.name()) => {}
-            other => panic!("{whom}: {}: {other:?}", method.full_name()),
+            other => panic!("{who}: {}: {other:?}", method.full_name()),
         }
     }
     let establish = methods().into_iter().find(|method| method.name() == "Establish").unwrap();
     let said = wire.call(&establish, wire::bytes(crate::harness::hello(([1; 16], [1; 16])))).await;
-    assert!(matches!(said, Said::Refused(_)), "{whom}: {said:?}");
+    assert!(matches!(said, Said::Refused(_)), "{who}: {said:?}");
 }
 
 #[test]
-fn whom_the_server_does_not_know_calls_nothing() {
+fn unauthenticated_peer_is_refused_every_call() {
     run(async {
         let site = Site::start().await;
         is_a_stranger("without TLS", Wire(site.connect_plainly().await)).await;
         is_a_stranger("without certificate", Wire(site.connect(None).await.unwrap())).await;
-        // Signed by the authority, but for nobody whom the server knows.
+        // Signed by the server's CA, but not for a known member.
         let forged =
             site.forged(|params| params.distinguished_name.push(rcgen::DnType::CommonName, "x"));
         is_a_stranger("unknown", Wire(site.connect(Some(forged)).await.unwrap())).await;
@@ -52,7 +52,7 @@ fn whom_the_server_does_not_know_calls_nothing() {
 }
 
 #[test]
-fn certificate_that_does_not_count_gets_no_connection() {
+fn invalid_certificate_gets_no_connection() {
     run(async {
         let site = Site::start().await;
         let expired = site.forged(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
@@ -73,13 +73,13 @@ fn certificate_that_does_not_count_gets_no_connection() {
 }
 
 #[test]
-fn nobody_gets_or_changes_what_is_not_his() {
+fn no_member_reads_or_changes_data_without_permission() {
     run(async {
         let site = Site::start().await;
         let scene = Scene::new(&site).await;
         let (all, mut wrong) = (scene.all().await, Vec::new());
-        for (whom, rights, mark) in rows::WHO {
-            let wire = site.member(whom, rights).await;
+        for (who, rights, mark) in rows::WHO {
+            let wire = site.member(who, rights).await;
             let session = Session::new(&wire).await;
             for method in methods() {
                 let (request, refused) = ask(&method, &scene, &session);
@@ -87,21 +87,21 @@ fn nobody_gets_or_changes_what_is_not_his() {
                 let is_refused = !matches!(said, Said::Done(_));
                 let name = method.full_name();
                 if is_refused != refused.contains(mark) {
-                    wrong.push(format!("{whom}: {name}: {said:?}"));
+                    wrong.push(format!("{who}: {name}: {said:?}"));
                 }
                 match &said {
                     Said::NoCall(status) => {
-                        assert_eq!(status.code(), Code::PermissionDenied, "{whom}: {name}");
+                        assert_eq!(status.code(), Code::PermissionDenied, "{who}: {name}");
                     }
                     Said::Done(answer) if mark != 'r' => {
                         let answer = answer.encode_to_vec();
                         let tells = answer.windows(4).any(|bytes| bytes == b"file");
-                        assert!(!tells, "{whom}: {name} tells a name");
+                        assert!(!tells, "{who}: {name} leaks a file name");
                     }
                     _ => {}
                 }
                 if refused.contains(mark) {
-                    assert_eq!(scene.all().await, all, "{whom}: {name} has changed something");
+                    assert_eq!(scene.all().await, all, "{who}: {name} has changed something");
                 }
             }
         }
@@ -110,18 +110,18 @@ fn nobody_gets_or_changes_what_is_not_his() {
 }
 
 #[test]
-fn regression_nobody_restates_after_a_restart_what_he_could_not_have_had() {
+fn regression_reclaim_after_a_restart_needs_permission() {
     run(async {
         let site = Site::start().await;
         let (ino, mut all) = (Scene::new(&site).await.file, Vec::new());
-        for (whom, rights, mark) in rows::WHO.into_iter().chain([("owner", &["--root"][..], 'o')]) {
-            let (certificate, key) = site.certified(whom, rights).await;
+        for (who, rights, mark) in rows::WHO.into_iter().chain([("owner", &["--root"][..], 'o')]) {
+            let (certificate, key) = site.certified(who, rights).await;
             let wire =
                 Wire(site.connect(Some((certificate.clone(), key.clone_key()))).await.unwrap());
-            all.push((whom, mark, (certificate, key), Session::new(&wire).await));
+            all.push((who, mark, (certificate, key), Session::new(&wire).await));
         }
         let site = site.restart().await;
-        for (whom, mark, certified, session) in all {
+        for (who, mark, certified, session) in all {
             let wire = Wire(site.connect(Some(certified)).await.unwrap());
             let lease = |ino, n| ReclaimGrant {
                 ino,
@@ -132,7 +132,7 @@ fn regression_nobody_restates_after_a_restart_what_he_could_not_have_had() {
             };
             let request = ReclaimReq {
                 caller: session.caller(&methods()[0]),
-                // The second one would be that of a file that somebody makes later.
+                // The second lease would cover a file that is created later.
                 grants: vec![lease(ino, 1), lease(1 << 40, 2)],
                 locks: vec![ReclaimLock { ino, owner: 1, end: 9, ..Default::default() }],
                 ..Default::default()
@@ -144,13 +144,13 @@ fn regression_nobody_restates_after_a_restart_what_he_could_not_have_had() {
                 'r' => 2,
                 _ => 3,
             };
-            assert_eq!(reply.lost.len(), lost, "{whom}: {reply:?}");
+            assert_eq!(reply.lost.len(), lost, "{who}: {reply:?}");
         }
     });
 }
 
 #[test]
-fn regression_operator_who_only_reads_changes_nothing_at_the_stores() {
+fn regression_read_only_operator_changes_nothing_at_the_stores() {
     run(async {
         let site = Site::start().await;
         let scene = Scene::new(&site).await;
@@ -210,7 +210,7 @@ fn page_opens_with_the_token_only() {
     });
 }
 
-/// What curl(1) prints of an answer, head and body; none: it does not trust the server.
+/// The response head and body from curl(1); `None` if it does not trust the server.
 fn curl(site: &Site, url: &str, args: &[&str]) -> Option<String> {
     let mut curl = std::process::Command::new("curl");
     curl.args(["--silent", "--include", "--max-time", "60"]).args(args).arg(url);
@@ -224,9 +224,9 @@ fn curl(site: &Site, url: &str, args: &[&str]) -> Option<String> {
 }
 
 #[test]
-fn page_of_others_is_encrypted_and_keeps_its_token() {
+fn non_loopback_page_uses_tls_and_protects_its_token() {
     run(async {
-        // No loopback address as they are written, but nobody else reaches it.
+        // This does not look like a loopback address, but no other host can reach it.
         let site = Site::start_with_page("[::ffff:127.0.0.1]:0").await;
         let (link, authority) = (site.link(), site.authority());
         let (page, token) = link.split_once("/?token=").unwrap();
@@ -237,7 +237,7 @@ fn page_of_others_is_encrypted_and_keeps_its_token() {
             let trusts = ["--cacert", authority.to_str().unwrap()];
             curl(&site, &format!("{url}{path}"), &[&trusts, args].concat()).unwrap()
         };
-        assert_eq!(curl(&site, &url, &[]), None, "its authority is not known");
+        assert_eq!(curl(&site, &url, &[]), None, "its CA is not trusted");
         assert!(ask("/v1/status", &[]).starts_with("HTTP/1.1 401 "));
         let opened = ask(&format!("/?token={token}"), &[]);
         let cookie = opened.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
@@ -253,9 +253,9 @@ fn page_of_others_is_encrypted_and_keeps_its_token() {
         assert_eq!(
             make("a", &url.replace("https", "http")),
             "403",
-            "who reads what is sent plainly"
+            "the unencrypted origin of the same host"
         );
-        // It acts as nobody, who may not change the root: it came as far as that.
+        // The request runs as `nobody`, who cannot write to the root: it passed the origin check.
         let own = make("a", &url);
         let bearer = format!("Authorization: Bearer {token}");
         let program = ask("/v1/directories/b", &["-X", "POST", "-H", &bearer]);
@@ -265,7 +265,7 @@ fn page_of_others_is_encrypted_and_keeps_its_token() {
 }
 
 #[test]
-fn revoked_member_is_cut_off() {
+fn revoked_member_loses_access() {
     run(async {
         let site = Site::start().await;
         let wire = site.member("laptop", &["--root"]).await;
@@ -277,7 +277,7 @@ fn revoked_member_is_cut_off() {
         let started = std::time::Instant::now();
         while matches!(reads().await, Said::Done(_)) {
             assert!(started.elapsed() < crate::harness::DEADLINE, "reads succeed");
-            // A pause between two looks.
+            // Polling interval.
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     });

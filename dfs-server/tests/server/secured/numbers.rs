@@ -1,4 +1,4 @@
-//! What the server enforces against a client that names inodes by number and omits every check.
+//! What the server enforces against a client that uses inode numbers and skips every check.
 
 use super::rows::{done, place, root};
 use super::site::{Certified, Site};

@@ -1,4 +1,4 @@
-//! What is asked by each call, and who must be refused.
+//! The request for each call, and the members that must be refused.
 
 use super::site::Site;
 use super::wire::{Said, Wire, bytes, methods};
@@ -7,8 +7,10 @@ use bytes::Bytes;
 use dfs_proto::v1::*;
 use protox::prost_reflect::MethodDescriptor;
 
-/// Members, their rights, and the letter in the rows: other users than the owner, alone or on a machine
-/// without its superuser; a machine in the directory beside; a machine that changes nothing. None is an operator.
+/// Members, their rights, and their letter in the rows. None is an operator.
+/// * `u`: a user other than the owner, or a host without root access.
+/// * `b`: a host that is confined to another directory.
+/// * `r`: a read-only host.
 pub const WHO: [(&str, &[&str], char); 4] = [
     ("other-user", &["--as", "daemon"], 'u'),
     ("host", &["--host"], 'u'),
@@ -16,19 +18,19 @@ pub const WHO: [(&str, &[&str], char); 4] = [
     ("reader", &["--root", "--read-only"], 'r'),
 ];
 
-/// A directory and a file in it that only their owner may use, and an operator who looks after them.
+/// A private directory with a file, and an operator who owns them.
 pub struct Scene {
     operator: Wire,
     dir: u64,
     /// The file.
     pub file: u64,
-    /// Its content.
+    /// The object that holds its data.
     pub object: ObjectName,
     version: u64,
     session: Session,
 }
 
-/// Who asks.
+/// The session of a caller.
 pub struct Session {
     rep: EstablishRep,
 }
@@ -48,7 +50,7 @@ pub fn stat(path: &str) -> Vec<u8> {
     bytes(StatReq { user: root(), place: place(path) })
 }
 
-/// What a call answers that is carried out.
+/// The reply of a call that must succeed.
 pub async fn done<T: prost::Message + Default>(wire: &Wire, name: &str, request: Vec<u8>) -> T {
     let method = methods().into_iter().find(|method| method.full_name() == name).unwrap();
     match wire.call(&method, request).await {
@@ -58,7 +60,7 @@ pub async fn done<T: prost::Message + Default>(wire: &Wire, name: &str, request:
 }
 
 impl Scene {
-    /// Makes them.
+    /// Creates the directory and the file.
     pub async fn new(site: &Site) -> Scene {
         let operator = site.member("operator", &["--root", "--admin"]).await;
         for (path, mode) in [("mine", 0o700), ("beside", 0o777)] {
@@ -66,7 +68,7 @@ impl Scene {
                 MakeDirReq { user: root(), place: place(path), mode: Some(mode), parents: false };
             done::<NodeRep>(&operator, "dfs.v1.Paths.MakeDir", bytes(make)).await;
         }
-        // Longer than what comes along with metadata.
+        // Too large to be stored inline.
         let header = StoreHeader {
             user: root(),
             place: place("mine/file"),
@@ -94,7 +96,7 @@ impl Scene {
         Scene { operator, dir, file, object, version: manifest.ver, session }
     }
 
-    /// Everything there is, with its versions.
+    /// All entries, with their attributes.
     pub async fn all(&self) -> Vec<(String, Option<Attr>)> {
         let list =
             ListReq { user: root(), place: place(""), recursive: true, ..ListReq::default() };
@@ -105,15 +107,15 @@ impl Scene {
 }
 
 impl Session {
-    /// A new one over a connection.
+    /// Establishes a session over a connection.
     pub async fn new(wire: &Wire) -> Session {
         let hello = harness::hello(([9; 16], [9; 16]));
         Session { rep: done(wire, "dfs.v1.Session.Establish", bytes(hello)).await }
     }
 
-    /// Says to be the superuser.
+    /// A caller that claims to be root.
     pub fn caller(&self, method: &MethodDescriptor) -> Option<Caller> {
-        // Each call has a number of its own.
+        // Each call has its own operation ID.
         let mut all = methods().into_iter();
         let place = all.position(|other| other.full_name() == method.full_name());
         let op_id = place.unwrap() as u64 + 1;
@@ -122,7 +124,7 @@ impl Session {
     }
 }
 
-/// A request for what is not his, or in the session of somebody else, and whom the server must refuse it.
+/// A request for another user's data or session, and the members that must be refused.
 #[allow(clippy::needless_update)] // some requests have no other field
 pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<u8>, &'static str) {
     let (dir, ino, user, name) = (scene.dir, scene.file, root(), Bytes::from_static(b"file"));
@@ -131,7 +133,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
     let (object, mode) = (Some(scene.object), 0o644);
     let set = Some(SetAttr { mode: Some(0o777), ..SetAttr::default() });
     let content = GetContentReq { caller: caller.clone(), ino, opened: true, ..Default::default() };
-    // Who is to be refused; empty: everybody may.
+    // The letters of the members to refuse; empty if all are allowed.
     let (all, readers, no) = ("ubr", "ub", "");
     macro_rules! ask {
         ($who:expr, $message:ident { $($field:ident $(: $value:expr)?),* }) => {
@@ -219,7 +221,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         "Coherence.NewUpload" => ask!(all, NewUploadReq { caller, ino, grant: 1, fence: 1 }),
         "Coherence.ReadRange" => ask!(readers, ReadRangeReq { caller, ino, len: 1 }),
         "Coherence.WriteRange" => ask!(all, WriteRangeReq { caller, ino, off: Some(0) }),
-        // Numbers for what he makes.
+        // Only preallocates inode numbers for the caller.
         "Coherence.Reserve" => ask!(no, ReserveReq { caller, count: 1 }),
         "Coherence.Commit" => ask!(all, CommitReq { caller, ino, grant: 1, fence: 1, size: 1 }),
         "Coherence.Clone" => {
@@ -227,7 +229,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         }
         "Coherence.Lock" => ask!(readers, LockReq { caller, ino, owner: 1, end: 9 }),
         "Coherence.TestLock" => ask!(readers, TestLockReq { caller, ino, owner: 1, end: 9 }),
-        // Only what he holds himself.
+        // Affects only the caller's own locks.
         "Coherence.Unlock" => ask!(no, UnlockReq { caller, ino, owner: 1, end: 9 }),
         "Calls.Run" => {
             let request = Some(one_call::Request::GetContent(content));
@@ -247,7 +249,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         "Paths.UserXattrs" => ask!(readers, UserXattrsReq { user, place: file }),
         "Paths.WatchTable" => ask!(readers, WatchTableReq { user, place: place("mine") }),
         "Paths.History" => ask!(no, HistoryReq { start: 1 }),
-        // Those that he may see.
+        // Returns only the paths that the caller may see.
         "Paths.Names" => ask!(no, NamesReq { user, file_ids: vec![ino] }),
         "Paths.Store" => {
             let header = Some(StoreHeader { user, place: new, ..StoreHeader::default() });
@@ -261,7 +263,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         "Paths.Copy" => ask!(all, CopyReq { user, from: file, to: new }),
         "Paths.Change" => ask!(all, ChangeReq { user, place: file, set }),
         "Locks.Lock" => ask!(all, LockIdReq { user, file_id: ino }),
-        // Nobody has one here.
+        // No member holds such a lock here.
         "Locks.Unlock" => ask!(all, UnlockIdReq { user, file_id: ino }),
         "Locks.Holders" => ask!(readers, HoldersReq { user, file_id: ino }),
         "Transactions.Transact" => {
@@ -269,6 +271,6 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
             let changes = vec![Change { place: file, what }];
             ask!(all, TransactReq { user, changes, end: true })
         }
-        other => panic!("a new call: who may not {other}?"),
+        other => panic!("add a row for the new call {other}"),
     }
 }

@@ -1,4 +1,4 @@
-//! A secured server as a process of its own, and clients with certificates.
+//! A server process with authentication enabled, and clients with certificates.
 
 use super::wire::Wire;
 use crate::harness::DEADLINE;
@@ -25,7 +25,7 @@ use tower::service_fn;
 /// A certificate with its key.
 pub type Certified = (CertificateDer<'static>, PrivatePkcs8KeyDer<'static>);
 
-/// The server and its folder.
+/// The server and its directory.
 pub struct Site {
     process: Process,
     stores: Vec<(Process, String)>,
@@ -36,17 +36,17 @@ pub struct Site {
 }
 
 impl Site {
-    /// Starts one.
+    /// Starts a server.
     pub async fn start() -> Site {
         Site::start_with_page("127.0.0.1:0").await
     }
 
-    /// The same, whose page is there.
+    /// Starts a server whose web page listens on this address.
     pub async fn start_with_page(address: &str) -> Site {
         Site::start_with(&[&format!("--http-listen={address}")]).await
     }
 
-    /// Starts one with a file store of its own and another one, which both have everything.
+    /// Starts a server with its own file store and a second one. Both hold every object.
     pub async fn with_store() -> Site {
         let mut site = Site::start_with(&["--num-file-servers=2"]).await;
         site.add_store("store").await;
@@ -65,14 +65,14 @@ impl Site {
         self.stores.push((process, address));
     }
 
-    /// What a store shows of itself.
+    /// The client certificate of a store.
     pub fn certified_store(&self, store: &str) -> Certified {
         let folder = self.folder.path().join(store).join("security");
         let read = |name: &str| std::fs::read(folder.join(name)).unwrap();
         (read("client.crt").into(), read("client.key").into())
     }
 
-    /// Whether the other store has something of an object.
+    /// Whether the second store has a file of an object.
     pub fn has(&self, name: ObjectName) -> bool {
         let name = format!("{}.{}.{}", name.ino, name.born, name.n);
         let mut folders = vec![self.folder.path().join("store/objects")];
@@ -100,7 +100,7 @@ impl Site {
         Site { process, stores: Vec::new(), folder, address, data }
     }
 
-    /// Kills a server that is alone, and starts it at another address.
+    /// Kills a single server, and restarts it on another address.
     pub async fn restart(self) -> Site {
         self.process.kill();
         let (process, running) = Process::start(Path::new(&self.data));
@@ -109,13 +109,13 @@ impl Site {
         Site { process, address, ..self }
     }
 
-    /// Invites somebody.
+    /// Creates an invitation.
     pub fn invite(&self, name: &str, rights: &[&str]) -> Invitation {
         let line = administer(&[&["invite", name, "--data", &self.data], rights].concat());
         line.parse().unwrap()
     }
 
-    /// Lets somebody in no more.
+    /// Revokes a member.
     pub fn revoke(&self, name: &str) {
         administer(&["revoke", name, "--data", &self.data]);
     }
@@ -131,7 +131,7 @@ impl Site {
         command.args(args).args(["--data", &self.data]).output().unwrap()
     }
 
-    /// The certificate of its authority, as programs of others take it.
+    /// Writes the CA certificate as PEM, for external tools.
     pub fn authority(&self) -> PathBuf {
         let read = std::fs::read(format!("{}/security/authority.crt", self.data)).unwrap();
         let text = BASE64_STANDARD.encode(read);
@@ -142,13 +142,13 @@ impl Site {
         pem
     }
 
-    /// Somebody with a certificate.
+    /// Connects as a new member.
     pub async fn member(&self, name: &str, rights: &[&str]) -> Wire {
         let certified = self.certified(name, rights).await;
         Wire(self.connect(Some(certified)).await.unwrap())
     }
 
-    /// The certificate of somebody who is invited and comes.
+    /// Invites a member, joins with the invitation, and returns the certificate.
     pub async fn certified(&self, name: &str, rights: &[&str]) -> Certified {
         let secret = self.invite(name, rights).secret;
         let key = KeyPair::generate().unwrap();
@@ -161,7 +161,7 @@ impl Site {
         (certificate.to_vec().into(), key.serialize_der().into())
     }
 
-    /// A certificate that the server's own authority has signed.
+    /// A certificate signed with the key of the server's CA.
     pub fn forged(&self, change: impl FnOnce(&mut CertificateParams)) -> Certified {
         let authority = PrivatePkcs8KeyDer::from(self.read("authority.key"));
         let authority = KeyPair::try_from(&authority).unwrap();
@@ -170,7 +170,7 @@ impl Site {
         signed(&issuer, change)
     }
 
-    /// What the server has of its authority.
+    /// Reads a file in the server's `security` directory.
     pub fn read(&self, name: &str) -> Vec<u8> {
         std::fs::read(format!("{}/security/{name}", self.data)).unwrap()
     }
@@ -178,20 +178,20 @@ impl Site {
     /// Connects over TLS.
     pub async fn connect(
         &self,
-        as_whom: Option<Certified>,
+        identity: Option<Certified>,
     ) -> Result<Channel, tonic::transport::Error> {
-        self.connect_to((&self.address, dfs_tls::SERVER_NAME), as_whom).await
+        self.connect_to((&self.address, dfs_tls::SERVER_NAME), identity).await
     }
 
-    /// The same to the other file store.
+    /// Connects to the second file store over TLS.
     pub async fn connect_to_store(
         &self,
-        as_whom: Option<Certified>,
+        identity: Option<Certified>,
     ) -> Result<Channel, tonic::transport::Error> {
-        self.connect_to((self.store(), dfs_tls::STORE_NAME), as_whom).await
+        self.connect_to((self.store(), dfs_tls::STORE_NAME), identity).await
     }
 
-    /// The address of the other file store.
+    /// The address of the second file store.
     pub fn store(&self) -> &str {
         &self.stores[0].1
     }
@@ -199,7 +199,7 @@ impl Site {
     async fn connect_to(
         &self,
         (address, name): (&str, &'static str),
-        as_whom: Option<Certified>,
+        identity: Option<Certified>,
     ) -> Result<Channel, tonic::transport::Error> {
         let mut roots = RootCertStore::empty();
         roots.add(self.read("authority.crt").into()).unwrap();
@@ -207,7 +207,7 @@ impl Site {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .with_root_certificates(roots);
-        let mut config = match as_whom {
+        let mut config = match identity {
             Some((certificate, key)) => {
                 config.with_client_auth_cert(vec![certificate], key.into()).unwrap()
             }
@@ -265,7 +265,7 @@ fn administer(args: &[&str]) -> String {
     String::from_utf8(said.stdout).unwrap()
 }
 
-/// Sends a request of HTTP/1.1 and hears all of the answer.
+/// Sends an HTTP/1.1 request and reads the whole response.
 pub async fn ask(address: &str, request: &str) -> String {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let mut stream = TcpStream::connect(address).await.unwrap();

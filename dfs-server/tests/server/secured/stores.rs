@@ -1,4 +1,4 @@
-//! File stores of a secured cluster: who must not, gets nothing there and changes nothing.
+//! File stores with authentication enabled: unauthorized callers can neither read nor write.
 
 use super::rows;
 use super::rows::{Scene, Session, done};
@@ -15,7 +15,7 @@ use tonic::Code;
 const READ: &str = "dfs.v1.FileStore.Read";
 const CREATE: &str = "dfs.v1.FileStore.Create";
 
-/// A member, at the name server and at the store.
+/// A member's connections to the name server and to the store.
 struct Member {
     names: Wire,
     store: Wire,
@@ -29,7 +29,7 @@ impl Member {
         Member { names, store: Wire(site.connect_to_store(Some(again)).await.unwrap()) }
     }
 
-    /// That for everything, if he gets one.
+    /// The member's capability for all objects; empty if it gets none.
     async fn for_all(&self) -> Bytes {
         done::<StoresRep>(&self.names, "dfs.v1.NameServer.Stores", Vec::new()).await.capability
     }
@@ -63,33 +63,34 @@ fn is_refused(what: &str, said: &Said, why: &str) {
     assert!(fail.errno == 1 && fail.text.contains(why), "{what}: {fail:?}");
 }
 
-/// What the name server would sign.
+/// A capability, signed as the name server would sign it.
 fn signed(site: &Site, given: u64, text: &str) -> Bytes {
     let key = Seal::new(&site.read("authority.key"))
         .derive(&format!("dfs capabilities {}", given / 3600));
     Seal::new(&key).close(&format!("{given} {text}")).into()
 }
 
-/// What is not his, with the capability of an operator and his own ones. Only who may read it does.
+/// Tries another user's object with an operator's capability and with the member's own. Only a
+/// member with read permission can read it.
 async fn gets_nothing(
-    whom: &str,
+    who: &str,
     member: &Member,
     (object, new): (ObjectName, ObjectName),
     for_all: &Bytes,
 ) {
-    is_refused(whom, &member.reads(object, for_all).await, "somebody else");
+    is_refused(who, &member.reads(object, for_all).await, "somebody else");
     let reads_all = member.for_all().await;
-    assert_eq!(reads_all.is_empty(), whom != "reader", "{whom}");
+    assert_eq!(reads_all.is_empty(), who != "reader", "{who}");
     let said = member.reads(object, &reads_all).await;
-    assert_eq!(matches!(said, Said::Done(_)), whom == "reader", "{whom}: {said:?}");
+    assert_eq!(matches!(said, Said::Done(_)), who == "reader", "{who}: {said:?}");
     let session = Session::new(&member.names).await;
     let allow = methods().into_iter().find(|method| method.name() == "Allow").unwrap();
     let caller = session.caller(&allow);
     let request = AllowReq { caller, name: Some(new), create: true, ..AllowReq::default() };
     let said = member.names.call(&allow, bytes(request)).await;
-    assert!(matches!(said, Said::Refused(_)), "{whom} has no upload: {said:?}");
-    is_refused(whom, &member.creates(new, &reads_all).await, "");
-    // What servers do with each other.
+    assert!(matches!(said, Said::Refused(_)), "{who} has no upload: {said:?}");
+    is_refused(who, &member.creates(new, &reads_all).await, "");
+    // The calls between servers.
     for method in methods().iter().filter(|m| m.parent_service().name() == "FileStore") {
         let said = member.store.call(method, Vec::new()).await;
         let is_for_clients = [READ, CREATE].contains(&method.full_name());
@@ -97,12 +98,12 @@ async fn gets_nothing(
             Said::NoCall(status) => status.code() == Code::PermissionDenied,
             said => is_for_clients && matches!(said, Said::Refused(_)),
         };
-        assert!(refused, "{whom}: {}: {said:?}", method.full_name());
+        assert!(refused, "{who}: {}: {said:?}", method.full_name());
     }
 }
 
 #[test]
-fn store_serves_only_for_whom_the_name_server_has_signed() {
+fn store_serves_only_with_a_capability_from_the_name_server() {
     run(async {
         let site = Site::with_store().await;
         let scene = Scene::new(&site).await;
@@ -110,8 +111,8 @@ fn store_serves_only_for_whom_the_name_server_has_signed() {
         let new = ObjectName { n: object.n + 1, ..object };
         let begun = Instant::now();
         while !site.has(object) {
-            assert!(begun.elapsed() < DEADLINE, "the store gets a copy");
-            // A pause between two looks.
+            assert!(begun.elapsed() < DEADLINE, "the store gets a replica");
+            // Polling interval.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let operator = Member::new(&site, "laptop", &["--root", "--admin"]).await;
@@ -132,29 +133,29 @@ fn store_serves_only_for_whom_the_name_server_has_signed() {
         *forged.last_mut().unwrap() ^= 1;
         is_refused("a changed one", &operator.reads(object, &forged.into()).await, "shows no");
 
-        for (whom, rights, _) in rows::WHO {
+        for (who, rights, _) in rows::WHO {
             let member = Member::new(&site, whom, rights).await;
             gets_nothing(whom, &member, (object, new), &for_all).await;
         }
         for stranger in [site.connect_to_store(None).await.unwrap(), plainly(site.store()).await] {
             let said = read(&Wire(stranger), object, &for_all).await;
-            let Said::NoCall(status) = &said else { panic!("a stranger: {said:?}") };
+            let Said::NoCall(status) = &said else { panic!("an unauthenticated peer: {said:?}") };
             assert_eq!(status.code(), Code::PermissionDenied);
         }
-        assert!(site.has(object) && !site.has(new), "nobody has changed anything");
+        assert!(site.has(object) && !site.has(new), "nothing has changed");
 
         site.revoke("laptop");
         let begun = Instant::now();
         while let Said::Done(_) = operator.reads(object, &for_all).await {
             assert!(begun.elapsed() < DEADLINE.min(CAPABILITY_TERM / 2), "reads succeed");
-            // A pause between two looks.
+            // Polling interval.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
 }
 
 #[test]
-fn store_that_is_revoked_is_none_of_them_any_more() {
+fn revoked_store_loses_access_to_the_cluster() {
     run(async {
         let mut site = Site::with_store().await;
         site.add_store("other").await;
@@ -171,13 +172,13 @@ fn store_that_is_revoked_is_none_of_them_any_more() {
         let until = async |wanted: bool| {
             let begun = Instant::now();
             while lists(&store).await != wanted {
-                assert!(begun.elapsed() < DEADLINE, "other stores hear of it");
-                // A pause between two looks.
+                assert!(begun.elapsed() < DEADLINE, "the other stores learn of the change");
+                // Polling interval.
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
         until(true).await;
-        // It is a store and nothing else.
+        // A store's certificate grants no client or operator rights.
         for method in ["Session.Establish", "Paths.Stat", "Auth.Records", "Auth.Invite"] {
             let said = call(&names, &format!("dfs.v1.{method}"), Vec::new()).await;
             let refused = matches!(&said, Said::Refused(_))

@@ -1,4 +1,4 @@
-//! Any call of any service, by its path, as bytes.
+//! Sends raw bytes to any call of any service.
 
 use bytes::{Buf, BufMut};
 use dfs_proto::v1::Fail;
@@ -14,15 +14,15 @@ use tonic::{Request, Status};
 #[derive(Clone)]
 pub struct Wire(pub Channel);
 
-/// How a call ended.
+/// The outcome of a call.
 #[derive(Debug)]
 pub enum Said {
-    /// Carried out.
+    /// The call succeeded.
     Done(DynamicMessage),
     /// Refused by the file system.
     #[allow(dead_code)] // shown when a test fails
     Refused(Fail),
-    /// Refused by the server.
+    /// Refused with a gRPC status.
     NoCall(Status),
 }
 
@@ -36,12 +36,12 @@ pub fn methods() -> Vec<MethodDescriptor> {
 }
 
 impl Wire {
-    /// Sends one message and hears the first one of the answer.
+    /// Sends one message and receives the first message of the reply.
     pub async fn call(&self, method: &MethodDescriptor, request: Vec<u8>) -> Said {
         self.call_within(Duration::from_secs(10), method, request).await
     }
 
-    /// The same with another deadline.
+    /// Like [`Wire::call`], with another deadline.
     pub async fn call_within(
         &self,
         limit: Duration,
@@ -71,7 +71,7 @@ impl Wire {
     }
 }
 
-/// The refusal in an answer, or in a part of it.
+/// The error in a reply, or in one of its nested messages.
 fn refusal(message: &DynamicMessage) -> Option<Fail> {
     message.fields().find_map(|(field, value)| match value {
         Value::Message(fail) if field.name() == "fail" => Some(fail.transcode_to().unwrap()),
@@ -81,7 +81,7 @@ fn refusal(message: &DynamicMessage) -> Option<Fail> {
     })
 }
 
-/// Messages as they are.
+/// A codec that passes bytes through unchanged.
 #[derive(Clone, Copy)]
 struct Raw;
 
@@ -119,7 +119,7 @@ impl Decoder for Raw {
     }
 }
 
-/// As bytes.
+/// Encodes a message.
 pub fn bytes(message: impl Message) -> Vec<u8> {
     message.encode_to_vec()
 }
