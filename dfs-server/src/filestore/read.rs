@@ -163,7 +163,7 @@ impl Sealed {
     fn within(&self, off: u64, len: u64) -> Result<u64> {
         off.checked_add(len).filter(|end| *end <= self.len).ok_or_else(|| {
             let object = name::text(self.name);
-            let text = format!("cannot read {len} bytes at {off}: object {object} has {}", self.len);
+            let text = format!("read of {len} bytes at {off}: object {object} has {}", self.len);
             FsError::new(Code::Invalid, text)
         })
     }

@@ -120,7 +120,7 @@ impl Writer {
     }
 
     fn wrong_length(&self, got: u64) -> FsError {
-        let text = format!("object {}: expected {} bytes, got {got}", name::text(self.name), self.len);
+        let text = format!("object {}: got {got} of {} bytes", name::text(self.name), self.len);
         FsError::new(Code::Invalid, text)
     }
 

@@ -240,7 +240,7 @@ mod tests {
         let born = |born| ObjectName { ino: Ino(5), born, n: 0 };
         uploads.begin(7, A, None);
         uploads.hold_all(1);
-        assert!(uploads.is_pinned(born(7)) && uploads.is_pinned(born(8)), "the snapshot is being read");
+        assert!(uploads.is_pinned(born(7)) && uploads.is_pinned(born(8)), "still reading");
         uploads.begin(8, A, None);
         uploads.hold_all(1);
         assert!(uploads.is_pinned(born(8)) && !uploads.is_pinned(born(9)));

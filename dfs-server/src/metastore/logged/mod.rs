@@ -215,7 +215,7 @@ impl<S: MetaStore> Shared<S> {
         };
         self.check_usable()?;
         if now != epoch {
-            let text = format!("commit {seq} has leader epoch {epoch}, but the current one is {now}");
+            let text = format!("commit {seq} has leader epoch {epoch}, expected {now}");
             return Err(FsError::new(Code::StaleLeader, text));
         }
         self.open_log(&mut log)?;

@@ -90,7 +90,7 @@ impl Log {
     pub(super) fn turn(&mut self) -> Result<()> {
         self.sync()?;
         let last =
-            || FsError::new(Code::Io, "metadata store: the log is damaged: its generation overflows");
+            || FsError::new(Code::Io, "metadata store: the log is damaged: generation overflow");
         let generation = self.generation.checked_add(1).ok_or_else(last)?;
         let mut begin = Aligned::new(BLOCK);
         begin[..HEADER].copy_from_slice(&format::header(generation));

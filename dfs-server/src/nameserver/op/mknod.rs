@@ -49,9 +49,9 @@ impl Op for Mknod {
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         match self.kind {
             Kind::Directory => {
-                return Err(FsError::new(Code::NotPermitted, "mknod cannot create directories"));
+                return Err(FsError::new(Code::NotPermitted, "cannot mknod a directory"));
             }
-            Kind::Symlink => return Err(FsError::new(Code::Invalid, "mknod cannot create symlinks")),
+            Kind::Symlink => return Err(FsError::new(Code::Invalid, "cannot mknod a symlink")),
             _ => {}
         }
         rules::new_name(cx, view, self.dir, &self.name)?;
