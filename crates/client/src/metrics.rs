@@ -1,25 +1,25 @@
-//! What the client counts. Reading a counter costs nothing and stops nobody.
+//! The client's counters. Reading them is lock-free.
 
 use crate::transport::Verb;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A number that only grows.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Counts one.
+    /// Adds one.
     pub fn inc(&self) {
         self.add(1);
     }
 
-    /// Counts `n`.
+    /// Adds `n`.
     pub fn add(&self, n: u64) {
         self.0.fetch_add(n, Ordering::Relaxed);
     }
 
-    /// The number now.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -28,15 +28,15 @@ impl Counter {
 /// All counters of one client.
 #[derive(Debug)]
 pub struct Metrics {
-    /// Calls sent, repeats included, by [`Verb`].
+    /// Calls sent, including retries, by [`Verb`].
     rpcs: Vec<Counter>,
     /// Calls sent again after a failure or a request to wait.
     pub repeats: Counter,
-    /// Questions answered from the metadata cache.
+    /// Metadata cache hits.
     pub hits: Counter,
-    /// Questions the metadata cache could not answer.
+    /// Metadata cache misses.
     pub misses: Counter,
-    /// Pushes received that must be acknowledged.
+    /// Invalidations received that must be acknowledged.
     pub pushes: Counter,
     /// Acknowledgements sent.
     pub acks: Counter,

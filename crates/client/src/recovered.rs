@@ -1,9 +1,9 @@
-//! The recovery area (PROTOCOL 2.4): unsaved work that could not be committed, kept for people.
+//! The recovery area (PROTOCOL 2.4): unsaved work that could not be committed, kept for the user.
 //!
-//! Each entry is a sparse data file, the base's local content merged with the unsaved bytes, and a
-//! manifest in plain text. A data file is the old working file under a new name, so that saving needs
-//! no room. Entries are removed, oldest first, only when the area is full and they are older than
-//! the configured age; if that is not enough, the work stays in the cache.
+//! Each entry is a sparse data file (the cached base merged with the unsaved bytes) and a
+//! plain-text manifest. The data file is the renamed working file, so saving needs no space.
+//! Entries are removed oldest first, only when the area is full and they are older than the
+//! configured age. If that is not enough, the work stays in the cache.
 
 use crate::cache::{
     PutAside, Unusable, WorkingFile, allocated, io_error, make_dir, remove_file, replace,
@@ -18,21 +18,21 @@ use std::time::Duration;
 
 /// First line of a manifest.
 const TITLE: &str = "dfs recovered file 1";
-/// Room for all entries, unless configured otherwise.
+/// Default size limit for all entries.
 pub const RECOVERED_LIMIT: u64 = 10 * 1024 * 1024 * 1024;
-/// An entry younger than this is not removed, unless configured otherwise.
+/// Default minimum age at which an entry may be removed.
 pub const RECOVERED_AGE_MIN: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Most entries of one inode within one second.
+/// Maximum entries per inode and second.
 const NAME_TRIES: u32 = 10_000;
 
-/// Why and from where a file comes into the area.
+/// The origin of an entry and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Meta {
     /// Its last known path, as bytes.
     pub path: Vec<u8>,
     /// User who opened it.
     pub uid: u32,
-    /// One line for people: why the work could not be committed.
+    /// A human-readable line on why the work could not be committed.
     pub reason: String,
     /// When it was saved here.
     pub time: Timestamp,
@@ -43,11 +43,11 @@ pub struct Meta {
 pub struct Entry {
     /// Name of the entry; `<name>.data` and `<name>.txt` are its files.
     pub name: String,
-    /// Why and from where.
+    /// Origin and reason.
     pub meta: Meta,
-    /// The inode it was.
+    /// The original inode.
     pub ino: Ino,
-    /// Committed version the work builds on.
+    /// The committed version that the work is based on.
     pub base_ver: u64,
     /// Size in bytes.
     pub size: u64,
@@ -66,14 +66,14 @@ pub struct RecoveryArea {
 }
 
 impl RecoveryArea {
-    /// Opens the area in a folder, which is made if it is not there, for `limit_bytes` on disk.
-    /// What a crash interrupted is removed: its work is still in the cache.
+    /// Opens or creates the area in `dir`, limited to `limit_bytes` on disk. Entries left
+    /// incomplete by a crash are removed; their work is still in the cache.
     pub fn open(dir: &Path, limit_bytes: u64, age_min: Duration) -> Result<RecoveryArea> {
         make_dir(dir)?;
         let area = RecoveryArea { dir: dir.to_owned(), limit: limit_bytes, age_min };
         for name in area.names("data")? {
             let is_whole = match area.data_path(&name).metadata() {
-                // A second name: the working file was not replaced yet.
+                // A second link means that the working file was not replaced yet.
                 Ok(data) => data.nlink() == 1 && area.manifest_path(&name).exists(),
                 Err(_) => false,
             };
@@ -84,18 +84,17 @@ impl RecoveryArea {
         Ok(area)
     }
 
-    /// The area in a folder as it is, for those who look into it from outside: nothing is made or cleared
-    /// away, and a daemon may use it.
+    /// Opens the area for inspection while a daemon may use it. Nothing is created or cleaned up.
     pub fn of(dir: &Path) -> RecoveryArea {
         let (limit, age_min) = (RECOVERED_LIMIT, RECOVERED_AGE_MIN);
         RecoveryArea { dir: dir.to_owned(), limit, age_min }
     }
 
-    /// Moves the unsaved work of `file` here. The working file goes on, empty, for version `ver` of
-    /// `size` bytes.
+    /// Moves the unsaved work of `file` here. The working file continues, empty, with version `ver`
+    /// of `size` bytes.
     ///
-    /// Errors: `NoSpace` if the area is full: the work stays where it is; those of the cache's file
-    /// system.
+    /// Errors: `NoSpace` if the area is full, in which case the work stays in the cache; those of
+    /// the cache's file system.
     pub fn save(&self, file: &WorkingFile, meta: Meta, ver: u64, size: u64) -> Result<Entry> {
         self.make_room(file.disk_bytes(), meta.time)?;
         let (name, aside) = self.link(file, meta.time)?;
@@ -156,12 +155,12 @@ impl RecoveryArea {
         Ok(entries)
     }
 
-    /// How many entries there are, as far as the folder can be read.
+    /// The number of entries; 0 if the directory cannot be read.
     pub fn count(&self) -> u32 {
         self.names("txt").map_or(0, |names| names.len() as u32)
     }
 
-    /// One entry by its name. Errors: `NotFound`; `Io` if its manifest makes no sense.
+    /// One entry by name. Errors: `NotFound`; `Io` if its manifest is invalid.
     pub fn get(&self, name: &str) -> Result<Entry> {
         let path = self.manifest_path(name);
         let text = std::fs::read_to_string(&path).map_err(|e| io_error("read", &path, &e))?;
@@ -179,7 +178,7 @@ impl RecoveryArea {
         self.dir.join(format!("{name}.data"))
     }
 
-    /// Removes an entry; one that is not there is fine.
+    /// Removes an entry if it exists.
     pub fn remove(&self, name: &str) -> Result<()> {
         remove_file(&self.data_path(name))?;
         remove_file(&self.manifest_path(name))
@@ -222,7 +221,7 @@ impl RecoveryArea {
         let size = |entry: &Entry| {
             let path = self.data_path(&entry.name);
             let data = File::open(&path).and_then(|file| allocated(&file));
-            data.map_err(|e| io_error("look at", &path, &e))
+            data.map_err(|e| io_error("inspect", &path, &e))
         };
         let sizes = entries.iter().map(size).collect::<Result<Vec<u64>>>()?;
         let mut left = (sizes.iter().sum::<u64>() + bytes).saturating_sub(self.limit);

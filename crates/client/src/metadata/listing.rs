@@ -77,8 +77,8 @@ impl Listing {
     }
 }
 
-/// Any position will do that no other entry of this listing has: whoever reads this listing reads all
-/// of it from here, never on from the server.
+/// Appends an entry. Any unused cookie works, because a reader of a cached listing never continues
+/// it on the server.
 fn add(items: &mut Vec<Item>, name: &Name, ino: Ino, kind: Kind) -> Option<()> {
     let last = items.last().map_or(FIRST_COOKIE - 1, |item| item.cookie);
     let cookie = last.checked_add(1).filter(|c| *c < COOKIE_END)?;

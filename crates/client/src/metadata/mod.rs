@@ -1,9 +1,9 @@
-//! What this client knows under promises of the server: attributes, names, listings, extended
-//! attributes (PROTOCOL 3). Decides which replies may be kept and what a push makes void.
+//! The metadata cache: attributes, names, listings and extended attributes, held under the server's
+//! callback promises (PROTOCOL 3). It decides which replies may be cached and what an invalidation
+//! drops. Local changes that the server has not seen are overlaid (`overlay`).
 //!
-//! Invariant: what a question is answered with from here was true when the question was asked, as
-//! long as the session lease was live then; the caller checks the lease. One lock, never held across
-//! anything that waits.
+//! Invariant: a cached result was current when it was requested, provided that the session lease
+//! was valid then; the caller checks the lease. There is one lock, never held across a wait.
 
 mod cache;
 mod kernel;
@@ -30,20 +30,20 @@ use prefetch::Prefetch;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// Inodes kept. With the directories well below what the server promises one session.
+/// Maximum cached inodes. With the directories, well below the server's promise limit per session.
 pub const NODES_MAX: usize = 131_072;
-/// Names kept in all directories together; a listing counts its names once more.
+/// Maximum cached names in all directories. Names in a listing count twice.
 pub const NAMES_MAX: usize = 524_288;
-/// New things are refused from this excess on, until the excess was given up.
+/// Excess over a limit at which new entries are refused until it is evicted.
 const EXCESS: usize = 8192;
 
-/// Longer than any mount lasts: what the kernel keeps until it is told otherwise.
+/// The TTL of data that the kernel caches until it is invalidated; longer than any mount.
 const KEPT_BY_THE_KERNEL: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// Names of an inode's extended attributes with their values, sorted by name.
 pub type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// One thing that changes as a whole.
+/// A unit of invalidation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Key {
     /// Attributes, extended attributes and link target of an inode.
@@ -57,23 +57,23 @@ pub enum Key {
 }
 
 impl Key {
-    /// What a new name in `dir`, or the end of one, touches.
+    /// The keys touched by adding or removing a name in `dir`.
     pub(crate) fn touched_by(dir: Ino, name: &Name) -> Vec<Key> {
         vec![Key::Name(dir, name.clone()), Key::Listing(dir), Key::Attr(dir)]
     }
 }
 
-/// What a name leads to.
+/// The target of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// An inode.
     Present(Ino),
-    /// Nothing.
+    /// The name does not exist.
     Absent,
 }
 
-/// When a question was sent: in which era. An era ends when promises become void of which replies on
-/// their way may still tell; those replies are not kept.
+/// The era in which a request was sent. An era ends when promises are dropped that replies in
+/// flight may still carry; those replies are not cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
     era: u64,
@@ -83,7 +83,7 @@ pub struct Asked {
 #[derive(Clone, Copy, Debug)]
 struct Promised(Option<Seq>);
 
-/// What the kernel may still believe and must be told to forget.
+/// What the kernel may have cached and must invalidate.
 #[derive(Debug, Default)]
 pub struct Stale {
     /// Inodes whose attributes it may have.
@@ -95,25 +95,25 @@ pub struct Stale {
 }
 
 impl Stale {
-    /// Whether it believes nothing.
+    /// Whether there is nothing to invalidate.
     pub fn is_empty(&self) -> bool {
         self.attrs.is_empty() && self.entries.is_empty() && self.listings.is_empty()
     }
 }
 
-/// Promises given up for lack of room.
+/// Promises released to make room.
 #[derive(Debug, Default)]
 pub struct GivenUp {
     /// Inodes.
     pub attrs: Vec<Ino>,
     /// Directories.
     pub dirs: Vec<Ino>,
-    /// What the kernel must forget before the server may be told.
+    /// What the kernel must invalidate before the release is sent to the server.
     pub stale: Stale,
 }
 
 impl GivenUp {
-    /// Whether nothing was given up.
+    /// Whether nothing was released.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -123,31 +123,31 @@ impl GivenUp {
     }
 }
 
-/// A change of a directory's names made here, as its reply tells it.
+/// A local change of a directory's names, as described by its reply.
 #[derive(Debug)]
 pub struct Renamed<'a> {
     /// The directory after the change.
     pub dir: Attr,
     /// The name that changed.
     pub name: &'a Name,
-    /// What it leads to now; `None` if the reply does not say.
+    /// Its new target; `None` if the reply does not say.
     pub target: Option<Target>,
     /// How the listing changed, unless another part of the same change says so.
     pub edit: Option<Edit>,
 }
 
-/// See the module.
+/// The thread-safe metadata cache of one client.
 pub struct Metadata {
     clock: Arc<dyn Clock>,
     cache: Mutex<Cache>,
-    /// Taken last, and for a moment.
+    /// Locked last, and only briefly.
     places: Mutex<Places>,
-    /// Likewise.
+    /// Locked last, and only briefly.
     prefetch: Mutex<Prefetch>,
 }
 
 impl Metadata {
-    /// Knows nothing.
+    /// Creates an empty cache.
     pub fn new(clock: Arc<dyn Clock>) -> Metadata {
         let (cache, places) = (Mutex::new(Cache::new()), Mutex::new(Places::new()));
         Metadata { clock, cache, places, prefetch: Mutex::new(Prefetch::new()) }
@@ -157,29 +157,29 @@ impl Metadata {
         self.places.lock().expect("a panic under this lock is a bug already reported")
     }
 
-    /// Inodes whose attributes, and directories whose names, are answered from here because the server
-    /// has promised to say when they change.
+    /// The inodes whose attributes, and the directories whose names, are served from the cache
+    /// under a callback promise.
     pub fn relied_on(&self) -> (Vec<Ino>, Vec<Ino>) {
         self.cache().relied_on()
     }
 
-    /// Paths for people begin at this directory.
+    /// Sets the root of displayed paths.
     pub fn paths_begin_at(&self, root: Ino) {
         self.places().begin_at(root);
     }
 
-    /// The directory at which they begin.
+    /// The root of displayed paths.
     pub fn root(&self) -> Ino {
         self.places().root()
     }
 
-    /// The path by which an inode was seen last, for people: `inode N` where nothing is known, and
-    /// possibly an older one where others renamed something.
+    /// The last known path of an inode, for display. `inode N` if unknown; possibly outdated after
+    /// a rename by another client.
     pub fn last_path(&self, ino: Ino) -> Vec<u8> {
         self.places().path(ino)
     }
 
-    /// The same on one line of text.
+    /// [`last_path`](Self::last_path), escaped as one line of text.
     pub fn named(&self, ino: Ino) -> String {
         self.last_path(ino).escape_ascii().to_string()
     }
@@ -189,8 +189,8 @@ impl Metadata {
         self.places().name(ino)
     }
 
-    /// The server was asked for a name in a directory of so many entries. True: it is worth to list
-    /// it, there is room for that, and the caller says so when that has ended.
+    /// Records a lookup miss in a directory with `entries` entries. Returns true if listing it is
+    /// worthwhile and fits; the caller must then call [`end_siblings`](Self::end_siblings).
     pub fn begin_siblings(&self, dir: Ino, entries: u64) -> bool {
         let room = {
             let cache = self.cache();
@@ -200,7 +200,7 @@ impl Metadata {
         room && self.prefetch().asked(dir, entries)
     }
 
-    /// See [`begin_siblings`](Self::begin_siblings).
+    /// Ends a listing started by [`begin_siblings`](Self::begin_siblings).
     pub fn end_siblings(&self, dir: Ino) {
         self.prefetch().listed(dir);
     }
@@ -218,7 +218,7 @@ impl Metadata {
         self.cache.lock().expect("a panic under this lock is a bug already reported")
     }
 
-    /// To be taken before a question is sent whose reply shall be kept.
+    /// Captures the era. Call it before sending a request whose reply is to be cached.
     pub fn asked(&self) -> Asked {
         Asked { era: self.cache().era }
     }
@@ -228,7 +228,7 @@ impl Metadata {
         self.cache().attr(ino).cloned()
     }
 
-    /// What a name leads to.
+    /// The cached target of a name.
     pub fn name(&self, dir: Ino, name: &Name) -> Option<Target> {
         self.cache().name(dir, name)
     }
@@ -238,8 +238,8 @@ impl Metadata {
         self.cache().listing(dir)
     }
 
-    /// Whether the kernel may keep this listing: it is the present one, and the kernel will be told
-    /// when it changes elsewhere.
+    /// Whether the kernel may cache this listing, which must be current. If so, it is invalidated
+    /// when another client changes it.
     pub fn lend_listing(&self, dir: Ino, id: u64) -> bool {
         self.cache().lend_listing(dir, id)
     }
@@ -249,8 +249,8 @@ impl Metadata {
         self.cache().xattrs(ino)
     }
 
-    /// Attributes the kernel may keep for `ttl` from now on; none if they are not promised. The
-    /// kernel will be told when they change.
+    /// Attributes that the kernel may cache for `ttl`; `None` without a promise. They are
+    /// invalidated in the kernel when they change.
     pub fn lend_attr(&self, ino: Ino, ttl: Duration) -> Option<Attr> {
         if ttl.is_zero() {
             return None;
@@ -259,28 +259,27 @@ impl Metadata {
         self.cache().lend_attr(ino, until)
     }
 
-    /// Whether the kernel will be told when an inode's access control lists change, which it keeps
-    /// without a lifetime.
+    /// Whether the kernel's copy of an inode's ACLs, which has no TTL, will be invalidated when
+    /// they change.
     pub fn lend_acls(&self, ino: Ino) -> bool {
         let until = self.clock.now() + KEPT_BY_THE_KERNEL;
         self.cache().lend_attr(ino, until).is_some()
     }
 
-    /// Whether the kernel may believe for `ttl` from now on that the name leads to `target`.
+    /// Whether the kernel may cache for `ttl` that the name leads to `target`.
     pub fn lend_name(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> bool {
         let until = self.clock.now() + ttl;
         self.cache().lend_name(dir, name, target, until)
     }
 
-    /// A rename made here has given a name, which the kernel believes no longer than for `ttl` from now on.
-    /// False: it has to forget the name, for nobody would tell it of the next change.
+    /// Records the new name of a local rename, which the kernel caches for at most `ttl`. Returns
+    /// false if it must be invalidated now, because no promise covers it.
     pub fn moved_in_kernel(&self, dir: Ino, name: &Name, ttl: Duration) -> bool {
         let until = self.clock.now() + ttl;
         self.cache().moved_in_kernel(dir, name, until)
     }
 
-    /// Takes attributes from the reply to a read. Returns those to use: the known ones if they are
-    /// newer.
+    /// Caches the attributes of a read reply. Returns them, or the cached ones if those are newer.
     pub fn store_attr(&self, asked: Asked, mark: &v1::Mark, attr: Attr) -> Attr {
         let mut cache = self.cache();
         let promised = room(cache.nodes.len(), NODES_MAX, mark.promised_attr, mark);
@@ -291,12 +290,12 @@ impl Metadata {
         attr
     }
 
-    /// Whether another client appends to a file: it has to be asked for before it is opened.
+    /// Whether another client appends to a file, so that an open must contact the server.
     pub fn is_appended(&self, ino: Ino) -> bool {
         self.cache().nodes.peek(&ino).is_some_and(|node| node.appended)
     }
 
-    /// Takes what a name leads to from the reply to a read.
+    /// Caches the target of a name from a read reply.
     pub fn store_name(&self, asked: Asked, mark: &v1::Mark, dir: Ino, name: &Name, target: Target) {
         self.saw(dir, name, target);
         let mut cache = self.cache();
@@ -304,14 +303,14 @@ impl Metadata {
         cache.store_name(asked, promised, dir, name, target);
     }
 
-    /// Notes where something was seen.
+    /// Records the location of an inode, for display.
     pub fn saw(&self, dir: Ino, name: &Name, target: Target) {
         if let Target::Present(ino) = target {
             self.places().saw(dir, name, ino);
         }
     }
 
-    /// Takes a complete listing, all pages of which were promised at `as_of`.
+    /// Caches a complete listing, all pages of which were promised at `as_of`.
     pub fn store_listing(&self, asked: Asked, as_of: Seq, dir: Ino, listing: Listing) {
         let mark = v1::Mark { as_of: as_of.0, promised_dir: true, ..v1::Mark::default() };
         let mut cache = self.cache();
@@ -319,31 +318,30 @@ impl Metadata {
         cache.store_listing(asked, promised, dir, listing);
     }
 
-    /// Takes all extended attributes, and the attributes they belong to, from the reply to a read.
+    /// Caches all extended attributes and the matching attributes from a read reply.
     pub fn store_xattrs(&self, asked: Asked, mark: &v1::Mark, attr: Attr, xattrs: Arc<Xattrs>) {
         let mut cache = self.cache();
         let promised = room(cache.nodes.len(), NODES_MAX, mark.promised_attr, mark);
         cache.store_xattrs(asked, promised, attr, xattrs);
     }
 
-    /// A change of `keys` is made here: until [`end_change`](Self::end_change) nothing is answered
-    /// about them.
+    /// Starts a local change of `keys`. They are not served until [`end_change`](Self::end_change).
     pub fn begin_change(&self, keys: &[Key]) {
         self.cache().begin(keys);
     }
 
-    /// The change ended; what its reply said was taken before.
+    /// Ends a local change, after its reply was applied.
     pub fn end_change(&self, keys: &[Key]) {
         self.cache().end(keys);
     }
 
-    /// Takes an inode's attributes from the reply to a change made here.
+    /// Caches an inode's attributes from the reply to a local change.
     pub fn own_attr(&self, asked: Asked, mark: &v1::Mark, attr: Attr) {
         self.cache().settle_attr(asked, (Seq(mark.as_of), mark.promised_attr), attr, 0);
     }
 
-    /// Takes a changed name, its directory and that one's listing from the reply to a change made
-    /// here. A change between this one and what was known drops the listing.
+    /// Caches a changed name, its directory and the listing from the reply to a local change. The
+    /// listing is dropped if another change came in between.
     pub fn own_name(&self, asked: Asked, mark: &v1::Mark, renamed: Renamed<'_>) {
         let Renamed { dir, name, target, edit } = renamed;
         let (as_of, ino, dir_ver) = (Seq(mark.as_of), dir.ino, dir.dir_ver);
@@ -361,28 +359,28 @@ impl Metadata {
         }
     }
 
-    /// A reply to a change made here, true at `as_of`, says that only this client knows a directory.
+    /// Records that the reply to a local change, valid at `as_of`, delegated a directory.
     pub fn delegated(&self, asked: Asked, as_of: Seq, dir: Ino) {
         self.cache().delegated(asked, as_of, dir);
     }
 
-    /// Whether only this client knows a directory.
+    /// Whether a directory is delegated to this client.
     pub fn is_delegated(&self, dir: Ino) -> bool {
         self.cache().is_delegated(dir)
     }
 
-    /// Forgets what is known of some keys, because a change made here may or may not have happened.
+    /// Drops the cached values of `keys`, because the outcome of a local change is unknown.
     pub fn forget(&self, keys: &[Key]) {
         let mut cache = self.cache();
         keys.iter().for_each(|key| cache.forget(key));
     }
 
-    /// The kernel let go of an inode: it goes first when room is needed.
+    /// Makes an inode the next to be evicted, because the kernel has dropped it.
     pub fn cheap(&self, ino: Ino) {
         self.cache().nodes.demote(&ino);
     }
 
-    /// Carries out a push: afterwards nothing it names is known. Returns what the kernel must forget.
+    /// Applies an invalidation. Returns what the kernel must invalidate.
     pub fn push(&self, push: &v1::Inval) -> Stale {
         use v1::inval_item::What;
         let (seq, now) = (Seq(push.seq), self.clock.now());
@@ -395,7 +393,7 @@ impl Metadata {
                 }
                 What::Data(data) => cache.push_attr(Ino(data.ino), seq, now, &mut stale),
                 What::DirNames(dir) => {
-                    // A name that cannot exist cannot be known either.
+                    // An invalid name cannot be cached.
                     let names: Vec<Name> =
                         dir.names.iter().filter_map(|n| Name::new(n).ok()).collect();
                     cache.push_names(Ino(dir.ino), &names, seq, now, &mut stale);
@@ -407,33 +405,33 @@ impl Metadata {
         stale
     }
 
-    /// Carries out a `DropAll`. Returns what the kernel must forget.
+    /// Applies a `DropAll`. Returns what the kernel must invalidate.
     pub fn push_all(&self, seq: u64) -> Stale {
         let now = self.clock.now();
         self.cache().push_all(Seq(seq), now)
     }
 
-    /// All promises are void, also those on their way (the lease ended, the server restarted, the
-    /// session is new). Returns what the kernel may have believed at any time after `since`.
+    /// Drops all promises, including those in flight (after lease expiry, a server restart or a new
+    /// session). Returns what the kernel may have cached at any time after `since`.
     pub fn drop_all(&self, since: BootTime) -> Stale {
         self.cache().next_era(since)
     }
 
-    /// What the kernel may have believed at any time after `since`. Promises stay.
+    /// What the kernel may have cached at any time after `since`. Promises are kept.
     pub fn believed(&self, since: BootTime) -> Stale {
         self.cache().believed(since)
     }
 
-    /// Gives the least used promises up until the cache is within its bounds, or at least `count`
-    /// if the server asks for it. The caller tells the kernel, then the server, and calls
-    /// [`heard`](Self::heard) when the server has heard of it.
+    /// Releases the least recently used promises until the cache is within its limits, and at least
+    /// `count` for the server. The caller invalidates the kernel, notifies the server, and calls
+    /// [`heard`](Self::heard) once the server has confirmed.
     pub fn give_up(&self, count: usize) -> GivenUp {
         let now = self.clock.now();
         let mut out = GivenUp::default();
         let mut cache = self.cache();
         loop {
             let before = out.len();
-            // A server that wants less gets inodes and directories by turns.
+            // For the server's request, inodes and directories are released alternately.
             let more = before < count;
             let nodes = if more { 0 } else { NODES_MAX };
             let weight = if more { 0 } else { NAMES_MAX };
@@ -444,15 +442,15 @@ impl Metadata {
         }
     }
 
-    /// No promise that was given up will reach the server any more: the session is a new one.
+    /// Forgets the unconfirmed releases, because there is a new session.
     pub fn heard_all(&self) {
         self.cache().leaving.clear();
     }
 
-    /// The server knows that these promises were given up: new ones may be kept.
+    /// The server has confirmed the release of these promises, so new ones may be cached.
     pub fn heard(&self, attrs: &[Ino], dirs: &[Ino]) {
         let mut cache = self.cache();
-        // Replies still on their way may carry the very promises that were given up.
+        // Replies in flight may carry the released promises.
         cache.era += 1;
         attrs.iter().for_each(|ino| {
             cache.leaving.remove(&Key::Attr(*ino));

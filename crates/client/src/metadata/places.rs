@@ -1,17 +1,17 @@
-//! Where inodes were seen last: for people who read of them. A decision may only be made more careful
-//! by it.
+//! The last known locations of inodes, for display. They may be stale, so a decision may use them
+//! only to be more conservative.
 
 use dfs_core::Ino;
 use dfs_core::name::Name;
 use lru::LruCache;
 use std::num::NonZeroUsize;
 
-/// Inodes whose place is remembered.
+/// Number of inodes whose location is remembered.
 const PLACES_MAX: usize = 65_536;
-/// Longest path that is put together.
+/// Maximum depth of a reconstructed path.
 const DEPTH_MAX: usize = 1024;
 
-/// The last known directory and name of inodes. What others renamed since is not noticed.
+/// The last known directory and name of inodes. Renames by other clients are not tracked.
 #[derive(Debug)]
 pub(super) struct Places {
     last: LruCache<Ino, (Ino, Name)>,
@@ -45,7 +45,7 @@ impl Places {
         self.last.peek(&ino).map(|(dir, _)| *dir)
     }
 
-    /// `/dir/name`, or `inode N/name` from the first directory on whose place is not known.
+    /// `/dir/name`, or `inode N/name` starting at the first ancestor with an unknown location.
     pub(super) fn path(&self, ino: Ino) -> Vec<u8> {
         let (mut at, mut names) = (ino, Vec::new());
         while at != self.root && names.len() < DEPTH_MAX {
@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(places.path(Ino(9)), b"/moved");
         assert_eq!(places.name(Ino(9)), Some(name("moved")));
         assert_eq!(places.name(Ino(5)), None);
-        // What others renamed can look like a ring.
+        // Renames by other clients can leave a cycle.
         places.saw(Ino(8), &name("x"), Ino(8));
         assert!(places.path(Ino(8)).starts_with(b"inode 8/x/x"));
     }

@@ -1,8 +1,8 @@
-//! When a directory is listed because names in it are looked up one after the other. Pure.
+//! Decides when to list a directory whose names are being looked up one by one. Does no I/O.
 //!
-//! A lookup costs a round trip, an entry of a listing a small part of one. So a listing that is worth
-//! no more than a few times the lookups so far costs little if it was for nothing, and saves all
-//! further ones if it was not: at most once for each such number of lookups.
+//! A lookup costs a round trip, a listing entry only a fraction of one. A listing that costs at
+//! most a few times the lookups so far wastes little if it is useless, and otherwise saves all
+//! further lookups. Each listing resets the count.
 
 use dfs_core::Ino;
 use lru::LruCache;
@@ -12,14 +12,14 @@ use std::num::NonZeroUsize;
 const LOOKUPS_MIN: u64 = 4;
 /// Entries that one lookup pays for.
 const ENTRIES_PER_LOOKUP: u64 = 32;
-/// Larger directories are not listed: what they bring would drive other things out.
+/// Larger directories are not listed, because their entries would evict too much.
 pub const ENTRIES_MAX: u64 = 16_384;
 /// Directories whose lookups are counted.
 const DIRS_MAX: usize = 1024;
-/// Listings under way at the same time.
+/// Maximum concurrent listings.
 const AT_ONCE: usize = 4;
 
-/// Lookups that the server answered, by directory.
+/// Lookup misses per directory.
 #[derive(Debug)]
 pub(in crate::metadata) struct Prefetch {
     asked: LruCache<Ino, u64>,
@@ -33,8 +33,8 @@ impl Prefetch {
         Prefetch { asked, listed: Vec::new() }
     }
 
-    /// The server was asked for a name in `dir`, which has so many `entries`. True: it is to be listed
-    /// now, and [`listed`](Prefetch::listed) is called when that has ended.
+    /// Records a lookup miss in `dir`, which has `entries` entries. Returns true if it should be
+    /// listed now; call [`listed`](Prefetch::listed) afterwards.
     pub(in crate::metadata) fn asked(&mut self, dir: Ino, entries: u64) -> bool {
         let asked = self.asked.get_or_insert_mut(dir, || 0);
         *asked = asked.saturating_add(1);
@@ -48,7 +48,7 @@ impl Prefetch {
         true
     }
 
-    /// The listing has ended, well or not. Lookups beside it pay for no other one.
+    /// The listing has ended, successfully or not. Lookups during it do not count.
     pub(in crate::metadata) fn listed(&mut self, dir: Ino) {
         self.listed.retain(|other| *other != dir);
         if let Some(asked) = self.asked.peek_mut(&dir) {
@@ -73,16 +73,16 @@ mod tests {
         {
             assert_eq!(lookups_until_listed(&mut prefetch, Ino(dir), entries), want);
             prefetch.listed(Ino(dir));
-            // Another one has to be paid for anew.
+            // The count restarts for the next listing.
             assert_eq!(lookups_until_listed(&mut prefetch, Ino(dir), entries), want);
             prefetch.listed(Ino(dir));
         }
         assert_eq!(lookups_until_listed(&mut prefetch, Ino(5), ENTRIES_MAX + 1), None);
     }
 
-    /// A lookup may be answered in the moment in which the listing has brought all names.
+    /// A lookup reply may arrive just as the listing has cached all names.
     #[test]
-    fn regression_lookups_beside_a_listing_do_not_begin_the_next() {
+    fn regression_lookups_during_a_listing_do_not_start_the_next() {
         let mut prefetch = Prefetch::new();
         assert_eq!(lookups_until_listed(&mut prefetch, Ino(1), 128), Some(4));
         assert!((0..100).all(|_| !prefetch.asked(Ino(1), 128)));

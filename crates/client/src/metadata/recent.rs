@@ -1,4 +1,4 @@
-//! Which things changed lately, and at which sequence number (PROTOCOL 3.3).
+//! The sequence numbers of recent changes (PROTOCOL 3.3).
 
 use super::Key;
 use dfs_core::Seq;
@@ -8,8 +8,8 @@ use std::collections::{HashMap, VecDeque};
 /// Changes remembered one by one; older ones raise a common floor.
 const REMEMBERED: usize = 8192;
 
-/// Replies and pushes travel on different streams, so a reply can arrive after the push that made it
-/// void. This remembers the newest change of each key, so that such a reply is recognised.
+/// The newest change of each key. Replies and invalidations use different streams, so this is
+/// needed to recognize a reply that arrives after its invalidation.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     newest: HashMap<Key, Seq>,
@@ -19,7 +19,7 @@ pub(super) struct Recent {
 }
 
 impl Recent {
-    /// Notes that `key` changed at `seq`: replies that were true then or before are void.
+    /// Records that `key` changed at `seq`, which invalidates replies up to that number.
     pub(super) fn raise(&mut self, key: Key, seq: Seq) {
         let newest = self.newest.entry(key.clone()).or_default();
         if *newest >= seq {
@@ -36,12 +36,12 @@ impl Recent {
         }
     }
 
-    /// Everything that was true at `seq` or before is void.
+    /// Invalidates all replies up to `seq`.
     pub(super) fn raise_floor(&mut self, seq: Seq) {
         self.floor = self.floor.max(seq);
     }
 
-    /// Whether what was true of `key` at `as_of` still is, as far as the pushes received say.
+    /// Whether a reply about `key` at `as_of` is still valid, given the invalidations received.
     pub(super) fn allows(&self, key: &Key, as_of: Seq) -> bool {
         planted(Fault::StaleAnswerKept)
             || as_of > self.floor && self.newest.get(key).is_none_or(|changed| as_of > *changed)
@@ -54,7 +54,7 @@ mod tests {
     use dfs_core::Ino;
 
     #[test]
-    fn reply_is_void_at_or_before_the_change_of_its_key() {
+    fn reply_at_or_before_the_change_of_its_key_is_stale() {
         let mut recent = Recent::default();
         recent.raise(Key::Attr(Ino(7)), Seq(10));
         recent.raise(Key::Attr(Ino(7)), Seq(4));

@@ -1,5 +1,5 @@
-//! The cache against a model of the server: whatever the order in which replies and pushes arrive,
-//! what the cache answers is what the server would answer at that moment.
+//! Tests the cache against a model of the server. In any order of replies and invalidations, a
+//! cached result equals what the server would return at that time.
 
 use super::*;
 use crate::clock::ManualClock;
@@ -49,7 +49,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..80)
 }
 
-/// What the answer to a question does at the client.
+/// A reply in flight to the client.
 enum Reply {
     Attr(Asked, v1::Mark, Attr),
     Name(Asked, v1::Mark, Name, Target),
@@ -159,7 +159,7 @@ impl Model {
         self.replies.push(reply);
     }
 
-    /// Another client changes something: first we are told what we were promised to be told.
+    /// Another client makes a change, preceded by the invalidations that we were promised.
     fn others(&mut self, keys: Vec<Key>) {
         if keys.iter().any(|key| *key != Key::Attr(DIR) && self.under_change(key)) {
             return;
@@ -264,14 +264,14 @@ impl Model {
         }
     }
 
-    /// A push arrives, is carried out and acknowledged.
+    /// An invalidation arrives, is applied and is acknowledged.
     fn push(&mut self) {
         let Some((number, push)) = self.pushes.pop_front() else { return };
         self.cache.push(&push);
         if let Some(at) = self.pending.iter().position(|pending| pending.number == number) {
             let keys = self.pending.remove(at).keys;
             self.commit(&keys);
-            // The push used the promises on attributes up (PROTOCOL H8).
+            // The invalidation ended the promises on attributes (PROTOCOL H8).
             for key in &keys {
                 if let Key::Attr(ino) = key {
                     self.promises.remove(&(false, ino.0));
@@ -280,7 +280,7 @@ impl Model {
         }
     }
 
-    /// The client's lease ends, then the server's: promises are void, nobody waits for us.
+    /// The lease expires on the client, then on the server, which drops the promises and proceeds.
     fn lapse(&mut self) {
         self.cache.drop_all(BootTime::default());
         self.promises.clear();
@@ -290,7 +290,7 @@ impl Model {
         }
     }
 
-    /// Too many pushes wait: one that voids everything takes their place.
+    /// Too many invalidations are queued, so one `DropAll` replaces them.
     fn drop_everything(&mut self) {
         self.seq += 1;
         self.promises.clear();
@@ -381,7 +381,7 @@ pub(super) fn promised(as_of: u64) -> v1::Mark {
 }
 
 #[test]
-fn reply_that_was_overtaken_by_its_push_is_used_once() {
+fn reply_overtaken_by_its_invalidation_is_used_but_not_cached() {
     let model = Model::new();
     let asked = model.cache.asked();
     let items = vec![v1::InvalItem { what: Some(v1::inval_item::What::Attr(2)) }];
@@ -394,7 +394,7 @@ fn reply_that_was_overtaken_by_its_push_is_used_once() {
 }
 
 #[test]
-fn older_attributes_give_way_to_the_known_ones() {
+fn older_attributes_do_not_replace_cached_ones() {
     let model = Model::new();
     let asked = model.cache.asked();
     let mut newer = model.attr(2);
@@ -404,7 +404,7 @@ fn older_attributes_give_way_to_the_known_ones() {
 }
 
 #[test]
-fn kernel_is_told_only_of_what_it_may_believe() {
+fn kernel_is_invalidated_only_for_what_it_may_have_cached() {
     let clock = Arc::new(ManualClock::new(Duration::from_secs(100)));
     let cache = Metadata::new(clock.clone());
     let (asked, ttl) = (cache.asked(), Duration::from_secs(10));
@@ -433,7 +433,7 @@ fn kernel_is_told_only_of_what_it_may_believe() {
 }
 
 #[test]
-fn regression_kernel_is_told_of_lists_it_keeps_without_a_lifetime() {
+fn regression_kernel_acls_without_a_ttl_are_invalidated() {
     let clock = Arc::new(ManualClock::new(Duration::from_secs(100)));
     let cache = Metadata::new(clock.clone());
     assert!(!cache.lend_acls(Ino(2)), "nothing is promised");
@@ -446,7 +446,7 @@ fn regression_kernel_is_told_of_lists_it_keeps_without_a_lifetime() {
 }
 
 #[test]
-fn room_is_made_from_the_least_used() {
+fn eviction_releases_the_least_recently_used_promises() {
     let cache = Metadata::new(Arc::new(ManualClock::new(Duration::from_secs(100))));
     let asked = cache.asked();
     for ino in 0..NODES_MAX as u64 + 5 {
@@ -456,10 +456,10 @@ fn room_is_made_from_the_least_used() {
     let given_up = cache.give_up(0);
     assert_eq!(given_up.attrs, [3, 4, 5, 6, 7].map(Ino));
     cache.store_attr(asked, &promised(2), plain_attr(Ino(3), Kind::File));
-    assert_eq!(cache.attr(Ino(3)), None, "the server has not heard of it yet");
+    assert_eq!(cache.attr(Ino(3)), None, "the release is unconfirmed");
     cache.heard(&given_up.attrs, &[]);
     cache.store_attr(asked, &promised(2), plain_attr(Ino(3), Kind::File));
-    assert_eq!(cache.attr(Ino(3)), None, "the promise may be the one given up");
+    assert_eq!(cache.attr(Ino(3)), None, "the promise may be the released one");
     cache.store_attr(cache.asked(), &promised(2), plain_attr(Ino(3), Kind::File));
     assert!(cache.attr(Ino(3)).is_some());
 }

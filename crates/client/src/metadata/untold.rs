@@ -1,4 +1,4 @@
-//! What the server has not heard of: files that were made here, names that were removed, and what both do to
+//! Local changes that the server has not confirmed: creates, removals, and their effects on
 //! attributes.
 
 use dfs_core::Ino;
@@ -7,23 +7,23 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// Files that were made here and are not told yet, and names that were removed.
+/// The unconfirmed creates and removals.
 #[derive(Default)]
 pub(super) struct Untold {
-    /// Their directories, and how many are in each.
+    /// The number of unconfirmed changes per directory.
     pub(super) dirs: HashMap<Ino, usize>,
-    /// The attributes of the files as they were made.
+    /// The attributes of the files whose create is deferred.
     pub(super) files: HashMap<Ino, Attr>,
-    /// The removed names: nothing is made there before the server has removed them, too.
+    /// Removed names. Nothing is created there until the server confirms the removal.
     pub(super) removed: HashSet<(Ino, Name)>,
-    /// Changes of attributes that go with the names of files.
+    /// Unconfirmed attribute changes, such as link counts.
     pub(super) pending: Pending,
-    /// Delegations so far.
+    /// Counter for delegation IDs.
     delegations: u64,
 }
 
 impl Untold {
-    /// A delegation of its own.
+    /// A new delegation ID.
     pub(super) fn delegation(&mut self) -> Delegation {
         self.delegations += 1;
         Delegation(self.delegations)
@@ -34,11 +34,11 @@ impl Untold {
     }
 }
 
-/// Which delegation of a directory it is.
+/// Identifies one delegation of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Delegation(pub(super) u64);
 
-/// What changes that the server has not answered do to attributes.
+/// The effects of unconfirmed changes on attributes.
 #[derive(Default)]
 pub(super) struct Pending {
     last: u64,
@@ -47,7 +47,7 @@ pub(super) struct Pending {
 
 #[derive(Clone, Copy)]
 pub(super) struct Effect {
-    /// Names more.
+    /// Change of the link count.
     pub(super) links: i32,
     /// Without a size.
     pub(super) set: SetAttr,
@@ -87,12 +87,12 @@ impl Pending {
         }
     }
 
-    /// Whether there is any of a file.
+    /// Whether an inode has unconfirmed changes.
     pub(super) fn has(&self, ino: Ino) -> bool {
         self.of.contains_key(&ino)
     }
 
-    /// Those that came after that one.
+    /// The effects of the changes after change `number`.
     pub(super) fn after(&self, ino: Ino, number: u64) -> impl Iterator<Item = Effect> {
         self.of.get(&ino).into_iter().flat_map(move |all| all.range(number + 1..)).map(|(_, e)| *e)
     }

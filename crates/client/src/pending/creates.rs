@@ -1,10 +1,9 @@
-//! Files made here that the server has not heard of yet (`docs/design/delegated-directories.md`): in a
-//! directory that is delegated to this client a file is made at once, with numbers drawn before, and the
-//! server is told with the first commit.
+//! Deferred creates (`docs/design/delegated-directories.md`). In a delegated directory a file is
+//! created locally with a preallocated inode number, and its first commit carries the create.
 //!
-//! Nothing else is asked of the server before it has heard of every file that was made before the
-//! question ([`Client::tell_all`](crate::client::Client::tell_all)); only commits, each of which
-//! tells of its own file, may come in any order.
+//! Every other request waits until the server has received all earlier creates
+//! ([`Client::tell_all`](crate::client::Client::tell_all)). Only commits, each of which carries its
+//! own create, may arrive in any order.
 
 mod journal;
 
@@ -22,24 +21,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
-/// A file that is still open is told after so long.
+/// Maximum deferral of a create while the file stays open.
 pub(crate) const TELL_WITHIN: Duration = Duration::from_millis(10);
-/// A server that had no room, or did not answer, is told nothing new for so long.
+/// Time for which creates are not deferred after the server was full or unreachable.
 const PAUSE: Duration = Duration::from_secs(10);
-/// A server that had much room may have none after so long.
+/// Time for which a report of ample free space is trusted.
 const ROOMY: Duration = Duration::from_secs(1);
-/// More numbers are drawn when so few are left.
+/// Number of preallocated inodes below which more are reserved.
 const STOCK_LOW: usize = 32;
 
-/// Numbers for one file.
+/// A preallocated inode number and write grant.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Drawn {
     pub(crate) ino: Ino,
-    /// Of its write grant; the number of the grant, too.
+    /// The fence of the write grant, which is also the grant's ID.
     pub(crate) fence: Fence,
 }
 
-/// One file.
+/// One deferred create.
 #[derive(Debug)]
 pub(crate) struct PendingCreate {
     pub(crate) drawn: Drawn,
@@ -47,12 +46,12 @@ pub(crate) struct PendingCreate {
     pub(crate) name: Name,
     pub(crate) who: Credentials,
     pub(crate) mode: NewMode,
-    /// By the server's clock.
+    /// Creation time by the server's clock.
     pub(crate) at: Timestamp,
     pub(crate) made: BootTime,
-    /// Mode and owner that it got since.
+    /// Mode and owner changes since the create.
     changed: Mutex<SetAttr>,
-    /// Held by who tells the server; true: it knows, or never will.
+    /// Held while the create is sent. True once it is confirmed or abandoned.
     over: Arc<tokio::sync::Mutex<bool>>,
 }
 
@@ -68,12 +67,12 @@ impl PendingCreate {
         PendingCreate { drawn, dir, name, who, mode, at, made, changed, over }
     }
 
-    /// Mode and owner that it got since it was made: they go along with what tells of it.
+    /// Mode and owner changes since the create, which are sent with it.
     fn changed(&self) -> SetAttr {
         *self.changed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The commit that tells of it alone.
+    /// A commit that carries only the create.
     pub(crate) fn telling(&self) -> v1::CommitReq {
         let fence = self.drawn.fence.0;
         let mut request = v1::CommitReq {
@@ -87,8 +86,8 @@ impl PendingCreate {
         request
     }
 
-    /// Has a commit make it, with the mode and owner it got since.
-    /// `changed_at`: its last change, if there was one.
+    /// Adds the create to a commit, with later mode and owner changes. `changed_at` is the time of
+    /// the file's last change, if any.
     pub(crate) fn go_along(&self, request: &mut v1::CommitReq, changed_at: Option<Timestamp>) {
         let changed = self.changed();
         let set = request.set.get_or_insert_default();
@@ -106,39 +105,39 @@ impl PendingCreate {
     }
 }
 
-/// The right to tell the server of a file.
+/// The exclusive right to send a deferred create.
 pub(crate) struct Telling {
     pub(crate) file: Arc<PendingCreate>,
     over: OwnedMutexGuard<bool>,
 }
 
-/// All such files of a client, and the numbers for more.
+/// A client's deferred creates and preallocated inode numbers.
 #[derive(Debug, Default)]
 pub(crate) struct Creates {
     files: Mutex<BTreeMap<Ino, Arc<PendingCreate>>>,
-    /// As many as `files` has, to be read without its lock.
+    /// The length of `files`, readable without its lock.
     count: AtomicUsize,
     stock: Mutex<Stock>,
-    /// The same files, for the next daemon; none before it was opened.
+    /// The on-disk copy of `files` for the next daemon; `None` until opened.
     journal: Mutex<Option<Journal>>,
-    /// The journal has files that the server knows.
+    /// The journal contains confirmed creates.
     stale: AtomicBool,
-    /// Somebody looks at the time.
+    /// The timer task is running.
     pub(crate) watched: AtomicBool,
-    /// Shared by who makes a file, from drawing its numbers until its lease is known.
+    /// Held shared during a create, from taking its inode number until its lease is recorded.
     making: RwLock<()>,
 }
 
 #[derive(Debug, Default)]
 struct Stock {
     numbers: VecDeque<Drawn>,
-    /// More are asked for.
+    /// A reservation request is in flight.
     asked: bool,
-    /// None are given out before.
+    /// No numbers are handed out before this time.
     paused_until: BootTime,
-    /// The server has much room, for all that is known.
+    /// The server is assumed to have ample free space until this time.
     roomy_until: BootTime,
-    /// Counts the times that numbers became void.
+    /// Generation, incremented whenever the reserved numbers are invalidated.
     age: u64,
 }
 
@@ -151,29 +150,29 @@ impl Creates {
         self.stock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the server has heard of everything.
+    /// Whether no create is deferred.
     pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// To be held while a file is made.
+    /// The guard to hold while creating a file.
     pub(crate) fn making(&self) -> RwLockReadGuard<'_, ()> {
         self.making.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes numbers; none if there are none, or should be none now.
+    /// Takes a preallocated number; `None` if there is none or deferral is paused.
     pub(crate) fn draw(&self, now: BootTime) -> Option<Drawn> {
         let mut stock = self.stock();
         if now < stock.paused_until { None } else { stock.numbers.pop_front() }
     }
 
-    /// The numbers were not used.
+    /// Returns an unused number.
     pub(crate) fn put_back(&self, drawn: Drawn) {
         self.stock().numbers.push_front(drawn);
     }
 
-    /// Whether more numbers must be asked for, by the caller, who then calls
-    /// [`fill`](Creates::fill) with the age told here.
+    /// The current generation, if the caller must reserve more numbers and pass them to
+    /// [`fill`](Creates::fill).
     pub(crate) fn runs_low(&self) -> Option<u64> {
         let mut stock = self.stock();
         let low = !stock.asked && stock.numbers.len() < STOCK_LOW;
@@ -181,7 +180,7 @@ impl Creates {
         low.then_some(stock.age)
     }
 
-    /// Takes the numbers that the server gave, if it did.
+    /// Ends a reservation request and adds its numbers, if any.
     pub(crate) fn fill(&self, age: u64, numbers: impl IntoIterator<Item = Drawn>) {
         let mut stock = self.stock();
         stock.asked = false;
@@ -190,8 +189,8 @@ impl Creates {
         }
     }
 
-    /// The server, or the session, that the numbers came from is gone. Returns when every file that was
-    /// made with one has its lease, so that it can be restated.
+    /// Drops the numbers of a lost server or session. Waits until every file created with one has
+    /// its lease, so that it can be reclaimed.
     pub(crate) fn void_numbers(&self) {
         let _nobody_makes = self.making.write().unwrap_or_else(PoisonError::into_inner);
         let mut stock = self.stock();
@@ -199,29 +198,29 @@ impl Creates {
         stock.age += 1;
     }
 
-    /// Nothing is made here for a while: the server could not make what it was told.
+    /// Suspends deferral for a while, because the server refused a create.
     pub(crate) fn pause(&self, now: BootTime) {
         let mut stock = self.stock();
         (stock.paused_until, stock.roomy_until) = (now + PAUSE, now);
     }
 
-    /// Whether that is so now.
+    /// Whether deferral is suspended.
     pub(crate) fn is_paused(&self, now: BootTime) -> bool {
         now < self.stock().paused_until
     }
 
-    /// The server has made a file, and has much room or not.
+    /// Records the free space report from the reply to a create.
     pub(crate) fn found(&self, roomy: bool, now: BootTime) {
         self.stock().roomy_until = if roomy { now + ROOMY } else { now };
     }
 
-    /// Whether what is sent will not be refused for want of room.
+    /// Whether a commit can be assumed not to fail for lack of space.
     pub(crate) fn has_room(&self, now: BootTime) -> bool {
         now < self.stock().roomy_until
     }
 
-    /// Keeps such files in this file from now on. Returns what tells the server of those that an earlier
-    /// daemon left there.
+    /// Opens the journal at `path`. Returns the requests for the creates that an earlier daemon
+    /// left there.
     pub(crate) fn keep_in(&self, path: &Path) -> Result<Vec<v1::CommitReq>> {
         let failed = |e| FsError::new(Code::Io, format!("cannot open {}: {e}", path.display()));
         let (journal, left) = Journal::open(path).map_err(failed)?;
@@ -233,17 +232,17 @@ impl Creates {
         self.journal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A file is being made: to be called before anybody can see it.
+    /// Registers a create. Call it before the file becomes visible.
     pub(crate) fn add(&self, file: Arc<PendingCreate>) {
         if self.files().insert(file.drawn.ino, file).is_none() {
             self.count.fetch_add(1, Ordering::AcqRel);
         }
     }
 
-    /// It was made: the next daemon shall know. A failure costs no more than that.
+    /// Journals a create for the next daemon. A failure affects only crash recovery.
     pub(crate) fn note(&self, file: &PendingCreate) {
         if let Err(error) = self.try_note(file) {
-            tracing::warn!(%error, "a new file cannot be noted on disk");
+            tracing::warn!(%error, "cannot journal a deferred create");
         }
     }
 
@@ -252,7 +251,7 @@ impl Creates {
         let first = files.keys().all(|ino| *ino == file.drawn.ino);
         match &mut *self.journal() {
             Some(journal) => match journal.add(file, first) {
-                // What was told since takes most of it.
+                // Most of the journal is confirmed creates.
                 Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
                     journal.set(files.values())
                 }
@@ -262,55 +261,55 @@ impl Creates {
         }
     }
 
-    /// Names are about to be removed, or others to look at them: what the server knows is not left to the
-    /// next daemon, which would make it again.
+    /// Drops confirmed creates from the journal before names are removed or other clients see them.
+    /// The next daemon would otherwise create those files again.
     pub(crate) fn forget_told(&self) {
         if self.stale.load(Ordering::Acquire) {
             self.note_anew();
         }
     }
 
-    /// The next daemon shall know what the server has not heard of now, and nothing else.
+    /// Rewrites the journal with exactly the unconfirmed creates.
     pub(crate) fn note_anew(&self) {
         self.stale.store(false, Ordering::Release);
         let files = self.files();
         if let Some(Err(error)) = self.journal().as_mut().map(|journal| journal.set(files.values()))
         {
-            tracing::warn!(%error, "the list of new files cannot be written");
+            tracing::warn!(%error, "cannot write the journal of deferred creates");
         }
     }
 
-    /// The file was not made after all.
+    /// Unregisters a create.
     pub(crate) fn remove(&self, ino: Ino) {
         if self.files().remove(&ino).is_some() {
             self.count.fetch_sub(1, Ordering::AcqRel);
         }
     }
 
-    /// Whether the server has not heard of it.
+    /// Whether the file's create is deferred.
     pub(crate) fn has(&self, ino: Ino) -> bool {
         !self.is_empty() && self.files().contains_key(&ino)
     }
 
-    /// The file of this number, if the server has not heard of it.
+    /// The deferred create of an inode, if any.
     pub(crate) fn get(&self, ino: Ino) -> Option<Arc<PendingCreate>> {
         self.files().get(&ino).cloned()
     }
 
-    /// All.
+    /// All deferred creates.
     pub(crate) fn all(&self) -> Vec<Arc<PendingCreate>> {
         self.files().values().cloned().collect()
     }
 
-    /// Those in a directory.
+    /// The deferred creates in a directory.
     pub(crate) fn within(&self, dir: Ino) -> Vec<Arc<PendingCreate>> {
         self.files().values().filter(|file| file.dir == dir).cloned().collect()
     }
 
-    /// Gives a file another mode and owner. False: the server knows the file, or is just told of it.
+    /// Changes the mode and owner of a deferred create. False if it is confirmed or being sent.
     pub(crate) fn change(&self, ino: Ino, set: &SetAttr) -> bool {
         let Some(file) = self.get(ino) else { return false };
-        // Who tells reads the change under this lock.
+        // The sender reads the change under this lock.
         match file.over.try_lock() {
             Ok(over) if !*over => {
                 let mut changed = file.changed.lock().unwrap_or_else(PoisonError::into_inner);
@@ -324,7 +323,7 @@ impl Creates {
         true
     }
 
-    /// The right to tell of a file, once nobody else does; none if the server knows it.
+    /// Waits for the right to send a create; `None` if it is already confirmed.
     pub(crate) async fn begin(&self, ino: Ino) -> Option<Telling> {
         if self.is_empty() {
             return None;
@@ -334,7 +333,7 @@ impl Creates {
         (!*over).then_some(Telling { file, over })
     }
 
-    /// The server knows the file now, or never will.
+    /// Ends a create that is confirmed or abandoned.
     pub(crate) fn end(&self, mut telling: Telling) {
         *telling.over = true;
         self.remove(telling.file.drawn.ino);
@@ -342,8 +341,8 @@ impl Creates {
     }
 }
 
-/// Whether the server will never make a file that it refused to make so: the name is taken, the
-/// directory or the session is gone.
+/// Whether the refusal of a create is permanent, for example because the name is taken or the
+/// directory or session is gone.
 pub(crate) fn is_final(error: &FsError) -> bool {
     !matches!(
         error.code,
@@ -373,10 +372,10 @@ pub(in crate::pending) mod tests {
     }
 
     #[test]
-    fn deferred_numbers_are_given_once_and_become_void() {
+    fn preallocated_numbers_are_used_once_and_can_be_invalidated() {
         let (all, now) = (Creates::default(), BootTime::default());
         let age = all.runs_low().unwrap();
-        assert!(all.runs_low().is_none(), "they are asked for");
+        assert!(all.runs_low().is_none(), "a request is in flight");
         all.fill(age, [drawn(7), drawn(8)]);
         let first = all.draw(now).unwrap();
         all.put_back(first);
@@ -386,11 +385,11 @@ pub(in crate::pending) mod tests {
         let age = all.runs_low().unwrap();
         all.void_numbers();
         all.fill(age, [drawn(9)]);
-        assert!(all.draw(now + PAUSE).is_none(), "they are of another time");
+        assert!(all.draw(now + PAUSE).is_none(), "they are of an old generation");
     }
 
     #[tokio::test]
-    async fn deferred_file_changes_until_it_is_told() {
+    async fn deferred_create_accepts_changes_until_it_is_sent() {
         let (all, file) = (Creates::default(), file(1, 10));
         all.add(Arc::clone(&file));
         let set = |mode, uid| SetAttr { mode, uid, ..SetAttr::default() };
@@ -400,14 +399,14 @@ pub(in crate::pending) mod tests {
         let told = file.telling().set.unwrap();
         assert_eq!((told.mode, told.uid, told.gid), (Some(0o600), Some(5), None));
         let telling = all.begin(Ino(1)).await.unwrap();
-        assert!(!all.change(Ino(1), &set(Some(0o640), None)), "it is being told");
+        assert!(!all.change(Ino(1), &set(Some(0o640), None)), "it is being sent");
         all.end(telling);
-        assert!(!all.change(Ino(1), &set(Some(0o640), None)), "it was told");
+        assert!(!all.change(Ino(1), &set(Some(0o640), None)), "it was sent");
         assert_eq!(file.changed(), set(Some(0o600), Some(5)));
     }
 
     #[tokio::test]
-    async fn deferred_file_is_told_by_one_at_a_time_and_once() {
+    async fn deferred_create_is_sent_once_by_one_task_at_a_time() {
         let all = Creates::default();
         all.add(file(1, 10));
         all.add(file(2, 20));
@@ -418,16 +417,16 @@ pub(in crate::pending) mod tests {
         let waits = std::future::poll_fn(|cx| {
             std::task::Poll::Ready(std::future::Future::poll(again.as_mut(), cx).is_pending())
         });
-        assert!(waits.await, "another one tells");
+        assert!(waits.await, "another task is sending it");
         all.end(telling);
-        assert!(again.await.is_none(), "it was told");
+        assert!(again.await.is_none(), "it was sent");
         assert!(all.begin(Ino(1)).await.is_none() && !all.is_empty());
-        // A refusal for now leaves it.
+        // A temporary refusal leaves it deferred.
         drop(all.begin(Ino(2)).await.unwrap());
         assert!(all.begin(Ino(2)).await.is_some());
     }
     #[test]
-    fn deferred_files_that_were_made_are_left_to_the_next_daemon() {
+    fn deferred_creates_are_journaled_for_the_next_daemon() {
         let (all, temp) = (Creates::default(), tempfile::tempdir().unwrap());
         let path = temp.path().join("deferred");
         assert!(all.keep_in(&path).unwrap().is_empty());
@@ -439,7 +438,7 @@ pub(in crate::pending) mod tests {
             all.add(file(n, 10));
         }
         all.remove(Ino(1));
-        assert!(left().is_empty(), "none was made");
+        assert!(left().is_empty(), "none was journaled");
         [2, 3].iter().for_each(|n| all.note(&file(*n, 10)));
         assert_eq!(left(), [2, 3]);
         all.remove(Ino(2));
@@ -451,7 +450,7 @@ pub(in crate::pending) mod tests {
     }
 
     #[test]
-    fn deferred_files_are_noted_anew_when_the_list_is_full_of_others() {
+    fn full_journal_of_creates_is_compacted() {
         let (all, temp) = (Creates::default(), tempfile::tempdir().unwrap());
         let path = temp.path().join("deferred");
         all.keep_in(&path).unwrap();
@@ -473,7 +472,7 @@ pub(in crate::pending) mod tests {
     }
 
     #[tokio::test]
-    async fn deferred_file_that_was_told_is_not_left_when_names_are_removed() {
+    async fn confirmed_create_leaves_the_journal_before_a_removal() {
         let (all, temp) = (Creates::default(), tempfile::tempdir().unwrap());
         let path = temp.path().join("deferred");
         all.keep_in(&path).unwrap();
@@ -486,7 +485,7 @@ pub(in crate::pending) mod tests {
         all.forget_told();
         assert_eq!(left(), 2);
         all.end(telling);
-        assert_eq!(left(), 2, "nothing is written for each");
+        assert_eq!(left(), 2, "confirming does not write");
         all.forget_told();
         assert_eq!(left(), 1);
     }

@@ -1,8 +1,9 @@
-//! Changes of directories that were answered when they were sent (`docs/design/delegated-directories.md`): in
-//! one that is delegated to this client nobody else can tell whether the server has carried them out yet.
+//! Directory changes that were acknowledged when they were sent
+//! (`docs/design/delegated-directories.md`). In a delegated directory no other client can observe
+//! whether the server has executed them yet.
 //!
-//! Whoever asks the server anything waits until those under way are over, and so does the ack that
-//! gives the directory back. They may overtake each other, unless one follows another (`order.rs`).
+//! Other requests wait until these changes complete, and so does the acknowledgement that releases
+//! the delegation. They may overtake each other unless they are ordered (`order.rs`).
 
 use super::order::Step;
 use dfs_core::Ino;
@@ -11,13 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// Most that are under way; the next one waits for the first of them.
+/// Maximum number of changes in flight.
 const AT_ONCE: usize = AHEAD_CALLS;
 
-/// See the module.
+/// The acknowledged changes in flight, by directory.
 #[derive(Debug)]
 pub(crate) struct InFlight {
-    /// Directories, and what is under way in each.
+    /// The steps in flight in each directory.
     dirs: Mutex<BTreeMap<Ino, Vec<Step>>>,
     ended: Notify,
     slots: Arc<Semaphore>,
@@ -33,7 +34,7 @@ impl Default for InFlight {
     }
 }
 
-/// One removal, under way until this is dropped.
+/// One change, in flight until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Change {
     all: Arc<InFlight>,
@@ -43,7 +44,7 @@ pub(crate) struct Change {
 }
 
 impl InFlight {
-    /// A step begins that `dirs` must not be given back before. Waits while there are too many.
+    /// Registers a step that delays the release of `dirs`. Waits while too many are in flight.
     pub(crate) async fn begin(self: &Arc<Self>, dirs: Vec<Ino>, step: Step) -> Change {
         let slot = Arc::clone(&self.slots).acquire_owned().await;
         let slot = slot.expect("the semaphore is never closed");
@@ -53,14 +54,14 @@ impl InFlight {
         Change { all: Arc::clone(self), dirs, step, _slot: slot }
     }
 
-    /// What is under way in a directory, beside that step.
+    /// The steps in flight in a directory, other than `step`.
     pub(crate) fn beside(&self, step: &Step, dir: Ino) -> Vec<Step> {
         let under_way = self.dirs();
         let steps = under_way.get(&dir).into_iter().flatten();
         steps.filter(|other| !other.is(step)).cloned().collect()
     }
 
-    /// Directories in which some are under way.
+    /// The directories with changes in flight.
     pub(crate) fn under_way(&self) -> Vec<Ino> {
         self.dirs().keys().copied().collect()
     }
@@ -70,13 +71,13 @@ impl InFlight {
         self.slots.available_permits() == 0
     }
 
-    /// Whether any is under way in one of these directories.
+    /// Whether a change is in flight in any of these directories.
     pub(crate) fn touch(&self, dirs: &[Ino]) -> bool {
         let under_way = self.dirs();
         dirs.iter().any(|dir| under_way.contains_key(dir))
     }
 
-    /// Returns when none is under way in any of these directories.
+    /// Returns when no change is in flight in any of these directories.
     pub(crate) async fn over(&self, dirs: &[Ino]) {
         loop {
             let ended = self.ended.notified();
@@ -146,7 +147,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn removals_under_way_are_bounded() {
+    async fn removals_in_flight_are_bounded() {
         let all = Arc::new(InFlight::default());
         let mut some = Vec::new();
         for n in 0..AT_ONCE as u64 {

@@ -1,19 +1,21 @@
-//! Changes that programs were told of before the server has answered (`docs/design/delegated-directories.md`).
+//! Changes acknowledged to programs before the server has replied
+//! (`docs/design/delegated-directories.md`).
 //!
-//! One rule for all: *a change in a directory that only this client knows (it is delegated) is answered when it
-//! is on its way, and told before anybody looks.* What it does to names and attributes here is laid over what
-//! the server said (`metadata/overlay`); whoever asks the server anything waits for all of it
-//! ([`Client::tell_all`](crate::client::Client::tell_all)), and so does the answer that gives the directory back.
+//! Invariant: *a change in a delegated directory is acknowledged once it is sent, and reaches the
+//! server before anyone else can observe the directory.* Its effect is overlaid on the cached
+//! metadata (`metadata/overlay`). Every other request waits for all such changes
+//! ([`Client::tell_all`](crate::client::Client::tell_all)), and so does the release of the
+//! delegation.
 //!
-//! | | what it keeps |
+//! | Module | State |
 //! |---|---|
-//! | [`creates`] | new files that the server has not heard of; `creates/journal.rs` has them for the next daemon |
-//! | [`in_flight`] | directories with a change under way |
-//! | [`order`] | the last change of each file, which the next one follows |
-//! | [`refused`] | errors of changes that were undone, for the next `fsync` |
-//! | [`unflushed`] | what was answered and may not survive a power loss of the server |
+//! | [`creates`] | deferred creates, journaled for the next daemon in `creates/journal.rs` |
+//! | [`in_flight`] | directories with a change in flight |
+//! | [`order`] | the last change of each file, after which the next one is ordered |
+//! | [`refused`] | errors of undone changes, for the next `fsync` |
+//! | [`unflushed`] | acknowledged changes that may not survive a power loss of the server |
 //!
-//! How any other change of names takes this way is in `client/early.rs`.
+//! Namespace changes other than file creation enter through `client/early.rs`.
 
 pub(crate) mod creates;
 pub(crate) mod in_flight;
@@ -23,7 +25,7 @@ pub(crate) mod unflushed;
 
 use std::sync::Arc;
 
-/// See the module.
+/// All state about changes that the server has not confirmed or flushed.
 #[derive(Default)]
 pub(crate) struct Pending {
     pub(crate) creates: Arc<creates::Creates>,

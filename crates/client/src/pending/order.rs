@@ -1,4 +1,4 @@
-//! The last change of each file that was sent and is not answered yet: the next one follows it
+//! Orders each change of a file after the previous one in flight
 //! (`docs/design/delegated-directories.md`).
 
 use crate::transport::Sent;
@@ -7,21 +7,21 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// See the module.
+/// The last change in flight of each inode.
 #[derive(Debug, Default)]
 pub(crate) struct InodeOrder(Mutex<HashMap<Ino, Step>>);
 
-/// A change that is under way. Cheap to clone.
+/// A change in flight. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     sent: Sent,
     over: watch::Receiver<()>,
 }
 
-/// The end of a step: when this is dropped.
+/// Ends a step when dropped.
 pub(crate) type End = watch::Sender<()>;
 
-/// The last change of a file, until this is dropped.
+/// Registers the last change of a file until it is dropped.
 #[derive(Debug)]
 pub(crate) struct UnderWay {
     all: Arc<InodeOrder>,
@@ -34,44 +34,44 @@ impl InodeOrder {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A change of a file begins, which is `sent` or not.
+    /// Starts a change of a file. `sent` is set once it is sent.
     pub(crate) fn begin(self: &Arc<Self>, of: Ino, sent: Sent) -> UnderWay {
         let (step, end) = Step::begin(sent);
         self.follow(of, step, end)
     }
 
-    /// A step that has begun is the last one of a file.
+    /// Registers a started step as the last change of a file.
     pub(crate) fn follow(self: &Arc<Self>, of: Ino, step: Step, end: End) -> UnderWay {
         self.last_of().insert(of, step);
         UnderWay { all: Arc::clone(self), of, over: end }
     }
 
-    /// The last one of a file that is not over.
+    /// The last change in flight of a file.
     pub(crate) fn last(&self, of: Ino) -> Option<Step> {
         self.last_of().get(&of).cloned()
     }
 }
 
 impl Step {
-    /// A change begins, which is `sent` or not.
+    /// Starts a step. `sent` is set once it is sent.
     pub(crate) fn begin(sent: Sent) -> (Step, End) {
         let (end, over) = watch::channel(());
         (Step { sent, over }, end)
     }
 
-    /// What was sent, if it was.
+    /// The flag that is set once the step is sent.
     pub(crate) fn sent(&self) -> &Sent {
         &self.sent
     }
 
-    /// Whether it is that one.
+    /// Whether `other` is the same step.
     pub(crate) fn is(&self, other: &Step) -> bool {
         self.over.same_channel(&other.over)
     }
 
-    /// Returns when it is answered, whatever the answer is.
+    /// Returns when the step has completed, successfully or not.
     pub(crate) async fn over(mut self) {
-        // Nothing is ever said; the end of who could is what counts.
+        // No value is ever sent; dropping the sender is the signal.
         while self.over.changed().await.is_ok() {}
     }
 }

@@ -11,17 +11,17 @@ pub(crate) struct Unflushed {
 }
 
 impl Unflushed {
-    /// One was answered.
+    /// Counts an acknowledged change.
     pub(crate) fn add(&self) {
         self.answered.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// How many were answered: to be asked before what flushes them is sent.
+    /// The number of acknowledged changes. Read it before sending the request that flushes them.
     pub(crate) fn answered(&self) -> u64 {
         self.answered.load(Ordering::Acquire)
     }
 
-    /// Something sent when so many had been answered was flushed, and with it all that came before.
+    /// Records that the first `answered` changes are flushed.
     pub(crate) fn flushed(&self, answered: u64) {
         self.flushed.fetch_max(answered, Ordering::AcqRel);
     }

@@ -91,7 +91,7 @@ fn recovered_entry_that_was_interrupted_is_removed_and_its_work_is_not() {
 }
 
 #[test]
-fn recovered_manifest_that_makes_no_sense_is_named() {
+fn invalid_recovery_manifest_is_named_in_the_error() {
     let Setup { _dir, area, .. } = setup(RECOVERED_LIMIT);
     std::fs::write(area.manifest_path("x"), "dfs recovered file 1\npath = a\\").unwrap();
     let e = area.list().unwrap_err();

@@ -1,4 +1,4 @@
-//! Pauses between attempts.
+//! Retry backoff.
 
 use super::Rpc;
 use crate::config::Patience;
@@ -9,14 +9,14 @@ use dfs_core::{Code, FsError, Result};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// First and longest pause.
+/// Minimum and maximum delay.
 const MIN: Duration = Duration::from_millis(10);
 const MAX: Duration = Duration::from_secs(2);
 
 /// The attempts at one call: when to make the next one, and when to give up.
 pub(super) struct Attempts<'a> {
     rpc: &'a Rpc,
-    /// A soft mount gives up then.
+    /// The deadline of a soft mount.
     deadline: Option<Instant>,
     pause: Duration,
     made: u32,
@@ -31,7 +31,7 @@ impl<'a> Attempts<'a> {
         Attempts { rpc, deadline, pause: MIN, made: 0 }
     }
 
-    /// Waits for a live session and returns who we are in it. Every attempt begins here.
+    /// Waits for a live session and returns its identity. Every attempt starts here.
     pub(super) async fn ready(&mut self) -> Result<Identity> {
         interrupt::wait(self.rpc.session.gate_until(self.deadline)).await??;
         self.made += 1;

@@ -1,4 +1,4 @@
-//! One unary call, from the first attempt to its answer.
+//! A unary call with its retries.
 
 use super::Rpc;
 use super::backoff::Attempts;
@@ -23,36 +23,35 @@ use tonic::Status;
 
 /// A read is sent again after this time without a reply or progress.
 const READ: Duration = Duration::from_secs(10);
-/// The same for a change, which may have to wait for other clients to forget old state, the slowest
-/// of them until its session lapses (PROTOCOL I11).
+/// The same for a change, which may wait for other clients to acknowledge invalidations, at worst
+/// until their session expires (PROTOCOL I11).
 const CHANGE: Duration = Duration::from_secs(30);
-/// From this age on an attempt counts as a wait for a lost server, which a signal ends.
+/// Age at which an attempt counts as waiting for an unreachable server and can be interrupted.
 const PATIENT: Duration = Duration::from_secs(2);
-/// Shortest pause between two looks whether the server lives.
+/// Minimum interval between liveness checks of the server.
 const SOON: Duration = Duration::from_millis(100);
-/// Added to the server's own bound of a wait before the client stops believing in an answer.
+/// Added to the server's own wait limit to get the client's timeout.
 const SLACK: Duration = Duration::from_secs(10);
-/// Most bytes that the stream of calls adds to a request.
+/// Maximum bytes that the call stream adds to a request.
 const ENVELOPE: usize = 64;
 
-/// How a call is made beside others.
+/// The ordering of a call relative to others.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Order {
-    /// The thread that polls the call first may send it, and then says so here: it will be carried out,
-    /// whatever becomes of this client's program.
+    /// Lets the first thread that polls the call send it directly, and is set if it did. The call
+    /// is then executed even if this process dies.
     pub(crate) sent: Option<Sent>,
-    /// The server carries it out when these steps are over.
+    /// The server executes the call after these steps.
     pub(crate) after: Vec<Step>,
 }
 
 impl Rpc {
-    /// Sends a call until it is answered. Errors: those of the answer; `Io` when a soft mount loses
-    /// patience, or when the session expired under a change that may or may not have happened;
-    /// `Interrupted` while it waits for a lost server, a lease or a lock. An interrupted change may
-    /// still happen: [`Client::change`](crate::client::Client::change) follows those to their end.
+    /// Sends a call, retrying until there is a reply. Errors: those of the reply; `Io` when a soft
+    /// mount times out, or when the session expired during a change with an unknown outcome;
+    /// `Interrupted` while it waits for an unreachable server, a lease or a lock. An interrupted
+    /// change may still happen: [`Client::change`](crate::client::Client::change) completes those.
     ///
-    /// The state of a call has memory of its own: of all that may have to ask the server, most never
-    /// does.
+    /// The future is boxed, because most operations that might need a call never make one.
     pub fn call<'a, Q: Call>(
         &'a self,
         who: &'a Credentials,
@@ -61,7 +60,7 @@ impl Rpc {
         self.call_early(who, request, Order::default())
     }
 
-    /// As [`call`](Rpc::call), in this order.
+    /// Like [`call`](Rpc::call), with ordering constraints.
     pub(crate) fn call_early<'a, Q: Call>(
         &'a self,
         who: &'a Credentials,
@@ -79,7 +78,7 @@ impl Rpc {
     ) -> Result<Q::Reply> {
         let mut attempts = Attempts::new(self);
         let mut op: Option<Op<'_>> = None;
-        // Whether an attempt may have had an effect that we did not hear of.
+        // Whether an attempt may have taken effect without a reply.
         let mut doubtful = false;
         loop {
             let identity = attempts.ready().await?;
@@ -99,7 +98,7 @@ impl Rpc {
                 Some(sent) => self.ahead(&request, &sent, &after).await,
                 None => None,
             };
-            // Any other way could overtake what it follows.
+            // On any other path the call could overtake its predecessors.
             if !matches!(ahead, Some(Ok(_))) && !after.is_empty() {
                 self.hurry();
                 for step in after.drain(..) {
@@ -116,8 +115,8 @@ impl Rpc {
             };
             let answer = match answer {
                 Err(interrupted) if dont_wait(&mut request) => {
-                    // It may have been given in the same moment: the same operation, asked again
-                    // without waiting, says so.
+                    // The grant may have raced with the interrupt. Repeating the same operation
+                    // without waiting finds out.
                     let answer = timeout(PATIENT, request.send(&self.channels)).await;
                     let answer = answer.ok().and_then(|answer| answer.ok()?.into_result().ok());
                     return answer.ok_or(interrupted);
@@ -164,7 +163,7 @@ impl Rpc {
         }
     }
 
-    /// Sends once over the direct line, if the caller may, and waits for the answer like anybody.
+    /// Sends once over the direct connection, if this thread may, and awaits the reply.
     async fn ahead<Q: Call>(
         &self,
         request: &Q,
@@ -233,8 +232,8 @@ impl Rpc {
 }
 
 impl Rpc {
-    /// Returns when a soft mount has waited as long as it may, since `begun`, and the server does not renew the
-    /// lease either: one that hangs has taken the call, one that lives may let it wait for others.
+    /// Returns when a soft mount's timeout since `begun` has passed and lease renewals are overdue
+    /// too. A live server may legitimately hold the call while it waits for other clients.
     async fn gives_up(&self, begun: Instant) {
         let Patience::Soft(patience) = self.patience else { return pending().await };
         sleep(patience.saturating_sub(begun.elapsed())).await;

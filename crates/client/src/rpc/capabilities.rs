@@ -1,5 +1,6 @@
-//! What shows file stores of a secured cluster that this client may read or write an object (PROTOCOL 6.2). The name
-//! server gives it, and it is kept until it is about to end.
+//! Capabilities, which prove to the file stores of an authenticated cluster that this client may
+//! read or write an object (PROTOCOL 6.2). The name server issues them, and they are cached until
+//! shortly before they expire.
 
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
@@ -15,14 +16,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 
-/// An answer of the name server comes within this time.
+/// Timeout for a reply of the name server.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// What is wanted of a store, and for whom.
+/// The object to access and the caller.
 pub(super) struct Wanted<'a> {
-    /// What leads to the name server.
+    /// The channel to the name server.
     pub names: &'a Channel,
-    /// Who asks; none: the stores want to see no capability.
+    /// The caller; `None` if the stores require no capability.
     pub caller: Option<Caller>,
     /// The file that it is for.
     pub file: Ino,
@@ -30,7 +31,7 @@ pub(super) struct Wanted<'a> {
     pub name: ObjectName,
 }
 
-/// See the module.
+/// The cache of capabilities, by right and object name prefix.
 #[derive(Default)]
 pub(super) struct Capabilities(Mutex<HashMap<(Right, String), (Bytes, Instant)>>);
 
@@ -39,7 +40,7 @@ impl Capabilities {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps one for what is called so. `asked`: before it was given.
+    /// Caches a capability for `names`. `asked` is the time of its request.
     fn keep(&self, right: Right, names: String, capability: Bytes, asked: Instant) {
         let mut known = self.lock();
         if known.len() >= CAPABILITIES_MAX {
@@ -48,14 +49,14 @@ impl Capabilities {
         known.insert((right, names), (capability, asked));
     }
 
-    /// Keeps that to read everything, if there is one.
+    /// Caches the capability to read all objects, unless it is empty.
     pub fn keep_for_all(&self, capability: Bytes, asked: Instant) {
         if !capability.is_empty() {
             self.keep(Right::Read, String::new(), capability, asked);
         }
     }
 
-    /// Keeps that for a new upload, if there is one.
+    /// Caches the capability for a new upload, unless it is empty.
     pub fn keep_for_upload(&self, name: ObjectName, capability: Bytes, asked: Instant) {
         if !capability.is_empty() {
             self.keep(Right::Create, to_create(name), capability, asked);
@@ -68,7 +69,7 @@ impl Capabilities {
         (asked.elapsed() < CAPABILITY_TERM * 3 / 4).then(|| capability.clone())
     }
 
-    /// The one for that; asks the name server if there is none. Errors: those of the name server.
+    /// Returns a cached capability or requests one. Errors: those of the name server.
     pub async fn get(&self, wanted: &Wanted<'_>, right: Right) -> Result<Bytes> {
         let Some(caller) = &wanted.caller else { return Ok(Bytes::new()) };
         let names = names_of(wanted, right);
@@ -89,7 +90,7 @@ impl Capabilities {
         Ok(given)
     }
 
-    /// A store has refused it.
+    /// Drops a capability that a store has refused.
     pub fn forget(&self, wanted: &Wanted<'_>, right: Right) {
         let mut known = self.lock();
         known.remove(&(right, names_of(wanted, right)));

@@ -10,7 +10,7 @@ use dfs_proto::call::Reply;
 use dfs_proto::{status, v1};
 use std::time::Duration;
 
-/// A page that does not come for so long is asked for again.
+/// Timeout after which a page is requested again.
 const PAGE: Duration = Duration::from_secs(10);
 
 /// Pages of a listing, in order. Dropping it ends the stream at the server.
@@ -26,8 +26,8 @@ pub struct Pages {
 }
 
 impl Rpc {
-    /// Lists `dir` from behind `cookie` (0: from the start). Nothing is sent before the first page
-    /// is asked for.
+    /// Lists `dir` after `cookie` (0: from the start). Nothing is sent until the first page is
+    /// read.
     pub fn read_dir(&self, who: &Credentials, dir: Ino, cookie: u64, want_attrs: bool) -> Pages {
         Pages {
             rpc: self.clone(),
@@ -68,7 +68,7 @@ impl Pages {
     }
 
     async fn page(&mut self) -> Result<Result<v1::ReadDirRep, FsError>> {
-        let late = || FsError::new(Code::Unavailable, "no page of a listing in time");
+        let late = || FsError::new(Code::Unavailable, "directory listing timed out");
         let link = self.rpc.channels.link().clone();
         if self.stream.is_none() {
             let identity = self.rpc.session.identity();

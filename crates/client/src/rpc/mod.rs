@@ -1,7 +1,7 @@
-//! Calls to the server: who asks, which operation it is, and what follows from each failure.
+//! The RPC layer: adds the caller and operation ID to each request and handles its failures.
 //!
-//! Owns the fixed reactions of PROTOCOL appendix A. A call is sent again with the same operation
-//! number until it has an answer, so each change takes place once however often it was sent.
+//! It implements the retry rules of PROTOCOL appendix A. A call is resent with the same operation
+//! ID until it gets a reply, so each change takes effect exactly once.
 
 mod backoff;
 mod call;
@@ -40,19 +40,19 @@ pub struct Rpc {
     channels: Channels,
     direct: Arc<Direct>,
     stores: Arc<stores::Stores>,
-    /// If each acts by his own ticket.
+    /// Per-user authentication, if each user has their own Kerberos ticket.
     users: Option<Arc<users::Users>>,
     session: Arc<Session>,
     metrics: Arc<Metrics>,
     patience: Patience,
     lease_wait: Duration,
-    /// False from an attempt that reached nobody until an answer.
+    /// False from a failed connection attempt until the next reply.
     answering: Arc<watch::Sender<bool>>,
 }
 
 impl Rpc {
-    /// Calls over connections of their own, made when first used. Must be called inside the runtime
-    /// that shall drive the connections.
+    /// Creates an RPC layer with its own connections, opened on first use. Must be called inside
+    /// the runtime that will drive them.
     pub fn new(config: &Config, session: Arc<Session>, metrics: Arc<Metrics>) -> Result<Rpc> {
         Ok(Rpc {
             channels: Channels::new(&config.server)?,
@@ -67,22 +67,22 @@ impl Rpc {
         })
     }
 
-    /// Notes whether the server answers.
+    /// Records whether the server is responding.
     fn answers(&self, now: bool) {
         self.answering.send_if_modified(|answering| std::mem::replace(answering, now) != now);
     }
 
-    /// Whether the server answers, as far as is known.
+    /// Whether the server is believed to be responding.
     pub(crate) fn is_answering(&self) -> bool {
         *self.answering.borrow()
     }
 
-    /// Somebody is about to wait for answers of calls that were only sent.
+    /// Speeds up the replies to calls sent ahead, because a caller is about to wait for them.
     pub(crate) fn hurry(&self) {
         self.direct.hurry();
     }
 
-    /// Ends when the server is found not to answer.
+    /// Returns when the server is found to be unresponsive.
     pub(crate) async fn silence(&self) {
         // Fails only if the sender is gone, which is ours.
         let _ = self.answering.subscribe().wait_for(|answering| !*answering).await;
@@ -105,12 +105,12 @@ impl Rpc {
         }
     }
 
-    /// What leads to the server, for calls of programs.
+    /// The channel to the server, for the libraries' own calls.
     pub fn server(&self) -> Channel {
         self.channels.names().clone()
     }
 
-    /// How often each call was sent, repeats included.
+    /// How often each call was sent, including retries.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         self.metrics.rpcs()
     }

@@ -1,4 +1,4 @@
-//! Objects of the file store: written once, read in parts, checked on the way (PROTOCOL 6).
+//! File store objects: written once, read in ranges, checksummed in transit (PROTOCOL 6).
 
 use super::Rpc;
 use super::backoff::Attempts;
@@ -15,16 +15,16 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, objects, v1};
 use std::time::{Duration, Instant};
 
-/// So often another capability is tried where one is refused, after pauses that grow by so much.
+/// Number of retries with a new capability after a refusal, and the increment of their delay.
 const REFUSALS: u32 = 5;
 const REFUSED: Duration = Duration::from_millis(200);
 
-/// What file stores have refused in one call.
+/// The number of capability refusals in one call.
 #[derive(Default)]
 struct Refusals(u32);
 
 impl Refusals {
-    /// A capability that a store refuses may be too old, or too new for it: another one is tried for a while.
+    /// Turns a refusal into a retry, since the capability may be too old or too new for the store.
     fn judge(
         &mut self,
         stores: &Stores,
@@ -48,7 +48,8 @@ impl Rpc {
         self.session.objects_at() != ObjectsAt::NameServer
     }
 
-    /// The file stores as the name server knows them now; none if it has all objects itself. Errors: `Unavailable`.
+    /// The name server's current list of file stores; empty if it stores all objects itself.
+    /// Errors: `Unavailable`.
     pub async fn file_stores(&self) -> Result<v1::StoresRep> {
         match self.has_stores() {
             true => self.stores.now(self.channels.names()).await,
@@ -56,7 +57,7 @@ impl Rpc {
         }
     }
 
-    /// How the bytes of files are spread over the file stores; none if there are none, or nobody says.
+    /// The striping over file stores; `None` if there are none or the request fails.
     pub async fn stripes(&self) -> Option<Stripes> {
         match self.has_stores() {
             true => self.stores.stripes(self.channels.names()).await.ok(),
@@ -69,7 +70,7 @@ impl Rpc {
         Wanted { names: self.channels.names(), caller, file, name }
     }
 
-    /// Objects of an upload that the name server has begun with this answer are about to be written.
+    /// Caches the capability that the name server issued for a new upload.
     pub fn begun_upload(&self, name: ObjectName, capability: Bytes) {
         self.stores.capabilities.keep_for_upload(name, capability, Instant::now());
     }
@@ -102,7 +103,7 @@ impl Rpc {
             };
             let failure = match written {
                 Ok(()) => return Ok(()),
-                // An earlier attempt arrived: names are never used for other bytes.
+                // An earlier attempt succeeded; a name is never reused for other bytes.
                 Err(e) if e.code == Code::Exists && doubtful => return Ok(()),
                 Err(e) => e,
             };
@@ -124,7 +125,7 @@ impl Rpc {
         Ok(Bytes::from(pieces.await?.concat()))
     }
 
-    /// As [`read_object`](Rpc::read_object), with the bytes in the pieces in which they came.
+    /// Like [`read_object`](Rpc::read_object), but returns the pieces as they were received.
     pub async fn read_object_in_pieces(
         &self,
         who: &Credentials,
@@ -133,7 +134,7 @@ impl Rpc {
         len: u64,
     ) -> Result<Vec<Bytes>> {
         let (mut attempts, mut refusals) = (Attempts::new(self), Refusals::default());
-        // What arrived before a failure is good: objects never change.
+        // Pieces received before a failure stay valid, because objects are immutable.
         let mut pieces: Vec<Bytes> = Vec::new();
         loop {
             let have = pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();

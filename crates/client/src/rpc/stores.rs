@@ -1,7 +1,7 @@
-//! The file stores of a cluster: objects go to them and come from them, and never pass the name server (PROTOCOL 6).
+//! Reads and writes objects directly on the file stores of a cluster (PROTOCOL 6).
 //!
-//! Where an object is follows from its name and from the stores that there are (`dfs_core::stores`). Only who does
-//! not find it there asks.
+//! An object's replica set is computed from its name and the list of stores (`dfs_core::stores`).
+//! The name server is asked only if the object is not found there.
 
 use super::capabilities::{Capabilities, Wanted};
 use crate::config::Address;
@@ -23,20 +23,20 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-/// What is known of the stores is asked anew after this time. Numbers for copies count for much longer.
+/// Lifetime of the cached store list. Its replica version number stays valid much longer.
 const FRESH: Duration = Duration::from_secs(20);
-/// A store that failed is not asked first for so long.
+/// Time for which a failed store is tried last.
 const AVOIDED: Duration = Duration::from_secs(10);
-/// If nothing has come from a store by then, another one is asked as well; longer with each attempt.
+/// Delay before a hedged request to another store; doubles with each attempt.
 const HEDGE: Duration = Duration::from_millis(40);
 /// The same for each further piece.
 const STALL: Duration = Duration::from_millis(150);
-/// An answer of the name server comes within this time.
+/// Timeout for a reply of the name server.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// The client's view of the file stores, with its connections and capabilities.
 pub(super) struct Stores {
-    /// Whose stores they are.
+    /// The address of the name server.
     server: Address,
     known: Mutex<Known>,
     pub capabilities: Capabilities,
@@ -63,7 +63,8 @@ impl Known {
         stores
     }
 
-    /// The stores that are to have a new object, one at least. Errors: `Unavailable` if there are too few; `NoSpace`.
+    /// The non-empty replica chain for a new object. Errors: `Unavailable` if there are too few
+    /// stores; `NoSpace`.
     fn chain(&self, name: ObjectName) -> Result<Vec<String>> {
         let with_room = self.ranked(name).into_iter().filter(|store| store.weight > 0);
         let mut chain: Vec<String> = with_room.map(|store| store.address.clone()).collect();
@@ -73,10 +74,10 @@ impl Known {
         }
         let least = self.rep.min_write_replicas.max(1) as usize;
         if chain.len() < least {
-            let text = format!("{} file stores are there, {least} are wanted", chain.len());
+            let text = format!("{} file stores are available, {least} are required", chain.len());
             return Err(FsError::new(Code::Unavailable, text));
         }
-        // What has fewer copies for that gets them soon from the name server.
+        // The name server soon repairs objects that are under-replicated as a result.
         let good = chain.iter().filter(|store| !self.is_avoided(store)).count();
         if good >= least {
             chain.truncate(good);
@@ -98,7 +99,7 @@ fn decisive(first: FsError, second: FsError) -> FsError {
     if rank(&first) > rank(&second) { first } else { second }
 }
 
-/// What begins to come from a store.
+/// A read whose first piece has arrived.
 struct Begun {
     reading: Reading,
     first: Bytes,
@@ -106,7 +107,7 @@ struct Begun {
 }
 
 impl Stores {
-    /// Those of a server.
+    /// Creates the view for the stores of `server`.
     pub(super) fn new(server: Address) -> Stores {
         Stores { server, known: Mutex::default(), capabilities: Capabilities::default() }
     }
@@ -115,7 +116,7 @@ impl Stores {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Learns which stores there are, if that is not known or old.
+    /// Fetches the store list if it is missing or expired.
     async fn know(&self, names: &Channel) -> Result<()> {
         if self.lock().asked.is_some_and(|asked| asked.elapsed() < FRESH) {
             return Ok(());
@@ -126,21 +127,21 @@ impl Stores {
         self.capabilities.keep_for_all(rep.capability.clone(), now);
         let mut known = self.lock();
         known.stores = rep.stores.iter().map(store_from).collect();
-        // As long as there are too few it is worth asking.
+        // An incomplete list is not cached.
         let enough = known.stores.len() >= rep.replicas.max(1) as usize;
         known.asked = enough.then(Instant::now);
         known.rep = rep;
         Ok(())
     }
 
-    /// How the bytes of files are spread.
+    /// The cluster's striping parameters.
     pub(super) async fn stripes(&self, names: &Channel) -> Result<Stripes> {
         self.know(names).await?;
         let known = self.lock();
         Ok(Stripes { width: known.rep.width, unit: known.rep.stripe_unit_bytes })
     }
 
-    /// What the name server says of the stores now.
+    /// Fetches the current store list, bypassing the cache.
     pub(super) async fn now(&self, names: &Channel) -> Result<v1::StoresRep> {
         self.lock().asked = None;
         self.know(names).await?;
@@ -169,7 +170,8 @@ impl Stores {
         known.asked = None;
     }
 
-    /// Writes an object once, to all who are to have it. Errors: `Retry` with others, `Unavailable`, `NoSpace`.
+    /// Makes one attempt to write an object to its replica chain. Errors: `Retry` with other
+    /// stores, `Unavailable`, `NoSpace`.
     pub(super) async fn create(&self, wanted: &Wanted<'_>, bytes: Bytes) -> Result<()> {
         let name = wanted.name;
         self.know(wanted.names).await?;
@@ -190,7 +192,7 @@ impl Stores {
                 Code::NoCopy(place) => {
                     self.avoid(chain.get(place as usize..=place as usize).unwrap_or(&chain))
                 }
-                // The number is too old by now.
+                // The replica version number is outdated.
                 Code::StaleVersion => self.avoid(None),
                 _ => return error,
             }
@@ -203,8 +205,8 @@ impl Stores {
         })
     }
 
-    /// Reads a part of an object from whoever sends it, and adds it to `pieces`. Errors: `NotFound`, `BadChecksum`;
-    /// `Unavailable` if that is to be tried again.
+    /// Reads a range of an object from any replica and appends it to `pieces`. Errors: `NotFound`,
+    /// `BadChecksum`; `Unavailable` if the read should be retried.
     pub(super) async fn read(
         &self,
         wanted: &Wanted<'_>,
@@ -231,7 +233,7 @@ impl Stores {
             let begun = match self.race(&request, &mut left).await {
                 Ok(begun) => begun,
                 Err(error) if !asked && error.code != Code::NotPermitted => {
-                    // It is elsewhere: the stores were others when it was written.
+                    // The membership may have been different when the object was written.
                     asked = true;
                     let (holders, absent) = self.find(names, name).await?;
                     let text = format!("waiting for {absent} unreachable file stores");
@@ -258,28 +260,28 @@ impl Stores {
                     Ok(Err(_)) | Err(_) => None,
                 };
             }
-            // Another one goes on; in the end also this one.
+            // Continue with another store, and come back to this one last.
             stall *= 2;
             left.push_back(from);
         }
         Ok(())
     }
 
-    /// Asks one store after the other until something comes.
+    /// Sends hedged requests to one store after another until one delivers.
     async fn race(
         &self,
         request: &v1::ReadObjectReq,
         left: &mut VecDeque<String>,
     ) -> Result<Begun> {
         let mut running = JoinSet::new();
-        let (mut hedge, mut last) = (HEDGE, FsError::new(Code::NotFound, "no file store has it"));
+        let (mut hedge, mut last) = (HEDGE, FsError::new(Code::NotFound, "no store has the object"));
         loop {
             if let Some(from) = left.pop_front() {
                 let (channel, request) = (self.channel(&from)?, request.clone());
                 running.spawn(async move {
                     let begun = async {
                         let mut reading = Reading::start(channel, request).await?;
-                        let cut = || FsError::new(Code::Unavailable, "nothing came");
+                        let cut = || FsError::new(Code::Unavailable, "the store sent no data");
                         let first = reading.next().await?.ok_or_else(cut)?;
                         Ok::<_, FsError>((reading, first))
                     };
@@ -329,7 +331,7 @@ mod tests {
     use dfs_core::Ino;
 
     #[test]
-    fn new_objects_go_past_stores_that_are_full_or_failed_as_long_as_enough_are_left() {
+    fn replica_chain_skips_full_or_failed_stores_while_enough_remain() {
         let mut known = Known::default();
         let chain = |known: &Known| {
             let name = ObjectName { ino: Ino(5), born: 9, n: 0 };
@@ -337,7 +339,7 @@ mod tests {
             chain.sort();
             Ok(chain)
         };
-        assert_eq!(chain(&known), Err(Code::Unavailable), "nobody is there");
+        assert_eq!(chain(&known), Err(Code::Unavailable), "no stores");
         let store = |name: &str| Store {
             address: name.into(),
             group: String::new(),

@@ -1,4 +1,4 @@
-//! A transaction on its way to the server (PROTOCOL 7).
+//! Builds a transaction and streams it to the server (PROTOCOL 7).
 
 use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
@@ -19,15 +19,15 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// Bytes of a message, about.
+/// Approximate message size in bytes.
 const PIECE: usize = 1 << 20;
 /// Messages that may wait for the network.
 const QUEUE: usize = 4;
 
-/// Where the bytes of a file are.
+/// The source of a file's data.
 #[derive(Clone, Debug)]
 pub enum Content {
-    /// Here.
+    /// In memory.
     Bytes(Bytes),
     /// A local file of this size. The transaction fails if the file changes while it is sent.
     File(PathBuf, u64),
@@ -42,7 +42,7 @@ impl Content {
     }
 }
 
-/// Changes that happen at one moment if all conditions hold, else not at all.
+/// Changes that are applied atomically if all conditions hold, and otherwise not at all.
 #[derive(Clone, Debug, Default)]
 pub struct Transaction {
     conditions: Vec<Condition>,
@@ -51,7 +51,7 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Adds something that must hold. Conditions count from 0.
+    /// Adds a condition. Conditions are numbered from 0.
     pub fn demand(&mut self, place: Place, expected: Expected) {
         self.demand_since(place, expected, None);
     }
@@ -61,12 +61,12 @@ impl Transaction {
         self.conditions.push(Condition { place: Some(place), expected: Some(expected), since });
     }
 
-    /// Adds a change behind those that are there. Files are [stored](Transaction::store).
+    /// Appends a change. Use [`store`](Transaction::store) for file data.
     pub fn change(&mut self, place: Place, what: What) {
         self.changes.push(Change { place: Some(place), what: Some(what) });
     }
 
-    /// Makes a file, or gives one another content. The size of `new` does not count.
+    /// Creates a file or replaces its data. The size in `new` is ignored.
     pub fn store(&mut self, place: Place, new: NewContent, content: Content) {
         self.change(place, What::Store(NewContent { size: content.len(), ..new }));
         self.contents.push(content);
@@ -77,9 +77,9 @@ impl Transaction {
         self.changes.is_empty()
     }
 
-    /// Has it carried out, and returns a number that every content stored until then has as its version, or a
-    /// larger one than that. Errors: `TxnConflict` for a condition that does not hold; after `Unavailable` it may
-    /// have happened or not.
+    /// Executes the transaction. Returns an upper bound on the versions of all data stored so far.
+    /// Errors: `TxnConflict` if a condition does not hold; after `Unavailable` the outcome is
+    /// unknown.
     pub async fn commit(self, server: Channel, user: User) -> Result<u64> {
         Ok(self.submit(server, user).await?.into_result()?.version)
     }
@@ -89,7 +89,7 @@ impl Transaction {
         let (send, messages) = mpsc::channel(QUEUE);
         let sent = async move {
             let sent = self.send(user, &send).await;
-            // Without its end the server changes nothing.
+            // The server applies nothing without the final message.
             drop(send);
             sent
         };
@@ -117,7 +117,7 @@ impl Transaction {
                 return Ok(());
             }
         }
-        // The files stand one behind the other.
+        // The data of all files is concatenated.
         let mut data = Vec::new();
         for content in self.contents {
             let mut rest = Source::open(content)?;
@@ -137,13 +137,13 @@ impl Transaction {
     }
 }
 
-/// Sends a message and begins the next one. False: the server has answered already.
+/// Sends a message and starts the next. Returns false if the server has already replied.
 async fn pass(next: &mut TransactReq, len: &mut usize, to: &mpsc::Sender<TransactReq>) -> bool {
     *len = 0;
     to.send(std::mem::take(next)).await.is_ok()
 }
 
-/// What is left of a content.
+/// The unsent rest of a file's data.
 enum Source {
     Bytes(Bytes),
     /// With the number of bytes left, and its state when it was opened.
@@ -165,7 +165,7 @@ impl Source {
         })
     }
 
-    /// Adds bytes until there are as many as a message has; false: it has no more.
+    /// Fills `data` up to the message size. Returns false if the source ended first.
     fn fill(&mut self, data: &mut Vec<u8>) -> Result<bool> {
         let room = PIECE - data.len();
         match self {

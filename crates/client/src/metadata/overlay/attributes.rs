@@ -1,4 +1,4 @@
-//! Attributes of directories that change here before the server knows
+//! Directory attribute changes applied ahead of the server
 //! (`docs/design/delegated-directories.md`).
 
 use crate::metadata::cache::Cache;
@@ -10,10 +10,9 @@ use dfs_core::{Ino, Seq};
 use dfs_proto::v1;
 
 impl Metadata {
-    /// Changes the attributes of a directory here before the server has, if that is delegated to this
-    /// client and `may` says yes to the present ones. Answers the number of the change. Until
-    /// [`changed_early`](Self::changed_early) or [`not_changed`](Self::not_changed) no reply of the
-    /// server counts there.
+    /// Changes a directory's attributes ahead of the server, if it is delegated and `may` accepts
+    /// the current ones. Returns the change's number. Replies about it are ignored until
+    /// [`changed_early`](Self::changed_early) or [`not_changed`](Self::not_changed).
     pub fn change_early(
         &self,
         dir: Ino,
@@ -24,12 +23,12 @@ impl Metadata {
         self.cache().change_early(dir, set, at, may)
     }
 
-    /// The server has done that: takes the attributes from the reply, and the number of the change.
+    /// Confirms change `number` with the attributes from the reply.
     pub fn changed_early(&self, asked: Asked, mark: &v1::Mark, attr: Attr, number: u64) {
         self.cache().changed_early(asked, mark, attr, number);
     }
 
-    /// The server has not.
+    /// Undoes change `number`, which the server refused.
     pub fn not_changed(&self, dir: Ino, number: u64) {
         let mut cache = self.cache();
         cache.end_change_early(dir, number);
@@ -57,7 +56,7 @@ impl Cache {
         let (as_of, key) = (Seq(mark.as_of), Key::Attr(attr.ino));
         self.end_change_early(attr.ino, number);
         match self.is_deferring(&key) {
-            // What is known here is newer.
+            // The local state is newer.
             true => self.changed_here(key, as_of),
             false => self.own_attr(asked, as_of, mark.promised_attr, attr),
         }
@@ -91,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_is_shown_as_it_will_be_whatever_is_answered_meanwhile() {
+    fn early_setattr_stays_visible_across_older_replies() {
         let (metadata, dir) = delegated();
         let asked = metadata.asked();
         make(&metadata, dir, 1).unwrap();
@@ -114,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn change_that_was_refused_is_asked_for() {
+    fn refused_early_setattr_drops_the_cached_attributes() {
         let (metadata, dir) = delegated();
         assert!(metadata.change_early(dir, mode(0o700), at(5), |_| false).is_none());
         let number = metadata.change_early(dir, mode(0o700), at(5), |_| true).unwrap();
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn only_directories_of_this_client_alone_change_early() {
+    fn early_setattr_applies_only_to_delegated_directories() {
         let (metadata, dir) = delegated();
         let file = make(&metadata, dir, 1).unwrap();
         assert!(metadata.change_early(file.ino, mode(0o600), at(5), |_| true).is_none());

@@ -1,5 +1,5 @@
-//! Directories that were made here before the server knows (`docs/design/delegated-directories.md`): each is
-//! this client's alone from the beginning, and what is made in it too.
+//! Directories created ahead of the server (`docs/design/delegated-directories.md`). Each is
+//! delegated to this client from the start, as are the directories created in it.
 
 use crate::metadata::cache::{Cache, Dir};
 use crate::metadata::{Asked, Listing, Metadata, Stale};
@@ -10,9 +10,8 @@ use dfs_proto::v1;
 use std::sync::Arc;
 
 impl Metadata {
-    /// The server has made the directory: takes its attributes and those of the one above from the reply.
-    /// If it has not been given to this client alone, nothing is known of it any more: returns what the
-    /// kernel must forget.
+    /// Confirms a mkdir with the attributes of the directory and its parent. If the server did not
+    /// delegate it, it is dropped from the cache. Returns what the kernel must invalidate.
     pub fn told_directory(
         &self,
         asked: Asked,
@@ -25,7 +24,7 @@ impl Metadata {
         self.cache().told_directory(asked, mark, dir, (name, attr), now)
     }
 
-    /// The server will never make the directory. Returns what the kernel must forget of it.
+    /// Undoes a refused mkdir. Returns what the kernel must invalidate.
     pub fn unmade_directory(&self, dir: Ino, name: &Name, ino: Ino) -> Stale {
         let (now, mut stale) = (self.clock.now(), Stale::default());
         let mut cache = self.cache();
@@ -36,7 +35,7 @@ impl Metadata {
 }
 
 impl Cache {
-    /// A directory was made here: nobody else knows it, and it has no names.
+    /// Caches a locally created directory as empty and delegated.
     pub(in crate::metadata) fn found_empty(&mut self, dir: Ino) {
         let known = self.dirs.get_or_insert_mut(dir, Dir::default);
         known.listing = Some(Listing::new(0, Arc::default()));
@@ -61,7 +60,7 @@ impl Cache {
         stale
     }
 
-    /// Nothing is promised of a directory: nobody has it to itself, and nothing of it is known.
+    /// Drops a directory's cached state, promise and delegation.
     fn let_go(&mut self, dir: Ino, now: BootTime, stale: &mut Stale) {
         self.nodes.pop(&dir).iter().for_each(|node| stale.attr(dir, node, now));
         self.pop_dir(dir, now, stale);
@@ -77,11 +76,11 @@ mod tests {
     use dfs_core::attr::Kind;
     use std::time::Duration;
 
-    /// Makes a directory and a file in it.
+    /// Creates a directory and a file in it.
     fn make_with_a_file(metadata: &Metadata, dir: Ino) -> Attr {
         let made = |_: &Attr| Some(plain_attr(Ino(200), Kind::Directory));
         let made = metadata.defer(dir, &name(9), made).unwrap();
-        assert!(make(metadata, made.ino, 1).is_some(), "it is this client's at once");
+        assert!(make(metadata, made.ino, 1).is_some(), "it is delegated immediately");
         made
     }
 
@@ -92,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_made_here_stays_this_clients_with_what_was_made_in_it() {
+    fn early_directory_stays_delegated_with_its_entries() {
         let (metadata, dir) = delegated();
         let links = metadata.attr(dir).unwrap().nlink;
         let made = make_with_a_file(&metadata, dir);
@@ -106,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_that_was_not_given_to_this_client_is_asked_for() {
+    fn early_directory_without_a_delegation_is_dropped_from_the_cache() {
         let (metadata, dir) = delegated();
         let made = make_with_a_file(&metadata, dir);
         let ttl = Duration::from_secs(60);
@@ -116,7 +115,7 @@ mod tests {
         assert_eq!((stale.attrs.len(), stale.entries.len()), (1, 1), "the kernel forgets it, too");
         assert!(!metadata.is_delegated(made.ino) && make(&metadata, made.ino, 2).is_none());
         assert_eq!((metadata.attr(made.ino), metadata.name(made.ino, &name(5))), (None, None));
-        // What was made there is told later.
+        // The create inside it is confirmed later.
         let attr = Attr { attr_ver: 2, dir_ver: 1, size: 1, ..made };
         let file = plain_attr(Ino(101), Kind::File);
         metadata.told(metadata.asked(), &promised(11), attr, &name(1), file);

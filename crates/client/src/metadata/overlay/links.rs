@@ -1,7 +1,7 @@
-//! Files that get or change names here before the server knows (`docs/design/delegated-directories.md`).
+//! Links and renames applied ahead of the server (`docs/design/delegated-directories.md`).
 //!
-//! Names are counted only of files of which nobody else can know anything: since they were made here, all
-//! their names were of one directory, which has been delegated to this client all the time.
+//! The link count changes early only for private files: those created here whose names have always
+//! been in one directory, which has been delegated to this client throughout.
 
 use crate::metadata::cache::Cache;
 use crate::metadata::untold::Effect;
@@ -13,24 +13,23 @@ use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Seq, birth};
 use dfs_proto::v1;
 
-/// A file gets a name in its directory.
+/// A link or rename within one directory.
 #[derive(Clone, Debug)]
 pub struct Naming {
     /// The directory.
     pub dir: Ino,
     /// The file.
     pub ino: Ino,
-    /// The name that goes: this is a rename.
+    /// The old name, for a rename.
     pub old: Option<Name>,
     /// The new name.
     pub new: Name,
 }
 
 impl Metadata {
-    /// Gives a file, or something else that is no directory, a name here before the server has, if that
-    /// is free, and `may` says yes to the attributes of the directory and of the file. Answers the
-    /// number of the change. Until [`named_early`](Self::named_early) or [`not_named`](Self::not_named)
-    /// no reply of the server counts there.
+    /// Links or renames a non-directory ahead of the server, if the new name is free and `may`
+    /// accepts the attributes of directory and file. Returns the change's number. Replies about it
+    /// are ignored until [`named_early`](Self::named_early) or [`not_named`](Self::not_named).
     pub fn name_early(
         &self,
         naming: &Naming,
@@ -42,8 +41,7 @@ impl Metadata {
         Some(number)
     }
 
-    /// The server has done that: takes the attributes of the directory and of the file, and the number of
-    /// the change.
+    /// Confirms the change with the attributes of the directory and file, and the change's number.
     pub fn named_early(
         &self,
         asked: Asked,
@@ -55,24 +53,24 @@ impl Metadata {
         self.cache().named_early(asked, mark, naming, dir, named);
     }
 
-    /// The server has not.
+    /// Undoes change `number`, which the server refused.
     pub fn not_named(&self, naming: &Naming, number: u64) {
         self.cache().not_named(naming, number);
     }
 
-    /// A file is about to get a name that others may find.
+    /// Marks a file as no longer private, because it gets a name that other clients can find.
     pub fn leaves_home(&self, ino: Ino) {
         self.cache().leaves_home(ino);
     }
 
-    /// Whether the removal of a name is under way: no file can be made there before it is over.
+    /// Whether the removal of a name is in flight. No file can be created there until it ends.
     pub fn is_leaving(&self, dir: Ino, name: &Name) -> bool {
         self.cache().untold.is_removed(dir, name)
     }
 }
 
 impl Cache {
-    /// Whether nobody else can know anything of a file with a name in `dir`.
+    /// Whether a file in `dir` is private, so that no other client can know of it.
     pub(in crate::metadata) fn is_private(&self, dir: Ino, ino: Ino) -> bool {
         let delegated = self.dirs.peek(&dir).and_then(|known| known.delegated);
         let home = self.nodes.peek(&ino).and_then(|node| node.home);
@@ -98,7 +96,7 @@ impl Cache {
         let free = self.name(dir, new) == Some(Target::Absent) && !self.untold.is_removed(dir, new);
         let moves = |name| self.name(dir, name) == Some(Target::Present(ino));
         let possible = free && old.as_ref().is_none_or(moves);
-        // Nobody must count the names. That one moves shows elsewhere in the time of the last change only.
+        // A link needs a private file. A rename changes only the ctime that others can see.
         let uncounted = old.is_some() || self.is_private(dir, ino);
         if !possible || !uncounted || !self.is_ours(dir) {
             return None;
@@ -130,12 +128,12 @@ impl Cache {
         Some(self.link_early(ino, links, at))
     }
 
-    /// A file has so many names more than the server knows.
+    /// Changes a link count by `links` ahead of the server.
     pub(in crate::metadata) fn link_early(&mut self, ino: Ino, links: i32, at: Timestamp) -> u64 {
         self.begin_early_change(ino, Effect { links, at, set: SetAttr::default() })
     }
 
-    /// Changes attributes here before the server has. Answers the number of the change.
+    /// Changes attributes ahead of the server. Returns the change's number.
     pub(in crate::metadata) fn begin_early_change(&mut self, ino: Ino, effect: Effect) -> u64 {
         if let Some(attr) = self.nodes.get_mut(&ino).and_then(|node| node.attr.as_mut()) {
             effect.apply(attr);
@@ -162,8 +160,8 @@ impl Cache {
         self.told(asked, mark, dir, &naming.new, (attr, number));
     }
 
-    /// The attributes of a file as a reply to change `number` of its names gives them: what was
-    /// changed since is laid over them.
+    /// Caches a file's attributes from the reply to change `number`, with later pending changes
+    /// overlaid.
     pub(in crate::metadata) fn settle_attr(
         &mut self,
         asked: Asked,
@@ -197,7 +195,7 @@ impl Cache {
         self.not_linked(*dir, new, (*ino, number));
     }
 
-    /// A change of one name of a file did not take place.
+    /// Undoes a refused link or unlink.
     pub(in crate::metadata) fn not_linked(
         &mut self,
         dir: Ino,
@@ -228,7 +226,7 @@ mod tests {
         v1::Mark { delegated_dir: true, ..promised(as_of) }
     }
 
-    /// A directory that only this client knows, as of number 1, and a file `1` that was made in it.
+    /// A directory delegated at sequence number 1, with a locally created file `1`.
     fn with_a_file() -> Metadata {
         let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::ZERO)));
         let asked = metadata.asked();
@@ -251,12 +249,12 @@ mod tests {
         metadata.name_early(naming, at(when), |_, _| true)
     }
 
-    /// What the server says of the file, in this version.
+    /// The server's attributes of the file at this version.
     fn file(attr_ver: u64, nlink: u32) -> Attr {
         Attr { attr_ver, nlink, size: 77, ..plain_attr(FILE, Kind::File) }
     }
 
-    /// What the server says of the directory after so many changes of names.
+    /// The server's attributes of the directory after `changes` namespace changes.
     fn dir(changes: u64, size: u64) -> Attr {
         let attr = plain_attr(DIR, Kind::Directory);
         Attr { attr_ver: attr.attr_ver + changes, dir_ver: changes, size, ..attr }
@@ -272,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn named_file_is_shown_as_it_will_be_whatever_is_answered_meanwhile() {
+    fn early_link_and_unlink_stay_visible_across_older_replies() {
         let metadata = with_a_file();
         let asked = metadata.asked();
         let link = naming(None, 2);
@@ -286,7 +284,7 @@ mod tests {
             assert_eq!(metadata.listing(DIR).unwrap().items.len(), 1);
         };
         shown(&metadata, 0);
-        // The file is made; then its second name; then the first one goes.
+        // The replies to the create, the link and the unlink, in that order.
         metadata.told(asked, &mark(10), dir(1, 1), &name(1), file(1, 1));
         shown(&metadata, 77);
         metadata.named_early(asked, &mark(11), &link, dir(2, 2), (file(2, 2), linked));
@@ -305,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn name_that_was_refused_is_asked_for() {
+    fn refused_early_rename_drops_both_names_from_the_cache() {
         let metadata = with_a_file();
         metadata.told(metadata.asked(), &mark(10), dir(1, 1), &name(1), file(1, 1));
         let naming = naming(Some(1), 2);
@@ -334,7 +332,7 @@ mod tests {
             assert!(metadata.is_delegated(DIR));
             assert!(give(&metadata, &naming(None, 1), 50).is_none(), "the name is taken");
             let linked = give(&metadata, &naming(None, 2), 50).is_some();
-            assert!(give(&metadata, &naming(Some(1), 3), 60).is_some(), "nobody counts names");
+            assert!(give(&metadata, &naming(Some(1), 3), 60).is_some(), "a rename keeps the link count");
             linked
         };
         assert!(!is_named(&undelegated));

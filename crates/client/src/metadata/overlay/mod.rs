@@ -1,5 +1,5 @@
-//! Names that are known here and not yet at the server (`docs/design/delegated-directories.md`), laid over
-//! what it said.
+//! Overlays local changes that the server has not confirmed on the cached metadata
+//! (`docs/design/delegated-directories.md`).
 
 mod attributes;
 mod directory;
@@ -15,10 +15,10 @@ use dfs_proto::v1;
 pub use links::Naming;
 
 impl Metadata {
-    /// Makes a file or a directory here before the server hears of it, if `dir` is delegated to this
-    /// client and has no such name; `child` makes the attributes from those of the directory, or makes
-    /// nothing. Until [`told`](Self::told) or [`unmade`](Self::unmade), or the same of
-    /// directories, no reply of the server counts there.
+    /// Creates a file or directory ahead of the server, if `dir` is delegated and the name is free.
+    /// `child` derives the attributes from the directory's, or declines. Replies about it are
+    /// ignored until [`told`](Self::told) or [`unmade`](Self::unmade), or their counterparts for
+    /// directories.
     pub fn defer(
         &self,
         dir: Ino,
@@ -30,31 +30,31 @@ impl Metadata {
         Some(attr)
     }
 
-    /// Changes the attributes of a file that the server has not heard of; if it has, it knows better.
+    /// Changes the attributes of a file whose create is deferred. Does nothing for other files.
     pub fn change_deferred(&self, ino: Ino, change: impl Fn(&mut Attr)) {
         self.cache().change_deferred(ino, change);
     }
 
-    /// The server has made the file: takes its attributes and those of its directory from the reply.
+    /// Confirms a deferred create with the attributes of the file and its directory.
     pub fn told(&self, asked: Asked, mark: &v1::Mark, dir: Attr, name: &Name, attr: Attr) {
         self.cache().told(asked, mark, dir, name, (attr, 0));
     }
 
-    /// The server could not make the file now: what is known of it here stays.
+    /// Keeps a deferred file cached after its create failed temporarily.
     pub fn still_deferred(&self, ino: Ino) {
         self.cache().still_deferred(ino);
     }
 
-    /// The server will never make the file.
+    /// Undoes a deferred create that the server refused permanently.
     pub fn unmade(&self, dir: Ino, name: &Name, ino: Ino) {
         self.cache().unmade(dir, name, ino);
     }
 
-    /// Removes a name here before the server has, if `dir` is delegated to this client, `name` leads to
-    /// `victim`, and `may` says yes to the attributes of both. An empty directory; a file with this name
-    /// only that is not `open`; or one with more names that nobody else can know. Answers the number of
-    /// the change, 0 for a file without another name. Until [`removed_early`](Self::removed_early) or
-    /// [`not_removed`](Self::not_removed) no reply of the server counts there.
+    /// Removes a name ahead of the server, if `dir` is delegated, `name` leads to `victim`, and
+    /// `may` accepts the attributes of both. The victim must be an empty directory, a file with one
+    /// link that is not `open`, or a private file with several links. Returns the change's number,
+    /// or 0 for a file's last link. Replies about it are ignored until
+    /// [`removed_early`](Self::removed_early) or [`not_removed`](Self::not_removed).
     pub fn remove_early(
         &self,
         place: (Ino, &Name),
@@ -65,8 +65,7 @@ impl Metadata {
         self.cache().remove_early(place, victim, (at, open), may)
     }
 
-    /// The server has removed the name: takes the attributes of its directory and of what it led to,
-    /// and the number of the change.
+    /// Confirms a removal with the attributes of the directory and victim, and the change's number.
     pub fn removed_early(
         &self,
         asked: Asked,
@@ -78,15 +77,15 @@ impl Metadata {
         self.cache().removed_early(asked, mark, dir, name, gone);
     }
 
-    /// The server has not removed the name: of what it led to, and of the change, the numbers.
+    /// Undoes a refused removal. `victim` is the inode and the change's number.
     pub fn not_removed(&self, dir: Ino, name: &Name, victim: (Ino, u64)) {
         self.cache().not_removed(dir, name, victim);
     }
 }
 
 impl Cache {
-    /// Notes that a directory is delegated, unless that ended since: an `undelegate` that overtook the
-    /// reply has raised the number of the listing.
+    /// Records a delegation, unless it has ended since: an `undelegate` that overtook the reply has
+    /// raised the listing's sequence number.
     pub(in crate::metadata) fn delegated(&mut self, asked: Asked, as_of: Seq, dir: Ino) {
         let valid = asked.era == self.era && self.recent.allows(&Key::Listing(dir), as_of);
         let known = self.dirs.get_mut(&dir).filter(|known| valid && known.delegated.is_none());
@@ -95,12 +94,12 @@ impl Cache {
         }
     }
 
-    /// Whether it is.
+    /// Whether a directory is delegated.
     pub(in crate::metadata) fn is_delegated(&mut self, dir: Ino) -> bool {
         self.dirs.get(&dir).is_some_and(|known| known.delegated.is_some())
     }
 
-    /// Somebody else looks at the directory as of `seq`.
+    /// Ends a delegation, because another client accesses the directory at `seq`.
     pub(in crate::metadata) fn undelegate(&mut self, dir: Ino, seq: Seq) {
         self.recent.raise(Key::Listing(dir), seq);
         if let Some(known) = self.dirs.peek_mut(&dir) {
@@ -108,7 +107,7 @@ impl Cache {
         }
     }
 
-    /// Whether the server does not know all that is known here about a key.
+    /// Whether a key has local changes that the server has not confirmed.
     pub(in crate::metadata) fn is_deferring(&self, key: &Key) -> bool {
         let (Key::Attr(ino) | Key::Name(ino, _) | Key::Listing(ino) | Key::Dir(ino)) = key;
         let any = !self.untold.dirs.is_empty();
@@ -129,7 +128,7 @@ impl Cache {
             return None;
         }
         let parent = self.nodes.get_mut(&dir)?.attr.as_mut()?;
-        // What is inherited of access control lists, the server knows.
+        // Only the server computes inherited ACLs.
         if parent.kind != Kind::Directory || parent.nlink == 0 || parent.has_xattrs {
             return None;
         }
@@ -153,13 +152,13 @@ impl Cache {
         Some(attr)
     }
 
-    /// Whether a directory is delegated, and no other change of itself is under way, which one of its names
-    /// could overtake.
+    /// Whether a directory is delegated and has no attribute change in flight, which a namespace
+    /// change could overtake.
     pub(in crate::metadata) fn is_ours(&mut self, dir: Ino) -> bool {
         !self.untold.pending.has(dir) && self.is_quiet(dir)
     }
 
-    /// Whether it is delegated, and nothing that is asked for now may change it.
+    /// Whether a directory is delegated and no synchronous request is changing it.
     pub(in crate::metadata) fn is_quiet(&mut self, dir: Ino) -> bool {
         let busy = [Key::Attr(dir), Key::Listing(dir), Key::Dir(dir)];
         !busy.iter().any(|key| self.hidden(key)) && self.is_delegated(dir)
@@ -192,7 +191,7 @@ impl Cache {
         parent.nlink = parent.nlink.saturating_sub(directory.into());
         let dir_ver = parent.dir_ver;
         let number = if directory {
-            // Replies about what was in it may still come.
+            // Replies about its former entries may still arrive.
             self.link_early(victim, -(child.nlink as i32), at)
         } else if one_of_many {
             self.link_early(victim, -1, at)
@@ -255,7 +254,7 @@ impl Cache {
             self.set_name(ino, name, None);
         }
         match self.is_deferring(&Key::Attr(ino)) {
-            // What is known here is newer.
+            // The local state is newer.
             true => self.changed_here(Key::Attr(ino), as_of),
             false => self.own_dir(asked, as_of, mark.promised_dir_attr, dir),
         }
@@ -289,7 +288,7 @@ impl Cache {
         self.end_early_change(dir);
     }
 
-    /// One change of a directory less is known here and not at the server.
+    /// Decrements the count of a directory's unconfirmed changes.
     pub(in crate::metadata) fn end_early_change(&mut self, dir: Ino) {
         if let Some(count) = self.untold.dirs.get_mut(&dir) {
             *count -= 1;
@@ -309,7 +308,7 @@ pub(in crate::metadata) mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    /// A directory without names that only this client knows, as of number 1.
+    /// An empty directory delegated at sequence number 1.
     pub fn delegated() -> (Metadata, Ino) {
         let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::ZERO)));
         let (asked, dir) = (metadata.asked(), Ino(5));
@@ -324,7 +323,7 @@ pub(in crate::metadata) mod tests {
     }
 
     #[test]
-    fn deferred_names_outweigh_replies_until_the_last_is_told() {
+    fn deferred_names_override_replies_until_the_last_is_confirmed() {
         let (metadata, dir) = delegated();
         let asked = metadata.asked();
         let of_server = metadata.attr(dir).unwrap();
@@ -333,7 +332,7 @@ pub(in crate::metadata) mod tests {
         let both = metadata.attr(dir).unwrap();
         assert_eq!((both.dir_ver, both.size), (of_server.dir_ver + 2, of_server.size + 2));
         assert_eq!(metadata.listing(dir).unwrap().items.len(), 2);
-        // On its way since before, or read before the server was told.
+        // Replies from before the server received the creates.
         metadata.store_name(asked, &promised(9), dir, &name(1), Target::Absent);
         metadata.store_listing(asked, Seq(9), dir, Listing::new(0, Arc::default()));
         metadata.store_attr(asked, &promised(9), of_server.clone());
@@ -347,7 +346,7 @@ pub(in crate::metadata) mod tests {
             metadata.told(metadata.asked(), &promised(as_of), dir, &name(n), attr);
         };
         told(2, 10);
-        assert_eq!(metadata.attr(dir).unwrap(), both, "one is not told yet");
+        assert_eq!(metadata.attr(dir).unwrap(), both, "one is unconfirmed");
         told(1, 11);
         let now = metadata.attr(dir).unwrap();
         assert_eq!((now.dir_ver, now.mode), (both.dir_ver, 0o711), "as the server says");
@@ -356,7 +355,7 @@ pub(in crate::metadata) mod tests {
         assert_eq!(
             metadata.name(dir, &name(1)),
             Some(Target::Present(Ino(101))),
-            "it was true before"
+            "an older reply is ignored"
         );
     }
 
@@ -373,7 +372,7 @@ pub(in crate::metadata) mod tests {
     }
 
     #[test]
-    fn name_that_was_refused_is_not_known_and_the_directory_neither() {
+    fn refused_create_drops_the_name_and_directory_attributes() {
         let (metadata, dir) = delegated();
         make(&metadata, dir, 1).unwrap();
         metadata.unmade(dir, &name(1), Ino(101));
@@ -382,7 +381,7 @@ pub(in crate::metadata) mod tests {
     }
 
     #[test]
-    fn directory_with_deferred_names_is_not_given_up() {
+    fn directory_with_deferred_names_is_not_evicted() {
         let (metadata, dir) = delegated();
         make(&metadata, dir, 1).unwrap();
         assert!(!metadata.give_up(100).dirs.contains(&dir));

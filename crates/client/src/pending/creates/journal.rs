@@ -1,13 +1,13 @@
-//! Files that the server has not heard of, on disk: a daemon that is killed leaves them to the next one.
+//! The on-disk journal of deferred creates, which the next daemon replays after a crash.
 //!
 //! ```text
 //! record  generation:u32 length:u32 crc32c(generation, payload):u32 payload
 //! ```
 //!
-//! Numbers are little-endian; the payload is the commit that tells the server. Records of the
-//! generation of the first one follow each other, a later one of a file in place of an earlier one;
-//! whenever the server has heard of all, a new generation begins at the start. Nothing is flushed: what
-//! a power loss of this machine takes is what it takes of unsaved bytes.
+//! Numbers are little-endian; the payload is the commit that carries the create. The valid records
+//! are those with the first record's generation, and a later record of a file replaces an earlier
+//! one. Once all creates are confirmed, a new generation starts at offset 0. Nothing is flushed, so
+//! a power loss can lose creates just as it loses unsaved bytes.
 
 use super::PendingCreate;
 use dfs_proto::v1::CommitReq;
@@ -19,11 +19,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 const HEAD: usize = 12;
-/// No more is written: then what is still untold is written anew, and if that is too much files are made
-/// by asking until the server has heard of all.
+/// Maximum length. A full journal is rewritten with only the unconfirmed creates; if those do not
+/// fit, creates are synchronous until all are confirmed.
 const LEN_MAX: u64 = 1 << 20;
 
-/// See the module.
+/// The open journal of deferred creates.
 #[derive(Debug)]
 pub(super) struct Journal {
     file: File,
@@ -32,7 +32,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Opens the file, makes it if it is missing; with what an earlier daemon left in it.
+    /// Opens or creates the journal. Also returns the creates that an earlier daemon left in it.
     pub(super) fn open(path: &Path) -> io::Result<(Journal, Vec<CommitReq>)> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -43,7 +43,7 @@ impl Journal {
         Ok((Journal { file, generation, end: 0 }, left))
     }
 
-    /// Adds a file; `first`: the server has heard of all before it.
+    /// Adds a create. `first`: all earlier ones are confirmed.
     pub(super) fn add(&mut self, file: &PendingCreate, first: bool) -> io::Result<()> {
         if first {
             (self.generation, self.end) = (self.generation.wrapping_add(1), 0);
@@ -53,7 +53,7 @@ impl Journal {
         self.write(&records)
     }
 
-    /// Has these files and no others, in one write.
+    /// Replaces the contents with these creates, in one write.
     pub(super) fn set<'a>(
         &mut self,
         files: impl Iterator<Item = &'a Arc<PendingCreate>>,
@@ -77,7 +77,7 @@ impl Journal {
     }
 }
 
-/// Appends what tells of a file.
+/// Appends the record of a create.
 fn record(generation: u32, file: &PendingCreate, records: &mut Vec<u8>) {
     let request = file.telling();
     let len = request.encoded_len();
@@ -95,7 +95,7 @@ fn checksum(generation: u32, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&generation.to_le_bytes()), payload)
 }
 
-/// The generation and the whole records of it.
+/// The generation and its intact records.
 fn read(mut bytes: &[u8]) -> (u32, Vec<CommitReq>) {
     let (mut first, mut found) = (None, Vec::new());
     while let Some((head, rest)) = bytes.split_first_chunk::<HEAD>() {
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn deferral_journal_has_those_since_all_were_told() {
+    fn deferral_journal_holds_the_creates_of_the_current_generation() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("deferred");
         let (mut journal, none) = Journal::open(&path).unwrap();
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(left(&path), [1, 3, 2], "the later record of a file counts");
         assert_eq!(Journal::open(&path).unwrap().1[2].create.as_ref().unwrap().dir, 20);
         journal.add(&file(4, 10), true).unwrap();
-        assert_eq!(left(&path), [4], "records of before lie behind it");
+        assert_eq!(left(&path), [4], "older records are ignored");
         let (mut journal, _) = Journal::open(&path).unwrap();
         journal.add(&file(5, 10), true).unwrap();
         assert_eq!(left(&path), [5]);
