@@ -1,4 +1,4 @@
-//! The end of a mount: everything is saved, and who unmounts hears what is not.
+//! Shuts a mount down: saves all data, and reports what remains unsaved to umount.
 
 use crate::holder::Holder;
 use crate::mounting::{self, Own};
@@ -12,36 +12,35 @@ use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// At the end umount hears what is unsaved if the server does not answer for so long.
+/// After the server is unresponsive for this long, unsaved files are reported to umount.
 const SILENCE_TOLD: Duration = Duration::from_secs(5);
-/// Longest wait for a server that does not answer. What is left stays in the cache, and the next mount
-/// saves it.
+/// Longest wait for an unresponsive server. Unsaved data stays in the cache for the next mount.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
-/// Longest wait for one that does.
+/// Longest wait for a responsive server.
 const SAVING_MAX: Duration = Duration::from_secs(600);
-/// How often is looked whether it does.
+/// Interval between checks of the server.
 const LOOK: Duration = Duration::from_secs(1);
-/// Unsaved files that a message names.
+/// Maximum number of unsaved files listed in a message.
 const NAMED: usize = 5;
 
 /// The end of a mount, reached by unmounting or by a signal.
 pub struct Ending {
     /// The client.
     pub vfs: Arc<Vfs>,
-    /// What tells the kernel.
+    /// The kernel notifier.
     pub notifier: Arc<Notifier>,
-    /// Where the client runs.
+    /// The client's runtime.
     pub runtime: Handle,
     mountpoint: PathBuf,
-    /// Since the kernel is served.
+    /// Set once the session serves the kernel.
     own: OnceLock<Arc<Own>>,
-    /// Until everything is saved.
+    /// Held until everything is saved.
     lock: Mutex<Option<CacheLock>>,
     once: Once,
 }
 
 impl Ending {
-    /// Of a mount on `mountpoint`, whose client has the cache that `lock` is for.
+    /// For the mount on `mountpoint`. `lock` is the lock of its cache.
     pub fn new(
         (vfs, notifier, runtime): (Arc<Vfs>, Arc<Notifier>, Handle),
         lock: CacheLock,
@@ -52,14 +51,14 @@ impl Ending {
         Ending { vfs, notifier, runtime, mountpoint, own, lock, once: Once::new() }
     }
 
-    /// The kernel is served from now on.
+    /// Records that the session now serves the kernel.
     pub fn serves(&self, own: Arc<Own>) {
         // There is one mount in a process.
         let _ = self.own.set(own);
     }
 
-    /// The kernel asks nothing more: saves what there is, and ends the process. Only this
-    /// daemon's own mount is detached, not another one that is at the mount point by now.
+    /// Saves all data and exits after the session has ended. Detaches only this daemon's own mount,
+    /// not another one that is now at the mount point.
     pub fn end(&self) {
         let Some(own) = self.own.get() else { return };
         self.finish();
@@ -68,7 +67,7 @@ impl Ending {
         std::process::exit(i32::from(left));
     }
 
-    /// Says in the lock file what became of this daemon.
+    /// Updates the daemon's status in the lock file.
     pub fn announce(&self, change: impl FnOnce(&mut Holder)) {
         if let Some(lock) = &mut *self.lock.lock().unwrap_or_else(PoisonError::into_inner) {
             lock.announce(change);
@@ -87,12 +86,12 @@ impl Ending {
         });
     }
 
-    /// Saves what there is and takes leave of the server, once; a second caller waits for the first.
+    /// Saves all data and closes the session, once. A second caller waits for the first.
     pub fn finish(&self) {
         self.once.call_once(|| {
             self.announce(|holder| holder.mountpoint = None);
             self.notifier.close();
-            // On the runtime's thread, so that not even a client that hangs keeps us here.
+            // Run it on the runtime's thread, so that a hung client cannot block this one.
             let (tell, told) = std::sync::mpsc::channel();
             let vfs = self.vfs.clone();
             self.runtime.spawn(async move {
@@ -115,8 +114,8 @@ impl Ending {
         });
     }
 
-    /// Waits until the client has ended; false if that takes too long. Who unmounts hears when the server is
-    /// away.
+    /// Waits for the client to shut down, and returns false on timeout. Reports unsaved files to
+    /// umount while the server is unreachable.
     fn wait_for(&self, told: &Receiver<()>) -> bool {
         let began = Instant::now();
         let mut silent_since = began;
@@ -138,18 +137,18 @@ impl Ending {
         }
     }
 
-    /// What is here only, in one line; `ended`: the client has tried everything.
+    /// Describes the unsaved data in one line. `ended`: the client has finished its shutdown.
     fn left(&self, ended: bool) -> Option<String> {
         let unsaved = self.vfs.unsaved();
         let mut what = match unsaved.len() {
             0 if ended => return None,
-            0 => "changes of names".to_owned(),
+            0 => "metadata changes".to_owned(),
             _ => unsaved.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", "),
         };
         if unsaved.len() > NAMED {
             what += &format!(" and {} more", unsaved.len() - NAMED);
         }
         let why = if self.vfs.is_away() { "the server does not answer; " } else { "" };
-        Some(format!("{what}: {why}it stays in the cache folder, and the next mount saves it"))
+        Some(format!("{what}: {why}it stays in the cache directory, and the next mount saves it"))
     }
 }

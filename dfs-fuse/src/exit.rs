@@ -1,15 +1,15 @@
 //! Exit codes as mount(8) defines them ("EXIT STATUS"), and the failure that carries one.
 
-/// Wrong use or lacking permissions.
+/// Incorrect invocation or missing permissions.
 pub const USAGE: u8 = 1;
 /// A system call failed.
 pub const SYSTEM: u8 = 2;
-/// A bug of ours.
+/// An internal error.
 pub const INTERNAL: u8 = 4;
 /// The mount or unmount failed.
 pub const MOUNT: u8 = 32;
 
-/// Why the program gives up. `message` is one line, lower case, without the program's name.
+/// A fatal error. `message` is one line in lower case, without the program's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
@@ -20,7 +20,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Wrong use.
+    /// Incorrect invocation.
     pub fn usage(message: impl Into<String>) -> Failure {
         Failure { status: USAGE, message: message.into() }
     }

@@ -1,8 +1,8 @@
-//! Words of mount(8) and fstab(5) that reach a helper and mean nothing to a file system
+//! Generic options of mount(8) and fstab(5) that reach a helper but do not concern the file system
 //! (mount(8), "FILESYSTEM-INDEPENDENT MOUNT OPTIONS").
 
-/// Words without value that are accepted and ignored. The access-time family is here because the
-/// client decides about access times, not the kernel.
+/// Flags that are accepted and ignored. They include the access time options, because the client,
+/// not the kernel, maintains access times.
 const WORDS: &[&str] = &[
     "defaults",
     "auto",
@@ -40,7 +40,7 @@ const KEYS: &[&str] = &["user", "uhelper", "helper", "comment"];
 /// Keys the kernel shows of every FUSE mount; mount(8) repeats them at a remount.
 const SHOWN: &[&str] = &["user_id", "group_id", "rootmode", "max_read", "blksize", "fd"];
 
-/// Words that would promise what this file system does not do, and why.
+/// Options that this file system cannot honor, with the reason.
 const REFUSED: &[(&str, &str)] = &[
     ("context", LABELS),
     ("fscontext", LABELS),
@@ -50,13 +50,13 @@ const REFUSED: &[(&str, &str)] = &[
 ];
 const LABELS: &str = "cannot be honoured: each file keeps the security label it was given";
 
-/// Why a word of mount(8) is refused, if it is.
+/// The reason why an option is refused, if it is.
 pub fn refuses(word: &str) -> Option<&'static str> {
     let key = word.split('=').next().unwrap_or_default();
     REFUSED.iter().find(|(refused, _)| *refused == key).map(|(_, why)| *why)
 }
 
-/// Whether a word of an option list (`key` or `key=value`) concerns mount(8) only.
+/// Whether an option (`key` or `key=value`) concerns only mount(8).
 pub fn ignores(word: &str) -> bool {
     if word.starts_with("x-") || word.starts_with("X-") {
         return true;
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_of_mount_are_ignored_and_ours_are_not() {
+    fn generic_options_are_ignored_and_dfs_options_are_not() {
         for word in
             ["defaults", "_netdev", "x-systemd.automount", "X-mount.mkdir", "user=bob", "user_id=0"]
         {

@@ -2,7 +2,7 @@
 
 use dfs_core::limits::{JEOPARDY, LEASE_WAIT_MAX};
 
-/// What does not depend on any setting.
+/// The part of the help text that contains no defaults.
 const HEAD: &str = "\
 Mount a dfs file system
 
@@ -13,15 +13,15 @@ Usage:
   dfs-fuse --caches [--remove DAYS]
   dfs-fuse --install-helpers
 
-SOURCE is HOST[:PORT][/DIR] or unix:/SOCKET[:/DIR]; IPv6 addresses stand in brackets, and a colon may
-stand before /DIR. The port is 7440 unless it is given.
+SOURCE is HOST[:PORT][/DIR] or unix:/SOCKET[:/DIR]; IPv6 addresses go in brackets, and a colon may
+precede /DIR. The default port is 7440.
 
 Arguments:
   -o, --options OPTIONS  options separated by commas, see below
   -f, --foreground       stay in the foreground and log to stderr
-  --caches               list the caches in the default folder that no mount uses; with --remove DAYS
-                         remove those unused for so long, but for unsaved work
-  --install-helpers      make the links in /sbin by which mount(8) and umount(8) find this program
+  --caches               list unused caches in the default directory; with --remove DAYS, remove
+                         those unused for that long, unless they may hold unsaved data
+  --install-helpers      create the helper links in /sbin for mount(8) and umount(8)
   -V, --version          print the version
   -h, --help             print this help
 ";
@@ -32,35 +32,35 @@ pub fn text() -> String {
         "\
 {HEAD}
 Cache:
-  cache=DIR              folder of the cache, one for each mount
+  cache=DIR              cache directory; each mount needs its own
                          (default: below /var/cache/dfs, for users below ~/.cache/dfs)
-  cache_size=SIZE        its size in bytes or as in 20G, at least 64m
-                         (default: a tenth of the disk, at most half of what is free)
-  passthrough=on|off     let the kernel read large cached files by itself (default: on)
+  cache_size=SIZE        cache size, in bytes or with a suffix such as 20G; at least 64m
+                         (default: a tenth of the disk, at most half of the free space)
+  passthrough=on|off     let the kernel read large cached files directly (default: on)
 
 Access:
   ro, rw                 mount read-only or for reading and writing (default: rw)
-  allow_other            let other users in (default for root; users need user_allow_other
+  allow_other            allow access by other users (default for root; users need user_allow_other
                          in /etc/fuse.conf)
-  noallow_other          do not (default for other users)
-  invite=LINE            as `dfs login LINE`, unless this machine has been let in before
+  noallow_other          deny access by other users (default for non-root users)
+  invite=LINE            enroll as `dfs login LINE` does, unless this machine is already enrolled
   oracle=zookeeper[/PATH]
-                         the source names ZooKeeper (zk1,zk2,zk3:/), which knows the server that leads
-  sec=krb5               show the server the Kerberos ticket of who mounts, as `dfs login --krb5` does
-  multiuser              each user acts by his own Kerberos ticket, and is nobody without one
+                         find the leader through the ZooKeeper servers in SOURCE (zk1,zk2,zk3:/)
+  sec=krb5               authenticate with your Kerberos ticket, as `dfs login --krb5` does
+  multiuser              authenticate each user by Kerberos ticket; users without one map to nobody
   dev, suid, exec        as in mount(8) (default for root; users get nodev,nosuid)
 
 Waiting:
-  hard                   wait for a lost server as long as it takes (default)
+  hard                   wait indefinitely for an unreachable server (default)
   soft[=TIME]            fail with an error after that time (default: {soft})
-  bg                     return at once if the server cannot be reached, and mount as soon as it can
-  fg                     fail if it cannot be reached within 5 s (default)
-  lease_wait=TIME        longest wait for a file another client writes (default: {wait})
+  bg                     if the server is unreachable, return and keep trying in the background
+  fg                     fail if the server is unreachable for 5 s (default)
+  lease_wait=TIME        longest wait for another client's write lease (default: {wait})
 
   TIME is in seconds, or as in 30s, 5m or 1h.
 
 Sharing:
-  mode=close             a program sees what others have saved, which they do when they close (default)
+  mode=close             close-to-open consistency: other clients see writes after close (default)
   mode=strict            each read sees every write before it, on all machines; nothing is cached
   reads=follow           open readers see each new version of a file (default)
   reads=snapshot         open readers keep the version they opened
@@ -70,14 +70,14 @@ Sharing:
 
 Logs:
   log=LEVEL              error, warn, info, debug or trace, or a filter (default: info)
-  log_file=PATH          where to (default: log/dfs-fuse.log in the cache folder)
+  log_file=PATH          log file (default: log/dfs-fuse.log in the cache directory)
 
 Changing a mount:
   mount -o remount,ro MOUNTPOINT   refuse changes from now on; fails while files are being written
-  The options of this list but ro and rw cannot be changed so: unmount first.
+  Only ro and rw can be changed by a remount; for the other options above, unmount first.
 
-Words of mount(8) such as defaults, noauto, nofail, _netdev, user and x-* are accepted.
-Exit status as mount(8): 0 done, 1 misused, 2 system error, 4 internal error, 32 mount failed.
+Generic mount(8) options such as defaults, noauto, nofail, _netdev, user and x-* are accepted.
+Exit status as in mount(8): 0 success, 1 usage error, 2 system error, 4 internal error, 32 mount failed.
 ",
         soft = JEOPARDY.as_secs(),
         wait = LEASE_WAIT_MAX.as_secs(),

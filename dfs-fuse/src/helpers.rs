@@ -9,7 +9,7 @@ const FOLDER: &str = "/sbin";
 /// What it looks for.
 const NAMES: [&str; 3] = ["mount.dfs", "mount.fuse.dfs", "umount.fuse.dfs"];
 
-/// Makes the links to the running program, in place of older ones. Says so.
+/// Creates or replaces the links to the running program, and prints them.
 pub fn install() -> Result<()> {
     let program = std::env::current_exe()
         .map_err(|e| Failure::system(format!("cannot find this program: {e}")))?;
@@ -32,7 +32,7 @@ fn install_in(folder: &Path, program: &Path) -> Result<()> {
         let new = link.with_extension("new");
         let _ = std::fs::remove_file(&new);
         symlink(program, &new).and_then(|()| std::fs::rename(&new, &link)).map_err(|e| {
-            Failure::system(format!("cannot make {}: {e} (run this as root)", link.display()))
+            Failure::system(format!("cannot create {}: {e} (run this as root)", link.display()))
         })?;
     }
     Ok(())
@@ -54,7 +54,7 @@ mod tests {
         }
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), NAMES.len());
         std::fs::remove_file(at("mount.dfs")).unwrap();
-        std::fs::write(at("mount.dfs"), "of somebody else").unwrap();
+        std::fs::write(at("mount.dfs"), "another program").unwrap();
         let refused = install_in(folder.path(), Path::new("/dfs-fuse")).unwrap_err();
         assert!(refused.message.contains("mount.dfs exists and is not ours"), "{refused}");
     }

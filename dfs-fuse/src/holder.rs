@@ -1,5 +1,5 @@
-//! The process that has a cache: what it says about itself in the lock file, and whether it serves a
-//! mount or is about to end.
+//! The process that holds a cache: reads its status from the lock file, and checks whether it still
+//! serves a mount.
 
 pub use dfs_core::holder::Holder;
 
@@ -12,15 +12,15 @@ const EXITING: u64 = 0x4;
 /// SIGKILL in a mask of pending signals, field 31 of `/proc/PID/stat`.
 const KILLED: u64 = 1 << 8;
 
-/// Whether it serves a mount and will go on doing so. The mount table knows of an unmount before
-/// the daemon does, and the process table of a kill.
+/// Whether the daemon serves a mount and is not exiting. The mount table shows an unmount, and the
+/// process table a kill, before the daemon notices.
 pub fn is_serving(holder: &Holder) -> bool {
     let Some(mountpoint) = &holder.mountpoint else { return false };
     let mounted = mountinfo::find_of(&holder.pid.to_string(), mountpoint);
     mounted.is_some_and(|m| m.fstype == mountinfo::FSTYPE) && !is_dying(holder.pid)
 }
 
-/// Reads a lock file. What cannot be read is left at its default.
+/// Reads a lock file. Unreadable fields keep their defaults.
 pub fn read(mut file: &File) -> Holder {
     let mut text = Vec::new();
     match file.seek(SeekFrom::Start(0)).and_then(|_| file.read_to_end(&mut text)) {
@@ -33,7 +33,7 @@ fn is_dying(pid: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, |stat| shows_end(&stat))
 }
 
-/// Whether a line of `/proc/PID/stat` is that of a process that was killed or ends (proc(5)).
+/// Whether a `/proc/PID/stat` line shows a process that was killed or is exiting (proc(5)).
 fn shows_end(stat: &str) -> bool {
     // The name, field 2, may hold anything.
     let Some((_, rest)) = stat.rsplit_once(')') else { return true };

@@ -28,7 +28,7 @@ pub fn keep_only(kept: Option<RawFd>) -> io::Result<()> {
     let names = names.collect::<io::Result<Vec<_>>>()?;
     let open = names.iter().filter_map(|name| name.to_str()?.parse::<RawFd>().ok());
     for fd in open.filter(|fd| Some(*fd) != kept) {
-        // That of the listing is closed already.
+        // The descriptor of the directory listing is already closed.
         let _ = nix::unistd::close(fd);
     }
     Ok(())

@@ -1,11 +1,12 @@
-//! The mount: translates kernel requests into calls of [`dfs_client::vfs::Vfs`] and answers them.
+//! The FUSE mount: translates kernel requests into calls to [`dfs_client::vfs::Vfs`]. All file
+//! system policy lives in the client. This crate owns:
 //!
-//! Nothing about files is decided here. What this crate owns: the command line of `dfs-fuse` and of
-//! the mount(8) and umount(8) helpers ([`cli`]), becoming a daemon ([`daemonize`], [`daemon`], [`ending`]), whose
-//! cache is whose ([`registry`], [`holder`], [`caches`]), how mount(8) and umount(8) find us ([`helpers`], [`note`]), the
-//! translation ([`driver`], [`attr`]), telling the kernel what to forget ([`notifier`]), ending
-//! requests whose caller got a signal ([`waitlist`]), staying awake for the next one
-//! ([`busy_poll`]), and answering those who ask how the mount is ([`asked`]).
+//! * the command line of `dfs-fuse` and its mount(8) helpers ([`cli`], [`helpers`], [`note`]),
+//! * the daemon's life cycle ([`daemonize`], [`daemon`], [`ending`]),
+//! * cache ownership ([`registry`], [`holder`], [`caches`]),
+//! * request handling ([`driver`], [`attr`], [`busy_poll`]) and interruption ([`waitlist`]),
+//! * invalidation of the kernel's caches ([`notifier`]),
+//! * the control socket ([`asked`]).
 
 pub mod asked;
 pub mod attr;

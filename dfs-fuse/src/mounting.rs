@@ -12,16 +12,16 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Most threads that read requests: more bring nothing.
+/// Maximum number of request threads; more do not help.
 const THREADS_MAX: usize = 4;
-/// Least: one may wait for the disk.
+/// Minimum number of request threads, because one may wait for the disk.
 const THREADS_MIN: usize = 2;
-/// Dead mounts that may lie on top of each other on one mount point.
+/// Maximum number of stacked dead mounts that are removed from a mount point.
 const DEAD_MAX: usize = 8;
 /// Bytes the kernel reads ahead, in KiB: the size of the largest request.
 const READ_AHEAD_KIB: u32 = 1024;
 
-/// Checks a mount point and makes its path canonical. Dead mounts on it are taken away first.
+/// Checks a mount point and canonicalizes its path, after detaching any dead mounts on it.
 pub fn prepare(path: &Path) -> Result<PathBuf> {
     let fail = |why: String| Failure::mount(format!("mount point {} {why}", path.display()));
     for _ in 0..DEAD_MAX {
@@ -43,8 +43,8 @@ pub fn prepare(path: &Path) -> Result<PathBuf> {
     Err(fail("holds too many dead mounts".to_owned()))
 }
 
-/// What is at `path`. The kernel may still know the attributes of a dead mount's root, so one of ours
-/// is asked something that only its daemon can answer.
+/// The attributes of `path`. The kernel may have cached those of a dead mount's root, so a dfs
+/// mount is also probed with statvfs, which needs its daemon.
 fn look_at(path: &Path) -> std::io::Result<std::fs::Metadata> {
     let meta = std::fs::metadata(path)?;
     if mountinfo::find(path).is_some_and(|m| m.fstype == mountinfo::FSTYPE) {
@@ -53,7 +53,7 @@ fn look_at(path: &Path) -> std::io::Result<std::fs::Metadata> {
     Ok(meta)
 }
 
-/// Whether nobody serves a mount any more; ECONNABORTED is seen while its daemon is dying.
+/// Whether a mount has lost its daemon. ECONNABORTED occurs while the daemon is exiting.
 fn is_dead(error: &std::io::Error) -> bool {
     let dead = [Errno::ENOTCONN, Errno::ECONNABORTED];
     error.raw_os_error().is_some_and(|errno| dead.contains(&Errno::from_raw(errno)))
@@ -73,7 +73,7 @@ pub fn refuse_twice(wanted: &Source, mountpoint: &Path) -> Result<()> {
 /// Why a mount failed and what to do about it, in one line.
 pub fn explain(error: &std::io::Error) -> String {
     let text = error.to_string();
-    // fusermount3 may warn first, of a missing /etc/mtab for one; what stopped it comes last.
+    // fusermount3 may print warnings first, such as a missing /etc/mtab; the error comes last.
     let why = text.lines().rfind(|line| !line.is_empty()).unwrap_or_default();
     let hint = match error.kind() {
         _ if why.starts_with("fusermount3:") && !why.contains("/dev/fuse") => "",
@@ -91,20 +91,20 @@ pub fn explain(error: &std::io::Error) -> String {
 /// The mount of this process. Others may be mounted over it, or in its place, and are left alone.
 pub struct Own {
     mountpoint: PathBuf,
-    /// Its device number; another mount may get that as soon as the connection has ended.
+    /// Its device number, which another mount may reuse once the connection has ended.
     device: Option<String>,
     connection: OwnedFd,
 }
 
 impl Own {
-    /// The one that was just made there.
+    /// Identifies the mount that was just created on `mountpoint`.
     pub fn at(mountpoint: &Path, connection: OwnedFd) -> Own {
         let device = mountinfo::find(mountpoint).map(|mounted| mounted.device);
         Own { mountpoint: mountpoint.to_owned(), device, connection }
     }
 
-    /// Does that to it: [`unmount`] or [`detach`]. Fails with `EINVAL` if it has ended, or something else is found
-    /// there.
+    /// Applies [`unmount`] or [`detach`] to it. Fails with `EINVAL` if it has ended or another
+    /// mount is on top.
     pub fn end(&self, how: fn(&Path) -> std::io::Result<()>) -> std::io::Result<()> {
         let mut connection = [PollFd::new(self.connection.as_fd(), PollFlags::empty())];
         let has_ended = poll(&mut connection, PollTimeout::ZERO)? > 0;
@@ -116,7 +116,7 @@ impl Own {
     }
 }
 
-/// Ends a mount that nobody uses.
+/// Unmounts a mount that is not in use.
 pub fn unmount(mountpoint: &Path) -> std::io::Result<()> {
     end(mountpoint, MntFlags::empty(), "-u")
 }
@@ -129,7 +129,7 @@ pub fn detach(mountpoint: &Path) -> std::io::Result<()> {
 fn end(mountpoint: &Path, flags: MntFlags, fusermount: &str) -> std::io::Result<()> {
     match umount2(mountpoint, flags | MntFlags::UMOUNT_NOFOLLOW) {
         Ok(()) => Ok(()),
-        // Users may not unmount; the helper that mounted for them may.
+        // Unprivileged users must unmount through the setuid helper.
         Err(Errno::EPERM) => {
             let mut command = Command::new("fusermount3");
             command.args([fusermount, "--"]).arg(mountpoint).stdin(Stdio::null());
@@ -142,15 +142,15 @@ fn end(mountpoint: &Path, flags: MntFlags, fusermount: &str) -> std::io::Result<
     }
 }
 
-/// Threads that read requests: not more than processors, for the kernel wakes them in turn, and each finds
-/// the caches of its processor filled by the others.
+/// The number of request threads. It is limited by the CPU count, because the kernel wakes threads
+/// in turn and they evict each other from the CPU caches.
 fn threads() -> usize {
     let processors = std::thread::available_parallelism().map_or(THREADS_MAX, |n| n.get());
     processors.clamp(THREADS_MIN, THREADS_MAX)
 }
 
-/// The session fuser shall make. Root lets others in and honours devices and set-user-id files, as
-/// mount(8) does for other file systems; users do not.
+/// The fuser session configuration. As with mount(8), a mount by root allows other users, devices
+/// and set-user-id files by default; a user's mount does not.
 pub fn config(args: &MountArgs) -> Config {
     let root = nix::unistd::geteuid().is_root();
     let (options, flags, source) = (&args.options, &args.options.flags, &args.source_text);
@@ -183,13 +183,13 @@ pub fn config(args: &MountArgs) -> Config {
     config
 }
 
-/// Lets the kernel read ahead as much as one request can carry; it begins with an eighth of that.
-/// Only root may, and nothing breaks without.
+/// Raises the kernel's read-ahead from an eighth of the largest request to all of it. Requires
+/// root; failure is harmless.
 pub fn raise_read_ahead(mountpoint: &Path) {
     let Some(mounted) = mountinfo::find(mountpoint) else { return };
     let knob = format!("/sys/class/bdi/{}/read_ahead_kb", mounted.device);
     if let Err(error) = std::fs::write(&knob, READ_AHEAD_KIB.to_string()) {
-        tracing::debug!(knob, %error, "read-ahead stays as it is");
+        tracing::debug!(knob, %error, "cannot raise the read-ahead size");
     }
 }
 

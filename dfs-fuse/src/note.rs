@@ -1,17 +1,17 @@
-//! The note that umount(8) needs to find our helper. Of a mount that root names by its absolute path it
-//! asks only the kernel for the type, which says "fuse" of all of them, unless libmount has a note of it.
-//! mount(8) and umount(8) keep these notes themselves: they do all but the system call (`--fake`).
+//! The utab entry through which umount(8) finds the dfs helper. When root passes an absolute path
+//! and libmount has no entry, umount(8) asks only the kernel, which reports the type "fuse".
+//! Entries are maintained by running mount(8) and umount(8) with `--fake`.
 
 use crate::mountinfo;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Where libmount has them.
+/// The libmount table of user-space mount options.
 const NOTES: &str = "/run/mount/utab";
-/// `_netdev` has a service manager unmount before it takes the network down.
+/// `_netdev` makes a service manager unmount before it stops the network.
 const OPTIONS: &str = "helper=fuse.dfs,_netdev";
 
-/// Notes a mount of root. Without, umount(8) returns when the kernel has let go.
+/// Adds the entry for a mount by root. Without it, umount(8) does not wait for the daemon.
 pub fn leave(source: &str, mountpoint: &Path) {
     if !nix::unistd::geteuid().is_root() || is_there(mountpoint) {
         return;
@@ -21,7 +21,7 @@ pub fn leave(source: &str, mountpoint: &Path) {
     run(mount.arg(mountpoint));
 }
 
-/// Takes the note of a mount that has ended away, if umount(8) did not.
+/// Removes the entry of an ended mount, unless umount(8) already did.
 pub fn remove(mountpoint: &Path) {
     let mounted = mountinfo::find(mountpoint).is_some_and(|m| m.fstype == mountinfo::FSTYPE);
     if !mounted && nix::unistd::geteuid().is_root() && is_there(mountpoint) {

@@ -9,10 +9,10 @@ use dfs_tls::Invitation;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Least size of a cache: room for the files one program works on.
+/// Minimum cache size: room for the working set of one program.
 pub const CACHE_MIN: u64 = 64 << 20;
 
-/// What the user chose; `None`: decided at mount time.
+/// The mount options. `None` means that the default is chosen at mount time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// `cache=DIR`.
@@ -23,15 +23,15 @@ pub struct Options {
     pub read_only: bool,
     /// `hard` or `soft[=SECONDS]`.
     pub patience: Patience,
-    /// `bg` or `fg`: a server that cannot be reached yet is waited for.
+    /// `bg` or `fg`: whether to wait in the background for an unreachable server.
     pub background: bool,
     /// `invite=LINE`: used if this machine has no certificate for the server yet.
     pub invitation: Option<Invitation>,
-    /// `oracle=zookeeper[/PATH]`: the source names ZooKeeper, which knows the name server that leads.
+    /// `oracle=zookeeper[/PATH]`: the source names ZooKeeper, which identifies the leader.
     pub oracle: Option<String>,
-    /// `sec=krb5`: this machine shows a Kerberos ticket.
+    /// `sec=krb5`: this machine authenticates with a Kerberos ticket.
     pub ticket: bool,
-    /// `multiuser`: each user acts by his own ticket.
+    /// `multiuser`: each user authenticates with an individual ticket.
     pub multiuser: bool,
     /// `mode=close|strict`.
     pub strict: bool,
@@ -53,7 +53,7 @@ pub struct Options {
     pub log_file: Option<PathBuf>,
     /// `remount`: change an existing mount.
     pub remount: bool,
-    /// What the kernel alone looks at.
+    /// The flags that only the kernel uses.
     pub flags: KernelFlags,
 }
 
@@ -102,8 +102,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The first option in which a mount would have to become another one: `remount` changes only what the
-    /// kernel looks at.
+    /// The first option that differs and that a remount cannot change. A remount changes only the
+    /// kernel's flags.
     pub fn differs_from(&self, other: &Options) -> Option<&'static str> {
         let others = |o: &Options| o.allow_other.unwrap_or(nix::unistd::geteuid().is_root());
         let same = [

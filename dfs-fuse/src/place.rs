@@ -1,4 +1,4 @@
-//! Folders of a mount on this machine: its cache, and the record by which helpers find its daemon.
+//! Local paths of a mount: its cache, and the record through which helpers find its daemon.
 
 use crate::cli::MountArgs;
 use crate::exit::{Failure, Result};
@@ -15,15 +15,15 @@ use std::path::{Path, PathBuf};
 /// The cache of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Its folder, which exists.
+    /// The cache directory, which exists.
     pub cache: PathBuf,
-    /// Its bound in bytes.
+    /// Its size limit in bytes.
     pub cache_bytes: u64,
     /// The log of a daemon.
     pub log_file: PathBuf,
 }
 
-/// Chooses and makes the cache folder (mode 0700) as the options say, or by default.
+/// Chooses and creates the cache directory (mode 0700).
 pub fn choose(args: &MountArgs, mountpoint: &Path) -> Result<Place> {
     let options = &args.options;
     let cache = match &options.cache {
@@ -31,12 +31,12 @@ pub fn choose(args: &MountArgs, mountpoint: &Path) -> Result<Place> {
         None => default_cache(&caches(), args, mountpoint),
     };
     let fail = |e: &dyn std::fmt::Display| {
-        Failure::system(format!("cannot use cache folder {}: {e}", cache.display()))
+        Failure::system(format!("cannot use cache directory {}: {e}", cache.display()))
     };
     let hint = if options.cache.is_none() { ": choose one with cache=DIR" } else { "" };
     make_private(&cache).map_err(|e| fail(&format!("{e}{hint}")))?;
     if cache.canonicalize().map_err(|e| fail(&e))?.starts_with(mountpoint) {
-        return Err(fail(&"it lies below the mount point"));
+        return Err(fail(&"it is below the mount point"));
     }
     let cache_bytes = match options.cache_bytes {
         Some(bytes) => bytes,
@@ -49,8 +49,8 @@ pub fn choose(args: &MountArgs, mountpoint: &Path) -> Result<Place> {
     Ok(Place { cache, cache_bytes, log_file })
 }
 
-/// The cache of a source on a mount point, however the source is spelled. Where an earlier version of this
-/// program has made it for the spelling at hand, or for one with a last slash, it stays there.
+/// The default cache for a source and mount point, independent of the source's spelling. A cache
+/// that an earlier release created for this spelling, or with a trailing slash, is reused.
 fn default_cache(caches: &Path, args: &MountArgs, mountpoint: &Path) -> PathBuf {
     let canonical = &args.source.canonical;
     let of = |source: &str| caches.join(hash(&[source.as_bytes(), path_bytes(mountpoint)]));
@@ -63,7 +63,7 @@ fn default_bytes(blocks: u64, available: u64, block_bytes: u64) -> u64 {
     (blocks / 10).min(available / 2).saturating_mul(block_bytes).max(CACHE_MIN)
 }
 
-/// File that leads from a mount point to its daemon's cache.
+/// The file that maps a mount point to its daemon's cache.
 pub fn record(mountpoint: &Path) -> PathBuf {
     let folder = if nix::unistd::geteuid().is_root() {
         PathBuf::from("/run/dfs")
@@ -76,7 +76,7 @@ pub fn record(mountpoint: &Path) -> PathBuf {
     folder.join(hash(&[path_bytes(mountpoint)]))
 }
 
-/// Makes a folder and those above it, open to its owner only.
+/// Creates a directory and its parents, accessible only to the owner.
 pub fn make_private(folder: &Path) -> std::io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| {
         // The failure concerns the deepest directory that exists, or the file in its place.
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(hash(&[b"host:2000", b"/mnt"]), hash(&[b"host:2000", b"/mnt"]));
         assert_ne!(hash(&[b"ab", b"c"]), hash(&[b"a", b"bc"]));
         assert_eq!(hash(&[b"x"]).len(), 16);
-        // A changed value would leave the caches of all users behind.
+        // Changing this value would orphan all existing caches.
         assert_eq!(hash(&[b"host:2000", b"/mnt"]), "083a27c19e248b09");
     }
 }

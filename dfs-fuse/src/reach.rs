@@ -1,5 +1,5 @@
-//! Is there a server? Asked before the mount, so that a wrong address gives an error and not a mount
-//! that waits for ever.
+//! Checks that the server is reachable before mounting, so that a wrong address gives an error
+//! instead of a mount that hangs.
 
 use crate::exit::{Failure, Result};
 use dfs_client::config::Address;
@@ -10,11 +10,11 @@ use tokio::net::UnixStream;
 /// Time to connect, once the address is known.
 const CONNECT_MAX: Duration = Duration::from_secs(4);
 
-/// Pause before the next attempt to reach a server that is waited for: first and longest.
+/// Initial and maximum pause between connection attempts.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Connects, as a mount would, and hangs up. Fails with a line that names the server and the reason.
+/// Connects as a mount would, and disconnects. The error names the server and the cause.
 pub async fn server(address: &Address) -> Result<()> {
     let failure = |why: String| Failure::mount(format!("cannot reach server {address}: {why}"));
     if let Address::Tcp(hosts) = address {
@@ -38,7 +38,7 @@ pub async fn server(address: &Address) -> Result<()> {
     Err(failure(why))
 }
 
-/// As [`server`], again and again until it is there; `failed` hears of the first failure.
+/// Retries [`server`] until it succeeds. `failed` is called with the first failure.
 pub async fn wait_for(address: &Address, failed: impl FnOnce(&Failure)) {
     let (mut failed, mut pause) = (Some(failed), PAUSE_MIN);
     while let Err(failure) = server(address).await {

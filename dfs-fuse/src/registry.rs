@@ -1,5 +1,5 @@
-//! One daemon per cache, and how others find it: a locked file in the cache folder that says who
-//! has it, and a record that leads from the mount point to that folder.
+//! Ensures one daemon per cache, and lets helpers find it. A locked file in the cache directory
+//! describes the daemon, and a record maps the mount point to that directory.
 
 use crate::exit::{Failure, Result};
 use crate::holder::Holder;
@@ -11,12 +11,12 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a new mount waits for the daemon of the last one to finish saving.
+/// How long a new mount waits for the previous daemon to finish saving.
 pub const TAKE_OVER: Duration = Duration::from_secs(10);
 /// How often a lock that another process holds is tried again.
 const AGAIN: Duration = Duration::from_millis(20);
 
-/// The lock on a cache, held as long as this lives and the process does.
+/// The lock on a cache, released on drop or process exit.
 pub struct CacheLock {
     file: File,
     cache: PathBuf,
@@ -25,12 +25,12 @@ pub struct CacheLock {
 }
 
 impl CacheLock {
-    /// Locks a cache; waits up to `wait` for a daemon that is about to end. One that serves a mount
-    /// is no reason to wait.
+    /// Locks a cache. Waits up to `wait` for a daemon that is shutting down, but fails immediately
+    /// if the holder still serves a mount.
     pub fn take(cache: &Path, wait: Duration) -> Result<CacheLock> {
         let path = cache.join(FILE);
         let fail = |e: std::io::Error| {
-            Failure::system(format!("cannot lock cache folder: {}: {e}", path.display()))
+            Failure::system(format!("cannot lock cache directory: {}: {e}", path.display()))
         };
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
@@ -43,14 +43,14 @@ impl CacheLock {
         Ok(CacheLock { file, cache: cache.to_owned(), record: None, holder: Holder::default() })
     }
 
-    /// Says in the lock file what became of its holder. If that fails, the next mount of this cache waits in
-    /// vain, or does not wait, and so does umount.
+    /// Updates the holder's status in the lock file. If the write fails, umount and the next mount
+    /// of this cache may wait too long or not at all.
     pub fn announce(&mut self, change: impl FnOnce(&mut Holder)) {
         change(&mut self.holder);
         let text = self.holder.to_bytes();
         let emptied = self.file.set_len(0).and_then(|()| self.file.seek(SeekFrom::Start(0)));
         if let Err(error) = emptied.and_then(|_| self.file.write_all(&text)) {
-            tracing::warn!(%error, "the lock file of the cache cannot be written");
+            tracing::warn!(%error, "cannot write the cache lock file");
         }
     }
 
@@ -64,7 +64,7 @@ impl CacheLock {
         self.announce(|_| {});
     }
 
-    /// Leaves the record that leads from the mount point to this cache.
+    /// Writes the record that maps the mount point to this cache.
     pub fn record(&mut self, mountpoint: &Path) -> std::io::Result<()> {
         let record = place::record(mountpoint);
         if let Some(folder) = record.parent() {
@@ -77,18 +77,18 @@ impl CacheLock {
     }
 }
 
-/// The one line about a cache that somebody else has.
+/// The error message for a cache that another process holds.
 fn in_use(cache: &Path, holder: &Holder, serving: bool) -> String {
     let (cache, pid) = (cache.display(), holder.pid);
     match &holder.mountpoint {
         Some(mountpoint) if serving => format!(
-            "cache folder {cache} is in use by the mount on {} (process {pid}): give this mount \
-             another one with cache=DIR",
+            "cache directory {cache} is in use by the mount on {} (process {pid}): give this \
+             mount another one with cache=DIR",
             mountpoint.display()
         ),
         _ => format!(
-            "cache folder {cache} is still in use by process {pid}, which starts or saves its last \
-             changes: try again later"
+            "cache directory {cache} is still in use by process {pid}, which is starting or \
+             saving its last changes: try again later"
         ),
     }
 }
@@ -100,26 +100,26 @@ impl Drop for CacheLock {
             std::fs::read(record).is_ok_and(|cache| cache == self.cache.as_os_str().as_bytes())
         };
         if let Some(record) = self.record.as_ref().filter(ours) {
-            // A record that stays leads to a cache nobody has locked, which is harmless.
+            // A leftover record points to an unlocked cache, which is harmless.
             let _ = std::fs::remove_file(record);
         }
     }
 }
 
-/// What became of a daemon whose mount has ended.
+/// The state of a daemon after its mount has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
     /// It has saved everything.
     Saved,
-    /// It has not, and says what.
+    /// Some data is unsaved, as the message describes.
     Left(String),
-    /// It still saves.
+    /// It is still saving.
     Saving,
 }
 
-/// A daemon seen from outside.
+/// A running daemon, as seen by another process.
 pub struct Found {
-    /// What it says about itself.
+    /// Its status from the lock file.
     pub holder: Holder,
     lock: File,
 }
@@ -152,16 +152,16 @@ fn follow(record: &Path) -> Option<Found> {
 }
 
 impl Found {
-    /// Whether its mount has not ended, as far as it has heard.
+    /// Whether the daemon still considers itself mounted.
     pub fn is_mounted(&self) -> bool {
         holder::read(&self.lock).mountpoint.is_some()
     }
 
-    /// Waits until the daemon is gone, or says what it cannot save, for at most `wait`.
+    /// Waits at most `wait` for the daemon to exit or to report unsaved data.
     pub fn wait(&self, wait: Duration) -> End {
         let now = || holder::read(&self.lock);
-        // The next mount has the cache, which it gets from a daemon that is gone. While it says who it is,
-        // the file is empty.
+        // A different PID means that the daemon has exited and the next mount has the cache. The
+        // PID is 0 while the file is being rewritten.
         let is_next = |now: &Holder| ![0, self.holder.pid].contains(&now.pid);
         let is_over = || {
             let now = now();
@@ -170,7 +170,7 @@ impl Found {
         let gone = lock_within(&self.lock, wait, is_over).unwrap_or(true);
         let now = now();
         if gone {
-            // Who cannot unlock keeps it until the file is closed, a moment later.
+            // If unlocking fails, closing the file releases the lock shortly after.
             let _ = self.lock.unlock();
         }
         match now.left {
@@ -181,7 +181,7 @@ impl Found {
     }
 }
 
-/// Tries to lock until `wait` is over, or it is hopeless.
+/// Tries to lock until `wait` has elapsed or `hopeless` returns true.
 fn lock_within(file: &File, wait: Duration, hopeless: impl Fn() -> bool) -> std::io::Result<bool> {
     let deadline = Instant::now() + wait;
     loop {
@@ -200,7 +200,7 @@ fn lock_within(file: &File, wait: Duration, hopeless: impl Fn() -> bool) -> std:
 mod tests {
     use super::*;
 
-    /// Of what is over at once.
+    /// The timeout for waits that should end immediately.
     const LONG: Duration = Duration::from_secs(600);
 
     #[test]
@@ -246,7 +246,7 @@ mod tests {
 
         let serving = Holder { pid, mountpoint: Some("/mnt".into()), ..Holder::default() };
         let text = in_use(Path::new("/c"), &serving, true);
-        assert!(text.starts_with("cache folder /c is in use by the mount on /mnt (process "));
+        assert!(text.starts_with("cache directory /c is in use by the mount on /mnt (process "));
     }
 
     #[test]

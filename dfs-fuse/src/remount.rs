@@ -1,8 +1,8 @@
 //! `mount -o remount,...`: changes flags of an existing mount.
 //!
-//! The kernel holds the truth here: a super block that is read-only lets no change through to the
-//! daemon, and it cannot become so while a file is open for writing. As closing a file commits it,
-//! nothing is left unsaved then. The other way works only for a daemon that was started for writing.
+//! The kernel enforces read-only mode: it passes no change to the daemon, and refuses the switch
+//! while a file is open for writing. Closing a file commits it, so nothing is unsaved then.
+//! Switching back works only if the daemon was started read-write.
 
 use crate::cli::MountArgs;
 use crate::exit::{Failure, Result};
@@ -12,8 +12,8 @@ use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use std::path::Path;
 
-/// Remounts as the options say. Those of the client itself cannot be changed: mount(8) repeats what fstab
-/// has, so they are refused only if they are others than the mount was made with.
+/// Remounts with the given options. Client options cannot be changed, but mount(8) repeats them
+/// from fstab, so they are refused only if they differ from the current ones.
 pub fn run(args: &MountArgs) -> Result<()> {
     let place = args.mountpoint.display();
     let mountpoint = args
@@ -41,7 +41,7 @@ pub fn run(args: &MountArgs) -> Result<()> {
     apply(&mountpoint, flags(&args.options))
 }
 
-/// The first option of the client that a list would change in a mount that was made with the list `made`.
+/// The first client option that `list` would change in a mount created with the options `made`.
 fn changed(made: &str, list: &str) -> Option<&'static str> {
     let mut now = Options::default();
     // Both lists were accepted already, `made` by the daemon itself.
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_that_no_remount_can_make_are_found() {
+    fn remount_detects_options_that_cannot_change() {
         let made = "soft=30,log=warn,cache=/c";
         for (list, name) in [
             ("remount,ro", None),

@@ -1,4 +1,4 @@
-//! SIGTERM and SIGINT end the mount, SIGHUP opens its log anew.
+//! Signal handling: SIGTERM and SIGINT end the mount, and SIGHUP reopens the log.
 
 use crate::exit::{Failure, Result};
 use crate::mounting::{self, Own};
@@ -7,27 +7,27 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a mount that was in use may go on after it was taken out of the tree.
+/// How long a busy mount may continue after it was detached.
 const DETACHED_MAX: Duration = Duration::from_secs(5);
 
 fn ending() -> SigSet {
     [Signal::SIGTERM, Signal::SIGINT].into_iter().collect()
 }
 
-/// Keeps the signals for [`watch`]; SIGIO, which tells that somebody opens a file of the cache, is of no
-/// interest. Call before any thread starts: threads inherit it.
+/// Blocks the signals that [`watch`] handles, and SIGIO, which only reports that a cache file was
+/// opened. Call before any thread starts, because threads inherit the mask.
 pub fn block() -> Result<()> {
     let mut blocked = ending();
     blocked.extend([Signal::SIGHUP, Signal::SIGIO]);
     blocked.thread_block().map_err(|e| Failure::system(format!("cannot block signals: {e}")))
 }
 
-/// Lets the signals that end a mount end this process, as long as there is none.
+/// Sets whether SIGTERM and SIGINT kill the process. For use before the mount exists.
 pub fn may_end(yes: bool) -> nix::Result<()> {
     if yes { ending().thread_unblock() } else { ending().thread_block() }
 }
 
-/// Waits for a signal to end.
+/// Waits for a termination signal.
 fn wait() -> nix::Result<Signal> {
     let mut wanted = ending();
     wanted.add(Signal::SIGHUP);
@@ -39,9 +39,9 @@ fn wait() -> nix::Result<Signal> {
     }
 }
 
-/// Starts the thread that waits for them. The first that is to end the mount unmounts, so that the loop of the session
-/// ends; if the mount is in use it is detached, and `finish` saves what there is after
-/// [`DETACHED_MAX`]. A second one ends the process at once.
+/// Starts the signal thread. The first termination signal unmounts, which ends the session loop. A
+/// busy mount is detached instead, and `finish` saves its data after [`DETACHED_MAX`]. A second
+/// signal exits immediately.
 pub fn watch(own: Arc<Own>, finish: impl Fn() + Send + 'static) -> std::io::Result<()> {
     let thread = std::thread::Builder::new().name("dfs-signals".to_owned());
     thread.spawn(move || {
@@ -49,11 +49,11 @@ pub fn watch(own: Arc<Own>, finish: impl Fn() + Send + 'static) -> std::io::Resu
         tracing::info!(%signal, "unmounting");
         std::thread::spawn(|| {
             if let Ok(signal) = wait() {
-                tracing::warn!(%signal, "second signal, ending at once");
+                tracing::warn!(%signal, "second signal, exiting immediately");
                 std::process::exit(1);
             }
         });
-        // It is no mount any more where a service manager has unmounted it first.
+        // A service manager may already have unmounted it.
         if let Err(error) = own.end(mounting::unmount)
             && error.kind() != ErrorKind::InvalidInput
         {

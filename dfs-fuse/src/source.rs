@@ -1,4 +1,4 @@
-//! What is mounted.
+//! The source of a mount: a server and a directory.
 
 use crate::exit::{Failure, Result};
 use dfs_client::config::Address;
@@ -12,11 +12,11 @@ pub struct Source {
     pub server: Address,
     /// Directory of the server's tree that becomes the root of the mount.
     pub subtree: Vec<Name>,
-    /// The one spelling of all that mean the same: `HOST:PORT[/DIR]` or `unix:/SOCKET[:/DIR]`.
+    /// The canonical spelling: `HOST:PORT[/DIR]` or `unix:/SOCKET[:/DIR]`.
     pub canonical: String,
 }
 
-/// Parses a source that names ZooKeeper, where the servers keep who leads below `path`. Fails as [`parse`].
+/// Parses a source that names ZooKeeper, with the leader record below `path`. Fails like [`parse`].
 pub fn parse_oracle(text: &str, path: &str) -> Result<Source> {
     let (hosts, dir) = text.split_once('/').unwrap_or((text, ""));
     let (hosts, path) = (hosts.trim_end_matches(':'), path.trim_matches('/'));
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn source_leads_to_an_address_or_is_wrong_use() {
+    fn source_yields_an_address_or_a_usage_error() {
         for (text, canonical) in [("Host:/a/", "host:7440/a"), ("unix:/s:/a", "unix:/s:/a")] {
             let source = parse(text).unwrap();
             assert_eq!((source.canonical.as_str(), source.subtree.len()), (canonical, 1));

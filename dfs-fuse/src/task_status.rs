@@ -1,4 +1,4 @@
-//! What `/proc/TID` tells about a thread: who it is and its signals (proc(5)).
+//! Reads the credentials and signals of a thread from `/proc/TID` (proc(5)).
 
 use dfs_core::range::Range;
 use std::ffi::{OsStr, OsString};
@@ -45,31 +45,31 @@ impl Signals {
         }
     }
 
-    /// Whether a signal waits that would end a system call: one that is neither blocked nor ignored,
-    /// be it by wish or by default.
+    /// Whether a pending signal would interrupt a system call: it is neither blocked nor ignored,
+    /// explicitly or by default.
     pub fn interrupt(self) -> bool {
         let ignored = self.ignored | (IGNORED_BY_DEFAULT & !self.caught);
         self.pending & SIGKILL != 0 || self.pending & !self.blocked & !ignored != 0
     }
 
-    /// Whether a signal waits that asks the process to stop, or stops it unasked.
+    /// Whether a pending signal asks the process to terminate, or kills it.
     pub fn stop(self) -> bool {
         self.kill() || Signals { pending: self.pending & REQUESTS, ..self }.interrupt()
     }
 
-    /// Whether a signal waits that ends the process: it never sees what became of its system call.
+    /// Whether a pending signal kills the process, which then never sees the call's result.
     pub fn kill(self) -> bool {
         let survived = self.caught | STOPS_BY_DEFAULT;
         Signals { pending: self.pending & (!survived | SIGKILL), ..self }.interrupt()
     }
 }
 
-/// Who a thread is for the file system.
+/// The file system credentials of a thread.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// User it uses files as.
+    /// The file system user ID.
     pub uid: u32,
-    /// The same for the group.
+    /// The file system group ID.
     pub gid: u32,
     /// Supplementary groups.
     pub groups: Vec<u32>,
@@ -78,7 +78,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Reads it out of the text of a status file; what is missing is nobody's.
+    /// Parses the text of a status file. A missing ID becomes `u32::MAX`.
     pub fn parse(status: &str) -> Identity {
         let numbers = |key| {
             let list = field(status, key).unwrap_or_default();
@@ -96,8 +96,8 @@ impl Identity {
     }
 }
 
-/// A variable of the environment that a thread was started with, if the user `uid` has started it: that of a
-/// set-user-id program is the word of somebody else.
+/// A variable from a thread's initial environment, if its real user is `uid`. The environment of a
+/// set-user-id program comes from another user and is not trusted.
 pub fn variable(tid: u32, uid: u32, name: &str) -> Option<OsString> {
     let real: u32 = field(&read(tid)?, "Uid:")?.split_ascii_whitespace().next()?.parse().ok()?;
     let all = std::fs::read(format!("/proc/{tid}/environ")).ok().filter(|_| real == uid)?;
@@ -112,12 +112,12 @@ pub fn user_namespace(tid: u32) -> Option<(u64, u64)> {
     Some((meta.dev(), meta.ino()))
 }
 
-/// Whether a thread runs a 32-bit program: its stack is where 32 bits lead.
+/// Whether a thread runs a 32-bit program, judging by the address of its stack.
 pub fn is_32_bit(tid: u32) -> bool {
     stack_start(&stat(tid)).is_some_and(|start| u32::try_from(start).is_ok())
 }
 
-/// Whether a thread is ending because of a signal: nobody waits for what it closes.
+/// Whether a thread is exiting because of a signal, so that nothing waits for its closes.
 pub fn was_killed(tid: u32) -> bool {
     killed_by(&stat(tid)).is_some()
 }
@@ -128,7 +128,7 @@ fn stat(tid: u32) -> String {
     String::from_utf8_lossy(&stat).into_owned()
 }
 
-/// A field behind the name of the program, which is in brackets and may have any bytes, as proc(5) counts them.
+/// A numeric field, numbered as in proc(5), after the program name, which may contain any bytes.
 fn number(stat: &str, field: usize) -> Option<u64> {
     stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(field - 3)?.parse().ok()
 }
@@ -143,8 +143,8 @@ fn stack_start(stat: &str) -> Option<u64> {
     number(stat, 28).filter(|start| *start > 1)
 }
 
-/// The users (`kind` is `uid`) or groups (`gid`) that the user namespace of a thread knows, by our
-/// numbers; `None` if it is gone or hidden.
+/// The users (`kind` is `uid`) or groups (`gid`) mapped in a thread's user namespace, as IDs of
+/// this namespace; `None` if the thread is gone or hidden.
 pub fn known_ids(tid: u32, kind: &str) -> Option<Vec<Range>> {
     let map = std::fs::read_to_string(format!("/proc/{tid}/{kind}_map")).ok()?;
     map.lines().map(mapped).collect()
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn map_of_a_namespace_is_told_by_our_numbers() {
+    fn id_map_is_parsed_into_outside_ids() {
         assert_eq!(mapped("         0       4001          1"), Some(Range::new(4001, 4002)));
         assert_eq!(mapped("1 100000 65536"), Some(Range::new(100_000, 165_536)));
         assert_eq!(mapped("0 0 4294967295"), Some(Range::new(0, u64::from(u32::MAX))));
@@ -249,7 +249,7 @@ mod tests {
             assert!(pending(signal).kill(), "signal {signal}");
         }
         for signal in [17, 20, 23] {
-            assert!(!pending(signal).kill(), "signal {signal} ends nobody");
+            assert!(!pending(signal).kill(), "signal {signal} does not kill");
         }
         let handled = Signals { caught: bit(14), ..pending(14) };
         assert!(handled.interrupt() && !handled.stop() && !handled.kill());

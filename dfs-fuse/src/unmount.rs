@@ -13,18 +13,18 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// When the user is told that we wait.
+/// Delay before the user is told that umount is waiting.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// A mount that has not ended by then is mounted somewhere else, too.
+/// A mount that has not ended after this time is also mounted elsewhere.
 const ELSEWHERE: Duration = Duration::from_secs(5);
-/// So long programs that `-f` has freed take to leave.
+/// How long to wait for the programs that `-f` unblocked to leave the mount.
 const FREED_MAX: Duration = Duration::from_secs(5);
-/// How often that is looked at.
+/// Interval between unmount attempts during that wait.
 const LOOK: Duration = Duration::from_millis(50);
 /// Longest wait for the daemon; longer than it tries to save.
 const WAIT_MAX: Duration = Duration::from_secs(660);
 
-/// Unmounts as told. Fails with exit code 32 if the mount is in use, or if the daemon cannot save
+/// Unmounts. Fails with exit code 32 if the mount is in use, or if the daemon cannot save
 /// everything.
 pub fn run(args: &UnmountArgs) -> Result<()> {
     args.namespace.as_deref().map_or(Ok(()), enter_namespace)?;
@@ -44,7 +44,7 @@ pub fn run(args: &UnmountArgs) -> Result<()> {
         Ok(()) => {}
         Err(Errno::EPERM) if !args.force => end_as_user(&mountpoint, args.lazy)?,
         Err(Errno::EBUSY) if args.read_only => {
-            eprintln!("dfs-fuse: {} is in use, it becomes read-only", mountpoint.display());
+            eprintln!("dfs-fuse: {} is in use; remounting it read-only", mountpoint.display());
             return remount::read_only(&mountpoint);
         }
         Err(error) => return Err(failed(&mountpoint, error)),
@@ -71,12 +71,12 @@ fn enter_namespace(namespace: &OsStr) -> Result<()> {
 }
 
 fn end_as_user(mountpoint: &Path, lazy: bool) -> Result<()> {
-    // The helper of users does not say why it fails.
+    // fusermount3 does not report why it fails, so check the likely causes first.
     let mounted = mountinfo::find(mountpoint).ok_or_else(|| failed(mountpoint, Errno::EINVAL))?;
-    let his = format!("user_id={}", nix::unistd::getuid());
-    if !mounted.super_options.split(',').any(|option| option == his) {
+    let owner = format!("user_id={}", nix::unistd::getuid());
+    if !mounted.super_options.split(',').any(|option| option == owner) {
         let place = mountpoint.display();
-        let text = format!("cannot unmount {place}: only root and who has mounted it may");
+        let text = format!("cannot unmount {place}: only root or the user who mounted it may");
         return Err(Failure::mount(text));
     }
     let end = if lazy { mounting::detach } else { mounting::unmount };

@@ -1,4 +1,4 @@
-//! Requests that wait, and ending those whose caller got a signal (PROTOCOL 5.4).
+//! Tracks waiting requests, and interrupts those whose caller got a signal (PROTOCOL 5.4).
 //!
 //! Every request that is not answered at once is on this list. The kernel's INTERRUPT says that a
 //! caller got a signal, but not which one, and it is sent only once. So a watcher thread reads the
@@ -14,19 +14,19 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Requests younger than this are not looked at, and the list is looked through this often.
+/// Minimum age of a request before it is checked, and the interval between checks.
 pub const PATIENCE: Duration = Duration::from_millis(50);
-/// Threads looked at in one round (each costs about 20 us); the next round goes on behind them.
+/// Threads checked per round (about 20 us each). The next round continues after them.
 const ROUND: usize = 256;
 /// Rounds without a request after which the watcher sleeps until the next one. Waking it costs more
 /// than most requests take, so it does not sleep between them.
 const IDLE_ROUNDS: u32 = 20;
-/// Operations that any signal with a handler ends: those that wait for others by their nature, and
-/// that POSIX lets fail with EINTR.
+/// Operations that any handled signal interrupts: they wait for other processes by design, and
+/// POSIX allows them to fail with EINTR.
 const WAITING: [&str; 3] = ["open", "create", "setlk"];
-/// Operations that change nothing: signals by which somebody asks the program to stop end them, so
-/// that a shell does not hang in `cd` until a lost server is back. Everything else ends only with its
-/// process, as on a local disk: programs do not expect EINTR of rmdir(2) or fsync(2).
+/// Read-only operations. Termination signals interrupt them, so that a shell does not hang in `cd`
+/// while the server is unreachable. All other operations end only when the process is killed, as on
+/// a local disk: programs do not expect EINTR from rmdir(2) or fsync(2).
 const ASKING: [&str; 13] = [
     "access",
     "getattr",
@@ -42,7 +42,7 @@ const ASKING: [&str; 13] = [
     "readlink",
     "statfs",
 ];
-/// What an ending process asks of the files that it had open.
+/// The operation that an exiting process issues for its open files.
 const CLOSING: &str = "flush";
 /// Operations whose callers are watched without an INTERRUPT. The kernel sends none for a process
 /// that is exiting, nor for asynchronous direct I/O.
@@ -50,7 +50,7 @@ const ALWAYS_WATCHED: [&str; 3] = [CLOSING, "read", "write"];
 /// Requests this old are logged, once each.
 const LOG_AFTER: Duration = Duration::from_secs(5);
 
-/// Whether an operation only asks for something.
+/// Whether an operation is read-only.
 pub fn changes_nothing(op: &str) -> bool {
     ASKING.contains(&op)
 }
@@ -112,7 +112,7 @@ struct State {
     closed: bool,
 }
 
-/// A place on the list; dropping it takes the request off.
+/// An entry on the list; dropping it removes the request.
 pub struct Place {
     shared: Arc<Shared>,
     number: u64,
@@ -148,7 +148,7 @@ impl WaitList {
         found.map(|waiting| waiting.signalled = true).is_some()
     }
 
-    /// Who waits now, oldest first.
+    /// The waiting requests, oldest first.
     pub fn snapshot(&self) -> Vec<Waiting> {
         self.shared.lock().waiting.values().cloned().collect()
     }
@@ -175,7 +175,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks through the list once per [`PATIENCE`]; sleeps when it stays empty.
+    /// Scans the list once per [`PATIENCE`], and sleeps while it stays empty.
     fn watch(&self) {
         let (mut behind, mut empty_rounds) = (0, 0);
         let mut state = self.lock();
@@ -202,18 +202,18 @@ impl Shared {
 }
 
 impl State {
-    /// Ends the waits of a request, if it still stands on the list.
+    /// Interrupts a request, if it is still on the list.
     fn raise(&mut self, number: u64) {
         if let Some(waiting) = self.waiting.get_mut(&number) {
             let Waiting { op, ino, tid, .. } = *waiting;
-            tracing::debug!(op, inode = %ino, tid, "caller got a signal, request ends");
+            tracing::debug!(op, inode = %ino, tid, "caller got a signal, interrupting the request");
             waiting.raised = true;
             waiting.interrupt.raise();
         }
     }
 }
 
-/// The next requests to look at, behind number `behind`, and where the round after goes on.
+/// The next requests to check, starting at number `behind`, and the start of the following round.
 fn due(state: &mut State, behind: u64, now: Instant) -> (Vec<Candidate>, u64) {
     let mut round = Vec::new();
     for (&number, waiting) in state.waiting.range_mut((Bound::Included(behind), Bound::Unbounded)) {
@@ -236,7 +236,7 @@ fn due(state: &mut State, behind: u64, now: Instant) -> (Vec<Candidate>, u64) {
     (round, 0)
 }
 
-/// A request whose caller is looked at.
+/// A request whose caller's signals are to be checked.
 struct Candidate {
     number: u64,
     tid: u32,

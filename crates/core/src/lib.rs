@@ -1,8 +1,9 @@
-//! The rules of dfs as pure code: what a session, a grant, a promise, a lock or a cache may do next.
+//! The protocol rules of dfs as pure state machines: sessions, grants, callback promises, locks,
+//! caches and placement.
 //!
-//! Nothing here reads a clock, draws a random number, starts a thread, opens a file or a socket.
-//! Time enters as an argument, decisions leave as values, and the servers and clients carry them
-//! out. The numbered rows (`S4`, `K10`, `H5`) are those of the state tables (PROTOCOL 9).
+//! Nothing here reads a clock, draws a random number, starts a thread or performs I/O. Time is an
+//! argument and decisions are return values, which the calling server or client (the "shell")
+//! executes. Labels such as `S4`, `K10` and `H5` are rows of the state tables in PROTOCOL 9.
 
 pub mod access;
 pub mod ahead;

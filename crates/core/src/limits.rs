@@ -1,4 +1,4 @@
-//! Every bound of the protocol (PROTOCOL 0.2), with its unit in the type or the name.
+//! Protocol limits and timeouts (PROTOCOL 0.2), with the unit in the type or the name.
 
 use std::time::Duration;
 
@@ -10,67 +10,66 @@ pub const CLOCK_RATE_ERROR_PER_MILLE: u32 = 5;
 pub const CLOCK_GUARD: Duration = Duration::from_millis(250);
 /// Guaranteed time of possession of a write lease (`G`).
 pub const LEASE_HOLD_MIN: Duration = Duration::from_secs(5);
-/// The same for who appends: others who open the file, or empty it, wait for no more than some lines.
+/// The same for appenders, so that others who open or truncate the file wait only briefly.
 pub const LEASE_HOLD_MIN_APPEND: Duration = Duration::from_millis(20);
 /// A recalled grant must show progress within this time (`D_recall`).
 pub const RECALL_PROGRESS: Duration = Duration::from_secs(10);
-/// A recalled grant is taken by force after this time, progress or not (`M_recall`).
+/// A recalled grant is revoked after this time, regardless of progress (`M_recall`).
 pub const RECALL_HARD: Duration = Duration::from_secs(45);
 /// How often a library client reports that a recalled lease belongs to a file that is still open.
 pub const RECALL_KEEP_EVERY: Duration = Duration::from_secs(1);
 /// An invalidation unacknowledged for this long blocks renewal (`D_inval`).
 pub const INVAL_DEADLINE: Duration = Duration::from_secs(3);
-/// A client whose kernel knows no epoch acknowledges a push so long after it found an entry
+/// On a kernel without epochs, a client acknowledges a push this long after it found an entry
 /// notification blocked (PROTOCOL 5.3 rule 8, docs/design/kernel.md).
 pub const SOFT_ACK_DELAY: Duration = Duration::from_millis(50);
 /// Longest wait of an open or write for a lease.
 pub const LEASE_WAIT_MAX: Duration = Duration::from_secs(60);
-/// A lock that a program without a mount keeps between its calls ends when it was not used for so long: before
-/// those give up who wait for the file.
+/// A timed lock expires after this much idle time, which is less than [`LEASE_WAIT_MAX`] so that
+/// waiters do not time out first.
 pub const FILE_LOCK_TERM: Duration = Duration::from_secs(45);
-/// Such locks of all programs.
+/// Timed locks across all programs.
 pub const FILE_LOCKS: usize = 4096;
 /// Requests waiting for the grants of one inode; more are refused with `Busy`.
 pub const GRANT_WAITERS: usize = 4096;
-/// Reclaim window after a name-server start: a client may count on the lease that it had for no longer.
+/// Reclaim window after a name server starts. No client relies on its old lease for longer.
 pub const GRACE: Duration = SESSION_TERM;
-/// Longest time a client is told to wait before it asks again during grace, which may end early.
+/// Longest retry delay given to a client during the grace period, which may end early.
 pub const GRACE_RETRY: Duration = Duration::from_secs(1);
 /// How long a lapsed session without conflicts is kept.
 pub const COURTESY_MAX: Duration = Duration::from_secs(24 * 3600);
 /// More lost objects than this expire a courtesy session.
 pub const LOST_MAX: usize = 4096;
-/// Sessions that are not over. A further one takes the place of the session that is away the longest.
+/// Sessions that have not ended. A further one evicts the session that lapsed longest ago.
 pub const SESSIONS_MAX: usize = 65_536;
-/// The same of one member of a secured server; further ones are refused.
+/// Sessions per member when authentication is enabled; further ones are refused.
 pub const SESSIONS_PER_MEMBER: usize = 1024;
-/// A client of a secured server must have said who it is within this time.
+/// Timeout for the authentication handshake.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// Whom a secured server does not know is cut off after this time.
+/// Unauthenticated connections are closed after this time.
 pub const STRANGER_MAX: Duration = Duration::from_secs(30);
-/// Connections of one address on which nobody has said who he is.
+/// Unauthenticated connections per address.
 pub const STRANGERS_PER_ADDRESS: usize = 32;
-/// Longest message that somebody may send whom the server does not know, in bytes.
+/// Largest message from an unauthenticated peer, in bytes.
 pub const STRANGER_MESSAGE_MAX: usize = 64 * 1024;
-/// Calls at a time on one connection.
+/// Concurrent calls per connection.
 pub const CALLS_PER_CONNECTION: u32 = 256;
 /// Bytes in flight of one call (HTTP/2 flow control).
 pub const STREAM_WINDOW: u32 = 1 << 20;
-/// The same of all calls of a connection.
+/// Bytes in flight across all calls of a connection.
 pub const CONNECTION_WINDOW: u32 = 2 << 20;
 /// The same towards a server. It covers every call, because an upload that waits for a lock keeps
 /// its whole window.
 pub const SERVER_CONNECTION_WINDOW: u32 = CALLS_PER_CONNECTION * STREAM_WINDOW;
 /// Grants of one session.
 pub const GRANTS_PER_SESSION: usize = 262_144;
-/// Files that one session may have made without saying so, and numbers drawn for more of them; the
-/// oldest are forgotten.
+/// Unreported local creates plus preallocated inode numbers per session; the oldest are dropped.
 pub const RESERVED_PER_SESSION: usize = 1024;
-/// Numbers drawn at a time.
+/// Inode numbers preallocated per request.
 pub const RESERVED_AT_ONCE: u32 = 128;
-/// Uploads of one session that no commit has named yet.
+/// Uploads per session that no commit refers to yet.
 pub const UPLOADS_PER_SESSION: usize = 4096;
-/// Objects of old versions that all sessions restate after a restart; more are not recorded.
+/// Objects of old versions that all sessions reclaim after a restart; more are not recorded.
 pub const RECLAIMED_OBJECTS: usize = 1_000_000;
 /// Components of a path that is walked in one call (PATH_MAX, every other byte a slash).
 pub const PATH_COMPONENTS: usize = 2048;
@@ -88,7 +87,7 @@ pub const REPLAY_SLOTS: usize = 1024;
 pub const INLINE_MAX: u64 = 64 * 1024;
 /// Dirty ranges of one commit that travel inline, in bytes together; each is up to `INLINE_MAX`.
 pub const COMMIT_INLINE_MAX: u64 = 1024 * 1024;
-/// Small files of one transaction that travel so, in bytes together; further ones are written as objects.
+/// Total inline bytes of small files per transaction; further files are written as objects.
 pub const TXN_INLINE_MAX: u64 = 4 * 1024 * 1024;
 /// Conditions and changes of one transaction.
 pub const TXN_PARTS: usize = 200_000;
@@ -102,21 +101,21 @@ pub const COMPACT_EXTENTS: usize = 16;
 pub const COMPACT_INLINE: u64 = 64 * 1024;
 /// Stripe unit of new files: no object is longer and none crosses its boundary.
 pub const STRIPE_UNIT: u64 = 4 * 1024 * 1024;
-/// A file written from front to back for so many stripes is uploaded while the writing goes on.
+/// A file written sequentially for this many stripes is uploaded while writing continues.
 pub const AHEAD_STRIPES: u64 = 2;
 /// Stripes of one file that are uploaded at a time before a commit; each is in memory meanwhile.
 pub const AHEAD_AT_ONCE: usize = 4;
-/// The same of all files of a client together.
+/// The same across all files of a client.
 pub const AHEAD_OF_ALL: usize = 8;
-/// Calls of a client that are answered when they are sent and under way at a time.
+/// Pipelined calls in flight per client: calls that return before the server has replied.
 pub const AHEAD_CALLS: usize = 64;
 /// Background commit of dirty data.
 pub const COMMIT_EVERY: Duration = Duration::from_secs(5);
 /// The same for a handle that appends.
 pub const COMMIT_EVERY_APPEND: Duration = Duration::from_secs(1);
-/// Longest pause between background commits for which the server has no room.
+/// Longest pause between background commits while the server is out of space.
 pub const COMMIT_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// An idle write lease without open writer is given back after this time.
+/// An idle write lease without an open writer is released after this time.
 pub const LEASE_IDLE: Duration = Duration::from_secs(10);
 /// Subtracted from every lifetime given to the kernel.
 pub const TTL_MARGIN: Duration = Duration::from_millis(500);
@@ -124,7 +123,7 @@ pub const TTL_MARGIN: Duration = Duration::from_millis(500);
 pub const NAME_MAX: usize = 255;
 /// Longest symbolic link target in bytes (PATH_MAX - 1).
 pub const SYMLINK_MAX: usize = 4095;
-/// Longest pattern that names are held against, in bytes: the longest path.
+/// Longest glob pattern in bytes, equal to the longest path.
 pub const GLOB_MAX: usize = 4095;
 /// Most links of one inode (as ext4).
 pub const LINK_MAX: u32 = 65_000;
@@ -159,25 +158,24 @@ pub const ADMIN_PAGE_BYTES: usize = 1024 * 1024;
 pub const DESCRIPTION_MAX: usize = 256;
 /// Piece of a content stream, in bytes.
 pub const CHUNK: usize = 256 * 1024;
-/// Objects of at least so many bytes are written, and read the first time, past the server's page
-/// cache, in steps of so many bytes.
+/// Objects of at least this size bypass the server's page cache on write and on first read, in
+/// steps of this many bytes.
 pub const DIRECT_STEP: usize = 1024 * 1024;
-/// Buffers of one step that are kept between two uses.
+/// Direct I/O buffers kept for reuse.
 pub const DIRECT_BUFFERS: usize = 16;
 /// Parts of objects that are remembered as read once: read again, they stay in the page cache.
 pub const READ_ONCE: usize = 16_384;
 /// Checksums cover this many bytes each, in objects and in cache files.
 pub const CHECKSUM_BLOCK: u64 = 64 * 1024;
-/// Files up to this many bytes have their pages given to the kernel when they are opened.
+/// Files up to this size in bytes are stored in the kernel's page cache at open.
 pub const PAGES_GIVEN_MAX: u64 = 64 * 1024;
-/// Files below this many bytes are not read past the daemon (passthrough): what an open of them costs
-/// more is not won back.
+/// Files below this size in bytes do not use passthrough, because its cost at open would not be
+/// recovered.
 pub const PASSTHROUGH_MIN: u64 = 1024 * 1024;
-/// An open that could be passthrough, if only handles that are being closed were gone, waits for that
-/// so long.
+/// How long an open waits for closing handles that prevent it from using passthrough.
 pub const PASSTHROUGH_WAIT: Duration = Duration::from_millis(5);
-/// Files whose working file the kernel reads itself, or may have mapped, take at most this part of the
-/// cache together, one in so many: they cannot be evicted.
+/// Files that the kernel reads by passthrough or may have mapped cannot be evicted. Together they
+/// take at most the cache size divided by this.
 pub const PASSTHROUGH_PART: u64 = 2;
 /// Most bytes that a client keeps of what commits of files with passthrough mappings overwrite.
 pub const OVERWRITTEN_MAX: u64 = 256 * 1024 * 1024;
@@ -193,8 +191,8 @@ pub const HOT_KEY_CHANGES_PER_SECOND: u32 = 5;
 pub const HOT_KEY_PAUSE: Duration = Duration::from_secs(2);
 /// An inode without links is freed this long after the last link went at the earliest (PROTOCOL 3.6).
 pub const ORPHAN_GRACE: Duration = Duration::from_secs(60);
-/// It is freed sooner if every session was heard of so long after the last link went: what a client opened
-/// just before is in its next message.
+/// It is freed sooner if every session has sent a message this long after the unlink. A client
+/// reports a file that it opened just before in its next message.
 pub const ORPHAN_SETTLED: Duration = Duration::from_secs(2);
 /// How long a lapsed session counts as having open whatever it had an attribute promise on.
 pub const WEAK_HOLD_MAX: Duration = Duration::from_secs(3600);
@@ -202,21 +200,21 @@ pub const WEAK_HOLD_MAX: Duration = Duration::from_secs(3600);
 pub const OPEN_HOLDS_PER_SESSION: usize = 262_144;
 /// Pinned versions of one session; more are not recorded.
 pub const PINS_PER_SESSION: usize = 65_536;
-/// A `Trim` asks for this part of a session's promises: one in so many.
+/// A `Trim` requests the session's promise count divided by this.
 pub const TRIM_ONE_IN: usize = 8;
 /// Record locks, held and waited for, of one inode.
 pub const LOCKS_PER_INODE: usize = 8192;
 /// Record locks, held and waited for, of one session.
 pub const LOCKS_PER_SESSION: usize = 65_536;
-/// What the name server allows somebody at file stores counts for so long (PROTOCOL 6.2).
+/// Lifetime of a file store capability (PROTOCOL 6.2).
 pub const CAPABILITY_TERM: Duration = Duration::from_secs(60);
-/// A client keeps so many; more, and it asks for them anew.
+/// Capabilities that a client caches; beyond that it requests them again.
 pub const CAPABILITIES_MAX: usize = 4096;
-/// So often a `multiuser` mount shows the ticket of a user anew: it may be a newer one, or gone.
+/// Interval at which a `multiuser` mount presents a user's ticket again, in case it has changed.
 pub const TICKET_SHOWN_EVERY: Duration = Duration::from_secs(60);
-/// A thread that had no ticket is nobody for so long before its ticket is looked for again.
+/// How long a thread without a ticket maps to `nobody` before the next check.
 pub const TICKET_MISSED_FOR: Duration = Duration::from_secs(1);
-/// Longest wait for the program that shows a ticket or looks at one.
+/// Timeout for the helper program that presents or inspects a ticket.
 pub const TICKET_WAIT_MAX: Duration = Duration::from_secs(20);
 /// Oldest protocol number this program speaks.
 pub const PROTOCOL_MIN: u32 = 1;

@@ -45,6 +45,6 @@ pub fn configure(config: &mut KernelConfig) {
     if config.set_max_write(MAX_WRITE).is_err()
         || config.set_max_background(MAX_BACKGROUND).is_err()
     {
-        tracing::warn!("could not set the sizes of requests");
+        tracing::warn!("cannot set the FUSE request limits");
     }
 }

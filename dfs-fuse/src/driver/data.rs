@@ -7,7 +7,7 @@ use dfs_core::Code;
 use dfs_core::access::Privilege;
 use fuser::{ReplyData, ReplyEmpty, ReplyLseek, ReplyWrite, WriteFlags};
 
-/// Most bytes one copy_file_range(2) answers for: the reply counts in 32 bits.
+/// Maximum bytes per copy_file_range(2) request, because the reply has a 32-bit count.
 const COPY_MAX: u64 = 1 << 30;
 
 pub fn read(call: Call<'_>, fh: u64, (off, len): (u64, u32), for_pages: bool, reply: ReplyData) {

@@ -13,17 +13,16 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-/// Entries asked of the client at once. The kernel's buffers hold 30 to 800; what does not fit is
-/// asked for again.
+/// Entries fetched from the client at a time. A kernel buffer holds 30 to 800; the rest are fetched
+/// again.
 const PAGE: usize = 256;
 /// The same with attributes, which take 152 bytes more each.
 const PAGE_PLUS: usize = 128;
 
-/// What the kernel keeps of a listing is decided anew whenever the directory is opened
-/// (`dfs_core::dir_mode`).
+/// Each open decides how the kernel caches the listing (`dfs_core::dir_mode`).
 pub fn opendir(call: Call<'_>, reply: ReplyOpen) {
     let (vfs, who, ino) = (call.vfs(), call.who(), call.ino);
-    // Such a program fails on larger positions (EOVERFLOW).
+    // A 32-bit program fails on larger positions (EOVERFLOW).
     let positions =
         if task_status::is_32_bit(call.tid) { Positions::Small } else { Positions::Lasting };
     let work = async move { vfs.opendir(&who.looking_at(ino).await?, ino, positions).await };
@@ -51,7 +50,7 @@ pub fn readdir(call: Call<'_>, fh: u64, after: u64, reply: ReplyDirectory) {
     });
 }
 
-/// A server that answers before names are durable is asked to make them so (PROTOCOL 4.6).
+/// Makes the directory's entries durable, on a server that replies before syncing (PROTOCOL 4.6).
 pub fn fsyncdir(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
     let (vfs, dir) = (call.vfs(), call.ino);
     let work = async move { vfs.fsync_directory(dir, fh).await };
@@ -72,8 +71,8 @@ pub fn readdirplus(call: Call<'_>, fh: u64, after: u64, reply: ReplyDirectoryPlu
     });
 }
 
-/// The next entries, all but `.` and `..` with attributes: those that are not at hand are looked up,
-/// and names that vanished meanwhile are left out. Empty only at the end of the directory.
+/// The next entries, with attributes for all but `.` and `..`. Uncached entries are looked up, and
+/// vanished ones are omitted. Empty only at the end of the directory.
 async fn full_page(
     vfs: &Vfs,
     who: &Credentials,
@@ -91,14 +90,14 @@ async fn full_page(
                 Ok(Found::Entry(entry)) => Some(entry),
                 Ok(Found::Absent { .. }) => None,
                 Err(error) if error.code == Code::NotFound => None,
-                // Who may list and not search sees names and kinds: nothing is kept of the name.
+                // With read but no search permission, show names and types but cache nothing.
                 Err(error) if error.code == Code::AccessDenied => unnamed(vfs, item.ino).await?,
                 Err(error) => return Err(error),
             };
         }
         page.retain(|item| item.entry.is_some() || is_dot(item));
         if !is_whole {
-            // What was at hand may have changed while others were asked for.
+            // The cached entries may have changed during the lookups.
             page.iter_mut().flat_map(|item| &mut item.entry).for_each(|e| e.ttl = Duration::ZERO);
         }
         if !page.is_empty() {
@@ -107,7 +106,7 @@ async fn full_page(
     }
 }
 
-/// What is at an inode that the caller may not reach by its name; none if it is gone.
+/// The attributes of an inode that the caller may not look up by name; `None` if it is gone.
 async fn unnamed(vfs: &Vfs, ino: Ino) -> Result<Option<Entry>> {
     match vfs.getattr(ino, None).await {
         Ok(entry) => Ok(Some(Entry { ttl: Duration::ZERO, ..entry })),
@@ -116,8 +115,8 @@ async fn unnamed(vfs: &Vfs, ino: Ino) -> Result<Option<Entry>> {
     }
 }
 
-/// Adds an entry; true when there is no room for it. Of `.` and `..` the kernel takes only the
-/// number.
+/// Adds an entry. Returns true if the buffer is full. For `.` and `..` the kernel uses only the
+/// inode number.
 fn push(entering: &Entering, reply: &mut ReplyDirectoryPlus, item: &Listed) -> bool {
     let name = OsStr::from_bytes(&item.name);
     let (attr, ttl) = match &item.entry {

@@ -1,4 +1,4 @@
-//! The trait of fuser: hands each operation to the file of its group.
+//! Implements fuser's trait by dispatching each operation to its module.
 
 use super::{Driver, connect, data, dirs, handles, inodes, locks, names, xattr};
 use crate::attr::{self, set_time};
@@ -206,7 +206,7 @@ impl Filesystem for Driver {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        // Only what a program reads past the pages has an owner.
+        // Only reads that bypass the page cache have a lock owner.
         let for_pages = lock_owner.is_none();
         data::read(self.call("read", req, ino), fh.0, (offset, size), for_pages, reply);
     }
@@ -400,7 +400,7 @@ impl Filesystem for Driver {
         reply.error(Errno::ENOTTY);
     }
 
-    /// ENOSYS on purpose: from then on the kernel answers itself that files are always ready.
+    /// ENOSYS is deliberate: the kernel then reports files as always ready without asking.
     fn poll(
         &self,
         _: &Request,

@@ -25,7 +25,7 @@ pub fn open(bits: i32) -> OpenFlags {
     }
 }
 
-/// Flags of renameat2(2); EINVAL for those not known and for an exchange with another one.
+/// Flags of renameat2(2). EINVAL for unknown flags, and for an exchange with any other flag.
 pub fn rename(flags: fuser::RenameFlags) -> Result<RenameFlags, Code> {
     use fuser::RenameFlags as F;
     let known = F::RENAME_NOREPLACE | F::RENAME_EXCHANGE | F::RENAME_WHITEOUT;

@@ -40,8 +40,8 @@ pub fn open(call: Call<'_>, bits: i32, reply: ReplyOpen) {
     call.serve(reply, work, answer);
 }
 
-/// A descriptor was closed: commit, then give up the locks of its process (PROTOCOL 4.6: what was
-/// written under a lock is committed before the lock goes).
+/// A descriptor was closed. Commits, then releases the process's locks (PROTOCOL 4.6: data written
+/// under a lock is committed before the lock is released).
 pub fn flush(call: Call<'_>, fh: u64, owner: u64, reply: ReplyEmpty) {
     let (vfs, ino) = (call.vfs(), call.ino);
     call.driver.lock_owners.closed(ino, fh, owner);
@@ -72,15 +72,15 @@ pub fn release(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
-/// Gives up the locks of an owner. A process that was killed still closes its files, with the signal
-/// pending; its locks must go all the same, so an interrupted attempt is repeated in the background.
+/// Releases the locks of an owner. A killed process closes its files with the signal pending, so an
+/// interrupted attempt is retried in the background.
 async fn release_locks(vfs: &Arc<Vfs>, ino: Ino, owner: u64) -> dfs_core::Result<()> {
     let released = vfs.release_locks(ino, owner).await;
     if released.as_ref().is_err_and(|error| error.code == Code::Interrupted) {
         let vfs = vfs.clone();
         tokio::spawn(async move {
             if let Err(error) = vfs.release_locks(ino, owner).await {
-                tracing::warn!(inode = %ino, %error, "locks of a killed process are not released");
+                tracing::warn!(inode = %ino, %error, "cannot release the locks of a killed process");
             }
         });
     }

@@ -1,4 +1,4 @@
-//! Operations on an inode; `call.ino` is it.
+//! Operations on the inode `call.ino`.
 
 use super::call::{Call, Fail};
 use dfs_client::vfs::Entry;
@@ -48,7 +48,7 @@ pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
 pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAttr) {
     let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
     let who = match set.uid.is_some() || set.gid.is_some() {
-        // The set-id bits go, and only an owner may take them.
+        // This clears the set-id bits, which only the owner may do.
         true => call.exactly_who(&[Privilege::SetId, Privilege::Owner]),
         false => call.exactly_who(&[Privilege::SetId]),
     };
@@ -63,10 +63,9 @@ pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAt
     });
 }
 
-/// Whether the change takes the set-user-id bits with it. The kernel's own flag is missing
-/// before Linux 5.11, so its rule is repeated: always for a new owner of anything but a directory,
-/// and for a truncation by an unprivileged process (`fuse_setattr` in Linux).
-/// The server spares directories.
+/// Whether the change clears the set-id bits. Linux before 5.11 sends no flag for this, so its rule
+/// is repeated here: on a change of ownership, and on truncation by an unprivileged process
+/// (`fuse_setattr`). The server exempts directories.
 fn drops_suid(set: &SetAttr, privileged: bool) -> bool {
     set.uid.is_some() || set.gid.is_some() || (set.size.is_some() && !privileged)
 }
@@ -77,7 +76,7 @@ pub fn readlink(call: Call<'_>, reply: ReplyData) {
     call.serve(reply, work, |reply, target| reply.data(&target));
 }
 
-/// Only asked without `default_permissions`, which we always set.
+/// Only called without `default_permissions`, which is always set.
 pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
     let (vfs, who, ino) = (call.vfs(), call.who(), call.ino);
     let mut want = 0;
@@ -98,7 +97,7 @@ pub fn statfs(call: Call<'_>, reply: ReplyStatfs) {
     let vfs = call.vfs();
     let work = async move { vfs.statfs().await };
     call.serve(reply, work, |reply, total| {
-        // Inodes are numbers of 64 bits: as many are free as blocks could ever be used for.
+        // Inode numbers have 64 bits, so report one free inode per free block.
         let free_inodes = total.free_bytes / BLOCK;
         reply.statfs(
             total.total_bytes / BLOCK,

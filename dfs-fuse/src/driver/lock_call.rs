@@ -10,17 +10,17 @@ use std::time::Duration;
 const FCNTL: [i64; 3] = [libc::SYS_fcntl, 55, 221];
 /// `F_OFD_GETLK`, `F_OFD_SETLK` and `F_OFD_SETLKW`; nix has them for some C libraries only.
 const OPEN_FILE: [u64; 3] = [36, 37, 38];
-/// A caller that has not gone to sleep yet, which takes it microseconds, is looked at again at once so
-/// often, and then so often with a pause.
+/// A caller takes microseconds to go to sleep. It is checked `AT_ONCE` times without a pause, and
+/// `ATTEMPTS` times in total.
 const AT_ONCE: u32 = 20;
 const ATTEMPTS: u32 = 1_000;
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// What can be seen of a thread.
+/// The observed state of a thread.
 #[derive(Debug, PartialEq, Eq)]
 enum Seen {
     Kind(Kind),
-    /// It runs: the request was read before its caller slept.
+    /// Still running: the request was read before its caller slept.
     Running,
 }
 
@@ -54,7 +54,7 @@ fn parse(text: &str) -> Seen {
     let command = words.nth(1).and_then(|word| word.strip_prefix("0x"));
     let command = command.and_then(|digits| u64::from_str_radix(digits, 16).ok());
     Seen::Kind(match (number.parse::<i64>(), command) {
-        // The command is an int: what stands above it means nothing.
+        // The command is an int, so ignore the upper bits.
         (Ok(number), Some(command)) if FCNTL.contains(&number) => {
             match OPEN_FILE.contains(&(command & u64::from(u32::MAX))) {
                 true => Kind::OpenFile,
@@ -73,7 +73,7 @@ mod tests {
     use std::time::Instant;
 
     #[test]
-    fn lock_call_is_read_out_of_the_line() {
+    fn lock_kind_is_parsed_from_the_syscall_line() {
         let line = |number: i64, command: u64| {
             format!("{number} 0x3 {command:#x} 0x7ffe 0x0 0x0 0x0 0x7ffd 0x7f00\n")
         };
@@ -113,7 +113,7 @@ mod tests {
         });
         let tid = said.recv().unwrap();
         let limit = Instant::now() + Duration::from_secs(60);
-        // It may not have come so far yet, in any other call before it.
+        // The thread may still be in an earlier system call.
         while look(tid) != Seen::Kind(Kind::OpenFile) {
             assert!(Instant::now() < limit, "{:?}", look(tid));
             std::thread::yield_now();

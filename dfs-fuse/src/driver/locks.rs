@@ -1,15 +1,15 @@
-//! Record locks, and flock(2) as a lock of the whole file (PROTOCOL 5.4).
+//! Record locks, and flock(2) as a whole-file lock (PROTOCOL 5.4).
 //!
-//! A lock belongs to a process or, with flock(2) and `F_OFD_SETLK`, to an open file. Of the first the
-//! kernel tells when the process closes any descriptor (FLUSH), of the second when the open file is
-//! gone (RELEASE): but only of flock, and without naming the owner for `F_OFD_SETLK`. So it is noted
-//! here who locked through which handle.
+//! A lock belongs to a process or, with flock(2) and `F_OFD_SETLK`, to an open file. Process locks
+//! end when the process closes any descriptor (FLUSH), and open-file locks when the file is
+//! released (RELEASE). RELEASE names the owner only for flock, so this module records which owners
+//! locked through which handle.
 //!
-//! The kernel names an open file by its address, which the next one may have before this one's end is
-//! known everywhere: here it goes by the number of its handle, which no other has.
+//! The kernel identifies an open file by its address, which may be reused before the release has
+//! reached the server. This module uses the unique handle number instead.
 //!
-//! A reader of a small file that nobody here has locked closes it without FLUSH; if it then locks
-//! through this handle, its locks go with the last descriptor of the handle (`docs/design/kernel.md`).
+//! A small file that was never locked here is opened for reading without FLUSH. Locks taken through
+//! such a handle end with its last descriptor (`docs/design/kernel.md`).
 
 use super::call::Call;
 use super::lock_call;
@@ -24,22 +24,22 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Last byte of a lock that goes to the end of the file, as the kernel writes it.
 pub const TO_THE_END: u64 = i64::MAX as u64;
 
-/// Inodes that are remembered as locked, at least; at most twice as many.
+/// Minimum number of inodes remembered as locked; the maximum is twice that.
 const REMEMBERED: usize = 1 << 16;
 
-/// Who locks what.
+/// The lock owners of each handle.
 #[derive(Debug, Default)]
 pub struct Owners(Mutex<Locking>);
 
 #[derive(Debug, Default)]
 struct Locking {
-    /// Owners that locked an inode through a handle and have not closed it. Whoever is left when the
-    /// handle is released is the open file itself, or closed it unheard.
+    /// Owners that locked an inode through a handle and have not closed it. An owner that remains
+    /// at release is the open file itself, or a process that closed without FLUSH.
     through: BTreeMap<(Ino, u64), BTreeSet<u64>>,
     inodes: Remembered,
 }
 
-/// Inodes that were locked in the life of this mount: the last [`REMEMBERED`], and some before them.
+/// The inodes locked on this mount: at least the last [`REMEMBERED`].
 #[derive(Debug, Default)]
 struct Remembered {
     recent: HashSet<Ino>,
@@ -67,7 +67,7 @@ impl Owners {
         all.inodes.insert(ino);
     }
 
-    /// Whether locks may depend on hearing of each closed descriptor of the inode.
+    /// Whether the inode may have locks, so that every close must send FLUSH.
     pub fn need_flush(&self, ino: Ino) -> bool {
         self.all().inodes.contains(ino)
     }
@@ -79,8 +79,9 @@ impl Owners {
         }
     }
 
-    /// `fh` is gone: whose locks go with it. Its own, if there were any, and not those of a process that locked the inode through
-    /// another handle as well: it may have closed this one long ago, and a child had it still.
+    /// Returns the owners whose locks end with the release of `fh`, including the handle itself. A
+    /// process that also locked the inode through another handle is excluded: it may have closed
+    /// this one long ago, while a child kept it open.
     pub fn released(&self, ino: Ino, fh: u64) -> BTreeSet<u64> {
         let through = &mut self.all().through;
         let Some(mut owners) = through.remove(&(ino, fh)) else { return BTreeSet::new() };
@@ -96,7 +97,7 @@ impl Owners {
     }
 }
 
-/// A lock as the kernel states it.
+/// A lock request from the kernel.
 #[derive(Clone, Copy)]
 pub struct Asked {
     pub fh: u64,
@@ -130,7 +131,7 @@ pub fn get(call: Call<'_>, asked: Asked, reply: ReplyLock) {
         vfs.getlk(ino, &asked.record(kind)?).await
     };
     call.serve(reply, work, |reply, holder| match holder {
-        // The kernel takes an end behind the largest offset for an error.
+        // The kernel treats an end past the largest offset as an error.
         Some(lock) => {
             let typ = if lock.exclusive { F_WRLCK } else { F_RDLCK };
             reply.locked(lock.start, lock.end.min(TO_THE_END), typ, lock.pid);
@@ -164,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn owners_that_did_not_close_go_with_the_handle() {
+    fn owners_that_did_not_close_are_released_with_the_handle() {
         let (owners, process, unheard) = (Owners::default(), 1, 2);
         owners.note(Ino(2), 7, process);
         owners.note(Ino(2), 7, unheard);
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn asked_kinds_are_those_of_fcntl() {
+    fn lock_types_map_to_record_locks() {
         let asked = |typ| {
             let asked = Asked { fh: 7, owner: 1, start: 2, end: TO_THE_END, typ, pid: 3 };
             assert!(asked.record(Kind::Process).is_ok_and(|lock| lock.owner == 1) || typ == 99);

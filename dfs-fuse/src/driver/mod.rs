@@ -1,9 +1,9 @@
-//! The translation: one method per FUSE operation, each of which copies its arguments, calls the
-//! client and turns the result into a reply. Nothing is decided here.
+//! The FUSE driver. Each method copies its arguments, calls the client and converts the result into
+//! a reply. It contains no file system policy.
 //!
 //! A method never blocks its FUSE thread: [`call`] polls the client once and leaves the rest to the
-//! client's runtime. No method is left to fuser's defaults, which answer ENOSYS; the kernel would
-//! take that for the rest of the mount's life.
+//! client's runtime. No method uses fuser's default, whose ENOSYS would disable the operation for
+//! the life of the mount.
 
 mod call;
 mod connect;
@@ -47,7 +47,7 @@ pub struct Driver {
     busy_poll: Arc<BusyPoll>,
 }
 
-/// What the driver knows, for those who ask.
+/// The driver state that the control socket reports.
 pub struct Insight {
     waits: Arc<WaitList>,
     backings: Arc<passthrough::Backings>,
@@ -59,13 +59,13 @@ impl Insight {
         self.waits.snapshot()
     }
 
-    /// Why the kernel reads no file by itself, if it does not.
+    /// The reason why passthrough is disabled, if it is.
     pub fn without_passthrough(&self) -> Option<String> {
         self.backings.without()
     }
 }
 
-/// Answers with which the kernel gets to know an inode.
+/// Builds the replies that introduce an inode to the kernel.
 #[derive(Clone)]
 pub struct Entering {
     numbers: Numbers,
@@ -73,12 +73,12 @@ pub struct Entering {
 }
 
 impl Entering {
-    /// What the notifier must know of them.
+    /// The parts that the notifier needs.
     pub fn parts(self) -> (Numbers, Arc<Arriving>) {
         (self.numbers, self.arriving)
     }
 
-    /// The attributes of an entry, which the kernel is about to be told of.
+    /// Converts an entry's attributes and records that the kernel is about to receive the inode.
     fn attr(&self, entry: &Entry) -> FileAttr {
         self.arriving.told(entry.attr.ino);
         self.numbers.file_attr(&entry.attr)
@@ -86,9 +86,9 @@ impl Entering {
 }
 
 impl Driver {
-    /// Serves `vfs`; requests that wait run on `runtime`. The kernel may read files of the folder
-    /// `cache`, if there is one, by itself. `ended` is called when the kernel asks nothing more. Fails if no thread
-    /// can be started.
+    /// Serves `vfs`, running requests that wait on `runtime`. If `cache` is set, the kernel may
+    /// read its files by passthrough. `ended` is called when the session ends. Fails if a thread
+    /// cannot be started.
     pub fn new(
         vfs: Arc<Vfs>,
         runtime: Handle,
@@ -114,22 +114,22 @@ impl Driver {
         })
     }
 
-    /// What is to know the session's descriptor.
+    /// The busy poller, to which the caller attaches the session's descriptor.
     pub fn busy_poll(&self) -> Arc<BusyPoll> {
         self.busy_poll.clone()
     }
 
-    /// What it knows.
+    /// A handle for diagnostics.
     pub fn insight(&self) -> Insight {
         Insight { waits: self.waits.clone(), backings: self.backings.clone() }
     }
 
-    /// How the kernel gets to know inodes.
+    /// The builder for replies that introduce inodes.
     pub fn entering(&self) -> Entering {
         Entering { numbers: self.numbers.clone(), arriving: self.arriving.clone() }
     }
 
-    /// The kernel let go of an inode that it looked up `count` times.
+    /// The kernel has forgotten `count` lookups of an inode.
     fn forget(&self, ino: Ino, count: u64) {
         self.arriving.left(ino);
         self.vfs.forget(ino, count);

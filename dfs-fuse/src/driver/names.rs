@@ -1,4 +1,4 @@
-//! Operations on names of a directory; `call.ino` is the directory.
+//! Operations on the entries of the directory `call.ino`.
 
 use super::Entering;
 use super::call::{Call, Fail};
@@ -24,7 +24,7 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
     let answer = move |reply: ReplyEntry, found| match found {
         Found::Entry(entry) => entered(&entering, reply, &entry),
         Found::Absent { ttl } if ttl.is_zero() => reply.error(Errno::ENOENT),
-        // Inode number 0: the kernel remembers that there is nothing.
+        // Inode number 0 makes the kernel cache a negative entry.
         Found::Absent { ttl } => reply.entry(&ttl, &NO_ATTR, NO_REUSE),
     };
     let now = || vfs.lookup_now(who.now()?, dir, name.as_bytes());
@@ -70,7 +70,7 @@ pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
 pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
     let work = async move { vfs.unlink(&who.using(&[dir]).await?, dir, &name).await };
-    // This thread may send it and answer.
+    // This thread may send the request and reply itself.
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
@@ -126,7 +126,7 @@ fn answer_create(call: &Call<'_>) -> impl FnOnce(ReplyCreate, (Entry, Opened)) +
     }
 }
 
-/// A reply to a create, and what is in it beside the handle.
+/// The reply to a create, with the entry that accompanies the handle.
 struct Created {
     reply: ReplyCreate,
     ttl: Duration,

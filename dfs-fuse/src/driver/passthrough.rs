@@ -1,7 +1,7 @@
-//! Files that the kernel reads by itself (passthrough, `docs/design/kernel.md`).
+//! Passthrough: the kernel reads cached files directly (`docs/design/kernel.md`).
 //!
-//! Which handles are backed by a file the client decides; this file registers it with the kernel, once
-//! for each inode while such handles are open: the kernel refuses a second registration beside the first.
+//! The client decides which handles have a backing file. This module registers that file once per
+//! inode while such handles are open, because the kernel refuses a second registration.
 
 use super::call::{Fail, fail};
 use dfs_client::vfs::{Opened, Vfs};
@@ -14,10 +14,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What is registered with the kernel.
+/// The backing files registered with the kernel.
 #[derive(Debug)]
 pub struct Backings {
-    /// The folder of the files, unless the options say that there shall be none.
+    /// The cache directory; `None` if passthrough is turned off.
     cache: Option<PathBuf>,
     open: Mutex<Open>,
 }
@@ -27,7 +27,7 @@ struct Open {
     inodes: HashMap<Ino, Backing>,
     /// The inode of each handle.
     handles: HashMap<u64, Ino>,
-    /// Why the kernel reads nothing by itself. Once it has refused a registration it gets no other one.
+    /// Why passthrough is disabled. One refused registration disables it permanently.
     without: Option<String>,
 }
 
@@ -39,19 +39,19 @@ struct Backing {
 }
 
 impl Backings {
-    /// For files of the folder `cache`, if there are to be any.
+    /// Uses the files in `cache`; `None` disables passthrough.
     pub fn of(cache: Option<&Path>) -> Backings {
         let without = cache.is_none().then(|| "switched off (passthrough=off)".to_owned());
         let open = Mutex::new(Open { without, ..Open::default() });
         Backings { cache: cache.map(Path::to_owned), open }
     }
 
-    /// Why the kernel reads no file by itself, if it does not.
+    /// The reason why passthrough is disabled, if it is.
     pub fn without(&self) -> Option<String> {
         self.lock().without.clone()
     }
 
-    /// Offers the kernel to read files by itself, where that can work; false: it will not.
+    /// Negotiates passthrough with the kernel. Returns false if it is unavailable.
     pub fn offer(&self, config: &mut KernelConfig) -> bool {
         let Some(cache) = &self.cache else { return false };
         let without = match offer(cache, config) {
@@ -63,8 +63,8 @@ impl Backings {
         false
     }
 
-    /// Counts a handle as backed; registers the file with `register`, unless one is for this inode.
-    /// Fails if the kernel does not take it: then nothing is counted.
+    /// Adds a backed handle, calling `register` if the inode has no registration yet. Returns
+    /// `None` and records nothing if the kernel refuses.
     fn enter(
         &self,
         ino: Ino,
@@ -82,9 +82,9 @@ impl Backings {
                     open.inodes.insert(ino, Backing { id: Arc::new(id), handles: 0 });
                 }
                 Err(error) => {
-                    open.without = Some("the kernel takes no file of the cache".to_owned());
-                    tracing::info!(%error, "every read passes through the daemon: the kernel takes no \
-                        file of the cache");
+                    open.without = Some("the kernel refused a cache file".to_owned());
+                    tracing::info!(%error, "every read passes through the daemon: the kernel refused \
+                        a cache file");
                     return None;
                 }
             }
@@ -96,8 +96,8 @@ impl Backings {
         Some(id)
     }
 
-    /// A handle is gone; with the last one of an inode its registration. The kernel has forgotten both
-    /// before it told us.
+    /// Removes a handle, and the registration with the inode's last handle. The kernel has already
+    /// dropped both.
     pub fn released(&self, fh: u64) {
         let mut open = self.lock();
         let Some(ino) = open.handles.remove(&fh) else { return };
@@ -120,19 +120,19 @@ fn offer(cache: &Path, config: &mut KernelConfig) -> Result<(), String> {
     }
     let kind = statfs(cache).map_err(|e| e.to_string())?.filesystem_type();
     if kind == TMPFS_MAGIC {
-        // It does not say when a mapping of a file was stored into.
-        return Err("the folder of the cache is in memory (tmpfs)".to_owned());
+        // tmpfs does not report stores through a mapping.
+        return Err("the cache directory is in memory (tmpfs)".to_owned());
     }
     if kind == OVERLAYFS_SUPER_MAGIC {
         // The kernel stacks two file systems at most.
         return Err(
-            "no overlay could be mounted above: the folder of the cache is on one".to_owned()
+            "the cache is on overlayfs, so no overlay could be stacked on this mount".to_owned()
         );
     }
     config
         .add_capabilities(InitFlags::FUSE_PASSTHROUGH)
-        .map_err(|_| "this kernel cannot read files by itself".to_owned())?;
-    config.set_max_stack_depth(1).map_err(|_| "this kernel refuses the depth".to_owned())?;
+        .map_err(|_| "this kernel does not support passthrough".to_owned())?;
+    config.set_max_stack_depth(1).map_err(|_| "cannot set the stacking depth".to_owned())?;
     Ok(())
 }
 
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_of_a_handle_spare_the_flush_that_nobody_needs() {
+    fn handle_flags_suppress_an_unneeded_flush() {
         let opened =
             Opened { fh: 7, keep_cache: true, direct_io: false, flush: false, backing: None };
         let silent = FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH;

@@ -1,5 +1,5 @@
-//! Who asks, as the server takes him. That is known at once, but on a `multiuser` mount his ticket may have to be
-//! shown first.
+//! The caller's identity on the server. It is known immediately, except on a `multiuser` mount,
+//! where the user's Kerberos ticket may have to be presented first.
 
 use super::call::Call;
 use crate::{callers, task_status};
@@ -8,16 +8,16 @@ use dfs_core::access::{Credentials, Privilege};
 use dfs_core::{Ino, Result};
 use std::sync::Arc;
 
-/// See the module.
+/// The caller of a request, possibly not yet authenticated.
 pub enum Who {
-    /// The kernel has checked his way to what he asks about.
+    /// The kernel has checked the caller's access to the path.
     Known(Credentials),
-    /// His ticket decides.
+    /// The identity depends on the caller's ticket.
     Unproven(Arc<Vfs>, Asker),
 }
 
 impl Who {
-    /// Who it is, if nothing has to be waited for.
+    /// The credentials, if they are available without waiting.
     pub fn now(&self) -> Option<&Credentials> {
         match self {
             Who::Known(who) => Some(who),
@@ -25,7 +25,7 @@ impl Who {
         }
     }
 
-    /// Who it is, if he may get to these inodes.
+    /// The credentials, after checking that the caller may reach `inos`.
     pub async fn using(self, inos: &[Ino]) -> Result<Credentials> {
         match self {
             Who::Known(who) => Ok(who),
@@ -33,7 +33,7 @@ impl Who {
         }
     }
 
-    /// The same for what programs also do to a mount point that they do not go into.
+    /// Like `using`, for operations that programs also apply to a mount point without entering it.
     pub async fn looking_at(self, ino: Ino) -> Result<Credentials> {
         match self {
             Who::Unproven(vfs, asker) if ino == vfs.root() => {
@@ -43,7 +43,8 @@ impl Who {
         }
     }
 
-    /// Who it is, wherever he is: for what he has open, and for lookups, whose failure takes a name from everybody.
+    /// The credentials without a path check: for open files, and for lookups, whose failure would
+    /// invalidate the entry for all users.
     pub async fn anywhere(self) -> Result<Credentials> {
         self.using(&[]).await
     }
@@ -55,8 +56,8 @@ impl Call<'_> {
         self.who_by(callers::credentials)
     }
 
-    /// The calling process as far as the kernel tells, which costs nothing to ask: for those that only
-    /// read what the kernel let them open.
+    /// The calling process with only the IDs that the kernel sends, which is cheap. Sufficient for
+    /// reads that the kernel has already authorized.
     pub fn who_in_short(&self) -> Who {
         self.who_by(|_, uid, gid| Credentials::new(uid, gid, Vec::new()))
     }
@@ -66,7 +67,7 @@ impl Call<'_> {
         self.who_by(|tid, uid, gid| callers::exactly(tid, uid, gid, decisive))
     }
 
-    /// Whether each acts by his own ticket.
+    /// Whether each user is authenticated by an individual ticket.
     pub fn is_multiuser(&self) -> bool {
         self.driver.vfs.client().config.multiuser
     }

@@ -13,7 +13,7 @@ pub fn get(call: Call<'_>, name: &OsStr, size: u32, reply: ReplyXattr) {
     let Some(reply) = call.serve_now(reply, || vfs.getxattr_now(ino, &name), answer) else {
         return;
     };
-    // The kernel has checked that he may read them, but knows of no tickets.
+    // The kernel has checked read permission, but knows nothing about tickets.
     let reader = (call.is_multiuser() && name.starts_with(b"user.")).then(|| call.who());
     let work = async move {
         if let Some(who) = reader {
@@ -49,7 +49,7 @@ pub fn list(call: Call<'_>, size: u32, reply: ReplyXattr) {
 
 pub fn set(call: Call<'_>, name: &OsStr, value: &[u8], bits: i32, reply: ReplyEmpty) {
     let (vfs, ino, name) = (call.vfs(), call.ino, name.as_bytes().to_vec());
-    // A list may move the mode, and take set-group-id with it.
+    // An ACL may change the mode and clear set-group-id.
     let decisive: &[Privilege] = if name == ACL_ACCESS { &[Privilege::SetId] } else { &[] };
     let who = call.exactly_who(decisive);
     let value = value.to_vec();
@@ -65,7 +65,7 @@ pub fn remove(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
-/// A caller with no room asks for the size; one with too little gets ERANGE (getxattr(2)).
+/// Size 0 queries the length; a buffer that is too small gets ERANGE (getxattr(2)).
 fn sized(reply: ReplyXattr, size: u32, value: &[u8]) {
     match u32::try_from(value.len()) {
         Ok(len) if size == 0 => reply.size(len),

@@ -1,7 +1,7 @@
-//! Inodes that the kernel was told of a moment ago.
+//! The inodes that were recently sent to the kernel in a reply.
 //!
-//! A notification about an inode is lost if the kernel has none of that number. It may be about to: the
-//! program that asked has been woken with an answer which the notification makes void, and has not run yet.
+//! The kernel drops a notification about an inode that it does not have. It may be about to create
+//! that inode from a reply that is now stale, if the woken program has not run yet.
 
 use dfs_core::Ino;
 use std::collections::HashSet;
@@ -9,17 +9,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A program that was woken has run after this time.
+/// The time within which a woken program is assumed to have run.
 const MOMENT: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The set of inodes that the kernel may be about to create.
 #[derive(Debug, Default)]
 pub struct Arriving(Mutex<Recent>);
 
 #[derive(Debug, Default)]
 struct Recent {
     since: Option<Instant>,
-    /// Told since then, and in the moment before.
+    /// The inodes sent in the current and in the previous interval.
     told: [HashSet<Ino>; 2],
 }
 
@@ -28,17 +28,17 @@ impl Arriving {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The kernel is about to be told of an inode.
+    /// Records that an inode is about to be sent to the kernel.
     pub fn told(&self, ino: Ino) {
         self.recent().told(ino, Instant::now());
     }
 
-    /// The kernel has let go of an inode, so it had it.
+    /// Records that the kernel forgot an inode, which proves that it had arrived.
     pub fn left(&self, ino: Ino) {
         self.recent().told.iter_mut().for_each(|told| _ = told.remove(&ino));
     }
 
-    /// Whether the kernel may not have an inode yet that it will have.
+    /// Whether the inode may still be on its way into the kernel.
     pub fn has(&self, ino: Ino) -> bool {
         self.recent().told.iter().any(|told| told.contains(&ino))
     }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inodes_are_arriving_for_a_moment_or_until_they_leave() {
+    fn inode_is_tracked_until_it_expires_or_is_forgotten() {
         let (arriving, start) = (Arriving::default(), Instant::now());
         let told = |ino, at| arriving.recent().told(Ino(ino), start + at);
         told(1, Duration::ZERO);

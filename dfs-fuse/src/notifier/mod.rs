@@ -1,23 +1,24 @@
-//! Telling the kernel what to forget (PROTOCOL 5.3), on threads of its own, so that nothing that can block
-//! ever holds up a request or an answer to the server.
+//! Invalidates the kernel's caches (PROTOCOL 5.3). Notifications run on dedicated threads, so that
+//! a blocked one never delays a request or a reply to the server.
 //!
-//! A notification may need a lock of the kernel that a request holds until it is answered. Therefore a
-//! request waits only for notifications that need later locks than it may hold itself:
+//! A notification may need a kernel lock that a request holds until it is answered. A request
+//! therefore waits only for notifications whose locks come later in this order than its own:
 //!
-//! | | locks of the kernel | held by | notification that needs it | thread | who may wait for it |
+//! | | kernel locks | held by | notification that needs it | thread | who may wait for it |
 //! |---|---|---|---|---|---|
-//! | 1 | directory, then inode | lookups and changes of names; writes, truncation, `chmod` | entries, listings | `slow` | nobody: an acknowledgement takes the epoch, or a delay, instead |
-//! | 2 | pages | reads, and writes through the page cache | pages | one for each inode | `open`, record locks, writes past the page cache |
+//! | 1 | directory, then inode | lookups and namespace changes; writes, truncation, `chmod` | entries, listings | `slow` | nobody: an acknowledgement takes the epoch, or a delay, instead |
+//! | 2 | pages | reads, and writes through the page cache | pages | one for each inode | `open`, record locks, direct writes |
 //! | 3 | none | | attributes, epoch | `quick` | everybody |
 //!
-//! A path that is looked up takes what any program takes there: on a thread of its own, nobody waits.
+//! A path lookup takes the same locks as any program. It has its own thread, and no request waits
+//! for it.
 //!
-//! When the entries of a batch are not all gone after [`BLOCKED`], `quick` raises the epoch, which makes
-//! the kernel revalidate every entry, and the batch counts as done. A kernel without epoch (before Linux
-//! 6.16) has such a directory for busy: for a while it is told nothing to keep of its names.
+//! If a batch of entries is not finished after [`BLOCKED`], `quick` raises the epoch, which makes
+//! the kernel revalidate every entry, and the batch counts as done. Kernels before Linux 6.16 have
+//! no epoch. There the directory is marked busy, and its entries are not cached for a while.
 //!
-//! Lock order of our own: there is one lock for each of [`queue`] and [`pages`], neither is taken under the
-//! other, and no notification and no callback runs under them.
+//! Lock order: [`queue`] and [`pages`] have one lock each. Neither is taken under the other, and no
+//! notification or callback runs under them.
 
 mod arriving;
 mod pages;
@@ -43,14 +44,14 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// Entry notifications that have not returned after this time are taken for blocked (rule 5).
+/// Entry notifications that take longer than this are considered blocked (rule 5).
 pub const BLOCKED: Duration = Duration::from_millis(5);
 
-/// An inode that the kernel was told of is there after this time, or the epoch stands in for it.
+/// How long to wait for a recently sent inode to appear in the kernel before raising the epoch.
 const ARRIVES: Duration = Duration::from_millis(20);
 
-/// The notifier. Before [`Notifier::attach`] the kernel has nothing to forget, so everything is
-/// done at once.
+/// Sends invalidations to the kernel. Before [`Notifier::attach`] the kernel caches nothing, so all
+/// requests complete immediately.
 pub struct Notifier {
     shared: Arc<Shared>,
     threads: Threads,
@@ -64,7 +65,7 @@ struct Shared {
     slow: Notify,
     pages: Mutex<Pages>,
     sink: std::sync::OnceLock<Box<dyn Sink>>,
-    /// The kernel knows no epoch.
+    /// The kernel does not support epochs.
     no_epoch: AtomicBool,
 }
 
@@ -95,8 +96,8 @@ impl Notifier {
         Ok(())
     }
 
-    /// Ends the threads when the mount is gone: what is queued counts as done. Does not wait for
-    /// them, as a notification may hang until the kernel has torn the mount down.
+    /// Stops the threads after the unmount and completes all queued work. Does not join them,
+    /// because a notification may hang until the kernel has torn the mount down.
     pub fn close(&self) {
         let mut done = self.shared.lock().close();
         done.append(&mut self.shared.pages().close());
@@ -148,7 +149,7 @@ impl KernelCache for Notifier {
                 let shared = self.shared.clone();
                 let drops = async move { shared.drop_pages(ino).await };
                 if let Err(error) = self.threads.serve("dfs-notify-pages", drops) {
-                    tracing::warn!(%ino, %error, "pages are left to the next open");
+                    tracing::warn!(%ino, %error, "cannot start a thread; pages stay until the next open");
                     let waiting = self.shared.pages().give_up(ino);
                     call(waiting);
                 }
@@ -156,14 +157,14 @@ impl KernelCache for Notifier {
         }
     }
 
-    /// On the thread of the caller.
+    /// Runs on the caller's thread.
     fn forget_attr_now(&self, ino: Ino) {
         if let Some(sink) = self.shared.sink.get() {
             sink.attr(ino);
         }
     }
 
-    /// On the thread of the caller.
+    /// Runs on the caller's thread.
     fn give_pages(&self, ino: Ino, bytes: &[u8]) -> bool {
         self.shared.sink.get().is_some_and(|sink| sink.give(ino, bytes))
     }
@@ -187,7 +188,7 @@ impl KernelCache for Notifier {
             done();
         };
         if let Err(error) = self.threads.serve("dfs-look-up", look) {
-            tracing::debug!(%error, "a path is left to the next program that looks there");
+            tracing::debug!(%error, "cannot start a thread for a path lookup");
         }
     }
 }
@@ -207,7 +208,7 @@ impl Shared {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Drops what there is to drop of an inode, on a thread of its own.
+    /// The thread that drops the queued page ranges of one inode.
     async fn drop_pages(&self, ino: Ino) {
         let Some(sink) = self.sink.get() else { return };
         loop {
@@ -225,7 +226,7 @@ impl Shared {
             let (attrs, epoch) = match next {
                 Quick::Send(attrs, epoch) => (attrs, epoch),
                 Quick::Wait(Some(until)) => {
-                    // Late or not: there is something to look for.
+                    // Check the queue again after a wake-up or a timeout.
                     let _ = timeout_at(until, self.quick.notified()).await;
                     continue;
                 }
@@ -243,7 +244,7 @@ impl Shared {
         }
     }
 
-    /// What `quick` does next; nothing any more when the mount is gone.
+    /// The next action of `quick`; `None` after the unmount.
     fn next_quick(&self) -> Option<Quick> {
         let (mut queue, now) = (self.lock(), Instant::now());
         if queue.closed {
@@ -256,7 +257,7 @@ impl Shared {
         }
     }
 
-    /// Notes what `quick` has sent. Returns what is done by that.
+    /// Records what `quick` has sent. Returns the callbacks of the completed batches.
     fn sent_quick(&self, attrs: bool, all_told: bool, answer: Option<Epoch>) -> Vec<Done> {
         let mut queue = self.lock();
         queue.epoch_wanted |= !all_told;
@@ -295,14 +296,14 @@ impl Shared {
 
 /// What the quick thread does next.
 enum Quick {
-    /// Send attributes, and raise the epoch or not.
+    /// Invalidate attributes, and raise the epoch if the flag is set.
     Send(Option<BTreeSet<Ino>>, bool),
-    /// Wait until something comes, at most until then.
+    /// Wait for work, or until the deadline.
     Wait(Option<Instant>),
 }
 
-/// Makes the kernel forget attributes, also of inodes that are on their way to it. False: some did not
-/// arrive in time.
+/// Invalidates attributes, including those of inodes still on their way into the kernel. Returns
+/// false if some did not arrive in time.
 async fn tell_attrs(sink: &dyn Sink, attrs: &BTreeSet<Ino>) -> bool {
     let mut arriving: Vec<Ino> = attrs.iter().copied().filter(|ino| !sink.attr(*ino)).collect();
     let wait = if planted(Fault::ArrivalMissed) { Duration::ZERO } else { ARRIVES };

@@ -1,43 +1,44 @@
-//! Pages that the kernel has to drop, as plain state. It waits for every request that holds one of them:
-//! each inode has a thread of its own, so that what holds up one file holds up no other.
+//! The queue of page cache invalidations, without I/O. Dropping a page waits for any request that
+//! holds it, so each inode gets its own thread and one blocked file cannot delay another.
 
 use super::queue::Done;
 use dfs_core::Ino;
 use dfs_core::range::Range;
 use std::collections::HashMap;
 
-/// Most inodes at a time. Pages of more are left to the next open (PROTOCOL 5.3 rule 7).
+/// Maximum number of inodes at a time. Others keep their pages until reopened (PROTOCOL 5.3 rule
+/// 7).
 const INODES: usize = 1024;
 
-/// See the module.
+/// The pending page invalidations of all inodes.
 #[derive(Default)]
 pub struct Pages {
     inodes: HashMap<Ino, Inode>,
     closed: bool,
 }
 
-/// An inode that a thread looks after.
+/// An inode that has an invalidation thread.
 #[derive(Default)]
 struct Inode {
-    /// Still to drop, and who waits for it.
+    /// The next range to drop; `waiting` holds its callbacks.
     next: Option<Range>,
     waiting: Vec<Done>,
-    /// Who waits for what is being dropped.
+    /// The callbacks of the range being dropped.
     dropping: Vec<Done>,
 }
 
-/// What became of pages to drop.
+/// The result of adding a range.
 pub enum Added {
     /// The caller starts the thread of this inode.
     First,
-    /// Its thread gets to them.
+    /// The inode's running thread will handle it.
     Queued,
-    /// No room, or no mount.
+    /// The queue is full or closed.
     Refused(Done),
 }
 
 impl Pages {
-    /// Adds pages to drop; what lies between two ranges goes with them.
+    /// Adds a range to drop. It is merged with the pending range, including any gap between them.
     pub fn add(&mut self, ino: Ino, range: Range, done: Done) -> Added {
         let is_new = !self.inodes.contains_key(&ino);
         if self.closed || is_new && self.inodes.len() >= INODES {
@@ -50,7 +51,7 @@ impl Pages {
         if is_new { Added::First } else { Added::Queued }
     }
 
-    /// What to drop next; none: the thread of this inode ends.
+    /// The next range to drop. On `None`, the inode's thread exits.
     pub fn take(&mut self, ino: Ino) -> Option<Range> {
         let inode = self.inodes.get_mut(&ino)?;
         let next = inode.next.take();
@@ -61,7 +62,7 @@ impl Pages {
         next
     }
 
-    /// What was taken last is dropped. Answers who waited for it.
+    /// Completes the range taken last and returns its callbacks.
     pub fn dropped(&mut self, ino: Ino) -> Vec<Done> {
         self.inodes
             .get_mut(&ino)
@@ -69,12 +70,12 @@ impl Pages {
             .unwrap_or_default()
     }
 
-    /// The inode has no thread. Answers who waited.
+    /// Removes an inode whose thread could not start, and returns its callbacks.
     pub fn give_up(&mut self, ino: Ino) -> Vec<Done> {
         self.inodes.remove(&ino).map(Inode::all).unwrap_or_default()
     }
 
-    /// The mount is gone. Answers who waited.
+    /// Closes the queue after the unmount and returns all callbacks.
     pub fn close(&mut self) -> Vec<Done> {
         self.closed = true;
         self.inodes.drain().flat_map(|(_, inode)| inode.all()).collect()
@@ -101,10 +102,10 @@ mod tests {
         let mut pages = Pages::default();
         assert!(matches!(add(&mut pages, 7, 9, 12), Added::First));
         assert!(matches!(add(&mut pages, 7, 5, 7), Added::Queued));
-        assert!(matches!(add(&mut pages, 8, 0, 1), Added::First), "another file has another one");
+        assert!(matches!(add(&mut pages, 8, 0, 1), Added::First), "each file has its own thread");
         assert_eq!(pages.take(Ino(7)), Some(Range::new(5, 12)));
         assert!(matches!(add(&mut pages, 7, 1, 2), Added::Queued));
-        assert_eq!(pages.dropped(Ino(7)).len(), 2, "those who came before it began");
+        assert_eq!(pages.dropped(Ino(7)).len(), 2, "callbacks added before the drop began");
         assert_eq!(pages.take(Ino(7)), Some(Range::new(1, 2)));
         assert_eq!(pages.dropped(Ino(7)).len(), 1);
         assert_eq!(pages.take(Ino(7)), None);
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_have_a_bound_and_an_end() {
+    fn page_queue_is_bounded_and_can_be_closed() {
         let mut pages = Pages::default();
         for ino in 0..INODES as u64 {
             assert!(matches!(add(&mut pages, ino, 0, 1), Added::First));
@@ -121,7 +122,7 @@ mod tests {
         assert!(matches!(add(&mut pages, 0, 0, 1), Added::Queued));
         assert_eq!(pages.give_up(Ino(0)).len(), 2);
         pages.take(Ino(1));
-        assert_eq!(pages.close().len(), INODES - 1, "also who waits for what is being dropped");
+        assert_eq!(pages.close().len(), INODES - 1, "includes the drop in progress");
         assert!(matches!(add(&mut pages, 1, 0, 1), Added::Refused(_)));
     }
 }

@@ -1,4 +1,4 @@
-//! What the notifier has to send, as plain state: no clock, no thread, no kernel.
+//! The notifier's queue, as a pure state machine without clock, threads or kernel calls.
 //!
 //! Bounds: attributes are a set of at most [`INODES`] inodes; batches hold at most [`ENTRIES`] entries
 //! together, and as many listings. Beyond that attributes are sent by the caller, entries and listings
@@ -11,12 +11,12 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Most inodes whose attributes wait.
+/// Maximum number of queued attribute invalidations.
 const INODES: usize = PUSH_QUEUE;
-/// Most entries that wait, and most listings.
+/// Maximum number of queued entries, and of queued listings.
 const ENTRIES: usize = PUSH_QUEUE;
 
-/// So long a directory whose names came late to a kernel without epoch counts as busy.
+/// How long a directory counts as busy after a late invalidation on a kernel without epochs.
 const BUSY: Duration = Duration::from_secs(15);
 
 /// Called when a batch is done.
@@ -39,31 +39,30 @@ struct Batch {
     dirs: BTreeSet<Ino>,
     /// One of them is being sent.
     busy: bool,
-    /// Not done before the epoch is raised: it was asked for before, or there was no room for the
-    /// entries.
+    /// The batch waits for an epoch, because one was requested earlier or its entries did not fit.
     needs_epoch: bool,
     /// Round of attributes this batch waits for.
     round: u64,
-    /// When the epoch stands in for what was not sent.
+    /// When the epoch replaces the notifications that are still unsent.
     deadline: Instant,
-    /// Without epoch: when it counts as done all the same.
+    /// Without epochs: when the batch counts as done regardless.
     soft: Option<Instant>,
     /// Taken when done.
     done: Option<Done>,
 }
 
-/// The queue. See the module for its bounds.
+/// Pending attribute, entry and listing invalidations, bounded by `INODES` and `ENTRIES`.
 #[derive(Default)]
 pub struct Queue {
     attrs: BTreeSet<Ino>,
     /// Rounds of attributes taken so far, and sent so far.
     rounds_taken: u64,
     rounds_sent: u64,
-    /// Somebody asked for the epoch.
+    /// A new epoch was requested.
     pub epoch_wanted: bool,
     /// It is being raised.
     epoch_busy: bool,
-    /// The kernel knows no epoch.
+    /// The kernel does not support epochs.
     no_epoch: bool,
     batches: VecDeque<Batch>,
     next_batch: u64,
@@ -71,14 +70,14 @@ pub struct Queue {
     epoch_covers: u64,
     entries: usize,
     listings: usize,
-    /// Directories that programs keep busy here, until when.
+    /// The busy directories, each with its expiry time.
     busy: HashMap<Ino, Instant>,
     /// The mount is gone.
     pub closed: bool,
 }
 
 impl Queue {
-    /// Adds an inode whose attributes to forget; false if there is no room.
+    /// Queues an attribute invalidation. Returns false if the queue is full.
     pub fn add_attr(&mut self, ino: Ino) -> bool {
         let room = self.attrs.len() < INODES || self.attrs.contains(&ino);
         if room && !self.closed {
@@ -87,7 +86,7 @@ impl Queue {
         room
     }
 
-    /// Adds a batch of entries and listings. Returns what is done already.
+    /// Adds a batch of entries and listings. Returns the callbacks of completed batches.
     pub fn add_batch(
         &mut self,
         (entries, listings): (Vec<StaleEntry>, Vec<Ino>),
@@ -111,8 +110,8 @@ impl Queue {
         let is_full = self.entries + batch.entries.len() > ENTRIES
             || self.listings + batch.dirs.len() > ENTRIES;
         if is_full {
-            // Without epoch the kernel's own lifetimes end what is dropped here.
-            tracing::warn!(epoch = !self.no_epoch, "too many entry notifications wait");
+            // Without epochs, the dropped entries expire through the kernel's timeouts.
+            tracing::warn!(epoch = !self.no_epoch, "too many entry notifications are queued");
             batch.clear();
             batch.needs_epoch = !self.no_epoch;
         }
@@ -133,13 +132,13 @@ impl Queue {
         Some(std::mem::take(&mut self.attrs))
     }
 
-    /// The attributes taken last were sent. Returns what is done by that.
+    /// Records that the attributes taken last were sent. Returns the completed callbacks.
     pub fn attrs_sent(&mut self) -> Vec<Done> {
         self.rounds_sent = self.rounds_taken;
         self.take_done()
     }
 
-    /// Takes the wish for an epoch: of a caller, or because a batch is late.
+    /// Whether to raise the epoch now, because it was requested or a batch is late.
     pub fn take_epoch(&mut self, now: Instant) -> bool {
         self.epoch_covers = self.next_batch;
         let late = self.batches.iter().any(|b| b.late(now));
@@ -160,7 +159,7 @@ impl Queue {
         self.take_done()
     }
 
-    /// The kernel has no epoch: batches that are late count as done at `soft`, and go on.
+    /// The kernel has no epochs. Late batches count as done at `soft`, but are still sent.
     pub fn epoch_unknown(&mut self, now: Instant, soft: Instant) -> Vec<Done> {
         (self.no_epoch, self.epoch_busy) = (true, false);
         self.busy.retain(|_, until| *until > now);
@@ -174,7 +173,7 @@ impl Queue {
         self.take_done()
     }
 
-    /// Whether news of names may come late there.
+    /// Whether entry invalidations in this directory may be late.
     pub fn is_busy(&self, dir: Ino, now: Instant) -> bool {
         self.busy.get(&dir).is_some_and(|until| *until > now)
     }
@@ -190,14 +189,14 @@ impl Queue {
         self.batches.iter_mut().filter(due).filter_map(|b| b.done.take()).collect()
     }
 
-    /// When `quick` must look again.
+    /// When `quick` must check the queue again.
     pub fn next_deadline(&self) -> Option<Instant> {
         let open = self.batches.iter().filter(|b| b.done.is_some());
         open.filter(|b| b.soft.is_some() || !b.sent()).map(|b| b.soft.unwrap_or(b.deadline)).min()
     }
 
-    /// Takes the next notification that may block. None of what an epoch is to cover: the kernel only looks
-    /// such names up anew, and does not throw away who works below them.
+    /// Takes the next notification that may block. Skips batches that an epoch will cover: an epoch
+    /// only revalidates names, and does not detach processes that work below them.
     pub fn take_slow(&mut self) -> Option<SlowJob> {
         for batch in self.batches.iter_mut().filter(|b| !b.busy && !b.needs_epoch) {
             let number = batch.number;
@@ -215,7 +214,7 @@ impl Queue {
         None
     }
 
-    /// A notification has returned. Returns what is done by that.
+    /// Records that a notification has returned. Returns the completed callbacks.
     pub fn slow_sent(&mut self, job: &SlowJob) -> Vec<Done> {
         let (SlowJob::Entry { batch, .. } | SlowJob::Listing { batch, .. }) = job;
         if let Some(found) = self.batches.iter_mut().find(|b| b.number == *batch) {
@@ -224,7 +223,7 @@ impl Queue {
         self.take_done()
     }
 
-    /// Gives up: everything queued counts as done.
+    /// Closes the queue. Everything queued counts as done.
     pub fn close(&mut self) -> Vec<Done> {
         self.closed = true;
         self.attrs.clear();
@@ -251,7 +250,7 @@ impl Batch {
         self.entries.is_empty() && self.dirs.is_empty() && !self.busy && !self.needs_epoch
     }
 
-    /// Whether the epoch must stand in for it.
+    /// Whether the epoch must replace its remaining notifications.
     fn late(&self, now: Instant) -> bool {
         self.soft.is_none() && !self.sent() && (self.needs_epoch || self.deadline <= now)
     }

@@ -22,40 +22,40 @@ use std::time::{Duration, Instant};
 const INVAL_INODE: i32 = 2;
 /// Errors of a device whose mount is gone.
 const GONE: [i32; 2] = [nix::libc::ENODEV, nix::libc::ENOTCONN];
-/// Pause before the kernel is told again of an inode that it does not have yet.
+/// Pause before retrying a notification for an inode that the kernel does not have yet.
 const AGAIN: Duration = Duration::from_micros(50);
-/// Longest time in which a moved directory is looked up again and again.
+/// How long the lookup of a moved directory is retried.
 const LOOK_UP: Duration = Duration::from_secs(5);
-/// From one try to the next.
+/// Pause between those retries.
 const TRY_AGAIN: Duration = Duration::from_millis(1);
 
-/// What the kernel made of an epoch notification.
+/// The result of an epoch notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Epoch {
     /// Every entry will be revalidated.
     Raised,
-    /// This kernel does not know it.
+    /// This kernel does not support epochs.
     Unknown,
 }
 
-/// Where notifications go. Failures are logged here: nobody could do anything about them. Who polls a
-/// [`Later`] may be blocked by it.
+/// The destination of notifications. Failures are only logged, because callers cannot handle them.
+/// Polling a [`Later`] may block the thread.
 pub trait Sink: Send + Sync {
-    /// Forgets attributes. Never blocks. False: the kernel does not have the inode yet, but will; it is to
-    /// be told again.
+    /// Invalidates attributes. Never blocks. Returns false if the inode has not reached the kernel
+    /// yet, in which case the caller must retry.
     fn attr(&self, ino: Ino) -> bool;
     /// Raises the epoch. Never blocks.
     fn epoch(&self) -> Epoch;
-    /// Lets time pass in which the kernel may get an inode: it says nothing when it has made one.
+    /// Pauses briefly, because the kernel does not signal when it has created an inode.
     fn moment(&self) -> Later<'_, ()>;
-    /// Forgets a name. Takes as long as the directory is in use.
+    /// Invalidates an entry. Blocks while the directory is in use.
     fn entry<'a>(&'a self, entry: &'a StaleEntry) -> Later<'a, ()>;
-    /// Forgets the pages of a range, or the listing of a directory. Takes as long as they are read.
+    /// Invalidates a page range or a directory listing. Blocks while they are being read.
     fn pages(&self, ino: Ino, range: Range) -> Later<'_, ()>;
-    /// Fills the pages of an inode from its beginning; false: the kernel did not take them. Blocks while
-    /// they are read.
+    /// Stores `bytes` in the page cache at offset 0. Returns false if the kernel refused. Blocks
+    /// while the pages are being read.
     fn give(&self, ino: Ino, bytes: &[u8]) -> bool;
-    /// Looks a path of the mount up. Takes as long as for any program that looks there.
+    /// Looks up a path in the mount. Blocks like a lookup by any program.
     fn look_up<'a>(&'a self, path: &'a Path) -> Later<'a, ()>;
 }
 
@@ -108,8 +108,8 @@ impl Device {
         report("pages", self.notifier.inval_inode(self.numbers.to_kernel(ino), off, len));
     }
 
-    /// The kernel moves a directory from one parent to another only if nobody has their locks in that
-    /// moment; else the lookup fails, and there is nothing to wait for but the next try.
+    /// Looks up a moved directory. The kernel reparents it only if both parents' locks are free at
+    /// that instant. Otherwise the lookup fails and must be retried.
     fn look_again(&self, path: &Path) {
         let (path, until) = (self.mountpoint.join(path), Instant::now() + LOOK_UP);
         let look_up = || loop {
@@ -125,7 +125,7 @@ impl Device {
 
 impl Sink for Device {
     fn attr(&self, ino: Ino) -> bool {
-        // Not by `fuser`, which does not tell whether the kernel has the inode.
+        // Bypass `fuser`, which does not report whether the kernel has the inode.
         match (&self.device).write(&attr_message(self.numbers.to_kernel(ino).0)) {
             Err(e) if e.raw_os_error() == Some(nix::libc::ENOENT) => !self.arriving.has(ino),
             result => {
@@ -143,7 +143,7 @@ impl Sink for Device {
             Err(e) if is_unsupported(&e) => {
                 self.no_epoch.store(true, Ordering::Relaxed);
                 tracing::warn!(
-                    "this kernel knows no epoch notification (Linux 6.16): a change of another \
+                    "this kernel lacks epoch notifications (Linux 6.16): a change by another \
                      client may be seen up to 50 ms late while a directory is busy"
                 );
                 Epoch::Unknown

@@ -16,7 +16,7 @@ enum Sent {
     Pages(u64, u64),
 }
 
-/// Records everything; entries, pages and the epoch wait as long as `hangs` says so of them.
+/// Records all notifications. Entries, pages and the epoch block while `hangs` returns true.
 struct Fake {
     sent: Mutex<Vec<Sent>>,
     hangs: Mutex<fn(&Sent) -> bool>,
@@ -73,7 +73,7 @@ impl Fake {
 }
 
 impl Sink for Arc<Fake> {
-    /// The kernel gets every inode above 100 when it is told of it the second time.
+    /// An inode above 100 reaches the kernel only at its second notification.
     fn attr(&self, ino: Ino) -> bool {
         let sent = Sent::Attr(ino.0);
         let known = ino.0 <= 100 || self.sent().contains(&sent);
@@ -109,7 +109,7 @@ fn stale(dir: u64, name: &str) -> StaleEntry {
     StaleEntry { dir: Ino(dir), name, deleted: None, lapsed: false }
 }
 
-/// Sends entries and returns where their end is announced.
+/// Invalidates entries and returns a channel that signals completion.
 fn forget(notifier: &Notifier, entries: Vec<StaleEntry>) -> mpsc::Receiver<Instant> {
     let (tell, told) = mpsc::channel();
     notifier.forget_entries(
@@ -129,7 +129,7 @@ fn entries_are_sent_in_order_then_the_listings_then_done() {
     gone.deleted = Some(Ino(9));
     forget(&notifier, vec![stale(2, "a"), gone, stale(3, "c")]).recv_timeout(DEADLINE).unwrap();
     let mut sent = fake.sent();
-    // On a loaded machine the 5 ms may pass; an epoch then stands in for the rest.
+    // On a loaded machine the 5 ms may pass; an epoch then replaces the rest.
     if sent.contains(&Sent::Epoch) {
         sent = sent.into_iter().take_while(|s| *s != Sent::Epoch).collect();
     } else {
@@ -182,7 +182,7 @@ fn without_epoch_blocked_entries_are_done_after_the_soft_delay() {
     let done = told.recv_timeout(DEADLINE).unwrap();
     assert!(done.duration_since(started) >= BLOCKED + SOFT_ACK_DELAY);
     fake.open(true);
-    // Nothing covers them, so they are sent all the same.
+    // No epoch covers them, so they are still sent.
     fake.wait_for(&Sent::Entry(2, "b".into(), None));
     fake.wait_for(&Sent::Pages(2, 0));
 }
@@ -207,7 +207,7 @@ fn attributes_never_wait_for_blocked_entries_and_come_before_done() {
 /// A write waits for the pages of its file while it holds the lock that a removal elsewhere needs.
 #[test]
 fn regression_pages_wait_for_neither_entries_nor_those_of_other_files() {
-    // No epoch stands in for an entry that a busy machine sends late.
+    // Disable epochs, which would replace an entry that a busy machine sends late.
     let (notifier, fake, arrivals) = Fake::start(Epoch::Unknown);
     fake.hang(|sent| matches!(sent, Sent::Entry(..) | Sent::Pages(7, _)));
     let _entry = forget(&notifier, vec![stale(2, "a")]);
@@ -220,9 +220,9 @@ fn regression_pages_wait_for_neither_entries_nor_those_of_other_files() {
     fake.open(true);
 }
 
-/// The answer to the first question about a file may reach the kernel after the news that make it void.
+/// The first reply about a file may reach the kernel after the invalidation that makes it stale.
 #[test]
-fn regression_attributes_are_forgotten_of_inodes_that_are_on_their_way() {
+fn regression_attributes_of_inodes_in_flight_are_invalidated() {
     let (notifier, fake, _arrivals) = Fake::start(Epoch::Raised);
     notifier.forget_attr(Ino(101));
     forget(&notifier, Vec::new()).recv_timeout(DEADLINE).unwrap();
@@ -237,7 +237,7 @@ fn bump_epoch_is_sent_without_entries() {
     assert!(fake.sent().contains(&Sent::Epoch), "before done");
 }
 
-/// Forgetting the name of a directory ends the way to it for whoever works below.
+/// Dropping a directory's entry breaks the path of every process that works below it.
 #[test]
 fn regression_names_that_an_epoch_covers_are_not_thrown_away() {
     for (epoch, entries) in [(Epoch::Raised, 0), (Epoch::Unknown, 2)] {
@@ -257,7 +257,7 @@ fn regression_names_that_an_epoch_covers_are_not_thrown_away() {
 }
 
 #[test]
-fn directory_is_busy_for_a_kernel_without_epoch_that_hears_late_of_its_names() {
+fn late_invalidation_without_epoch_marks_the_directory_busy() {
     for epoch in [Epoch::Raised, Epoch::Unknown] {
         let (notifier, fake, _arrivals) = Fake::start(epoch);
         fake.open(false);
@@ -324,7 +324,7 @@ mod queue_rules {
             "nothing to do"
         );
 
-        // Listings are as many at most, until they are sent.
+        // Queued listings have the same limit.
         let listings = |n: u64| (Vec::new(), (0..n).map(Ino).collect());
         queue.add_batch(listings(bound as u64), Box::new(|| ()), now + DEADLINE);
         assert!(matches!(queue.take_slow(), Some(SlowJob::Listing { dir: Ino(0), .. })));

@@ -1,4 +1,4 @@
-//! From words to [`Options`].
+//! Parses option lists into [`Options`].
 
 use super::{CACHE_MIN, Options, value};
 use crate::exit::{Failure, Result};
@@ -7,7 +7,7 @@ use dfs_client::config::{Patience, RdwrLease, Reads};
 use dfs_core::FsError;
 use dfs_core::limits::JEOPARDY;
 
-/// Every word of ours, for "did you mean". Keys that need a value end in `=`.
+/// All known options, for "did you mean". Keys that need a value end in `=`.
 const KNOWN: &[&str] = &[
     "cache=",
     "cache_size=",
@@ -50,15 +50,15 @@ const KNOWN: &[&str] = &[
     "_netdev",
 ];
 
-/// The words of a switch.
+/// The values of a boolean option.
 const ON_OFF: &[(&str, bool)] = &[("on", true), ("off", false)];
 
-/// A word is called similar to a known one from here on (Jaro-Winkler, 0 to 1).
+/// Minimum similarity for a suggestion (Jaro-Winkler, 0 to 1).
 const SIMILAR: f64 = 0.75;
 
 impl Options {
-    /// Adds a list of words separated by commas; later words win. With `sloppy` unknown words are
-    /// ignored (mount(8) `-s`). Fails with one line that names the word.
+    /// Adds a comma-separated option list; later options win. `sloppy` ignores unknown options
+    /// (mount(8) `-s`). Fails with one line that names the option.
     pub fn add(&mut self, list: &str, sloppy: bool) -> Result<()> {
         for word in list.split(',').map(str::trim).filter(|word| !word.is_empty()) {
             if fstab::ignores(word) {
@@ -92,7 +92,7 @@ impl Options {
             }
             "oracle" => match text.split_once('/').unwrap_or((text, "")) {
                 ("zookeeper", path) => self.oracle = Some(path.to_owned()),
-                _ => return Err(format!("oracle is zookeeper[/PATH], not '{text}'")),
+                _ => return Err(format!("must be zookeeper[/PATH], not '{text}'")),
             },
             "sec" => self.ticket = value::choice(text, &[("sys", false), ("krb5", true)])?,
             "mode" => self.strict = value::choice(text, &[("close", false), ("strict", true)])?,
@@ -117,7 +117,7 @@ impl Options {
         Ok(true)
     }
 
-    /// Sets a word without value; false when there is no such word.
+    /// Sets an option without a value. Returns false if it is unknown.
     fn flag(&mut self, word: &str) -> bool {
         match word {
             "ro" => self.read_only = true,
@@ -148,7 +148,7 @@ impl Options {
     }
 }
 
-/// The one line about a word nobody knows, with the known word nearest to it.
+/// The error for an unknown option, with the most similar known one.
 fn unknown(word: &str) -> Failure {
     let (key, has_value) = match word.split_once('=') {
         Some((key, _)) => (key, true),

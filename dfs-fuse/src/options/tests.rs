@@ -134,5 +134,5 @@ fn options_unknown_words_get_the_nearest_known_one() {
         assert_eq!(Options::default().add(word, false).unwrap_err().message, message);
         assert!(Options::default().add(word, true).is_ok(), "sloppy");
     }
-    assert!(Options::default().add("soft=x", true).is_err(), "sloppy forgives no wrong value");
+    assert!(Options::default().add("soft=x", true).is_err(), "sloppy still rejects invalid values");
 }

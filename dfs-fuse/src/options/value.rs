@@ -1,5 +1,4 @@
-//! Values of options. Every function fails with the end of a message that begins with the word as
-//! the user wrote it.
+//! Parses option values. Each error text is meant to follow the option as the user wrote it.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -91,7 +91,7 @@ fn i4_only_the_first_write_starts_the_commit_timer() {
     assert_eq!(state.next_deadline(), Some(at(107)), "the recall comes before the next commit");
 }
 
-/// The answer to a commit comes after the lease was lost: who closes the file would wait for ever.
+/// The reply to a commit arrives after the lease was lost. A close must not wait forever.
 #[test]
 fn regression_commit_that_is_answered_late_leaves_nothing_unsaved_without_lease() {
     let mut state = own();
@@ -106,13 +106,13 @@ fn regression_commit_that_is_answered_late_leaves_nothing_unsaved_without_lease(
 fn i8_bytes_of_a_commit_that_failed_stay_and_are_committed_again() {
     let mut state = own();
     state.step(at(101), Event::Wrote);
-    // Nothing is said of a failure: what is unsaved stays so.
+    // A failure produces no event; the data stays dirty.
     for second in [106, 111, 116] {
         assert_eq!(state.next_deadline(), Some(at(second)));
         assert_eq!(state.step(at(second), Event::Tick), Some(Effect::Commit));
         assert!(state.is_dirty() && state.committable() == Some(held(1)));
     }
-    // Also those staged while the commit ran, and those whose lease is wanted back.
+    // The same holds for bytes staged during the commit, and after a recall.
     state.step(at(117), Event::Committed { clean: false });
     assert!(state.is_dirty());
     assert_eq!(state.next_deadline(), Some(at(117) + EVERY));
@@ -148,7 +148,7 @@ fn i5_dirty_bytes_are_committed_in_the_background() {
 }
 
 #[test]
-fn i6_idle_lease_goes_back_at_once() {
+fn i6_idle_lease_is_released_immediately() {
     let mut state = own();
     assert_eq!(state.step(at(106), recall(1, 5)), Some(Effect::Return));
     state.step(at(106), Event::Returned);
@@ -156,7 +156,7 @@ fn i6_idle_lease_goes_back_at_once() {
 }
 
 #[test]
-fn i6_kept_lease_goes_back_after_idle_time() {
+fn i6_cached_lease_is_released_after_the_idle_time() {
     let mut state = own();
     state.step(at(101), Event::WriterClosed);
     assert_eq!(state.next_deadline(), Some(at(101) + LEASE_IDLE));
@@ -196,7 +196,7 @@ fn i7_work_under_a_kept_lease_has_its_guaranteed_time() {
     opened.step(at(107), Event::Reused);
     assert_eq!(opened.step(at(108), recall(1, 0)), None);
     opened.step(at(109), Event::Wrote);
-    // Who waits already waits no longer for a further handle.
+    // Another handle does not extend the wait of a pending recall.
     opened.step(at(110), Event::WriterOpened);
     opened.step(at(110), Event::Reused);
     assert_eq!(opened.step(at(111), recall(1, 0)), None);
@@ -259,7 +259,7 @@ fn regression_i12_next_holders_version_may_overtake_the_answer_to_the_last_commi
 }
 
 #[test]
-fn recall_of_a_strange_grant_is_disowned() {
+fn recall_of_an_unknown_grant_is_disowned() {
     let disown = Some(Effect::Disown(GrantId(8), Fence(8)));
     assert_eq!(InodeState::new(EVERY).step(at(0), recall(8, 5)), disown);
     assert_eq!(own().step(at(101), recall(8, 5)), disown);
@@ -288,7 +288,7 @@ fn event() -> impl Strategy<Value = Event> {
 
 proptest! {
     #[test]
-    fn unsaved_bytes_always_have_a_way_out(events in prop::collection::vec((event(), 0..4u64), 0..80)) {
+    fn unsaved_bytes_are_always_committed_rescued_or_saved_aside(events in prop::collection::vec((event(), 0..4u64), 0..80)) {
         let mut state = InodeState::new(EVERY);
         let mut now = at(0);
         for (event, pause) in events {
@@ -346,7 +346,7 @@ fn i6_rested_writer_yields_at_once_and_a_new_write_has_its_time_again() {
     state.step(at(0), Event::Wanted);
     state.step(at(0), Event::Granted(held));
     state.step(at(1), Event::Wrote);
-    assert_eq!(state.step(at(1), Event::Rested), None, "unsaved work is no rest");
+    assert_eq!(state.step(at(1), Event::Rested), None, "dirty data is work in progress");
     state.step(at(1), Event::Committed { clean: true });
     let mut again = state.clone();
     state.step(at(1), Event::Rested);
@@ -355,5 +355,5 @@ fn i6_rested_writer_yields_at_once_and_a_new_write_has_its_time_again() {
     again.step(at(1), Event::Wrote);
     assert_eq!(again.step(at(1), recall(held.hold)), None);
     again.step(at(1), Event::Committed { clean: true });
-    assert_eq!(again.step(at(1), Event::Rested), Some(Effect::Return), "it was asked before");
+    assert_eq!(again.step(at(1), Event::Rested), Some(Effect::Return), "the lease was already recalled");
 }

@@ -1,4 +1,4 @@
-//! Who waits for whom, over all inodes.
+//! Deadlock detection on the wait-for graph of all inodes.
 
 use super::table::LockTable;
 use super::{Kind, Owner, RecordLock};
@@ -12,7 +12,7 @@ impl LockTable {
         lock.kind.deadlocks() && self.lasting_against(ino, lock).any(waits_for_us)
     }
 
-    /// Whether `from` waits, directly or over others, for `target`. Visits each owner once.
+    /// Whether `from` waits, directly or transitively, for `target`. Visits each owner once.
     fn waits_for(&self, from: Owner, target: Owner) -> bool {
         let mut seen = BTreeSet::from([from]);
         let mut todo = vec![from];
@@ -22,7 +22,7 @@ impl LockTable {
             }
             for (ino, wanted) in self.wanted_by(owner).filter(|(_, lock)| lock.kind != Kind::Flock)
             {
-                // As Linux: a wait for a lock of an open file leads nowhere.
+                // As on Linux, waits for open-file locks are not followed.
                 let next = self.lasting_against(ino, &wanted).filter(|l| l.kind.deadlocks());
                 let next = next.map(|held| held.owner);
                 todo.extend(next.filter(|next| seen.insert(*next)));

@@ -1,18 +1,17 @@
 //! Record locks of all inodes (PROTOCOL 4.6 "flock, fcntl"; POSIX.1-2017 fcntl).
 //!
-//! Locks of one owner never conflict: a new one replaces, splits and merges what the owner had.
-//! Requests in whose way somebody holds a lock wait in one line per inode, and are served first come,
-//! first served. Only held locks are in the way, as on a local disk: a reader that passes a writer who
-//! waits may be one whom the writer waits for. A cycle of owners that hold what the next one wants is
-//! refused with `Deadlock`.
+//! Locks of one owner never conflict: a new one replaces, splits and merges the owner's existing
+//! ones. Blocked requests wait in one FIFO queue per inode. As on a local disk, only held locks
+//! block a request, because a waiting writer may be waiting for the reader that overtakes it. A
+//! request that would close a wait cycle fails with `Deadlock`.
 //!
-//! Locks of a lapsed session stay until somebody else wants them; then their loss is journaled
-//! first (I3) and the waiter gets them after that.
+//! The locks of a lapsed session stay until another session requests them. Their loss is then
+//! journaled (I3) before the waiter gets them.
 //!
-//! `flock` and `fcntl` locks do not see each other, as on a local disk. A client that cannot tell which
-//! it has in its hands says so, and that lock counts as both. Only a process is told of a
-//! deadlock: whoever holds an open file may have a thread that gives the lock back (fcntl(2)).
-//! A `flock` lock whose mode cannot be changed at once is lost, as flock(2) says.
+//! `flock` and `fcntl` locks are independent, as on a local disk. A lock whose kind the client
+//! cannot determine counts as both. Deadlocks are reported only for process locks, because another
+//! thread may release an open-file lock (fcntl(2)). A `flock` lock whose mode cannot be changed
+//! immediately is lost, as flock(2) specifies.
 
 mod graph;
 mod ranges;
@@ -27,7 +26,7 @@ pub use table::LockTable;
 use crate::range::Range;
 use crate::{BootTime, Code, FsError, Ino, RequestId, Result, SessionId};
 
-/// Who holds a lock: a session and what its kernel calls the lock owner (a process or an open file).
+/// A lock owner: a session and its kernel's lock owner (a process or an open file).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner {
     /// The session.
@@ -36,10 +35,10 @@ pub struct Owner {
     pub owner: u64,
 }
 
-/// By which call a lock is taken.
+/// The system call that took a lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// Unknown: in the way of every other kind.
+    /// Unknown; conflicts with every kind.
     #[default]
     Any,
     /// fcntl(2) for the process.
@@ -61,7 +60,7 @@ impl Kind {
         }
     }
 
-    /// Whether locks of these kinds know of each other.
+    /// Whether locks of these kinds can conflict.
     pub fn meets(self, other: Kind) -> bool {
         let any = self == Kind::Any || other == Kind::Any;
         any || (self == Kind::Flock) == (other == Kind::Flock)
@@ -72,7 +71,7 @@ impl Kind {
         matches!(self, Kind::Any | Kind::Process)
     }
 
-    /// As administrators see it, in the words of `/proc/locks`.
+    /// The name of the kind in `/proc/locks`.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Any => "ANY",
@@ -83,12 +82,12 @@ impl Kind {
     }
 }
 
-/// A lock somebody holds or wants.
+/// A held or requested lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordLock {
-    /// Whose it is.
+    /// The owner.
     pub owner: Owner,
-    /// By which call.
+    /// The kind of lock.
     pub kind: Kind,
     /// Process id on the owner's host, for `F_GETLK` only.
     pub pid: u32,
