@@ -44,7 +44,7 @@ version keeps the name, and the local one becomes NAME.conflict-HOST-TIME. DIR/.
 paths to ignore, in the syntax of .gitignore. Deleting more than half of the files needs --confirm.
 Local files that sync deletes or replaces are kept for 30 days: see --kept and --restore.";
 
-const ANEW: &str = "\
+const BACKUP_HELP: &str = "\
 Running it again updates the backup; it exits with 1 if anything was skipped or is corrupt.
 `dfs restore` creates a data directory from a backup.";
 
@@ -122,7 +122,7 @@ pub enum Command {
     /// List the file stores of a cluster, or drain one
     Stores(Stores),
     /// Create or update a consistent backup of a running server
-    #[command(after_help = ANEW)]
+    #[command(after_help = BACKUP_HELP)]
     Backup(Backup),
     /// Create a data directory from a backup, verifying all checksums
     Restore(Restore),

@@ -125,11 +125,11 @@ fn lock_is_bound_to_one_user_one_file_and_one_server_start() {
             assert_eq!(wrong.code, Code::Invalid, "{path}: {wrong}");
         }
         assert_eq!(store(&mut a, "f", "none", b"x").await.unwrap_err().code, Code::Invalid);
-        let somebody = Some(User { uid: 1000, gid: 1000, ..User::default() });
-        let foreign = unlock(&mut a, somebody.clone(), &lock.token).await.unwrap_err();
+        let other_user = Some(User { uid: 1000, gid: 1000, ..User::default() });
+        let foreign = unlock(&mut a, other_user.clone(), &lock.token).await.unwrap_err();
         assert_eq!(foreign.code, Code::NotPermitted);
         // A user without write permission cannot lock either.
-        let refused = fetch(&mut a, FetchReq { user: somebody, ..to_write("g") }).await;
+        let refused = fetch(&mut a, FetchReq { user: other_user, ..to_write("g") }).await;
         assert_eq!(refused.unwrap_err().code, Code::AccessDenied);
         assert_eq!(
             a.admin.grants(GrantsReq::default()).await.unwrap().into_inner().grants.len(),

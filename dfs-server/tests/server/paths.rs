@@ -314,8 +314,8 @@ fn client_has_the_permissions_of_its_user() {
         let mut a = Program::new(&Running::start(dir.path()).await).await;
         let secret = StoreHeader { mode: Some(0o600), ..header("secret") };
         a.store(pieces(secret, b"x", 0)).await.unwrap();
-        let somebody = Some(User { uid: 1000, gid: 1000, ..User::default() });
-        for user in [None, somebody] {
+        let other_user = Some(User { uid: 1000, gid: 1000, ..User::default() });
+        for user in [None, other_user] {
             let request =
                 FetchReq { user: user.clone(), place: at("secret"), ..FetchReq::default() };
             let mut stream = a.paths.fetch(request).await.unwrap().into_inner();

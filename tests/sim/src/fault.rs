@@ -148,18 +148,18 @@ pub fn unheard(plan: &[(Duration, Fault)]) -> Vec<(String, (Duration, Duration))
 pub fn seen_late(plan: &[(Duration, Fault)]) -> Option<(Duration, Duration)> {
     let lost = |fault: &Fault| matches!(fault, Fault::PowerLost(machine) if machine == SERVER);
     let (at, _) = plan.iter().find(|(_, fault)| lost(fault))?;
-    // An answer may have been on its way.
+    // A reply may have been in flight.
     Some((at.saturating_sub(IN_FLIGHT), *at + Duration::from_millis(LATENCY_MAX_MS)))
 }
 
-/// The machines that nothing goes wrong with: there, no call may fail with an error of the disk.
+/// The clients that no fault affects. No call on them may fail with an I/O error.
 pub fn healthy(plan: &[(Duration, Fault)], clients: &[String]) -> Vec<String> {
     let fails = |machine: &str| plan.iter().any(|(_, fault)| fault.machine() == machine);
     let healthy = clients.iter().filter(|client| !fails(SERVER) && !fails(client));
     healthy.cloned().collect()
 }
 
-/// The faults of the simulation of a seed in their order. Each machine has one at a time.
+/// The faults for a seed, in chronological order. A machine has at most one at a time.
 pub fn plan(seed: u64, random: &mut StdRng, clients: &[String]) -> Vec<(Duration, Fault)> {
     if seed.is_multiple_of(SHAKY_EVERY) {
         let client = random.random_range(0..clients.len());
@@ -190,9 +190,9 @@ pub fn plan(seed: u64, random: &mut StdRng, clients: &[String]) -> Vec<(Duration
     all
 }
 
-/// One machine that fails in one way and is soon back, so that much is always half done.
+/// Repeated brief outages of one kind on one machine, which interrupt many operations.
 fn shakes(random: &mut StdRng, machine: &str) -> Vec<(Duration, Fault)> {
-    // Its power stays: what may be undone then would hide what may not.
+    // No power loss: the changes that it may undo would mask real losses.
     let kind = random.random_range(1..kinds(machine));
     let longest = [20, 300, 3_000, 20_000][random.random_range(0..4)];
     let (mut all, mut at) = (Vec::new(), 0);
@@ -233,7 +233,7 @@ pub const OUTAGES: [Outage; 6] = [
 ];
 
 impl Outage {
-    /// How it begins and ends on a machine.
+    /// The faults that start and end this outage on a machine.
     pub fn of(self, machine: String) -> (Fault, Fault) {
         match self {
             Outage::PowerLoss => (Fault::PowerLost(machine.clone()), Fault::Started(machine)),
@@ -255,13 +255,13 @@ pub struct Ambush {
     pub calls: &'static [&'static str],
     /// What happens to the machine that makes the call.
     pub caller: Option<Outage>,
-    /// What happens to the server, which is always back soon.
+    /// What happens to the server, which always returns soon.
     pub server: Option<Outage>,
-    /// The server's outage begins so much later than the caller's.
+    /// The delay of the server's outage after the caller's.
     pub server_after_ms: u64,
     /// Duration of the caller's outage.
     pub lasts_ms: Range<u64>,
-    /// How often in one simulation.
+    /// The number of ambushes in one simulation.
     pub times: usize,
 }
 

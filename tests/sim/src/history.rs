@@ -1,9 +1,9 @@
-//! What the programs of all machines did and saw, and whether that can be true.
+//! Records the calls of all programs, and checks that their results are consistent.
 //!
-//! Names and contents are registers: each was written and read in intervals of time. A value that was read
-//! must have been written before the reading ended, and nothing else between that and the reading's begin.
-//! One more file is only ever appended to: who reads it finds each line once, and none missing. Others are
-//! counted up under a lock.
+//! Names and file contents are registers, written and read during time intervals. A read must
+//! return a value whose write began before the read ended, and that no other write replaced before
+//! the read began. One file is only appended to: a reader must find every line exactly once. Other
+//! files are counters that are incremented under a lock.
 
 mod calls;
 mod lines;
@@ -21,24 +21,24 @@ use std::rc::Rc;
 use std::time::Duration;
 use turns::Turn;
 
-/// A moment in the order of all events.
+/// A logical timestamp in the order of all events.
 pub type Moment = u64;
 const NEVER: Moment = Moment::MAX;
 const NOT_SAFE: Duration = Duration::MAX;
 
-/// A value in an interval of time.
+/// A read or write of a value during an interval.
 #[derive(Clone, Debug)]
 struct Access {
     from: Moment,
     to: Moment,
     value: Value,
-    /// Others need not see it before the next one.
+    /// Other clients may never see this write, so it does not supersede earlier ones.
     passing: bool,
-    /// Who wrote it, and when that had returned.
+    /// The machine that wrote it, and the time when the write returned.
     by: Option<(String, Duration)>,
-    /// Since when no death can undo it.
+    /// The time from which no crash can undo it.
     safe: Duration,
-    /// Which line of the log it is.
+    /// Its line in the log.
     line: usize,
 }
 
@@ -57,20 +57,21 @@ struct Past {
     last: Moment,
     registers: BTreeMap<Register, Accesses>,
     lines: lines::Lines,
-    /// By the name that is made.
+    /// Exclusive creates, by name.
     races: BTreeMap<String, Race>,
-    /// By the file whose lock they had.
+    /// Lock tenures, by counter file.
     turns: BTreeMap<String, Vec<Turn>>,
-    /// The last write of each machine to each file, if nothing was lost: when it had returned, and its number.
+    /// The last write of each machine to each file, unless it was lost: when it returned, and its
+    /// tag.
     written: BTreeMap<(String, Ino), (Moment, u64)>,
     log: Vec<String>,
-    /// Calls that have not returned, by their begin.
+    /// Calls that have not returned, by their start.
     running: BTreeMap<Moment, calls::Call>,
-    /// What was seen that can never be true, and a word that is in the lines that tell of it.
+    /// The first violation found, and a word that selects the relevant log lines.
     wrong: Option<(String, String)>,
 }
 
-/// A write that has begun. Until something else is said of it, it may happen at any time.
+/// A write that has begun. Until its outcome is recorded, it may take effect at any time.
 #[must_use]
 pub struct Write {
     history: History,
@@ -79,29 +80,29 @@ pub struct Write {
     index: usize,
 }
 
-/// A value that was read and cannot be true.
+/// A consistency violation.
 #[derive(Debug)]
 pub struct Lie {
-    /// What was read.
+    /// The description.
     pub text: String,
-    /// The lines of the log that matter.
+    /// The relevant log lines.
     pub lines: Vec<String>,
 }
 
 impl History {
-    /// A new moment.
+    /// Returns a new timestamp.
     pub fn now(&self) -> Moment {
         let mut past = self.0.borrow_mut();
         past.last += 1;
         past.last
     }
 
-    /// That of the last event.
+    /// The timestamp of the last event.
     pub fn last(&self) -> Moment {
         self.0.borrow().last
     }
 
-    /// Notes an event for people.
+    /// Appends an event to the log, and returns its line number.
     pub fn note(&self, event: impl fmt::Display) -> usize {
         let mut past = self.0.borrow_mut();
         let time = crate::machine::time().as_secs_f64();
@@ -109,7 +110,7 @@ impl History {
         past.log.len() - 1
     }
 
-    /// A write of a machine begins.
+    /// Records the start of a write.
     pub fn write(&self, machine: &str, register: Register, value: Value) -> Write {
         let from = self.now();
         let mut past = self.0.borrow_mut();
@@ -127,27 +128,27 @@ impl History {
         Write { history: self.clone(), machine: machine.to_owned(), register, index }
     }
 
-    /// A value was read between then and now.
+    /// Records a read that began at `from` and ends now.
     pub fn read(&self, register: Register, from: Moment, value: Value, line: usize) {
         let to = self.now();
         let read = Access { from, to, value, passing: false, by: None, safe: NOT_SAFE, line };
         self.0.borrow_mut().registers.entry(register).or_default().reads.push(read);
     }
 
-    /// A line is about to be appended; answers its number.
+    /// Records the start of an append, and returns the number of the line.
     pub fn append(&self) -> u64 {
         let now = self.now();
         self.0.borrow_mut().lines.append(now);
         now
     }
 
-    /// The line is there.
+    /// Records that the append has returned.
     pub fn appended(&self, line: u64) {
         let now = self.now();
         self.0.borrow_mut().lines.appended(line, now);
     }
 
-    /// All lines were read between then and now.
+    /// Checks a read of all lines that began at `from` and ends now.
     pub fn read_lines(&self, from: Moment, found: &[u8], line: usize) {
         let now = self.now();
         let mut past = self.0.borrow_mut();
@@ -157,12 +158,12 @@ impl History {
         }
     }
 
-    /// A program tries to make a name that others may make at the same time.
+    /// Records the start of an exclusive create that other programs may attempt concurrently.
     pub fn race(&self, name: &str) {
         self.0.borrow_mut().races.entry(name.to_owned()).or_default().unknown += 1;
     }
 
-    /// It was told that it has made it, or that it was there.
+    /// Records the result of an exclusive create: success (`won`) or `EEXIST`.
     pub fn raced(&self, machine: &str, name: &str, won: bool, line: usize) {
         let mut past = self.0.borrow_mut();
         let race = past.races.get_mut(name).expect("it has begun");
@@ -173,7 +174,7 @@ impl History {
         }
     }
 
-    /// A machine was given the lock of a file that everybody counts up; answers which turn that is.
+    /// Records that a machine acquired the lock of a counter file, and returns the turn's index.
     pub fn enter(&self, machine: &str, file: &str) -> usize {
         let since = (self.now(), crate::machine::time());
         let mut past = self.0.borrow_mut();
@@ -183,19 +184,19 @@ impl History {
         turns.len() - 1
     }
 
-    /// It has found this number, and is about to write the next one.
+    /// Records the number that the holder read, before it writes the next one.
     pub fn found(&self, file: &str, turn: usize, number: u64) {
         self.note(format_args!("{file} is {number}"));
         self.turn(file, turn, |turn| turn.found = Some(number));
     }
 
-    /// It is about to let go.
+    /// Records that the holder is about to unlock.
     pub fn leave(&self, file: &str, turn: usize) {
         let left = (self.now(), crate::machine::time());
         self.turn(file, turn, |turn| turn.left = Some(left));
     }
 
-    /// It has let go; `counted`: the next number is there for all.
+    /// Records the unlock. `counted`: the next number is visible to all clients.
     pub fn left(&self, file: &str, turn: usize, counted: bool, line: usize) {
         let now = self.now();
         self.turn(file, turn, |turn| {
@@ -208,29 +209,29 @@ impl History {
         change(&mut past.turns.get_mut(file).expect("it was entered")[turn]);
     }
 
-    /// Something was seen that can never be true; `about` is in the lines that tell of it.
+    /// Records a violation. `about` selects the relevant log lines.
     pub fn wrong(&self, text: String, about: &str) {
         self.0.borrow_mut().wrong.get_or_insert((text, about.to_owned()));
     }
 
-    /// A program of a machine has written this to a file, and may be gone before it is saved.
+    /// Records a write by a program on `machine`, which may exit before the data is saved.
     pub fn wrote(&self, machine: &str, ino: Ino, number: u64) {
         let now = self.now();
         self.0.borrow_mut().written.insert((machine.to_owned(), ino), (now, number));
     }
 
-    /// It was told that its bytes could not be saved.
+    /// Records that the program was told that its data could not be saved.
     pub fn lost(&self, machine: &str, ino: Ino) {
         self.0.borrow_mut().written.remove(&(machine.to_owned(), ino));
     }
 
-    /// What was not synced may be gone.
+    /// Records a power loss, which may lose anything that was not synced.
     pub fn power_lost(&self) {
         self.0.borrow_mut().written.clear();
     }
 
-    /// A machine has read this from a file since then: what its programs have written there is in it, saved or
-    /// not (SEMANTICS P14), and also if the mount was killed (P21).
+    /// Checks that a read since `from` includes the machine's own earlier writes, saved or not
+    /// (SEMANTICS P14), even if the mount was killed (P21).
     pub fn read_here(&self, machine: &str, ino: Ino, from: Moment, values: &[Value], line: usize) {
         let mut past = self.0.borrow_mut();
         let written = past.written.get(&(machine.to_owned(), ino)).copied();
@@ -248,13 +249,13 @@ impl History {
         }
     }
 
-    /// Everything that happened, for people.
+    /// The log of all events.
     pub fn log(&self) -> Vec<String> {
         self.0.borrow().log.clone()
     }
 
-    /// A machine has synced what it wrote there: all that it began before and that has ended stays, whatever
-    /// dies from now on (SEMANTICS P21).
+    /// Records an fsync of the registers that `there` selects: the machine's earlier, finished
+    /// writes to them survive any later crash (SEMANTICS P21).
     pub fn synced(&self, machine: &str, from: Moment, there: impl Fn(&Register) -> bool) {
         let mut past = self.0.borrow_mut();
         let registers = past.registers.iter_mut().filter(|(register, _)| there(register));
@@ -265,8 +266,8 @@ impl History {
         }
     }
 
-    /// What a machine did while nobody heard of it may be undone, or come late, as its calls are answered
-    /// before the server did (SEMANTICS P21).
+    /// Allows a machine's changes in this period to be undone or delayed: it was out of contact,
+    /// and its calls return before the server executes them (SEMANTICS P21).
     pub fn doubt(&self, machine: &str, (from, to): (Duration, Duration)) {
         let mut past = self.0.borrow_mut();
         let writes = past.registers.values_mut().flat_map(|accesses| &mut accesses.writes);
@@ -278,7 +279,7 @@ impl History {
         past.turns.values_mut().flatten().filter(is_in_doubt).for_each(|turn| turn.counted = None);
     }
 
-    /// Names that a machine made and removed then may be seen late, but none that it has synced.
+    /// Allows a machine's unsynced namespace changes in this period to become visible late.
     pub fn doubt_names(&self, machine: &str, when: (Duration, Duration)) {
         let mut past = self.0.borrow_mut();
         let names = past.registers.iter_mut().filter(|(of, _)| matches!(of, Register::Name(_)));
@@ -287,7 +288,7 @@ impl History {
         past.races.values_mut().for_each(|race| race.doubt(machine, when));
     }
 
-    /// The first value that was read and cannot be true.
+    /// The first consistency violation, if any.
     pub fn lie(&self) -> Option<Lie> {
         let past = self.0.borrow();
         if let Some((wrong, about)) = &past.wrong {
@@ -335,13 +336,13 @@ impl Write {
         change(&mut accesses.writes[self.index], now);
     }
 
-    /// It has happened, and this was the value.
+    /// The write has taken effect with this value.
     pub fn done(self, value: Value, line: usize) {
         let now = (self.history.now(), crate::machine::time());
         self.done_by(now, value, line);
     }
 
-    /// As [`done`](Write::done), and it was there for all from that moment on.
+    /// Like [`done`](Write::done), but the write was visible to all clients from the given time.
     pub fn done_by(self, (to, at): (Moment, Duration), value: Value, line: usize) {
         let by = Some((self.machine.clone(), at));
         self.change(|access, _| {
@@ -349,27 +350,27 @@ impl Write {
         });
     }
 
-    /// It has happened since then.
+    /// The write took effect between `from` and now.
     pub fn since(self, from: Moment, line: usize) {
         self.change(|access, to| (access.from, access.to, access.line) = (from, to, line));
     }
 
-    /// Nobody knows whether it has happened, or will.
+    /// The outcome is unknown: the write may have taken effect, or may still.
     pub fn doubtful(self, line: usize) {
         self.change(|access, _| access.line = line);
     }
 
-    /// It did not happen.
+    /// The write had no effect.
     pub fn refused(self) {
         self.change(|access, _| access.from = NEVER);
     }
 }
 
 impl Access {
-    /// It may be undone, or come late, if it is of this machine and that time.
+    /// Allows this write to be undone or delayed, if `machine` made it in this period.
     fn doubt(&mut self, machine: &str, (from, to): (Duration, Duration)) {
         let by = |(by, at): &(String, Duration)| by == machine && (from..to).contains(at);
-        // Synced later is too late.
+        // An fsync after the period does not protect it.
         if self.by.as_ref().is_some_and(by) && self.safe >= to {
             (self.to, self.passing) = (NEVER, true);
         }
@@ -377,7 +378,7 @@ impl Access {
 }
 
 impl Accesses {
-    /// Whether there was such a value when it was read.
+    /// Whether some write explains the value of a read.
     fn explain(&self, read: &Access) -> bool {
         if read.value == Value::Zeros {
             return self.writes.iter().any(|write| write.from < read.to && read.from < write.to);
@@ -406,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn read_is_explained_by_a_write_that_nothing_has_followed() {
+    fn read_is_explained_only_by_a_write_that_was_not_superseded() {
         let (history, name) = (History::default(), Register::Name("a".into()));
         let line = history.note("");
         let read = |from, value| history.read(name.clone(), from, value, line);

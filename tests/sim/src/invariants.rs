@@ -1,4 +1,4 @@
-//! What holds after each event on both sides of the wire together (`docs/PROTOCOL.md` 10).
+//! Invariants that span client and server, checked after each event (`docs/PROTOCOL.md` 10).
 
 use crate::history::Moment;
 use dfs_client::vfs::Vfs;
@@ -10,31 +10,31 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Without an event only time changes something: so often is often enough.
+/// The interval between checks while there are no events and only time passes.
 const EVERY: Duration = Duration::from_millis(100);
 
-/// The programs that run now. They end with their machines.
+/// The processes that are running. They end with their machines.
 #[derive(Default)]
 pub struct Running {
     server: RefCell<Weak<NameServer>>,
     mounts: RefCell<BTreeMap<String, Weak<Vfs>>>,
-    /// When they were looked at last, and the last event before that.
+    /// The time of the last check, and the last event before it.
     looked: Cell<(Duration, Moment)>,
 }
 
 impl Running {
-    /// The server has started.
+    /// Registers a server that has started.
     pub fn serves(&self, server: &Arc<NameServer>) {
         *self.server.borrow_mut() = Arc::downgrade(server);
     }
 
-    /// A client has.
+    /// Registers a client that has started.
     pub fn mounts(&self, machine: &str, vfs: &Arc<Vfs>) {
         self.mounts.borrow_mut().insert(machine.to_owned(), Arc::downgrade(vfs));
     }
 
-    /// An invariant that does not hold, in words. Looks only if something has happened, or enough time
-    /// has passed, since it looked last.
+    /// Describes a violated invariant. Checks only if an event has occurred, or `EVERY` has passed,
+    /// since the last check.
     pub fn broken(&self, now: Duration, event: Moment) -> Option<String> {
         let (at, seen) = self.looked.get();
         if event == seen && now < at + EVERY {
@@ -51,23 +51,24 @@ impl Running {
     }
 }
 
-/// I6 and I7: what a client answers from its cache is promised, and the server counts its session.
+/// I6 and I7: everything that a client serves from its cache has a callback promise, and the server
+/// considers its session live.
 fn relies_without_reason(server: &NameServer, vfs: &Vfs) -> Option<String> {
     let client = vfs.client();
     let (identity, leader_epoch) = client.session.live()?;
     if leader_epoch != u32::from(server.leader_epoch) {
-        // It has not heard of this server, which changes nothing before.
+        // The client has not reached this server yet, which makes no changes until it does.
         return None;
     }
     let sid = SessionId(identity.sid);
     if !server.counts_on(sid, Seq(identity.epoch)) {
-        return Some(format!("believes in session {sid}, the server does not (I7)"));
+        return Some(format!("considers session {sid} live, but the server does not (I7)"));
     }
     let (attrs, dirs) = client.metadata.relied_on();
     let keys = attrs.into_iter().map(Key::Attr).chain(dirs.into_iter().map(Key::Dir));
     match server.first_unpromised(sid, keys) {
         Ok(key) => {
-            Some(format!("answers {:?} from its cache, of which it would not be told (I6)", key?))
+            Some(format!("serves {:?} from its cache without a callback promise (I6)", key?))
         }
         Err(error) => Some(format!("relies on what the server cannot look up: {error}")),
     }

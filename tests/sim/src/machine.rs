@@ -1,7 +1,7 @@
-//! Chance and time of the simulated machines, in place of those of this one: the same seed then leads to
-//! the same order of everything, down to that of hash maps.
+//! Simulated randomness and time, so that a seed determines the order of everything, including hash
+//! map iteration.
 //!
-//! Every library asks the C library for both, whose functions give way to those of a program.
+//! Every library gets both from the C library, whose functions this program overrides.
 #![allow(unsafe_code)]
 
 use dfs_threads::Threads;
@@ -12,35 +12,35 @@ use nix::libc::{
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Simulated machines were switched on at this time after 1970, a day ago.
+/// The boot time of simulated machines since 1970, and their uptime when the simulation starts.
 const STARTED: Duration = Duration::from_secs(1_700_000_000);
 const UP: Duration = Duration::from_secs(86_400);
 
-/// What the next random bytes come from. 0: those of this machine.
+/// The state of the random generator. 0 selects the real one.
 static CHANCE: AtomicU64 = AtomicU64::new(0);
 /// Simulated time in nanoseconds.
 static NOW: AtomicU64 = AtomicU64::new(0);
 
-/// All on one thread.
+/// Runs all work on one thread.
 pub const THREADS: Threads = Threads::One(turn);
 
-/// How long who was woken waits for its turn: mostly not at all.
+/// The scheduling delay of a woken task, which is usually zero.
 pub fn turn() -> Duration {
     let [often, long, ..] = chance();
     if often < 200 { Duration::ZERO } else { Duration::from_micros(u64::from(long) * 100) }
 }
 
-/// From now on everything in this process is of the simulation with this seed.
+/// Switches this process to simulated time and randomness with this seed.
 pub fn simulate(seed: u64) {
     CHANCE.store(seed.wrapping_mul(2).wrapping_add(1), Ordering::Relaxed);
 }
 
-/// So much time has passed in the simulation.
+/// Sets the elapsed simulated time.
 pub fn set_time(elapsed: Duration) {
     NOW.store(elapsed.as_nanos() as u64, Ordering::Relaxed);
 }
 
-/// How much has passed.
+/// The elapsed simulated time.
 pub fn time() -> Duration {
     Duration::from_nanos(NOW.load(Ordering::Relaxed))
 }
@@ -62,14 +62,14 @@ pub fn chance() -> [u8; 8] {
 ///
 /// # Safety
 ///
-/// As that of the C library: `buf` has room for `len` bytes.
+/// As for the C library function: `buf` must have room for `len` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buf: *mut c_void, len: size_t, flags: c_uint) -> ssize_t {
     if !is_simulated() {
-        // SAFETY: the caller keeps to the same contract.
+        // SAFETY: the caller upholds the same contract.
         return unsafe { libc::syscall(SYS_getrandom, buf, len, flags) } as ssize_t;
     }
-    // SAFETY: the caller says so.
+    // SAFETY: the caller guarantees that `buf` has room for `len` bytes.
     let bytes = unsafe { std::slice::from_raw_parts_mut(buf.cast::<u8>(), len) };
     for piece in bytes.chunks_mut(8) {
         piece.copy_from_slice(&chance()[..piece.len()]);
@@ -81,11 +81,11 @@ unsafe extern "C" fn getrandom(buf: *mut c_void, len: size_t, flags: c_uint) -> 
 ///
 /// # Safety
 ///
-/// As that of the C library: `at` may be written.
+/// As for the C library function: `at` must be writable.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: clockid_t, at: *mut timespec) -> c_int {
     if !is_simulated() {
-        // SAFETY: the caller keeps to the same contract.
+        // SAFETY: the caller upholds the same contract.
         return unsafe { libc::syscall(SYS_clock_gettime, clock, at) } as c_int;
     }
     let since = match clock {
@@ -93,7 +93,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, at: *mut timespec) -> c_int
         _ => UP,
     };
     let now = since + time();
-    // SAFETY: the caller says so.
+    // SAFETY: the caller guarantees that `at` is writable.
     unsafe {
         *at =
             timespec { tv_sec: now.as_secs() as libc::time_t, tv_nsec: now.subsec_nanos().into() };
@@ -107,7 +107,7 @@ mod tests {
     use std::time::{Instant, SystemTime};
 
     #[test]
-    fn machine_has_its_own_time_and_chance_until_it_is_simulated() {
+    fn time_and_randomness_are_real_until_the_simulation_starts() {
         assert!(SystemTime::now().elapsed().is_ok());
         let started = Instant::now();
         while started.elapsed().is_zero() {}

@@ -1,4 +1,8 @@
-//! Runs server and clients of dfs on simulated machines, as a seed decides, and says what went wrong.
+//! A deterministic simulator: runs dfs servers and clients on simulated machines.
+//!
+//! A seed selects the workload and the faults (`scenario`). Programs call a model of the kernel
+//! (`program`, `kernel`) on top of the real client. `history` checks their results, and
+//! `invariants` and `storage` check the state. The same seed always gives the same trace.
 
 mod cli;
 mod cluster;
@@ -31,7 +35,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 #[derive(Debug)]
 pub struct Failure {
     text: String,
-    /// What of all that happened tells of it.
+    /// The events that are relevant to the failure.
     events: Vec<String>,
     all: Vec<String>,
 }
@@ -46,7 +50,7 @@ impl Failure {
     }
 }
 
-/// The first panic on any machine: a task that panics is quiet else.
+/// The first panic on any machine. A task's panic would otherwise go unnoticed.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
 
 fn panicked() -> Option<String> {
@@ -72,16 +76,16 @@ fn main() -> ExitCode {
     }
 }
 
-/// Shows what the programs log, if `DFS_LOG` says which of it. No `EnvFilter`: that one uses up chance, and
-/// the simulation is another one.
+/// Enables logging if `DFS_LOG` is set. `EnvFilter` is avoided because it consumes random numbers,
+/// which would change the simulation.
 fn log() {
     let Ok(filter) = std::env::var("DFS_LOG") else { return };
-    let filter: Targets = filter.parse().expect("DFS_LOG has levels, or modules with theirs");
+    let filter: Targets = filter.parse().expect("DFS_LOG must be LEVEL or MODULE=LEVEL,...");
     let layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     tracing_subscriber::registry().with(layer).with(filter).init();
 }
 
-/// Runs one simulation in this process, which is good for no other one.
+/// Runs one simulation. A process can run only one.
 fn run(seed: u64, events: bool) -> ExitCode {
     log();
     std::panic::set_hook(Box::new(|panic| {

@@ -1,9 +1,9 @@
-//! How often programs do what.
+//! The relative frequencies of the programs' operations.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// What a program may do.
+/// An operation of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     Stat,
@@ -12,7 +12,7 @@ pub enum Verb {
     Truncate,
     Unlink,
     Rename,
-    /// To another directory.
+    /// Rename into another directory.
     Move,
     Link,
     Chmod,
@@ -27,11 +27,11 @@ pub enum Verb {
     /// Replace two files in one transaction.
     Transact,
     ReadPair,
-    /// Memory is short on the machine.
+    /// Memory pressure on the machine.
     Shrink,
 }
 
-/// How often of all times.
+/// The default weights.
 const USUAL: [(Verb, usize); 18] = [
     (Verb::Stat, 4),
     (Verb::Read, 4),
@@ -53,11 +53,11 @@ const USUAL: [(Verb, usize); 18] = [
     (Verb::Shrink, 1),
 ];
 
-/// What the programs of one simulation do: each stands there as often as it is done.
+/// The operations of one simulation, each repeated according to its weight.
 pub struct Mix(Vec<Verb>);
 
 impl Mix {
-    /// That of a seed. In every other simulation some things are never done, and the others more often.
+    /// The mix for a seed. Half of the simulations omit some operations and favor the others.
     pub fn of(seed: u64) -> Mix {
         let mut random = StdRng::seed_from_u64(seed);
         let leaves_out = random.random_bool(0.5);
@@ -66,7 +66,7 @@ impl Mix {
             false => vec![verb; usual],
         };
         let verbs: Vec<Verb> = USUAL.into_iter().flat_map(&mut often).collect();
-        // Something has to be there.
+        // Always include an operation that creates files.
         Mix([vec![Verb::Replace], verbs].concat())
     }
 

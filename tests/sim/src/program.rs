@@ -1,4 +1,4 @@
-//! Programs that do what comes to their mind with a few names, all at the same time.
+//! Programs that run random operations on a few names concurrently.
 
 mod content;
 mod count;
@@ -23,9 +23,9 @@ use std::fmt;
 use std::sync::Arc;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// Is given to files that have a name already. Nobody renames it: with two names of one file that does nothing.
+/// The name for hard links. It is never renamed: a rename between two links of a file is a no-op.
 const LINK: &str = "link";
-/// All of them.
+/// All file names.
 const FILES: [&str; 4] = ["a", "b", "c", LINK];
 
 /// One program of one machine.
@@ -35,15 +35,15 @@ pub struct Program {
     pub history: History,
     pub random: StdRng,
     pub root: Ino,
-    /// Directories, each named for a machine that works there most of the time.
+    /// The home directories, each named after the machine that mostly works in it.
     pub homes: Vec<String>,
-    /// How often a program looks into another one than its own.
+    /// The probability that a program works in a random home instead of its own.
     pub visits: f64,
     pub mix: Mix,
     pub scenario: &'static Scenario,
     /// Reaches the server without the mount.
     pub server: Dialer,
-    /// Bytes of every content: of one that was replaced nothing is left.
+    /// The size of all file contents, so that a write replaces the old data completely.
     pub size: usize,
 }
 
@@ -129,7 +129,7 @@ impl Program {
         }
     }
 
-    /// A directory that there is: mostly the home of this machine.
+    /// Picks an existing directory, usually this machine's home.
     async fn any_dir(&mut self) -> Option<Dir> {
         let away = self.random.random_range(0..self.homes.len());
         let home = match self.random.random_bool(self.visits) {
@@ -147,7 +147,7 @@ impl Program {
         NAMES[self.random.random_range(0..NAMES.len())]
     }
 
-    /// The inode of a home, which its machine makes.
+    /// The inode of a home directory, which its own machine creates.
     async fn dir(&self, home: &str) -> Option<Ino> {
         if let Ok(dir) = self.kernel.stat(self.root, &name(home)).await {
             return Some(dir.ino);
@@ -160,7 +160,7 @@ impl Program {
         self.kernel.stat(self.root, &name(home)).await.ok().map(|dir| dir.ino)
     }
 
-    /// Looks at everything.
+    /// Reads all files and directories.
     pub async fn look(&mut self) {
         let mut files = Vec::new();
         for home in self.homes.clone() {
@@ -190,14 +190,14 @@ impl Program {
         self.history.begin(&self.machine, call)
     }
 
-    /// What a name led to between then and now.
+    /// Records the inode that a name referred to at some time between `from` and now.
     fn saw(&self, at: Place<'_>, from: Moment, ino: Option<Ino>, line: usize) {
         let value = ino.map_or(Value::Nothing, Value::Inode);
         self.history.read(at.register(), from, value, line);
     }
 }
 
-/// What became of a write with this result.
+/// Records the outcome of a write according to the result of its call.
 fn ended(write: Write, result: &Outcome<()>, value: Value, line: usize) {
     use Code::{Busy, Exists, NotFound, Stale, WouldBlock};
     match result {

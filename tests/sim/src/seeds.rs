@@ -1,4 +1,4 @@
-//! Many simulations, each in a process of its own: what one has used up of chance, the next one would miss.
+//! Runs many simulations, each in its own process so that they share no random state.
 
 use crate::scenario::Scenario;
 use dfs_core::planted::Fault;
@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 
 const REGRESSIONS: &str = include_str!("../regressions.txt");
 const PLANTED: &str = include_str!("../planted.txt");
-/// A simulation that takes longer goes round in circles.
+/// A simulation that takes longer is considered stuck.
 const STUCK: Duration = Duration::from_secs(120);
-/// Failures shown; more of them say nothing new.
+/// Maximum number of failures that are shown.
 const SHOWN: usize = 5;
 const LOOK: Duration = Duration::from_millis(5);
 
 struct Running {
     seed: u64,
     child: Child,
-    /// A file: a pipe would hold up one that says much.
+    /// Its output. A pipe would block a simulation that prints a lot.
     said: File,
     since: Instant,
 }
@@ -30,22 +30,22 @@ struct Running {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seeds {
     pub first: u64,
-    /// So many must run; `None`: as many as there is time for.
+    /// The number that must run; `None` for as many as the time allows.
     pub count: Option<u64>,
-    /// None begins later than that.
+    /// No simulation starts after this time.
     pub time: Option<Duration>,
-    /// Seeds of other scenarios are passed over.
+    /// Seeds of other scenarios are skipped.
     pub scenario: Option<&'static str>,
-    /// The fault that their programs have.
+    /// The fault to plant.
     pub planted: Option<Fault>,
-    /// Simulations at a time.
+    /// The number of concurrent simulations.
     pub jobs: usize,
 }
 
-/// What became of them.
+/// The result of a batch of simulations.
 struct Outcome {
     done: u64,
-    /// Those that failed.
+    /// The seeds that failed.
     failed: Vec<u64>,
 }
 
@@ -101,7 +101,7 @@ fn recorded(fault: Fault) -> Option<u64> {
     listed(PLANTED).find(|(_, name)| *name == format!("{fault:?}")).map(|(seed, _)| seed)
 }
 
-/// Plants every known fault in its turn, and looks for a simulation that finds it.
+/// Plants each known fault in turn, and searches for a simulation that detects it.
 pub fn find_all(time: Duration, jobs: usize) -> ExitCode {
     let mut missed = 0;
     for fault in Fault::ALL {
@@ -203,7 +203,7 @@ impl Seeds {
 }
 
 impl Running {
-    /// None: it runs. Else what it says of a failure, if it is one.
+    /// `None` while it runs. Afterwards, its failure report if it failed.
     fn ended(&mut self) -> io::Result<Option<Option<String>>> {
         if self.since.elapsed() > STUCK {
             self.child.kill()?;

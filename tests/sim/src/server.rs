@@ -1,4 +1,4 @@
-//! The server's machine: what its disk holds, and the program that serves it.
+//! The server's machine: its disk and its server process.
 
 use crate::invariants::Running;
 use crate::storage::OBJECTS;
@@ -22,20 +22,20 @@ use tokio::sync::watch;
 /// The name of the machine.
 pub const SERVER: &str = "server";
 
-/// How wrong a clock may be, in thousandths.
+/// The maximum clock rate error, in thousandths.
 pub const HURRY_MAX: i32 = CLOCK_RATE_ERROR_PER_MILLE as i32;
 
-/// What survives the program.
+/// The state that survives the process.
 pub struct Disk {
     /// Metadata.
     pub metadata: Arc<MemoryStore>,
-    /// Objects, and who has which directory.
+    /// The directory with the objects and the record of delegations.
     pub folder: PathBuf,
-    /// How much too fast its clock is, in thousandths.
+    /// The rate error of its clock, in thousandths.
     pub hurry: i32,
 }
 
-/// A clock that is as wrong as one may be.
+/// A clock with a rate error within the allowed bound.
 struct Clock(i32);
 
 impl clock::Clock for Clock {

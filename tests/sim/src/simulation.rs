@@ -11,9 +11,9 @@ use rand::rngs::StdRng;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Runs the simulation of a seed. Returns all that happened.
+/// Runs the simulation of a seed, and returns its event log.
 pub fn run(seed: u64) -> Result<Vec<String>, Failure> {
-    // Before chance is that of the seed, which a name that is taken would use up.
+    // Do this before seeding: a name collision would consume simulated random numbers.
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let folder = folder.expect("a folder for the disks");
     machine::simulate(seed);

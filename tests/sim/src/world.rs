@@ -1,4 +1,4 @@
-//! What every simulation has: clients with programs that go on while machines fail.
+//! The state common to all simulations: clients whose programs keep running while machines fail.
 
 use crate::history::History;
 use crate::invariants::Running;
@@ -21,11 +21,11 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use turmoil::Sim;
 
-/// Programs at a time on one machine.
+/// Concurrent programs per machine.
 const PROGRAMS: usize = 2;
-/// Everything that can wait has ended so long after the last fault: a lease, a session, what follows.
+/// Every wait (for a lease, a session, or their aftermath) ends within this time of the last fault.
 pub const ENDED: Duration = Duration::from_secs(180);
-/// Between two looks at something that another machine decides.
+/// The interval for polling the state of other machines.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Longest pause of a program after a call during an ambush.
@@ -38,7 +38,7 @@ pub struct World {
     pub clients: Vec<String>,
     /// Reaches the name server.
     pub server: Dialer,
-    /// See [`Program`].
+    /// This and the next two fields are passed to each [`Program`].
     homes: Vec<String>,
     visits: f64,
     size: usize,
@@ -51,11 +51,11 @@ pub struct World {
     calls: RefCell<BTreeMap<(String, usize), usize>>,
     /// An ambush holds the messages of a client.
     pub is_ambushed: Cell<bool>,
-    /// Nothing fails any more.
+    /// No more faults will occur.
     healed: Cell<bool>,
     /// The line of the log at which the final reading of all files begins.
     pub final_line: Cell<Option<usize>>,
-    /// Machines whose programs have ended, and those that have looked at the result.
+    /// The machines whose programs have ended, and those that have read the final state.
     worked: RefCell<BTreeSet<String>>,
     looked: RefCell<BTreeSet<String>>,
 }
@@ -72,7 +72,7 @@ pub fn network(seed: u64, latency: Duration) -> turmoil::Builder {
     builder
 }
 
-/// A machine with a mount and programs. Killed, it begins anew with what its disk holds.
+/// A machine with a mount and programs. After a kill it restarts from the contents of its disk.
 async fn client(name: String, world: Rc<World>) -> turmoil::Result {
     let notifier = Notifier::new(machine::THREADS);
     let vfs = loop {
@@ -206,7 +206,7 @@ impl World {
         self.looked.borrow().len() == self.clients.len()
     }
 
-    /// Something went wrong just now.
+    /// A failure at the current end of the log.
     pub fn failure(&self, text: String) -> Failure {
         Failure::after(text, self.history.log())
     }
@@ -219,7 +219,7 @@ impl World {
         }
     }
 
-    /// Whether a program has still a call to make.
+    /// Counts a call, and returns whether the program had one left.
     fn may_call(&self, program: &(String, usize)) -> bool {
         let mut calls = self.calls.borrow_mut();
         let made = calls.entry(program.clone()).or_default();

@@ -1,4 +1,4 @@
-//! A seed is only useful if it replays.
+//! A seed must replay deterministically.
 
 use std::process::Command;
 

@@ -134,8 +134,8 @@ fn store_serves_only_with_a_capability_from_the_name_server() {
         is_refused("a changed one", &operator.reads(object, &forged.into()).await, "shows no");
 
         for (who, rights, _) in rows::WHO {
-            let member = Member::new(&site, whom, rights).await;
-            gets_nothing(whom, &member, (object, new), &for_all).await;
+            let member = Member::new(&site, who, rights).await;
+            gets_nothing(who, &member, (object, new), &for_all).await;
         }
         for stranger in [site.connect_to_store(None).await.unwrap(), plainly(site.store()).await] {
             let said = read(&Wire(stranger), object, &for_all).await;

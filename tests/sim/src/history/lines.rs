@@ -3,12 +3,12 @@
 use super::Moment;
 use std::collections::BTreeMap;
 
-/// Every line with the moment at which its append had returned, if it has.
+/// Every line, with the time when its append returned, if it has.
 #[derive(Default)]
 pub(super) struct Lines(BTreeMap<u64, Option<Moment>>);
 
 impl Lines {
-    /// A line has its number from the moment at which its append begins.
+    /// A line's number is the timestamp at which its append began.
     pub(super) fn append(&mut self, line: Moment) {
         self.0.insert(line, None);
     }
@@ -17,17 +17,17 @@ impl Lines {
         self.0.insert(line, Some(now));
     }
 
-    /// What was read in an interval: no line twice, none that nobody has begun, and all that were there
-    /// before.
+    /// Checks a read during an interval: no line is duplicated or invented, and none is missing
+    /// whose append had returned before.
     pub(super) fn check(&self, (from, to): (Moment, Moment), found: &[u8]) -> Result<(), String> {
         let text = String::from_utf8_lossy(found);
         let mut seen = BTreeMap::new();
         for line in text.lines() {
             let number = line.trim_start_matches('0').parse().ok();
             let known = number.filter(|number| self.0.contains_key(number) && *number < to);
-            let Some(number) = known else { return Err(format!("nobody has appended {line:?}")) };
+            let Some(number) = known else { return Err(format!("no program appended {line:?}")) };
             if seen.insert(number, ()).is_some() {
-                return Err(format!("line {number} is there twice"));
+                return Err(format!("line {number} appears twice"));
             }
         }
         let there = self.0.iter().filter(|(_, at)| at.is_some_and(|at| at < from));
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_there_once_when_their_append_has_returned() {
+    fn line_appears_exactly_once_after_its_append_returns() {
         let mut lines = Lines::default();
         lines.append(5);
         lines.append(6);

@@ -1,34 +1,34 @@
-//! Names that many programs make at the same time and nobody removes.
+//! Names that many programs create exclusively at the same time, and that are never removed.
 
 use std::time::Duration;
 
-/// What has come of the attempts to make one name.
+/// The results of the attempts to create one name.
 #[derive(Debug, Default)]
 pub(super) struct Race {
-    /// Attempts that have not ended, or nobody knows how.
+    /// Attempts that are in flight, or whose outcome is unknown.
     pub(super) unknown: usize,
-    /// Who was told that it had made it, and when that was, with the line of the log.
+    /// Successful attempts: machine, time and log line.
     pub(super) won: Vec<(String, Duration, usize)>,
-    /// Who was told that it was there: lines of the log.
+    /// The log lines of attempts that failed with `EEXIST`.
     pub(super) lost: Vec<usize>,
 }
 
 impl Race {
-    /// What a machine has done then may be undone.
+    /// Allows a machine's creates in this period to be undone.
     pub(super) fn doubt(&mut self, machine: &str, (from, to): (Duration, Duration)) {
         let all = self.won.len();
         self.won.retain(|(by, at, _)| by != machine || !(from..to).contains(at));
         self.unknown += all - self.won.len();
     }
 
-    /// What cannot be true, with the lines that tell of it.
+    /// Returns a violation with the relevant log lines, if there is one.
     pub(super) fn check(&self) -> Result<(), (String, Vec<usize>)> {
         match self.won.len() {
             0 if self.unknown == 0 && !self.lost.is_empty() => {
-                Err(("it is there, but nobody has made it".into(), self.lost.clone()))
+                Err(("it exists, but no program created it".into(), self.lost.clone()))
             }
             0 | 1 => Ok(()),
-            _ => Err(("two have made it".into(), self.won.iter().map(|won| won.2).collect())),
+            _ => Err(("two exclusive creates succeeded".into(), self.won.iter().map(|won| won.2).collect())),
         }
     }
 }

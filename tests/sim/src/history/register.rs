@@ -1,17 +1,17 @@
-//! Names and contents, and what they can be.
+//! The registers of the consistency checker, and their values.
 
 use dfs_core::Ino;
 
-/// What has a value.
+/// A piece of file system state that has a value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Register {
     /// The inode that a name leads to.
     Name(String),
-    /// What is in a file.
+    /// The data of a file.
     Content(Ino),
-    /// Who may do what with a file.
+    /// The permissions of a file.
     Mode(Ino),
-    /// What is in the file that a call empties which has not said yet which one that is.
+    /// The data of a file that a call is truncating, while its inode is still unknown.
     SomeContent,
     /// The content of both files that transactions replace together.
     Pair,
@@ -20,25 +20,25 @@ pub enum Register {
 /// A value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// No such name; an empty file; the mode that it was made with.
+    /// A missing name, an empty file, or the initial mode.
     Nothing,
     /// An inode.
     Inode(Ino),
-    /// Some inode: which one a rename moves, or a call makes that never ends, is known to nobody.
+    /// An unknown inode: one that a rename moves, or that a call without a result creates.
     Some,
     /// The content of the write with this number.
     Written(u64),
     /// Permission bits.
     Bits(u32),
-    /// Zeros, which nobody writes: Linux shows them behind the new end of a file that another machine has
-    /// shortened while a read of it was under way.
+    /// Zeros, which no program writes. Linux returns them past the new end of a file that another
+    /// machine truncated during the read.
     Zeros,
-    /// Bytes that nobody has written together.
+    /// Bytes that no single write produced.
     Torn(Vec<u8>),
 }
 
 impl Value {
-    /// Whether what was read may be this.
+    /// Whether this written value can explain the value that was read.
     pub fn fits(&self, read: &Value) -> bool {
         self == read || *self == Value::Some && matches!(read, Value::Inode(_))
     }

@@ -1,35 +1,36 @@
-//! Turns of programs at a number: whoever has the lock of its file writes the next one.
+//! Checks counters that programs increment in turn, under the lock of their file.
 
 use super::Moment;
 use std::time::Duration;
 
-/// A lock may be lost by a machine that is gone for longer than a session (SEMANTICS P19): who still has it
-/// then has had it for as long as this at least, for the server had heard of that machine not long before.
+/// A machine that is unreachable for longer than a session can lose its lock (SEMANTICS P19). It
+/// has then held the lock for at least this long, because the server had heard from it shortly
+/// before.
 const LOST: Duration = Duration::from_secs(7);
 
-/// A turn, from the moment at which its program was given the lock.
+/// One tenure of the lock.
 #[derive(Clone, Debug)]
 pub(super) struct Turn {
     pub(super) machine: String,
     pub(super) since: (Moment, Duration),
-    /// When it let go; none: it died.
+    /// When it unlocked; `None` if it died.
     pub(super) left: Option<(Moment, Duration)>,
-    /// The number that was there.
+    /// The number that it read.
     pub(super) found: Option<u64>,
-    /// When the next one was there for all.
+    /// When the next number became visible to all clients.
     pub(super) counted: Option<Moment>,
-    /// Which line of the log it is.
+    /// Its line in the log.
     pub(super) line: usize,
 }
 
 impl Turn {
-    /// Whether the lock was another one's, too.
+    /// Whether `other` acquired the lock while this turn still held it.
     fn meets(&self, other: &Turn) -> bool {
         let left = self.left.filter(|(_, at)| *at - self.since.1 < LOST);
         left.is_some_and(|(left, _)| self.since.0 < other.since.0 && other.since.0 < left)
     }
 
-    /// Whether this one is over, and the other did not see what it had written.
+    /// Whether this turn's increment was lost, because `other` did not see it.
     fn is_lost_on(&self, other: &Turn) -> bool {
         let (Some(counted), Some(found), Some(next)) = (self.counted, self.found, other.found)
         else {
@@ -40,13 +41,13 @@ impl Turn {
     }
 }
 
-/// What cannot be true of the turns at one file, with the lines that tell of it.
+/// Returns a violation among the turns of one file, with the relevant log lines.
 pub(super) fn check(turns: &[Turn]) -> Result<(), (String, Vec<usize>)> {
     for one in turns {
         for other in turns {
             let lines = vec![one.line, other.line];
             if one.meets(other) {
-                return Err(("two had the lock at the same time".into(), lines));
+                return Err(("two programs held the lock at the same time".into(), lines));
             }
             if one.is_lost_on(other) {
                 return Err((format!("{:?} was counted twice", one.found), lines));
@@ -55,7 +56,7 @@ pub(super) fn check(turns: &[Turn]) -> Result<(), (String, Vec<usize>)> {
         let number = one.found.unwrap_or_default();
         let is_known = |other: &Turn| other.found.is_some_and(|found| found + 1 == number);
         if number > 0 && !turns.iter().any(is_known) {
-            return Err((format!("nobody has written {number}"), vec![one.line]));
+            return Err((format!("no program wrote {number}"), vec![one.line]));
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What the kernel knows, as plain state.
+//! The kernel's caches, as plain state.
 
 use dfs_client::vfs::Entry;
 use dfs_core::attr::Kind;
@@ -10,23 +10,23 @@ use std::time::Duration;
 
 /// Bytes of a page.
 pub const PAGE: u64 = 4096;
-/// For [`Cache::set_attr`]: the answer to a change is believed, whatever came since it was asked for.
+/// For [`Cache::set_attr`]: the reply to a change is accepted despite any later invalidation.
 pub const ANYHOW: u64 = u64::MAX;
 
-/// See the module.
+/// The dentry, attribute, page and directory caches of one mount.
 #[derive(Default)]
 pub struct Cache {
     names: BTreeMap<(Ino, Name), Dentry>,
     inodes: BTreeMap<Ino, Inode>,
-    /// Raised by an epoch notification: names told before have to be looked up anew.
+    /// Incremented by an epoch notification; older dentries must be looked up again.
     pub epoch: u64,
-    /// Raised by whatever makes attributes void that were asked for before.
+    /// Incremented by everything that invalidates attributes requested earlier.
     pub changes: u64,
-    /// What that was when inodes were let go of last.
+    /// The value of `changes` when inodes were last evicted.
     shrunk: u64,
 }
 
-/// Where a name leads, or that it leads nowhere.
+/// A positive or negative directory entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Dentry {
     pub ino: Option<Ino>,
@@ -44,7 +44,7 @@ pub struct Stat {
 }
 
 impl Stat {
-    /// Of what the file system has answered.
+    /// Converts a reply of the file system.
     pub fn of(entry: &Entry) -> Stat {
         let attr = &entry.attr;
         Stat { ino: attr.ino, size: attr.size, mode: attr.mode, links: attr.nlink }
@@ -59,42 +59,42 @@ struct Inode {
     /// [`Cache::changes`] of the last change.
     changed: u64,
     pages: BTreeMap<u64, Vec<u8>>,
-    /// A program has stored into the first page through this handle, which is not written back yet.
+    /// The handle through which the first page was dirtied, until it is written back.
     dirty: Option<u64>,
-    /// Of a directory, if it was read to its end.
+    /// The entries of a directory that was read to its end.
     listing: Option<Listing>,
-    /// Raised by whatever makes a listing void that is being read.
+    /// Incremented by everything that invalidates a listing in progress.
     listed: u64,
 }
 
-/// The names of a directory and where they lead.
+/// The names in a directory, with their inodes.
 pub type Listing = BTreeMap<String, Ino>;
 
 impl Cache {
-    /// Of a mount: its root is there from the beginning.
+    /// The cache of a new mount, which has only its root inode.
     pub fn of(root: Ino) -> Cache {
         let mut cache = Cache::default();
         cache.inodes.insert(root, Inode { is_dir: true, ..Inode::default() });
         cache
     }
 
-    /// What a name is known to lead to, if nobody has to be asked.
+    /// The cached result of a lookup, if it is still valid.
     pub fn name(&self, dir: Ino, name: &Name, now: BootTime) -> Option<Option<Ino>> {
         let dentry = self.names.get(&(dir, name.clone()))?;
         (dentry.until > now && dentry.epoch == self.epoch).then_some(dentry.ino)
     }
 
-    /// A name was answered, of which the file system was asked at `epoch`.
+    /// Caches the result of a lookup.
     pub fn set_name(&mut self, dir: Ino, name: &Name, dentry: Dentry) {
         self.names.insert((dir, name.clone()), dentry);
     }
 
-    /// The kernel throws a name away.
+    /// Drops a dentry.
     pub fn forget_name(&mut self, dir: Ino, name: &Name) {
         self.names.remove(&(dir, name.clone()));
     }
 
-    /// A rename has moved what is known of a name, with its lifetime.
+    /// Moves a dentry with its lifetime, after a rename.
     pub fn move_name(&mut self, from: (Ino, &Name), to: (Ino, &Name)) {
         match self.names.remove(&(from.0, from.1.clone())) {
             Some(dentry) => _ = self.names.insert((to.0, to.1.clone()), dentry),
@@ -107,9 +107,9 @@ impl Cache {
         self.inodes.contains_key(&ino)
     }
 
-    /// Attributes that were asked for at `asked` of [`Cache::changes`]. False: something has made them void
-    /// since then, so they are left; but an inode that is new takes what there is, for once if it may be one
-    /// that the kernel let go of since then.
+    /// Caches attributes that were requested at `asked` of [`Cache::changes`]. Returns false, and
+    /// ignores them, if they were invalidated since. A new inode always takes them, but without a
+    /// lifetime if it may have been evicted since the request.
     pub fn set_attr(&mut self, entry: &Entry, asked: u64, now: BootTime) -> bool {
         let changes = self.changes + 1;
         let is_new = !self.has(entry.attr.ino);
@@ -130,17 +130,17 @@ impl Cache {
         true
     }
 
-    /// The attributes, if nobody has to be asked.
+    /// The cached attributes, if they are still valid.
     pub fn stat(&self, ino: Ino, now: BootTime) -> Option<Stat> {
         self.inodes.get(&ino).filter(|inode| inode.until > now).map(|inode| inode.stat)
     }
 
-    /// The size as it was told last.
+    /// The last known size.
     pub fn last_size(&self, ino: Ino) -> u64 {
         self.inodes.get(&ino).map_or(0, |inode| inode.stat.size)
     }
 
-    /// Attributes are void. False: there is no such inode.
+    /// Invalidates the attributes. Returns false if the inode is not cached.
     pub fn forget_attr(&mut self, ino: Ino) -> bool {
         self.changes += 1;
         let Some(inode) = self.inodes.get_mut(&ino) else { return false };
@@ -149,7 +149,7 @@ impl Cache {
         true
     }
 
-    /// A write has ended at `end`, or the file was cut there.
+    /// Updates the size after a write that ended at `end`, or a truncation to it (`cut`).
     pub fn written(&mut self, ino: Ino, end: u64, cut: bool) {
         self.forget_attr(ino);
         if let Some(inode) = self.inodes.get_mut(&ino) {
@@ -157,13 +157,13 @@ impl Cache {
         }
     }
 
-    /// A page, if it is there.
+    /// A cached page.
     pub fn page(&self, ino: Ino, number: u64) -> Option<Vec<u8>> {
         self.inodes.get(&ino)?.pages.get(&number).cloned()
     }
 
-    /// A page was read that was asked for at `asked` of [`Cache::changes`]. A short one says where the file
-    /// ends, unless something has made that void (`fuse_short_read`).
+    /// Caches a page that was requested at `asked` of [`Cache::changes`]. A short page sets the
+    /// file size, unless the attributes were invalidated since (`fuse_short_read`).
     pub fn set_page(&mut self, ino: Ino, number: u64, bytes: Vec<u8>, asked: u64) {
         let end = number * PAGE + bytes.len() as u64;
         let is_short = (bytes.len() as u64) < PAGE;
@@ -175,7 +175,7 @@ impl Cache {
         }
     }
 
-    /// A program stores over the beginning of a page that it has mapped. False: the page is gone.
+    /// Writes to the start of a mapped page. Returns false if the page is not cached.
     pub fn store(&mut self, ino: Ino, fh: u64, bytes: &[u8]) -> bool {
         let Some(inode) = self.inodes.get_mut(&ino) else { return false };
         let Some(page) = inode.pages.get_mut(&0) else { return false };
@@ -185,7 +185,7 @@ impl Cache {
         true
     }
 
-    /// What has to be written back, up to the end of the file, and through which handle.
+    /// Takes the dirty page, truncated to the file size, and the handle to write it back through.
     pub fn take_dirty(&mut self, ino: Ino) -> Option<(u64, Vec<u8>)> {
         let inode = self.inodes.get_mut(&ino)?;
         let fh = inode.dirty.take()?;
@@ -194,33 +194,35 @@ impl Cache {
         Some((fh, page))
     }
 
-    /// A program here has changed a name in a directory.
+    /// Invalidates a directory after a local program changed one of its entries.
     pub fn dir_changed(&mut self, dir: Ino) {
         self.forget_attr(dir);
         self.forget_listing(dir);
     }
 
-    /// What was read of a directory is void.
+    /// Invalidates the cached listing of a directory.
     pub fn forget_listing(&mut self, dir: Ino) {
         if let Some(inode) = self.inodes.get_mut(&dir) {
             (inode.listing, inode.listed) = (None, inode.listed + 1);
         }
     }
 
-    /// What is kept of a directory, and the number that [`set_listing`](Cache::set_listing) asks for.
+    /// The cached listing of a directory, and the generation for
+    /// [`set_listing`](Cache::set_listing).
     pub fn listing(&self, dir: Ino) -> (Option<Listing>, u64) {
         self.inodes.get(&dir).map_or((None, 0), |inode| (inode.listing.clone(), inode.listed))
     }
 
-    /// A directory was read to its end, with [`listing`](Cache::listing) asked before.
+    /// Caches a complete listing, if the generation from [`listing`](Cache::listing) is still
+    /// current.
     pub fn set_listing(&mut self, dir: Ino, listing: Listing, listed: u64) {
         if let Some(inode) = self.inodes.get_mut(&dir).filter(|inode| inode.listed == listed) {
             inode.listing = Some(listing);
         }
     }
 
-    /// Memory is short: lets go of names and pages, and of the files that are not in use. Answers which those
-    /// are. Directories stay: programs work in them.
+    /// Simulates memory pressure: evicts dentries, pages and unused files, and returns the evicted
+    /// inodes. Directories stay, because programs work in them.
     pub fn shrink(&mut self, is_used: impl Fn(Ino) -> bool) -> Vec<Ino> {
         self.changes += 1;
         self.shrunk = self.changes;
@@ -236,7 +238,7 @@ impl Cache {
         left
     }
 
-    /// Pages are void that have a byte in this range, and with them what was read of a directory.
+    /// Invalidates the pages that overlap this range, and the listing of a directory.
     pub fn forget_pages(&mut self, ino: Ino, range: Range) {
         self.forget_listing(ino);
         if let Some(inode) = self.inodes.get_mut(&ino) {
@@ -247,7 +249,7 @@ impl Cache {
     }
 }
 
-/// A name that was found, or not, with its lifetime.
+/// A positive or negative dentry with its lifetime.
 pub fn dentry(ino: Option<Ino>, now: BootTime, ttl: Duration, epoch: u64) -> Dentry {
     Dentry { ino, until: now + ttl, epoch }
 }

@@ -1,4 +1,4 @@
-//! What system calls have in common.
+//! Helpers shared by the system calls.
 
 use dfs_client::clock::{Clock, SystemClock};
 use dfs_client::sending;
@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 
-/// What a call came to: its value, or the code of the error.
+/// The result of a system call: its value or an error code.
 pub type Outcome<T> = std::result::Result<T, Code>;
 
 pub(super) fn now() -> BootTime {
@@ -19,8 +19,8 @@ pub(super) fn who() -> Credentials {
     Credentials::root()
 }
 
-/// The thread that reads a request begins it, and may send what it asks of the server; the rest goes on in
-/// the client's runtime (`dfs-fuse/src/driver/call.rs`).
+/// The thread that reads a request polls it first, and may send to the server itself. The rest runs
+/// in the client's runtime (`dfs-fuse/src/driver/call.rs`).
 pub(super) fn serve<'a, T: Send + 'a>(
     work: impl Future<Output = T> + Send + 'a,
 ) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {

@@ -1,4 +1,4 @@
-//! System calls about open files, down to what the file system is asked.
+//! System calls on open files, and the FUSE requests that they cause.
 
 use super::cache::{ANYHOW, PAGE, dentry};
 use super::calls::{Outcome, code, now, serve, who};
@@ -19,10 +19,10 @@ pub struct Open {
     /// The inode.
     pub ino: Ino,
     pub(super) opened: Opened,
-    /// Its descriptor is closed: there is only a mapping.
+    /// The descriptor is closed, and only a mapping remains.
     pub closed: bool,
     in_use: Locks,
-    /// Taken through it.
+    /// The lock that was taken through this file.
     pub(super) lock: Option<RecordLock>,
 }
 
@@ -42,7 +42,7 @@ impl Kernel {
             }
             let locks = self.locks(dir);
             let _names = locks.inode.write().await;
-            // Somebody may have made it since.
+            // Another program may have created it since.
             let known = self.cache().name(dir, name, now());
             if known.is_some_and(|ino| ino.is_some()) {
                 continue;
@@ -65,7 +65,7 @@ impl Kernel {
         }
     }
 
-    /// open(2) of a file that is there.
+    /// open(2) of an existing file.
     pub async fn open(&self, dir: Ino, name: &Name, flags: OpenFlags) -> Outcome<Open> {
         let ino = code(self.walk(dir, name).await)?.ok_or(Code::NotFound)?;
         code(self.try_open(ino, flags).await)
@@ -82,7 +82,7 @@ impl Kernel {
 
     async fn opened(&self, ino: Ino, opened: Opened, flags: OpenFlags) -> Open {
         if !flags.truncate && !opened.keep_cache {
-            // The pages go, and what was stored into them is written back first.
+            // The pages are dropped, so write back the dirty ones first.
             let _ = self.write_back(ino).await;
         }
         let mut cache = self.cache();
@@ -120,7 +120,7 @@ impl Kernel {
             }
             let mut page = self.page(ino, fh, at / PAGE).await?;
             let size = self.cache().last_size(ino);
-            // What is behind the end of the file reads as zeros.
+            // Data past the end of the file reads as zeros.
             page.resize(PAGE as usize, 0);
             page.truncate(((at / PAGE + 1) * PAGE).min(size).saturating_sub(at) as usize);
             all.extend(page);
@@ -145,7 +145,7 @@ impl Kernel {
         let (ino, fh) = (open.ino, open.opened.fh);
         let locks = self.locks(ino);
         let _inode = locks.inode.write().await;
-        // Else the write goes past them.
+        // A direct write bypasses the page cache.
         let _pages = match open.opened.direct_io {
             true => None,
             false => Some(locks.pages.read().await),
@@ -181,10 +181,10 @@ impl Kernel {
         };
         let Open { ino, opened, in_use, lock, .. } = open;
         if let Some(lock) = lock.filter(|_| closed.is_err()) {
-            // Without a FLUSH the driver does this when the kernel lets go of the file.
+            // Without a FLUSH, the driver does this when the kernel releases the file.
             let _ = self.vfs.release_locks(ino, lock.owner).await;
         }
-        // Nobody waits for that.
+        // RELEASE is asynchronous.
         let kernel = self.clone();
         tokio::spawn(async move {
             let _ = kernel.vfs.release(opened.fh);
@@ -196,8 +196,8 @@ impl Kernel {
         closed
     }
 
-    /// close(2) of the only descriptor of a file that stays mapped. Locks of the process go with it, those of
-    /// the open file with the mapping.
+    /// close(2) of the only descriptor of a file that stays mapped. This releases the locks of the
+    /// process; those of the open file last as long as the mapping.
     pub async fn close_mapped(&self, open: &mut Open) -> Outcome<()> {
         open.closed = true;
         if !open.opened.flush && open.lock.is_none() {

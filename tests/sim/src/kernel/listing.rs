@@ -1,4 +1,4 @@
-//! Reading directories, and what is kept of that (`fs/fuse/readdir.c`).
+//! Reading directories, and the readdir cache (`fs/fuse/readdir.c`).
 
 use super::Kernel;
 use super::cache::{Listing, dentry};
@@ -8,7 +8,7 @@ use dfs_core::dir_mode::DirOpen;
 use dfs_core::name::Name;
 use dfs_core::{Ino, Result};
 
-/// Entries asked for at once.
+/// Entries per request.
 const PAGE: usize = 4;
 
 impl Kernel {
@@ -32,7 +32,7 @@ impl Kernel {
         }
         let (mut listing, mut after) = (Listing::new(), 0);
         loop {
-            // Each getdents(2) has the lock by itself.
+            // Each getdents(2) call takes the lock separately.
             let _names = locks.inode.read().await;
             let asked = self.cache().changes;
             let page = serve(self.vfs.readdir(fh, after, PAGE, true)).await?;
@@ -48,7 +48,7 @@ impl Kernel {
         Ok(listing)
     }
 
-    /// What comes with attributes is as if it was looked up, but counts for the epoch of now
+    /// Entries with attributes are cached as if looked up, but under the current epoch
     /// (`fuse_direntplus_link`).
     async fn found_all(&self, dir: Ino, page: &[Listed], asked: u64) {
         let found = page.iter().filter_map(|item| Some((&item.name, item.entry.as_ref()?)));

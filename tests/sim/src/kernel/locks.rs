@@ -6,8 +6,8 @@ use dfs_client::vfs::RecordLock;
 use dfs_core::lock::Kind;
 
 impl Kernel {
-    /// Takes an exclusive lock on the whole file, as soon as it is free. `process`: whose it is if it is one
-    /// of fcntl(2).
+    /// Takes an exclusive lock on the whole file, waiting if necessary. `process` is the owner of
+    /// an fcntl(2) lock.
     pub async fn lock(&self, open: &mut Open, kind: Kind, process: u64) -> Outcome<()> {
         let fh = open.opened.fh;
         let owner = if kind == Kind::Process { process } else { fh };
@@ -21,7 +21,7 @@ impl Kernel {
         code(serve(work).await)
     }
 
-    /// Gives the lock back.
+    /// Releases the lock.
     pub async fn unlock(&self, open: &Open) -> Outcome<()> {
         let lock = open.lock.expect("it was locked");
         let lock = RecordLock { exclusive: false, ..lock };

@@ -1,4 +1,4 @@
-//! Shared mappings: what programs store into them the kernel writes back later.
+//! Shared mappings, whose dirty pages the kernel writes back later.
 
 use super::calls::{Outcome, code, serve};
 use super::{Kernel, Open};
@@ -6,7 +6,7 @@ use dfs_core::access::Credentials;
 use dfs_core::{Ino, Result};
 
 impl Kernel {
-    /// Stores over the beginning of a mapping of the file, which is that long at least.
+    /// Writes to the start of a mapping of the file, which must be at least as long as `bytes`.
     pub async fn store(&self, open: &Open, bytes: &[u8]) -> Outcome<()> {
         let (ino, fh) = (open.ino, open.opened.fh);
         loop {
@@ -22,7 +22,7 @@ impl Kernel {
         code(self.write_back(open.ino).await)
     }
 
-    /// Writes what was stored to the file system.
+    /// Writes the dirty page back to the file system.
     pub(super) async fn write_back(&self, ino: Ino) -> Result<()> {
         let locks = self.locks(ino);
         let _under_way = locks.written.lock().await;

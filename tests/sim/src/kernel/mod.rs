@@ -1,11 +1,12 @@
-//! A model of the Linux kernel above a mount: what it caches, for how long, which locks a system call holds
-//! while it waits for the file system, and what it makes of notifications (`fs/fuse/` of Linux 6.16).
+//! A model of the Linux kernel above a mount: what it caches and for how long, which locks a system
+//! call holds while it waits for the file system, and how it handles notifications (`fs/fuse/` of
+//! Linux 6.16).
 //!
 //! | here | in Linux |
 //! |---|---|
 //! | `Locks::inode` | `i_rwsem`: changes of a directory's names, writes; shared by lookups |
 //! | `Locks::pages` | the locks of its pages: shared by reads and writes through them |
-//! | `Locks::written` | `PG_writeback`: who wants everything written waits for what is under way |
+//! | `Locks::written` | `PG_writeback`: a flush waits for the writeback in flight |
 
 mod cache;
 mod calls;
@@ -51,7 +52,7 @@ struct Locks {
 }
 
 impl Kernel {
-    /// Nothing is known of the mount yet.
+    /// A kernel with empty caches.
     pub fn new(vfs: Arc<Vfs>) -> Arc<Kernel> {
         let (arriving, locks) = Default::default();
         let cache = Mutex::new(Cache::of(vfs.root()));
@@ -62,13 +63,13 @@ impl Kernel {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The locks of an inode. The kernel does not let go of it as long as somebody has them.
+    /// The locks of an inode. The inode is not evicted while a clone of them exists.
     fn locks(&self, ino: Ino) -> Locks {
         let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
         locks.entry(ino).or_default().clone()
     }
 
-    /// Memory is short.
+    /// Simulates memory pressure.
     pub fn shrink(&self) {
         let locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
         let is_used =
@@ -79,14 +80,14 @@ impl Kernel {
         }
     }
 
-    /// The driver answers with attributes that the kernel gets to know an inode by.
+    /// The driver replies with an entry, through which the kernel learns of an inode.
     async fn told(&self, entry: &Entry) {
         self.arriving.told(entry.attr.ino);
         woken().await;
     }
 }
 
-/// A program has its answer, and runs a moment later.
+/// The scheduling delay between a reply and the program running again.
 async fn woken() {
     tokio::time::sleep(machine::turn().min(WOKEN)).await;
 }

@@ -1,4 +1,4 @@
-//! System calls that go by a name, down to what the file system is asked.
+//! System calls that take a path, and the FUSE requests that they cause.
 
 use super::Kernel;
 use super::cache::{ANYHOW, Stat, dentry};
@@ -13,7 +13,7 @@ use dfs_core::{Code, Ino, Result};
 pub const DIR_MODE: u32 = 0o755;
 
 impl Kernel {
-    /// Where a name in a directory leads.
+    /// Resolves a name in a directory, from the cache if possible.
     pub(super) async fn walk(&self, dir: Ino, name: &Name) -> Result<Option<Ino>> {
         let known = self.cache().name(dir, name, now());
         if let Some(found) = known {
@@ -24,7 +24,7 @@ impl Kernel {
         self.look_up(dir, name).await
     }
 
-    /// Asks the file system for a name. The caller has the lock of the directory.
+    /// Sends a LOOKUP. The caller holds the directory's lock.
     async fn look_up(&self, dir: Ino, name: &Name) -> Result<Option<Ino>> {
         let (epoch, asked) = {
             let cache = self.cache();
@@ -46,7 +46,7 @@ impl Kernel {
         Ok(ino)
     }
 
-    /// As [`walk`](Kernel::walk), for who has the lock of the directory.
+    /// Like [`walk`](Kernel::walk), for a caller that holds the directory's lock.
     async fn found(&self, dir: Ino, name: &Name) -> Outcome<Option<Ino>> {
         let known = self.cache().name(dir, name, now());
         match known {
@@ -73,15 +73,15 @@ impl Kernel {
                 Some(entry) => entry?,
                 None => self.vfs.getattr(ino, None).await?,
             };
-            // Linux goes on with the old ones if a program here removes the file meanwhile. No file system
-            // can help that, so this model asks again.
+            // Linux uses the old attributes if a local program removes the file meanwhile. No file
+            // system can prevent that, so this model asks again.
             if self.cache().set_attr(&entry, asked, now()) {
                 return Ok(Stat::of(&entry));
             }
         }
     }
 
-    /// mkdir(2). Answers which inode that is.
+    /// mkdir(2). Returns the new inode.
     pub async fn mkdir(&self, dir: Ino, name: &Name) -> Outcome<Ino> {
         if code(self.walk(dir, name).await)?.is_some() {
             return Err(Code::Exists);
@@ -100,7 +100,7 @@ impl Kernel {
         Ok(ino)
     }
 
-    /// rmdir(2). Answers which inode that was.
+    /// rmdir(2). Returns the removed inode.
     pub async fn rmdir(&self, dir: Ino, name: &Name) -> Outcome<Ino> {
         let locks = self.locks(dir);
         let _names = locks.inode.write().await;
@@ -117,7 +117,7 @@ impl Kernel {
         code(removed).map(|()| ino)
     }
 
-    /// link(2): one more name for what `name` leads to. Answers what that is.
+    /// link(2). Returns the inode that `name` refers to.
     pub async fn link(&self, dir: Ino, name: &Name, new: &Name) -> Outcome<Ino> {
         let ino = code(self.walk(dir, name).await)?.ok_or(Code::NotFound)?;
         let locks = self.locks(dir);
@@ -138,12 +138,12 @@ impl Kernel {
         Ok(ino)
     }
 
-    /// chmod(2) of what a name has led to.
+    /// chmod(2) of a resolved inode.
     pub async fn chmod(&self, ino: Ino, mode: u32) -> Outcome<()> {
         self.set_attr(ino, SetAttr { mode: Some(mode), ..SetAttr::default() }).await
     }
 
-    /// truncate(2) to nothing. Answers which inode that was.
+    /// truncate(2) to zero length. Returns the inode.
     pub async fn truncate(&self, dir: Ino, name: &Name) -> Outcome<Ino> {
         let ino = code(self.walk(dir, name).await)?.ok_or(Code::NotFound)?;
         self.set_attr(ino, SetAttr { size: Some(0), ..SetAttr::default() }).await?;
@@ -204,7 +204,7 @@ impl Kernel {
             Ok(()) => {
                 cache.move_name(from, to);
                 [from.0, to.0].iter().for_each(|dir| cache.dir_changed(*dir));
-                // Both have another ctime now.
+                // The ctime of both has changed.
                 replaced.iter().chain([&moved]).for_each(|ino| _ = cache.forget_attr(*ino));
             }
             Err(_) => [from, to].iter().for_each(|(dir, name)| cache.forget_name(*dir, name)),

@@ -1,4 +1,4 @@
-//! What the kernel makes of notifications.
+//! How the kernel handles notifications.
 
 use super::Kernel;
 use dfs_client::client::Later;
@@ -10,11 +10,11 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The way to the kernel for the notifier, as long as its machine runs.
+/// The notifier's handle to the kernel, valid while its machine runs.
 pub struct Notified(Weak<Kernel>);
 
 impl Notified {
-    /// Leads to this one.
+    /// A handle to this kernel.
     pub fn new(kernel: &Arc<Kernel>) -> Notified {
         Notified(Arc::downgrade(kernel))
     }
@@ -60,7 +60,7 @@ impl Sink for Notified {
             kernel.cache().forget_attr(ino);
             let locks = kernel.locks(ino);
             let _pages = locks.pages.write().await;
-            // What is lost then, nobody here can say.
+            // There is no caller to report a failed writeback to.
             let _ = kernel.write_back(ino).await;
             kernel.cache().forget_pages(ino, range);
         })

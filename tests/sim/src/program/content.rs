@@ -1,4 +1,4 @@
-//! What is in files.
+//! Operations on file data.
 
 use super::{Place, Program, ended};
 use crate::history::{Moment, Register, Value, Write};
@@ -9,9 +9,9 @@ use dfs_core::limits::LEASE_HOLD_MIN;
 use rand::RngExt;
 use std::time::Duration;
 
-/// A content is a number, again and again.
+/// File data is one number with this many digits, repeated.
 const DIGITS: usize = 16;
-/// How often a program syncs what it has written.
+/// The probability that a program syncs its write.
 const SYNCED: f64 = 0.25;
 
 impl Program {
@@ -31,7 +31,7 @@ impl Program {
         let line = self.look_into(&open, from, from).await;
         self.saw(at, from, Some(open.ino), line);
         if self.random.random_bool(self.scenario.lingers) {
-            // The file may be removed and replaced meanwhile: who has it open goes on with it.
+            // The file may be removed or replaced meanwhile; the open descriptor keeps working.
             self.linger(Duration::from_secs(1)).await;
             let call = self.begin(format!("read {at} again"));
             self.look_into(&open, from, call).await;
@@ -39,27 +39,27 @@ impl Program {
         let _ = self.kernel.close(open).await;
     }
 
-    /// Reads what is in a file, or has been since it was opened at `from`. Answers the line of the log.
+    /// Reads a file that was opened at `from`, and returns the log line.
     async fn look_into(&self, open: &Open, from: Moment, call: Moment) -> usize {
         let read = self.kernel.read(open).await.map(|bytes| (bytes.len(), values(&bytes)));
         let line = self.history.end(call, (open.ino, &read));
         let Ok((_, values)) = read else { return line };
         self.history.read_here(&self.machine, open.ino, call, &values, line);
-        // One that follows what others write may see the end of a newer version than the beginning.
+        // A reader that follows new versions may see the start of one and the end of a later one.
         for value in values {
             self.history.read(Register::Content(open.ino), from, value, line);
         }
         line
     }
 
-    /// Does something else for a while.
+    /// Pauses for a random time up to `longest`.
     pub(super) async fn linger(&mut self, longest: Duration) {
         if !longest.is_zero() {
             tokio::time::sleep(longest.mul_f64(self.random.random())).await;
         }
     }
 
-    /// Replaces the content of a file, or makes one.
+    /// Replaces the data of a file, creating it if necessary.
     pub(super) async fn replace(&mut self, at: Place<'_>) {
         let from = self.begin(format!("open {at} to write"));
         let begun = self.history.now();
@@ -75,13 +75,13 @@ impl Program {
         let ino = open.ino;
         let line = self.history.end(from, ino);
         let made = (self.history.now(), crate::machine::time());
-        // Others see what was there before until the file is closed.
+        // Other clients see the old data until the file is closed.
         self.history
             .write(&self.machine, Register::Content(ino), Value::Nothing)
             .since(begun, line);
         let lingers = self.random.random_bool(self.scenario.lingers);
         if lingers {
-            // Longer than anybody may keep others from writing.
+            // Up to twice the time for which a holder can keep a recalled lease.
             self.linger(2 * LEASE_HOLD_MIN).await;
         }
         let tag = self.history.now();
@@ -108,7 +108,8 @@ impl Program {
         let line = self.history.end(from, saved);
         match saved {
             Ok(()) => {
-                // If this machine had died since, others would not have heard of a new file yet.
+                // Had this machine died before the close, other clients might never see the new
+                // file.
                 making.done_by(made, Value::Inode(ino), line);
                 writing.done(Value::Written(tag), line);
             }
@@ -161,7 +162,7 @@ pub(super) fn content(tag: u64, size: usize) -> String {
     format!("{tag:0DIGITS$}").repeat(size / DIGITS)
 }
 
-/// What there is in a file: the numbers of its writes.
+/// The distinct values in a file's data: the tags of its writes.
 pub(super) fn values(bytes: &[u8]) -> Vec<Value> {
     let mut values = Vec::new();
     let mut previous: &[u8] = &[];

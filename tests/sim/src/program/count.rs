@@ -1,4 +1,4 @@
-//! Files that count: whoever has the lock reads the number in them, and writes the next one.
+//! Counter files: the lock holder reads the number and writes the next one.
 
 use super::{Program, name};
 use crate::kernel::{Open, Outcome};
@@ -8,17 +8,17 @@ use rand::RngExt;
 use std::time::Duration;
 
 const TALLY: &str = "tally";
-/// Each with the kind of lock that everybody takes there.
+/// Each file, with the kind of lock that all programs use on it.
 const COUNTS: [(&str, Kind); 2] = [(TALLY, Kind::Flock), ("count", Kind::Process)];
-/// How often the next number is stored into a mapping.
+/// The probability that the next number is written through a mapping.
 const MAPPED: f64 = 0.3;
-/// Of a number.
+/// Digits in a number.
 const DIGITS: usize = 16;
-/// Stands for what is no number: nobody writes this one.
+/// Stands for data that is not a number. No program writes this value.
 const NONSENSE: u64 = 1 << 50;
 
 impl Program {
-    /// Counts one more.
+    /// Increments a counter.
     pub(super) async fn count(&mut self) {
         let (file, kind) = COUNTS[self.random.random_range(0..COUNTS.len())];
         let from = self.begin(format!("lock {file}"));
@@ -39,7 +39,7 @@ impl Program {
         let turn = self.history.enter(&self.machine, file);
         let from = self.begin(format!("count {file}"));
         let mut counted = self.next(&mut open, (file, turn)).await;
-        // Else the lock goes with the descriptor, and what was stored into a mapping is saved with that.
+        // Otherwise the close releases the lock, and also saves the data written through a mapping.
         let unlocks = !open.closed && self.random.random_bool(0.5);
         if unlocks || open.closed {
             counted = counted.and(self.kernel.unmap(&open).await);

@@ -1,13 +1,13 @@
-//! Directories within a home, and what is in directories.
+//! Subdirectories of homes, and directory listings.
 
 use super::{FILES, Place, Program, ended};
 use crate::history::Value;
 use dfs_core::{Code, Ino};
 
-/// The name of one in every home.
+/// The name of the subdirectory in every home.
 pub(super) const DIR: &str = "dir";
 
-/// A directory, and what the history calls it.
+/// A directory, and its name in the history.
 pub(super) type Dir = (Ino, String);
 
 fn inside(dir: Ino) -> Dir {
@@ -15,8 +15,8 @@ fn inside(dir: Ino) -> Dir {
 }
 
 impl Program {
-    /// The directory within a home, if there is one. It goes by its inode: the next one of that name is
-    /// another.
+    /// The subdirectory of a home, if it exists. It is identified by inode, because a later one
+    /// with the same name is a different directory.
     pub(super) async fn below(&self, home: &Dir) -> Option<Dir> {
         let at = Place { dir: home.0, home: &home.1, name: DIR };
         self.stat(at).await.map(|dir| inside(dir.ino))
@@ -31,7 +31,7 @@ impl Program {
         made.ok().map(inside)
     }
 
-    /// Removes a directory, in which there is nothing then.
+    /// Removes a directory. Success proves that it was empty.
     pub(super) async fn rmdir(&self, at: Place<'_>) {
         let from = self.begin(format!("rmdir {at}"));
         let removing = self.history.write(&self.machine, at.register(), Value::Nothing);
@@ -50,7 +50,7 @@ impl Program {
         }
     }
 
-    /// Reads which names there are.
+    /// Lists a directory.
     pub(super) async fn list(&self, dir: Ino, home: &str) {
         let from = self.begin(format!("list {home}"));
         let listed = self.kernel.list(dir).await;

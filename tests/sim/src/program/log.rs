@@ -1,12 +1,12 @@
-//! A file that everybody appends to.
+//! A file that all programs append to.
 
 use super::{Program, name};
 use dfs_client::vfs::OpenFlags;
 use dfs_core::Code;
 
-/// Is only appended to, and keeps its name.
+/// It is only appended to, and never renamed.
 const LOG: &str = "log";
-/// Of the number of a line.
+/// Digits in the number of a line.
 const DIGITS: usize = 16;
 
 impl Program {

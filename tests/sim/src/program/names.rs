@@ -1,4 +1,4 @@
-//! Names and where they lead.
+//! Namespace operations.
 
 use super::{Place, Program, ended};
 use crate::history::{Register, Value};
@@ -7,7 +7,7 @@ use dfs_client::vfs::OpenFlags;
 use dfs_core::{Code, Ino};
 use rand::RngExt;
 
-/// So long everybody makes the same name.
+/// For this long, all programs race to create the same name.
 const RACE_MS: u128 = 400;
 
 impl Program {
@@ -36,7 +36,7 @@ impl Program {
         ended(writing, &changed, mode(bits), line);
     }
 
-    /// Gives a file the name that is for links.
+    /// Creates the hard link `new`.
     pub(super) async fn link(&self, at: Place<'_>, new: Place<'_>) {
         let from = self.begin(format!("link {at} {new}"));
         let making = self.history.write(&self.machine, new.register(), Value::Some);
@@ -49,7 +49,7 @@ impl Program {
         }
     }
 
-    /// Makes a name that others may make at the same time: there is a new one every moment.
+    /// Exclusively creates a name that other programs may create concurrently.
     pub(super) async fn race(&self, dir: Ino, home: &str) {
         let moment = crate::machine::time().as_millis() / RACE_MS;
         let file = format!("once{moment}");
@@ -86,13 +86,13 @@ impl Program {
         let line = self.history.end(from, renamed);
         ended(leaving, &renamed, Value::Nothing, line);
         ended(arriving, &renamed, Value::Some, line);
-        // Else it may be the other directory that is gone.
+        // With two directories, the missing entry may be the other directory.
         if renamed == Err(Code::NotFound) && at.dir == to.dir {
             self.saw(at, from, None, line);
         }
     }
 
-    /// Syncs a directory: which names it has.
+    /// Syncs the entries of a directory.
     pub(super) async fn sync(&self, dir: Ino, home: &str) {
         let from = self.begin(format!("fsync {home}"));
         let synced = self.kernel.fsync_dir(dir).await;
@@ -106,7 +106,7 @@ impl Program {
     }
 }
 
-/// That of a new file or directory is none to speak of.
+/// The default mode of a new file or directory counts as the register's initial value.
 fn mode(bits: u32) -> Value {
     if [MODE, DIR_MODE].contains(&bits) { Value::Nothing } else { Value::Bits(bits) }
 }

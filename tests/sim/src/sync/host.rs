@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// Of 256 reads of the queue, so many come late, and so many find that it has overflowed.
+/// Of 256 reads of the queue, this many are delayed, and this many report an overflow.
 const LATE: u8 = 4;
 const OVERFLOWS: u8 = 6;
 

@@ -170,7 +170,7 @@ fn replace_attributes(dir: c_int, name: &CStr, flags: c_int, found: &mut libc::s
 ///
 /// # Safety
 ///
-/// As that of the C library: `path` is a string, and `found` may be written.
+/// As for the C library function: `path` must be a string, and `found` must be writable.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn statx(
     dir: c_int,
@@ -179,7 +179,7 @@ unsafe extern "C" fn statx(
     mask: c_uint,
     found: *mut libc::statx,
 ) -> c_int {
-    // SAFETY: the caller keeps to the same contract.
+    // SAFETY: the caller upholds the same contract.
     let result = unsafe { libc::syscall(SYS_statx, dir, path, flags, mask, found) } as c_int;
     let errno = Errno::last();
     if TABLE.try_with(|table| table.borrow().is_some()) != Ok(true) {
