@@ -1,4 +1,4 @@
-//! Tests through real mounts: a server, daemons, the kernel. See `dfs_tests` for what they stand on.
+//! End-to-end tests with real servers, daemons and kernel mounts. The harness is `dfs_tests`.
 
 mod asked;
 mod backup;

@@ -1,4 +1,4 @@
-//! Names and attributes (PROTOCOL G1): after a change returns on one mount, the other shows it.
+//! Metadata coherence (PROTOCOL G1): once a change returns on one mount, the other shows it.
 
 mod model;
 
@@ -18,7 +18,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 #[test]
-fn names_random_changes_are_seen_at_once() {
+fn names_random_changes_are_visible_immediately() {
     world::run(Duration::from_secs(1200), |w| {
         let (_server, a, b) = w.two_mounts();
         let mut tree = Tree::new(a.path(), b.path(), w.random(1));
@@ -49,10 +49,10 @@ fn names_both_mounts_change_in_turn() {
     });
 }
 
-/// One mount makes files in directories of its own, which the server need not know yet; whatever the
-/// other does in the same moment, it finds them (`docs/design/delegated-directories.md`).
+/// One mount defers creates in delegated directories. Any operation of the other mount must see
+/// those files immediately (`docs/design/delegated-directories.md`).
 #[test]
-fn names_made_ahead_are_seen_by_whoever_looks() {
+fn names_of_deferred_creates_are_visible_to_other_clients() {
     world::run(Duration::from_secs(600), |w| {
         let (server, a, b) = w.two_mounts();
         let mut random = w.random(3);
@@ -71,7 +71,7 @@ fn names_made_ahead_are_seen_by_whoever_looks() {
                     1 => assert_eq!(sys::names(&there).unwrap(), ["f"]),
                     2 => {
                         let (mine, seen) = (sys::look(&here).unwrap(), sys::look(&there).unwrap());
-                        assert_eq!(mine.times, seen.times, "of the folder");
+                        assert_eq!(mine.times, seen.times, "directory timestamps");
                     }
                     3 => {
                         let error = File::create_new(there.join("f")).unwrap_err();
@@ -99,14 +99,15 @@ fn names_made_ahead_are_seen_by_whoever_looks() {
             }
         });
         let asked = calls.get("create").copied().unwrap_or(0);
-        assert!(asked < rounds as u64 / 2, "most are made ahead: {calls:?}");
-        w.say(format!("{rounds} files made and looked for at once; {asked} made by asking"));
+        assert!(asked < rounds as u64 / 2, "most creates should be deferred: {calls:?}");
+        w.say(format!("{rounds} files created and seen immediately; {asked} needed a create call"));
     });
 }
 
-/// What `tar -x` does to directories in the end, and `rm -r` (`docs/design/delegated-directories.md`).
+/// Models the final directory updates of `tar -x`, and `rm -r`
+/// (`docs/design/delegated-directories.md`).
 #[test]
-fn names_of_ones_own_tree_go_without_waiting_for_the_server() {
+fn names_in_a_delegated_tree_change_without_waiting_for_the_server() {
     // Alone, because a change that cannot be sent within 20 ms waits for its reply.
     world::run_alone(Duration::from_secs(60), |w| {
         let (server, a, b) = w.two_mounts();
@@ -120,7 +121,7 @@ fn names_of_ones_own_tree_go_without_waiting_for_the_server() {
                     .for_each(|name| std::fs::write(dir.join(name), name).unwrap());
             }
         };
-        // The first call that is sent ahead opens the line for it.
+        // The first asynchronous call opens the stream that later ones use.
         plant(&a.at("own/first"));
         std::fs::remove_dir_all(a.at("own/first")).unwrap();
         for tree in ["own/stays", "own/goes"] {
@@ -139,7 +140,7 @@ fn names_of_ones_own_tree_go_without_waiting_for_the_server() {
         });
         let changed = changing.ends_within(limit);
         server.process().resume();
-        changed.expect("nobody has to be asked");
+        changed.expect("the changes must not wait for the server");
         assert_eq!(sys::names(&b.at("own")).unwrap(), ["stays"]);
         for dir in ["own/stays/x/1", "own/stays/x", "own/stays/y"] {
             for mount in [&a, &b] {
@@ -150,10 +151,10 @@ fn names_of_ones_own_tree_go_without_waiting_for_the_server() {
     });
 }
 
-/// One mount removes names of directories of its own, and the server may carry that out a moment later;
-/// whatever the other does in the same moment, they are gone (`docs/design/delegated-directories.md`).
+/// One mount unlinks asynchronously in delegated directories. Any operation of the other mount must
+/// see the removals immediately (`docs/design/delegated-directories.md`).
 #[test]
-fn names_removed_are_gone_for_whoever_looks() {
+fn names_removed_asynchronously_are_gone_for_other_clients() {
     world::run(Duration::from_secs(600), |w| {
         let (_server, a, b) = w.two_mounts();
         let mut random = w.random(4);
@@ -173,7 +174,7 @@ fn names_removed_are_gone_for_whoever_looks() {
                 1 => assert_eq!(sys::names(&there).unwrap(), ["g"]),
                 2 => {
                     let (mine, seen) = (sys::look(&here).unwrap(), sys::look(&there).unwrap());
-                    assert_eq!(mine.times, seen.times, "of the folder");
+                    assert_eq!(mine.times, seen.times, "directory timestamps");
                 }
                 3 => {
                     std::fs::write(there.join(last), b"by the other").unwrap();
@@ -202,13 +203,13 @@ fn names_removed_are_gone_for_whoever_looks() {
             }
         }
         w.say(format!(
-            "{rounds} folders emptied and looked at once, nothing left of what was removed"
+            "{rounds} directories emptied and checked immediately, no removed entry visible"
         ));
     });
 }
 
 #[test]
-fn names_asked_for_again_cost_no_call() {
+fn names_repeated_lookups_cost_no_call() {
     world::run(Duration::from_secs(120), |w| {
         let (server, a, b) = w.two_mounts();
         std::fs::create_dir(a.at("d")).unwrap();
@@ -225,15 +226,15 @@ fn names_asked_for_again_cost_no_call() {
         look(&a);
         look(&b);
         let ((), calls) = budget::of(&server, || (0..5).for_each(|_| look(&b)));
-        assert_eq!(calls, budget::exactly(&[]), "looked at again");
+        assert_eq!(calls, budget::exactly(&[]), "repeated lookups");
         let ((), calls) = budget::of(&server, || look(&a));
-        assert_eq!(calls, budget::exactly(&[]), "looked at by the one that made them");
-        w.say("205 stats, failed lookups and listings asked for again, 0 calls");
+        assert_eq!(calls, budget::exactly(&[]), "lookups by the creating mount");
+        w.say("205 stats, failed lookups and listings repeated, 0 calls");
     });
 }
 
 #[test]
-fn names_listing_is_shown_by_the_kernel_until_something_changes() {
+fn names_listing_is_cached_by_the_kernel_until_a_change() {
     world::run(Duration::from_secs(120), |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::create_dir(a.at("d")).unwrap();
@@ -250,16 +251,16 @@ fn names_listing_is_shown_by_the_kernel_until_something_changes() {
             names.sort();
             names
         };
-        // Read to its end once, the kernel has it.
+        // After one complete read, the kernel has cached the listing.
         sys::names(&a.at("d")).unwrap();
         assert_eq!(list(), want);
         a.daemon().stop();
         let shown = wait::start("a listing without the daemon", move || (list(), list));
         let shown = shown.ends_within(Duration::from_secs(10));
         a.daemon().resume();
-        let (names, mut list) = shown.expect("the kernel shows it");
+        let (names, mut list) = shown.expect("the kernel serves the listing");
         assert_eq!(names, want);
-        // Also who reads anew through an open handle sees what others did, and what was done here.
+        // Rewinding an open handle also shows both remote and local changes.
         std::fs::remove_file(b.at("d/f007")).unwrap();
         std::fs::write(b.at("d/new"), b"x").unwrap();
         want.remove(7);
@@ -271,12 +272,12 @@ fn names_listing_is_shown_by_the_kernel_until_something_changes() {
         want[499] = "old".into();
         assert_eq!(list(), want);
         assert_eq!(sys::names(&a.at("d")).unwrap(), want);
-        w.say("500 names listed while the daemon was stopped, 2 changes there and 1 here seen at once");
+        w.say("500 names listed while the daemon was stopped, 2 remote changes and 1 local change seen");
     });
 }
 
 #[test]
-fn names_cached_answers_outlive_the_kernels_lifetimes() {
+fn names_cached_by_the_daemon_outlive_kernel_timeouts() {
     world::run(Duration::from_secs(120), |w| {
         let (server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), b"x").unwrap();
@@ -285,7 +286,7 @@ fn names_cached_answers_outlive_the_kernels_lifetimes() {
         let started = std::time::Instant::now();
         let mut looks = 0;
         let ((), calls) = budget::of(&server, || {
-            // Longer than a session term: kernel lifetimes have ended, the daemon answers.
+            // Longer than a session term: the kernel's entries expire, and the daemon replies.
             wait::until_true(Duration::from_secs(40), "a term to pass", || {
                 sys::look(&b.at("f")).unwrap();
                 sys::look(&b.at("absent")).unwrap_err();
@@ -294,7 +295,7 @@ fn names_cached_answers_outlive_the_kernels_lifetimes() {
             });
         });
         assert_eq!(calls, budget::exactly(&[]));
-        w.say(format!("{looks} looks over more than a session term, 0 calls"));
+        w.say(format!("{looks} lookups over more than a session term, 0 calls"));
     });
 }
 
@@ -319,7 +320,7 @@ fn names_odd_ones_and_long_ones_work() {
     });
 }
 
-/// getcwd(2) asks nobody: the kernel must have looked where the directory is now.
+/// getcwd(2) does not call the daemon, so the kernel must already know the new location.
 #[test]
 fn regression_working_directory_follows_a_rename_elsewhere() {
     world::run(Duration::from_secs(60), |w| {
@@ -340,9 +341,9 @@ fn regression_working_directory_follows_a_rename_elsewhere() {
     });
 }
 
-/// The kernel does not move a directory while somebody has the lock of its old parent.
+/// The kernel cannot move a directory's dentry while its old parent is locked.
 #[test]
-fn regression_working_directory_follows_out_of_a_busy_folder() {
+fn regression_working_directory_follows_a_move_out_of_a_busy_directory() {
     world::run(Duration::from_secs(60), |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::create_dir_all(a.at("busy/in")).unwrap();
@@ -354,7 +355,7 @@ fn regression_working_directory_follows_out_of_a_busy_folder() {
         let _keeps_busy = shell::Running::start(keeps_busy);
         for (from, to) in [("busy/in", "out"), ("out", "busy/in")].repeat(10) {
             std::fs::rename(b.at(from), b.at(to)).unwrap();
-            wait::until_true(Duration::from_secs(20), "it is followed", || {
+            wait::until_true(Duration::from_secs(20), "the working directory to follow the move", || {
                 program.folder() == a.at(to)
             });
         }

@@ -1,4 +1,4 @@
-//! The mount command: what it accepts and refuses, and what a mount can be changed to.
+//! The mount command: valid and invalid options, and remounting.
 
 use dfs_tests::process::Process;
 use dfs_tests::{fusectl, programs, shell, sys, wait, world};
@@ -37,7 +37,7 @@ fn options_mistakes_are_one_line_and_mount_nothing() {
 }
 
 #[test]
-fn options_server_that_is_not_there_is_said_in_five_seconds() {
+fn options_unreachable_server_is_reported_within_five_seconds() {
     world::run_alone(LIMIT, |w| {
         let server = w.server();
         server.kill();
@@ -48,9 +48,9 @@ fn options_server_that_is_not_there_is_said_in_five_seconds() {
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(text.trim_end().lines().count(), 1, "{text}");
         assert!(text.contains(&server.source()), "{text}");
-        assert!(took < Duration::from_secs(5), "said so after {took:?}");
+        assert!(took < Duration::from_secs(5), "reported after {took:?}");
         assert!(fusectl::mounted(mount.path()).is_none());
-        w.say(format!("said so after {took:.1?}"));
+        w.say(format!("reported after {took:.1?}"));
     });
 }
 
@@ -69,13 +69,13 @@ fn options_mount_in_the_background_waits_for_the_server() {
         std::fs::write(mount.at("f"), b"x").unwrap();
         let daemon = Process::find("dfs-fuse", mount.path()).expect("a daemon");
         umount2(mount.path(), MntFlags::empty()).unwrap();
-        wait::until_true(LIMIT, "the end of the daemon", || !daemon.is_alive());
-        w.say("mounted when the server came");
+        wait::until_true(LIMIT, "the daemon to exit", || !daemon.is_alive());
+        w.say("mounted when the server started");
     });
 }
 
 #[test]
-fn options_cache_of_a_live_mount_is_refused_at_once() {
+fn options_cache_of_a_live_mount_is_rejected_immediately() {
     world::run_alone(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
@@ -88,7 +88,7 @@ fn options_cache_of_a_live_mount_is_refused_at_once() {
             assert_eq!(text.trim_end().lines().count(), 1, "{text}");
             assert!(text.contains(&format!("the mount on {}", a.path().display())), "{text}");
             assert!(text.contains("cache=DIR"), "{text}");
-            assert!(took < Duration::from_secs(2), "{why}: said so after {took:?}");
+            assert!(took < Duration::from_secs(2), "{why}: reported after {took:?}");
             assert!(fusectl::mounted(b.path()).is_none());
         };
         refused("serving");
@@ -96,12 +96,12 @@ fn options_cache_of_a_live_mount_is_refused_at_once() {
         refused("stopped");
         a.daemon().resume();
         std::fs::write(a.at("f"), b"x").unwrap();
-        w.say("refused at once, the first goes on");
+        w.say("rejected immediately; the first mount is unaffected");
     });
 }
 
 #[test]
-fn options_cache_is_taken_over_from_a_daemon_that_ends() {
+fn options_cache_is_taken_over_from_an_exiting_daemon() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let (one, two) = (w.folder("one"), w.folder("two"));
@@ -123,7 +123,7 @@ fn options_cache_is_taken_over_from_a_daemon_that_ends() {
         for round in 0..10 {
             let (from, to) = if round % 2 == 0 { (&one, &two) } else { (&two, &one) };
             std::fs::write(from.join("f"), format!("round {round}")).unwrap();
-            // No helper waits for the daemon, and nobody for the end of a killed one.
+            // Neither a plain unmount nor a kill waits for the old daemon to exit.
             match round % 4 {
                 0 | 1 => umount2(from, MntFlags::empty()).unwrap(),
                 _ => daemon.signal(Signal::SIGKILL),

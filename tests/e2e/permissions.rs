@@ -1,4 +1,4 @@
-//! Who may do what: the same on a mount as on ext4, on which the tests' own folder lies.
+//! Permission checks on a mount must match those of ext4, which holds the test directory.
 
 mod calls;
 mod new_files;
@@ -37,7 +37,7 @@ fn acl_of(random: &mut StdRng, uids: Range<u32>, gids: Range<u32>) -> Vec<Entry>
     named.into_values().collect()
 }
 
-/// Lets every user into these folders and make files there.
+/// Lets every user enter these directories and create files in them.
 fn open_to_all(folders: &[&Path]) {
     for folder in folders {
         std::fs::set_permissions(folder, Permissions::from_mode(0o777)).unwrap();
@@ -57,7 +57,7 @@ fn permissions_of_random_calls_equal_those_of_ext4() {
             let (here, there) = if random.random() { (&a, &b) } else { (&b, &a) };
             let wanted = step.on(&local);
             if step.changes_xattr() {
-                // The kernel looks at the sticky bit of a directory that it saw last, without asking.
+                // The kernel checks the directory's cached sticky bit without revalidating it.
                 let _ = std::fs::metadata(here.path().join(&step.path));
             }
             let got = step.on(here.path());

@@ -1,5 +1,4 @@
-//! The main job on real input: programs that people run all day, on one mount, while the other
-//! compares.
+//! Everyday programs run on one mount while the other mount checks the result.
 
 mod archives;
 mod builds;

@@ -1,4 +1,4 @@
-//! Mounts of a server that lets in only whom it has invited.
+//! Mounts of a server with authentication enabled.
 
 use dfs_tests::mount::Mount;
 use dfs_tests::secured::administer;
@@ -30,7 +30,7 @@ fn secured_server_serves_machines_until_they_are_revoked() {
             "for d in $(seq 20); do mkdir -p $d/in; echo $d > $d/in/f; mv $d/in/f $d/g; done";
         shell::script(LIMIT, a.path(), make);
         std::fs::write(a.at("large"), vec![7; 5 << 20]).unwrap();
-        // What has returned happens, however its daemon ends.
+        // An operation that has returned takes effect, even if the daemon is killed.
         for number in 0..200 {
             std::fs::create_dir(a.at(format!("made-{number}"))).unwrap();
         }
@@ -47,7 +47,7 @@ fn secured_server_serves_machines_until_they_are_revoked() {
 
         w.say("the server was killed");
         administer(server.data(), "revoke b");
-        wait::until_true(LIMIT, "an end for who was revoked", || {
+        wait::until_true(LIMIT, "the revoked client to lose access", || {
             let seen = std::fs::read(b.at("new")).unwrap_err();
             seen.kind() == std::io::ErrorKind::PermissionDenied
         });
@@ -59,7 +59,7 @@ fn secured_server_serves_machines_until_they_are_revoked() {
             [status, b.log()].iter().all(|said| said.contains("the access of 'b' was revoked"))
         });
         assert_eq!(names(&a).unwrap(), 222);
-        w.say("two machines were let in, one is out again");
+        w.say("two hosts were admitted, and one was revoked");
     });
 }
 
@@ -97,9 +97,9 @@ fn descriptors_outlive_their_paths_and_a_restart() {
     });
 }
 
-/// People have other numbers on their own machines than at the server.
+/// A user's UID on a client can differ from the UID on the server.
 #[test]
-fn user_has_his_own_files_whatever_his_number_here() {
+fn user_owns_the_same_files_regardless_of_the_local_uid() {
     world::run(LIMIT, |w| {
         administer(&w.dir().join("data"), "secure");
         let server = w.server();
@@ -109,9 +109,9 @@ fn user_has_his_own_files_whatever_his_number_here() {
                        chown 65534:65534 other";
         shell::script(LIMIT, host.path(), prepare);
 
-        let (here, line) = (w.folder("his"), administer(server.data(), "invite him --as daemon"));
+        let (here, line) = (w.folder("client"), administer(server.data(), "invite user --as daemon"));
         std::os::unix::fs::chown(&here, Some(65534), Some(65534)).unwrap();
-        // Everybody may open the device in this namespace; some machines keep it for root.
+        // Make /dev/fuse accessible to all in this namespace; some machines restrict it to root.
         let device = "mknod fuse c 10 229; chmod 666 fuse; mount --bind fuse /dev/fuse
              exec setpriv --reuid=65534 --regid=65534 --clear-groups sh -ec \"$@\"";
         let work = "mkdir m; $0 $1 m -o invite=$2; cd m/home; cat old; echo 1 > f; echo 2 >> f; cat f
@@ -126,12 +126,12 @@ fn user_has_his_own_files_whatever_his_number_here() {
         mount.arg(programs::ours("dfs-fuse")).arg(server.address().to_string()).arg(line);
         let output = shell::output_within(LIMIT, mount);
         assert!(output.status.success(), "{}", shell::describe(&output));
-        let his = "65534:65534\n";
-        let said = format!("old\n1\n2\nf\nx\n{his}{his}{his}1:1\n");
+        let own = "65534:65534\n";
+        let said = format!("old\n1\n2\nf\nx\n{own}{own}{own}1:1\n");
         assert_eq!(String::from_utf8_lossy(&output.stdout), said);
         let stat = "stat -c %u:%g home/d home/d/f home/d/x; cat home/d/f";
         let output = shell::script(LIMIT, host.path(), stat);
         assert_eq!(output, "1:1\n1:1\n1:1\n1\n2\n");
-        w.say("a user with another number here has his files, and others see them as his");
+        w.say("a user with a different local UID owns the same files on every client");
     });
 }

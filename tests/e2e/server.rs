@@ -1,4 +1,4 @@
-//! The server as a program: one at a time on a data folder, no newer format, a clean end.
+//! The server process: data directory locking, format checks, shutdown and restart.
 
 use dfs_tests::mount::Mount;
 use dfs_tests::server::Server;
@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 #[test]
-fn server_refuses_a_second_one_on_its_data() {
+fn server_refuses_a_second_instance_on_its_data() {
     world::run(Duration::from_secs(60), |w| {
         let server = w.server();
         let output = server.second_instance();
@@ -53,7 +53,7 @@ fn server_stops_on_sigterm_and_starts_again() {
 }
 
 #[test]
-fn server_on_new_data_does_not_take_an_old_client_for_a_new_one() {
+fn server_on_new_data_does_not_confuse_an_old_client_with_a_new_one() {
     const LIMIT: Duration = Duration::from_secs(120);
     world::run(LIMIT, |w| {
         let server = w.server();
@@ -75,7 +75,7 @@ fn server_on_new_data_does_not_take_an_old_client_for_a_new_one() {
     });
 }
 
-/// Stops a server in the middle of its work for a copy of its data, as a snapshot of the disk is one.
+/// Pauses a running server and copies its data, as a disk snapshot would.
 fn copy_of_running(server: &Server, to: &Path) {
     let process = server.process();
     process.signal(Signal::SIGSTOP);
@@ -86,10 +86,10 @@ fn copy_of_running(server: &Server, to: &Path) {
     assert!(output.status.success(), "{}", shell::describe(&output));
 }
 
-/// Numbers of inodes are given again: what clients keep of the files that had them before is not shown, and
-/// never written back.
+/// Inode numbers are reused after a rollback. Clients must neither show nor write back cached data
+/// of the files that previously had those numbers.
 #[test]
-fn regression_server_on_an_earlier_copy_of_its_data_shows_what_that_has() {
+fn regression_server_on_an_older_copy_of_its_data_shows_that_copy() {
     world::run(Duration::from_secs(300), |w| {
         let (server, copy) = (w.server(), w.dir().join("copy"));
         let [mut away, there] = ["away", "there"].map(|name| w.mount(&server, name));
@@ -129,7 +129,7 @@ fn regression_server_on_an_earlier_copy_of_its_data_shows_what_that_has() {
     });
 }
 
-/// How long a change waits for a server that was killed and starts again.
+/// Returns how long the first change takes after the server is killed and restarted.
 fn first_change_after_a_restart(server: &Server, mount: &Mount, name: &str) -> Duration {
     let path = mount.at(name);
     server.kill_and_restart();
@@ -138,7 +138,7 @@ fn first_change_after_a_restart(server: &Server, mount: &Mount, name: &str) -> D
 }
 
 #[test]
-fn server_that_starts_waits_for_no_client_that_lapsed_before() {
+fn server_start_does_not_wait_for_already_lapsed_clients() {
     world::run_alone(Duration::from_secs(120), |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
@@ -146,9 +146,9 @@ fn server_that_starts_waits_for_no_client_that_lapsed_before() {
         let lately = first_change_after_a_restart(&server, &a, "lately");
         assert!(
             lately < Duration::from_secs(20),
-            "a client that may believe its lease: {lately:?}"
+            "a client whose lease may still be valid: {lately:?}"
         );
-        // Its session is away by now, and the next start knows.
+        // The session has now lapsed, which the next start reads from the metadata.
         let long_ago = first_change_after_a_restart(&server, &a, "long ago");
         assert!(long_ago < Duration::from_secs(6), "a client that lapsed: {long_ago:?}");
         w.say(format!("waited {lately:.1?} for a client killed just before, {long_ago:.1?} later"));
@@ -156,7 +156,7 @@ fn server_that_starts_waits_for_no_client_that_lapsed_before() {
 }
 
 #[test]
-fn server_gives_the_space_of_removed_files_back() {
+fn server_frees_the_space_of_removed_files() {
     world::run_alone(Duration::from_secs(120), |w| {
         let (server, a, b) = w.two_mounts();
         let stored = || sys::disk_usage(&server.data().join("objects")) >> 20;

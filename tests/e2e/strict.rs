@@ -1,4 +1,4 @@
-//! `mode=strict`: each read sees every write that has returned before, on whatever machine (PROTOCOL 4.4).
+//! `mode=strict`: a read sees every write that returned before it, on any client (PROTOCOL 4.4).
 
 use dfs_tests::mount::Mount;
 use dfs_tests::register::{Done, fault};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_secs(200);
-/// Places in one file, none at a page's border; the longest are objects of their own.
+/// (offset, length) ranges in one file, none page-aligned. The longest are stored as objects.
 const PLACES: [(u64, usize); 5] =
     [(3, 8), (300, 504), (4000, 9_000), (20_000, 80_000), (4_190_000, 9_000)];
 const LONGEST: usize = 400_000;
@@ -25,7 +25,7 @@ fn open(mount: &Mount) -> File {
 }
 
 #[test]
-fn histories_of_four_mounts_are_those_of_one_file() {
+fn histories_of_four_mounts_are_linearizable() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mounts: Vec<Mount> = (0..4).map(|n| strict(w, &server, &n.to_string())).collect();
@@ -48,7 +48,7 @@ fn histories_of_four_mounts_are_those_of_one_file() {
                         }
                         let returned = Instant::now();
                         value = u64::from_le_bytes(bytes[..8].try_into().unwrap());
-                        assert!(bytes == value.to_le_bytes().repeat(len / 8), "half of a write");
+                        assert!(bytes == value.to_le_bytes().repeat(len / 8), "torn write");
                         history[place].push(Done { value, write, called, returned });
                     }
                     history
@@ -68,7 +68,7 @@ fn histories_of_four_mounts_are_those_of_one_file() {
 fn file_written_on_two_mounts_equals_an_array() {
     world::run(LIMIT, |w| {
         let server = w.server();
-        // On the third mount the file itself says how it is opened.
+        // On the third mount, an extended attribute of the file selects strict mode.
         let (a, b, c) = (strict(w, &server, "a"), strict(w, &server, "b"), w.mount(&server, "c"));
         let files = [open(&a), open(&b), {
             sys::set_xattr(&c.at("f"), "user.dfs.mode", b"strict").unwrap();
@@ -98,7 +98,7 @@ fn file_written_on_two_mounts_equals_an_array() {
                 }
             }
         }
-        // Who opens it as usual has it, too, and the other way round.
+        // A mount in the default mode sees the same data.
         let closes = w.mount(&server, "d");
         std::fs::copy(closes.at("f"), w.dir().join("copy")).unwrap();
         assert!(std::fs::read(w.dir().join("copy")).unwrap() == image);
@@ -106,18 +106,18 @@ fn file_written_on_two_mounts_equals_an_array() {
         let mut read = vec![0; image.len()];
         wait::within(STEP, "a read after a kill", move || {
             files[0].read_exact_at(&mut read, 0).unwrap();
-            assert!(read == image, "what was written is there");
+            assert!(read == image, "written data was lost");
         });
     });
 }
 
 #[test]
-fn programs_with_a_copy_follow_those_without() {
+fn programs_with_cached_handles_see_strict_writes() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         std::fs::write(a.at("f"), "old").unwrap();
-        // Opened before the file said how.
+        // These handles were opened before the file was marked strict.
         let copies = [open(&a), open(&b)];
         sys::set_xattr(&a.at("f"), "user.dfs.mode", b"strict").unwrap();
         let writer = open(&a);
@@ -131,7 +131,7 @@ fn programs_with_a_copy_follow_those_without() {
                 });
             }
         }
-        // And what a copy has not saved comes first.
+        // A strict read first commits the unsaved writes of cached handles.
         copies[0].write_all_at(b"mine", 0).unwrap();
         let mut read = [0; 4];
         open(&b).read_exact_at(&mut read, 0).unwrap();

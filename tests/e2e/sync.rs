@@ -1,6 +1,6 @@
-//! `dfs sync` beside a mount and the command: all change one tree in all kinds of ways, while daemons, the
-//! server and the line between them fail. At the end all are equal, and nothing is lost that was not replaced
-//! or removed by who had it.
+//! `dfs sync`, a mount and the CLI modify one tree concurrently while the daemons, the server and
+//! the network fail. All copies must converge, and data may be lost only if a writer that had seen
+//! it replaced or removed it.
 
 mod hosts;
 mod line;
@@ -27,15 +27,15 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use writer::{Writer, is_whole};
 
-/// Synced directories.
+/// Number of synced directories.
 const DIRS: usize = 5;
-/// The server can be started again so often.
+/// Maximum number of server restarts.
 const RESTARTS: usize = 3;
-/// Longest time until all are equal, also on a busy machine.
+/// Timeout for convergence, with a margin for a busy machine.
 const EQUAL_WITHIN: Duration = Duration::from_secs(60);
 const COMMAND_WITHIN: Duration = Duration::from_secs(60);
 
-/// All that is in a tree, each with its kind, attributes and content.
+/// A tree's entries by path, each with its type and attributes, and its data.
 type Tree = BTreeMap<Vec<u8>, (String, Vec<u8>)>;
 
 struct Synced<'w> {
@@ -70,7 +70,7 @@ fn sync_converges_and_loses_nothing() {
     });
 }
 
-/// What was written and is neither there nor replaced or removed by who saw it.
+/// Asserts that no file is torn, and that all written data exists or was deliberately removed.
 fn check(tree: &Tree, writer: &Writer) {
     let files = tree.iter().filter(|(_, (kind, _))| kind.starts_with('f'));
     let torn: Vec<_> = files.filter(|(_, (_, content))| !is_whole(content)).collect();
@@ -113,7 +113,7 @@ impl Synced<'_> {
         shell::output_within(COMMAND_WITHIN, command)
     }
 
-    /// Changes the tree everywhere for a while; answers how often.
+    /// Makes random changes everywhere for a while and returns their number.
     fn change(&mut self, writer: &mut Writer) -> usize {
         let (end, yard) = (Instant::now() + sizes::syncing(), self.world.dir().join("yard"));
         let (mut changes, mut restarts) = (0, 0);
@@ -147,13 +147,13 @@ impl Synced<'_> {
                 }
                 _ => {}
             }
-            // At the pace of people and programs, not of a loop: so changes meet daemons in every state.
+            // Pause at a realistic pace, so that changes reach the daemons in every state.
             std::thread::park_timeout(Duration::from_millis(writer.random.random_range(0..40)));
         }
         changes
     }
 
-    /// By a program without a mount and without a copy.
+    /// Makes a change with the CLI, which uses neither a mount nor a local copy.
     fn change_by_command(&self, writer: &mut Writer, number: usize) {
         let (name, aside) = (format!("/tree/{}", writer.name()), format!("/yard/{number}"));
         let new = format!("/tree/by command {number}");
@@ -163,13 +163,13 @@ impl Synced<'_> {
             let said = self.command(&["put", file.to_str().unwrap(), &new]);
             assert!(said.status.success(), "{}", shell::describe(&said));
         } else if self.command(&["mv", &name, &aside]).status.success() {
-            // Where nobody syncs it, it is moved back under another name.
+            // Move it back from the unsynced directory under a new name.
             let said = self.command(&["mv", &aside, &new]);
             assert!(said.status.success(), "{}", shell::describe(&said));
         }
     }
 
-    /// Waits until all are equal and say so.
+    /// Waits until all trees are equal and all daemons report that they are synchronized.
     fn until_equal(&self) -> (Tree, Duration) {
         let started = Instant::now();
         loop {
@@ -186,7 +186,7 @@ impl Synced<'_> {
         }
     }
 
-    /// What a daemon says. What it has stopped at, because much would be removed, is confirmed.
+    /// Returns a daemon's status, and confirms any mass deletion at which it has stopped.
     fn status(&self, dir: usize) -> String {
         let said = shell::output_within(COMMAND_WITHIN, self.sync(dir, &["--status"])).stdout;
         let said = String::from_utf8_lossy(&said).into_owned();
@@ -209,11 +209,11 @@ fn differences(dir: usize, here: &Tree, there: &Tree) -> Vec<String> {
     paths.filter(|path| here.get(*path) != there.get(*path)).map(line).collect()
 }
 
-/// All below a directory that is synced.
+/// Reads the tree under a synced directory.
 fn tree(root: &Path) -> Tree {
     let (mut tree, mut left) = (Tree::new(), vec![root.to_owned()]);
     while let Some(dir) = left.pop() {
-        // What goes away meanwhile is looked at the next time.
+        // Skip entries that disappear concurrently; the next scan covers them.
         for entry in dir.read_dir().into_iter().flatten().flatten() {
             let (path, Ok(meta)) = (entry.path(), entry.metadata()) else { continue };
             let below = path.strip_prefix(root).unwrap().as_os_str().as_bytes().to_vec();

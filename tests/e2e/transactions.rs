@@ -1,4 +1,4 @@
-//! `dfs txn`: what a command changes is there at one moment, or not at all.
+//! `dfs txn`: a command's changes become visible atomically, or not at all.
 
 use dfs_tests::mount::Mount;
 use dfs_tests::world::World;
@@ -13,13 +13,13 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_secs(120);
-/// Files that always have the same content.
+/// Number of files, which must all have the same data at any time.
 const FILES: usize = 60;
 
 /// Runs a script in a mount.
 fn run(mount: &Mount, script: &str) -> Output {
     let (dfs, folder) =
-        (programs::ours("dfs"), mount.path().parent().expect("a mount lies in a folder"));
+        (programs::ours("dfs"), mount.path().parent().expect("a mount has a parent directory"));
     let (dfs, folder) = (dfs.display(), folder.display());
     let line = format!("TMPDIR='{folder}' '{dfs}' txn run sh -ec '{script}'");
     shell::try_script(STEP, mount.path(), &line)
@@ -38,7 +38,7 @@ fn require_overlayfs(w: &World) {
     umount2(&merged, MntFlags::MNT_DETACH).expect("cannot unmount the probe");
 }
 
-/// Gives all files this content, some of them other ones; the first is changed last.
+/// Returns a script that writes `number` to all files, recreating some. File 1 is written last.
 fn rewrite(number: usize) -> String {
     format!(
         "mkdir -p d; for n in $(seq {FILES} -1 1); do test $((n % 3)) = 0 && rm -f d/$n; \
@@ -52,7 +52,7 @@ fn contents(mount: &Mount) -> Vec<String> {
 }
 
 #[test]
-fn command_changes_all_files_at_one_moment_for_others() {
+fn command_changes_all_files_atomically() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
@@ -66,7 +66,7 @@ fn command_changes_all_files_at_one_moment_for_others() {
                 for n in 1..=FILES {
                     let path = seen.join(format!("d/{n}"));
                     let now = fs::read_to_string(&path).unwrap();
-                    let now: usize = now.trim().parse().expect("a file is never half there");
+                    let now: usize = now.trim().parse().expect("a file is never partially written");
                     assert!(now >= last, "file {n} has {now} after {last} in an earlier one");
                     last = now;
                 }
@@ -80,12 +80,12 @@ fn command_changes_all_files_at_one_moment_for_others() {
             assert_eq!(contents(&b), vec![format!("{number}\n"); FILES]);
         }
         over.store(true, Ordering::SeqCst);
-        w.say(format!("{} looks at {FILES} files", reader.within(STEP)));
+        w.say(format!("{} scans of {FILES} files", reader.within(STEP)));
     });
 }
 
 #[test]
-fn command_that_fails_or_meets_others_changes_nothing() {
+fn command_that_fails_or_conflicts_changes_nothing() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
@@ -105,7 +105,7 @@ fn command_that_fails_or_meets_others_changes_nothing() {
                 said.starts_with(&format!("dfs: {file}: somebody else has changed it")),
                 "{said}"
             );
-            assert_ne!(tree(&b), before, "the other one has changed it");
+            assert_ne!(tree(&b), before, "the other client's change is kept");
             assert_eq!(fs::read_to_string(b.at("d/two")).unwrap(), "1\n");
             shell::script(STEP, b.path(), "rm -f d/new; echo 1 > d/one");
         }
@@ -135,12 +135,12 @@ fn kills_of_the_server_leave_all_changes_of_a_command_or_none() {
             assert_eq!(now, vec![format!("{number_now}\n"); FILES], "{}", shell::describe(&output));
             assert!([last, number].contains(&number_now));
             if output.status.success() {
-                assert_eq!(number_now, number, "what was done is there");
+                assert_eq!(number_now, number, "a committed transaction was lost");
                 done += 1;
             }
             last = number_now;
         }
-        w.say(format!("{done} of {} commands were done before the kill", sizes::client_kills()));
+        w.say(format!("{done} of {} commands committed before the kill", sizes::client_kills()));
     });
 }
 
@@ -229,7 +229,7 @@ fn changes_of_others_are_conflicts(user: &'static str) {
 }
 
 #[test]
-fn unrelated_changes_of_others_are_kept_and_no_conflict() {
+fn unrelated_changes_of_others_are_kept_and_do_not_conflict() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);

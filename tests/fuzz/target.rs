@@ -1,5 +1,5 @@
-//! The one target: the decoder whose name the binary has, led by coverage. Inputs begin with those that the
-//! project writes, and keep their checksums.
+//! The shared coverage-guided fuzz target. It runs the decoder that the binary is named after.
+//! Inputs derive from valid samples, and most have valid checksums.
 #![no_main]
 
 use dfs_decoders::{Decoder, Mutator};
@@ -12,7 +12,7 @@ fn decoder() -> Decoder {
 fuzz_target!(|input: &[u8]| decoder().check(input));
 
 fuzz_mutator!(|data: &mut [u8], len: usize, room: usize, seed: u32| {
-    // Now and then one of ours, or close to it, and always while there is nothing.
+    // Start from a mutated sample occasionally, and always when the input is empty.
     if len <= 1 || seed % 64 == 0 {
         let new = Mutator::new(&decoder(), seed.into()).next_input();
         if new.len() <= room {

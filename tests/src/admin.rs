@@ -1,11 +1,11 @@
-//! What operators and programs ask the server without a mount.
+//! Admin and lock RPCs that tests send to the server without a mount.
 
 use crate::server::Server;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::locks_client::LocksClient;
 use dfs_proto::v1::{Fail, LockIdReq, LockInfo, LocksReq, UnlockIdReq, User};
 
-/// Record locks held, then those waited for.
+/// Lists the held record locks, followed by the waiting requests.
 pub fn locks(server: &Server) -> Vec<LockInfo> {
     run(async {
         let mut admin = AdminClient::connect(url(server)).await.expect("the server listens");
@@ -13,7 +13,7 @@ pub fn locks(server: &Server) -> Vec<LockInfo> {
     })
 }
 
-/// Locks a file by its number to write it, or unlocks it; the answer says why not.
+/// Takes or releases a persistent write lock by inode number. Returns the failure, if any.
 pub fn lock_file(server: &Server, file_id: u64, lock: bool) -> Option<Fail> {
     run(async {
         let user = Some(User { client: "a test".into(), ..User::default() });

@@ -1,10 +1,10 @@
-//! Calls that reached the server between two moments, by operation.
+//! Counts the RPCs that reach the server during a piece of work, by operation.
 
 use crate::server::Server;
 use std::collections::BTreeMap;
 
-/// Calls that no system call causes: the session's own, leases given back when idle, numbers drawn for files to
-/// come, and what a file store says of itself.
+/// RPCs that no system call causes: session management, release of idle leases, inode number
+/// preallocation, and file store registration and heartbeats.
 const BACKGROUND: &[&str] = &[
     "control",
     "establish",
@@ -20,7 +20,7 @@ const BACKGROUND: &[&str] = &[
 /// Calls by operation.
 pub type Calls = BTreeMap<String, u64>;
 
-/// All calls since the server started, without those of the session itself.
+/// Returns all calls since the server started, excluding background calls.
 pub fn calls(server: &Server) -> Calls {
     let text = server.metrics();
     let lines = text.lines().filter_map(|line| line.strip_prefix("dfs_rpc_total{op=\""));
@@ -38,7 +38,7 @@ pub fn of<T>(server: &Server, work: impl FnOnce() -> T) -> (T, Calls) {
     (value, since(server, &before))
 }
 
-/// The calls since the server had counted `before`.
+/// Returns the calls made since the snapshot `before`.
 pub fn since(server: &Server, before: &Calls) -> Calls {
     let mut after = calls(server);
     for (op, count) in before {
@@ -50,7 +50,7 @@ pub fn since(server: &Server, before: &Calls) -> Calls {
     after
 }
 
-/// How many calls these are.
+/// Returns the total number of calls.
 pub fn total(calls: &Calls) -> u64 {
     calls.values().sum()
 }

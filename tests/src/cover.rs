@@ -1,5 +1,5 @@
-//! Folders of the system that a test may write to: what it writes goes to memory, and nobody else
-//! sees it. Only for tests that run apart ([`world::run_apart`](crate::world::run_apart)).
+//! Overlays that let a test write to system directories. Writes go to memory and are visible only
+//! to that test, which must use [`world::run_apart`](crate::world::run_apart).
 
 use crate::shell;
 use crate::world::World;
@@ -7,19 +7,19 @@ use nix::mount::{MsFlags, mount};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A folder of the system, covered by an overlay for one test.
+/// A system directory, covered by an overlay for one test.
 pub struct Cover {
     upper: PathBuf,
 }
 
 impl Cover {
-    /// Covers `folder`: it shows what was there, and takes changes.
+    /// Mounts a writable overlay on `folder`.
     pub fn over(world: &World, folder: &str) -> Cover {
-        let folder = Path::new(folder).canonicalize().expect("a folder of the system");
+        let folder = Path::new(folder).canonicalize().expect("the system directory exists");
         let layers = memory(world, &format!("cover{}", folder.display()).replace('/', "-"));
         let [upper, work] = ["upper", "work"].map(|name| layers.join(name));
         for layer in [&upper, &work] {
-            std::fs::create_dir(layer).expect("cannot make a folder in memory");
+            std::fs::create_dir(layer).expect("cannot create an overlay directory");
         }
         let options = format!(
             "lowerdir={},upperdir={},workdir={}",
@@ -34,13 +34,13 @@ impl Cover {
         Cover { upper }
     }
 
-    /// What was added, changed or removed below and is so still; folders do not count.
+    /// Lists the files that are currently added, changed or removed. Directories are omitted.
     pub fn changes(&self) -> String {
         shell::script(Duration::from_secs(20), &self.upper, "find . ! -type d")
     }
 }
 
-/// A folder in memory.
+/// Mounts a tmpfs in the test directory.
 fn memory(world: &World, name: &str) -> PathBuf {
     let folder = world.folder(name);
     let (kind, none) = (Some("tmpfs"), MsFlags::empty());

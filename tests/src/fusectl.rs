@@ -1,4 +1,4 @@
-//! Mounts as the kernel sees them, and the control files that break a hung one.
+//! The kernel's mount table, and the FUSE control files that abort a hung mount.
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::path::{Path, PathBuf};
@@ -11,13 +11,13 @@ const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 pub struct MountLine {
     /// Minor device number: the number of the FUSE connection.
     pub minor: u32,
-    /// `fuse.dfs` and the like.
+    /// The file system type, such as `fuse.dfs`.
     pub kind: String,
     /// Options of the mount and of its superblock.
     pub options: String,
 }
 
-/// What is mounted at `path`, the topmost if several are.
+/// Returns the topmost mount at `path`.
 pub fn mounted(path: &Path) -> Option<MountLine> {
     let text = std::fs::read_to_string("/proc/self/mountinfo").expect("no mountinfo");
     let wanted = path.to_str().expect("test paths are text");
@@ -39,27 +39,27 @@ fn control(path: &Path) -> Option<PathBuf> {
         let empty = std::fs::read_dir(CONNECTIONS).is_ok_and(|mut d| d.next().is_none());
         if empty {
             let none = None::<&str>;
-            // Who needs the files notices that they are missing.
+            // Ignore failure: callers that need the control files notice that they are missing.
             let _ = mount(Some("fusectl"), CONNECTIONS, Some("fusectl"), MsFlags::empty(), none);
         }
     });
     Some(Path::new(CONNECTIONS).join(line.minor.to_string()))
 }
 
-/// Ends the connection of the FUSE mount at `path`: whoever waits for its daemon gets an error.
+/// Aborts the connection of the FUSE mount at `path`, failing all calls that wait on its daemon.
 pub fn abort(path: &Path) {
     let Some(control) = control(path) else { return };
-    // Gone in the meantime is as good; without the file, killing the daemon has to do.
+    // The mount may be gone already. If the file is missing, killing the daemon has to suffice.
     let _ = std::fs::write(control.join("abort"), b"1");
 }
 
-/// Whether its daemon has answered all requests, also those that no program waits for.
+/// Returns whether the daemon has replied to all requests, including asynchronous ones.
 pub fn is_idle(path: &Path) -> bool {
     let waiting = control(path).expect("a FUSE mount").join("waiting");
     std::fs::read_to_string(waiting).expect("fusectl is mounted").trim() == "0"
 }
 
-/// Takes the mount away from the tree at once, whatever state it is in.
+/// Lazily unmounts everything at `path`, whatever state it is in.
 pub fn detach(path: &Path) {
     while mounted(path).is_some() {
         if umount2(path, MntFlags::MNT_DETACH).is_err() {
@@ -68,8 +68,8 @@ pub fn detach(path: &Path) {
     }
 }
 
-/// Takes every dfs mount out of a mount table of our own. A copy of it that stayed here would keep the
-/// file system alive when its owner unmounts it.
+/// Detaches all dfs mounts from this process's private mount namespace. A copy left here would keep
+/// the file system alive after its owner unmounts it.
 pub(crate) fn leave_others() {
     let table = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
     let parent = nix::unistd::getppid().to_string();
@@ -77,7 +77,7 @@ pub(crate) fn leave_others() {
     let text = std::fs::read_to_string("/proc/self/mountinfo").expect("no mountinfo");
     let dfs = text.lines().filter(|line| line.contains(" - fuse.dfs "));
     for path in dfs.filter_map(|line| line.split(' ').nth(4)) {
-        // Its owner may have been faster.
+        // Its owner may have unmounted it already.
         let _ = umount2(path, MntFlags::MNT_DETACH);
     }
 }

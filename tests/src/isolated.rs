@@ -1,8 +1,8 @@
-//! A process for each test.
+//! Runs each test in its own process.
 //!
-//! Closing a descriptor is an event on a mount: it commits. A program that a test starts closes
-//! copies of all descriptors of its parent, so a test must not start programs while another one has
-//! files open.
+//! Closing a descriptor on a mount commits the file. A child process closes its copies of all the
+//! parent's descriptors on exec, so a test must not spawn programs while another test in the same
+//! process has files open.
 
 use crate::shell::Running;
 use std::process::{Command, Stdio};
@@ -11,13 +11,13 @@ use std::time::Duration;
 /// Names the test that a process was started for.
 const VARIABLE: &str = "DFS_E2E_TEST";
 
-/// The test that this process was started for, if it was.
+/// Returns the name of the test that this process was started for, if any.
 pub(crate) fn name() -> Option<String> {
     std::env::var(VARIABLE).ok()
 }
 
-/// The test that runs on this thread. On the main thread, where a runner of single tests has put it,
-/// it is the one that the command line names.
+/// Returns the name of the test on this thread. A single-test runner uses the main thread, in which
+/// case the name comes from the command line.
 pub(crate) fn name_of_caller() -> String {
     let thread = std::thread::current();
     match thread.name() {
@@ -26,16 +26,16 @@ pub(crate) fn name_of_caller() -> String {
     }
 }
 
-/// What a test shares with the machine.
+/// Whether a test shares the machine's mount namespace.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mounts {
-    /// The mount table.
+    /// The test uses the machine's mount table.
     Shared,
-    /// Nothing that it mounts, as in unshare(1) `--mount`.
+    /// The test has a private mount namespace, as with unshare(1) `--mount`.
     Private,
 }
 
-/// Runs one test of this program in a process of its own; panics unless it ends well within `limit`.
+/// Runs one test of this executable in a new process. Panics unless it passes within `limit`.
 pub(crate) fn run(name: &str, mounts: Mounts, limit: Duration) {
     let program = std::env::current_exe().expect("no path of this program");
     let mut command = match mounts {

@@ -1,9 +1,9 @@
-//! What the tests through real mounts stand on: servers and mounts that clean up after themselves,
-//! deadlines, seeds, counted calls and small workloads.
+//! The harness for the end-to-end tests: self-cleaning servers and mounts, deadlines, seeds, RPC
+//! counters and small workloads.
 //!
-//! A test runs inside [`world::run`]: it gets a folder of its own, a seed, and a watchdog that breaks
-//! its mounts when it takes too long, so that a hung mount fails one test and not the suite. Nothing
-//! here ends a process it has not started.
+//! A test runs inside [`world::run`], which provides a private directory, a seed and a watchdog.
+//! The watchdog aborts the test's mounts on timeout, so a hung mount fails one test and not the
+//! suite. The harness kills only processes that it started.
 
 pub mod admin;
 pub mod budget;

@@ -1,5 +1,5 @@
-//! Workloads that know what a local file system would answer: run as processes of their own by
-//! `dfs-test-load`, so that the kernel sees different callers.
+//! Workloads that check their results against local file system semantics. `dfs-test-load` runs
+//! them as separate processes, so that the kernel sees different callers.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -8,13 +8,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Names that all processes fight over.
+/// Number of names that all processes contend for.
 const SHARED_NAMES: u32 = 12;
-/// Names that belong to one process.
+/// Number of names private to each process.
 const OWN_NAMES: u32 = 6;
 
-/// One process in a fight over one folder: names of its own must behave as if it were alone, shared
-/// names may only fail in the ways a race explains.
+/// One of several processes that contend for a directory. Its private names must behave as if it
+/// were alone, and operations on shared names may fail only in ways that a race explains.
 pub struct Contender<'a> {
     folder: &'a Path,
     id: u32,
@@ -24,13 +24,13 @@ pub struct Contender<'a> {
 }
 
 impl<'a> Contender<'a> {
-    /// Number `id` of the fight in `folder`.
+    /// Creates contender number `id` for `folder`.
     pub fn new(folder: &'a Path, id: u32, seed: u64) -> Contender<'a> {
         let random = StdRng::seed_from_u64(seed.wrapping_add(u64::from(id)));
         Contender { folder, id, random, own: BTreeSet::new(), operations: 0 }
     }
 
-    /// Works for `time`; gives the number of operations, or the first thing that was wrong.
+    /// Runs for `time`. Returns the number of operations, or the first violation.
     pub fn run(mut self, time: Duration) -> Result<u64, String> {
         let end = Instant::now() + time;
         while Instant::now() < end {
@@ -86,7 +86,7 @@ impl<'a> Contender<'a> {
         }
     }
 
-    /// A listing shows exactly our own names, whatever it shows of the others'.
+    /// Checks that a listing has no duplicates and shows exactly this process's private names.
     fn list(&mut self) -> Result<(), String> {
         let names = crate::sys::names(self.folder).map_err(|e| format!("list: {e}"))?;
         let unique: BTreeSet<&String> = names.iter().collect();
@@ -132,13 +132,13 @@ pub fn append_lines(path: &Path, tag: &str, count: usize, reopen: bool) -> Resul
     Ok(())
 }
 
-/// Checks a file written by several [`append_lines`]: every line of every tag, whole and in order.
+/// Checks that a file written by [`append_lines`] has every line of every tag, intact and in order.
 pub fn check_lines(path: &Path, tags: &[&str], count: usize) -> Result<(), String> {
     let text = std::fs::read_to_string(path).map_err(|e| format!("read: {e}"))?;
     let mut next = vec![0; tags.len()];
     for (at, line) in text.lines().enumerate() {
         let tag = tags.iter().position(|tag| line.split(' ').next() == Some(tag));
-        let tag = tag.ok_or_else(|| format!("line {at} belongs to nobody: {line:?}"))?;
+        let tag = tag.ok_or_else(|| format!("line {at} has an unknown tag: {line:?}"))?;
         let number = next[tag];
         let want = format!("{} {number} {}", tags[tag], "x".repeat(number % 61));
         if line != want {

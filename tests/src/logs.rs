@@ -1,4 +1,4 @@
-//! What the programs under test said, shown when a test fails.
+//! Logs of the programs under test, shown when a test fails.
 
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -11,9 +11,9 @@ pub fn filter() -> Option<String> {
     std::env::var("DFS_E2E_LOG").ok()
 }
 
-/// Writes a line past the capture of the test runner, so that every run shows what it did.
+/// Writes a line that bypasses the test runner's output capture, so that every run shows it.
 pub fn say(line: &str) {
-    // Nobody reads it: then nothing is lost.
+    // A write error only means that stderr is closed.
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }
 

@@ -1,4 +1,4 @@
-//! Files mapped into memory: the only place of the tests that touches raw memory.
+//! Memory-mapped files, wrapped so that tests need no unsafe code.
 #![allow(unsafe_code)]
 
 use nix::libc;
@@ -7,17 +7,17 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::ptr::{NonNull, copy_nonoverlapping, null_mut};
 
-/// How a mapping's stores meet the file.
+/// Whether a mapping's stores reach the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sharing {
-    /// They change it.
+    /// Stores modify the file.
     Shared,
-    /// They stay with the mapping.
+    /// Stores are visible only in the mapping.
     Private,
 }
 
-/// A part of a file in memory. The file must stay as long as the mapping reaches while it is touched:
-/// behind the last page of a file there is no memory.
+/// A mapped range of a file. The file must cover every page that is accessed, because access beyond
+/// its last page raises SIGBUS.
 #[derive(Debug)]
 pub struct Mapping {
     address: NonNull<libc::c_void>,
@@ -44,7 +44,7 @@ impl Mapping {
 
     /// Stores `bytes` at `at`.
     pub fn put(&mut self, at: usize, bytes: &[u8]) {
-        assert!(at + bytes.len() <= self.length, "behind the mapping");
+        assert!(at + bytes.len() <= self.length, "beyond the end of the mapping");
         // SAFETY: the target is inside a mapping only we write to, and `bytes` is outside of it.
         unsafe {
             copy_nonoverlapping(
@@ -57,7 +57,7 @@ impl Mapping {
 
     /// Loads `length` bytes from `at`.
     pub fn get(&self, at: usize, length: usize) -> Vec<u8> {
-        assert!(at + length <= self.length, "behind the mapping");
+        assert!(at + length <= self.length, "beyond the end of the mapping");
         let mut bytes = vec![0; length];
         // SAFETY: the source is inside the mapping, and `bytes` is outside of it.
         unsafe {
@@ -70,9 +70,9 @@ impl Mapping {
         bytes
     }
 
-    /// Writes the first `length` bytes of the mapping to `file` at `at`, from where they are.
+    /// Writes the first `length` bytes of the mapping to `file` at `at`, without copying them.
     pub fn write_to(&self, file: &File, length: usize, at: i64) -> io::Result<usize> {
-        assert!(length <= self.length, "behind the mapping");
+        assert!(length <= self.length, "beyond the end of the mapping");
         // SAFETY: the bytes are inside the mapping.
         let written = unsafe { libc::pwrite(file.as_raw_fd(), self.address.as_ptr(), length, at) };
         usize::try_from(written).map_err(|_| io::Error::last_os_error())
@@ -80,8 +80,8 @@ impl Mapping {
 
     /// Reads up to `length` bytes of `file` at `at` into the start of the mapping.
     pub fn read_from(&self, file: &File, length: usize, at: i64) -> io::Result<usize> {
-        assert!(length <= self.length, "behind the mapping");
-        // SAFETY: the target is inside the mapping, which nobody refers to.
+        assert!(length <= self.length, "beyond the end of the mapping");
+        // SAFETY: the target is inside the mapping, and no references to its memory exist.
         let read = unsafe { libc::pread(file.as_raw_fd(), self.address.as_ptr(), length, at) };
         usize::try_from(read).map_err(|_| io::Error::last_os_error())
     }
@@ -98,7 +98,7 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: nobody refers to memory of the mapping; it was made with this address and length.
+        // SAFETY: no references to the mapping exist, and this is its address and length.
         unsafe { libc::munmap(self.address.as_ptr(), self.length) };
     }
 }

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// A mount takes far less; the machine may be busy, or the server in grace.
+/// Mounting is normally much faster. This allows for a busy machine or a grace period.
 const MOUNT_WITHIN: Duration = Duration::from_secs(60);
 /// An unmount saves everything first.
 const UNMOUNT_WITHIN: Duration = Duration::from_secs(60);
 
-/// How to mount.
+/// Configures and starts a mount.
 pub struct MountBuilder<'w> {
     world: &'w World,
     spec: Spec,
@@ -33,13 +33,13 @@ struct Spec {
     cache: PathBuf,
     log: PathBuf,
     options: Vec<String>,
-    /// How many files the daemon may open, as prlimit(1) takes it.
+    /// The daemon's open file limit, in prlimit(1) syntax.
     descriptors: Option<String>,
-    /// The network namespace that its daemon is in, if it has one of its own.
+    /// The daemon's network namespace, if it has its own.
     net: Option<String>,
-    /// Where it keeps who it is to a secured server.
+    /// The directory that stores its credentials.
     identities: PathBuf,
-    /// The line that lets it in.
+    /// The invitation code with which it enrolls.
     invitation: Option<String>,
 }
 
@@ -67,25 +67,25 @@ impl<'w> MountBuilder<'w> {
         MountBuilder { world, spec }
     }
 
-    /// A further mount option.
+    /// Adds a mount option.
     pub fn option(mut self, option: impl Into<String>) -> Self {
         self.spec.options.push(option.into());
         self
     }
 
-    /// How many files the daemon may open at a time, as prlimit(1) takes it: `SOFT:` or `SOFT:HARD`.
+    /// Sets the daemon's open file limit, in prlimit(1) syntax: `SOFT:` or `SOFT:HARD`.
     pub fn descriptors(mut self, limit: &str) -> Self {
         self.spec.descriptors = Some(limit.to_owned());
         self
     }
 
-    /// From a host of its own.
+    /// Runs the daemon in the network namespace of `host`.
     pub fn on(mut self, host: &Host) -> Self {
         self.spec.net = Some(host.net());
         self
     }
 
-    /// Another source than the server's address.
+    /// Overrides the mount source, which defaults to the server's address.
     pub fn source(mut self, source: impl Into<String>) -> Self {
         self.spec.source = source.into();
         self
@@ -97,7 +97,7 @@ impl<'w> MountBuilder<'w> {
         self
     }
 
-    /// Another cache folder.
+    /// Overrides the cache directory.
     pub fn cache(mut self, cache: &Path) -> Self {
         self.spec.cache = cache.to_path_buf();
         self
@@ -110,7 +110,7 @@ impl<'w> MountBuilder<'w> {
         mount
     }
 
-    /// Tries to mount and gives what the command printed, whatever became of it.
+    /// Tries to mount and returns the command's output, whether or not it succeeded.
     pub fn attempt(self) -> (Mount, Output) {
         let mut mount = self.prepare();
         let output = mount.run_command();
@@ -118,7 +118,7 @@ impl<'w> MountBuilder<'w> {
     }
 
     fn prepare(self) -> Mount {
-        std::fs::create_dir_all(&self.spec.path).expect("cannot make a mount point");
+        std::fs::create_dir_all(&self.spec.path).expect("cannot create a mount point");
         let left = self.world.left().clone();
         left.mount(&self.spec.path);
         left.log(&format!("mount {}", self.spec.name), &self.spec.log);
@@ -126,7 +126,7 @@ impl<'w> MountBuilder<'w> {
     }
 }
 
-/// A mount point with, most of the time, a daemon that serves it.
+/// A mount point and, while it is mounted, its daemon.
 pub struct Mount {
     spec: Spec,
     left: Arc<Left>,
@@ -134,27 +134,27 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.spec.path
     }
 
-    /// A path on it.
+    /// Returns a path inside the mount.
     pub fn at(&self, path: impl AsRef<Path>) -> PathBuf {
         self.spec.path.join(path)
     }
 
-    /// Its cache folder.
+    /// Returns the cache directory.
     pub fn cache(&self) -> &Path {
         &self.spec.cache
     }
 
-    /// Its log.
+    /// Returns the contents of the daemon's log.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.spec.log).unwrap_or_default()).into_owned()
     }
 
-    /// Its daemon.
+    /// Returns the daemon process. Panics if nothing is mounted.
     pub fn daemon(&self) -> Process {
         self.daemon.expect("nothing is mounted")
     }
@@ -199,29 +199,30 @@ impl Mount {
             all.push("cache_size=1g".to_owned());
         }
         all.extend(logs::filter().map(|filter| format!("log={filter}")));
-        // For all mounts of a run, such as `passthrough=off`; what a test asks for comes behind it.
+        // Options for all mounts of a run, such as `passthrough=off`. A test's own options override
+        // them.
         all.extend(std::env::var("DFS_E2E_OPTIONS"));
         all.extend(self.spec.invitation.iter().map(|line| format!("invite={line}")));
         all.extend(options.iter().cloned());
         all.join(",")
     }
 
-    /// Options for the mounts to come.
+    /// Replaces the options for later remounts.
     pub fn set_options(&mut self, options: &[&str]) {
         self.spec.options = options.iter().map(|option| (*option).to_owned()).collect();
     }
 
-    /// Unmounts as a user does, and waits until the daemon has saved everything and ended.
+    /// Unmounts normally and waits until the daemon has saved everything and exited.
     pub fn unmount(&mut self) {
         let (path, name) = (self.spec.path.clone(), self.spec.name.clone());
         wait::within(UNMOUNT_WITHIN, "umount", move || {
-            // A reader that is about to close its last file keeps it busy for a moment.
+            // A reader that is about to close its last file keeps the mount busy briefly.
             wait::until_true(Duration::from_secs(10), "an idle mount to unmount", || {
                 umount2(&path, MntFlags::empty()).is_ok()
             })
         });
         let daemon = self.daemon.take().expect("nothing is mounted");
-        wait::until_true(UNMOUNT_WITHIN, &format!("end of the daemon of {name}"), || {
+        wait::until_true(UNMOUNT_WITHIN, &format!("exit of the daemon of {name}"), || {
             !daemon.is_alive()
         });
     }
@@ -231,7 +232,7 @@ impl Mount {
         self.daemon.take().expect("nothing is mounted").kill();
     }
 
-    /// Kills the daemon and takes the dead mount away.
+    /// Kills the daemon and detaches the dead mount.
     pub fn kill_and_detach(&mut self) {
         self.kill();
         fusectl::detach(&self.spec.path);

@@ -1,7 +1,7 @@
-//! Hosts with addresses of their own, between which packets can be dropped: both ways, or one way only.
+//! Simulated hosts with their own addresses, between which packets can be dropped or throttled.
 //!
-//! Each is a network namespace with one link to a router, which is another one. They go with the processes
-//! that hold them.
+//! Each host is a network namespace with one link to a router namespace. A namespace disappears
+//! with the process that holds it.
 
 use crate::process::Process;
 use crate::world::World;
@@ -11,11 +11,11 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Mutex;
 
-/// Each host has a network to itself.
+/// All servers can use the same port, because each host has its own namespace.
 const PORT: u16 = 7440;
 
-/// A network namespace, as long as its shell lives. That is there from the beginning: a test that has files open on a
-/// mount cannot start a process while the server is away (see `isolated`).
+/// A network namespace, kept alive by a shell. The shell is started up front, because a test with
+/// files open on a mount cannot spawn a process while the server is down (see `isolated`).
 struct Namespace {
     process: Child,
     shell: Mutex<(ChildStdin, Lines<BufReader<ChildStdout>>)>,
@@ -31,7 +31,7 @@ impl Namespace {
         let output = BufReader::new(output.expect("it is a pipe")).lines();
         let shell = Mutex::new((input.expect("it is a pipe"), output));
         let namespace = Namespace { process, shell };
-        // Before the shell answers, it may still be where this test is.
+        // Until the shell replies, it may still be in the test's namespace.
         assert!(namespace.run(":"));
         namespace
     }
@@ -40,7 +40,7 @@ impl Namespace {
         format!("/proc/{}/ns/net", self.process.id())
     }
 
-    /// Runs shell commands in it; whether all went well.
+    /// Runs shell commands in the namespace and returns whether they succeeded.
     fn run(&self, commands: &str) -> bool {
         let mut shell = self.shell.lock().unwrap();
         writeln!(shell.0, "{{ {commands}; }} >&2 && echo yes || echo no").expect("it reads");
@@ -48,7 +48,7 @@ impl Namespace {
     }
 }
 
-/// A command that runs in the network namespace of a path, if there is one.
+/// Returns a command that runs in the network namespace at the path `net`, if one is given.
 pub(crate) fn inside(net: Option<&str>, program: &Path, args: &[&str]) -> Command {
     let mut command = match net {
         None => Command::new(program),
@@ -62,27 +62,27 @@ pub(crate) fn inside(net: Option<&str>, program: &Path, args: &[&str]) -> Comman
     command
 }
 
-/// See the module.
+/// The router that connects the hosts, and on which links are cut or throttled.
 pub struct Network(Namespace);
 
-/// One of its hosts.
+/// A host on a [`Network`].
 pub struct Host {
     net: Namespace,
     number: usize,
 }
 
 impl Host {
-    /// Its address.
+    /// Returns the host's IP address.
     pub fn ip(&self) -> String {
         format!("10.77.0.{}", self.number + 1)
     }
 
-    /// Where its server listens.
+    /// Returns the listen address for a server on this host.
     pub fn address(&self) -> SocketAddr {
         SocketAddr::new(self.ip().parse().expect("an address"), PORT)
     }
 
-    /// A command that runs on it.
+    /// Returns a command that runs on this host.
     pub fn command(&self, program: &Path, args: &[&str]) -> Command {
         inside(Some(&self.net()), program, args)
     }
@@ -122,7 +122,7 @@ impl Network {
         self.rule("add", from, to);
     }
 
-    /// Lets it through again.
+    /// Restores the traffic from one host to another.
     pub fn heal(&self, from: &Host, to: &Host) {
         self.rule("delete", from, to);
     }

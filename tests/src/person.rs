@@ -1,4 +1,4 @@
-//! System calls as somebody else: on a thread that has credentials of its own, which Linux allows.
+//! Makes system calls as another user, using Linux's per-thread credentials.
 
 use nix::sched::{CloneFlags, unshare};
 use rustix::process::umask;
@@ -16,10 +16,10 @@ pub struct Person {
     pub gid: u32,
     /// Supplementary groups.
     pub groups: Vec<u32>,
-    /// Bits taken from what is made.
+    /// The umask.
     pub umask: u32,
-    /// Effective capabilities, one bit for each number, as far as the test itself has them; none:
-    /// those that the user has anyway.
+    /// Effective capabilities as a bit mask, limited to those that the test has. `None` leaves the
+    /// user's default set.
     pub capabilities: Option<u64>,
 }
 
@@ -39,7 +39,7 @@ impl Person {
         joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Changes this thread for good, except for a way back: see [`Person::regroup`].
+    /// Switches this thread's credentials. The saved UID stays root for [`Person::regroup`].
     fn become_it(&self) {
         unshare(CloneFlags::CLONE_FS).expect("a umask of its own");
         umask(rustix::fs::Mode::from_raw_mode(self.umask));
@@ -49,9 +49,9 @@ impl Person {
         let uid = Uid::from_raw(self.uid);
         set_thread_res_uid(uid, uid, Uid::ROOT).expect("only root changes its user");
         if let Some(wanted) = self.capabilities {
-            let mut sets = capabilities(None).expect("a thread may look at itself");
+            let mut sets = capabilities(None).expect("capget failed");
             sets.effective = CapabilitySet::from_bits_retain(wanted) & sets.permitted;
-            set_capabilities(None, sets).expect("what is permitted may be effective");
+            set_capabilities(None, sets).expect("capset failed");
         }
     }
 
@@ -59,7 +59,7 @@ impl Person {
     /// does.
     pub fn regroup(&self, groups: &[u32]) {
         let (uid, root) = (Uid::from_raw(self.uid), Uid::ROOT);
-        set_thread_res_uid(uid, root, root).expect("the way back is open");
+        set_thread_res_uid(uid, root, root).expect("the saved UID is root");
         set_groups(groups);
         set_thread_res_uid(uid, uid, root).expect("root may change its user");
     }

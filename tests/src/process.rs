@@ -1,4 +1,4 @@
-//! Processes the tests started, recognised again even if their number is given to another one.
+//! Handles to processes that the tests started, which are safe against PID reuse.
 
 use crate::wait;
 use nix::sys::signal::{Signal, kill};
@@ -6,29 +6,30 @@ use nix::unistd::Pid;
 use std::path::Path;
 use std::time::Duration;
 
-/// One process of ours.
+/// A process that a test started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
     pid: i32,
-    /// When it started, in clock ticks since boot: tells it from a later owner of its number.
+    /// Start time in clock ticks since boot, which distinguishes it from a later process with its
+    /// PID.
     started: u64,
 }
 
 impl Process {
-    /// A process that runs now.
+    /// Returns the process with this PID, if one exists.
     pub fn running(pid: i32) -> Option<Process> {
         Some(Process { pid, started: stat(pid)?.started })
     }
 
-    /// The one process whose program file is called `program`, by whatever name it was started, and
-    /// that has `argument` on its command line. Panics if there are several.
+    /// Finds the process whose executable is named `program`, regardless of its `argv[0]`, and that
+    /// has `argument` on its command line. Panics if there are several.
     pub fn find(program: &str, argument: &Path) -> Option<Process> {
         let mut found = Process::find_all(program, argument);
         assert!(found.len() < 2, "several {program} {}: {found:?}", argument.display());
         found.pop()
     }
 
-    /// As [`Process::find`], all of them.
+    /// Like [`Process::find`], but returns all matches.
     pub fn find_all(program: &str, argument: &Path) -> Vec<Process> {
         let mut found = Vec::new();
         for entry in std::fs::read_dir("/proc").expect("no /proc").flatten() {
@@ -47,7 +48,7 @@ impl Process {
         found
     }
 
-    /// The processes it started that still run.
+    /// Returns its running child processes.
     pub fn children(self) -> Vec<Process> {
         let all = std::fs::read_dir("/proc").expect("no /proc").flatten();
         let pids = all.filter_map(|entry| entry.file_name().to_string_lossy().parse().ok());
@@ -56,17 +57,17 @@ impl Process {
             .collect()
     }
 
-    /// Its number.
+    /// Returns the PID.
     pub fn pid(self) -> i32 {
         self.pid
     }
 
-    /// Whether it runs, stopped or not, and is no zombie.
+    /// Returns whether it is running or stopped, and not a zombie.
     pub fn is_alive(self) -> bool {
         stat(self.pid).is_some_and(|s| s.started == self.started && s.state != 'Z')
     }
 
-    /// How often its threads went to sleep by themselves so far.
+    /// Returns the total number of voluntary context switches of its threads.
     pub fn sleeps(self) -> u64 {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", self.pid)).expect("it runs");
         let of = |task: std::fs::DirEntry| -> Option<u64> {
@@ -80,7 +81,7 @@ impl Process {
     /// Sends a signal if it still runs.
     pub fn signal(self, signal: Signal) {
         if self.is_alive() {
-            // It may end between the look and the signal.
+            // It may exit between the check and the signal.
             let _ = kill(Pid::from_raw(self.pid), signal);
         }
     }
@@ -88,10 +89,10 @@ impl Process {
     /// Kills it and waits until it is gone.
     pub fn kill(self) {
         self.signal(Signal::SIGKILL);
-        wait::until_true(Duration::from_secs(20), "end of a killed process", || !self.is_alive());
+        wait::until_true(Duration::from_secs(20), "exit of a killed process", || !self.is_alive());
     }
 
-    /// Stops it, and waits until every thread of it stands.
+    /// Sends SIGSTOP and waits until the process is stopped.
     pub fn stop(self) {
         self.signal(Signal::SIGSTOP);
         wait::until_true(Duration::from_secs(20), "stop of a process", || {
@@ -99,7 +100,7 @@ impl Process {
         });
     }
 
-    /// Lets a stopped process go on.
+    /// Resumes a stopped process.
     pub fn resume(self) {
         self.signal(Signal::SIGCONT);
     }
@@ -120,7 +121,7 @@ struct Stat {
     started: u64,
 }
 
-/// Fields of proc_pid_stat(5) behind the name in parentheses.
+/// Parses the fields of proc_pid_stat(5) that follow the parenthesized name.
 fn stat(pid: i32) -> Option<Stat> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = text.rsplit_once(')')?.1.split_whitespace();

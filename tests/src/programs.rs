@@ -1,8 +1,8 @@
-//! Where the programs under test are, and which others this machine has.
+//! Locates the programs under test and the workspace.
 
 use std::path::{Path, PathBuf};
 
-/// The path of one of our binaries: in `DFS_BIN_DIR`, else beside the test executable.
+/// Returns the path of a dfs binary: in `DFS_BIN_DIR`, or else next to the test executable.
 pub fn ours(name: &str) -> PathBuf {
     let folder = match std::env::var_os("DFS_BIN_DIR") {
         Some(folder) => PathBuf::from(folder),
@@ -20,14 +20,14 @@ pub fn ours(name: &str) -> PathBuf {
 /// `target/PROFILE` of a test executable in `target/PROFILE/deps`.
 fn beside_the_test() -> PathBuf {
     let exe = std::env::current_exe().expect("no path of the running program");
-    let folder = exe.parent().expect("a program lies in a folder");
+    let folder = exe.parent().expect("a program has a parent directory");
     match folder.ends_with("deps") {
-        true => folder.parent().expect("deps lies in a folder").to_path_buf(),
+        true => folder.parent().expect("deps has a parent directory").to_path_buf(),
         false => folder.to_path_buf(),
     }
 }
 
-/// The folder of this workspace's sources.
+/// Returns the workspace's root directory.
 pub fn workspace() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lies in the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests is in the workspace")
 }

@@ -1,22 +1,23 @@
-//! Whether reads and writes of one place can have happened one after the other, each between its call and its return.
+//! A linearizability checker for reads and writes of a single register.
 //!
-//! As no two writes write the same, a write and the reads of it belong together. From the first return of such a group
-//! to the last call in it the place has its value: no two groups may claim the same moment, and none that is over in
-//! between may lie there (Gibbons and Korach, "Testing shared memories", 1997).
+//! Each write has a unique value, so a write and its reads form a group. The register must hold
+//! that value from the group's first return to its last call. No two such intervals may overlap,
+//! and no other group may fall entirely inside one (Gibbons and Korach, "Testing shared memories",
+//! 1997).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// What was done to the place, and when.
+/// A completed read or write, with its start and end times.
 #[derive(Clone, Copy, Debug)]
 pub struct Done {
-    /// The value that was written or read; 0 was there at first.
+    /// The value that was written or read. The initial value is 0.
     pub value: u64,
-    /// It was written.
+    /// Whether this was a write.
     pub write: bool,
-    /// Before the call.
+    /// A time just before the call.
     pub called: Instant,
-    /// After it.
+    /// A time just after the call returned.
     pub returned: Instant,
 }
 
@@ -27,7 +28,7 @@ struct Group {
     last_call: Instant,
 }
 
-/// What is wrong with a history, if anything is.
+/// Returns a description of the violation if the history is not linearizable.
 pub fn fault(history: &[Done]) -> Option<String> {
     let mut groups: BTreeMap<u64, Group> = BTreeMap::new();
     for done in history {
@@ -42,7 +43,7 @@ pub fn fault(history: &[Done]) -> Option<String> {
             return Some(format!("{} was written twice", done.value));
         }
     }
-    // What was there at first was written before everything.
+    // The initial value counts as written before all operations.
     let begin = history.iter().map(|done| done.called).min()?;
     if let Some(first) = groups.get_mut(&0) {
         first.first_return = begin.checked_sub(Duration::from_nanos(1))?;
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn history_in_some_order_has_no_fault() {
+    fn linearizable_history_has_no_fault() {
         for good in [
             "w1 0-1, r1 2-3, w2 4-5, r2 6-7",
             "r0 0-1, w1 2-9, r0 3-4, r1 5-6, r1 10-11",

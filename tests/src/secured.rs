@@ -1,5 +1,5 @@
-//! Servers that let in only whom they have invited. With `DFS_E2E_SECURED=1` all servers of the tests do, and all
-//! mounts of them are invited.
+//! Servers with authentication enabled. With `DFS_E2E_SECURED=1`, all test servers require
+//! authentication and all mounts are invited.
 
 use crate::{programs, shell};
 use std::path::Path;
@@ -8,12 +8,12 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Whether all are.
+/// Returns whether authentication is enabled for all test servers.
 pub fn are_all() -> bool {
     std::env::var_os("DFS_E2E_SECURED").is_some_and(|wish| wish == "1")
 }
 
-/// What an administrator types; what it prints.
+/// Runs an administrative `dfs-server` subcommand and returns its output.
 pub fn administer(data: &Path, line: &str) -> String {
     let mut command = Command::new(programs::ours("dfs-server"));
     command.args(line.split_whitespace()).arg("--data").arg(data);

@@ -1,9 +1,9 @@
-//! Where random numbers begin.
+//! Seeds for random number generators.
 
 use rand::TryRng;
 use rand::rngs::SysRng;
 
-/// A number nobody could foresee.
+/// Returns an unpredictable number from the operating system.
 pub fn fresh() -> u64 {
     SysRng.try_next_u64().expect("the system has random numbers")
 }

@@ -1,4 +1,4 @@
-//! A `dfs-server` of a test: started on a port of its own, killed, restarted on the same data.
+//! A test's `dfs-server`, which runs on its own port and can be killed and restarted.
 
 use crate::network::{Host, inside};
 use crate::process::Process;
@@ -14,9 +14,9 @@ use std::time::Duration;
 
 pub use dfs_fixtures::free_address;
 
-/// A start takes far less; the machine may be busy.
+/// Starting is normally much faster. This allows for a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How often a server can be started again besides the kills of the tests about kills.
+/// Number of starts available in addition to `sizes::server_kills()`.
 const FURTHER_STARTS: usize = 4;
 /// A drain is bounded by the server itself.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
@@ -24,7 +24,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(30);
 /// The session term of servers that are built with [`ServerBuilder::short_session`].
 pub const SHORT_SESSION: Duration = Duration::from_secs(5);
 
-/// How to start a server.
+/// Configures and starts a server.
 pub struct ServerBuilder<'w> {
     world: &'w World,
     data: PathBuf,
@@ -48,19 +48,19 @@ impl<'w> ServerBuilder<'w> {
         }
     }
 
-    /// Another data folder.
+    /// Overrides the data directory.
     pub fn data(mut self, data: &Path) -> Self {
         self.data = data.to_path_buf();
         self
     }
 
-    /// Where another one was.
+    /// Listens on this address, such as that of a previous server.
     pub fn at(mut self, address: SocketAddr) -> Self {
         self.address = address;
         self
     }
 
-    /// On a host of its own.
+    /// Runs the server in the network namespace of `host`.
     pub fn on(mut self, host: &Host) -> Self {
         self.net = Some(host.net());
         self.at(host.address())
@@ -83,13 +83,13 @@ impl<'w> ServerBuilder<'w> {
         self
     }
 
-    /// A further argument.
+    /// Adds an argument.
     pub fn arg(mut self, arg: impl Into<String>) -> Self {
         self.args.push(arg.into());
         self
     }
 
-    /// Further arguments.
+    /// Adds arguments.
     pub fn args<const N: usize>(self, args: [&str; N]) -> Self {
         args.into_iter().fold(self, |builder, arg| builder.arg(arg))
     }
@@ -99,7 +99,7 @@ impl<'w> ServerBuilder<'w> {
         self.start_until("dfs-server ready on")
     }
 
-    /// Starts one that waits for the lead of another one to end.
+    /// Starts a name server and waits until it reports that it is a standby.
     pub fn stand_by(self) -> Server {
         self.start_until("dfs-server stands by on")
     }
@@ -146,12 +146,12 @@ struct Spec {
     address: SocketAddr,
     metrics: SocketAddr,
     args: Vec<String>,
-    /// The network namespace that it is in, if it has one of its own.
+    /// The server's network namespace, if it has its own.
     net: Option<String>,
     env: Vec<(String, String)>,
     program: PathBuf,
     log: PathBuf,
-    /// What it says when it is started.
+    /// The output line that signals a completed start.
     line: &'static str,
 }
 
@@ -160,8 +160,8 @@ impl Spec {
         self.log.with_extension("stdout")
     }
 
-    /// A process that becomes the server when it is told to: a test that has files open on a mount
-    /// cannot start one while the server is down (see `isolated`).
+    /// Spawns a shell that executes the server on request. A test with files open on a mount cannot
+    /// spawn a process while the server is down (see `isolated`).
     fn standby(&self) -> Child {
         let script = "read go && exec \"$0\" \"$@\" </dev/null >>\"$DFS_OUT\" 2>>\"$DFS_LOG\"";
         let mut command = inside(self.net.as_deref(), Path::new("sh"), &["-c", script]);
@@ -169,7 +169,7 @@ impl Spec {
         command.arg("--data").arg(&self.data).args(["--listen", &self.address.to_string()]);
         command.args(["--metrics-listen", &self.metrics.to_string()]).args(&self.args);
         command.args(logs::filter().map(|filter| format!("--log={filter}")));
-        // How many serve connections, of all servers that do not say so themselves.
+        // The number of connection threads, for servers whose arguments do not set it.
         let threads = std::env::var("DFS_E2E_THREADS").ok();
         let says = self.args.iter().any(|arg| arg.starts_with("--threads"));
         command.args(threads.filter(|_| !says).map(|threads| format!("--threads={threads}")));
@@ -189,12 +189,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts it, on the data and the port it had.
+    /// Starts the server with its previous data directory and port.
     pub fn start(&self) {
         let mut child = self.child.lock().unwrap();
-        assert!(child.is_none(), "the server runs already");
+        assert!(child.is_none(), "the server is already running");
         let _ = std::fs::remove_file(self.spec.stdout());
-        let mut started = self.standby.lock().unwrap().pop().expect("no start is left");
+        let mut started = self.standby.lock().unwrap().pop().expect("the server was restarted too often");
         let mut go = started.stdin.take().expect("it waits for its input");
         go.write_all(b"go\n").expect("dfs-server is gone before it started");
         drop(go);
@@ -202,7 +202,7 @@ impl Server {
         self.left.process(Process::running(pid).expect("the server just started"));
         wait::until(READY_WITHIN, "the server's ready line", || {
             if let Some(status) = started.try_wait().expect("wait for dfs-server") {
-                panic!("the server ended at once: {status}");
+                panic!("the server exited during startup: {status}");
             }
             let log = std::fs::read_to_string(self.spec.stdout()).unwrap_or_default();
             log.contains(self.spec.line).then_some(())
@@ -215,12 +215,12 @@ impl Server {
         self.spec.address.to_string()
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
         self.spec.address
     }
 
-    /// Its data folder.
+    /// Returns the data directory.
     pub fn data(&self) -> &Path {
         &self.spec.data
     }
@@ -234,7 +234,7 @@ impl Server {
     pub fn process(&self) -> Process {
         let child = self.child.lock().unwrap();
         let pid = child.as_ref().expect("the server does not run").id() as i32;
-        Process::running(pid).expect("the server has ended by itself")
+        Process::running(pid).expect("the server exited unexpectedly")
     }
 
     /// Whether it runs.
@@ -256,16 +256,16 @@ impl Server {
         self.start();
     }
 
-    /// SIGTERM, and the exit status it ends with.
+    /// Sends SIGTERM and returns the exit status.
     pub fn stop(&self) -> std::process::ExitStatus {
         self.process().signal(Signal::SIGTERM);
         let mut child = self.child.lock().unwrap().take().expect("the server does not run");
-        wait::until(STOP_WITHIN, "end of the server after SIGTERM", || {
+        wait::until(STOP_WITHIN, "exit of the server after SIGTERM", || {
             child.try_wait().expect("wait for dfs-server")
         })
     }
 
-    /// Starts a second server on the same data, which is expected to fail, and gives its output.
+    /// Runs a second server on the same data, which is expected to fail, and returns its output.
     pub fn second_instance(&self) -> Output {
         let mut command = Command::new(programs::ours("dfs-server"));
         command.arg("--data").arg(&self.spec.data);
@@ -275,9 +275,9 @@ impl Server {
 
     /// The metrics as text.
     pub fn metrics(&self) -> String {
-        let mut stream = TcpStream::connect(self.spec.metrics).expect("metrics do not answer");
+        let mut stream = TcpStream::connect(self.spec.metrics).expect("cannot connect to the metrics port");
         stream.set_read_timeout(Some(Duration::from_secs(10))).expect("set a timeout");
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("ask for metrics");
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("request metrics");
         let mut text = String::new();
         stream.read_to_string(&mut text).expect("read metrics");
         text
@@ -289,7 +289,7 @@ impl Drop for Server {
         let child = self.child.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner());
         let standby = self.standby.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner());
         for mut child in child.take().into_iter().chain(standby.drain(..)) {
-            // It may have ended by itself, which the test has judged already.
+            // It may have exited already, which the test has had the chance to check.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-/// Runs a command to its end; kills it and panics if that takes longer than `limit`.
+/// Runs a command to completion. Kills it and panics if it takes longer than `limit`.
 pub fn output_within(limit: Duration, mut command: Command) -> Output {
     command.stdin(Stdio::null());
     let what = format!("{command:?}");
-    let temp = tempfile::tempdir().expect("no folder");
+    let temp = tempfile::tempdir().expect("cannot create a temporary directory");
     let (out, err) = (temp.path().join("out"), temp.path().join("err"));
-    // Files, not pipes: a daemon that keeps the pipe must not keep us.
+    // Use files, not pipes: a daemon that inherits a pipe would keep it open and block the test.
     command.stdout(std::fs::File::create(&out).expect("make a file"));
     command.stderr(std::fs::File::create(&err).expect("make a file"));
     let mut child = command.spawn().unwrap_or_else(|e| panic!("cannot start {what}: {e}"));
@@ -23,7 +23,7 @@ pub fn output_within(limit: Duration, mut command: Command) -> Output {
         if std::time::Instant::now() > end {
             // Not reaped if a hung mount holds it.
             let _ = child.kill();
-            panic!("{what}: did not end within {limit:?}");
+            panic!("{what}: did not exit within {limit:?}");
         }
         std::thread::park_timeout(Duration::from_millis(2));
     };
@@ -31,19 +31,19 @@ pub fn output_within(limit: Duration, mut command: Command) -> Output {
     Output { status, stdout: read(&out), stderr: read(&err) }
 }
 
-/// Runs a shell script in `folder`; panics unless it ends well within `limit`. Gives what it printed.
+/// Runs a shell script in `folder` and returns its output. Panics unless it succeeds in time.
 pub fn script(limit: Duration, folder: &Path, text: &str) -> String {
     let output = try_script(limit, folder, text);
     assert!(output.status.success(), "{text}: {}", describe(&output));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// As [`script`], whatever it ends with. The folder is entered by the script itself: a hung mount
-/// must not hang the test program.
+/// Like [`script`], but accepts any exit status. The script itself changes into the directory, so
+/// that a hung mount cannot block the test process.
 pub fn try_script(limit: Duration, folder: &Path, text: &str) -> Output {
     let mut command = Command::new("sh");
     command.args(["-ec", &format!("cd \"$0\"\n{text}")]).arg(folder);
-    // Nothing of the user's set-up may change what is tested.
+    // The user's git configuration must not affect the test.
     command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_CONFIG_SYSTEM", "/dev/null");
     output_within(limit, command)
 }
@@ -54,39 +54,39 @@ pub fn describe(output: &Output) -> String {
     format!("{}\n{}\n{}", output.status, text(&output.stdout), text(&output.stderr))
 }
 
-/// A program that runs beside the test, killed when dropped.
+/// A background process, killed when dropped.
 pub struct Running {
     child: std::process::Child,
     what: String,
 }
 
 impl Running {
-    /// Starts it.
+    /// Spawns the command.
     pub fn start(mut command: Command) -> Running {
         let what = format!("{command:?}");
         let child = command.spawn().unwrap_or_else(|e| panic!("cannot start {what}: {e}"));
         Running { child, what }
     }
 
-    /// Starts it with an input of its own, see [`Running::input`].
+    /// Spawns the command with a piped standard input, see [`Running::input`].
     pub fn start_with_input(mut command: Command) -> Running {
         command.stdin(Stdio::piped());
         Running::start(command)
     }
 
-    /// Writes to its input.
+    /// Writes to its standard input.
     pub fn input(&mut self, text: &str) {
         use std::io::Write;
         let input = self.child.stdin.as_mut().expect("started with an input");
         input.write_all(text.as_bytes()).expect("it reads its input");
     }
 
-    /// Its number.
+    /// Returns the PID.
     pub fn pid(&self) -> i32 {
         self.child.id() as i32
     }
 
-    /// Its working directory; one that is gone ends in ` (deleted)`.
+    /// Returns its working directory. A removed directory ends in ` (deleted)`.
     pub fn folder(&self) -> std::path::PathBuf {
         std::fs::read_link(format!("/proc/{}/cwd", self.pid())).expect("it runs")
     }
@@ -99,20 +99,20 @@ impl Running {
     /// Sends it a signal.
     pub fn signal(&self, signal: nix::sys::signal::Signal) {
         let pid = nix::unistd::Pid::from_raw(self.pid());
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = nix::sys::signal::kill(pid, signal);
     }
 
-    /// Its exit status, within `limit`.
+    /// Waits up to `limit` for it to exit and returns the status.
     pub fn end_within(&mut self, limit: Duration) -> std::process::ExitStatus {
-        let what = format!("end of {}", self.what);
+        let what = format!("exit of {}", self.what);
         wait::until(limit, &what, || self.child.try_wait().expect("wait for a child"))
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended, or be held by a mount that the world breaks later.
+        // It may have exited, or be blocked on a mount that the `World` aborts later.
         let _ = self.child.kill();
         let _ = self.child.try_wait();
     }

@@ -11,7 +11,7 @@ fn pick<T>(quick: T, all: T) -> T {
     if full() { all } else { quick }
 }
 
-/// How long a test may take that has `quick` in its quick form.
+/// Scales a time limit, given for the quick size, to the current size.
 pub fn limit(quick: Duration) -> Duration {
     quick * pick(1, 6)
 }
@@ -31,7 +31,7 @@ pub fn lock_calls() -> usize {
     pick(400, 10_000)
 }
 
-/// Files written past the kernel's pages.
+/// Files written with handles that bypass the page cache.
 pub fn page_games() -> usize {
     pick(30, 400)
 }
@@ -56,12 +56,12 @@ pub fn strict_calls() -> usize {
     pick(800, 20_000)
 }
 
-/// How long the processes of two mounts fight over one directory.
+/// How long the processes of two mounts contend for one directory.
 pub fn contention() -> Duration {
     Duration::from_secs(pick(12, 60))
 }
 
-/// Processes on each mount in that fight.
+/// Contending processes per mount.
 pub const CONTENDERS: usize = 8;
 
 /// Kills of the server under load.
@@ -77,12 +77,12 @@ pub fn client_kills() -> usize {
 /// Cache limit of the cache tests in MiB: the smallest the mount accepts.
 pub const CACHE_MIB: u64 = 64;
 
-/// Garbage connections thrown at the server.
+/// Connections that send garbage to the server.
 pub fn garbage_connections() -> usize {
     pick(400, 5_000)
 }
 
-/// Connections that say nothing.
+/// Connections that send nothing.
 pub const IDLE_CONNECTIONS: usize = 1_000;
 
 /// Entries of the big directory in the call budgets.
@@ -95,7 +95,7 @@ pub fn exercised() -> usize {
     pick(2_500, 200_000)
 }
 
-/// Kills of programs that write a database, for each way it keeps its journal.
+/// Kills of database writers, per journal mode.
 pub fn writer_kills() -> usize {
     pick(3, 50)
 }
@@ -105,7 +105,7 @@ pub fn transactions() -> usize {
     pick(20, 500)
 }
 
-/// Times a database with a write-ahead log goes from mount to mount.
+/// Handovers of a WAL-mode database between mounts.
 pub fn log_handovers() -> usize {
     pick(6, 100)
 }
@@ -120,7 +120,7 @@ pub fn reference_races() -> usize {
     pick(15, 500)
 }
 
-/// Kills of PostgreSQL under load, and of the server below it.
+/// Kills of PostgreSQL under load, and of the dfs server.
 pub fn postgres_kills() -> usize {
     pick(2, 15)
 }
@@ -135,15 +135,15 @@ pub fn long_outage() -> Duration {
     Duration::from_secs(pick(10, 150))
 }
 
-/// Entries of the largest folder.
+/// Entries in the largest directory.
 pub fn names_of_one_folder() -> usize {
     pick(2_000, 1_000_000)
 }
 
-/// Resident memory that a server or a daemon may need for it in MiB.
+/// Maximum resident memory of a server or daemon with that directory, in MiB.
 pub const MANY_NAMES_MIB: u64 = 512;
 
-/// Links of one file; all that are allowed is more than the short form has time for.
+/// Links to one file. The quick size has no time for the maximum.
 pub fn links_of_one_file() -> usize {
     pick(800, dfs_core::limits::LINK_MAX as usize)
 }

@@ -1,19 +1,19 @@
-//! How many tests with mounts run at once on this machine, whichever program runs them.
+//! Limits how many tests with mounts run concurrently on this machine, across all processes.
 
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{File, OpenOptions};
 use std::path::PathBuf;
 
-/// Tests that run at once unless `DFS_E2E_SLOTS` says otherwise: each keeps several processes busy.
+/// Concurrent tests unless `DFS_E2E_SLOTS` is set. Each test keeps several processes busy.
 const SLOTS: usize = 2;
 
-/// A place to run a test; others wait until it is dropped.
+/// Permission to run a test, held until it is dropped.
 pub struct Slot {
     _locks: Vec<Flock<File>>,
 }
 
 impl Slot {
-    /// Waits for one of the places.
+    /// Waits for one slot.
     pub fn take() -> Slot {
         let count = count();
         for index in 0..count {
@@ -25,7 +25,7 @@ impl Slot {
         Slot { _locks: vec![wait(open(own % count))] }
     }
 
-    /// Waits for all of the places: for tests that measure time.
+    /// Waits for all slots, for tests that measure time.
     pub fn take_all() -> Slot {
         Slot { _locks: (0..count()).map(|index| wait(open(index))).collect() }
     }
@@ -48,7 +48,7 @@ fn wait(file: File) -> Flock<File> {
 
 fn open(index: usize) -> File {
     let folder = PathBuf::from("/tmp/dfs-tests");
-    std::fs::create_dir_all(&folder).expect("cannot make /tmp/dfs-tests");
+    std::fs::create_dir_all(&folder).expect("cannot create /tmp/dfs-tests");
     let path = folder.join(format!("slot{index}"));
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(path);
     file.expect("cannot open a slot file")

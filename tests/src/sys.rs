@@ -1,4 +1,4 @@
-//! System calls that `std` does not offer, as paths and numbers.
+//! Convenience wrappers for system calls, including those that `std` does not offer.
 
 use nix::libc;
 use std::ffi::CString;
@@ -33,7 +33,7 @@ pub fn errno(error: io::Error) -> i32 {
     error.raw_os_error().unwrap_or(0)
 }
 
-/// Names in a folder, sorted.
+/// Returns the sorted names in a directory.
 pub fn names(path: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(path)? {
@@ -93,14 +93,14 @@ pub fn rename_noreplace(a: &Path, b: &Path) -> io::Result<()> {
     Ok(renameat_with(CWD, a, CWD, b, RenameFlags::NOREPLACE)?)
 }
 
-/// Makes a FIFO.
+/// Creates a FIFO.
 pub fn make_fifo(path: &Path) -> io::Result<()> {
     let path = CString::new(path.as_os_str().as_bytes()).expect("paths have no zero byte");
     let mode = rustix::fs::Mode::from_raw_mode(0o644);
     Ok(rustix::fs::mknodat(rustix::fs::CWD, path, rustix::fs::FileType::Fifo, mode, 0)?)
 }
 
-/// Tries to take a record lock on the whole file; the errno if it is held by somebody else.
+/// Tries to take a record lock on the whole file. Fails if another owner holds a conflicting one.
 pub fn try_record_lock(file: &File, exclusive: bool) -> io::Result<()> {
     let kind = if exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
     record_lock(file, kind, false)
@@ -111,7 +111,7 @@ pub fn wait_record_lock(file: &File) -> io::Result<()> {
     record_lock(file, libc::F_WRLCK, true)
 }
 
-/// Gives a record lock back.
+/// Releases a record lock.
 pub fn record_unlock(file: &File) -> io::Result<()> {
     record_lock(file, libc::F_UNLCK, false)
 }
@@ -130,14 +130,14 @@ fn record_lock(file: &File, kind: i32, wait: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Bytes a folder takes on its disk (`du`), links counted once.
+/// Returns a directory's disk usage in bytes, like `du`. Hard links count once.
 pub fn disk_usage(folder: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let mut seen = std::collections::BTreeSet::new();
     let mut folders = vec![folder.to_path_buf()];
     let mut bytes = 0;
     while let Some(folder) = folders.pop() {
-        // Files come and go while we look.
+        // Files may be created and removed during the scan.
         let Ok(entries) = std::fs::read_dir(&folder) else { continue };
         for entry in entries.flatten() {
             let Ok(meta) = entry.metadata() else { continue };

@@ -1,4 +1,4 @@
-//! Programs that want a terminal: what they show can be waited for, and keys can be typed.
+//! Drives interactive programs in a terminal: waits for output and sends keystrokes.
 
 use crate::shell::Running;
 use crate::world::World;
@@ -11,17 +11,17 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// How much of the output a failure shows, in bytes.
 const TAIL: usize = 2_000;
 
-/// A program in a terminal of its own, of 24 lines and 80 columns, that script(1) makes for it.
+/// A program in its own 80x24 terminal, created by script(1).
 pub struct Terminal {
     running: Running,
-    /// Where everything goes that it prints.
+    /// The file that receives its output.
     log: PathBuf,
-    /// So much of that has been waited for.
+    /// Number of output bytes already matched.
     seen: usize,
 }
 
 impl Terminal {
-    /// Starts `command` in `folder`; `name` is that of its log in the world.
+    /// Starts `command` in `folder`. `name` identifies its log in the test directory.
     pub fn start(world: &World, name: &str, folder: &Path, command: &str) -> Terminal {
         let log = world.dir().join(format!("terminal-{name}.log"));
         let inside = format!("cd '{}' && stty rows 24 cols 80 && exec {command}", folder.display());
@@ -36,7 +36,7 @@ impl Terminal {
         self.running.input(keys);
     }
 
-    /// Waits until it prints `text` after what was last waited for.
+    /// Waits until it prints `text` after the previous match.
     pub fn shows(&mut self, text: &str) {
         let started = std::time::Instant::now();
         loop {
@@ -52,12 +52,12 @@ impl Terminal {
         }
     }
 
-    /// Waits until it has ended, well or not.
+    /// Waits until it exits and returns the status.
     pub fn is_over(&mut self) -> ExitStatus {
         self.running.end_within(LIMIT)
     }
 
-    /// Waits until it has ended well.
+    /// Waits until it exits and asserts success.
     pub fn ends(&mut self) {
         let status = self.is_over();
         assert!(status.success(), "{status}");

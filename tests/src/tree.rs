@@ -1,4 +1,4 @@
-//! Content that shows what it is, and trees to compare.
+//! Self-describing test data, and comparison of directory trees.
 
 use crate::sys;
 use rand::RngExt;
@@ -8,13 +8,13 @@ use std::hash::Hasher;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Bytes of `version` of a file: every line names the version, so that a mixture shows.
+/// Returns the data of one file version. Every line names the version, so a mixture is detectable.
 pub fn version_bytes(version: u64, length: usize) -> Vec<u8> {
     let line = format!("version {version:08}\n");
     line.as_bytes().iter().copied().cycle().take(length).collect()
 }
 
-/// The version that all lines of `bytes` name, or what is wrong with them.
+/// Returns the version that all lines of `bytes` name, or a description of the mismatch.
 pub fn version_of(bytes: &[u8]) -> Result<u64, String> {
     let text = std::str::from_utf8(bytes).map_err(|e| e.to_string())?;
     let first = text.get(..17).ok_or_else(|| format!("short: {} bytes", text.len()))?;
@@ -33,7 +33,7 @@ pub fn random_bytes(random: &mut StdRng, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Fails with what differs between two trees: names, types, modes, sizes, contents, links.
+/// Panics with the output of `diff -r` if two trees differ.
 pub fn compare(left: &Path, right: &Path) {
     let output = crate::shell::output_within(std::time::Duration::from_secs(300), {
         let mut command = std::process::Command::new("diff");
@@ -43,8 +43,8 @@ pub fn compare(left: &Path, right: &Path) {
     assert!(output.status.success(), "trees differ: {}", crate::shell::describe(&output));
 }
 
-/// Everything that programs can see of a tree, but access and change times: a line for each fact, in
-/// order of names. Two trees with the same lines are the same to a program.
+/// Describes everything that programs can observe in a tree except atime and ctime, one fact per
+/// line, sorted by name. Trees with equal descriptions are equivalent.
 pub fn describe(root: &Path) -> Vec<String> {
     let (mut lines, mut inodes) = (Vec::new(), BTreeMap::new());
     describe_below(root, root, &mut inodes, &mut lines);
@@ -63,7 +63,7 @@ fn describe_below(
     for path in paths {
         let meta = std::fs::symlink_metadata(&path).unwrap();
         let name = path.strip_prefix(root).unwrap().to_path_buf();
-        // The numbers differ between file systems; which names share one does not.
+        // Inode numbers differ between file systems, so record only which names share an inode.
         let first = inodes.entry(meta.ino()).or_insert_with(|| name.clone()).clone();
         let (links, size) = if meta.is_dir() { (0, 0) } else { (meta.nlink(), meta.len()) };
         lines.push(format!(
@@ -91,7 +91,7 @@ fn describe_below(
     }
 }
 
-/// Fails with the lines that differ between what [`describe`] says of two trees.
+/// Panics with the differing lines if [`describe`] differs for two trees.
 pub fn same(left: &Path, right: &Path) {
     let [one, two] = [left, right].map(|root| BTreeSet::from_iter(describe(root)));
     let differences: Vec<_> = one.symmetric_difference(&two).collect();

@@ -10,21 +10,21 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::ptr::null_mut;
 
-/// Longest handle of the kernel (MAX_HANDLE_SZ) and the header before it.
+/// Size of the header plus the kernel's longest handle (MAX_HANDLE_SZ).
 const HANDLE: usize = 8 + 128;
 
-/// A file of a mount, told without a name (name_to_handle_at(2)).
+/// An opaque handle that identifies a file without a path (name_to_handle_at(2)).
 #[derive(Clone, Debug)]
 pub struct FileHandle(Vec<u8>);
 
-/// The handle of what a path leads to.
+/// Returns the handle of the file at `path`.
 pub fn name_to_handle(path: &Path) -> io::Result<FileHandle> {
     let path = CString::new(path.as_os_str().as_bytes()).expect("paths have no zero byte");
-    // `struct file_handle` begins with the room there is.
+    // `struct file_handle` begins with the buffer's capacity.
     let mut handle = vec![0; HANDLE];
     handle[..4].copy_from_slice(&128u32.to_ne_bytes());
     let mut mount = 0;
-    // SAFETY: the handle has the room it says, and the path ends with a zero byte.
+    // SAFETY: the buffer has the declared capacity, and the path is NUL-terminated.
     let done = unsafe {
         let (handle, mount) = (handle.as_mut_ptr(), &raw mut mount);
         libc::syscall(libc::SYS_name_to_handle_at, libc::AT_FDCWD, path.as_ptr(), handle, mount, 0)
@@ -32,7 +32,7 @@ pub fn name_to_handle(path: &Path) -> io::Result<FileHandle> {
     if done == 0 { Ok(FileHandle(handle)) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Opens a file of the mount that `on` is a file of (open_by_handle_at(2)).
+/// Opens a handle on the mount that contains the file `on` (open_by_handle_at(2)).
 pub fn open_by_handle(on: &File, handle: &FileHandle, flags: i32) -> io::Result<File> {
     let mut handle = handle.0.clone();
     // SAFETY: the handle came from the kernel, header included; the descriptor is new and ours.

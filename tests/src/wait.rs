@@ -1,29 +1,29 @@
-//! Waiting with a deadline: for a condition, and for work that might never come back.
+//! Waiting with a deadline, for a condition or for work that might never return.
 
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// How often a condition is looked at.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Looks at `condition` until it gives a value; panics with `what` after `limit`.
+/// Polls `condition` until it returns a value. Panics with `what` after `limit`.
 pub fn until<T>(limit: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(started.elapsed() < limit, "{what}: not within {limit:?}");
+        assert!(started.elapsed() < limit, "{what}: timed out after {limit:?}");
         std::thread::park_timeout(LOOK_EVERY);
     }
 }
 
-/// Looks at `condition` until it holds; panics with `what` after `limit`.
+/// Polls `condition` until it holds. Panics with `what` after `limit`.
 pub fn until_true(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     until(limit, what, || condition().then_some(()));
 }
 
-/// Work on a thread of its own, which a hung mount may hold for ever without holding the test.
+/// Work on a separate thread, which a hung mount can block forever without blocking the test.
 pub struct Task<T> {
     what: String,
     result: mpsc::Receiver<std::thread::Result<T>>,
@@ -41,7 +41,7 @@ pub fn start<T: Send + 'static>(
         .name(what.clone())
         .spawn(move || {
             let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
-            // The test has given up on it: then nobody wants the result.
+            // The send fails if the test has stopped waiting for the result.
             let _ = send.send(done);
         })
         .expect("cannot start a thread");
@@ -60,7 +60,7 @@ impl<T> Task<T> {
         match self.result.recv_timeout(limit) {
             Ok(Ok(value)) => (value, self.started.elapsed()),
             Ok(Err(panic)) => std::panic::resume_unwind(panic),
-            Err(_) => panic!("{}: did not end within {limit:?}", self.what),
+            Err(_) => panic!("{}: did not finish within {limit:?}", self.what),
         }
     }
 
@@ -74,7 +74,7 @@ impl<T> Task<T> {
         }
     }
 
-    /// Gives the work `time`, whether it needs it or not.
+    /// Waits until `time` after the start, even if the work finishes earlier.
     pub fn let_run(&self, time: Duration) {
         let end = self.started + time;
         while Instant::now() < end {
@@ -82,7 +82,7 @@ impl<T> Task<T> {
         }
     }
 
-    /// Waits for `time` after the start and panics if the work ended before: it is meant to wait.
+    /// Asserts that the work is still blocked `time` after its start.
     pub fn must_wait(&self, time: Duration)
     where
         T: std::fmt::Debug,
@@ -101,7 +101,7 @@ impl<T> Task<T> {
     }
 }
 
-/// Does `work` on a thread of its own and panics if it takes longer than `limit`.
+/// Runs `work` on a separate thread and panics if it takes longer than `limit`.
 pub fn within<T: Send + 'static>(
     limit: Duration,
     what: &str,

@@ -1,5 +1,5 @@
-//! One test's surroundings: its folder, its seed, the processes and mounts it started, and the
-//! watchdog that breaks them when the test hangs.
+//! The environment of one test: its directory, its seed, the processes and mounts that it started,
+//! and the watchdog that aborts them if the test hangs.
 
 use crate::isolated::Mounts;
 use crate::logs::{say, show_tail};
@@ -18,10 +18,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long a body may take to come back after its mounts were broken.
+/// How long a test body may take to return after its mounts were aborted.
 const LAST_CHANCE: Duration = Duration::from_secs(15);
 
-/// What a test body works in. Dropping it ends whatever is left of the test.
+/// The environment of a test body. Dropping it cleans up the test's processes and mounts.
 pub struct World {
     name: String,
     seed: u64,
@@ -30,7 +30,7 @@ pub struct World {
     dir: TempDir,
 }
 
-/// What would be left behind: shared with the watchdog and with servers and mounts.
+/// The resources to clean up, shared with the watchdog and with servers and mounts.
 #[derive(Default)]
 pub struct Left {
     processes: Mutex<Vec<Process>>,
@@ -39,17 +39,17 @@ pub struct Left {
 }
 
 impl Left {
-    /// A process to end with the test.
+    /// Registers a process to kill when the test ends.
     pub fn process(&self, process: Process) {
         self.processes.lock().unwrap().push(process);
     }
 
-    /// A mount point to clear with the test.
+    /// Registers a mount point to detach when the test ends.
     pub fn mount(&self, path: &Path) {
         self.mounts.lock().unwrap().push(path.to_path_buf());
     }
 
-    /// A log to show if the test fails.
+    /// Registers a log to show if the test fails.
     pub fn log(&self, title: &str, path: &Path) {
         let mut logs = self.logs.lock().unwrap();
         if !logs.iter().any(|(_, known)| known == path) {
@@ -57,7 +57,7 @@ impl Left {
         }
     }
 
-    /// Ends everything at once: nobody waits for it any more.
+    /// Aborts all mounts and kills all processes, which unblocks anything that waits on them.
     fn break_all(&self) {
         let mounts = self.mounts.lock().unwrap().clone();
         mounts.iter().for_each(|path| fusectl::abort(path));
@@ -74,23 +74,23 @@ impl Left {
     }
 }
 
-/// Runs a test body in a world of its own, beside a few others, for at most `limit`.
+/// Runs a test body in its own [`World`] for at most `limit`, concurrently with a few others.
 pub fn run(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
     run_in(Slot::take, Mounts::Shared, limit, body);
 }
 
-/// As [`run`], alone on this machine: for tests that measure times.
+/// Like [`run`], but with no concurrent tests on this machine, for tests that measure time.
 pub fn run_alone(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
     run_in(Slot::take_all, Mounts::Shared, limit, body);
 }
 
-/// As [`run`], with a mount table of its own: for tests that write to folders of the system, which
-/// they hide below a [`Cover`](crate::cover::Cover).
+/// Like [`run`], but in a private mount namespace, for tests that write to system directories
+/// through a [`Cover`](crate::cover::Cover).
 pub fn run_apart(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
     run_in_private_table(Slot::take, limit, body);
 }
 
-/// As [`run_alone`], with a mount table of its own: for tests that access every mount in the table.
+/// Like [`run_alone`], but in a private mount namespace, for tests that access every mount.
 pub fn run_alone_apart(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
     run_in_private_table(Slot::take_all, limit, body);
 }
@@ -132,15 +132,15 @@ fn run_here(name: &str, limit: Duration, body: impl FnOnce(&World) + Send + 'sta
             world.left.show_logs();
         }
         drop(world);
-        // The watchdog may have gone: then the test has failed already.
+        // If the watchdog is gone, the test has already failed.
         let _ = send.send(result);
     });
     work.expect("cannot start a thread");
     let result = ended.recv_timeout(limit).unwrap_or_else(|_| {
-        say(&format!("e2e {name}: hangs after {limit:?}; breaking its mounts"));
+        say(&format!("e2e {name}: timed out after {limit:?}; aborting its mounts"));
         left.show_logs();
         left.break_all();
-        // Its own panic says where it hung; without one, all there is to say is this.
+        // Prefer the body's own panic, which shows where it hung.
         let late = ended.recv_timeout(LAST_CHANCE);
         Err(late.ok().and_then(|r| r.err()).unwrap_or_else(|| Box::new("hung test")))
     });
@@ -153,24 +153,24 @@ fn run_here(name: &str, limit: Duration, body: impl FnOnce(&World) + Send + 'sta
 impl World {
     fn new(name: &str) -> World {
         let seed = crate::seed::of_this_run();
-        let dir = tempfile::Builder::new().prefix("dfs-e2e-").tempdir().expect("no folder");
+        let dir = tempfile::Builder::new().prefix("dfs-e2e-").tempdir().expect("cannot create the test directory");
         let left = Arc::new(Left::default());
         World { name: name.to_owned(), seed, started: Instant::now(), left, dir }
     }
 
-    /// The test's own folder on a local disk.
+    /// Returns the test's directory, which is on a local disk.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Makes a folder in it.
+    /// Creates a subdirectory of the test's directory.
     pub fn folder(&self, name: &str) -> PathBuf {
         let path = self.dir().join(name);
-        std::fs::create_dir_all(&path).expect("cannot make a folder");
+        std::fs::create_dir_all(&path).expect("cannot create a directory");
         path
     }
 
-    /// A small disk of its own below that folder: a tmpfs cleared with the test.
+    /// Mounts a tmpfs of `mib` MiB in the test's directory. It is unmounted when the test ends.
     pub fn small_disk(&self, name: &str, mib: u64) -> PathBuf {
         let path = self.folder(name).canonicalize().expect("it was just made");
         self.left.mount(&path);
@@ -185,12 +185,12 @@ impl World {
         self.seed
     }
 
-    /// Random numbers that repeat with the seed; each `stream` has its own.
+    /// Returns a generator derived from the seed. Each `stream` is independent.
     pub fn random(&self, stream: u64) -> StdRng {
         StdRng::seed_from_u64(self.seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
-    /// What must not outlive the test.
+    /// Returns the registry of resources to clean up.
     pub fn left(&self) -> &Arc<Left> {
         &self.left
     }
@@ -222,14 +222,15 @@ impl World {
         (server, a, b)
     }
 
-    /// The same with a session term of [`SHORT_SESSION`](crate::server::SHORT_SESSION).
+    /// Like [`World::two_mounts`], with the session term
+    /// [`SHORT_SESSION`](crate::server::SHORT_SESSION).
     pub fn two_mounts_with_short_sessions(&self) -> (Server, Mount, Mount) {
         let server = self.server_builder().short_session().start();
         let (a, b) = (self.mount(&server, "a"), self.mount(&server, "b"));
         (server, a, b)
     }
 
-    /// Says in one line what was done.
+    /// Prints a one-line summary of what the test did.
     pub fn say(&self, what: impl std::fmt::Display) {
         let seconds = self.started.elapsed().as_secs_f64();
         say(&format!("e2e {}: {what}; {seconds:.1} s, seed {}", self.name, self.seed));
@@ -243,7 +244,7 @@ impl Drop for World {
             self.dir.disable_cleanup(true);
             say(&format!("kept: {}", self.dir.path().display()));
         }
-        // Files below are in use until the killed ones are really gone.
+        // Files in the directory stay in use until the killed processes have exited.
         let processes = std::mem::take(&mut *self.left.processes.lock().unwrap());
         for process in processes {
             let end = Instant::now() + Duration::from_secs(10);

@@ -1,12 +1,12 @@
-//! Which crate may use which, what the core must not touch, and how many versions of a dependency
-//! there are.
+//! Checks the dependencies between crates, the purity of the core, and duplicate dependency
+//! versions.
 
 use crate::assert_none;
 use crate::licences::strings_of;
 use crate::source::{code, files, line_of, read, words};
 use std::collections::BTreeMap;
 
-/// Folder of each crate, and the crates of ours it may use: imports point one way.
+/// Each crate's directory, and the workspace crates that it may depend on.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("crates/core", &[]),
     ("proto", &["dfs-core"]),
@@ -24,13 +24,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dfs-python", &["dfs-library"]),
 ];
 
-/// Crates the core may use; anything else could bring clocks, chance or the outside world.
+/// Crates that the core may use. Any other could introduce clocks, randomness or I/O.
 const CORE_USES: &[&str] = &["bytes", "siphasher", "thiserror"];
 const CORE_TESTS_USE: &[&str] = &["datadriven", "proptest"];
 
-/// Modules of `std` that lead outside (the core's clippy.toml forbids single calls, too).
+/// Modules of `std` that perform I/O. The core's clippy.toml also forbids individual functions.
 const OUTSIDE: &[&str] = &["env", "fs", "io", "net", "process", "thread"];
-/// Clocks, undefined order, waiting.
+/// Clocks, unspecified iteration order and blocking.
 const FORBIDDEN: &[&str] = &[
     "Instant",
     "SystemTime",
@@ -76,7 +76,7 @@ fn graph_core_is_pure() {
             findings.push(format!("{}:{}: {word}", file.path, line_of(&code, at)));
         }
     }
-    assert_none("the core knows no clock, chance, thread, file or socket", findings);
+    assert_none("the core must not use clocks, randomness, threads, files or sockets", findings);
 }
 
 /// The names in one table of a crate's manifest, in order.
@@ -87,8 +87,8 @@ fn dependencies(folder: &str, table: &str) -> Vec<String> {
     entries.filter_map(|l| l.split_once(['.', ' ', '='])).map(|(name, _)| name.to_owned()).collect()
 }
 
-/// A second version of a dependency is built, loaded and audited for nothing; where a dependency of
-/// ours forces one, `deny.toml` lists it.
+/// A second version of a dependency adds build time, size and audit work. If another dependency
+/// forces one, `deny.toml` lists it.
 #[test]
 fn graph_has_no_duplicates_without_reason() {
     let lock = read("Cargo.lock");
@@ -101,7 +101,7 @@ fn graph_has_no_duplicates_without_reason() {
     let skipped = strings_of("deny.toml", "skip");
     let doubled: Vec<&str> = versions.into_iter().filter(|v| v.1 > 1).map(|v| v.0).collect();
     let unlisted = doubled.iter().filter(|d| !skipped.iter().any(|s| s == **d));
-    assert_none("one version each", unlisted.map(|d| format!("{d}: see cargo tree -d")).collect());
+    assert_none("each dependency must have one version", unlisted.map(|d| format!("{d}: see cargo tree -d")).collect());
     let needless = skipped.iter().filter(|s| !doubled.contains(&s.as_str()));
-    assert_none("deny.toml lists what is doubled only", needless.cloned().collect());
+    assert_none("deny.toml must list only duplicated crates", needless.cloned().collect());
 }

@@ -84,7 +84,7 @@ fn one(tokens: &[&str], at: &mut usize, allowed: &[String]) -> bool {
         return met;
     }
     if tokens.get(*at) == Some(&"WITH") {
-        // An exception only gives more freedom.
+        // An exception only grants additional permissions.
         *at += 2;
     }
     allowed.iter().any(|a| a == token)

@@ -1,7 +1,7 @@
-//! What the style guide asks of the files of this repository, as far as a machine can see it.
+//! Automated style checks for the files in this repository.
 //!
-//! Nothing here is built or run except `cargo metadata`; every check reads files and names what is
-//! wrong with file and line. An exception to a rule stands in a list beside it, with its reason.
+//! The checks only read files and run `cargo metadata`. They report each violation with its file
+//! and line. Exceptions to a rule are listed next to it, with their reasons.
 
 mod docs;
 mod graph;
@@ -14,7 +14,7 @@ mod source;
 mod wire;
 mod words;
 
-/// Fails with all findings, one a line.
+/// Fails with all findings, one per line.
 fn assert_none(rule: &str, findings: Vec<String>) {
     assert!(findings.is_empty(), "{rule}:\n  {}", findings.join("\n  "));
 }

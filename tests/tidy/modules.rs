@@ -1,12 +1,12 @@
-//! Modules that lie side by side import one way: what stands below knows nothing of what stands above.
+//! Checks that there are no import cycles between sibling modules.
 
 use crate::assert_none;
 use crate::source::{code, files, test_files, without_tests};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names of the folders and files that lead to a module, from the root of its crate.
+/// A module's path, as directory and file names from the root of its crate.
 type Place<'a> = Vec<&'a str>;
-/// Which module imports which beside it, and one file that does.
+/// Maps each (importer, imported) pair of siblings to one file that contains the import.
 type Imports<'a> = BTreeMap<(&'a str, &'a str), &'a str>;
 
 #[test]
@@ -33,7 +33,7 @@ fn modules_import_one_way() {
             findings.push(format!("{one}/src {}: {from} -> {to}", above.join("::")));
         }
     }
-    assert_none("modules side by side import one way", findings);
+    assert_none("sibling modules must not form an import cycle", findings);
 }
 
 fn place(path: &str) -> Place<'_> {
@@ -41,7 +41,7 @@ fn place(path: &str) -> Place<'_> {
     if ["lib", "main"].contains(&path) { Vec::new() } else { path.split('/').collect() }
 }
 
-/// The imports that lead round in a circle: where the modules lie, which one and by which file, to which.
+/// Returns the imports that form cycles: the parent module, the importer and file, and the target.
 fn circles<'a>(
     modules: &BTreeMap<Place<'a>, (&'a str, &'a str)>,
 ) -> Vec<((Place<'a>, String), &'a str)> {
@@ -57,8 +57,8 @@ fn circles<'a>(
     }
     let mut found = Vec::new();
     for (above, mut imports) in beside {
-        // What imports nothing beside it, or is imported by nothing, is in no circle, nor is what has only
-        // such neighbours.
+        // Repeatedly drop modules that import no sibling or are imported by none. Only cycles
+        // remain.
         loop {
             let importing: BTreeSet<&str> = imports.keys().map(|(from, _)| *from).collect();
             let imported: BTreeSet<&str> = imports.keys().map(|(_, to)| *to).collect();
@@ -106,7 +106,7 @@ fn mentions<'a>(own: &Place<'a>, text: &'a str) -> Vec<Place<'a>> {
 }
 
 #[test]
-fn circle_is_found_through_three_modules() {
+fn cycle_is_found_through_three_modules() {
     let text = |path| match path {
         "a.rs" => "use crate::b::{Thing, Other};",
         "b/mod.rs" => "use super::{c, d};",

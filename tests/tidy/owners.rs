@@ -1,10 +1,10 @@
-//! Every large dependency has one owner, and so has each choice of an errno and of a
-//! transport status.
+//! Confines each large dependency, and the choice of errno values and transport statuses, to a
+//! listed set of files.
 
 use crate::assert_none;
 use crate::source::{self, code, files, line_of, words};
 
-/// A crate and the files that may name it, as beginnings of paths. Tests may name any.
+/// Each crate, and the path prefixes of the files that may use it. Tests may use any crate.
 const OWNERS: &[(&str, &[&str])] = &[
     ("anyhow", &["dfs-server/src/server.rs", "dfs-server/src/server/"]),
     (
@@ -95,8 +95,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     ),
     ("pin_project_lite", &["crates/client/src/interrupt.rs"]),
     ("prometheus_client", &["dfs-server/src/metrics"]),
-    // Beside the wire: what the metadata store and a client's list of new files keep are
-    // protocol-buffer messages.
+    // Besides the wire protocol, the metadata store and the client's deferred creates are stored as
+    // protocol buffer messages.
     (
         "prost",
         &[
@@ -194,8 +194,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Where errno constants may stand outside `crates/core/src/errno.rs`: what the program's own system
-/// calls gave, and answers that the kernel's FUSE protocol itself fixes.
+/// Files that may use errno constants besides `crates/core/src/errno.rs`: they inspect the results
+/// of local system calls, or send replies that the FUSE protocol prescribes.
 const ERRNO_READERS: &[&str] = &[
     "dfs-server/src/datadir.rs",
     "crates/client/src/cache/disk.rs",
@@ -207,7 +207,7 @@ const ERRNO_READERS: &[&str] = &[
     "dfs-fuse/src/unmount.rs",
 ];
 
-/// Program code, tests taken out: path and code.
+/// Returns the path and code of each source file, without tests.
 fn program() -> Vec<(String, String)> {
     let all = files(".rs");
     let tests: Vec<String> = source::test_files(&all).into_iter().map(str::to_owned).collect();
@@ -234,7 +234,7 @@ fn owners_of_dependencies_are_kept() {
             }
         }
     }
-    assert_none("a dependency is named by its owners only", findings);
+    assert_none("a dependency may be used only by the files listed in OWNERS", findings);
 }
 
 #[test]
@@ -265,11 +265,12 @@ fn owners_of_errno_and_status_are_kept() {
             if errno && path != "crates/core/src/errno.rs" && !is_below(&path, ERRNO_READERS) {
                 findings.push(format!("{path}:{}: {word}::{target}", line_of(&code, at)));
             }
-            // A signature of a generated service names the type; making and reading one is the home's.
+            // Generated service signatures name the type. Only status.rs may construct or inspect
+            // one.
             if word == "Status" && !target.is_empty() && path != "proto/src/status.rs" {
                 findings.push(format!("{path}:{}: Status::{target}", line_of(&code, at)));
             }
         }
     }
-    assert_none("errno is chosen in errno.rs, a status made in status.rs", findings);
+    assert_none("errno values belong in errno.rs, and statuses in status.rs", findings);
 }

@@ -1,17 +1,17 @@
-//! Each row of the protocol's tables stands at the branch that implements it and in the name of a
-//! test, and nothing names a row that is not there (PROTOCOL 9.1 to 9.4).
-//! A page under `docs/design/` explains what the code does without.
+//! Checks that each row ID of the protocol's tables (PROTOCOL 9.1 to 9.4) appears at the branch
+//! that implements it and in a test name, and that no unknown ID appears. A page under
+//! `docs/design/` must explain each row that is not implemented.
 
 use crate::assert_none;
 use crate::source::{self, File, code, files, without_tests, words};
 use std::collections::BTreeSet;
 
-/// A table: the letter of its rows, how many there are, the folder of the machine.
+/// A protocol table: its row prefix, its row count and the directory of its state machine.
 struct Table {
     letter: char,
     rows: u32,
     folder: &'static str,
-    /// Rows left out, and the record of why.
+    /// Rows that are not implemented, each with the page that explains why.
     dropped: &'static [(u32, &'static str)],
 }
 
@@ -72,7 +72,7 @@ impl Table {
         words(text).filter_map(|(_, word)| self.row(word)).collect()
     }
 
-    /// Rows in the name of a function: a part of its own each.
+    /// Returns the rows that appear as `_`-separated parts of a function name.
     fn named(&self, name: &str) -> Vec<u32> {
         name.split('_').filter_map(|part| self.row(&part.to_uppercase())).collect()
     }
@@ -82,7 +82,7 @@ impl Table {
         digits.chars().all(|c| c.is_ascii_digit()).then(|| digits.parse().ok())?
     }
 
-    /// What is missing in `found`, and what is too much.
+    /// Reports the rows that are missing from `found`, and those that should not be in it.
     fn compare(&self, place: &str, found: &BTreeSet<u32>) -> Vec<String> {
         let dropped = |row: &u32| self.dropped.iter().any(|(left_out, _)| left_out == row);
         let expected: BTreeSet<u32> = (1..=self.rows).filter(|row| !dropped(row)).collect();
@@ -108,7 +108,7 @@ fn rows_missing_and_unknown_are_found() {
     assert_eq!(names, ["b", "c"]);
 }
 
-/// What a module says of itself is not a branch.
+/// Removes module documentation, in which a mention does not count as a branch.
 fn module_doc_removed(text: &str) -> String {
     text.lines().filter(|l| !l.trim_start().starts_with("//!")).collect::<Vec<_>>().join("\n")
 }

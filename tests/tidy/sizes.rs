@@ -1,4 +1,4 @@
-//! Files and functions small enough to be read at once.
+//! Limits on the length of files and functions.
 
 use crate::assert_none;
 use crate::source::{files, read};
@@ -10,7 +10,7 @@ const FUNCTION_MAX: usize = 70;
 
 /// Functions that may be longer: path, name, reason.
 const LONG_FUNCTIONS: &[(&str, &str, &str)] =
-    &[("dfs-server/tests/server/secured/rows.rs", "ask", "a table: a row for each call")];
+    &[("dfs-server/tests/server/secured/rows.rs", "ask", "a table with one row per RPC")];
 
 #[test]
 fn sizes_of_files_are_bounded() {
@@ -48,8 +48,8 @@ fn sizes_exceptions_are_needed() {
     }
 }
 
-/// Line, name and number of lines of each function with a body. Relies on rustfmt: the closing brace
-/// of a body stands under the first letter of the function.
+/// Returns the line, name and length of each function with a body. Relies on rustfmt: the closing
+/// brace has the same indentation as the declaration.
 fn functions(text: &str) -> Vec<(usize, &str, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();
@@ -58,7 +58,7 @@ fn functions(text: &str) -> Vec<(usize, &str, usize)> {
         let indent = &line[..line.len() - line.trim_start().len()];
         let close = format!("{indent}}}");
         let Some(length) = lines[at..].iter().position(|l| *l == close) else { continue };
-        // A declaration or a body on one line ends before any closing brace of its own.
+        // Skip declarations and one-line bodies, which have no closing brace on its own line.
         let ends_itself = |l: &&str| l.ends_with(';') || l.ends_with("{}") || l.ends_with(" }");
         let head = lines[at..].iter().take_while(|l| !l.ends_with('{')).find(|l| ends_itself(l));
         if head.is_none() {

@@ -1,4 +1,4 @@
-//! The files of the repository, and Rust source with comments, strings and tests taken out.
+//! Reads the repository's files, and strips comments, strings and tests from Rust source.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ pub struct File {
 
 /// Root of the repository.
 pub fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate has a folder above").into()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate has a parent directory").into()
 }
 
-/// All files with this ending, in the order of their paths.
+/// Returns all files with this suffix, sorted by path.
 pub fn files(ending: &str) -> Vec<File> {
     let mut found = Vec::new();
     walk(&root(), "", ending, &mut found);
@@ -45,7 +45,7 @@ pub fn read(path: &str) -> String {
     fs::read_to_string(&full).unwrap_or_else(|e| panic!("{}: {e}", full.display()))
 }
 
-/// All Rust files whose path says or whose parent module declares that they are tests.
+/// Returns the Rust files that are tests, judging by their path or their module declaration.
 pub fn test_files(files: &[File]) -> Vec<&str> {
     let mut test = Vec::new();
     let declared: Vec<String> = files.iter().flat_map(test_modules).collect();
@@ -63,7 +63,7 @@ pub fn test_files(files: &[File]) -> Vec<&str> {
     test
 }
 
-/// Paths, without ending, of `#[cfg(test)] mod NAME;`.
+/// Returns the file path and directory prefix of each `#[cfg(test)] mod NAME;`.
 fn test_modules(file: &File) -> Vec<String> {
     let folder = match file.path.rsplit_once('/') {
         Some((folder, "mod.rs" | "lib.rs" | "main.rs")) => folder.to_owned(),
@@ -116,7 +116,7 @@ pub fn code(text: &str) -> String {
     out
 }
 
-/// Length of the comment, string or character literal that `text` starts with; 0: something else.
+/// Returns the length of the comment, string or character literal that starts `text`, or 0.
 fn opaque(text: &str) -> usize {
     let until = |end: &str, from: usize| {
         text[from..].find(end).map_or(text.len(), |at| from + at + end.len())
@@ -174,7 +174,7 @@ pub fn line_of(text: &str, offset: usize) -> usize {
 }
 
 #[test]
-fn source_code_is_told_from_comments_strings_and_tests() {
+fn source_code_is_separated_from_comments_strings_and_tests() {
     let text = "a // b\n\"c \\\" d\" e r#\"f \" g\"# 'h' <'i> /* j\n k */ l '\\'' m";
     let found: Vec<&str> =
         words(&code(text)).map(|w| w.1).collect::<Vec<_>>().join(" ").leak().split(' ').collect();

@@ -1,4 +1,4 @@
-//! The wire files: every service, call, message, field and number is documented.
+//! Checks that every service, RPC, message, field and enum value in the .proto files is documented.
 
 use crate::assert_none;
 use crate::source::files;

@@ -99,13 +99,13 @@ impl Model {
             .for_each(|(_, holders)| holders.retain(|owner, _| *owner != (worker, Kind::Process)));
     }
 
-    /// The process is gone.
+    /// Removes all locks and requests of a process that exited.
     pub fn gone(&mut self, worker: usize) {
         self.waiting.remove(&worker);
         self.held.values_mut().for_each(|holders| holders.retain(|owner, _| owner.0 != worker));
     }
 
-    /// How others see a byte: the strongest lock on it.
+    /// Returns the strongest lock on a byte, as other owners see it.
     pub fn seen(&self, file: usize, flock: bool, byte: i64) -> i32 {
         let holders = self.held.get(&(file, flock, byte)).into_iter().flatten();
         let modes: Vec<bool> = holders.map(|(_, exclusive)| *exclusive).collect();
@@ -116,13 +116,13 @@ impl Model {
         }
     }
 
-    /// Whether waiting for this closes a circle (Some), if everybody in the chain waits for one owner
-    /// only. Linux looks at one of several.
+    /// Returns whether waiting for this request would deadlock. Returns `None` if a waiter in the
+    /// chain is blocked by several owners, because Linux follows only one of them.
     pub fn circle(&self, wish: Wish) -> Option<bool> {
         let mut steps = 0;
         let mut holder = self.only(wish)?;
-        // Nobody is told of a wait for an open file's lock, and an open file is told of none: it waits for
-        // locks of one file, and the open file that holds locks of another one is somebody else.
+        // Deadlock detection does not cover open file description locks: each description belongs
+        // to one file, so the holder of another file's lock is a different owner.
         let of_processes =
             |holder: Owner| [wish.owner, holder].iter().all(|o| o.1 == Kind::Process);
         while of_processes(holder) && steps <= self.waiting.len() {

@@ -1,5 +1,5 @@
-//! Random calls of several processes, on a local disk and on two mounts: each gives what the model
-//! says on both, whoever must wait waits, and whoever can go on does.
+//! Random lock calls of several processes, on a local disk and on two mounts. On both, each call
+//! must block, proceed or fail as the model predicts.
 
 use super::model::{BYTES, Model, Wish};
 use super::random;
@@ -12,16 +12,16 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Processes; half of them on each mount.
+/// Number of processes, half of them on each mount.
 const WORKERS: usize = 4;
 const FILES: usize = 2;
-/// The locks of a killed process go a little later.
+/// The locks of a killed process are released asynchronously.
 const SETTLED: Duration = Duration::from_secs(30);
-/// fcntl(2) for processes and open files, not waiting and waiting.
+/// The (non-blocking, blocking) fcntl(2) commands for process and open file description locks.
 const COMMANDS: [(i32, i32); 2] =
     [(libc::F_SETLK, libc::F_SETLKW), (libc::F_OFD_SETLK, libc::F_OFD_SETLKW)];
 
-/// The workers of one side, and descriptors to look at the locks.
+/// The workers of one side, and descriptors for probing the locks.
 struct Side {
     name: &'static str,
     folders: [PathBuf; 2],
@@ -64,7 +64,7 @@ impl Side {
         std::mem::replace(&mut self.workers[number], fresh).kill();
     }
 
-    /// Whether both folders show these locks.
+    /// Returns whether both directories show the model's locks.
     fn shows(&self, model: &Model) -> bool {
         let show = |probes: &[File; FILES], file: usize| {
             let records = (0..=BYTES)
@@ -75,7 +75,7 @@ impl Side {
     }
 }
 
-/// How others have locked the file with flock(2).
+/// Returns the type of flock(2) lock that others hold on the file.
 fn flocked(probe: &File) -> i32 {
     use rustix::fs::{FlockOperation, flock};
     let free = |operation| {
@@ -92,7 +92,7 @@ fn flocked(probe: &File) -> i32 {
     }
 }
 
-/// What happened, for the report.
+/// Outcome counts for the report.
 #[derive(Debug, Default)]
 pub struct Counts {
     pub given: usize,
@@ -103,7 +103,7 @@ pub struct Counts {
     pub killed: usize,
 }
 
-/// The same play on both sides.
+/// Runs the same calls on the local disk and on the mounts.
 pub struct Play {
     sides: [Side; 2],
     model: Model,
@@ -117,7 +117,7 @@ impl Play {
         Play { sides, model: Model::default(), random, counts: Counts::default() }
     }
 
-    /// One call or blow, and all that follows from it.
+    /// Performs one call, signal or kill, and checks its consequences.
     pub fn step(&mut self, number: usize) {
         let worker = self.random.random_range(0..WORKERS);
         let chance = self.random.random_range(0..100);
@@ -131,7 +131,7 @@ impl Play {
         self.serve(number);
     }
 
-    /// Everybody who still waits gets up in the end, when all others are gone.
+    /// Kills the workers that are not waiting, which must unblock the others.
     pub fn finish(&mut self) {
         for worker in 0..WORKERS {
             if !self.model.waiting.contains_key(&worker) {
@@ -164,7 +164,7 @@ impl Play {
     fn call(&mut self, worker: usize, number: usize) {
         let order = self.order();
         let Some(wish) = Wish::of(worker, order) else {
-            let Order::Close { file } = order else { unreachable!("only a close wants nothing") };
+            let Order::Close { file } = order else { unreachable!("only a close has no lock request") };
             self.model.closed(worker, file);
             return self.expect(worker, order, 0, number);
         };
@@ -208,7 +208,7 @@ impl Play {
         }
     }
 
-    /// Whoever has nothing in his way any more gets his lock, on both sides.
+    /// Checks that every waiter without a remaining conflict gets its lock, on both sides.
     fn serve(&mut self, number: usize) {
         let free = |model: &Model| {
             let mut waiting = model.waiting.iter();
@@ -225,7 +225,7 @@ impl Play {
         for side in &self.sides {
             for (worker, wish) in &self.model.waiting {
                 let has = side.workers[*worker].has_answer();
-                assert!(!has, "after call {number}: {wish:?} was not to be had on {}", side.name);
+                assert!(!has, "after call {number}: {wish:?} was granted despite a conflict on {}", side.name);
             }
         }
     }
@@ -244,7 +244,7 @@ impl Play {
         self.counts.killed += 1;
         self.model.gone(worker);
         self.sides.iter_mut().for_each(|side| side.replace(worker));
-        // A probe would see what those take who were in line.
+        // Serve the waiters first, or a probe would see the locks that they acquire.
         self.serve(number);
         for side in &self.sides {
             let what = format!("step {number}: the locks after {worker} died on {}", side.name);

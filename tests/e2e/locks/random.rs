@@ -1,7 +1,7 @@
-//! Random record locks of several open files, on a local disk and on two mounts: every call gives the
-//! same, and every byte is locked in the same way after it, as both mounts see it.
+//! Random record locks of several open files, on a local disk and on two mounts. Every call must
+//! return the same result and leave the same locks, as seen from both mounts.
 //!
-//! The owner of these locks is the open file (`F_OFD_SETLK`), so one process plays them all.
+//! The open file description owns these locks (`F_OFD_SETLK`), so one process acts as all owners.
 
 use dfs_tests::sys::errno;
 use dfs_tests::{sys, wait};
@@ -13,11 +13,11 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Open files that lock.
+/// Number of open files that take locks.
 const OWNERS: usize = 6;
-/// Bytes that locks begin in.
+/// Locks start at offsets below this.
 const BYTES: i64 = 12;
-/// Closing a file frees its locks a little later.
+/// Closing a file releases its locks asynchronously.
 const SETTLED: Duration = Duration::from_secs(30);
 
 fn range(kind: i32, start: i64, len: i64) -> libc::flock {
@@ -30,23 +30,23 @@ fn range(kind: i32, start: i64, len: i64) -> libc::flock {
     }
 }
 
-/// Takes or gives back a lock of the open file, without waiting; `len` 0: to the end.
+/// Takes or releases an open file description lock without blocking. `len` 0 means to EOF.
 pub fn lock(file: &File, kind: i32, start: i64, len: i64) -> std::io::Result<()> {
     fcntl(file, FcntlArg::F_OFD_SETLK(&range(kind, start, len)))?;
     Ok(())
 }
 
-/// How one byte is locked by others: the kind, and the range of an exclusive lock.
+/// Returns the type of another owner's lock on a byte, with its range if it is exclusive.
 pub fn held(probe: &File, byte: i64) -> (i32, i64, i64) {
     let mut found = range(libc::F_WRLCK, byte, 1);
-    fcntl(probe, FcntlArg::F_OFD_GETLK(&mut found)).expect("the byte can be looked at");
+    fcntl(probe, FcntlArg::F_OFD_GETLK(&mut found)).expect("F_OFD_GETLK failed");
     match i32::from(found.l_type) {
         libc::F_WRLCK => (libc::F_WRLCK, found.l_start, found.l_len),
         kind => (kind, 0, 0),
     }
 }
 
-/// One file opened several times, in the two folders in turn, and once in each to look.
+/// One file, opened alternately in two directories, plus one probe descriptor in each.
 struct Side {
     folders: [PathBuf; 2],
     owners: Vec<File>,
@@ -69,13 +69,13 @@ impl Side {
         self.owners[owner] = Side::open(&self.folders[owner % 2]);
     }
 
-    /// How every byte is locked, and the one that stands for all behind.
+    /// Returns the lock on each byte. The last entry represents all later bytes.
     fn bytes(&self, probe: usize) -> Vec<(i32, i64, i64)> {
         (0..=2 * BYTES).map(|byte| held(&self.probes[probe], byte)).collect()
     }
 }
 
-/// The same play on both sides.
+/// Runs the same calls on the local disk and on the mounts.
 pub struct Game {
     local: Side,
     mounts: Side,
@@ -88,7 +88,7 @@ impl Game {
         Game { local: Side::new(local), mounts: Side::new(mounts), random, refused: 0 }
     }
 
-    /// Calls that found a lock in their way.
+    /// Returns the number of calls that met a conflicting lock.
     pub fn refused(&self) -> usize {
         self.refused
     }

@@ -1,21 +1,21 @@
-//! Locks that programs take by the number of a file, against mounts that write it.
+//! Persistent locks, taken by inode number, block writers on all mounts.
 
 use super::{LIMIT, STEP};
 use dfs_tests::{admin, wait, world};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-/// Whoever does not wait is done by then.
+/// A call that is not blocked completes within this time.
 const WHILE: Duration = Duration::from_millis(500);
 
 #[test]
-fn file_that_a_program_has_locked_is_written_by_no_mount() {
+fn persistently_locked_file_is_written_by_no_mount() {
     world::run(LIMIT, |w| {
         let (server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), "old").unwrap();
         let ino = std::fs::metadata(a.at("f")).unwrap().ino();
         for mount in [&a, &b] {
-            // What this mount has written is there first, and its lease is given back.
+            // Locking first makes the mount commit its data and release its lease.
             assert_eq!(admin::lock_file(&server, ino, true), None);
             let path = mount.at("f");
             let writer = wait::start("the writer", move || std::fs::write(path, "new").unwrap());

@@ -1,4 +1,4 @@
-"""Takes and gives back locks as it is told: a line in, an errno out. Arguments: the files."""
+"""Reads lock commands from stdin and prints an errno for each. Arguments: the files."""
 
 import errno
 import fcntl
@@ -9,7 +9,7 @@ import sys
 
 
 class Struck(Exception):
-    """A signal with a handler came."""
+    """A handled signal interrupted the call."""
 
 
 def strike(*_):

@@ -1,4 +1,4 @@
-//! A process that takes and gives back locks as it is told.
+//! A child process that takes and releases locks on command.
 
 use dfs_tests::shell::Running;
 use dfs_tests::wait;
@@ -9,30 +9,30 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Whatever a worker waits for comes within this once nothing stands in its way.
+/// A blocked call returns within this time once the conflict is gone.
 const SERVED: Duration = Duration::from_secs(60);
 
 /// One call of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// fcntl(2) with a command, a kind of lock, the first byte and how many; 0: to the end.
+    /// fcntl(2) with a command, lock type, start and length. Length 0 means to EOF.
     Record { command: i32, file: usize, kind: i32, start: i64, len: i64 },
     /// flock(2).
     Flock { file: usize, operation: i32 },
-    /// Another descriptor of the file is opened and closed.
+    /// Opens and closes another descriptor of the file.
     Close { file: usize },
 }
 
-/// The process, and what it said.
+/// The worker process and its output file.
 pub struct Worker {
     process: Running,
     out: PathBuf,
-    /// Lines of its output that were looked at.
+    /// Number of output lines consumed.
     heard: usize,
 }
 
 impl Worker {
-    /// Starts one on files that exist; it says in `out` what its calls gave.
+    /// Starts a worker on existing files. It writes the results of its calls to `out`.
     pub fn start(files: &[PathBuf], out: &Path) -> Worker {
         dfs_fixtures::require_program("python3");
         let mut command = Command::new("python3");
@@ -44,7 +44,7 @@ impl Worker {
         worker
     }
 
-    /// Tells it to make a call.
+    /// Sends a command without waiting for the result.
     pub fn tell(&mut self, order: Order) {
         self.process.input(&match order {
             Order::Record { command, file, kind, start, len } => {
@@ -55,12 +55,12 @@ impl Worker {
         });
     }
 
-    /// The errno of its last call, 0 if it succeeded.
+    /// Waits for the last call and returns its errno, or 0 on success.
     pub fn answer(&mut self, what: &str) -> i32 {
         self.next(what).parse().unwrap()
     }
 
-    /// Returns when it is inside the call that it was told to make, and checks that it stays there.
+    /// Waits until the worker is inside the lock call, and asserts that the call has not returned.
     pub fn waits(&mut self, what: &str) {
         let path = format!("/proc/{}/syscall", self.process.pid());
         let calls = [libc::SYS_fcntl, libc::SYS_flock].map(|number| format!("{number} "));
@@ -71,7 +71,7 @@ impl Worker {
         });
     }
 
-    /// Whether it said something that nobody has looked at.
+    /// Returns whether there is an unconsumed result.
     pub fn has_answer(&self) -> bool {
         self.said().is_some()
     }
@@ -80,7 +80,7 @@ impl Worker {
         self.process.pid()
     }
 
-    /// Sends it a signal that it handles.
+    /// Sends a signal that the worker handles.
     pub fn strike(&self) {
         self.process.signal(Signal::SIGUSR1);
     }

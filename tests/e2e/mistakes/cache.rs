@@ -1,4 +1,4 @@
-//! Cells in which the cache of a mount is subject to a mistake, while it has unsaved work.
+//! Cells in which the cache of a mount is subject to a mistake while it holds unsaved data.
 //!
 //! Every synced file must read back, the server must get no byte that a program did not write, and
 //! the mount must either cope or name the problem.
@@ -18,7 +18,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// In the index, in a working file, and large enough for passthrough.
+/// Sizes stored in the index, stored in a working file, and large enough for passthrough.
 const SIZES: [usize; 3] = [20_000, 200_000, 1_500_000];
 
 /// A part of the cache.
@@ -109,7 +109,7 @@ fn run_cell(w: &World, cell: Cell) {
 
 struct Scenario<'w> {
     w: &'w World,
-    /// Begins the names of its mounts and directories.
+    /// The name prefix of its mounts and directories.
     id: String,
     mount: Mount,
     server: Server,
@@ -149,7 +149,7 @@ impl<'w> Scenario<'w> {
         Ok(())
     }
 
-    /// Leaves a small and a large file with unsaved work.
+    /// Leaves a small and a large file with unsaved data.
     fn write_unsaved(&mut self) -> Vec<File> {
         let mut write = |size: usize| {
             let (name, content) =
@@ -195,7 +195,7 @@ impl<'w> Scenario<'w> {
         Files { parent: parent.to_owned(), names }
     }
 
-    /// Kills the daemon while it has unsaved work.
+    /// Kills the daemon while it has unsaved data.
     fn kill(&mut self) {
         let unsaved = self.write_unsaved();
         self.mount.kill_and_detach();
@@ -241,7 +241,7 @@ impl<'w> Scenario<'w> {
         self.write("afterwards", SIZES[1]).unwrap();
     }
 
-    /// `knows_the_work`: enough of the cache is left to save the unsaved work or to report it.
+    /// `knows_the_work`: enough of the cache remains to save or report the unsaved data.
     fn use_impaired(&mut self, knows_the_work: bool) {
         if knows_the_work {
             wait::until_true(DEADLINE, "unsaved work is saved or reported", || {
@@ -280,7 +280,7 @@ impl<'w> Scenario<'w> {
             let line = self.health("cache").expect("dfs health reports the loss");
             assert!(line.starts_with("ok") && line.contains("recreated"), "{line}");
         }
-        // The new directory protects unsaved work again.
+        // The recreated directory protects unsaved data again.
         drop(unsaved);
         self.kill();
         self.mount.again();

@@ -181,7 +181,7 @@ impl<'w> Deployment<'w> {
         self.dfs_as("admin", limit, args)
     }
 
-    /// The same with the credentials of `client`.
+    /// Like `dfs`, but with the credentials of `client`.
     pub fn dfs_as(&self, client: &str, limit: Duration, args: &[&str]) -> Output {
         let mut command = Command::new("timeout");
         command.args(["--signal=KILL", &limit.as_secs().to_string()]).arg(programs::ours("dfs"));

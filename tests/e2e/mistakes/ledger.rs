@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Inline data, one object, and a file that spans two file stores.
 const SIZES: [usize; 3] = [60_000, 200_000, (4 << 20) + 100_000];
 
-/// What reading one file gave. Bytes that were never written to it fail the cell immediately.
+/// The result of reading one file. Bytes that were never written fail the cell immediately.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reading {
     Current,
@@ -24,7 +24,7 @@ pub enum Reading {
 pub struct Ledger {
     /// All versions of each file, the current one last. `None`: the file does not exist.
     files: BTreeMap<String, Vec<Option<Vec<u8>>>>,
-    /// Begins all names, which keeps those of two file systems apart.
+    /// The prefix of all names, which distinguishes the files of two file systems.
     prefix: &'static str,
     random: StdRng,
 }

@@ -1,5 +1,5 @@
-//! Random changes through one mount, each checked at once through the other against what it must
-//! show. The tree of one folder level keeps collisions, and so stale caches, likely.
+//! Random changes through one mount, each checked immediately through the other. A single directory
+//! level makes name collisions, and thus stale cache entries, likely.
 
 use dfs_tests::sys::{self, Seen};
 use nix::libc::{EEXIST, ENOENT};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 const FOLDERS: u32 = 4;
 const NAMES: u32 = 12;
-/// Changes shown when one is stale.
+/// Number of recent changes shown after a failure.
 const HISTORY: usize = 16;
 const XATTR: &str = "user.note";
 
@@ -37,7 +37,7 @@ pub struct Tree {
 type Step = Result<(), String>;
 
 impl Tree {
-    /// Starts with a few empty folders.
+    /// Starts with a few empty directories.
     pub fn new(here: &Path, there: &Path, random: StdRng) -> Tree {
         for folder in 0..FOLDERS {
             std::fs::create_dir(here.join(format!("d{folder}"))).unwrap();
@@ -46,7 +46,7 @@ impl Tree {
         Tree { here, there, random, known: BTreeMap::new(), checks: 0, history: VecDeque::new() }
     }
 
-    /// The other mount changes from now on.
+    /// Swaps the mount that makes changes with the one that checks them.
     pub fn swap_sides(&mut self) {
         std::mem::swap(&mut self.here, &mut self.there);
     }
@@ -56,7 +56,7 @@ impl Tree {
         self.checks
     }
 
-    /// One change, checked.
+    /// Makes and checks one change.
     pub fn step(&mut self) -> Step {
         let name = self.any_name();
         self.change(&name).map_err(|stale| format!("{stale}; before: {:?}", self.history))
@@ -213,7 +213,7 @@ impl Tree {
         same(name, "mtime", seen.times[..2].to_vec(), vec![seconds, nanos])
     }
 
-    /// Notes a change that must have succeeded.
+    /// Records a change that must have succeeded.
     fn done<T>(&mut self, what: &str, name: &str, result: std::io::Result<T>) -> Step {
         self.history.push_back(format!("{what} {name}"));
         if self.history.len() > HISTORY {
@@ -222,7 +222,7 @@ impl Tree {
         result.map(drop).map_err(|error| format!("{what} {name}: {error}"))
     }
 
-    /// `name` exists from now on; both sides show the same.
+    /// Records that `name` exists and checks that both sides agree.
     fn now_is(&mut self, name: &str, kind: Kind) -> Step {
         self.known.insert(name.to_owned(), kind);
         self.check_same(name)?;
@@ -240,8 +240,8 @@ impl Tree {
         same(name, "absence", sys::look(&self.there.join(name)).err(), Some(ENOENT))
     }
 
-    /// Looks at the whole folder now and then: a listing after each change would hide how the caches
-    /// of single names do.
+    /// Checks the directory listing half of the time. Listing after every change would mask bugs in
+    /// the caching of individual entries.
     fn check_listing(&mut self, name: &str) -> Step {
         if self.random.random_bool(0.5) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Calls chosen for what they do to permissions, on a local disk and on two mounts.
+//! Calls that affect permissions, compared between a local disk and two mounts.
 
 use super::{LIMIT, open_to_all};
 use dfs_core::access::{Acl, Entry, Tag};
@@ -29,13 +29,13 @@ pub fn root() -> Person {
     Person::default()
 }
 
-/// Where calls are made, and where their effect is looked at.
+/// The directory in which calls are made, and the one in which their effect is checked.
 pub struct Place {
     pub here: PathBuf,
     pub there: PathBuf,
 }
 
-/// Runs `calls` on a local disk and on two mounts; what it notes must be the same.
+/// Runs `calls` on a local disk and on two mounts, and asserts that the results are equal.
 pub fn same_as_local(w: &World, calls: impl Fn(&Place) -> Vec<String>) {
     let (_server, a, b) = w.two_mounts();
     let local = w.folder("local");
@@ -59,7 +59,7 @@ pub fn same_as_local(w: &World, calls: impl Fn(&Place) -> Vec<String>) {
     w.say(format!("{} results as on ext4", got.len()));
 }
 
-/// What a call gave, or its errno.
+/// Formats a call's result or errno.
 pub fn told<T: std::fmt::Debug>(what: &str, result: std::io::Result<T>) -> String {
     format!("{what}: {:?}", result.map_err(errno))
 }
@@ -76,7 +76,7 @@ fn capability() -> Vec<u8> {
 
 type Change = fn(&Path) -> std::io::Result<()>;
 
-/// Changes of a file that may take privileges from it.
+/// Modifications that may clear a file's setuid and setgid bits and its capabilities.
 fn changes() -> Vec<(&'static str, Change)> {
     fn open(path: &Path) -> std::io::Result<File> {
         OpenOptions::new().write(true).open(path)
@@ -112,7 +112,7 @@ fn changes() -> Vec<(&'static str, Change)> {
 }
 
 #[test]
-fn permissions_privileges_fall_as_on_ext4() {
+fn permissions_privileges_are_cleared_as_on_ext4() {
     world::run(LIMIT, |w| {
         same_as_local(w, |place| {
             let mut notes = Vec::new();
@@ -144,7 +144,7 @@ fn permissions_privileges_fall_as_on_ext4() {
 }
 
 #[test]
-fn permissions_unsaved_writes_take_privileges_at_once() {
+fn permissions_unsaved_writes_clear_privileges_immediately() {
     world::run(LIMIT, |w| {
         same_as_local(w, |place| {
             let path = place.here.join("program");
@@ -158,7 +158,7 @@ fn permissions_unsaved_writes_take_privileges_at_once() {
             notes.push(mode_of(&path));
             notes.push(told("capability", sys::get_xattr(&path, "security.capability")));
             notes.push(told("list", sys::list_xattrs(&path)));
-            // The owner may give the bits again; what was written before takes nothing then.
+            // The owner may set the bits again. The earlier write must not clear them later.
             let give = || std::fs::set_permissions(&path, Permissions::from_mode(0o6755));
             notes.push(told("chmod", alice().does(give)));
             drop(file);
@@ -169,7 +169,7 @@ fn permissions_unsaved_writes_take_privileges_at_once() {
 }
 
 #[test]
-fn permissions_follow_groups_of_the_caller_as_they_are_now() {
+fn permissions_follow_the_current_groups_of_the_caller() {
     world::run(LIMIT, |w| {
         same_as_local(w, |place| {
             let many: Vec<u32> = (6000..6100).collect();
@@ -301,7 +301,7 @@ fn permissions_of_extended_attributes_are_as_on_ext4() {
     });
 }
 
-/// Attributes of all lengths, and answers that do not fit.
+/// Tests attribute values of various lengths, and buffers that are too small.
 fn sizes_of_attributes(place: &Place) -> Vec<String> {
     let (path, seen) = (place.here.join("sizes"), place.there.join("sizes"));
     std::fs::write(&path, "").unwrap();
@@ -335,7 +335,7 @@ fn sizes_of_attributes(place: &Place) -> Vec<String> {
 }
 
 #[test]
-fn permissions_taken_on_one_mount_are_gone_on_the_other() {
+fn permissions_revoked_on_one_mount_are_revoked_on_the_other() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         open_to_all(&[w.dir(), a.path()]);
@@ -353,7 +353,7 @@ fn permissions_taken_on_one_mount_are_gone_on_the_other() {
             ];
             Acl::new(lines.map(|(tag, perm)| Entry { tag, perm }).to_vec()).unwrap().encode()
         };
-        // Also while the file is being written: that the content is still to come is no reason.
+        // Repeat while the file is being written: unsaved data must not delay the change.
         for writer in [None, Some(OpenOptions::new().append(true).open(&here).unwrap())] {
             let chmod = |path: &Path, mode| {
                 std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
@@ -397,13 +397,13 @@ fn permissions_taken_on_one_mount_are_gone_on_the_other() {
 }
 
 #[test]
-fn regression_directory_is_listed_by_who_may_not_search_it() {
+fn regression_directory_is_listable_without_search_permission() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let script = "chmod 755 . && mkdir d && touch d/x d/y && chown 4003 d && chmod 600 d";
         shell::script(LIMIT, a.path(), script);
         shell::script(LIMIT, w.dir(), "chmod 755 .");
-        // Nothing of it is known here yet.
+        // This mount has nothing cached yet.
         let list = "setpriv --reuid 4003 --regid 4003 --clear-groups ls -f d | sort | tr '\\n' ' '";
         assert_eq!(shell::script(LIMIT, b.path(), list), ". .. x y ");
     });
@@ -445,6 +445,6 @@ fn permissions_of_a_read_only_mount_allow_no_change() {
         }
         assert_eq!(std::fs::read(&f).unwrap(), b"text");
         assert_eq!(sys::get_xattr(&f, "user.x").unwrap(), b"value");
-        w.say("14 calls refused with EROFS, reading goes on");
+        w.say("14 calls refused with EROFS, reads still work");
     });
 }

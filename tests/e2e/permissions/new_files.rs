@@ -1,4 +1,4 @@
-//! Mode and owner of files that the server may not have heard of when they change
+//! Mode and owner changes on files whose create may still be deferred
 //! (`docs/design/delegated-directories.md`).
 
 use super::LIMIT;
@@ -8,7 +8,7 @@ use std::io::Write;
 use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::Path;
 
-/// A new file, open, with mode 0640, owner 5 and group 6 given to it.
+/// Creates a file, sets mode 0640, owner 5 and group 6, and returns it open.
 fn make(path: &Path) -> File {
     let mut file = File::create_new(path).unwrap();
     file.write_all(b"content").unwrap();
@@ -26,11 +26,12 @@ fn style(path: &Path) -> [u64; 3] {
 const GIVEN: [u64; 3] = [0o100640, 5, 6];
 
 #[test]
-fn new_files_have_for_others_what_was_given_to_them() {
+fn new_files_show_their_mode_and_owner_to_other_clients() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         for n in 0..100 {
-            // A folder of its own: the other mount takes it from the first one by looking.
+            // Use a new directory each time, because the other mount's lookup recalls the
+            // delegation.
             let name = format!("d{n}/f");
             std::fs::create_dir(a.at(format!("d{n}"))).unwrap();
             drop(make(&a.at(format!("d{n}/first"))));
@@ -45,7 +46,7 @@ fn new_files_have_for_others_what_was_given_to_them() {
 }
 
 #[test]
-fn new_files_of_a_killed_client_have_what_was_given_to_them() {
+fn new_files_of_a_killed_client_keep_their_mode_and_owner() {
     world::run(LIMIT, |w| {
         let (_server, mut a, b) = w.two_mounts();
         std::fs::create_dir(a.at("d")).unwrap();
@@ -59,6 +60,6 @@ fn new_files_of_a_killed_client_have_what_was_given_to_them() {
             assert_eq!(style(&a.at(&name)), GIVEN, "{name} after the kill");
             assert_eq!(style(&b.at(&name)), GIVEN, "{name} for the other");
         }
-        w.say("5 kills with a new file open: mode and owner are there");
+        w.say("5 kills with a new file open: mode and owner were kept");
     });
 }

@@ -1,4 +1,4 @@
-//! What capabilities give and what their lack takes, on a local disk and on a mount.
+//! The effect of having or lacking each capability, on a local disk and on a mount.
 
 use super::calls::{ALICE, BOB, Place, STAFF, same_as_local, told};
 use super::{LIMIT, open_to_all};
@@ -13,7 +13,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// First of the users and groups of a namespace.
+/// The first host UID and GID that is mapped into the user namespace.
 const INSIDE: u32 = 100_000;
 
 /// The capabilities that concern files (capabilities(7)).
@@ -30,7 +30,7 @@ const CAPABILITIES: [(&str, u64); 8] = [
 
 type Call = fn(&Path) -> std::io::Result<String>;
 
-/// Calls in a folder that [`prepare`] made.
+/// Calls to run in a directory that [`prepare`] created.
 fn calls() -> Vec<(&'static str, Call)> {
     fn chmod(path: &Path, mode: u32) -> std::io::Result<()> {
         std::fs::set_permissions(path, Permissions::from_mode(mode))
@@ -93,7 +93,7 @@ fn calls() -> Vec<(&'static str, Call)> {
     ]
 }
 
-/// Files of which `uid` owns some.
+/// Creates the test files, some of them owned by `uid`.
 fn prepare(d: &Path, uid: u32) {
     std::fs::create_dir(d).unwrap();
     std::fs::set_permissions(d, Permissions::from_mode(0o777)).unwrap();
@@ -127,7 +127,7 @@ fn prepare(d: &Path, uid: u32) {
     sys::set_xattr(&d.join("secret"), "trusted.a", b"value").unwrap();
 }
 
-/// Modes and owners below a folder.
+/// Lists the modes and owners under a directory.
 fn seen(d: &Path) -> Vec<String> {
     let mut all = Vec::new();
     for folder in ["", "closed", "sticky", "shared"] {
@@ -171,7 +171,7 @@ fn permissions_are_those_of_capabilities_not_of_the_user() {
     });
 }
 
-/// What the root of a user namespace tries, with the user and group it is outside.
+/// Commands that root of a user namespace attempts on files of mapped and unmapped owners.
 const SCRIPT: &str =
     "try() { if \"$@\" >/dev/null 2>&1; then echo \"$* done\"; else echo \"$* refused\"; fi; }
     try cat mine; try cat foreign; try cat mixed; try chmod 640 mine; try chmod 640 foreign
@@ -180,7 +180,7 @@ const SCRIPT: &str =
     try touch -d 2001-01-01 foreign; try touch new; try chown 7:7 new; try rm closed/inner
     stat -c '%n %a %u:%g' mine foreign mixed new";
 
-/// Runs [`SCRIPT`] as root of a namespace that knows the 1,000 users and groups from [`INSIDE`].
+/// Runs [`SCRIPT`] as root of a namespace that maps 1,000 users and groups from [`INSIDE`].
 fn in_namespace(folder: &Path) -> Vec<String> {
     let become_root =
         "echo ready; read go; exec setpriv --reuid 0 --regid 0 --clear-groups sh -c \"$0\"";
@@ -242,9 +242,9 @@ fn permissions_of_a_user_namespace_end_at_its_border() {
     });
 }
 
-/// The kernel goes by the mode that it has: it must hear of the change before the writer goes on.
+/// The kernel uses its cached mode, so it must be invalidated before the writer continues.
 #[test]
-fn regression_program_that_somebody_changed_does_not_run_as_its_owner() {
+fn regression_modified_setuid_program_does_not_run_as_its_owner() {
     type Change = fn(&Path) -> std::io::Result<()>;
     const CHANGES: [(&str, Change); 5] = [
         ("write", |path| OpenOptions::new().write(true).open(path)?.write_all(b"\x7fELF")),

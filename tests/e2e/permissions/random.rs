@@ -1,6 +1,5 @@
-//! Random calls of several users, carried out on a local disk and on one of two mounts: both must give
-//! the same answer, and leave the same modes, owners and access control lists, as the other mount
-//! shows them.
+//! Random calls of several users, executed on a local disk and on one of two mounts. Both must
+//! return the same result and leave the same modes, owners and ACLs, as seen by the other mount.
 
 use super::acl_of;
 use dfs_core::access::Entry;
@@ -22,11 +21,11 @@ const MODES: &[u32] = &[
     0o777, 0o1777, 0o1770, 0o2755, 0o2775, 0o2745, 0o4755, 0o6775, 0o6745, 0o3777, 0o007, 0o070,
     0o2767, 0o6767, 0o3775,
 ];
-/// Places of the trees.
+/// Directories in the test trees.
 const DIRS: &[&str] = &["", "d", "e", "d/s"];
 const NAMES: &[&str] = &["f", "g", "d", "e", "s"];
 
-/// Users and groups of the game; every group is somebody's.
+/// The users and groups that calls are made as.
 const UIDS: std::ops::Range<u32> = 4001..4005;
 const GIDS: std::ops::Range<u32> = 5001..5005;
 
@@ -57,7 +56,7 @@ pub enum Call {
     DropXattr(&'static str),
 }
 
-/// Who calls what on which path.
+/// A caller, a path and a call.
 #[derive(Clone, Debug)]
 pub struct Step {
     pub who: Person,
@@ -68,10 +67,10 @@ pub struct Step {
 const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 const XATTRS: [&str; 3] = ["user.x", "trusted.x", "security.x"];
 
-/// Draws the next step.
+/// Generates the next random step.
 pub fn draw(random: &mut StdRng) -> Step {
     if random.random_range(0..6) == 0 {
-        // Else everything would soon be closed to everybody.
+        // Reopen directories regularly, or soon no user could access anything.
         let path = PathBuf::from(pick(random, DIRS));
         return Step { who: Person::default(), path, call: Call::Chmod(0o777) };
     }
@@ -115,7 +114,7 @@ fn person(random: &mut StdRng) -> Person {
         return Person { capabilities, ..Person::new(0, 0, &[]) };
     }
     let mut groups: Vec<u32> = GIDS.filter(|_| random.random_range(0..3) == 0).collect();
-    // The group that counts may stand behind more than the 16 that NFS knows.
+    // The relevant group may come after the first 16, which is the limit in NFS.
     if random.random() {
         groups.splice(0..0, 6000..6040);
     }
@@ -138,7 +137,7 @@ fn some(random: &mut StdRng, of: std::ops::Range<u32>) -> Option<u32> {
 }
 
 impl Step {
-    /// Carries the call out below `root`: what it gave, or its errno.
+    /// Executes the call under `root` and returns its result or errno.
     pub fn on(&self, root: &Path) -> Result<String, i32> {
         let path = root.join(&self.path);
         self.who.does(|| self.call(root, &path)).map_err(errno)
@@ -204,13 +203,13 @@ impl Step {
 }
 
 impl Step {
-    /// Whether an extended attribute that is no list is set or removed.
+    /// Returns whether the call sets or removes an extended attribute other than an ACL.
     pub fn changes_xattr(&self) -> bool {
         matches!(self.call, Call::SetXattr(_) | Call::DropXattr(_))
     }
 }
 
-/// Options to open what may block: a FIFO is not opened at all.
+/// Returns open options, or an error for a FIFO, which could block on open.
 fn plain(path: &Path) -> std::io::Result<OpenOptions> {
     use std::os::unix::fs::FileTypeExt;
     match std::fs::metadata(path)?.file_type().is_fifo() {
@@ -219,7 +218,7 @@ fn plain(path: &Path) -> std::io::Result<OpenOptions> {
     }
 }
 
-/// What the superuser sees of a path: kind, mode, owner, links and size, and all extended attributes.
+/// Describes a path as root sees it: type, mode, owner, links, size and extended attributes.
 pub fn look(root: &Path, path: &Path) -> String {
     let full = root.join(path);
     let meta = match std::fs::symlink_metadata(&full) {
@@ -231,7 +230,7 @@ pub fn look(root: &Path, path: &Path) -> String {
     let mut text = format!("{mode:o} {uid}:{gid} {links} links {size} bytes");
     for name in dfs_tests::sys::list_xattrs(&full).unwrap_or_default() {
         let value = dfs_tests::sys::get_xattr(&full, &name);
-        write!(text, " {name}={value:?}").expect("a string takes it");
+        write!(text, " {name}={value:?}").expect("writing to a string cannot fail");
     }
     text
 }

@@ -1,4 +1,4 @@
-//! A server that takes the superuser for nobody.
+//! Root squashing: the server maps the superuser to `nobody`.
 
 use super::calls::{ALICE, BOB, STAFF, alice, bob, mode_of, root};
 use super::{LIMIT, open_to_all};
@@ -16,7 +16,7 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 #[test]
-fn permissions_of_squashed_root_hold_for_what_is_cached() {
+fn permissions_of_squashed_root_apply_to_cached_data() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mut a = w.mount(&server, "a");
@@ -37,7 +37,7 @@ fn permissions_of_squashed_root_hold_for_what_is_cached() {
             for (path, mode) in modes {
                 std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
             }
-            // Times of a file that is being written wait for its commit.
+            // Timestamps of a file that is being written are sent with its commit.
             let mut file = File::create(&kept).unwrap();
             file.write_all(b"text").unwrap();
             let times = FileTimes::new().set_accessed(UNIX_EPOCH).set_modified(UNIX_EPOCH);
@@ -46,7 +46,7 @@ fn permissions_of_squashed_root_hold_for_what_is_cached() {
             drop(file);
             assert_eq!(std::fs::read(&kept).unwrap(), b"text");
             assert_eq!(std::fs::metadata(&kept).unwrap().modified().unwrap(), UNIX_EPOCH);
-            // From here on everything is known on this machine.
+            // After this, everything is cached on this client.
             assert_eq!(std::fs::read(&secret).unwrap(), b"text");
             assert_eq!(sys::names(&dir).unwrap(), ["secret"]);
         });
@@ -94,7 +94,7 @@ fn permissions_of_squashed_root_are_those_of_nobody() {
     });
 }
 
-/// The kernel would throw away for everybody what one of them may not see.
+/// If one user's denied lookup invalidated a dentry, the kernel would drop it for all users.
 #[test]
 fn regression_refusal_of_one_user_leaves_the_working_directories_of_others() {
     world::run(LIMIT, |w| {
@@ -114,16 +114,16 @@ fn regression_refusal_of_one_user_leaves_the_working_directories_of_others() {
         command.args(["-c", &script]).uid(ALICE).gid(STAFF);
         let program = Running::start(command);
         wait::until_true(LIMIT, "a program in the folder", || program.folder() == folder);
-        // From here on the kernel looks every name up anew.
+        // After the restart the kernel revalidates every name.
         server.kill_and_restart();
-        assert!(std::fs::read_dir(a.at("d")).is_err(), "the superuser is nobody");
+        assert!(std::fs::read_dir(a.at("d")).is_err(), "root is squashed");
         let _ = std::fs::metadata(&folder);
         assert_eq!(program.folder(), folder);
     });
 }
 
 #[test]
-fn permissions_of_a_new_tree_are_those_asked_for() {
+fn permissions_of_a_new_root_directory_follow_the_flags() {
     world::run(LIMIT, |w| {
         let owner = format!("--root-owner={ALICE}:{STAFF}");
         let builder = w.server_builder().arg("--root-squash").arg(owner);

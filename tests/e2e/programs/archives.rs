@@ -1,4 +1,4 @@
-//! Programs that copy trees with everything about them.
+//! Programs that copy trees with all their metadata.
 
 use super::{LIMIT, STEP};
 use dfs_tests::mount::Mount;
@@ -39,7 +39,7 @@ fn tar_and_diff() {
     });
 }
 
-/// What a file system can hold: odd names, links, devices, owners, modes, holes and old times.
+/// Creates odd names, links, devices, owners, modes and holes.
 const EVERYTHING: &str = r#"
     mkdir -p plain 'odd names/ü' deep/1/2/3/4/5/6/7/8
     seq 1 20000 > plain/lines
@@ -67,13 +67,13 @@ const EVERYTHING: &str = r#"
     chmod 1777 deep
     chmod 2755 deep/1"#;
 
-/// Old times, as programs leave times alone that are of the same second.
+/// Sets old timestamps, because some programs skip times that are within the same second.
 const TIMES: &str = r#"
     find . -depth -exec touch -h -d '2001-02-03 04:05:06.987654321 UTC' {} +
     touch -h -d '2002-02-03 04:05:06.5 UTC' dangling link
     touch -d '1960-02-03 04:05:06.123456789 UTC' plain/empty"#;
 
-/// A list for the owner, user 1234, group 2345, the mask and others (acl(5), as the kernel has it).
+/// Encodes an ACL for the owner, user 1234, group 2345, mask and others in the kernel's format.
 fn acl(named: u16) -> Vec<u8> {
     let entries: [(u16, u16, u32); 6] = [
         (0x01, 6, u32::MAX),
@@ -90,7 +90,7 @@ fn acl(named: u16) -> Vec<u8> {
     2_u32.to_le_bytes().into_iter().chain(entries).collect()
 }
 
-/// Makes a tree with everything.
+/// Creates a tree with every kind of entry and attribute.
 fn everything(folder: &Path) {
     shell::script(STEP, folder, EVERYTHING);
     // CAP_NET_RAW, permitted and effective.
@@ -123,9 +123,9 @@ fn rsync_copies_everything() {
         };
         rsync("--checksum --sparse", &a);
         tree::same(&sources, &b.at("tree"));
-        assert_eq!(rsync("--checksum -n", &b), "", "there was nothing to do");
-        assert_eq!(rsync("-n", &b), "", "nothing looked as if there was something to do");
-        // The dry run sees each change, and the next one nothing.
+        assert_eq!(rsync("--checksum -n", &b), "", "rsync found differences");
+        assert_eq!(rsync("-n", &b), "", "rsync's quick check found differences");
+        // A dry run reports each change, and nothing after the next real run.
         let change =
             "echo more >> plain/lines; rm fifo; chmod 640 'only a hole'; mv char character";
         shell::script(STEP, &sources, change);
@@ -137,13 +137,13 @@ fn rsync_copies_everything() {
         assert!(seen.lines().any(|l| l.ends_with("x deep/")), "no attribute in\n{seen}");
         rsync("--inplace --no-whole-file", &b);
         tree::same(&sources, &a.at("tree"));
-        assert_eq!(rsync("--checksum -n", &a), "", "there was nothing to do");
+        assert_eq!(rsync("--checksum -n", &a), "", "rsync found differences");
         w.say(format!("{} facts through rsync, both mounts", tree::describe(&sources).len()));
     });
 }
 
 #[test]
-fn tar_keeps_lists_attributes_and_holes() {
+fn tar_keeps_acls_attributes_and_holes() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let (sources, back) = (w.folder("sources"), w.folder("back"));
@@ -156,16 +156,16 @@ fn tar_keeps_lists_attributes_and_holes() {
         tree::same(&sources, b.path());
         shell::script(STEP, b.path(), &format!("tar {options} -df ../archive"));
         let stored = b.at("sparse").metadata().unwrap().blocks();
-        assert!(stored < 1024, "{stored} blocks of a file of holes");
+        assert!(stored < 1024, "{stored} blocks of a sparse file");
         shell::script(STEP, b.path(), &create.replace("archive", "archive2"));
         shell::script(STEP, &back, &extract("../archive2"));
         tree::same(&sources, &back);
-        w.say("lists, attributes, capabilities and holes through tar, there and back");
+        w.say("ACLs, attributes, capabilities and holes survived a tar round trip");
     });
 }
 
 #[test]
-fn cp_and_zip_there_and_back() {
+fn cp_and_zip_round_trip() {
     world::run(LIMIT, |w| {
         for name in ["zip", "unzip"] {
             dfs_fixtures::require_program(name);
@@ -174,7 +174,7 @@ fn cp_and_zip_there_and_back() {
         let (sources, back) = (w.folder("sources"), w.folder("back"));
         everything(&sources);
         for how in ["always", "auto"] {
-            // To the mount, on it from the other side, and back.
+            // Copy to the mount, within it from the other client, and back.
             let (here, there) = (a.at(how), b.at(format!("{how} again")));
             let copy = |from: &Path, to: &Path| {
                 let (from, to) = (from.display(), to.display());
@@ -188,10 +188,10 @@ fn cp_and_zip_there_and_back() {
             tree::same(&sources, &back.join(how));
             for tree in [b.at(how), a.at(format!("{how} again"))] {
                 let stored = tree.join("sparse").metadata().unwrap().blocks();
-                assert!(stored < 1024, "{stored} blocks of a file of holes, --sparse={how}");
+                assert!(stored < 1024, "{stored} blocks of a sparse file, --sparse={how}");
             }
         }
-        // zip knows names, contents, modes, links and whole seconds.
+        // zip preserves only names, data, modes, links and whole seconds.
         let pack = "zip -qry ../packed.zip plain deep link 'odd names/a b' sparse";
         shell::script(STEP, &b.at("auto"), pack);
         shell::script(STEP, &a.at("auto"), "unzip -tq ../packed.zip");
@@ -204,6 +204,6 @@ fn cp_and_zip_there_and_back() {
             (seen.numbers[1], seen.times[0])
         });
         assert_eq!(packed, unpacked, "mode and seconds");
-        w.say("cp -a with holes, zip and unzip, there and back");
+        w.say("cp -a with holes, zip and unzip, round trip");
     });
 }

@@ -29,14 +29,14 @@ fn cargo_build_of_the_smallest_crate() {
         };
         assert!(printed.status.success(), "{}", shell::describe(&printed));
         tree::compare(&a.at("ws/target"), &b.at("ws/target"));
-        // Nothing looks changed: times and sizes are the same on the other mount.
+        // The other mount sees the same times and sizes, so nothing is rebuilt.
         let again = shell::script(STEP, &b.at("ws"), &build.replace("-q ", ""));
         assert!(!again.contains("Compiling"), "built again on the other mount: {again}");
         w.say(format!("cargo build took {took:.1?}; nothing to do on the other mount"));
     });
 }
 
-/// Makes a shared library of a real C project, and a program that needs it.
+/// Builds a shared library from a real C project, and a program that links to it.
 const MAKEFILE: &str = r#"
 left_out := alloc-override free page-queue static
 names := $(filter-out $(left_out),$(basename $(notdir $(wildcard src/*.c))))
@@ -67,7 +67,7 @@ int main(void) {
 }
 "#;
 
-/// The C sources that a crate of this workspace brings along.
+/// Returns the C sources that are bundled with a dependency of this workspace.
 fn c_project() -> PathBuf {
     let command = "cargo metadata --offline --format-version 1 \
                    --filter-platform \"$(rustc -vV | sed -n 's/host: //p')\"";
@@ -99,7 +99,7 @@ fn make_of_a_c_project() {
             assert!(printed.starts_with("built with version 3"), "{printed}");
             assert!(printed.ends_with(&format!("{}\n", MAKEFILE.lines().count())), "{printed}");
         }
-        // What one changes, the other builds: the file, and what is made of it.
+        // After a change on one mount, the other rebuilds exactly the affected targets.
         for (change, least, most) in
             [("echo >> src/stats.c", 1, 1), ("touch include/mimalloc.h", 15, 20)]
         {
@@ -139,7 +139,7 @@ print(sum(importlib.import_module(f'part.m{n}').get() for n in range(1, 41)))";
         for mount in [&b, &a] {
             assert_eq!(shell::script(STEP, mount.path(), "env/bin/python sum.py"), "820\n");
         }
-        // Python compiles anew what is older than its source or of another size.
+        // Python recompiles a module if its source's time or size has changed.
         assert_eq!(tree::describe(&compiled), before, "compiled again on the other mount");
         std::fs::write(b.at(site.trim()).join("part/m40.py"), "def get(): return 1040\n").unwrap();
         for mount in [&a, &b] {
@@ -180,7 +180,7 @@ fn npm_installs_a_tree() {
         assert!(again.contains("up to date"), "{again}");
         npm(&b, "app", "rm -r node_modules && npm ci --offline --no-audit --no-fund");
         assert_eq!(npm(&a, "app", sum), "465\n7\n32\n");
-        w.say("30 packages packed, installed, used and installed anew by the other mount");
+        w.say("30 packages packed, installed, used and reinstalled by the other mount");
     });
 }
 

@@ -1,4 +1,4 @@
-//! Editors, and how they save.
+//! Text editors and their ways of saving a file.
 
 use super::{LIMIT, STEP};
 use dfs_tests::terminal::Terminal;
@@ -21,13 +21,13 @@ fn editors_save() {
                     std::fs::File::open(from.at("f.tmp")).unwrap().sync_all().unwrap();
                     std::fs::rename(from.at("f.tmp"), from.at("f")).unwrap();
                 }
-                // Rename aside, write anew, remove the backup (vim, backupcopy=no).
+                // Rename to a backup, write a new file, remove the backup (vim, backupcopy=no).
                 1 => {
                     std::fs::rename(from.at("f"), from.at("f~")).unwrap();
                     std::fs::write(from.at("f"), &text).unwrap();
                     std::fs::remove_file(from.at("f~")).unwrap();
                 }
-                // Copy aside, overwrite in place (vim, backupcopy=yes).
+                // Copy to a backup, overwrite in place (vim, backupcopy=yes).
                 _ => {
                     std::fs::copy(from.at("f"), from.at("f~")).unwrap();
                     std::fs::write(from.at("f"), &text).unwrap();
@@ -73,10 +73,10 @@ fn vim_in_a_terminal() {
         assert_eq!(sys::names(b.path()).unwrap(), [".f.swp", "f"]);
         one.types("osecond\x1b:w\r");
         one.shows("written");
-        // What the editor calls saved the other mount has: the text, and the old one aside.
+        // Once the editor reports the save, the other mount shows the new text and the backup.
         assert_eq!(std::fs::read_to_string(b.at("f")).unwrap(), "first\nsecond\n");
         assert_eq!(std::fs::read_to_string(b.at("f~")).unwrap(), "first\n");
-        // Who edits the same file there is told who does so already.
+        // An editor on the other mount is warned that the file is already being edited.
         one.types("othird\x1b:preserve\r");
         one.shows("preserved");
         let mut two = Terminal::start(w, "vim-b", b.path(), vim);
@@ -85,7 +85,7 @@ fn vim_in_a_terminal() {
         two.shows("(Q)uit");
         two.types("q");
         two.is_over();
-        // The first is killed: the second gets what was not saved out of the swap file.
+        // Kill the first editor. The second recovers the unsaved text from the swap file.
         one.types(":!kill -9 $PPID\r");
         one.is_over();
         let mut two = Terminal::start(w, "vim-c", b.path(), "vim -u NONE -i NONE -r f");
@@ -137,7 +137,7 @@ fn emacs_in_a_terminal() {
         dfs_fixtures::require_program("emacs");
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), "first\n").unwrap();
-        // By itself it makes no backups below /tmp and TMPDIR, where the mounts are.
+        // By default Emacs makes no backups under /tmp and TMPDIR, where the mounts are.
         let emacs = "emacs -nw -Q --eval '(setq backup-enable-predicate (quote identity))' f";
         let mut one = Terminal::start(w, "emacs-a", a.path(), emacs);
         one.shows("first");
@@ -145,7 +145,7 @@ fn emacs_in_a_terminal() {
         one.shows("top");
         let owner = wait::until(STEP, "the lock of emacs", || std::fs::read_link(b.at(".#f")).ok());
         assert!(owner.to_string_lossy().contains('@'), "{owner:?}");
-        // Who changes it there is asked first.
+        // Emacs on the other mount prompts before modifying the locked file.
         let mut two = Terminal::start(w, "emacs-b", b.path(), emacs);
         two.shows("first");
         two.types("x");
@@ -160,7 +160,7 @@ fn emacs_in_a_terminal() {
         assert_eq!(std::fs::read_to_string(b.at("f")).unwrap(), "topfirst\n");
         assert_eq!(std::fs::read_to_string(b.at("f~")).unwrap(), "first\n");
         assert_eq!(sys::names(b.path()).unwrap(), ["f", "f~"]);
-        // The second save makes no backup; one that came from elsewhere is noticed.
+        // Emacs detects a change made on the other mount.
         std::fs::write(b.at("f"), "from elsewhere\n").unwrap();
         one.types("y");
         one.shows("changed on disk");

@@ -1,4 +1,4 @@
-//! git, as people use it: clone, commit, gc and fsck, worktrees and pushes, on two mounts.
+//! Common git workflows on two mounts: clone, commit, gc, fsck, worktrees and push.
 
 use super::{LIMIT, STEP};
 use dfs_tests::mount::Mount;
@@ -6,7 +6,7 @@ use dfs_tests::{programs, shell, sizes, sys, tree, wait, world};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Who commits.
+/// Sets the author and committer identity.
 const NAMED: &str = "export GIT_AUTHOR_NAME=x GIT_AUTHOR_EMAIL=x@x GIT_COMMITTER_NAME=x \
                      GIT_COMMITTER_EMAIL=x@x\n";
 
@@ -48,7 +48,7 @@ fn git_worktrees_of_one_mount_are_used_on_the_other() {
         git(&a, "", init);
         for side in ["side", "gone"] {
             git(&a, "clone", &format!("git worktree add -q ../{side} -b {side}"));
-            // Both mounts are on one machine here: what git writes names the first one.
+            // git records an absolute path on the first mount, so make the link relative.
             let link = format!("gitdir: ../clone/.git/worktrees/{side}\n");
             std::fs::write(a.at(side).join(".git"), link).unwrap();
         }
@@ -65,11 +65,11 @@ fn git_worktrees_of_one_mount_are_used_on_the_other() {
             git(&b, "clone", "git branch --format='%(refname:short)'"),
             "gone\nmain\nside\n"
         );
-        w.say("2 worktrees: added here, committed to there, merged, removed and pruned");
+        w.say("2 worktrees: added on one mount, committed to on the other, merged, removed and pruned");
     });
 }
 
-/// Commits to a clone of its own and pushes until the branch has the commit; prints each by then.
+/// Commits in a private clone, retries each push until it succeeds, and prints the commit ID.
 const PUSH: &str = "\
 git clone -q --no-local hub.git $who 2>/dev/null; cd $who; git checkout -q -B main; tries=0
 for n in $(seq $rounds); do
@@ -83,7 +83,7 @@ done
 echo tries $tries";
 
 #[test]
-fn git_pushes_of_two_mounts_are_all_there() {
+fn git_pushes_of_two_mounts_are_not_lost() {
     world::run(LIMIT, |w| {
         dfs_fixtures::require_program("git");
         let (_server, a, b) = w.two_mounts();
@@ -99,7 +99,7 @@ fn git_pushes_of_two_mounts_are_all_there() {
             wait::start("pushes", move || shell::script(STEP, &path, &text))
         };
         let (one, two) = (push(&a, "a"), push(&b, "b"));
-        // Beside them, everything is packed again and again. It gives way to a push.
+        // Repack concurrently. A gc may fail when it collides with a push.
         let hub = a.at("hub.git");
         let gc = "for n in 1 2 3; do git gc -q 2>>../errors || test $n -lt 3; done";
         shell::script(STEP, &hub, gc);
@@ -116,7 +116,7 @@ fn git_pushes_of_two_mounts_are_all_there() {
             assert!(lost.is_empty(), "pushed and not in the branch: {lost:?}");
             assert_eq!(there.len(), 2 * rounds + 1, "{there:?}");
         }
-        w.say(format!("2 x {rounds} commits pushed beside gc ({tries:?} rejected), all there"));
+        w.say(format!("2 x {rounds} commits pushed during gc ({tries:?} rejected), none lost"));
     });
 }
 

@@ -1,4 +1,4 @@
-//! Programs run from the mount, and other file systems and roots on top of it.
+//! Programs executed from a mount, and overlays, disk images and chroots on top of it.
 
 use super::{LIMIT, STEP};
 use dfs_tests::{mount::Mount, programs, shell, sys, tree, wait, world};
@@ -27,7 +27,7 @@ fn overlay_on_top() {
         let shown = shell::script(STEP, a.path(), &script);
         assert!(shown.ends_with("lower\nmore\nlower\n"), "{shown}");
         assert!(!shown.contains("removed"), "{shown}");
-        // The layers as another machine sees them: what was hidden is a character device 0:0.
+        // The other mount sees the raw layers, in which a whiteout is a character device 0:0.
         let layers = shell::script(STEP, b.path(), "stat -c '%n %F %t:%T' upper/*");
         assert!(layers.contains("upper/removed character special file 0:0"), "{layers}");
         let text = std::fs::read_to_string(b.at("upper/changed")).unwrap();
@@ -36,7 +36,7 @@ fn overlay_on_top() {
     });
 }
 
-/// Copies bash, some tools and all their libraries to a tree that can be a root.
+/// Copies bash, some tools and their libraries into a tree that is usable as a chroot.
 const ROOT: &str = "
     mkdir -p root/bin root/tmp
     cp $(command -v bash) $(command -v cat) $(command -v ls) root/bin/
@@ -69,7 +69,7 @@ fn chroot_and_programs_with_their_libraries() {
 library = ctypes.CDLL(glob.glob(os.getcwd() + '/root/**/libc.so*', recursive=True)[0])
 print(library.abs(-41))\"";
         assert_eq!(shell::script(STEP, b.path(), open), "41\n");
-        w.say("a root of its own on both mounts; loader, libraries and dlopen from the mount");
+        w.say("a chroot on both mounts; loader, libraries and dlopen from the mount");
     });
 }
 
@@ -92,10 +92,10 @@ fn running_programs_keep_what_they_started_with() {
                 assert_eq!(bytes, text);
             };
             answers(b"before");
-            // Nobody here writes to it, as long as it runs.
+            // A running program cannot be opened for writing on the same mount.
             let open = sys::open(&folder.join("program"), nix::libc::O_WRONLY).map(drop);
             assert_eq!(open.map_err(sys::errno), Err(nix::libc::ETXTBSY));
-            // An update in the way of package managers, on the other machine.
+            // Replace the program from the other mount, as a package manager does.
             shell::script(STEP, other, "cp $(command -v ls) new && mv new program");
             answers(b"replaced");
             let exe = format!("cmp /proc/{}/exe same && ! cmp -s program same", child.id());
@@ -163,7 +163,7 @@ fn disk_image_on_the_mount() {
         mount(&a, "");
         shell::script(STEP, &inside, &format!("cp -r '{}' sources", sources.display()));
         unmount();
-        // The machine changes.
+        // Move the image to the other mount.
         mount(&b, "");
         tree::compare(&sources, &inside.join("sources"));
         shell::script(STEP, &inside, "cp -r sources again && rm -r sources && sync -f again");
@@ -178,16 +178,16 @@ fn disk_image_on_the_mount() {
 }
 
 #[test]
-fn mount_points_below_and_beside() {
+fn mount_points_inside_a_mount() {
     world::run_apart(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         shell::script(STEP, a.path(), "mkdir -p tree/sub inner bound && echo text > tree/sub/f");
         let mount = "mount --bind tree bound && mount -t tmpfs none inner && echo own > inner/own";
         shell::script(STEP, a.path(), mount);
-        // What is mounted here covers what lies below here, and nothing there.
+        // These mounts hide the underlying directories on this client only.
         assert!(sys::names(&b.at("bound")).unwrap().is_empty());
         assert!(sys::names(&b.at("inner")).unwrap().is_empty());
-        // Changes of names may detach it (docs/SEMANTICS.md, "Not promised"); this is one of content.
+        // Change only file data: a rename may detach the mount (docs/SEMANTICS.md, "Not promised").
         shell::script(STEP, b.path(), "echo more >> tree/sub/f");
         assert_eq!(std::fs::read_to_string(a.at("bound/sub/f")).unwrap(), "text\nmore\n");
         assert_eq!(sys::names(&a.at("bound")).unwrap(), ["sub"]);
@@ -197,7 +197,7 @@ fn mount_points_below_and_beside() {
         let said = shell::script(STEP, a.path(), across);
         assert_eq!(said.matches("Invalid cross-device link").count(), 2, "{said}");
         assert!(a.at("moved/f").is_file(), "mv copies what it cannot rename");
-        // What another machine renames is no mount point any more.
+        // A directory that another client renames stops being a mount point.
         shell::script(STEP, b.path(), "echo below > inner/below; mv inner elsewhere");
         assert_eq!(sys::names(&a.at("elsewhere")).unwrap(), ["below"]);
         let inner = format!(" {} ", a.at("inner").display());
@@ -227,7 +227,7 @@ fn sockets_and_fifos_connect_programs_of_one_mount() {
         let mut answer = [0; 4];
         client.read_exact(&mut answer).unwrap();
         assert_eq!((server.within(STEP), answer), (*b"ping", *b"pong"));
-        // Each mount has a pipe of its own behind the one name.
+        // The same FIFO name refers to a separate pipe on each mount.
         shell::script(STEP, a.path(), "mkfifo fifo");
         let through = "seq 1 50000 > fifo & cat fifo | tail -n 1; wait";
         let ends = [&a, &b].map(|mount| {

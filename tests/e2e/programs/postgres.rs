@@ -1,7 +1,7 @@
 //! PostgreSQL on a mount, killed under load.
 //!
-//! It needs a package that is not small, so it is left out unless asked for: `scripts/conformance`
-//! installs it and runs this.
+//! These tests need a large package, so they are ignored by default. `scripts/conformance` installs
+//! the package and runs them.
 
 use super::{LIMIT, STEP};
 use dfs_tests::process::Process;
@@ -13,25 +13,25 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-/// How long it is under load before a kill.
+/// Duration of the load before each kill.
 const LOAD: Duration = Duration::from_secs(3);
-/// It replays what it logged.
+/// Startup timeout, including WAL replay.
 const READY_WITHIN: Duration = Duration::from_secs(120);
-/// Connections that change rows at once.
+/// Number of concurrent connections that update rows.
 const CLIENTS: usize = 4;
 
-/// What must be equal whatever was killed: each transaction adds one number to one row of each table
-/// and notes it in the history.
+/// Checks the pgbench invariant: each transaction adds the same delta to one row of each table and
+/// records it in the history, so all sums are equal.
 const SUMS: &str = "select (select sum(abalance) from pgbench_accounts) - sum(delta), \
     (select sum(bbalance) from pgbench_branches) - sum(delta), \
     (select sum(tbalance) from pgbench_tellers) - sum(delta) from pgbench_history";
-/// Every index against its table, and every table by itself.
+/// Verifies every index against its table, and every table's heap.
 const CHECK: &str = "select count(bt_index_check(c.oid, true)) from pg_class c \
     join pg_am m on m.oid = c.relam where m.amname = 'btree' and c.relkind = 'i'; \
     select count(*) from pg_class c, lateral verify_heapam(c.oid) \
     where c.relkind = 'r' and c.relname like 'pgbench%'";
 
-/// One installation with its data on a mount. It refuses to run as root.
+/// A PostgreSQL instance with its data on a mount. PostgreSQL refuses to run as root.
 struct Postgres {
     programs: PathBuf,
     data: PathBuf,
@@ -41,7 +41,7 @@ struct Postgres {
 }
 
 impl Postgres {
-    /// Makes an empty cluster in `mount`.
+    /// Creates an empty database cluster in `mount`.
     fn make(w: &world::World, mount: &Path) -> Postgres {
         let (data, sockets) = (mount.join("pg"), w.folder("sockets"));
         std::fs::set_permissions(w.dir(), PermissionsExt::from_mode(0o755)).unwrap();
@@ -61,7 +61,7 @@ impl Postgres {
         postgres
     }
 
-    /// One of its programs, as its user.
+    /// Returns a command that runs a PostgreSQL program as the `postgres` user.
     fn command(&self, name: &str) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--clear-groups", "--reuid", &self.user.0.to_string()]);
@@ -71,7 +71,7 @@ impl Postgres {
         command
     }
 
-    /// Starts it and waits until it answers, which it does when it has replayed its log.
+    /// Starts the server and waits until it accepts queries, which is after WAL replay.
     fn start(&self) -> Running {
         let mut command = self.command("postgres");
         command.arg("-D").arg(&self.data).arg("-k").arg(&self.sockets);
@@ -80,7 +80,7 @@ impl Postgres {
         command.stdin(Stdio::null()).stderr(log);
         let mut server = Running::start(command);
         wait::until_true(READY_WITHIN, "PostgreSQL to answer", || {
-            assert!(server.is_running(), "PostgreSQL ended at once");
+            assert!(server.is_running(), "PostgreSQL exited during startup");
             self.ask("select 1").status.success()
         });
         server
@@ -96,8 +96,7 @@ impl Postgres {
         done(&self.ask(sql)).trim().to_owned()
     }
 
-    /// Starts the load; it ends by itself after `time` if nothing else ends it. It says how many
-    /// transactions it was told are committed.
+    /// Starts pgbench for at most `time`. The task returns the number of acknowledged commits.
     fn load(&self, time: Duration) -> wait::Task<(usize, Output)> {
         let mut command = self.command("pgbench");
         command.args(["-n", "-c", &CLIENTS.to_string(), "-T", &time.as_secs().to_string()]);
@@ -112,7 +111,7 @@ impl Postgres {
         })
     }
 
-    /// The rows of the history, after a look at everything.
+    /// Runs all consistency checks and returns the number of history rows.
     fn check(&self) -> usize {
         assert_eq!(self.answer(SUMS), "0|0|0");
         let checked = self.answer(CHECK);
@@ -135,10 +134,10 @@ fn done(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// `kill -9` of a server process and of all it started.
+/// Sends SIGKILL to the server process and all its children.
 fn kill(mut server: Running) {
     let process = Process::running(server.pid()).expect("it runs until it is killed");
-    // It starts no others while it stands.
+    // Stop it first, so that it cannot fork more children.
     process.stop();
     let children = process.children();
     process.signal(Signal::SIGKILL);
@@ -176,7 +175,7 @@ fn postgres_that_is_killed_keeps_what_it_acknowledged() {
                 "round {round}: {rows} rows, {possible:?} acknowledged"
             );
         }
-        // The server of the file system goes and comes back: nobody notices but by the time.
+        // A restart of the file system's server causes only a delay.
         for _ in 0..kills {
             let load = postgres.load(LOAD * 2);
             load.let_run(LOAD);
@@ -191,7 +190,7 @@ fn postgres_that_is_killed_keeps_what_it_acknowledged() {
         assert!((acknowledged..=acknowledged + unsure).contains(&rows), "{rows} rows");
         kill(running);
         w.say(format!(
-            "{kills} kills of PostgreSQL and of the server below, {acknowledged} transactions, all there"
+            "{kills} kills of PostgreSQL and of the dfs server, {acknowledged} transactions, none lost"
         ));
     });
 }

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 /// How long a writer writes before it is killed.
 const LIFE: Duration = Duration::from_millis(400);
-/// A writer alone gets its next row in, whatever the killed ones left.
+/// Timeout for a writer's next row, regardless of the state that killed writers left.
 const ROW_WITHIN: Duration = Duration::from_secs(120);
 
-/// Inserts rows until it is killed, and notes each in a file once it is committed. It keeps its one
-/// connection while the database is in use on another machine.
+/// Inserts rows until it is killed, and logs each committed row to a file. It keeps its connection
+/// open while another client uses the database.
 const WRITER: &str = "
 import sqlite3, sys, time
 path, mode, who, noted = sys.argv[1:]
@@ -36,11 +36,11 @@ with open(noted, 'a') as out:
         db.execute('insert into t values(?, ?, ?)', (who, n, 'x' * (n * 37 % 3000)))
         db.execute('commit')
         print(who, n, file=out, flush=True)
-        # Who waits for its turn asks again every 100 ms: without a pause it finds the next turn begun.
+        # A waiting writer polls every 100 ms. Without this pause it would starve.
         time.sleep(0.01)
 ";
 
-/// Compares the rows of a database with those that were noted.
+/// Compares the rows of a database with the logged ones.
 const CHECK: &str = "
 import sqlite3, sys
 path, noted = sys.argv[1:]
@@ -55,7 +55,7 @@ assert noted and noted <= there, 'lost: %s' % sorted(noted - there)
 print(len(noted))
 ";
 
-/// A database on a mount, and the file on a local disk where writers note their rows.
+/// A database on a mount, and the local file in which writers log their rows.
 struct Database {
     name: String,
     noted: PathBuf,
@@ -79,7 +79,7 @@ impl Database {
         Writer { process: Running::start(command), who: who.to_owned(), noted: self.noted.clone() }
     }
 
-    /// How many rows were noted, all of them there as this mount sees it.
+    /// Checks that this mount shows all logged rows, and returns their number.
     fn check(&self, mount: &Mount) -> usize {
         let mut command = Command::new("python3");
         command.args(["-c", CHECK]).arg(mount.at(&self.name)).arg(&self.noted);
@@ -89,7 +89,7 @@ impl Database {
     }
 }
 
-/// A program that writes.
+/// A writer process.
 struct Writer {
     process: Running,
     who: String,
@@ -102,7 +102,7 @@ impl Writer {
         read(&self.noted).lines().any(|line| line.starts_with(&start))
     }
 
-    /// Lets it write for its time, and at least one row.
+    /// Lets the writer run for `LIFE`, and until it has written at least one row.
     fn write(&mut self) {
         let began = Instant::now();
         wait::until_true(ROW_WITHIN, "a row", || {
@@ -121,7 +121,7 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
-/// Two writers at a time, of which a random one is killed and replaced again and again.
+/// Runs two writers, and repeatedly kills and replaces a random one.
 fn kill_writers(w: &world::World, database: &Database, mounts: [&Mount; 2], mode: &str) {
     let mut random = w.random(1);
     let start = |at: usize, n: usize| database.writer(mounts[at], mode, &format!("{mode}{n}"));
@@ -155,7 +155,7 @@ fn sqlite_with_killed_writers_loses_no_row() {
         }
         let kills = sizes::writer_kills();
         w.say(format!(
-            "{kills} kills of a writer in each mode, acknowledged rows {rows:?}: all there"
+            "{kills} kills of a writer in each mode, acknowledged rows {rows:?}: none lost"
         ));
     });
 }
@@ -190,19 +190,19 @@ fn sqlite_in_rollback_mode() {
         assert_eq!(database.check(&b), noted);
         let kills = sizes::writer_kills();
         w.say(format!(
-            "2 x {rounds} transactions from two mounts, {noted} rows under {kills} kills: all there"
+            "2 x {rounds} transactions from two mounts, {noted} rows under {kills} kills: none lost"
         ));
     });
 }
 
 #[test]
-fn sqlite_with_a_log_is_of_one_mount_at_a_time() {
+fn sqlite_in_wal_mode_is_usable_from_one_mount_at_a_time() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let database = Database::make(w, &a, "db", "wal");
         let mut writer = database.writer(&a, "wal", "holder");
         writer.write();
-        // Whoever comes from another machine is told so, to read and to write; here others join.
+        // Readers and writers on another mount get an error. Processes on this mount can join.
         let sql = ["select count(*) from t", "insert into t values('refused', 0, '')"];
         let tries = sql.map(|sql| {
             let (path, text) = (b.path().to_path_buf(), format!("sqlite3 db \"{sql}\""));
@@ -215,13 +215,13 @@ fn sqlite_with_a_log_is_of_one_mount_at_a_time() {
         }
         let mut beside = database.writer(&a, "wal", "beside");
         beside.write();
-        // A killed one leaves its log to the next machine, where somebody waits for it.
+        // A killed writer's WAL is taken over by a writer that is waiting on the other mount.
         let mut holders = vec![writer, beside];
         let handovers = sizes::log_handovers();
         for n in 0..handovers {
             holders.iter_mut().for_each(Writer::write);
             let next = database.writer([&b, &a][n % 2], "wal", &format!("next{n}"));
-            // It waits meanwhile.
+            // The next writer is blocked during these writes.
             holders.iter_mut().for_each(Writer::write);
             holders.into_iter().for_each(Writer::kill);
             holders = vec![next];
@@ -233,6 +233,6 @@ fn sqlite_with_a_log_is_of_one_mount_at_a_time() {
         assert!(
             !shell::script(STEP, a.path(), "sqlite3 db 'select who from t'").contains("refused")
         );
-        w.say(format!("2 refusals, {handovers} times to the other mount, {noted} rows: all there"));
+        w.say(format!("2 refusals, {handovers} handovers to the other mount, {noted} rows: none lost"));
     });
 }

@@ -1,4 +1,4 @@
-//! Programs that watch for changes: by events, by looking again, and by comparing times.
+//! Programs that detect changes through inotify, polling or timestamps.
 
 use super::{LIMIT, STEP};
 use dfs_tests::mount::Mount;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Longest wait for an event or a line.
 const SOON: Duration = Duration::from_secs(30);
 
-/// inotifywait(1) on paths of a folder, and what it prints.
+/// A running inotifywait(1) and its output file.
 struct Watch {
     _running: Running,
     log: PathBuf,
@@ -34,7 +34,7 @@ impl Watch {
         Watch { _running: running, log }
     }
 
-    /// All events so far, once they end with `last`.
+    /// Waits for the event `last` and returns all events so far.
     fn until(&self, last: &str) -> String {
         wait::until(SOON, &format!("the event {last:?}"), || {
             let events = std::fs::read_to_string(&self.log).unwrap();
@@ -62,7 +62,7 @@ fn watched_changes_of_one_mount_are_those_of_ext4() {
             let name = if folder == local { "events-local" } else { "events-mount" };
             let watch = Watch::start(folder, w.dir().join(name), "w w/old");
             shell::script(STEP, folder, CHANGES);
-            // The kernel joins an event to an equal one before it that nobody has read yet.
+            // The kernel coalesces identical consecutive events that are still unread.
             let events = watch.until("w/end CLOSE_WRITE,CLOSE");
             let mut events: Vec<String> = events.lines().map(str::to_owned).collect();
             events.dedup();
@@ -85,7 +85,7 @@ fn watched_changes_of_the_other_mount_show_only_deletions() {
         shell::script(STEP, b.path(), change);
         watch.until("w/gone DELETE_SELF");
         watch.until("w/dir/ DELETE_SELF");
-        // What is not announced is there all the same.
+        // Changes that produce no event are still visible.
         std::fs::write(a.at("w/end"), "").unwrap();
         let events = watch.until("w/end CLOSE_WRITE,CLOSE");
         assert_eq!(
@@ -133,7 +133,7 @@ fn tail_follows_a_rotated_log_on_both_mounts() {
                 drop(log);
                 shown(&line);
             }
-            // logrotate: the old one moves away, a new one takes its place.
+            // As logrotate does: rename the old log and create a new one.
             std::fs::rename(from.at("log"), from.at(format!("log.{round}"))).unwrap();
             let line = format!("log {} begins\n", round + 1);
             std::fs::write(from.at("log"), &line).unwrap();
@@ -175,7 +175,7 @@ fn newer_files_are_newer_on_every_mount() {
             assert!(made.contains("is up to date"), "{made}");
         }
         w.say(format!(
-            "{count} files, folders and 30 rules in turn, each newer than the one before"
+            "{count} files, directories and 30 rules in turn, each newer than the one before"
         ));
     });
 }

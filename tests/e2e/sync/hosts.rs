@@ -30,7 +30,7 @@ fn regression_read_only_files_and_directories_are_synced() {
 }
 
 #[test]
-fn regression_unreadable_directories_are_named() {
+fn regression_unreadable_directories_are_reported() {
     world::run(TEST_LIMIT, |w| {
         let server = server(w);
         let a = Machine::new(w, "a", &server.source());
@@ -52,7 +52,7 @@ fn regression_unreadable_directories_are_named() {
 }
 
 #[test]
-fn regression_unusable_home_is_named() {
+fn regression_unusable_home_is_reported() {
     world::run(TEST_LIMIT, |w| {
         let server = server(w);
         let a = Machine::new(w, "a", &server.source());

@@ -1,10 +1,10 @@
-//! The line between the daemons and the server, which can be cut.
+//! A TCP proxy between the daemons and the server, whose connections can be broken.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-/// Hands on what comes to an address of its own.
+/// Forwards connections from its own address to the server.
 pub struct Line {
     pub address: SocketAddr,
     open: Arc<Mutex<Vec<TcpStream>>>,
@@ -18,7 +18,7 @@ impl Line {
         // Both kinds of threads end with the process, which is the test's own.
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                // A server that is away: the client is cut off at once.
+                // If the server is unreachable, close the client's connection immediately.
                 let Ok(server) = TcpStream::connect(server) else { continue };
                 for (from, to) in [(&client, &server), (&server, &client)] {
                     let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
@@ -33,7 +33,7 @@ impl Line {
     /// Breaks all connections.
     pub fn cut(&self) {
         for stream in self.open.lock().unwrap().drain(..) {
-            // It may have ended by itself.
+            // The connection may already be closed.
             let _ = stream.shutdown(Shutdown::Both);
         }
     }

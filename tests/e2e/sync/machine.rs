@@ -15,7 +15,7 @@ use std::time::Duration;
 pub const USER: u32 = 65534;
 pub const LIMIT: Duration = Duration::from_secs(120);
 
-/// The home directory has the synced directory `dir`, which belongs to `/tree` on the server.
+/// A simulated client. `dir` in its home directory is synced with `/tree` on the server.
 pub struct Machine<'w> {
     w: &'w World,
     pub home: PathBuf,

@@ -1,4 +1,4 @@
-//! One side goes back in time or is replaced.
+//! The server or the synced directory is rolled back or replaced.
 
 use super::machine::{LIMIT, Machine};
 use dfs_tests::server::Server;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const TEST_LIMIT: Duration = Duration::from_secs(400);
 
-/// Servers of one release that follow each other at one address.
+/// Successive servers of one release at the same address.
 pub struct Servers<'w> {
     w: &'w World,
     programs: PathBuf,

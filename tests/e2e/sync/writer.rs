@@ -1,5 +1,5 @@
-//! Changes of all kinds, and what became of every content: whoever replaces or removes something takes it out in
-//! one moment and reads it then, so that it is known what was lost on purpose.
+//! Makes random changes and tracks all written data. Before replacing or removing an entry, the
+//! writer atomically moves it out of the tree and reads it, which identifies deliberate losses.
 
 use dfs_tests::sys;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
@@ -12,15 +12,15 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// Some names are those of files here and of directories there.
+/// Any name can be a file in one tree and a directory in another.
 const NAMES: [&str; 14] =
     ["a", "b", "c", "d", "d/a", "d/b", "d/e", "d/e/a", "f", "f/a", "f/g", "f/g/h", "f/g/h/a", "i"];
 
 pub struct Writer {
     pub random: StdRng,
-    /// Where each mark was written, and acknowledged.
+    /// The path to which each marker was written, indexed by marker number.
     pub written: Vec<PathBuf>,
-    /// What was replaced or removed on purpose.
+    /// Data that was deliberately replaced or removed.
     pub ended: Vec<Vec<u8>>,
 }
 
@@ -34,7 +34,7 @@ impl Writer {
         format!("<{}>", self.written.len() - 1)
     }
 
-    /// A content that there never was: its mark, and as many bytes as it says.
+    /// Returns unique file data: a marker, a size and that many bytes.
     pub fn content(&mut self, path: &Path) -> Vec<u8> {
         let size = self.random.random_range(0..[1, 300, 30_000, 300_000][self.written.len() % 4]);
         let mark = self.mark(path);
@@ -45,7 +45,7 @@ impl Writer {
         NAMES[self.random.random_range(0..NAMES.len())]
     }
 
-    /// Changes something in a tree. `yard` is a folder of the same file system, outside of the tree.
+    /// Makes one change in a tree. `yard` is a directory on the same file system, outside the tree.
     pub fn change(&mut self, tree: &Path, yard: &Path) {
         let (path, other) = (tree.join(self.name()), tree.join(self.name()));
         match self.random.random_range(0..20) {
@@ -85,11 +85,11 @@ impl Writer {
         }
     }
 
-    /// Makes a file, or replaces what is there.
+    /// Creates a file or replaces the existing entry.
     fn put(&mut self, path: &Path, yard: &Path) {
         let (spare, content) = (yard.join("spare"), self.content(path));
         std::fs::write(&spare, &content).unwrap();
-        // Something may be in the way, or go in between.
+        // This can fail if a file is in the way, and the parent can disappear concurrently.
         let _ = std::fs::create_dir_all(path.parent().unwrap());
         if renamed(&spare, path, RenameFlags::RENAME_NOREPLACE) {
             return;
@@ -113,7 +113,7 @@ impl Writer {
         }
     }
 
-    /// Writes over a file, where nobody else writes into it.
+    /// Overwrites a file in place. Use only where there is no concurrent writer.
     pub fn overwrite(&mut self, path: &Path) {
         if path.is_symlink() || !path.is_file() {
             return;
@@ -146,16 +146,16 @@ impl Writer {
         let nanos = [0, 7][self.random.random_range(0..2)];
         if path.is_file() && !path.is_symlink() {
             let time = SystemTime::UNIX_EPOCH + Duration::new(seconds, nanos);
-            // It may have gone.
+            // The file may have been removed.
             let _ = File::open(path).and_then(|file| file.set_modified(time));
         }
     }
 
-    /// Notes what is in something that nobody else sees any more, and removes it.
+    /// Records the data of an entry that was moved out of the tree, and removes the entry.
     fn end(&mut self, path: &Path) {
         let Ok(meta) = path.symlink_metadata() else { return };
         if meta.is_dir() {
-            // A daemon may still put something into it.
+            // A daemon may still create entries in it.
             while std::fs::remove_dir(path).is_err() {
                 let inside: Vec<PathBuf> =
                     path.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -175,7 +175,7 @@ fn renamed(from: &Path, to: &Path, flags: RenameFlags) -> bool {
     renameat2(AT_FDCWD, from, AT_FDCWD, to, flags).is_ok()
 }
 
-/// Whether a content is one that was written, with lines that were appended.
+/// Returns whether the data is one complete written version, plus any appended lines.
 pub fn is_whole(content: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(content) else { return false };
     let Some((head, rest)) = text.split_once('\n') else { return false };

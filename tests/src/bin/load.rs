@@ -1,8 +1,8 @@
-//! `dfs-test-load`: one process of a workload of the tests.
+//! `dfs-test-load` runs one process of a test workload.
 //!
-//! `contend FOLDER ID SEED SECONDS` prints the number of operations;
-//! `append FILE TAG COUNT once|reopen` appends lines. Exits with 1 and one line when something was
-//! not as on a local file system.
+//! `contend FOLDER ID SEED SECONDS` prints the number of operations.
+//! `append FILE TAG COUNT once|reopen` appends lines. If a result differs from that of a local file
+//! system, it prints one line and exits with 1.
 
 use dfs_tests::load;
 use std::path::Path;

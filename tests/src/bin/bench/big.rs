@@ -1,4 +1,4 @@
-//! One big file: one after another, and here and there.
+//! Sequential and random I/O on one large file.
 
 use crate::run::{Failure, Run};
 use dfs_tests::mapping::{Mapping, Sharing};
@@ -15,7 +15,7 @@ const MIB: u64 = 1 << 20;
 const PAGE: u64 = 4096;
 const SECONDS: Duration = Duration::from_secs(3);
 
-/// Writing with fsync and close, reading cold and warm, by call and by mapping.
+/// Measures a write with fsync and close, cold and warm reads, and a warm read through mmap.
 pub fn sequential(run: &mut Run<'_>) {
     let (path, mib) = (run.folder().join("big"), run.count(1024));
     run.rate("seq-write", mib, || write(&path, mib));
@@ -31,7 +31,7 @@ pub fn sequential(run: &mut Run<'_>) {
     });
 }
 
-/// Pages of a file that was read before: read, and written in place with fsync at the end.
+/// Measures random page reads of a cached file, and in-place writes with a final fsync.
 pub fn random(run: &mut Run<'_>) {
     let (path, mib) = (run.folder().join("random"), run.count(256));
     let pages = mib * MIB / PAGE;
@@ -68,7 +68,7 @@ fn write(path: &Path, mib: u64) -> Result<(), Failure> {
     StdRng::seed_from_u64(3).fill(&mut bytes[..]);
     let mut file = File::create(path)?;
     for number in 0..mib {
-        // No two blocks are alike.
+        // Make every block unique.
         bytes[..8].copy_from_slice(&number.to_le_bytes());
         file.write_all(&bytes)?;
     }

@@ -1,11 +1,11 @@
-//! `dfs-bench`: times the same workloads in several folders, one after another in one run, and prints
-//! how they compare. `scripts/bench` makes the folders.
+//! `dfs-bench` runs the same workloads in several directories and prints a comparison.
+//! `scripts/bench` sets up the directories.
 //!
-//! `dfs-bench [OPTION VALUE]... --side LABEL FOLDER COLD...`: the first side is what the others are
-//! compared with; COLD is a shell command that empties the client's caches, or an empty word.
-//! Needs git, tar, cp, grep and rm; root, for the kernel's caches; 1.5 GiB in each folder.
+//! `dfs-bench [OPTION VALUE]... --side LABEL FOLDER COLD...`: the first side is the baseline. COLD
+//! is a shell command that empties the client's caches, or an empty string. It requires git, tar,
+//! cp, grep, rm, root (to drop the kernel's caches) and 1.5 GiB in each directory.
 //!
-//! `dfs-bench scale` is another measurement, see [`scale`].
+//! `dfs-bench scale` is a separate benchmark, see [`scale`].
 
 mod big;
 mod report;
@@ -20,7 +20,7 @@ use run::{Run, Side};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// What a group measures, in this order, in a folder of its own.
+/// A group of workloads, which runs in its own directory.
 type Group = fn(&mut Run<'_>);
 
 const GROUPS: &[(&str, Group)] = &[
@@ -77,7 +77,7 @@ fn options(words: &[String]) -> Result<Options, String> {
         }
     }
     if options.sides.is_empty() {
-        return Err("no --side".to_owned());
+        return Err("at least one --side is required".to_owned());
     }
     if !(options.scale > 0.0 && options.scale.is_finite()) || options.runs == 0 {
         return Err("--scale and --runs must be above zero".to_owned());
@@ -89,7 +89,7 @@ fn number<T: std::str::FromStr>(option: &str, text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("{option}: '{text}' is not a number"))
 }
 
-/// The entries of a table that are named.
+/// Returns the table entries that a comma-separated list names.
 fn chosen<T>(
     table: &'static [(&str, T)],
     names: &str,
@@ -97,12 +97,12 @@ fn chosen<T>(
     let find = |name| {
         let known = || table.iter().map(|entry| entry.0).collect::<Vec<_>>().join(", ");
         let found = table.iter().find(|entry| entry.0 == name);
-        found.ok_or_else(|| format!("there is no '{name}'; there are: {}", known()))
+        found.ok_or_else(|| format!("unknown name '{name}'; expected one of: {}", known()))
     };
     names.split(',').map(find).collect()
 }
 
-/// Each group on all sides before the next group: what is compared is measured close together.
+/// Runs each group on all sides before the next, so that compared values are close in time.
 fn measure(options: &Options) -> Result<(), String> {
     let labels = options.sides.iter().map(|side| side.label.clone()).collect();
     let mut report = Report::new(labels, options.scale);

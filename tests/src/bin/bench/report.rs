@@ -1,4 +1,4 @@
-//! What was measured, as a table of ratios and as JSON.
+//! Benchmark results, formatted as a table of ratios and as JSON.
 
 use crate::rows::{Better, ROWS, Row};
 use std::collections::BTreeMap;
@@ -13,12 +13,12 @@ pub struct Report {
 }
 
 impl Report {
-    /// Nothing measured yet.
+    /// Creates an empty report.
     pub fn new(labels: Vec<String>, scale: f64) -> Report {
         Report { labels, scale, values: BTreeMap::new(), failures: Vec::new() }
     }
 
-    /// Adds a value, or why there is none.
+    /// Records a value or a failure.
     pub fn add(&mut self, row: &'static str, label: &str, value: Result<f64, String>) {
         match value {
             Ok(value) => self.values.entry((row, label.to_owned())).or_default().push(value),
@@ -29,12 +29,12 @@ impl Report {
         }
     }
 
-    /// Measurements that failed.
+    /// Returns the number of failed measurements.
     pub fn failures(&self) -> usize {
         self.failures.len()
     }
 
-    /// The best of all runs: what disturbs a run only makes it worse.
+    /// Returns the best value of all runs, because noise can only make a run worse.
     fn best(&self, row: &Row, label: &str) -> Option<f64> {
         let values = self.values.get(&(row.name, label.to_owned()))?.iter().copied();
         match row.better {
@@ -43,8 +43,7 @@ impl Report {
         }
     }
 
-    /// A line for each row that was measured: the value of the first side, and of each other side its
-    /// value and how many times as good it is.
+    /// Formats one line per measured row: each side's value and its speedup over the first side.
     pub fn table(&self) -> String {
         let mut text = String::from("| workload | unit |");
         self.labels.iter().for_each(|label| text += &format!(" {label} |"));
@@ -79,7 +78,7 @@ impl Report {
         text
     }
 
-    /// Every sample. Names and labels need no escapes.
+    /// Formats every sample as JSON. Names and labels need no escaping.
     pub fn json(&self) -> String {
         let samples = self.values.iter().map(|((row, label), values)| {
             let values: Vec<String> = values.iter().map(f64::to_string).collect();
@@ -94,7 +93,7 @@ impl Report {
     }
 }
 
-/// Three figures.
+/// Formats a value with about three significant digits.
 fn short(value: f64) -> String {
     match value {
         _ if value >= 100.0 => format!("{value:.0}"),
@@ -108,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bench_table_shows_the_best_run_and_how_many_times_as_good_it_is() {
+    fn bench_table_shows_the_best_run_and_its_speedup() {
         let mut report = Report::new(vec!["disk".into(), "dfs".into()], 1.0);
         for (side, rate, seconds) in [("disk", 200.0, 1.0), ("dfs", 90.0, 3.0), ("dfs", 100.0, 4.0)]
         {

@@ -12,11 +12,11 @@ pub enum Better {
 /// One measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
-    /// Its name.
+    /// The workload's name.
     pub name: &'static str,
-    /// What the value counts.
+    /// The unit of the value.
     pub unit: &'static str,
-    /// Which direction is good.
+    /// Whether higher or lower is better.
     pub better: Better,
 }
 
@@ -28,7 +28,7 @@ const fn time(name: &'static str, unit: &'static str) -> Row {
     Row { name, unit, better: Better::Lower }
 }
 
-/// All of them, in the order of the table. Warm: used before; cold: nothing cached.
+/// All rows, in table order. Warm means previously accessed; cold means nothing is cached.
 pub const ROWS: &[Row] = &[
     rate("seq-write", "MiB/s"),
     rate("seq-read-cold", "MiB/s"),

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Where is measured.
+/// A file system under measurement.
 pub struct Side {
     /// The name of its column.
     pub label: String,
-    /// A folder.
+    /// The directory in which workloads run.
     pub folder: PathBuf,
-    /// A shell command that leaves the client with empty caches.
+    /// A shell command that empties the client's caches.
     pub cold: String,
 }
 
-/// A folder to work in, and where results go.
+/// The working directory of one group, and the report that receives its results.
 pub struct Run<'a> {
     side: &'a Side,
     scale: f64,
@@ -23,33 +23,33 @@ pub struct Run<'a> {
     folder: PathBuf,
 }
 
-/// Why a workload has no value.
+/// The error of a failed workload.
 pub type Failure = Box<dyn std::error::Error>;
 
 impl<'a> Run<'a> {
-    /// Makes the folder.
+    /// Creates the working directory.
     pub fn new(side: &'a Side, scale: f64, report: &'a mut Report) -> Result<Run<'a>, String> {
         let folder = side.folder.join(format!("bench-{}", std::process::id()));
         std::fs::create_dir(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
         Ok(Run { side, scale, report, folder })
     }
 
-    /// Removes it.
+    /// Removes the working directory.
     pub fn end(self) -> Result<(), String> {
         std::fs::remove_dir_all(&self.folder).map_err(|e| format!("{}: {e}", self.folder.display()))
     }
 
-    /// The folder.
+    /// Returns the working directory.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// A count at scale 1 as it is at the scale of this run.
+    /// Scales a count by this run's scale factor.
     pub fn count(&self, at_scale_1: u64) -> u64 {
         ((at_scale_1 as f64 * self.scale) as u64).max(8)
     }
 
-    /// Records what `work` counts per second.
+    /// Runs `work` and records `count` per second.
     pub fn rate(
         &mut self,
         row: &'static str,
@@ -81,7 +81,7 @@ impl<'a> Run<'a> {
         self.report.add(row, &self.side.label, value.map_err(|error| error.to_string()));
     }
 
-    /// Empties all caches between here and the disk.
+    /// Empties the client's caches and the kernel's page cache.
     pub fn cold(&self) -> Result<(), Failure> {
         self.cold_client()?;
         std::fs::write("/proc/sys/vm/drop_caches", "3")?;
@@ -99,12 +99,12 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Runs a program to its end; its last words if it fails.
+/// Runs a program to completion. The error names its exit status.
 pub fn command(command: &mut Command) -> Result<(), Failure> {
-    // The mount that a command starts keeps what it inherits open.
+    // A mount daemon that the command starts would keep inherited pipes open.
     let ended = command.stdin(Stdio::null()).stdout(Stdio::null()).status()?;
     if !ended.success() {
-        return Err(format!("{} ended with {ended}", command.get_program().display()).into());
+        return Err(format!("{} exited with {ended}", command.get_program().display()).into());
     }
     Ok(())
 }

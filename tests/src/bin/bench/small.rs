@@ -13,7 +13,7 @@ const FOLDERS: u64 = 50;
 const LENGTH: usize = 4096;
 const WRITERS: usize = 8;
 
-/// Paths of files spread over folders, which are made.
+/// Creates the directories and returns file paths spread across them.
 fn paths(top: &Path, files: u64) -> Result<Vec<PathBuf>, Failure> {
     for number in 0..FOLDERS {
         std::fs::create_dir_all(top.join(format!("d{number:02}")))?;
@@ -45,7 +45,7 @@ fn each(paths: &[PathBuf], work: impl Fn(&Path) -> Result<(), Failure>) -> Resul
     paths.iter().try_for_each(|path| work(path))
 }
 
-/// What `ls -lR` asks for.
+/// Makes the same calls as `ls -lR` and returns the number of files.
 fn list(folder: &Path) -> Result<u64, Failure> {
     let mut files = 0;
     for entry in std::fs::read_dir(folder)? {
@@ -65,7 +65,7 @@ fn list_all(folder: &Path, want: u64) -> Result<(), Failure> {
     }
 }
 
-/// The life of small files: made, looked at, listed, read, renamed and removed, one by one.
+/// Creates, stats, lists, reads, renames and removes small files sequentially.
 pub fn files(run: &mut Run<'_>) {
     let (top, files) = (run.folder().join("small"), run.count(5_000));
     let made = match paths(&top, files) {
@@ -96,7 +96,7 @@ fn cold_and_warm(
     run.rate(warm, files, work);
 }
 
-/// Small files made by eight writers at once.
+/// Creates small files with eight concurrent writers.
 pub fn parallel(run: &mut Run<'_>) {
     let files = run.count(5_000);
     let made = match paths(&run.folder().join("parallel"), files) {
@@ -114,7 +114,7 @@ pub fn parallel(run: &mut Run<'_>) {
     });
 }
 
-/// Directories made and removed.
+/// Creates and removes directories.
 pub fn directories(run: &mut Run<'_>) {
     let count = run.count(1_000);
     let paths: Vec<_> = (0..count).map(|n| run.folder().join(format!("d{n:05}"))).collect();
@@ -122,7 +122,7 @@ pub fn directories(run: &mut Run<'_>) {
     run.rate("rmdir", count, || each(&paths, |path| Ok(std::fs::remove_dir(path)?)));
 }
 
-/// Lines appended to a log, each flushed.
+/// Appends lines to a log, with an fsync after each.
 pub fn append_and_sync(run: &mut Run<'_>) {
     let (path, lines) = (run.folder().join("log"), run.count(500));
     run.rate("append-fsync", lines, || {
@@ -134,7 +134,7 @@ pub fn append_and_sync(run: &mut Run<'_>) {
     });
 }
 
-/// What a program does with one file.
+/// An operation on one file.
 type Call = fn(&Path) -> Result<(), Failure>;
 
 /// The median time of one call by a client that has nothing cached.

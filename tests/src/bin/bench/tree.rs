@@ -1,4 +1,4 @@
-//! A source tree, and the programs people run on one.
+//! Common tools run on a source tree.
 
 use crate::run::{Failure, Run, command};
 use rand::rngs::StdRng;
@@ -40,7 +40,7 @@ pub fn tree(run: &mut Run<'_>) {
     run.seconds("cp-r", || {
         command(Command::new("cp").arg("-r").args([top.join("tree"), top.join("copy")]))
     });
-    // Reads everything once, so that the next one finds it warm. It ends with 1: nothing is found.
+    // Read everything once to warm the cache. grep exits with 1 because nothing matches.
     let _ = grep();
     run.seconds("grep-r-warm", || {
         command(Command::new("grep").args(["-rc", NEEDLE]).arg(top.join("tree")))
@@ -48,7 +48,7 @@ pub fn tree(run: &mut Run<'_>) {
     run.seconds("rm-rf", || {
         command(Command::new("rm").arg("-rf").args([top.join("tree"), top.join("copy")]))
     });
-    // A program that comes back to an archive finds it in the page cache on every side.
+    // The archive is created just before use, so it is in the page cache for every side.
     let _ = std::fs::remove_file(archive);
 }
 

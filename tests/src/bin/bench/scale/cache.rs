@@ -1,4 +1,4 @@
-//! A file much larger than the cache, through the cache.
+//! Writes and reads a file that is much larger than the cache.
 
 use super::pattern::{BLOCK, Pattern};
 use super::{Bench, Cluster, Failure, drop_kernel_caches, per_second};
@@ -12,17 +12,17 @@ use std::time::{Duration, Instant};
 const PART: &str = "cache";
 const FILE: &str = "large";
 const CACHE_MIB: u64 = 2048;
-/// The smallest cache of a mount.
+/// The minimum cache size of a mount.
 const CACHE_MIB_MIN: u64 = 64;
-/// The bound is one of content; index, journals and log lie beside it.
+/// The cache limit covers only file data. This allows for the index, journals and log.
 const BESIDE_MIB: u64 = 32;
-/// What is left free on the disk.
+/// Disk space that is left free.
 const SPARE_MIB: u64 = 6 * 1024;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const MIB: u64 = 1 << 20;
 
-/// Writes it through one mount and reads the beginning, more of it and all of it through another,
-/// each time with an empty cache.
+/// Writes the file through one mount, then reads increasing prefixes of it through another, each
+/// time with an empty cache.
 pub fn cache(bench: &mut Bench) -> Result<(), Failure> {
     let cache = bench.count(CACHE_MIB, CACHE_MIB_MIN);
     let wanted = bench.sizes([1024, 5 * 1024, 20 * 1024], 8);
@@ -42,7 +42,7 @@ pub fn cache(bench: &mut Bench) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The sizes, smaller if the disk has no room for the largest and two caches.
+/// Returns the sizes, reduced if the disk cannot hold the largest plus two caches.
 fn fitting(bench: &mut Bench, sizes: [u64; 3], cache: u64) -> Result<[u64; 3], Failure> {
     let disk = rustix::fs::statvfs(bench.work())?;
     let free = disk.f_bavail * disk.f_frsize / MIB;
@@ -51,7 +51,7 @@ fn fitting(bench: &mut Bench, sizes: [u64; 3], cache: u64) -> Result<[u64; 3], F
         return Ok(sizes);
     }
     if room < 3 {
-        return Err(format!("{free} MiB free are too few").into());
+        return Err(format!("not enough disk space: {free} MiB free").into());
     }
     let text = format!("{} MiB do not fit on the disk, which has {free} MiB free", sizes[2]);
     bench.report.note(PART, text);
@@ -81,7 +81,7 @@ fn write(bench: &mut Bench, path: &Path, sizes: [u64; 3]) -> Result<(), Failure>
     Ok(())
 }
 
-/// Reads the first `size` MiB through a new mount; gives the time and the most its cache had.
+/// Reads the first `size` MiB through a new mount. Returns the time and the peak cache usage.
 fn read(cluster: &mut Cluster, cache: u64, size: u64) -> Result<(Duration, u64), Failure> {
     drop_kernel_caches()?;
     let path = cluster.mount("b", cache)?.join(FILE);
@@ -100,7 +100,7 @@ fn read(cluster: &mut Cluster, cache: u64, size: u64) -> Result<(Duration, u64),
     Ok((took, most))
 }
 
-/// The most bytes a folder had on its disk while `work` ran.
+/// Returns the peak disk usage of a directory while `work` runs, in bytes.
 fn watching(folder: &Path, work: impl FnOnce() -> Result<(), Failure>) -> Result<u64, Failure> {
     let (ended, most) = (AtomicBool::new(false), AtomicU64::new(0));
     let look = || most.fetch_max(sys::disk_usage(folder), Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! A server process and mounts of it in one folder, laid out as `scripts/lib.sh` has it, so that the
-//! script can clean up after a run that was broken off.
+//! A server process and its mounts in one directory. The layout matches `scripts/lib.sh`, so that
+//! the script can clean up after an interrupted run.
 
 use super::Failure;
 use dfs_tests::process::Process;
@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Both take seconds; the machine may be busy.
+/// Both take seconds; the margin is for a busy machine.
 const STOP_WITHIN: Duration = Duration::from_secs(60);
 const SAVE_WITHIN: Duration = Duration::from_secs(120);
-/// How often the state of another process is looked at.
+/// Interval for polling the state of another process.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// See the module. Dropping it ends everything and removes the folder.
+/// A server and its mounts. Dropping it stops them and removes the directory.
 pub struct Cluster {
     dir: PathBuf,
     bin: PathBuf,
@@ -30,7 +30,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Makes the folder; nothing runs yet. `options` are the server's.
+    /// Creates the directory without starting anything. `options` are passed to the server.
     pub fn new(bin: &Path, dir: &Path, options: &[&str]) -> Result<Cluster, Failure> {
         std::fs::create_dir(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
         let address = free_address();
@@ -45,17 +45,17 @@ impl Cluster {
         })
     }
 
-    /// The folder.
+    /// Returns the directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The server's data folder.
+    /// Returns the server's data directory.
     pub fn data(&self) -> PathBuf {
         self.dir.join("data")
     }
 
-    /// Where the server listens.
+    /// Returns the server's listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -69,7 +69,7 @@ impl Cluster {
         let mut child = command.spawn()?;
         std::fs::write(self.dir.join("server.pid"), format!("{}\n", child.id()))?;
         let mut line = String::new();
-        // It prints this line and nothing else.
+        // The ready line is the server's only output.
         if let Some(out) = child.stdout.take() {
             BufReader::new(out).read_line(&mut line)?;
         }
@@ -82,21 +82,21 @@ impl Cluster {
 
     fn last_words(&self) -> String {
         let log = std::fs::read_to_string(self.dir.join("server.log")).unwrap_or_default();
-        log.lines().last().unwrap_or("it said nothing").to_owned()
+        log.lines().last().unwrap_or("the log is empty").to_owned()
     }
 
-    /// Stops the server in order.
+    /// Stops the server gracefully.
     pub fn stop(&mut self) -> Result<(), Failure> {
         let Some(mut server) = self.server.take() else { return Ok(()) };
-        let process = Process::running(server.id() as i32).ok_or("the server ended by itself")?;
+        let process = Process::running(server.id() as i32).ok_or("the server exited unexpectedly")?;
         process.signal(nix::sys::signal::Signal::SIGTERM);
-        until(STOP_WITHIN, "the end of the server", || {
+        until(STOP_WITHIN, "server shutdown", || {
             server.try_wait().is_ok_and(|ended| ended.is_some())
         })?;
         Ok(std::fs::remove_file(self.dir.join("server.pid"))?)
     }
 
-    /// Kills it.
+    /// Kills the server.
     pub fn kill(&mut self) -> Result<(), Failure> {
         let Some(mut server) = self.server.take() else { return Ok(()) };
         server.kill()?;
@@ -110,7 +110,7 @@ impl Cluster {
         process.map_or(0, Process::resident_bytes)
     }
 
-    /// Mounts at `NAME` with a cache of so many MiB in `cache-NAME`; gives the mount point.
+    /// Mounts at `NAME` with a cache of `cache_mib` MiB in `cache-NAME`. Returns the mount point.
     pub fn mount(&mut self, name: &str, cache_mib: u64) -> Result<PathBuf, Failure> {
         let point = self.dir.join(name);
         std::fs::create_dir_all(&point)?;
@@ -128,13 +128,13 @@ impl Cluster {
         crate::run::command(Command::new("umount").arg(self.dir.join(name)))
             .map_err(|e| format!("umount {name}: {e}"))?;
         let lock = File::open(self.cache(name).join("dfs-fuse.lock"))?;
-        until(SAVE_WITHIN, "the end of a daemon", || {
+        until(SAVE_WITHIN, "daemon exit", || {
             flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok()
         })?;
         Ok(std::fs::remove_dir_all(self.cache(name))?)
     }
 
-    /// The cache folder of a mount.
+    /// Returns the cache directory of a mount.
     pub fn cache(&self, name: &str) -> PathBuf {
         self.dir.join(format!("cache-{name}"))
     }
@@ -154,21 +154,21 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // The folder of a mount that stays must not be removed: the script detaches it.
+        // Do not remove a directory that still has a mount in it. The script detaches the mount.
         let ended = self.end();
         let removed = ended.and_then(|()| Ok(std::fs::remove_dir_all(&self.dir)?));
         if let Err(error) = removed {
-            eprintln!("   {} stays: {error}", self.dir.display());
+            eprintln!("   cannot remove {}: {error}", self.dir.display());
         }
     }
 }
 
-/// Waits for a state of another process.
+/// Polls until a condition on another process holds.
 fn until(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), Failure> {
     let began = Instant::now();
     while !holds() {
         if began.elapsed() > limit {
-            return Err(format!("{what}: not within {limit:?}").into());
+            return Err(format!("{what}: timed out after {limit:?}").into());
         }
         std::thread::park_timeout(LOOK_EVERY);
     }

@@ -15,12 +15,12 @@ fn entry_name(n: u64) -> String {
     format!("entry-{n:08}")
 }
 
-/// Fills it through one session, sixteen calls at a time; after each step it is listed and searched
-/// by clients that know nothing.
+/// Fills the directory through one session with 16 concurrent calls. After each step, clients with
+/// empty caches list it and look up entries.
 pub fn directory(bench: &mut Bench) -> Result<(), Failure> {
     let mut cluster = bench.cluster(PART, &["--durability", "relaxed"])?;
     cluster.start()?;
-    let text = "made by calls of one session, 16 at a time; the server runs --durability relaxed";
+    let text = "created by one session, 16 calls at a time; the server runs --durability relaxed";
     bench.report.note(PART, text.to_owned());
     let mut before = 0;
     for size in bench.sizes([10_000, 100_000, 1_000_000], 100) {

@@ -15,21 +15,21 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
 
-/// A server that does not answer for so long has failed.
+/// The server counts as failed if it does not reply within this time.
 const PATIENCE: Duration = Duration::from_secs(120);
 const CACHE_BYTES: u64 = 64 << 20;
-/// Calls under way at the same time where many are made.
+/// Number of calls in flight during bulk operations.
 const AT_ONCE: u64 = 16;
-/// Entries asked for at a time.
+/// Entries requested per listing call.
 const PAGE: usize = 1000;
 const SMALL: usize = 1024;
 
-/// Runs something with sessions.
+/// Runs a future on a new single-threaded runtime.
 pub fn run<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
-/// Opens session `name`, which has a cache folder of its own.
+/// Opens session `name` with its own cache directory.
 pub fn session(
     cluster: &Cluster,
     name: &str,
@@ -54,7 +54,7 @@ pub fn session(
     async { Ok(Arc::new(Vfs::start(config, Arc::new(NoKernel), Handle::current()).await?)) }
 }
 
-/// Opens a session that knows nothing, runs `work` with it and closes it.
+/// Opens a session with an empty cache, runs `work` with it and closes it.
 pub async fn fresh<T, F: Future<Output = Result<T, Failure>>>(
     cluster: &Cluster,
     name: &str,
@@ -68,7 +68,7 @@ pub async fn fresh<T, F: Future<Output = Result<T, Failure>>>(
     done
 }
 
-/// Calls `work` for each number, several at a time; the first failure ends it.
+/// Calls `work` concurrently for each number, stopping at the first failure.
 pub async fn each<F, W>(numbers: Range<u64>, work: W) -> Result<(), Failure>
 where
     W: Fn(u64) -> F + Clone + Send + 'static,
@@ -93,7 +93,7 @@ where
     Ok(())
 }
 
-/// The results of futures that run side by side, in no order.
+/// Runs futures concurrently and returns their results in completion order.
 pub async fn all<T, F>(work: impl Iterator<Item = F>) -> Result<Vec<T>, Failure>
 where
     T: Send + 'static,
@@ -107,7 +107,7 @@ where
     Ok(done)
 }
 
-/// Makes the empty files `name(n)` in `dir`.
+/// Creates the empty files `name(n)` in `dir`.
 pub async fn make_files(
     vfs: &Arc<Vfs>,
     dir: Ino,
@@ -126,13 +126,13 @@ pub async fn make_files(
     each(numbers, make).await
 }
 
-/// Makes a directory.
+/// Creates a directory.
 pub async fn make_dir(vfs: &Vfs, dir: Ino, name: &str) -> Result<Ino, Failure> {
     let made = vfs.mkdir(&Credentials::root(), dir, name.as_bytes(), NewMode::from(0o755)).await?;
     Ok(made.attr.ino)
 }
 
-/// What a name leads to; fails if there is no such name.
+/// Looks up a name and returns its inode number. Fails if it does not exist.
 pub async fn find(vfs: &Vfs, dir: Ino, name: &str) -> Result<Ino, Failure> {
     match vfs.lookup(&Credentials::root(), dir, name.as_bytes()).await? {
         Found::Entry(entry) => Ok(entry.attr.ino),
@@ -140,8 +140,8 @@ pub async fn find(vfs: &Vfs, dir: Ino, name: &str) -> Result<Ino, Failure> {
     }
 }
 
-/// Microseconds that half of these lookups took at most. They pass by the client's caches, one
-/// after the other. Fails if a name is there that should not be, or the other way round.
+/// Returns the median latency, in microseconds, of sequential lookups that bypass the client's
+/// caches. Fails if a name's existence differs from `present`.
 pub async fn lookups(vfs: &Vfs, names: &[(Ino, String)], present: bool) -> Result<f64, Failure> {
     let (who, mut times) = (Credentials::root(), Vec::with_capacity(names.len()));
     for (dir, name) in names {
@@ -150,14 +150,14 @@ pub async fn lookups(vfs: &Vfs, names: &[(Ino, String)], present: bool) -> Resul
         let reply = vfs.client().call(&who, request).await?;
         times.push(began.elapsed().as_secs_f64() * 1e6);
         if reply.attr.is_some() != present {
-            let is = if present { "missing" } else { "there" };
+            let is = if present { "missing" } else { "unexpectedly present" };
             return Err(format!("{name} is {is} in inode {dir}").into());
         }
     }
     Ok(median(times))
 }
 
-/// Lists a directory; gives the names.
+/// Lists a directory and returns the names.
 pub async fn list(vfs: &Vfs, dir: Ino, attributes: bool) -> Result<Vec<String>, Failure> {
     let (handle, _) = vfs.opendir(&Credentials::root(), dir, Positions::Lasting).await?;
     let (mut names, mut after) = (Vec::new(), 0);
@@ -180,7 +180,7 @@ fn small_content(number: u64) -> Vec<u8> {
     number.to_le_bytes().repeat(SMALL / 8)
 }
 
-/// Makes files of 1 KiB whose names carry `tag`.
+/// Creates 1 KiB files whose names include `tag`.
 pub async fn write_small(vfs: &Arc<Vfs>, dir: Ino, tag: u64, files: u64) -> Result<(), Failure> {
     let vfs = Arc::clone(vfs);
     let write = move |n| {
@@ -198,8 +198,8 @@ pub async fn write_small(vfs: &Arc<Vfs>, dir: Ino, tag: u64, files: u64) -> Resu
     each(0..files, write).await
 }
 
-/// Finds, opens, reads and closes those files one after the other: microseconds that half of them
-/// took at most.
+/// Looks up, opens, reads and closes each file from `write_small`. Returns the median latency in
+/// microseconds.
 pub async fn read_small(vfs: &Vfs, dir: Ino, tag: u64, files: u64) -> Result<f64, Failure> {
     let (who, mut times) = (Credentials::root(), Vec::new());
     let flags = OpenFlags { read: true, ..OpenFlags::default() };
@@ -211,7 +211,7 @@ pub async fn read_small(vfs: &Vfs, dir: Ino, tag: u64, files: u64) -> Result<f64
         vfs.release(opened.fh)?;
         times.push(began.elapsed().as_secs_f64() * 1e6);
         if found != small_content(number) {
-            return Err(format!("{name} holds something else").into());
+            return Err(format!("{name} has unexpected data").into());
         }
     }
     Ok(median(times))

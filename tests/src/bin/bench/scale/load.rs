@@ -1,6 +1,6 @@
-//! Millions of names, put straight into the metadata store of a server that does not run: the rows
-//! are those that the server's own operations make, and they go in batches through its own store.
-//! Only the calls, the sessions and the flush of each change are left out.
+//! Bulk-loads millions of entries into the metadata store of a stopped server. The server's own
+//! operations generate the rows, and its own store commits them in batches. Only the RPCs, the
+//! sessions and the per-change flush are skipped.
 
 use super::Failure;
 use dfs_core::Ino;
@@ -22,7 +22,7 @@ pub const PER_DIR: u64 = 1000;
 /// Directories in one batch.
 const DIRS_PER_BATCH: u64 = 8;
 
-/// What is in the store: directories full of empty files below one directory.
+/// The loaded tree: one level of directories that contain empty files.
 #[derive(Default)]
 pub struct Tree {
     /// The directories, in order.
@@ -45,7 +45,7 @@ impl Tree {
         (self.dirs[(n / PER_DIR) as usize], file_name(n % PER_DIR))
     }
 
-    /// A directory by its number, and the names in it in order.
+    /// Returns a directory's inode number and its sorted entry names.
     pub fn dir(&self, number: u64) -> (Ino, Vec<String>) {
         (self.dirs[number as usize], (0..PER_DIR).map(file_name).collect())
     }
@@ -55,7 +55,7 @@ impl Tree {
         self.dirs.len() as u64
     }
 
-    /// Adds directories until there are at least so many files.
+    /// Adds directories until there are at least `files` files.
     pub fn grow(&mut self, data: &Path, files: u64) -> Result<(), Failure> {
         let data = DataDir::open(data)?;
         let store = SqliteStore::open(&data.meta_db())?;
@@ -111,7 +111,7 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Makes `count` directories, from number `first` on, and the files in them.
+    /// Creates `count` directories, numbered from `first`, and their files.
     fn batch(&mut self, first: u64, count: u64) -> Result<Vec<Ino>, Failure> {
         let (mut batch, mut made) = (Batch::default(), Vec::new());
         for number in first..first + count {
@@ -133,6 +133,6 @@ impl Loader<'_> {
         let cx = Context { who: &self.who, cookie_key: &self.cookie_key };
         let (store, numbers) = (self.store, &mut self.numbers);
         let mut txn = Txn { store, batch, numbers, now: self.now };
-        Ok(op.effect(&cx, &mut txn)?.object.ok_or("an operation made nothing")?)
+        Ok(op.effect(&cx, &mut txn)?.object.ok_or("the operation created no inode")?)
     }
 }

@@ -1,9 +1,9 @@
-//! `dfs-bench scale`: the same work at growing sizes, to see whether its cost grows faster.
+//! `dfs-bench scale` runs the same workloads at increasing sizes to detect superlinear cost.
 //!
-//! `dfs-bench scale --bin FOLDER --work FOLDER [--only NAMES] [--scale F] [--json FILE]`: BIN has
-//! `dfs-server` and `dfs-fuse`, WORK is an empty folder on the disk to measure. Needs root: it
-//! mounts, and empties the kernel's caches. Fails if content is not what was written, if a name is
-//! missing or if something outgrew its limit; never because of a time.
+//! `dfs-bench scale --bin FOLDER --work FOLDER [--only NAMES] [--scale F] [--json
+//! FILE]`: BIN contains `dfs-server` and `dfs-fuse`, and WORK is an empty directory on the disk to
+//! measure. It requires root, to mount and to drop the kernel's caches. It fails on wrong data, a
+//! missing entry or an exceeded size limit, but never because of a timing.
 
 mod cache;
 mod cluster;
@@ -23,10 +23,10 @@ use report::Report;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Why a part ended early. It crosses threads and tasks.
+/// The error that ends a part early. It can be sent between threads and tasks.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// What is measured in a folder of its own.
+/// One part of the benchmark, which runs in its own directory.
 type Part = fn(&mut Bench) -> Result<(), Failure>;
 
 const PARTS: &[(&str, Part)] = &[
@@ -38,22 +38,22 @@ const PARTS: &[(&str, Part)] = &[
     ("writers", writers::writers),
 ];
 
-/// The options, and where results go.
+/// The options of a run, and its report.
 pub struct Bench {
     bin: PathBuf,
     work: PathBuf,
     scale: f64,
-    /// What was found.
+    /// The results so far.
     pub report: Report,
 }
 
 impl Bench {
-    /// A count at scale 1 as it is at this scale, but not below `least`.
+    /// Scales a count by the scale factor, with `least` as the minimum.
     pub fn count(&self, at_scale_1: u64, least: u64) -> u64 {
         ((at_scale_1 as f64 * self.scale) as u64).max(least)
     }
 
-    /// Sizes at scale 1 as they are at this scale: still growing, the first not below `least`.
+    /// Scales sizes by the scale factor, keeping them strictly increasing and at least `least`.
     pub fn sizes<const N: usize>(&self, at_scale_1: [u64; N], least: u64) -> [u64; N] {
         let mut floor = least;
         at_scale_1.map(|size| {
@@ -63,18 +63,18 @@ impl Bench {
         })
     }
 
-    /// A folder for a server with these options, and for mounts of it.
+    /// Creates the directory for a server with these options and for its mounts.
     pub fn cluster(&self, part: &str, options: &[&str]) -> Result<Cluster, Failure> {
         Cluster::new(&self.bin, &self.work.join(part), options)
     }
 
-    /// Where the parts have their folders.
+    /// Returns the directory that holds each part's directory.
     pub fn work(&self) -> &Path {
         &self.work
     }
 }
 
-/// Runs what the words ask for and prints it.
+/// Runs the parts that the arguments select and prints the report.
 pub fn run(words: &[String]) -> Result<(), String> {
     let (mut bench, parts, json) = options(words)?;
     for (name, part) in parts {
@@ -113,26 +113,26 @@ fn options(words: &[String]) -> Result<Parsed, String> {
         }
     }
     let (Some(bin), Some(work)) = (bin, work) else {
-        return Err("--bin and --work are needed".to_owned());
+        return Err("--bin and --work are required".to_owned());
     };
     if !(scale > 0.0 && scale <= 1.0) {
-        return Err("--scale is above 0 and at most 1".to_owned());
+        return Err("--scale must be above 0 and at most 1".to_owned());
     }
     Ok((Bench { bin, work, scale, report: Report::default() }, parts, json))
 }
 
-/// Empties the kernel's caches, after what is in them was written.
+/// Writes back dirty pages and drops the kernel's caches.
 pub fn drop_kernel_caches() -> Result<(), Failure> {
     rustix::fs::sync();
     Ok(std::fs::write("/proc/sys/vm/drop_caches", "3")?)
 }
 
-/// So many per second.
+/// Returns the rate per second.
 pub fn per_second(count: u64, took: Duration) -> f64 {
     count as f64 / took.as_secs_f64()
 }
 
-/// The middle of some values; zero if there are none.
+/// Returns the median, or zero if there are no values.
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or_default()

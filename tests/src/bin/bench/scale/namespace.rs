@@ -9,7 +9,7 @@ use std::fs::File;
 use std::time::Instant;
 
 const PART: &str = "namespace";
-/// A namespace with next to nothing in it, at every scale.
+/// The size of the nearly empty baseline namespace, independent of the scale factor.
 const EMPTY: u64 = PER_DIR;
 const LOOKUPS: usize = 1000;
 const CREATES: u64 = 4000;
@@ -17,7 +17,7 @@ const LISTS: usize = 20;
 const OPENS: u64 = 200;
 const MIB: f64 = 1048576.0;
 
-/// Loads it in steps; after each, what a client pays that knows nothing.
+/// Loads the namespace in steps, and after each measures a client with an empty cache.
 pub fn namespace(bench: &mut Bench) -> Result<(), Failure> {
     let mut cluster = bench.cluster(PART, &["--durability", "relaxed"])?;
     let text = "files are empty and were put into the metadata store by the server's own operations, \
@@ -41,7 +41,7 @@ pub fn namespace(bench: &mut Bench) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Names of random files.
+/// Returns the directories and names of random files.
 fn some(tree: &Tree, count: usize) -> Vec<(dfs_core::Ino, String)> {
     let mut random = StdRng::seed_from_u64(tree.files());
     let numbers = sample(&mut random, tree.files() as usize, count);
@@ -91,8 +91,7 @@ fn changes_and_lists(
     Ok(())
 }
 
-/// Time from the start of a server that was killed to its first answer, with nothing in the kernel's
-/// caches.
+/// Measures the time from restarting a killed server to its first reply, with cold kernel caches.
 fn restart(
     bench: &mut Bench,
     cluster: &mut Cluster,

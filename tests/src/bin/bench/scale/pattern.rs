@@ -1,21 +1,21 @@
-//! Content that is told apart at every page: each carries its file and its place.
+//! Test data in which every page is stamped with its file number and position.
 
 use super::Failure;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// Bytes of a block.
+/// Block size in bytes.
 pub const BLOCK: usize = 1 << 20;
 const PAGE: usize = 4096;
 
-/// Makes blocks, and looks whether one is what it was made as.
+/// Generates and verifies the blocks of one file.
 pub struct Pattern {
     file: u64,
     block: Vec<u8>,
 }
 
 impl Pattern {
-    /// That of file number `file`.
+    /// Creates the pattern of file number `file`.
     pub fn new(file: u64) -> Pattern {
         let mut block = vec![0; BLOCK];
         StdRng::seed_from_u64(file).fill(&mut block[..]);
@@ -32,7 +32,7 @@ impl Pattern {
         &self.block
     }
 
-    /// Fails unless `found` is block `number`, or the beginning of it.
+    /// Fails unless `found` is block `number` or a prefix of it.
     pub fn check(&mut self, number: u64, found: &[u8]) -> Result<(), Failure> {
         let file = self.file;
         let want = &self.block(number)[..found.len()];
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pattern_tells_files_and_places_apart() {
+    fn pattern_distinguishes_files_and_offsets() {
         let one = Pattern::new(1).block(5).to_vec();
         assert!(Pattern::new(1).check(5, &one).is_ok());
         assert!(Pattern::new(1).check(6, &one).is_err());

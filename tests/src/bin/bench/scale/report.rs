@@ -1,10 +1,10 @@
-//! What was measured, as a table for each part and as JSON.
+//! Results of the scale benchmark, formatted as one table per part and as JSON.
 
 use super::rows::{Growth, ROWS, Row, SIZES, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-/// The values of all rows at all sizes, and what is to be said about them.
+/// The values of all rows at all sizes, plus notes and failures.
 #[derive(Default)]
 pub struct Report {
     points: BTreeMap<(&'static str, &'static str), BTreeMap<u64, f64>>,
@@ -13,31 +13,31 @@ pub struct Report {
 }
 
 impl Report {
-    /// Takes a value.
+    /// Records a value.
     pub fn add(&mut self, part: &'static str, row: &'static str, size: u64, value: f64) {
         assert!(ROWS.iter().any(|r| (r.part, r.name) == (part, row)), "no row {part}: {row}");
         eprintln!("   {row} at {}: {}", size_text(part, size), short(value));
         self.points.entry((part, row)).or_default().insert(size, value);
     }
 
-    /// Something a reader must know.
+    /// Records a note for the reader of the report.
     pub fn note(&mut self, part: &'static str, text: String) {
         eprintln!("   {text}");
         self.notes.push((part, text));
     }
 
-    /// A check that failed.
+    /// Records a failed check.
     pub fn fail(&mut self, part: &'static str, text: String) {
         eprintln!("   failed: {text}");
         self.failures.push((part, text));
     }
 
-    /// Checks that failed.
+    /// Returns the number of failed checks.
     pub fn failures(&self) -> usize {
         self.failures.len()
     }
 
-    /// A table for each part that was measured, and what was said.
+    /// Formats a table for each measured part, with its notes, followed by the failures.
     pub fn text(&self) -> String {
         let mut text = String::new();
         for (part, counted) in SIZES {
@@ -83,7 +83,7 @@ impl Report {
         *text += &format!(" {grew}{} |\n", verdict(row, values));
     }
 
-    /// Every value. Names need no escapes; texts get them.
+    /// Formats every value as JSON. Notes and failures are escaped; names need no escaping.
     pub fn json(&self, scale: f64) -> String {
         let rows = self.points.iter().map(|((part, name), values)| {
             let row = ROWS.iter().find(|r| (r.part, r.name) == (*part, *name));
@@ -109,7 +109,7 @@ impl Report {
     }
 }
 
-/// How many times as much one unit of work costs at the largest size as at the smallest.
+/// Returns the cost per unit of work at the largest size divided by that at the smallest.
 fn growth(growth: Growth, values: &BTreeMap<u64, f64>) -> Option<f64> {
     let ((small, first), (large, last)) = (values.first_key_value()?, values.last_key_value()?);
     if small == large {
@@ -121,7 +121,7 @@ fn growth(growth: Growth, values: &BTreeMap<u64, f64>) -> Option<f64> {
         Growth::Whole => (last / *large as f64) / (first / *small as f64),
         Growth::Told => return None,
     };
-    // Memory that was free before counts as none.
+    // A memory measurement can be zero if the process reused memory that it had freed.
     grew.is_finite().then_some(grew)
 }
 
@@ -138,7 +138,7 @@ fn verdict(row: &Row, values: &BTreeMap<u64, f64>) -> String {
     }
 }
 
-/// A size as people say it.
+/// Formats a size with a unit suffix.
 fn size_text(part: &str, size: u64) -> String {
     let is_mib = SIZES.contains(&(part, "MiB"));
     match size {
@@ -150,7 +150,7 @@ fn size_text(part: &str, size: u64) -> String {
     }
 }
 
-/// Three figures.
+/// Formats a value with about three significant digits.
 fn short(value: f64) -> String {
     match value {
         _ if value >= 100.0 => format!("{value:.0}"),

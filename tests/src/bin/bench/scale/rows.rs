@@ -1,24 +1,24 @@
 //! The rows of the tables.
 
-/// What cost a value stands for; the cost of one unit of work is compared between sizes.
+/// How a value converts to the cost per unit of work, which is compared between sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Growth {
     /// Work done per second.
     Rate,
-    /// What one unit costs.
+    /// The cost of one unit.
     Each,
-    /// What as many units as the size says cost together.
+    /// The total cost of `size` units.
     Whole,
-    /// Not compared.
+    /// Reported but not compared.
     Told,
 }
 
-/// What was aimed at. Above it is said so, and nothing fails.
+/// A performance target. Exceeding it is reported but is not a failure.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Target {
-    /// None.
+    /// No target.
     Free,
-    /// The cost of one unit at the largest size is at most so many times that at the smallest.
+    /// Maximum ratio of the unit cost at the largest size to that at the smallest.
     Growth(f64),
     /// Every value is at most this.
     Value(f64),
@@ -29,13 +29,13 @@ pub enum Target {
 pub struct Row {
     /// The part it belongs to.
     pub part: &'static str,
-    /// Its name.
+    /// The row's name.
     pub name: &'static str,
-    /// What the value counts.
+    /// The unit of the value.
     pub unit: &'static str,
-    /// How it is compared.
+    /// How values are compared between sizes.
     pub growth: Growth,
-    /// What was aimed at.
+    /// The performance target.
     pub target: Target,
 }
 
@@ -49,7 +49,7 @@ impl Row {
     }
 }
 
-/// What the sizes of each part count.
+/// The unit of each part's sizes.
 pub const SIZES: &[(&str, &str)] = &[
     ("namespace", "files"),
     ("directory", "entries"),
@@ -61,9 +61,9 @@ pub const SIZES: &[(&str, &str)] = &[
 
 use Growth::{Each, Rate, Told, Whole};
 
-/// All of them, in the order of the tables. Lookups are calls to the server, one at a time, half of
-/// which were faster. Cold: the server has just started and nothing is in memory; read: the
-/// server has just started, its database is in the kernel's memory; warm: asked before.
+/// All rows, in table order. Lookup rows are the median latency of sequential RPCs. "cold": just
+/// after a server start, with nothing in memory. "read": just after a start, with the database in
+/// the page cache. "warm": a repeated lookup.
 pub const ROWS: &[Row] = &[
     row("namespace", "bulk load", "/s", Rate),
     row("namespace", "metadata on disk", "MiB", Whole),

@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 
 const PART: &str = "sessions";
 const ROUNDS: u64 = 5;
-/// Sessions that are opened side by side.
+/// Number of sessions that are opened concurrently.
 const AT_ONCE: u64 = 50;
-/// New sessions settle for so long.
+/// Time allowed for the memory use of new sessions to settle.
 const SETTLE: Duration = Duration::from_secs(2);
 const KIB: f64 = 1024.0;
 
@@ -24,7 +24,7 @@ fn file_name(n: u64) -> String {
     format!("watched-{n}")
 }
 
-/// Opens sessions step by step; after each, files that all of them hold are changed by another.
+/// Opens sessions in steps. After each, another client changes files that all sessions cache.
 pub fn sessions(bench: &mut Bench) -> Result<(), Failure> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
@@ -56,7 +56,7 @@ pub fn sessions(bench: &mut Bench) -> Result<(), Failure> {
     })
 }
 
-/// Opens sessions until there are `size`, and says what each of the new ones costs.
+/// Opens sessions until there are `size`, and reports the cost of each new one.
 async fn grow(
     bench: &mut Bench,
     cluster: &Cluster,
@@ -73,7 +73,7 @@ async fn grow(
     }
     let (took, new) = (began.elapsed(), size - had);
     bench.report.add(PART, "open sessions", size, per_second(new, took));
-    // What opening took is given back by and by; nothing tells when.
+    // Memory used while opening is freed gradually, with no event to wait for.
     tokio::time::sleep(SETTLE).await;
     let each = |now: u64, before: u64| now.saturating_sub(before) as f64 / KIB / new as f64;
     let memory = each(cluster.server_memory(), before.0);
@@ -82,13 +82,14 @@ async fn grow(
     Ok(())
 }
 
-/// Milliseconds of a change that all of `open` were promised to hear of; all see it afterwards.
+/// Times a change, in ms, to a file on which all of `open` hold a callback promise, and checks that
+/// all see it.
 async fn told(writer: &Vfs, open: &[Arc<Vfs>], name: &str) -> Result<f64, Failure> {
     let (root, who) = (writer.root(), Credentials::root());
     let ino = find(writer, root, name).await?;
     let held = all(open.iter().map(|vfs| holds(Arc::clone(vfs), name.to_owned()))).await?;
     if held.iter().any(|held| !held) {
-        return Err(format!("{name} is not promised to everybody").into());
+        return Err(format!("{name} has no callback promise in some session").into());
     }
     let began = Instant::now();
     let mode = 0o600;
@@ -101,7 +102,7 @@ async fn told(writer: &Vfs, open: &[Arc<Vfs>], name: &str) -> Result<f64, Failur
     }
 }
 
-/// Looks a name up: whether its attributes are known under a promise now.
+/// Looks up a name and returns whether its attributes are now cached under a callback promise.
 async fn holds(vfs: Arc<Vfs>, name: String) -> Result<bool, Failure> {
     let ino = find(&vfs, vfs.root(), &name).await?;
     Ok(vfs.client().metadata.attr(ino).is_some())

@@ -1,4 +1,4 @@
-//! A file with next to nothing in it, however large.
+//! Very large sparse files that contain little data.
 
 use super::{Bench, Failure};
 use dfs_tests::sys;
@@ -15,15 +15,15 @@ use std::time::Instant;
 const PART: &str = "sparse";
 const MIB: u64 = 1 << 20;
 const CACHE_MIB: u64 = 256;
-/// Places that are written, and bytes at each.
+/// Number of regions that are written, and the size of each.
 const PLACES: u64 = 64;
 const BYTES: u64 = 64 * 1024;
-/// Data and disk use may be as many times what was written: extents and blocks have edges.
+/// Allowed ratio of reported data and disk use to bytes written, for extent and block rounding.
 const SLACK: u64 = 4;
-/// Metadata, its log, indexes, logs.
+/// Allowance for the metadata, its log, indexes and log files.
 const BESIDE: u64 = 48 * MIB;
 
-/// Sets the size, writes at random places, reads them back through another mount.
+/// Sets the size, writes at random offsets and reads the data back through another mount.
 pub fn sparse(bench: &mut Bench) -> Result<(), Failure> {
     let mut cluster = bench.cluster(PART, &[])?;
     cluster.start()?;
@@ -61,7 +61,7 @@ pub fn sparse(bench: &mut Bench) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Offsets, one in each of as many equal parts of the file.
+/// Returns one random offset in each of `PLACES` equal parts of the file.
 fn places(bytes: u64, seed: u64) -> Vec<u64> {
     let (mut random, part) = (StdRng::seed_from_u64(seed), bytes / PLACES);
     (0..PLACES).map(|n| n * part + random.random_range(0..=part - BYTES)).collect()
@@ -82,13 +82,13 @@ fn write(path: &Path, bytes: u64, places: &[u64]) -> Result<(), Failure> {
     Ok(file.sync_all()?)
 }
 
-/// Each place, and the zeros in front of it.
+/// Verifies each written region and the zeros before it.
 fn read(file: &File, places: &[u64]) -> Result<(), Failure> {
     let (mut found, mut end) = (vec![0; BYTES as usize], 0);
     for place in places {
         file.read_exact_at(&mut found, *place)?;
         if found != content(*place) {
-            return Err(format!("what was written at {place} is not there").into());
+            return Err(format!("wrong data at offset {place}").into());
         }
         let hole = &mut found[..(place - end).min(BYTES) as usize];
         file.read_exact_at(hole, end)?;
@@ -100,7 +100,7 @@ fn read(file: &File, places: &[u64]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where the file says it has data.
+/// Returns the data regions that `SEEK_DATA` and `SEEK_HOLE` report.
 fn regions(file: &File) -> Result<Vec<Range<u64>>, Failure> {
     let (mut regions, mut at) = (Vec::new(), 0);
     loop {

@@ -1,4 +1,4 @@
-//! The same bytes written by one, eight and sixty-four writers, each to a file of its own.
+//! The same total amount of data written by 1, 8 and 64 writers, each to its own file.
 
 use super::pattern::{BLOCK, Pattern};
 use super::{Bench, Failure, per_second};
@@ -11,7 +11,7 @@ const PART: &str = "writers";
 const TOTAL_MIB: u64 = 1024;
 const CACHE_MIB: u64 = 4096;
 
-/// All through one mount; every file is compared through another.
+/// Writes all files through one mount and verifies them through another.
 pub fn writers(bench: &mut Bench) -> Result<(), Failure> {
     let mut cluster = bench.cluster(PART, &[])?;
     cluster.start()?;
@@ -20,7 +20,7 @@ pub fn writers(bench: &mut Bench) -> Result<(), Failure> {
     bench.report.note(PART, format!("{total} MiB together, through one mount, with fsync"));
     for writers in [1, 8, 64] {
         let each = total / writers;
-        // What is left to be written of the steps before is not theirs.
+        // Flush the previous step's dirty data, so that it is not counted here.
         rustix::fs::sync();
         let began = Instant::now();
         at_once(writers, |file| write(&here.join(name(writers, file)), file, each))?;
@@ -69,6 +69,6 @@ fn read(path: &Path, file: u64, mib: u64) -> Result<(), Failure> {
     }
     match from.read(&mut block)? {
         0 => Ok(()),
-        _ => Err(format!("{} is longer than it was written", path.display()).into()),
+        _ => Err(format!("{} is longer than the data written", path.display()).into()),
     }
 }
