@@ -77,7 +77,7 @@ Changing a mount:
   Only ro and rw can be changed by a remount; for the other options above, unmount first.
 
 Generic mount(8) options such as defaults, noauto, nofail, _netdev, user and x-* are accepted.
-Exit status as in mount(8): 0 success, 1 usage error, 2 system error, 4 internal error, 32 mount failed.
+Exit status as in mount(8): 0 success, 1 usage, 2 system error, 4 internal error, 32 mount failed.
 ",
         soft = JEOPARDY.as_secs(),
         wait = LEASE_WAIT_MAX.as_secs(),

@@ -245,8 +245,8 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// Whether the thread has a signal that ends its request. If the thread cannot be seen, as in
-    /// another PID namespace, any signal ends the operations that may fail with EINTR.
+    /// Whether the thread has a signal that interrupts its request. If the thread is not visible,
+    /// as in another PID namespace, any signal interrupts the operations that may fail with EINTR.
     fn is_hit(&self) -> bool {
         let Some(status) = task_status::read(self.tid) else {
             return self.signalled && (WAITING.contains(&self.op) || changes_nothing(self.op));

@@ -14,7 +14,7 @@ pub struct Mounted {
     pub device: String,
     /// The directory of the file system that is mounted: `/` unless it is a part (`mount --bind`).
     pub root: PathBuf,
-    /// Where.
+    /// The mount point.
     pub mountpoint: PathBuf,
     /// File-system type.
     pub fstype: String,
@@ -24,7 +24,8 @@ pub struct Mounted {
     pub super_options: String,
 }
 
-/// The mounts of a table; later ones cover earlier ones at the same place. What is torn is left out.
+/// Parses a mount table, skipping malformed lines. Later mounts cover earlier ones on the same
+/// path.
 pub fn parse(table: &[u8]) -> impl DoubleEndedIterator<Item = Mounted> {
     table.split(|b| *b == b'\n').filter_map(parse_line)
 }

@@ -21,7 +21,7 @@ impl Name {
             return Err(FsError::new(Code::Invalid, "empty, '.' or '..' is not an entry name"));
         }
         if bytes.iter().any(|b| matches!(b, b'/' | 0)) {
-            return Err(FsError::new(Code::Invalid, "entry name holds '/' or NUL"));
+            return Err(FsError::new(Code::Invalid, "entry name contains '/' or NUL"));
         }
         Ok(Name(bytes.into()))
     }

@@ -1,23 +1,21 @@
-//! What two peers agree on before they talk (PROTOCOL 2.1, 11): a protocol number, and the optional
-//! abilities that both have.
+//! Negotiates the protocol version and optional features (PROTOCOL 2.1, 11).
 //!
-//! A peer that lacks the number or an ability the other cannot do without is refused with a text for
-//! people; an ability that only one of them knows is passed over.
+//! A peer without a common version or a required feature is refused with a readable message. A
+//! feature that only one side supports is ignored.
 
 use crate::limits::{PROTOCOL_MAX, PROTOCOL_MIN};
 use crate::{Code, FsError, Result};
 
-/// A client that gives promises up when it is asked to (`Trim`); others are told to forget
-/// everything in its place.
+/// The client releases promises on request (`Trim`). Other clients must drop everything instead.
 pub const TRIM: &str = "trim";
 
-/// A client that can have a directory to itself (`docs/design/delegated-directories.md`).
+/// The client supports directory delegations (`docs/design/delegated-directories.md`).
 pub const DELEGATION: &str = "delegation";
 
-/// The abilities of this program.
+/// The features that this build supports.
 pub const FEATURES: &[&str] = &[TRIM, DELEGATION];
 
-/// Those of our abilities that the peer named as well.
+/// The features that both sides support.
 pub fn common(theirs: &[String]) -> Vec<&'static str> {
     FEATURES.iter().copied().filter(|ours| theirs.iter().any(|name| name == ours)).collect()
 }
@@ -38,17 +36,17 @@ pub fn demand<R: AsRef<str>, P: AsRef<str>>(required: &[R], present: &[P]) -> Re
     match required.iter().find(missing) {
         None => Ok(()),
         Some(name) => {
-            // The name may be anybody's: cut, and without what could confuse a terminal.
+            // The name is untrusted: truncate it and escape control characters.
             let name: String = name.as_ref().chars().take(NAME_SHOWN).collect();
             Err(FsError::new(Code::TooOld, format!("the required feature {name:?} is missing")))
         }
     }
 }
 
-/// Characters of a foreign name that are repeated to people.
+/// Maximum number of characters of a peer's feature name in a message.
 const NAME_SHOWN: usize = 64;
 
-/// Protocol numbers as people read them.
+/// Formats a range of protocol versions.
 pub fn numbers(min: u32, max: u32) -> String {
     if min == max { format!("{min}") } else { format!("{min} to {max}") }
 }
@@ -66,7 +64,7 @@ mod tests {
         assert_eq!((newer.code, older.code), (Code::TooOld, Code::TooOld));
         let theirs = format!("protocol {} to {}, this side", PROTOCOL_MAX + 1, PROTOCOL_MAX + 3);
         assert!(newer.message.contains(&theirs), "{newer}");
-        assert_eq!(protocol(PROTOCOL_MAX, 0).unwrap_err().code, Code::TooOld, "upside down");
+        assert_eq!(protocol(PROTOCOL_MAX, 0).unwrap_err().code, Code::TooOld, "inverted range");
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! Faults that a simulation plants on purpose, to show that it would find them. A release build has none.
+//! Fault injection, to prove that the simulation detects these bugs. Inactive in release builds.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Defines the faults, each with what is wrong then.
+/// Defines the faults, each with a description.
 macro_rules! faults {
     ($($what:literal $name:ident,)*) => {
-        /// A rule that is broken.
+        /// An injectable bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Fault {
             $(#[doc = $what] $name,)*
@@ -15,7 +15,7 @@ macro_rules! faults {
             /// All of them.
             pub const ALL: &[Fault] = &[$(Fault::$name,)*];
 
-            /// What is wrong then.
+            /// A description of the bug.
             pub fn what(self) -> &'static str {
                 match self { $(Fault::$name => $what,)* }
             }
@@ -25,37 +25,37 @@ macro_rules! faults {
 
 faults! {
     // Names and attributes.
-    "One push in 1,000 is acknowledged and not carried out." PushIgnored,
-    "A push is acknowledged before the kernel has forgotten what it names." AckBeforeKernel,
-    "An answer is kept though a push has made it void." StaleAnswerKept,
+    "One push in 1,000 is acknowledged but not applied." PushIgnored,
+    "A push is acknowledged before the kernel has invalidated its items." AckBeforeKernel,
+    "A reply is cached although a push has invalidated it." StaleAnswerKept,
     "An inode that is on its way to the kernel is not waited for." ArrivalMissed,
-    "A notification that a request holds up holds up the acknowledgement." AckWaitsForLocks,
-    "A directory is given back before its new files are told." DelegationLeftEarly,
-    "A directory is delegated anew while it is asked back." DelegatedWhileAskedBack,
-    "A server that starts does not know which directories were delegated." DelegationsForgotten,
-    "A file is renamed before its close has asked what it must." RenamedBeforeClose,
+    "A blocked kernel notification delays the acknowledgement." AckWaitsForLocks,
+    "A delegation is released before its new files are reported." DelegationLeftEarly,
+    "A directory is delegated again during a recall." DelegatedWhileAskedBack,
+    "A restarted server forgets which directories were delegated." DelegationsForgotten,
+    "A file is renamed before its close has sent its requests." RenamedBeforeClose,
     // Leases.
-    "A lease is given though another client has it." LeaseShared,
-    "A lease goes back before what was written under it." LeaseLeftDirty,
-    "A commit is taken under a lease that is gone." NoFencing,
-    "What the server asked for in a client's place goes back though the client has it, too." PassingLeaseReturned,
-    "A lease that went back before its answer came counts as held." DisownedLeaseHeld,
-    "A lease that a writer and a reader share goes back for one of them." SharedLeaseKept,
-    "A client that hears of a restart too late keeps what it held." LateRestartUnnoticed,
-    "A session ends while its client still counts on it." LapseTooEarly,
-    "Files are unsaved for ever whose commit was answered when the lease was gone." DirtyWithoutLease,
+    "A lease is granted while another client holds it." LeaseShared,
+    "A lease is released before its writes are committed." LeaseLeftDirty,
+    "A commit is accepted under a lost lease." NoFencing,
+    "The server releases a lease taken for a client that also holds it." PassingLeaseReturned,
+    "A lease that was released before its reply arrived counts as held." DisownedLeaseHeld,
+    "A lease that a writer and a reader share is released for one of them." SharedLeaseKept,
+    "A client that notices a restart too late keeps what it held." LateRestartUnnoticed,
+    "A session ends while its client still relies on it." LapseTooEarly,
+    "A file stays dirty if its commit reply arrives after the lease is lost." DirtyWithoutLease,
     // Content.
-    "The kernel keeps pages of a version that is not the file's any more." ContentKept,
-    "Pages of a removed file are not thrown away if it comes back." PagesOfRemovedKept,
-    "A commit is taken on another version than it was made on." NoBaseCheck,
-    "What a client had not saved when it was killed is thrown away." UnsavedForgotten,
+    "The kernel keeps pages of an outdated version." ContentKept,
+    "Pages of a removed file are not dropped if it reappears." PagesOfRemovedKept,
+    "A commit is accepted on the wrong base version." NoBaseCheck,
+    "The unsaved data of a killed client is discarded." UnsavedForgotten,
     // Exactly once.
-    "An operation that arrives late is done again." LateOperationDone,
-    "An operation that is asked for again is done again." AnswerForgotten,
-    "A new file whose first answer was lost is refused to its maker." NewFileRefused,
-    // Power.
+    "An operation that arrives late is executed again." LateOperationDone,
+    "A retried operation is executed twice." AnswerForgotten,
+    "A retried create fails if its first reply was lost." NewFileRefused,
+    // Power loss.
     "Metadata is not flushed when it should be." FlushLies,
-    "Objects are not synced before they count." ObjectsUnsynced,
+    "Objects are not synced before they are committed." ObjectsUnsynced,
     // Deletion.
     "A drain takes zero other replicas for enough." DrainToZero,
     "An object that no record explains is deleted instead of quarantined." UnexplainedDeleted,
@@ -67,15 +67,15 @@ faults! {
     "An overflow of the inotify queue causes no scan." SyncOverflowIgnored,
 }
 
-/// One more than the number of the fault in [`Fault::ALL`].
+/// The index of the active fault in [`Fault::ALL`] plus one; 0 for none.
 static PLANTED: AtomicUsize = AtomicUsize::new(0);
 
-/// From now on this process has the fault.
+/// Activates a fault in this process.
 pub fn plant(fault: Fault) {
     PLANTED.store(fault as usize + 1, Ordering::Relaxed);
 }
 
-/// Whether this process has the fault.
+/// Whether the fault is active in this process.
 #[inline]
 pub fn planted(fault: Fault) -> bool {
     cfg!(debug_assertions) && PLANTED.load(Ordering::Relaxed) == fault as usize + 1

@@ -30,7 +30,7 @@ impl Range {
         Range { start, end: end.max(start) }
     }
 
-    /// `len` bytes from `start`, cut at infinity.
+    /// `len` bytes from `start`, saturating at infinity.
     pub fn of_len(start: u64, len: u64) -> Range {
         Range { start, end: start.saturating_add(len) }
     }
@@ -60,7 +60,7 @@ impl Range {
         other.is_empty() || (self.start <= other.start && other.end <= self.end)
     }
 
-    /// Its pieces between multiples of `unit`.
+    /// Splits the range at multiples of `unit`.
     pub fn cut(self, unit: u64) -> impl Iterator<Item = Range> {
         let mut at = self.start;
         std::iter::from_fn(move || {
@@ -117,7 +117,7 @@ impl RangeSet {
         self.ranges.insert(merged.start, merged.end);
     }
 
-    /// Takes the bytes of `r` out.
+    /// Removes the bytes of `r`.
     pub fn remove(&mut self, r: Range) {
         if r.is_empty() {
             return;
@@ -189,7 +189,7 @@ impl RangeSet {
         self.ranges.is_empty()
     }
 
-    /// Takes everything out.
+    /// Removes all ranges.
     pub fn clear(&mut self) {
         self.ranges.clear();
     }

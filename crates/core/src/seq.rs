@@ -8,7 +8,7 @@ pub struct Seq(pub u64);
 
 const COUNTER_BITS: u32 = 48;
 
-/// A counter begins at a number of so many bits: what is left of it lasts for ages.
+/// Width of a counter's initial value, which leaves ample room below the 48-bit limit.
 const FIRST_BITS: u32 = 40;
 
 impl Seq {
@@ -17,7 +17,7 @@ impl Seq {
         Seq(u64::from(epoch) << COUNTER_BITS)
     }
 
-    /// The leader epoch this number was given out in.
+    /// The leader epoch in which this number was issued.
     pub fn epoch(self) -> u16 {
         (self.0 >> COUNTER_BITS) as u16
     }
@@ -29,7 +29,7 @@ impl fmt::Display for Seq {
     }
 }
 
-/// Gives out sequence numbers of one leader epoch, each larger than all before.
+/// Issues increasing sequence numbers within one leader epoch.
 #[derive(Debug)]
 pub struct Sequencer {
     last: Seq,
@@ -41,9 +41,8 @@ impl Sequencer {
         Sequencer::of_start(epoch, 0)
     }
 
-    /// A counter of `epoch` that begins at a number which `start` decides, another one for each start of a
-    /// server: the sessions that clients had of a store are none of one that was put in its place, be it
-    /// new or an earlier copy.
+    /// A counter for `epoch` whose initial value depends on `start`, which differs for each server
+    /// run. Session IDs from one store then cannot match those of a new or restored one.
     pub fn of_start(epoch: u16, start: u64) -> Sequencer {
         Sequencer { last: Seq(Seq::start_of(epoch).0 + start % (1 << FIRST_BITS)) }
     }
@@ -52,12 +51,12 @@ impl Sequencer {
     #[allow(clippy::should_implement_trait)] // an iterator would suggest that it ends
     pub fn next(&mut self) -> Seq {
         let next = Seq(self.last.0 + 1);
-        assert_eq!(next.epoch(), self.last.epoch(), "sequence counter ran over its 48 bits");
+        assert_eq!(next.epoch(), self.last.epoch(), "sequence counter overflowed its 48 bits");
         self.last = next;
         next
     }
 
-    /// The last number given out.
+    /// The last number issued.
     pub fn last(&self) -> Seq {
         self.last
     }

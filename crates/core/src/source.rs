@@ -1,30 +1,30 @@
-//! What people write for a server and a directory of its tree: `HOST[:PORT][/DIR]` or `unix:/SOCKET[:/DIR]`,
-//! IPv6 addresses in brackets. As with NFS a colon may stand before `/DIR`. Of several name servers any that may lead
-//! are named, with commas between them; or `zookeeper://HOST[:PORT],...[/PATH][:/DIR]`, which knows who leads.
+//! Parses the source of a mount: `HOST[:PORT][/DIR]` or `unix:/SOCKET[:/DIR]`, with IPv6 addresses
+//! in brackets. As with NFS, a colon may precede `/DIR`. Several name servers are given as a
+//! comma-separated list, or found through `zookeeper://HOST[:PORT],...[/PATH][:/DIR]`.
 
 use crate::name::Name;
 use std::fmt;
 
-/// Where a server listens unless it is told otherwise.
+/// The default server port.
 const PORT: u16 = 7440;
-/// Where ZooKeeper listens.
+/// The default ZooKeeper port.
 const ZOOKEEPER_PORT: u16 = 2181;
-/// How the address of ZooKeeper begins.
+/// The scheme of a ZooKeeper source.
 pub const ZOOKEEPER: &str = "zookeeper://";
-/// What is wrong with a socket that is none.
+/// The error for an invalid socket path.
 const SOCKET: &str = "needs an absolute socket path: write unix:/SOCKET[:/DIR]";
 
-/// A server and a directory. Its text is the one spelling of all that mean the same.
+/// A server and a directory. `Display` gives the canonical spelling.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
-    /// `HOST:PORT`, or several with commas between them; `unix:/SOCKET`; `zookeeper://HOST:PORT,...[/PATH]`.
+    /// `HOST:PORT[,...]`, `unix:/SOCKET` or `zookeeper://HOST:PORT,...[/PATH]`.
     pub server: String,
-    /// The names from the root of its tree on.
+    /// The path components from the server's root.
     pub dir: Vec<Name>,
 }
 
 impl Source {
-    /// The directory, without slashes at its ends.
+    /// The directory, without leading or trailing slashes.
     pub fn path(&self) -> Vec<u8> {
         self.dir.iter().map(Name::as_bytes).collect::<Vec<_>>().join(&b'/')
     }
@@ -45,7 +45,7 @@ impl fmt::Display for Source {
 /// Parses a source. An error says what is wrong with it, as in "source 'X' lacks a host".
 pub fn parse(text: &str) -> Result<Source, String> {
     if text.starts_with("http://") || text.starts_with("https://") {
-        return Err("is an address of the web: write HOST[:PORT][/DIR]".to_owned());
+        return Err("is a web address: write HOST[:PORT][/DIR]".to_owned());
     }
     let (server, dir) = match (text.strip_prefix("unix:"), text.strip_prefix(ZOOKEEPER)) {
         (_, Some(rest)) => {
@@ -74,7 +74,7 @@ pub fn parse(text: &str) -> Result<Source, String> {
     Ok(Source { server, dir })
 }
 
-/// `HOST:PORT` of each `HOST[:PORT]`, between commas.
+/// Normalizes a comma-separated list of `HOST[:PORT]`, adding the default port.
 fn all_hosts(servers: &str, port: u16) -> Result<String, String> {
     let hosts = servers.split(',').map(|server| host_and_port(server, port));
     Ok(hosts.collect::<Result<Vec<_>, _>>()?.join(","))
@@ -92,7 +92,7 @@ fn host_and_port(server: &str, usual: u16) -> Result<String, String> {
     if host.is_empty() || host == "[]" {
         return Err("lacks a host: write HOST[:PORT][/DIR] or unix:/SOCKET[:/DIR]".to_owned());
     }
-    // Written as a source again it would be a socket.
+    // Its canonical form would parse as a socket.
     if host.eq_ignore_ascii_case("unix") {
         return Err(SOCKET.to_owned());
     }

@@ -1,6 +1,7 @@
-//! Standing locks: of a file by its number, read-many or write-one, until they are given back, whoever goes away.
+//! Persistent locks: reader-writer locks on an inode that last until released, even if the holder
+//! exits.
 
-/// Whose a lock is: a user, and what his program says of itself.
+/// The owner of a lock: a user and the name that the user's program reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// The user.
@@ -9,24 +10,24 @@ pub struct Owner {
     pub client: String,
 }
 
-/// Somebody who has locked a file.
+/// The holder of a lock on a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// Who.
+    /// The owner.
     pub owner: Owner,
-    /// Nobody else may lock it.
+    /// Whether the lock is exclusive.
     pub write: bool,
-    /// He gives it back so often.
+    /// Reentrant hold count; the lock is released at zero.
     pub count: u32,
 }
 
-/// All who have locked one file.
+/// All holders of one file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holders(pub Vec<Holder>);
 
 impl Holders {
-    /// Locks it, once more if the owner has done so already. Who read alone may go on to write. Fails with who is in
-    /// the way.
+    /// Acquires the lock, reentrantly. A sole reader may upgrade to writing. Fails with the
+    /// conflicting holder.
     pub fn take(&mut self, owner: &Owner, write: bool) -> Result<(), &Holder> {
         let in_the_way = |other: &Holder| other.owner != *owner && (write || other.write);
         if let Some(at) = self.0.iter().position(in_the_way) {
@@ -42,7 +43,7 @@ impl Holders {
         Ok(())
     }
 
-    /// Undoes one of his. False: he has none.
+    /// Releases one hold. Returns false if `owner` has none.
     pub fn give_back(&mut self, owner: &Owner) -> bool {
         let Some(at) = self.0.iter().position(|holder| holder.owner == *owner) else {
             return false;
@@ -54,7 +55,7 @@ impl Holders {
         true
     }
 
-    /// Who keeps a program from writing the file.
+    /// A holder that prevents `writer` from writing the file.
     pub fn against(&self, writer: &Owner) -> Option<&Holder> {
         self.0.iter().find(|holder| holder.owner != *writer)
     }
@@ -73,7 +74,7 @@ mod tests {
         #[test]
         fn one_writes_or_all_read(steps in prop::collection::vec((0..4u32, 0..3u8), 1..60)) {
             let mut holders = Holders::default();
-            // How often each has it, and whether to write since he began.
+            // Each owner's hold count, and whether it has locked for writing.
             let mut model = [(0u32, false); 4];
             for (who, verb) in steps {
                 let owner = owner(who);

@@ -83,8 +83,7 @@ impl Backings {
                 }
                 Err(error) => {
                     open.without = Some("the kernel refused a cache file".to_owned());
-                    tracing::info!(%error, "every read passes through the daemon: the kernel refused \
-                        a cache file");
+                    tracing::info!(%error, "passthrough is off: the kernel refused a cache file");
                     return None;
                 }
             }

@@ -95,7 +95,7 @@ pub struct RecordLock {
     pub exclusive: bool,
     /// A read lock that only owners of one session may share.
     pub one_client: bool,
-    /// What it covers; never empty.
+    /// The locked range; never empty.
     pub range: Range,
 }
 
@@ -117,12 +117,12 @@ impl RecordLock {
     }
 }
 
-/// The range of a lock from its first and last byte as `fcntl` and the wire have them. A last byte
-/// at or beyond the largest file offset means "to infinity". `Invalid` if there is no byte in it.
+/// Converts the inclusive first and last byte of `fcntl` and the wire format into a range. A last
+/// byte at or past the largest file offset means infinity. `Invalid` if the range is empty.
 pub fn range_of(first: u64, last: u64) -> Result<Range> {
     let range = Range::new(first, if last >= i64::MAX as u64 { u64::MAX } else { last + 1 });
     if last < first || range.is_empty() {
-        return Err(FsError::new(Code::Invalid, format!("lock range {first} to {last}")));
+        return Err(FsError::new(Code::Invalid, format!("invalid lock range {first} to {last}")));
     }
     Ok(range)
 }
@@ -135,9 +135,9 @@ pub fn last_byte(range: Range) -> u64 {
 /// Bounds of the table; the default is that of `limits.rs`.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Locks of one inode; a waiting request counts twice, for the most it can add.
+    /// Locks per inode. A waiting request counts as two, the most that it can add.
     pub per_inode: usize,
-    /// The same of one session.
+    /// Locks per session, counted the same way.
     pub per_session: usize,
 }
 
@@ -150,10 +150,10 @@ impl Default for Config {
     }
 }
 
-/// What happened.
+/// An input to the lock table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A lock is wanted (F_SETLK, F_SETLKW). Answered by `Granted` or `Denied`, perhaps later.
+    /// Requests a lock (F_SETLK, F_SETLKW). Answered by `Granted` or `Denied`, possibly later.
     Lock {
         /// The request, never used before.
         req: RequestId,
@@ -161,51 +161,51 @@ pub enum Event {
         ino: Ino,
         /// The lock.
         lock: RecordLock,
-        /// Wait for it. Without, an answer may still have to wait for `LostDurable`.
+        /// Whether to wait for conflicts. Even without it, the answer may wait for `LostDurable`.
         wait: bool,
     },
-    /// A range is given back (F_UNLCK). Answered at once: `Denied` with `NoLocks` if it would split
-    /// a lock and the table is full.
+    /// Unlocks a range (F_UNLCK). Answered immediately. Denied with `NoLocks` if it would split a
+    /// lock while the table is full.
     Unlock {
         /// The request, never used before.
         req: RequestId,
         /// The inode.
         ino: Ino,
-        /// Whose lock.
+        /// The owner.
         owner: Owner,
-        /// Of which kind; `Any`: of every kind.
+        /// The kind of lock; `Any` matches every kind.
         kind: Kind,
         /// Which bytes.
         range: Range,
     },
-    /// The requester waits no longer (a signal); nothing if it was answered already.
+    /// Cancels a waiting request after a signal. No effect if it was already answered.
     Cancel {
         /// The request.
         req: RequestId,
     },
-    /// The owner closed the inode: all its locks on it go.
+    /// The owner closed the inode, which releases all its locks on it.
     ReleaseOwner {
         /// The inode.
         ino: Ino,
         /// The owner.
         owner: Owner,
     },
-    /// The session is closed or expired: all its locks and requests go.
+    /// The session is closed or expired. Its locks and requests are removed.
     Gone {
         /// The session.
         session: SessionId,
     },
-    /// The session's term ran out: its requests go, its locks stay until somebody wants them.
+    /// The session has lapsed. Its requests fail; its locks stay until another session needs them.
     Lapsed {
         /// The session.
         session: SessionId,
     },
-    /// The session is back; what was not taken is its own again.
+    /// The session is active again and keeps the locks that were not revoked.
     Back {
         /// The session.
         session: SessionId,
     },
-    /// A lock held before a restart (PROTOCOL 2.5). Answered at once.
+    /// Reclaims a lock held before a restart (PROTOCOL 2.5). Answered immediately.
     Reclaim {
         /// The request, never used before.
         req: RequestId,
@@ -223,12 +223,12 @@ pub enum Event {
     },
 }
 
-/// Why there is no lock.
+/// The reason why a request was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denial {
     /// It conflicts and the requester does not wait.
     WouldBlock,
-    /// Waiting would close a cycle of owners that hold what the next one wants.
+    /// Waiting would close a cycle in the wait-for graph.
     Deadlock,
     /// It was cancelled.
     Interrupted,
@@ -280,10 +280,10 @@ pub enum Effect {
 pub struct Waiting {
     /// The request.
     pub req: RequestId,
-    /// What it wants.
+    /// The requested lock.
     pub lock: RecordLock,
     /// It waits for a conflicting lock, not only for a journal.
     pub wait: bool,
-    /// Since when.
+    /// When it started waiting.
     pub since: BootTime,
 }

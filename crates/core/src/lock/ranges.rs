@@ -4,22 +4,22 @@ use super::{Kind, Owner, RecordLock};
 use crate::SessionId;
 use crate::range::Range;
 
-/// Held locks of one inode, by first byte, then by owner. Those of one owner whose kinds meet never
-/// overlap, and those that touch differ in mode or kind.
+/// The held locks of one inode, sorted by first byte and owner. An owner's locks of conflicting
+/// kinds never overlap, and adjacent ones differ in mode or kind.
 #[derive(Debug, Default)]
 pub(super) struct HeldLocks(Vec<RecordLock>);
 
 impl HeldLocks {
-    /// Takes `range` from the locks of that owner and kind.
+    /// Removes `range` from the locks of this owner and kind.
     pub fn clear(&mut self, whose: (Owner, Kind), range: Range) {
         self.replace(whose, range, None);
     }
 
-    /// Gives `lock` to its owner in place of what it had in that range. Whether that may let others
-    /// in: some of it was exclusive and is no longer.
+    /// Sets `lock`, replacing its owner's locks in that range. Returns whether any of them was
+    /// weakened, which may unblock waiters.
     pub fn set(&mut self, lock: RecordLock) -> bool {
         let whose = (lock.owner, lock.kind);
-        // Also one of a kind nobody knew, which becomes one of a kind that lets more in.
+        // A lock of unknown kind is also weakened when its kind becomes known.
         let weaker = |l: &RecordLock| {
             is_of(l, whose)
                 && l.range.overlaps(lock.range)
@@ -53,18 +53,18 @@ impl HeldLocks {
         self.0.sort_by_key(|l| (l.range.start, l.owner, l.kind));
     }
 
-    /// Whether giving back `range` leaves two pieces of one lock.
+    /// Whether unlocking `range` splits a lock in two.
     pub fn splits(&self, whose: (Owner, Kind), range: Range) -> bool {
         let inside = |l: &RecordLock| l.range.start < range.start && range.end < l.range.end;
         self.0.iter().any(|l| is_of(l, whose) && inside(l))
     }
 
-    /// Takes everything from a session.
+    /// Removes all locks of a session.
     pub fn clear_session(&mut self, session: SessionId) {
         self.0.retain(|l| l.owner.session != session);
     }
 
-    /// Locks in the way of `lock`, by first byte.
+    /// The locks that conflict with `lock`, by first byte.
     pub fn conflicting<'a>(
         &'a self,
         lock: &'a RecordLock,

@@ -1,4 +1,4 @@
-//! The lock table: requests, the line of each inode, and what happens to lapsed sessions.
+//! The lock table: requests, per-inode wait queues, and revocation from lapsed sessions.
 
 use super::ranges::HeldLocks;
 use super::weight::Weights;
@@ -11,15 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default)]
 struct Inode {
     held: HeldLocks,
-    /// In the order in which they came.
+    /// In order of arrival.
     queue: Vec<Waiting>,
-    /// Sessions whose locks here are being taken: the journal is not durable yet.
+    /// Sessions whose locks here are being revoked; the journal entry is not durable yet.
     taking: BTreeSet<SessionId>,
 }
 
 impl Inode {
-    /// What a session counts here, or everybody. Locks being taken count once more, also when they
-    /// were given back meanwhile, so that the session is known here until the journal is durable.
+    /// The quota usage of one session here, or of all. A pending revocation adds one, even if the
+    /// locks were since released, so that the session stays indexed until the journal is durable.
     fn weight(&self, session: Option<SessionId>) -> usize {
         let ours = |owner: Owner| session.is_none_or(|s| s == owner.session);
         let held = self.held.iter().filter(|l| ours(l.owner)).count();
@@ -28,11 +28,11 @@ impl Inode {
     }
 }
 
-/// What stands between a request and its lock.
+/// What blocks a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Obstacle {
     Nothing,
-    /// Only locks of lapsed sessions, which can be taken.
+    /// Only locks of lapsed sessions, which can be revoked.
     Lapsed,
     Others,
 }
@@ -56,7 +56,7 @@ impl LockTable {
         LockTable { config, ..LockTable::default() }
     }
 
-    /// Takes one event; the effects are carried out in their order. There are no timers.
+    /// Processes one event. The caller executes the effects in order. There are no timers.
     pub fn step(&mut self, now: BootTime, event: Event) -> Vec<Effect> {
         let mut out = Vec::new();
         match event {
@@ -86,7 +86,7 @@ impl LockTable {
     }
 
     fn lock(&mut self, ino: Ino, want: Waiting, out: &mut Vec<Effect>) {
-        assert!(!want.lock.range.is_empty(), "request {} locks no byte", want.req);
+        assert!(!want.lock.range.is_empty(), "request {} has an empty range", want.req);
         let deny = |denial| Effect::Denied { req: want.req, denial };
         if self.lapsed.contains(&want.lock.owner.session) {
             return out.push(deny(Denial::SessionLost));
@@ -187,7 +187,7 @@ impl LockTable {
         self.weigh(ino, whose.0.session);
     }
 
-    /// Records a lock and answers; whether others may profit.
+    /// Records and grants a lock. Returns whether that may unblock other requests.
     fn give(&mut self, ino: Ino, want: Waiting, out: &mut Vec<Effect>) -> bool {
         let weaker = self.inodes.entry(ino).or_default().held.set(want.lock);
         self.weigh(ino, want.lock.owner.session);
@@ -195,10 +195,10 @@ impl LockTable {
         weaker
     }
 
-    /// What stands between `lock` and its grant.
+    /// What blocks `lock`.
     fn obstacle(&self, ino: Ino, lock: &RecordLock) -> Obstacle {
         let Some(inode) = self.inodes.get(&ino) else { return Obstacle::Nothing };
-        // A session whose locks are being taken must not get new ones that would go with them.
+        // A session whose locks are being revoked must not get new ones, which would be lost too.
         let mut takeable = inode.taking.contains(&lock.owner.session);
         for held in inode.held.conflicting(lock) {
             if !self.takeable(ino, held) {
@@ -209,7 +209,7 @@ impl LockTable {
         if takeable { Obstacle::Lapsed } else { Obstacle::Nothing }
     }
 
-    /// Goes through the line of an inode and grants what can be.
+    /// Walks the wait queue of an inode and grants every request that it can.
     fn pump(&mut self, ino: Ino, out: &mut Vec<Effect>) {
         let mut place = 0;
         while let Some(want) = self.inodes.get(&ino).and_then(|i| i.queue.get(place)).copied() {
@@ -219,7 +219,7 @@ impl LockTable {
                     let weaker = self.give(ino, want, out);
                     let in_the_way = self.inodes[&ino].queue[..place].iter().any(|w| !w.wait);
                     if weaker || in_the_way {
-                        place = 0; // earlier ones may get in, or must be refused
+                        place = 0; // earlier requests may now be granted or denied
                     }
                 }
                 Obstacle::Lapsed => {
@@ -244,7 +244,7 @@ impl LockTable {
         }
     }
 
-    /// I3: the loss is durable before anybody else has the lock.
+    /// I3: starts a revocation. The loss must be durable before another session gets the lock.
     fn start_taking(&mut self, ino: Ino, lock: &RecordLock, out: &mut Vec<Effect>) {
         let inode = self.inodes.get_mut(&ino).expect("inode of a waiting request");
         let sessions: BTreeSet<SessionId> =
@@ -283,7 +283,7 @@ impl LockTable {
         self.weigh(ino, owner.session);
     }
 
-    /// Counts again what a session has in an inode.
+    /// Recomputes a session's quota usage on an inode.
     fn weigh(&mut self, ino: Ino, session: SessionId) {
         let weight = self.inodes.get(&ino).map_or(0, |inode| inode.weight(Some(session)));
         self.weights.set(session, ino, weight);
@@ -295,7 +295,7 @@ impl LockTable {
         inode + 2 <= self.config.per_inode && own + 2 <= self.config.per_session
     }
 
-    /// Locks held by others in the way of `lock`.
+    /// The held locks that conflict with `lock`.
     fn held_against<'a>(
         &'a self,
         ino: Ino,
@@ -304,14 +304,14 @@ impl LockTable {
         self.inodes.get(&ino).into_iter().flat_map(move |inode| inode.held.conflicting(lock))
     }
 
-    /// Whether a lock goes as soon as the journal has its loss.
+    /// Whether a lock can be revoked as soon as its loss is journaled.
     fn takeable(&self, ino: Ino, held: &RecordLock) -> bool {
         let session = held.owner.session;
         self.lapsed.contains(&session)
             || self.inodes.get(&ino).is_some_and(|inode| inode.taking.contains(&session))
     }
 
-    /// Those of [`LockTable::held_against`] that only their owners can end.
+    /// The locks of [`LockTable::held_against`] that cannot be revoked.
     pub(super) fn lasting_against<'a>(
         &'a self,
         ino: Ino,
@@ -330,8 +330,8 @@ impl LockTable {
         })
     }
 
-    /// F_GETLK: the first lock in the way of `lock`. Those of lapsed sessions would be taken, so
-    /// they are not in the way.
+    /// F_GETLK: the first lock that conflicts with `lock`. Locks of lapsed sessions are ignored,
+    /// because they would be revoked.
     pub fn test(&self, ino: Ino, lock: &RecordLock) -> Option<RecordLock> {
         self.lasting_against(ino, lock).next().copied()
     }
@@ -341,8 +341,8 @@ impl LockTable {
         self.inodes.iter().flat_map(|(ino, inode)| inode.held.iter().map(|lock| (*ino, *lock)))
     }
 
-    /// The locks of inode `first` and of those with higher numbers. For each inode the held locks
-    /// come first, then the requests that wait, with the time since when they do.
+    /// The locks of inode `first` and above. For each inode, held locks come first, followed by
+    /// waiting requests with their start time.
     pub fn locks_from(
         &self,
         first: Ino,

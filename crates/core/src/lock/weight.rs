@@ -1,4 +1,4 @@
-//! How much each session has in the table: for its bound, and to find what is its own.
+//! Per-session usage of the lock table, for the quota and for finding a session's inodes.
 
 use crate::{Ino, SessionId};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub(super) struct Weights {
 }
 
 impl Weights {
-    /// Replaces what a session has on an inode.
+    /// Sets a session's usage on an inode.
     pub fn set(&mut self, session: SessionId, ino: Ino, weight: usize) {
         let own = self.sessions.entry(session).or_default();
         let old = if weight > 0 { own.inodes.insert(ino, weight) } else { own.inodes.remove(&ino) };
@@ -26,7 +26,7 @@ impl Weights {
         }
     }
 
-    /// What a session has on all inodes.
+    /// A session's usage across all inodes.
     pub fn total(&self, session: SessionId) -> usize {
         self.sessions.get(&session).map_or(0, |own| own.total)
     }

@@ -1,32 +1,31 @@
-//! How the handles of one inode are opened (PROTOCOL 5.6): the kernel ties an inode to one way of
-//! reading and writing while handles are open, and answers `EIO` to an open that mixes them.
+//! Chooses the I/O mode of each handle of an inode (PROTOCOL 5.6). While handles are open, the
+//! kernel ties the inode to one mode and fails an incompatible open with `EIO`.
 //!
-//! The machine is asked under the inode's lock before an open is answered, and told of each close.
-//! It must never give two handles a combination the kernel refuses: the way an inode is used is fixed until its last handle is gone.
+//! The caller consults this state machine under the inode's lock before answering an open, and
+//! reports each close. It never produces a combination that the kernel refuses.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 
-/// What the program wants, as far as it decides the mode.
+/// The kind of access requested, as far as it affects the mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenKind {
     /// Reading only.
     Read,
-    /// Writing, at places that the kernel names.
+    /// Writing, at offsets that the kernel chooses.
     Write,
-    /// `O_APPEND`, `O_DIRECT`, writing anew without reading, or a version of its own: past the kernel's
-    /// pages.
+    /// Bypasses the page cache: `O_APPEND`, `O_DIRECT`, write-only rewrites, or snapshot reads.
     Direct,
 }
 
-/// What the shell found out before it asked.
+/// The conditions for passthrough, as determined by the caller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Env {
     /// Kernel, privileges, options and cache file system allow passthrough, for this file too.
     pub available: bool,
-    /// The working file holds all content, and all of it is known to be right.
+    /// The working file is complete and verified.
     pub whole: bool,
 }
 
@@ -43,7 +42,7 @@ pub enum OpenAs {
     Direct,
 }
 
-/// The way an inode is used at present.
+/// The current I/O mode of an inode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
     /// No handle is open.
@@ -53,8 +52,8 @@ pub enum Mode {
     Passthrough,
     /// Handles use the page cache; some may be direct.
     Cached,
-    /// All handles are direct. The kernel leaves this open; we go on to `Cached` only: who appends
-    /// while others read is served well enough by that.
+    /// All handles are direct. The kernel allows any next mode, but only `Cached` is used, which is
+    /// good enough for an appender with concurrent readers.
     Direct,
 }
 
@@ -84,15 +83,14 @@ impl OpenMode {
         self.closing.insert(fh);
     }
 
-    /// Whether an open would do well to wait: the handles that keep the inode from passthrough are all
-    /// about to go.
+    /// Whether an open should wait, because all handles that prevent passthrough are closing.
     pub fn ends_soon(&self) -> bool {
         let passed = matches!(self.mode, Mode::Idle | Mode::Passthrough);
         !passed && self.closing.len() as u64 == self.handles
     }
 
-    /// An open has waited long enough: the handles have other descriptors. Nobody waits for them
-    /// again before the next of those is closed.
+    /// Records that the wait timed out, so the handles have other descriptors. No open waits for
+    /// them again until the next FLUSH.
     pub fn lasts(&mut self) {
         self.closing.clear();
     }
@@ -115,8 +113,8 @@ impl OpenMode {
         answer
     }
 
-    /// The kernel took no registration, so it knows of no passthrough handle of this inode, and is
-    /// not going to: all that are counted are opened otherwise. Answers how this one is.
+    /// The kernel refused the backing file, so it has no passthrough handle for this inode and all
+    /// counted handles use another mode. Returns the mode for this one.
     pub fn fall_back(&mut self, kind: OpenKind) -> OpenAs {
         assert!(self.handles > 0, "a handle that falls back was counted");
         self.mode = Mode::Cached;

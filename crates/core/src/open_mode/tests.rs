@@ -49,8 +49,8 @@ fn open_mode_table() {
     });
 }
 
-/// Whether the kernel opens `new` while `held` is open. All
-/// passthrough handles share one registration here, as the shell does it.
+/// Whether the kernel allows opening `new` while `held` is open. As in the shell, all passthrough
+/// handles share one registration.
 fn kernel_allows(held: OpenAs, new: OpenAs) -> bool {
     use OpenAs::{Cached, Direct, Passthrough, PassthroughDirect};
     match (held, new) {
@@ -78,7 +78,7 @@ fn any_op() -> impl Strategy<Value = Op> {
 
 proptest! {
     #[test]
-    fn open_mode_never_meets_a_refusal_of_the_kernel(ops in prop::collection::vec(any_op(), 0..60)) {
+    fn open_mode_never_chooses_a_mode_the_kernel_refuses(ops in prop::collection::vec(any_op(), 0..60)) {
         let mut inode = OpenMode::default();
         let mut held: Vec<OpenAs> = Vec::new();
         for op in ops {

@@ -1,11 +1,11 @@
-//! What the session table is told and what it answers.
+//! The input events and output effects of the session table.
 
 use std::time::Duration;
 
 use super::record::{LostItem, OpenSession};
 use crate::{FsError, Seq, SessionId};
 
-/// What happened.
+/// An input to the session table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The open sessions of the journal, at the start of a name server; always the first event,
@@ -18,7 +18,7 @@ pub enum Event {
     Establish {
         /// The mount, the same after a restart of its daemon.
         uuid: [u8; 16],
-        /// This start of the daemon: a new one proves that the old daemon is gone.
+        /// Identifies this run of the daemon. A new value proves that the old daemon is gone.
         verifier: [u8; 16],
         /// Host, mount point and process of the client, for people.
         description: String,
@@ -36,16 +36,16 @@ pub enum Event {
         sid: SessionId,
         /// Its epoch as the client knows it.
         epoch: Seq,
-        /// A push that is unacknowledged for longer than `D_inval`, as the hub says.
+        /// A push that has been unacknowledged for longer than `D_inval`, if any.
         overdue: Option<u64>,
     },
-    /// A session has restated everything it held (S13).
+    /// A session has reclaimed everything that it held (S13).
     ReclaimDone {
         /// The session.
         sid: SessionId,
     },
-    /// A grant or lock of a session is being taken: because somebody wants it while the session is
-    /// away (S7), because a recall was not answered, or because a reclaim was refused (S12).
+    /// A grant or lock is being revoked: another session needs it while this one has lapsed (S7), a
+    /// recall was not answered, or a reclaim was refused (S12).
     Conflict {
         /// The session that loses it.
         sid: SessionId,
@@ -57,8 +57,8 @@ pub enum Event {
         /// The session.
         sid: SessionId,
     },
-    /// The session is ended from outside (S9). Nothing it sends counts any more, but until its own
-    /// lease ends its client may still serve what it has cached.
+    /// The server expires the session (S9). Its requests are refused from now on, but its client
+    /// may serve cached data until its lease ends.
     Expire {
         /// The session.
         sid: SessionId,
@@ -76,17 +76,17 @@ pub enum CloseReason {
     Closed,
     /// A new daemon of the same mount took its place (S2).
     Replaced,
-    /// It was away for longer than `courtesy_max` (S8).
+    /// It was lapsed for longer than `courtesy_max` (S8).
     AwayTooLong,
     /// It lost more than `lost_max` objects (S7).
     LostTooMuch,
-    /// It was away, and a new one needed its place.
+    /// It had lapsed, and a new session needed its slot.
     Crowded,
     /// An administrator ended it.
     Administrator,
 }
 
-/// What the shell must do, in this order: what is to be journaled first, answers after it is
+/// What the shell must do, in order. Replies are sent only after the preceding journal entries are
 /// durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
@@ -150,24 +150,24 @@ pub enum Effect {
         /// The push that must be acknowledged first.
         blocked_on: Option<u64>,
     },
-    /// The session is away. Journal that it is absent, so that a server that starts does not wait for it;
-    /// the hub voids its promises, the grant table learns `Lapsed`.
+    /// The session has lapsed. Journal it as absent, so that a restarted server does not wait for
+    /// it. The callback manager voids its promises, and the grant table receives `Lapsed`.
     Lapsed {
         /// The session.
         sid: SessionId,
     },
-    /// A session that was away is active again: the grant table learns `Back`.
+    /// A lapsed session is active again. The grant table receives `Back`.
     Back {
         /// The session.
         sid: SessionId,
     },
-    /// The session is over: grants, locks, pins, holds, uploads, stored answers and promises go.
+    /// The session has ended. Remove its grants, locks, pins, holds, uploads, replies and promises.
     Gone {
         /// The session.
         sid: SessionId,
     },
-    /// Grace ended before the session had restated everything. Journal that it is absent and that
-    /// its grants up to `floor` are lost; drop what it had left to restate.
+    /// The grace period ended before the session finished reclaiming. Journal that it is absent and
+    /// that its grants up to `floor` are lost, and drop its unreclaimed state.
     DropUnreclaimed {
         /// The session.
         sid: SessionId,

@@ -1,9 +1,9 @@
 //! The reclaim window after a name-server start (PROTOCOL 2.5, rows S11 to S15).
 //!
-//! That a session lapsed, or missed a reclaim window, is journaled, too. A start does not wait for clients that
-//! are switched off; and a second restart would else believe the old claims of such a session, although their
-//! objects went to others in between, without any `Lost` record (the grants were never restated, so nobody
-//! knew of the loss).
+//! Lapses and missed reclaim windows are journaled, for two reasons. A restarted server need not
+//! wait for clients that are switched off. And a second restart must reject the old claims of such
+//! a session: its objects may have gone to others without a `Lost` record, because the server never
+//! learned of the unreclaimed grants.
 
 use super::{Effect, OpenSession, SessionTable, State, lease, over};
 use crate::{BootTime, Seq, SessionId};
@@ -23,8 +23,8 @@ impl SessionTable {
                 self.insert(record, State::Reclaim);
                 continue;
             }
-            // It lapsed before the start, or missed the window of an earlier one, and others may take what
-            // it held without a record of each loss: it has nothing to reclaim and nobody waits for it.
+            // It lapsed before this start or missed an earlier window, so others may have taken its
+            // grants without a record. It has nothing to reclaim and is not waited for.
             record.floor = last;
             out.push(Effect::Lapsed { sid: record.sid });
             self.insert(record, State::Courtesy { since: now });
@@ -44,13 +44,13 @@ impl SessionTable {
             }
             // The answer to the first one was lost, or the session began in this grace.
             Some(State::Active { .. }) => out.push(Effect::Reclaimed { sid }),
-            // It came too late: what it did not restate in time is gone (S14).
+            // Too late: whatever it did not reclaim in time is lost (S14).
             Some(State::Courtesy { .. }) => out.push(Effect::Refused(super::away(sid))),
             None => out.push(Effect::Refused(over(sid))),
         }
     }
 
-    /// Ends grace when nobody is left who could reclaim (S13).
+    /// Ends the grace period once no session is left to reclaim (S13).
     pub(super) fn end_grace_early(&mut self, out: &mut Vec<Effect>) {
         if self.grace_end.is_some() && self.reclaiming.is_empty() {
             self.grace_end = None;

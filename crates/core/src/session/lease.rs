@@ -26,8 +26,8 @@ pub fn lapse_at(receipt: BootTime, term: Duration) -> BootTime {
     receipt + lapse_after(term)
 }
 
-/// Longest real time from a receipt to the lapse: also the shortest useful grace period, because
-/// a client may count on its old lease for so long after a server was lost.
+/// The time from receipt to lapse. Also the minimum grace period, because a client may rely on its
+/// old lease for this long after losing the server.
 pub fn lapse_after(term: Duration) -> Duration {
     term * (1000 + CLOCK_RATE_ERROR_PER_MILLE) / 1000 + CLOCK_GUARD
 }

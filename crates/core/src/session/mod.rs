@@ -1,14 +1,14 @@
-//! Sessions: who is registered, until when, and what the journal must know about it.
+//! The session table: which clients are registered, until when, and what must be journaled.
 //!
-//! Rules: PROTOCOL 2 and table 9.1, rows S1 to S15. The table decides when a session is active,
-//! away (`Courtesy`), restating what it held after a server start (`Reclaim`) or over. It knows
-//! nothing of grants, locks and promises except the list of those a session lost.
+//! It implements PROTOCOL 2 and table 9.1, rows S1 to S15. A session is active, lapsed
+//! (`Courtesy`), reclaiming after a server start (`Reclaim`) or ended. Of grants and locks, the
+//! table knows only those that a session has lost.
 //!
 //! Invariants:
-//! * No session is active at or after its lapse time: every step first does what time has brought,
-//!   and the queries look at the clock reading they are given.
-//! * A session whose close is ordered is unknown at once; one whose opening is ordered is known at
-//!   once. The shell journals effects in their order and answers afterwards.
+//! * No session is active at or after its lapse time. Every step handles expired deadlines first,
+//!   and queries take the current time.
+//! * An open or close takes effect in the table immediately. The shell journals the effects in
+//!   order and replies afterwards.
 //! * At most one session per uuid.
 //! * `GraceEnd` follows each `Load` exactly once, at the latest when the reclaim window is over.
 //!
@@ -33,16 +33,16 @@ use crate::seq::Sequencer;
 use crate::{BootTime, Code, FsError, Result, Seq, SessionId};
 use record::Session;
 
-/// Wait told to a session that is away.
+/// Retry delay given to a lapsed session.
 const AWAY_RETRY: Duration = Duration::from_millis(100);
 
-/// All sessions that are not over.
+/// All sessions that have not ended.
 #[derive(Debug)]
 pub struct SessionTable {
     config: Config,
     sessions: BTreeMap<SessionId, Session>,
     by_uuid: BTreeMap<[u8; 16], SessionId>,
-    /// Lapse of the active ones, end of courtesy of those that are away.
+    /// Lapse times of active sessions, and expiry times of lapsed ones.
     deadlines: Deadlines<SessionId>,
     /// The ones in `State::Reclaim`.
     reclaiming: BTreeSet<SessionId>,
@@ -63,9 +63,8 @@ impl SessionTable {
         }
     }
 
-    /// Takes one event at `now` and returns what to do, in order. What time has brought since the
-    /// last step comes first, so a session that is due to lapse cannot be renewed any more.
-    /// `now` must not run backwards.
+    /// Processes one event at `now` and returns the effects in order. Expired deadlines are handled
+    /// first, so a session that is due to lapse cannot be renewed. `now` must not decrease.
     pub fn step(&mut self, now: BootTime, event: Event, seq: &mut Sequencer) -> Vec<Effect> {
         let mut out = Vec::new();
         self.tick(now, seq.last(), &mut out);
@@ -85,7 +84,7 @@ impl SessionTable {
         out
     }
 
-    /// When `Tick` has something to do, if nothing else happens before.
+    /// The time at which the next `Tick` is due.
     pub fn next_deadline(&self) -> Option<BootTime> {
         self.deadlines.next().into_iter().chain(self.grace_end).min()
     }
@@ -93,9 +92,8 @@ impl SessionTable {
     /// Whether a mutating call may go ahead: the session is active, its epoch is `epoch`, and the
     /// server is not in grace.
     ///
-    /// Errors: `SessionExpired` if the session is over or not that one (S10); `Retry` if it is away and
-    /// must attach first; `Grace` while
-    /// it or any other session may still reclaim (S15).
+    /// Errors: `SessionExpired` if the session has ended or the epoch differs (S10), `Retry` if it
+    /// has lapsed and must attach first, `Grace` while any session may still reclaim (S15).
     pub fn check(&self, sid: SessionId, epoch: Seq, now: BootTime) -> Result<()> {
         self.check_read(sid, epoch, now)?;
         match self.grace_end {
@@ -103,7 +101,7 @@ impl SessionTable {
                 // S15: a mutation could collide with what is yet to be reclaimed. Also after `end`
                 // until a step has ended grace, which journals who missed it.
                 let wait = end.since(now).min(self.config.grace_retry);
-                Err(FsError::new(Code::Grace(wait), "the name server waits for its clients"))
+                Err(FsError::new(Code::Grace(wait), "the name server is waiting for clients to reclaim"))
             }
             None => Ok(()),
         }
@@ -112,7 +110,7 @@ impl SessionTable {
     /// Whether a plain read may be answered: as `check`, but also during grace (PROTOCOL 2.5).
     /// During grace the answer must promise nothing.
     ///
-    /// Errors: `SessionExpired` (S10), `Retry` if it is away.
+    /// Errors: `SessionExpired` (S10), `Retry` if it has lapsed.
     pub fn check_read(&self, sid: SessionId, epoch: Seq, now: BootTime) -> Result<()> {
         match self.live(sid, epoch)?.state {
             State::Active { lapse_at } if now < lapse_at => Ok(()),
@@ -121,7 +119,7 @@ impl SessionTable {
         }
     }
 
-    /// Whether the session may restate something it held before the restart (S12).
+    /// Whether the session may reclaim something that it held before the restart (S12).
     ///
     /// Errors: `SessionExpired` if the session is over or came after the reclaim window.
     pub fn check_reclaim(&self, sid: SessionId, epoch: Seq) -> Result<()> {
@@ -144,12 +142,12 @@ impl SessionTable {
         self.grace_end.is_some()
     }
 
-    /// Until when every session that lives has been heard of; none while one may still reclaim.
+    /// The time since which every active session has sent a message; `None` during grace.
     pub fn heard_until(&self, now: BootTime) -> Option<BootTime> {
         let after = lease::lapse_after(self.config.term);
         let heard = self.sessions.values().filter_map(|session| match session.state {
             State::Active { lapse_at } => Some(BootTime(lapse_at.0.saturating_sub(after))),
-            // What it may have open is held for it (H7).
+            // Weak holds cover the inodes that it may have open (H7).
             State::Courtesy { .. } => None,
             State::Reclaim => Some(BootTime::default()),
         });
@@ -161,8 +159,8 @@ impl SessionTable {
         self.sessions.get(&sid).into_iter().flat_map(|session| session.lost.iter().copied())
     }
 
-    /// Whether a reclaim of this by a session that may reclaim is accepted as far as the journal
-    /// goes; if not, tell the table by `Conflict` (S12).
+    /// Whether the journal permits the session to reclaim `item`. If not, the caller must send
+    /// `Conflict` (S12).
     pub fn may_reclaim(&self, sid: SessionId, item: LostItem) -> bool {
         let above = |floor: Seq| match item {
             LostItem::Grant { fence, .. } => fence.0 > floor.0,
@@ -188,12 +186,12 @@ impl SessionTable {
         self.by_uuid.get(&uuid).map(|sid| (*sid, self.sessions[sid].verifier))
     }
 
-    /// What a client said of itself.
+    /// The description that the client sent.
     pub fn description(&self, sid: SessionId) -> Option<&str> {
         self.sessions.get(&sid).map(|session| session.description.as_str())
     }
 
-    /// Whether the short form of a number names this session alone.
+    /// Whether the short form of a new ID is nonzero and unused.
     fn may_be_called(&self, new: SessionId) -> bool {
         new.short() != 0 && self.sessions.keys().all(|sid| sid.short() != new.short())
     }
@@ -217,11 +215,11 @@ impl SessionTable {
             if self.sessions[&sid].verifier == verifier {
                 return self.resume(now, sid, out);
             }
-            // S2: two daemons cannot share the mount's state folder, so the old one is gone.
+            // S2: two daemons cannot share a state directory, so the old one is gone.
             self.close(sid, CloseReason::Replaced, out);
         }
         if self.sessions.len() >= self.config.sessions_max && !self.make_place(out) {
-            let text = format!("{} sessions are live", self.sessions.len());
+            let text = format!("cannot open a session: {} sessions are live", self.sessions.len());
             return out.push(Effect::Refused(FsError::new(Code::Busy, text)));
         }
         // S1
@@ -253,7 +251,7 @@ impl SessionTable {
         });
     }
 
-    /// Ends the session that is away the longest; false if all are live or may still reclaim.
+    /// Ends the session that lapsed longest ago. Returns false if none has lapsed.
     fn make_place(&mut self, out: &mut Vec<Effect>) -> bool {
         let away = self.sessions.iter().filter_map(|(sid, session)| match session.state {
             State::Courtesy { since } => Some((since, *sid)),
@@ -277,8 +275,8 @@ impl SessionTable {
         });
     }
 
-    /// S3 by `Attach`. A live lease stays as it is: a client whose messages arrive, and that hears none, could
-    /// keep others waiting for it for ever. What it hears is an answer to a renewal, which follows.
+    /// S3 by `Attach`. A live lease is not extended; only a renewal does that. Otherwise a client
+    /// that can send but not receive could keep others waiting forever.
     fn attach(&mut self, now: BootTime, sid: SessionId, epoch: Seq, out: &mut Vec<Effect>) {
         if let Err(error) = self.live(sid, epoch) {
             return out.push(Effect::Refused(error));
@@ -288,7 +286,7 @@ impl SessionTable {
         out.push(Effect::Attached { sid, lost: self.lost(sid).collect(), reclaim });
     }
 
-    /// Gives a session a new lease, unless it has to reclaim first. Returns whether it has.
+    /// Gives a session a new lease, unless it must reclaim first. Returns whether it must reclaim.
     fn extend(&mut self, now: BootTime, sid: SessionId, out: &mut Vec<Effect>) -> bool {
         let session = self.sessions.get_mut(&sid).expect("a known session");
         match session.state {
@@ -318,11 +316,11 @@ impl SessionTable {
             Err(error) => return out.push(Effect::Refused(error)),
         };
         let term = match (state, overdue) {
-            // A session that is away must attach, which tells it what it lost.
+            // A lapsed session must attach, which reports its losses.
             (State::Courtesy { .. }, _) => return out.push(Effect::Refused(away(sid))),
-            // The lease starts when everything is restated (S13).
+            // The lease starts once everything is reclaimed (S13).
             (State::Reclaim, _) => Duration::ZERO,
-            // S5: somebody's mutation waits for this session; it ends with its present lease.
+            // S5: a mutation waits for this session, so its lease is not extended.
             (State::Active { .. }, Some(_)) => Duration::ZERO,
             (State::Active { .. }, None) if self.lost_too_much(sid) => Duration::ZERO,
             (State::Active { .. }, None) => {
@@ -369,7 +367,7 @@ impl SessionTable {
         self.end_grace_early(out);
     }
 
-    /// Does what time has brought.
+    /// Handles expired deadlines.
     fn tick(&mut self, now: BootTime, last: Seq, out: &mut Vec<Effect>) {
         self.end_grace_in_time(now, last, out);
         while let Some(sid) = self.deadlines.pop_due(now) {

@@ -14,13 +14,13 @@ pub struct Config {
     pub term: Duration,
     /// Reclaim window after a start; never shorter in effect than a session's lapse.
     pub grace: Duration,
-    /// Longest wait told to a client that calls during grace.
+    /// Longest retry delay given to a client during the grace period.
     pub grace_retry: Duration,
     /// How long a lapsed session is kept.
     pub courtesy_max: Duration,
     /// How many lost objects are remembered per session; one more ends it.
     pub lost_max: usize,
-    /// Sessions that are not over.
+    /// Maximum number of sessions.
     pub sessions_max: usize,
 }
 
@@ -72,12 +72,12 @@ pub struct OpenSession {
     pub uuid: [u8; 16],
     /// The start of its daemon.
     pub verifier: [u8; 16],
-    /// What the client said of itself.
+    /// The description that the client sent.
     pub description: String,
     /// What it lost so far; empty in `JournalOpen`.
     pub lost: Vec<LostItem>,
-    /// Grants with a fence up to this one are lost as well; zero: none. Those of before the last start
-    /// of which it had nothing to reclaim.
+    /// Grants with a fence up to this value are also lost; zero for none. They predate the last
+    /// server start after which the session did not reclaim.
     pub floor: Seq,
     /// Whether it lapsed, or missed a reclaim window, and has not been back since: after a start it has
     /// nothing to reclaim.
@@ -92,12 +92,12 @@ pub enum State {
         /// When it lapses unless it renews.
         lapse_at: BootTime,
     },
-    /// Its lease ran out at `since`; it keeps what nobody else wants.
+    /// Its lease expired at `since`. It keeps whatever no other session requests.
     Courtesy {
         /// When it lapsed.
         since: BootTime,
     },
-    /// It was open when the server started and has not yet restated what it holds.
+    /// It was open when the server started and has not yet reclaimed its state.
     Reclaim,
 }
 
@@ -123,7 +123,7 @@ pub struct SessionInfo<'a> {
     pub state: State,
     /// The mount.
     pub uuid: [u8; 16],
-    /// What the client said of itself.
+    /// The description that the client sent.
     pub description: &'a str,
     /// How many objects it lost.
     pub lost: usize,

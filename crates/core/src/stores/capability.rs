@@ -1,6 +1,7 @@
-//! What somebody may do at a file store, which does not know whom it serves (PROTOCOL 6.2).
+//! Capabilities, which authorize access to a file store (PROTOCOL 6.2).
 //!
-//! The name server says it, and signs the text of it. A store takes its word without asking.
+//! The name server issues and signs them. A store, which knows nothing about users, accepts them
+//! without contacting the name server.
 
 use crate::extent::ObjectName;
 use crate::limits::CAPABILITY_TERM;
@@ -8,29 +9,30 @@ use crate::{Code, FsError, Ino, Result};
 use std::fmt;
 use std::str::FromStr;
 
-/// What is done with a thing that a store has.
+/// An operation on a stored item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Right {
-    /// Its bytes are read.
+    /// Read its data.
     Read,
-    /// It is made.
+    /// Create it.
     Create,
 }
 
-/// See the module. As text: `GIVEN read|create HOLDER NAMES`.
+/// One holder's right to a set of stored items. As text: `GIVEN read|create HOLDER NAMES`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capability {
-    /// When it was given, in seconds since 1970, on the clock of the name server.
+    /// The time of issue, in seconds since 1970 on the name server's clock.
     pub given: u64,
-    /// What for.
+    /// The permitted operation.
     pub right: Right,
-    /// The name in the certificate of who may use it.
+    /// The name in the holder's certificate.
     pub holder: String,
-    /// The name of one thing; ending with a dot, all objects whose names begin so; empty, all objects.
+    /// One item's name. With a trailing dot, a prefix of object names; if empty, all objects.
     pub names: String,
 }
 
-/// What who reads `file` needs for an object: one for all objects of the file, or for one that it shares with another.
+/// The `names` that a reader of `file` needs for an object: all objects of the file, or just this
+/// one if it is shared from another file.
 pub fn to_read(file: Ino, object: ObjectName) -> String {
     match object.ino == file {
         true => format!("{file}."),
@@ -38,14 +40,14 @@ pub fn to_read(file: Ino, object: ObjectName) -> String {
     }
 }
 
-/// What who uploads an object needs: one for all of that upload.
+/// The `names` that an upload needs: all objects of that upload.
 pub fn to_create(object: ObjectName) -> String {
     format!("{}.{}.", object.ino, object.born)
 }
 
 impl Capability {
-    /// Refuses what it was not given for: `now` is on the clock of the name server, and what is older than `ended`
-    /// does not count for this holder any more. Fails with `NotPermitted`.
+    /// Checks that the capability covers a request. `now` is on the name server's clock.
+    /// Capabilities issued at or before `ended` are revoked. Fails with `NotPermitted`.
     pub fn allow(
         &self,
         (holder, right, name): (&str, Right, &str),
@@ -53,13 +55,13 @@ impl Capability {
         ended: Option<u64>,
     ) -> Result<()> {
         let why = if self.holder != holder {
-            "is that of somebody else"
+            "belongs to another holder"
         } else if self.right != right || !self.covers(name) {
-            "is for something else"
+            "does not cover the request"
         } else if now > self.given + CAPABILITY_TERM.as_secs() {
-            "has ended"
+            "has expired"
         } else if ended.is_some_and(|ended| self.given <= ended) {
-            "was taken back"
+            "was revoked"
         } else {
             return Ok(());
         };
@@ -95,12 +97,12 @@ impl FromStr for Capability {
     /// Fails with `Invalid`.
     fn from_str(text: &str) -> Result<Capability> {
         let mut words = text.splitn(4, ' ');
-        let mut word = || words.next().ok_or_else(|| FsError::new(Code::Invalid, "no capability"));
-        let given = word()?.parse().map_err(|_| FsError::new(Code::Invalid, "no capability"))?;
+        let mut word = || words.next().ok_or_else(|| FsError::new(Code::Invalid, "bad capability"));
+        let given = word()?.parse().map_err(|_| FsError::new(Code::Invalid, "bad capability"))?;
         let right = match word()? {
             "read" => Right::Read,
             "create" => Right::Create,
-            _ => return Err(FsError::new(Code::Invalid, "a capability for something unknown")),
+            _ => return Err(FsError::new(Code::Invalid, "unknown right in a capability")),
         };
         Ok(Capability { given, right, holder: word()?.into(), names: word()?.into() })
     }
@@ -146,10 +148,10 @@ mod tests {
             (asked, 1000 + TERM, None, ""),
             // Clocks are read at different moments.
             (asked, 998, Some(999), ""),
-            (("alice", Right::Create, "12.7.3"), 1000, None, "somebody else"),
-            (("alice@ONE", Right::Read, "12.7.3"), 1000, None, "something else"),
-            (asked, 1001 + TERM, None, "has ended"),
-            (asked, 1001, Some(1000), "taken back"),
+            (("alice", Right::Create, "12.7.3"), 1000, None, "another holder"),
+            (("alice@ONE", Right::Read, "12.7.3"), 1000, None, "does not cover"),
+            (asked, 1001 + TERM, None, "has expired"),
+            (asked, 1001, Some(1000), "revoked"),
         ] {
             match given.allow(asked, now, ended) {
                 Ok(()) => assert_eq!(why, ""),

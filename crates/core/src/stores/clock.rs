@@ -1,46 +1,47 @@
-//! The numbers of stored copies, which tell old ones (PROTOCOL 6.8): each copy has the number of the time when
-//! it was written, or when somebody last found that it is still needed. What lies below `minver` goes.
+//! Replica version numbers, which identify stale replicas (PROTOCOL 6.8). A replica gets a number
+//! when it is written, and a newer one when it is found to be still needed (renewal). Replicas
+//! below `minver` are removed.
 //!
-//! No number is used before it is written down as used, so that no two leaders give out the same. And a number
-//! that old copies are to be left behind by was drawn long before: whoever writes an object has a newer one.
+//! A number is used only after it is durably reserved, so no two leaders issue the same one. A
+//! renewal uses a number drawn long before, so every write in progress has a newer one.
 
 use crate::time::BootTime;
 use std::time::Duration;
 
-/// So many numbers are written down as used at a time.
+/// Numbers reserved at a time.
 pub const BLOCK: u64 = 10;
-/// Copies are renewed so often, if more than [`BLOCK`] numbers were used since.
+/// Interval between renewals, provided that more than [`BLOCK`] numbers were used.
 pub const TICK: Duration = Duration::from_secs(60);
-/// They are renewed to a number that was drawn so long ago.
+/// Minimum age of the number that a renewal uses.
 pub const AGE: Duration = Duration::from_secs(120);
-/// Objects of mounts have the same number for so long: each that is drawn brings the next renewal nearer.
+/// How long mounts share one number for their objects. Each draw brings the next renewal closer.
 const SHARED: Duration = Duration::from_secs(10);
 
-/// What a clock says when it is asked for a number.
+/// The result of [`Clock::draw`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Draw {
-    /// It is this one.
+    /// The drawn number.
     Number(u64),
-    /// First write down that all up to this one are used, say so, and ask again.
+    /// Durably reserve all numbers up to this one, call [`Clock::raised`] and draw again.
     Raise(u64),
 }
 
-/// See the module.
+/// The leader's source of replica version numbers.
 #[derive(Clone, Debug)]
 pub struct Clock {
     next: u64,
-    /// All up to this one are written down.
+    /// The highest durably reserved number.
     max: u64,
-    /// Numbers that nothing has, and when they were drawn.
+    /// Numbers set aside for later renewals, with the time they were drawn.
     candidates: Vec<(BootTime, u64)>,
     /// What `next` was at the last renewal.
     renewed: u64,
-    /// The number that mounts have now, and when it was drawn.
+    /// The number that mounts currently share, and when it was drawn.
     shared: Option<(BootTime, u64)>,
 }
 
 impl Clock {
-    /// That of a new leader, which finds `maxver` written down and has yet to raise it.
+    /// The clock of a new leader that found `maxver` reserved and has not raised it yet.
     pub fn lead(maxver: u64) -> Clock {
         let next = maxver + 1;
         Clock { next, max: maxver, candidates: Vec::new(), renewed: next, shared: None }
@@ -55,12 +56,13 @@ impl Clock {
         Draw::Number(self.next - 1)
     }
 
-    /// It is written down that all up to `max` are used.
+    /// Records that all numbers up to `max` are durably reserved.
     pub fn raised(&mut self, max: u64) {
         self.max = self.max.max(max);
     }
 
-    /// Somebody knows a number. Whether it is one that this clock has yet to come to: its leader had lost the last ones.
+    /// Advances past a number seen elsewhere. Returns true if the clock was behind, which means
+    /// that the leader had lost its latest reservations.
     pub fn saw(&mut self, number: u64) -> bool {
         let is_behind = number >= self.next;
         if is_behind {
@@ -70,12 +72,12 @@ impl Clock {
         is_behind
     }
 
-    /// The number for objects of mounts; none: [share](Clock::share) another one.
+    /// The number for objects of mounts. On `None`, [share](Clock::share) a new one.
     pub fn shared(&self, now: BootTime) -> Option<u64> {
         self.shared.filter(|(drawn, _)| now.since(*drawn) < SHARED).map(|(_, number)| number)
     }
 
-    /// Mounts have this number from now on.
+    /// Sets the number that mounts share.
     pub fn share(&mut self, now: BootTime, number: u64) {
         self.shared = Some((now, number));
     }
@@ -91,7 +93,7 @@ impl Clock {
         old.filter(|_| self.next - self.renewed > BLOCK).map(|(_, number)| *number)
     }
 
-    /// All copies in use have this number, and older ones go.
+    /// Records that all needed replicas have at least `number`, so older ones may be removed.
     pub fn renewed(&mut self, number: u64) {
         self.candidates.retain(|(_, candidate)| *candidate > number);
         self.renewed = self.next;
@@ -115,9 +117,9 @@ mod tests {
     }
 
     #[test]
-    fn no_number_is_used_before_it_is_written_down_nor_twice() {
+    fn numbers_are_reserved_before_use_and_never_reused() {
         let (mut written, mut last) = (0, 0);
-        // Each leader dies after another number of draws, at times between writing and using.
+        // Each leader dies after a different number of draws, some between reserving and using.
         for draws in [1, 10, 0, 11, 25, 3] {
             let mut clock = Clock::lead(written);
             assert_eq!(clock.draw(), Draw::Raise(written + BLOCK));
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_that_has_lost_numbers_goes_on_behind_those_of_others() {
+    fn clock_that_lost_numbers_continues_after_those_seen() {
         let mut clock = Clock::lead(3);
         assert!(!clock.saw(3) && clock.saw(40) && !clock.saw(40));
         assert_eq!(clock.draw(), Draw::Raise(40 + BLOCK));

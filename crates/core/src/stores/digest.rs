@@ -1,12 +1,12 @@
-//! A short account of a large set, kept up to date as it changes: who has the same one has the same set, and who has
-//! not finds out by parts which things differ.
+//! An incrementally updated digest of a large set. Equal sets have equal digests, and comparing the
+//! parts narrows down a difference.
 
 use super::placement::{hash_of, mixed};
 
-/// Parts of a set; things are spread over them by their names.
+/// Number of parts. Items are assigned to them by a hash of the name.
 pub const PARTS: usize = 256;
 
-/// See the module. The deletions that a store remembers are such a set: all stores have the same.
+/// A digest of a set. Stores use it to synchronize their tombstones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Digest(Vec<u64>);
 
@@ -16,7 +16,7 @@ impl Default for Digest {
     }
 }
 
-/// Spreads a name and a number over all 64 bits.
+/// Hashes a name and a number into 64 bits.
 fn hash(name: &str, born: u64) -> u64 {
     mixed(hash_of(name) ^ mixed(born))
 }
@@ -27,29 +27,29 @@ pub fn part_of(name: &str) -> usize {
 }
 
 impl Digest {
-    /// Something comes in.
+    /// Adds an item.
     pub fn add(&mut self, name: &str, born: u64) {
         let part = &mut self.0[part_of(name)];
         *part = part.wrapping_add(hash(name, born));
     }
 
-    /// Something that is in it goes.
+    /// Removes an item that is in the set.
     pub fn remove(&mut self, name: &str, born: u64) {
         let part = &mut self.0[part_of(name)];
         *part = part.wrapping_sub(hash(name, born));
     }
 
-    /// The same for equal sets.
+    /// A hash of the whole set.
     pub fn root(&self) -> u64 {
         self.0.iter().fold(0, |root, part| mixed(root ^ part))
     }
 
-    /// The parts, for somebody whose root is another one.
+    /// The parts, for a peer whose root differs.
     pub fn parts(&self) -> &[u64] {
         &self.0
     }
 
-    /// Which parts are different from those of somebody else.
+    /// The indexes of the parts that differ from a peer's.
     pub fn differing(&self, others: &[u64]) -> Vec<usize> {
         let other = |part| others.get(part).copied().unwrap_or_default();
         (0..PARTS).filter(|part| self.0[*part] != other(*part)).collect()
@@ -69,7 +69,7 @@ fn digest_tells_which_part_of_a_set_differs() {
     assert_eq!(a.differing(b.parts()), [part_of("/7")], "the same name, deleted once more");
 }
 
-/// A change of this test is a change of the format: stores compare digests, and keep things by their parts.
+/// These values are part of the format: stores compare digests and index items by part.
 #[test]
 fn digest_of_a_set_stays_the_same() {
     let mut digest = Digest::default();

@@ -1,31 +1,31 @@
-//! What a store knows of a thing, and what becomes of it when it hears more. However often and in whichever order
-//! stores tell each other, all end with the same: [`merged`] takes the larger of what it is given.
+//! A store's record of an item, and the rule for merging records. [`merged`] takes the maximum, so
+//! stores converge regardless of the order or repetition of messages.
 
 use std::collections::BTreeMap;
 
-/// A copy, or that there is none any more.
+/// A replica or a tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// The number that decides how long it counts ([`Clock`](super::Clock)).
+    /// The version number, which decides how long the record is kept ([`Clock`](super::Clock)).
     pub version: u64,
     /// It was deleted.
     pub tombstone: bool,
-    /// The number with which a file was written, 0 for an object, which is written once. Of a tombstone: what was
-    /// written under this number or a lower one is deleted.
+    /// The number with which a file was written; 0 for an object, which is immutable. A tombstone
+    /// deletes everything written with this number or a lower one.
     pub born: u64,
 }
 
-/// Who has something, by address.
+/// The records of an item, by store address.
 pub type Holders = BTreeMap<String, Held>;
 
 impl Held {
-    /// Grows with each writing and each deletion, not with new numbers for the same copy.
+    /// Grows with each write and deletion, but not with a renewal.
     pub fn age(&self) -> (u64, bool) {
         (self.born, self.tombstone)
     }
 }
 
-/// What a store has after it heard of `new`; none: that says nothing new, or is too old to count.
+/// The record after receiving `new`; `None` if `new` is superseded or below `minver`.
 pub fn merged(has: Option<Held>, new: Held, minver: u64) -> Option<Held> {
     if new.version < minver {
         return None;
@@ -34,12 +34,12 @@ pub fn merged(has: Option<Held>, new: Held, minver: u64) -> Option<Held> {
     (new.age() >= has.age()).then_some(Held { version: new.version.max(has.version), ..new })
 }
 
-/// The later of two things that happened to the same.
+/// The newer of two records of the same item.
 pub fn later(a: Option<Held>, b: Option<Held>) -> Option<Held> {
     a.into_iter().chain(b).max_by_key(|held| (held.age(), held.version))
 }
 
-/// The last that happened to a thing, as far as its holders know.
+/// The newest record among an item's holders.
 pub fn newest(holders: &Holders) -> Option<Held> {
     holders.values().fold(None, |newest, held| later(newest, Some(*held)))
 }
@@ -63,7 +63,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn order_in_which_stores_hear_does_not_matter(mut told in prop::collection::vec(any_held(), 1..6)) {
+        fn merge_order_does_not_matter(mut told in prop::collection::vec(any_held(), 1..6)) {
             let age = |held: Option<Held>| held.map(|held| held.age());
             let once = all(&told);
             told.reverse();
@@ -82,12 +82,12 @@ mod tests {
         assert_eq!(
             merge(copy(9, 5), deleted(5, 5)),
             Some(deleted(9, 5)),
-            "a new number is no news"
+            "a renewal does not outlive a deletion"
         );
         assert_eq!(merge(deleted(5, 5), copy(9, 5)), None);
         assert_eq!(merge(deleted(5, 5), copy(6, 6)), Some(copy(6, 6)), "written again");
         assert_eq!(merge(copy(6, 6), deleted(5, 5)), None);
         assert_eq!(merge(copy(4, 0), deleted(3, 3)), Some(deleted(4, 3)), "an object");
-        assert_eq!(merge(copy(4, 4), deleted(2, 9)), None, "below the lowest number that counts");
+        assert_eq!(merge(copy(4, 4), deleted(2, 9)), None, "below minver");
     }
 }

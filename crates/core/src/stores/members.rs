@@ -1,26 +1,28 @@
-//! Who belongs to the cluster and who of them lives, as file stores tell each other. The name server says who belongs;
-//! each store counts up a number of its own, and lives as long as others hear of higher ones.
+//! Cluster membership and liveness, spread by gossip among file stores. The name server defines the
+//! members. Each store increments its own heartbeat counter, and counts as alive while others see
+//! it grow.
 //!
-//! The whole list goes along with every exchange. SWIM would spare that, for thousands of stores.
+//! Every exchange carries the whole list. Thousands of stores would need SWIM instead.
 
 use super::Store;
 use crate::time::BootTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Who says nothing for so long, two of its beats, is gone: for the name server and for other stores.
+/// A store that is silent this long (two heartbeats) counts as dead, for the name server and for
+/// other stores.
 pub const GONE: Duration = Duration::from_secs(31);
-/// Stores that are remembered.
+/// Maximum number of stores remembered.
 const MAX: usize = 10_000;
 
-/// What is told of a store.
+/// A gossip report about one store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
-    /// Who it is.
+    /// The store.
     pub store: Store,
-    /// Its own number.
+    /// Its heartbeat counter.
     pub beat: u64,
-    /// For how long the teller has not heard of a higher one.
+    /// Time since the sender last saw the counter grow.
     pub silent: Duration,
 }
 
@@ -31,22 +33,22 @@ struct Member {
     heard: BootTime,
 }
 
-/// See the module.
+/// One store's view of the membership.
 #[derive(Clone, Debug)]
 pub struct Members {
-    /// The store that has this list.
+    /// The address of this store.
     me: String,
     beat: u64,
     known: BTreeMap<String, Member>,
 }
 
 impl Members {
-    /// Those of the store `me`, which knows nobody.
+    /// An empty view for the store `me`.
     pub fn new(me: &str) -> Members {
         Members { me: me.to_owned(), beat: 0, known: BTreeMap::new() }
     }
 
-    /// The name server says who belongs, and lives.
+    /// Replaces the view with the name server's list of live members.
     pub fn list(&mut self, stores: Vec<Store>, now: BootTime) {
         let old = std::mem::take(&mut self.known);
         for store in stores.into_iter().take(MAX) {
@@ -55,16 +57,16 @@ impl Members {
         }
     }
 
-    /// What a store says of itself and of others.
+    /// Merges the reports of another store.
     pub fn merge(&mut self, told: Vec<Told>, now: BootTime) {
         for Told { store, beat, silent } in told {
             if store.address == self.me {
-                // From before the last start: it counts on from there.
+                // Continue from the counter that this store had before it restarted.
                 self.beat = self.beat.max(beat);
             }
             let is_full = self.known.len() >= MAX;
             match self.known.get_mut(&store.address) {
-                // One that was away for long may count from the beginning again.
+                // A store that was down for long may have restarted its counter.
                 Some(member)
                     if beat > member.beat
                         || now.since(member.heard) >= GONE
@@ -84,7 +86,7 @@ impl Members {
         }
     }
 
-    /// What this store tells another one: all that live, itself with a new number.
+    /// Increments this store's heartbeat and returns reports on all live members.
     pub fn tell(&mut self, now: BootTime) -> Vec<Told> {
         self.beat += 1;
         if let Some(me) = self.known.get_mut(&self.me) {
@@ -97,13 +99,13 @@ impl Members {
         self.known.values().map(told).filter(|told| told.silent < GONE).collect()
     }
 
-    /// All that live.
+    /// The live members.
     pub fn alive(&self, now: BootTime) -> Vec<Store> {
         let alive = self.known.values().filter(|member| now.since(member.heard) < GONE);
         alive.map(|member| member.store.clone()).collect()
     }
 
-    /// Another one, as `random` decides. Silent ones, too: two that were cut off from each other find together.
+    /// Picks a gossip peer by `random`. Silent members are included, so that partitions heal.
     pub fn other(&self, random: usize) -> Option<&str> {
         let others: Vec<_> = self.known.keys().filter(|address| **address != self.me).collect();
         others.get(random % others.len().max(1)).map(|address| address.as_str())
@@ -131,12 +133,12 @@ mod tests {
     }
 
     #[test]
-    fn members_live_as_long_as_somebody_hears_of_them() {
+    fn member_stays_alive_while_any_store_sees_its_heartbeat() {
         let all = || ["a", "b", "c"].map(store).to_vec();
         let [mut a, mut b, mut c] = ["a", "b", "c"].map(Members::new);
         [&mut a, &mut b, &mut c].into_iter().for_each(|members| members.list(all(), at(0)));
         for now in (0..100).step_by(10) {
-            // The second one stands between the others, and the third dies.
+            // "b" relays between the others, and "c" dies.
             if now < 30 {
                 tell(&mut c, &mut b, now);
             }
@@ -145,7 +147,7 @@ mod tests {
             let known = if now <= 50 { &["a", "b", "c"][..] } else { &["a", "b"] };
             assert_eq!(alive(&a, now), known, "{now}");
         }
-        // It is started again, and counts from the beginning.
+        // "c" restarts with a fresh counter.
         let mut c = Members::new("c");
         c.list(all(), at(100));
         tell(&mut c, &mut b, 100);
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn store_that_was_started_again_counts_on() {
+    fn restarted_store_continues_its_heartbeat_counter() {
         let [mut b, mut c] = ["b", "c"].map(Members::new);
         b.list(["b", "c"].map(store).to_vec(), at(0));
         c.list(["b", "c"].map(store).to_vec(), at(0));
@@ -162,7 +164,7 @@ mod tests {
         tell(&mut b, &mut c, 20);
         assert_eq!(alive(&c, 20), ["b", "c"], "it learns of the others from one of them");
         tell(&mut c, &mut b, 20);
-        assert_eq!(alive(&b, 45), ["b", "c"], "its number is a new one");
+        assert_eq!(alive(&b, 45), ["b", "c"], "its heartbeat counts as new");
         assert_eq!((b.other(3), b.other(4)), (Some("c"), Some("c")));
         assert_eq!(Members::new("a").other(1), None);
     }

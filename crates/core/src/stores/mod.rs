@@ -1,5 +1,8 @@
-//! Many file stores: which of them has an object, what they tell each other, what is copied, when old copies go, and
-//! what clients may do there (PROTOCOL 6).
+//! The rules for a cluster of file stores (PROTOCOL 6): placement, striping, gossip, repair,
+//! removal of stale replicas, and capabilities.
+//!
+//! Placement is a pure function of the object name and the member list, and records merge by taking
+//! the maximum. Name servers and stores therefore reach the same decisions from the same facts.
 
 mod capability;
 mod clock;

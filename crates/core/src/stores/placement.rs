@@ -1,38 +1,38 @@
-//! Which file stores keep an object. Everybody who knows the stores finds the same ones without asking: each
-//! store draws a number from its address and the object, and the highest numbers win. So a store that comes or
-//! goes moves only what it has (rendezvous hashing).
+//! Places objects on file stores by rendezvous hashing. Each store's score is a hash of its address
+//! and the object, and the highest scores win. Any node with the member list computes the same
+//! result, and adding or removing a store moves only that store's objects.
 
 use super::stripes::turn;
 use crate::extent::ObjectName;
 
-/// A file store, as far as it concerns where things are put.
+/// The properties of a file store that affect placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Store {
     /// `host:port`
     pub address: String,
-    /// What fails together: a machine, a rack. Copies go to different ones as long as there are any.
+    /// The failure domain, such as a machine or rack. Replicas go to distinct domains if possible.
     pub group: String,
-    /// How many numbers it draws; 0: it is full.
+    /// The number of scores that it draws; 0 if it is full.
     pub weight: u32,
-    /// Everything is moved away from it.
+    /// Whether it is being drained.
     pub is_leaving: bool,
 }
 
-/// What decides about an object.
+/// The placement key of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key {
     /// The same for all objects of a file.
     file: u64,
-    /// They go to so many places in turn, each beginning with another store.
+    /// The stripe index, by which the ranking is rotated.
     turn: usize,
 }
 
-/// The key of an object. Those of one file go to `width` places, unless their numbers say whose turn it is.
+/// The key of an object. `width` is used only if the object's number encodes no stripe index.
 pub fn key_of(name: ObjectName, width: u32) -> Key {
     Key { file: mixed(name.ino.0), turn: turn(name.n, width) }
 }
 
-/// All stores, the best ones for a key first: as many as there are copies are to have it.
+/// All stores in order of preference for a key. The first ones hold the replicas.
 pub fn ranked(stores: &[Store], key: Key) -> Vec<&Store> {
     let draw = |store: &Store| {
         let own = hash_of(&store.address);
@@ -40,7 +40,7 @@ pub fn ranked(stores: &[Store], key: Key) -> Vec<&Store> {
     };
     let mut drawn: Vec<_> = stores.iter().map(|store| (draw(store), store)).collect();
     drawn.sort_unstable_by(|a, b| (b.0, &b.1.address).cmp(&(a.0, &a.1.address)));
-    // The full ones have drawn nothing and stay at the end.
+    // Full stores have no score and stay at the end.
     let with_room = drawn.iter().filter(|(number, _)| number.is_some()).count();
     drawn[..with_room].rotate_left(key.turn % with_room.max(1));
     let mut groups: Vec<&str> = Vec::new();
@@ -55,12 +55,12 @@ pub fn ranked(stores: &[Store], key: Key) -> Vec<&Store> {
         }
     }
     ranked.extend(rest);
-    // A full store keeps nothing new, but may have something.
+    // A full store accepts nothing new, but may still hold a replica.
     ranked.sort_by_key(|store| store.weight == 0);
     ranked
 }
 
-/// The stores that are to get a copy of what only `holders` have.
+/// The stores that should get a replica of an object that only `holders` have.
 pub fn missing<'a>(
     stores: &'a [Store],
     key: Key,
@@ -77,7 +77,7 @@ pub fn missing<'a>(
     others
 }
 
-/// A number for a text (FNV-1a).
+/// The FNV-1a hash of a string.
 pub(super) fn hash_of(text: &str) -> u64 {
     let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     text.bytes().fold(0xcbf2_9ce4_8422_2325, step)
@@ -126,13 +126,13 @@ mod tests {
             assert!(groups[0] != groups[1] && groups[1] != groups[2] && groups[0] != groups[2]);
             *has.entry(chain[0].address.clone()).or_default() += 1;
         }
-        // 16 of 56 numbers are those of the last one.
+        // The last store has 16 of the 56 units of weight.
         assert!((7_600..9_600).contains(&has["s5:1"]), "{has:?}");
         assert!((3_600..5_000).contains(&has["s0:1"]), "{has:?}");
     }
 
     #[test]
-    fn store_that_comes_or_goes_moves_only_its_own() {
+    fn adding_or_removing_a_store_moves_only_its_objects() {
         let (all, mut fewer) = (stores(8), stores(8));
         fewer.remove(3);
         for key in 0..1_000 {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_that_are_missing_go_where_none_is() {
+    fn missing_replicas_go_to_unused_failure_domains() {
         let mut stores = stores(6);
         let found = missing(&stores, of(7), &["s0:1"], 3);
         let groups: Vec<_> = found.iter().map(|store| store.group.as_str()).collect();
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(missing(&stores, of(7), &["s0:1", "s2:1", "s4:1"], 3), Vec::<&Store>::new());
         stores.iter_mut().for_each(|store| store.weight = 0);
         assert!(missing(&stores, of(7), &["s0:1"], 3).is_empty(), "all are full");
-        assert_eq!(ranked(&stores, of(7)).len(), 6, "they still have what they have");
+        assert_eq!(ranked(&stores, of(7)).len(), 6, "full stores are still ranked");
     }
 
     #[test]

@@ -1,38 +1,38 @@
-//! What is to be done about one thing, from what its holders say: which copies are made, from whom to whom, who may
-//! give up his, and who gives it a newer number. The name server decides so; while none leads, the stores do.
+//! Plans the repair of one item from its holders' records: which replicas to create, drop or renew.
+//! The name server runs these rules, or the stores do while there is no leader.
 
 use super::held::{Held, Holders, newest};
 use super::placement::{Key, Store, missing, ranked};
 use crate::planted::{Fault, planted};
 use std::collections::BTreeSet;
 
-/// Something that one store is to do.
+/// An instruction for one store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Copy it from another one.
+    /// Copy the item from another store.
     Copy {
-        /// Who has it.
+        /// The source store.
         from: String,
-        /// Who gets it.
+        /// The destination store.
         to: String,
-        /// The number of the new copy.
+        /// The version number of the new replica.
         version: u64,
     },
-    /// Note that it was deleted.
+    /// Record a deletion.
     Delete {
-        /// Who has not heard of it.
+        /// The store that lacks the tombstone.
         to: String,
-        /// What it is to note.
+        /// The tombstone to record.
         tombstone: Held,
     },
 }
 
-/// See the module.
+/// The repair plan for one item.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Repair {
-    /// What is to be done.
+    /// The instructions to send.
     pub orders: Vec<Order>,
-    /// Stores that are to leave, and may forget it: others have enough copies.
+    /// Draining stores that may drop their replica, because enough others exist.
     pub moved: Vec<String>,
 }
 
@@ -42,7 +42,7 @@ pub fn required_replicas(replicas: usize, staying: usize) -> usize {
     replicas.min(staying).max(usize::from(!planted(Fault::DrainToZero)))
 }
 
-/// What is wrong with one thing, of which there are to be so many copies.
+/// Plans the repair of an item that should have `replicas` replicas.
 pub fn repair(
     stores: &[Store],
     key: Key,
@@ -86,8 +86,8 @@ pub fn repair(
     Repair { orders, moved }
 }
 
-/// Who may forget his copy because there are more than enough, as after the return of a store whose copies others had
-/// made up for: those who would be the last to get one.
+/// The lowest-ranked stores, which may drop surplus replicas. A surplus arises, for example, when a
+/// store returns after its replicas were recreated.
 pub fn surplus(stores: &[Store], key: Key, holders: &Holders, replicas: usize) -> Vec<String> {
     let newest = newest(holders).filter(|newest| !newest.tombstone);
     let is_good = |store: &&Store| {
@@ -98,24 +98,24 @@ pub fn surplus(stores: &[Store], key: Key, holders: &Holders, replicas: usize) -
     good.skip(replicas).map(|store| store.address.clone()).collect()
 }
 
-/// Gives a newer number to all that is needed, so that what has a lower one may go.
+/// A pass that raises the version number of all needed replicas, so that lower ones can be removed.
 #[derive(Clone, Debug)]
 pub struct Renewal {
-    /// The number.
+    /// The new version number.
     pub version: u64,
-    /// So many copies are to have it.
+    /// The number of replicas that must have it.
     wanted: usize,
-    /// Things that files refer to and that have it.
+    /// Number of referenced items that were renewed.
     renewed: usize,
 }
 
 impl Renewal {
-    /// One that has looked at nothing yet.
+    /// Starts a pass.
     pub fn new(version: u64, wanted: usize) -> Renewal {
         Renewal { version, wanted, renewed: 0 }
     }
 
-    /// Who is to give his copy of a needed thing the number. Not who has one that something has replaced.
+    /// The stores whose replica of a needed item must be renewed. Superseded replicas are excluded.
     pub fn outdated<'a>(&self, holders: &'a Holders) -> Vec<&'a String> {
         let newest = newest(holders).filter(|newest| !newest.tombstone);
         let is_old = |held: &Held| {
@@ -124,8 +124,8 @@ impl Renewal {
         holders.iter().filter(|(_, held)| is_old(held)).map(|(store, _)| store).collect()
     }
 
-    /// Whether all copies of a needed thing have it now, and are enough; else the renewal has failed. A store that did
-    /// not do it may have heard of a deletion, which all have to know before it is forgotten.
+    /// Whether a needed item has enough replicas and all were renewed; otherwise the pass fails. A
+    /// store that did not renew may have a tombstone, which all must learn before it expires.
     pub fn has(&mut self, holders: &Holders, in_file: bool) -> bool {
         let Some(newest) = newest(holders) else { return false };
         self.renewed += usize::from(in_file);
@@ -136,8 +136,8 @@ impl Renewal {
         self.outdated(holders).is_empty() && count >= self.wanted
     }
 
-    /// All was looked at: whether older copies may go. What files refer to and nobody has now is at a store that is
-    /// away, and not lost.
+    /// At the end of the pass: whether older replicas may be removed. A referenced item without a
+    /// known replica is on an unreachable store, and must not be lost.
     pub fn is_whole(&self, in_files: usize) -> bool {
         self.renewed >= in_files
     }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_made_where_too_few_are_and_somebody_needs_them() {
+    fn replicas_are_created_only_for_needed_underreplicated_items() {
         let newer = Held { version: 9, ..A };
         let few = holders([("a", newer), ("b", A)]);
         let repair = look(&[], &few, true);
@@ -188,26 +188,26 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_given_up_when_there_are_more_than_enough() {
+    fn surplus_replicas_are_dropped() {
         let key = key_of(ObjectName { ino: Ino(7), born: 1, n: 0 }, 1);
         let all = holders([("a", A), ("b", A), ("c", A), ("d", A)]);
         let last = ranked(&stores(&[]), key)[3].address.clone();
         assert_eq!(surplus(&stores(&[]), key, &all, 3), [last]);
-        assert!(surplus(&stores(&["a"]), key, &all, 3).is_empty(), "one leaves");
+        assert!(surplus(&stores(&["a"]), key, &all, 3).is_empty(), "one store is draining");
         let mut all = all;
         all.insert("b".into(), Held { version: 6, tombstone: false, born: 6 });
-        assert!(surplus(&stores(&[]), key, &all, 3).is_empty(), "three are of something else");
+        assert!(surplus(&stores(&[]), key, &all, 3).is_empty(), "three replicas are superseded");
     }
 
     #[test]
-    fn store_that_leaves_gives_its_copies_up_when_others_have_them() {
+    fn draining_store_drops_its_replica_once_others_have_enough() {
         let has = holders([("a", A), ("b", A), ("c", A)]);
         let repair = look(&["a"], &has, true);
         let order = Order::Copy { from: "b".into(), to: "d".into(), version: 5 };
         assert_eq!(repair, Repair { orders: vec![order], moved: vec![] });
         let has = holders([("a", A), ("b", A), ("c", A), ("d", A)]);
         assert_eq!(look(&["a"], &has, true), Repair { orders: vec![], moved: vec!["a".into()] });
-        // The last copy is at one that leaves.
+        // The last replica is on a draining store.
         assert_eq!(look(&["a"], &holders([("a", A)]), true).orders.len(), 3);
     }
 
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn deletion_reaches_who_has_a_copy() {
+    fn deletion_reaches_every_replica() {
         let gone = Held { version: 6, tombstone: true, born: 6 };
         let has = holders([("a", gone), ("b", gone), ("c", gone), ("d", Held { version: 9, ..A })]);
         let order = Order::Delete { to: "d".into(), tombstone: gone };
@@ -226,13 +226,13 @@ mod tests {
         let mut renewal = Renewal::new(10, 1);
         assert!(
             renewal.outdated(&has).is_empty() && !renewal.has(&has, false),
-            "one has not heard"
+            "one store lacks the tombstone"
         );
         assert!(renewal.has(&holders([("a", gone)]), false));
     }
 
     #[test]
-    fn copies_that_something_has_replaced_get_no_newer_number() {
+    fn superseded_replicas_are_not_renewed() {
         let old = Held { version: 4, tombstone: false, born: 4 };
         let new = Held { version: 6, tombstone: false, born: 6 };
         let has = holders([("a", old), ("b", new), ("c", Held { version: 9, ..new })]);
@@ -240,6 +240,6 @@ mod tests {
         assert!(renewal.outdated(&has) == ["b"] && !renewal.has(&has, false));
         let has = holders([("a", old), ("c", Held { version: 9, ..new })]);
         assert!(renewal.has(&has, true) && !Renewal::new(9, 2).has(&has, true));
-        assert!(renewal.is_whole(1) && !renewal.is_whole(2), "the second one is nowhere");
+        assert!(renewal.is_whole(1) && !renewal.is_whole(2), "the second item has no replica");
     }
 }

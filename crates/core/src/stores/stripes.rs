@@ -1,25 +1,25 @@
-//! How the bytes of a file are spread over places. Who writes an object puts into its number whose turn it is, so that
-//! everybody finds it by its name, however wide that file is.
+//! Striping of a file over replica sets. The writer encodes the stripe index in the object's
+//! number, so that any node can locate the object from its name without knowing the file's width.
 
 use crate::limits::STRIPE_UNIT;
 
-/// A file is spread over so many places at most.
+/// Maximum stripe width.
 pub const WIDTH_MAX: u32 = 1 << (TOLD - COUNTED);
 
-/// The attribute of a file that is spread over another number of places than others are.
+/// The extended attribute that overrides the default stripe width of a file.
 pub const WIDTH: &[u8] = b"user.dfs.stripe-width";
 
-/// The bit of a number that says whose turn it is, in the bits below.
+/// The bit of an object number which marks that the lower bits contain a stripe index.
 const TOLD: u32 = 31;
 /// The lowest bits, which count the objects of a version.
 const COUNTED: u32 = 20;
 
-/// Whose turn it is, for each part of a file.
+/// The striping layout of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stripes {
-    /// Places that have it one after the other.
+    /// Number of replica sets that are used in rotation.
     pub width: u32,
-    /// Bytes that go to one before the next one has its turn: as many objects as that are.
+    /// Bytes per replica set before moving to the next; may span several objects.
     pub unit: u64,
 }
 
@@ -30,7 +30,7 @@ impl Default for Stripes {
 }
 
 impl Stripes {
-    /// Those of a file with these extended attributes. A width that cannot be counts for nothing.
+    /// The layout of a file with these extended attributes. An invalid width is ignored.
     pub fn of_file<'a>(self, xattrs: impl IntoIterator<Item = &'a (Vec<u8>, Vec<u8>)>) -> Stripes {
         let own = xattrs.into_iter().find(|(name, _)| name == WIDTH);
         let own = own.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse().ok());
@@ -38,19 +38,19 @@ impl Stripes {
         Stripes { width, ..self }
     }
 
-    /// The number within its version for object `count`, whose bytes begin at `off` of the file.
+    /// The number within its version for object `count`, which starts at file offset `off`.
     pub fn number(self, count: u32, off: u64) -> u32 {
         let width = self.width.clamp(1, WIDTH_MAX);
         let turn = (off / self.unit.max(STRIPE_UNIT)) % u64::from(width);
         match count >> COUNTED {
             0 => 1 << TOLD | (turn as u32) << COUNTED | count,
-            // So many that only counting is left.
+            // The count is too large to leave room for a stripe index.
             _ => count,
         }
     }
 }
 
-/// Whose turn an object is; one that does not say so goes by its place among the others.
+/// The stripe index of an object: the encoded one, or else its number modulo `width`.
 pub(super) fn turn(number: u32, width: u32) -> usize {
     let turn = match number >> TOLD {
         0 => number % width.max(1),
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stripes_follow_each_other_by_their_place_in_the_file() {
+    fn stripe_index_follows_the_file_offset() {
         let turns = |stripes: Stripes| -> Vec<usize> {
             let number = |at: u32| stripes.number(at, u64::from(at) * STRIPE_UNIT);
             (0..8).map(|at| turn(number(at), 7)).collect()

@@ -1,24 +1,24 @@
-//! How much may be removed before somebody is asked.
+//! Detects mass deletions that need the user's confirmation.
 
 use crate::time::BootTime;
 use std::time::Duration;
 
-/// A tree may always become smaller by so many files.
+/// Removing this many files is always allowed.
 pub const FEW: usize = 10;
-/// Removals with shorter pauses between them count as one.
+/// Removals that are closer together than this count as one burst.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// What was removed on one side in one go.
+/// The current burst of removals on one side.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bulk {
-    /// The most files that there were since it began.
+    /// The highest file count since the burst began.
     most: usize,
     last: BootTime,
 }
 
 impl Bulk {
-    /// Whether `more` files may be removed, which leaves `left`. False: it would be less than half of what there
-    /// was when the removals began. Files that others replace do not count.
+    /// Whether `more` files may be removed, leaving `left`. Returns false if fewer than half of the
+    /// files at the start of the burst would remain. Replaced files do not count.
     pub fn allows(&mut self, now: BootTime, more: usize, left: usize) -> bool {
         let before = if now.since(self.last) < PAUSE { self.most } else { 0 };
         let most = before.max(left + more);
@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn bulk_of_more_than_half_is_stopped() {
+    fn removing_more_than_half_is_stopped() {
         for (more, left, allowed) in
             [(10, 0, true), (11, 10, false), (11, 11, true), (50, 49, false), (0, 0, true)]
         {
@@ -48,16 +48,16 @@ mod tests {
     }
 
     #[test]
-    fn bulk_that_comes_in_parts_is_stopped_too() {
+    fn removal_in_several_steps_is_stopped_too() {
         let mut bulk = Bulk::default();
         assert!(bulk.allows(at(100), 30, 70));
         assert!(bulk.allows(at(101), 20, 50));
         assert!(!bulk.allows(at(102), 1, 49));
-        assert!(bulk.allows(at(200), 1, 49), "after a pause it is another matter");
+        assert!(bulk.allows(at(200), 1, 49), "a pause starts a new burst");
     }
 
     #[test]
-    fn bulk_is_not_what_comes_and_goes() {
+    fn steady_churn_is_not_a_mass_deletion() {
         let mut bulk = Bulk::default();
         assert!((100..150).all(|second| bulk.allows(at(second), 5, 10)));
     }

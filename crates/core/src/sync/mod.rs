@@ -1,8 +1,9 @@
-//! What to do with one path of a local directory that is kept in step with a directory of the server.
+//! Decides how to synchronize one path between a local directory and a server directory.
 //!
-//! Three states go in: what both sides had when they last agreed, what is here, and what is there. One step
-//! comes out; when it is carried out, the path is decided again. The rule behind all of it: what only one
-//! side has, and the other has not had, is never replaced or removed.
+//! The inputs are three states: the last synchronized one (`agreed`), the local one (`here`) and
+//! the server's (`there`). The output is one step, after which the path is decided again.
+//! Invariant: data that exists on only one side and was never synchronized is not replaced or
+//! removed.
 
 mod bulk;
 mod history;
@@ -19,79 +20,79 @@ pub use rename::{Follow, Inodes, follow};
 use crate::attr::Kind;
 use crate::time::Timestamp;
 
-/// What has a name.
+/// The type and content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Thing {
     /// A file.
     File {
         /// Bytes.
         size: u64,
-        /// Of the whole content. `None`: not known, as the server does not tell it.
+        /// Checksum of the whole content; `None` if unknown, because the server does not report it.
         checksum: Option<u128>,
     },
-    /// A directory. What is in it has paths of its own.
+    /// A directory. Its entries are synchronized as separate paths.
     Directory,
-    /// A symbolic link, and where it leads to.
+    /// A symbolic link and its target.
     Link(Vec<u8>),
 }
 
-/// Attributes that both sides keep. Those that a kind of thing has not are the same for all of that kind.
+/// The synchronized attributes. Those that do not apply to a file type have default values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
     /// Permission bits (0777).
     pub mode: u32,
-    /// When the content was changed last.
+    /// Modification time.
     pub mtime: Timestamp,
-    /// Checksum of the extended attributes that users gave it; 0: it has none.
+    /// Checksum of the user's extended attributes; 0 if there are none.
     pub xattrs: u128,
 }
 
-/// What is at a path.
+/// The state of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    /// What it is.
+    /// Type and content.
     pub thing: Thing,
     /// Its attributes.
     pub kept: Kept,
 }
 
-/// What is, or was, at a path of the server.
+/// The current or recorded state of a path on the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// What it is.
+    /// Content and attributes.
     pub state: State,
-    /// The version of a file's content: another content never has the same.
+    /// The content version of a file, which differs for every content.
     pub version: u64,
-    /// Its inode number, which is never used again; 0: not known.
+    /// The inode number, which is never reused; 0 if unknown.
     pub ino: u64,
 }
 
 /// What to do next with a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing: both sides are as agreed.
+    /// Both sides are unchanged.
     Nothing,
-    /// Note that both sides are equal.
+    /// Record that both sides are equal.
     Agree,
-    /// Both have the same content: give those attributes to the side that has others.
+    /// The content is equal: apply these attributes to whichever side differs.
     Keep(Kept),
     /// Find out whether the server's file has the same content.
     Compare,
-    /// Replace what is here by what is there.
+    /// Replace the local entry with the server's.
     Fetch,
-    /// Replace what is there by what is here.
+    /// Replace the server's entry with the local one.
     Store,
-    /// Remove what is here.
+    /// Remove the local entry.
     DeleteHere,
-    /// Remove what is there.
+    /// Remove the server's entry.
     DeleteThere,
-    /// Give what is here another name beside this one.
+    /// Rename the local entry to a conflict copy.
     Conflict,
 }
 
 impl Stored {
-    /// Whether the server still has what was agreed. `None`: only a comparison can tell, as the version is the
-    /// same and the time is not: a server that was given an earlier copy of its data uses versions again.
+    /// Whether the server still has the agreed content. `None` if the version matches but the time
+    /// does not: a server restored from a backup reuses versions, so only a comparison can tell.
     pub fn is_still(&self, there: &Stored) -> Option<bool> {
         let (
             Thing::File { size, checksum },
@@ -111,8 +112,8 @@ impl Stored {
 }
 
 impl Kept {
-    /// Those attributes that such a thing keeps: a directory changes its time with every name in it, and
-    /// nobody asks for the permissions of a link.
+    /// The attributes that are synchronized for a file type. A directory's time changes with every
+    /// entry, and the mode of a link is irrelevant.
     pub fn of(kind: Kind, mode: u32, mtime: Timestamp, xattrs: u128) -> Kept {
         match kind {
             Kind::File => Kept { mode: mode & 0o777, mtime, xattrs },
@@ -121,7 +122,7 @@ impl Kept {
         }
     }
 
-    /// What both sides are to have: each attribute from the side that changed it, the server's if both did.
+    /// Merges attributes: each comes from the side that changed it, or from the server if both did.
     pub fn merged(agreed: Option<Kept>, here: Kept, there: Kept) -> Kept {
         let only_here = |same_there: fn(Kept, Kept) -> bool| {
             agreed.is_some_and(|agreed| same_there(agreed, there))
@@ -134,13 +135,13 @@ impl Kept {
     }
 }
 
-/// Decides the next step. `agreed` is `None` if the path was on neither side when they agreed, or they never
-/// did; the checksums of `agreed` and `here` are known.
+/// Decides the next step. `agreed` is `None` if the path has no synchronized state. The checksums
+/// of `agreed` and `here` must be known.
 pub fn decide(agreed: Option<&Stored>, here: Option<&State>, there: Option<&Stored>) -> Step {
     let (here, there) = match (here, there) {
         (None, None) => return if agreed.is_some() { Step::Agree } else { Step::Nothing },
         (None, Some(there)) => {
-            // Another time is a change, too.
+            // A different time also counts as a change.
             let unchanged = agreed.is_some_and(|agreed| {
                 agreed.is_still(there) == Some(true) && agreed.version == there.version
             });
@@ -165,7 +166,7 @@ pub fn decide(agreed: Option<&Stored>, here: Option<&State>, there: Option<&Stor
     match (equal, unchanged_here, unchanged_there) {
         (None, _, _) => Step::Compare,
         (Some(true), _, _) => attributes(agreed, here, there),
-        // What is of another kind cannot be replaced at once.
+        // An entry of another type must be removed before it can be replaced.
         (Some(false), _, true) if same_kind => Step::Store,
         (Some(false), _, true) => Step::DeleteThere,
         (Some(false), true, false) if same_kind => Step::Fetch,

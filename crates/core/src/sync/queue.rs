@@ -1,31 +1,31 @@
-//! Which paths are to be decided, and in what order: a directory before what is in it, but what removes or
-//! closes a directory after that. No path is under way twice.
+//! The work queue of paths. A directory comes before its contents, except for a step that removes
+//! it or restricts access to it, which comes after them. No path is in flight twice.
 
 use crate::time::BootTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Paths that wait, and those under way.
+/// The waiting and in-flight paths.
 #[derive(Debug, Default)]
 pub struct Queue {
     waiting: BTreeMap<Vec<u8>, Wait>,
-    /// Those of `waiting` that wait for their time only.
+    /// The waiting paths that are blocked only by their due time.
     order: BTreeSet<(BootTime, Vec<u8>)>,
-    /// Who waits until a path is done.
+    /// For each path, the paths that wait for it.
     behind: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
-    /// Under way, and when to decide again.
+    /// The in-flight paths, each with a pending repeat if any.
     busy: BTreeMap<Vec<u8>, Option<Wait>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Wait {
     due: BootTime,
-    /// After all that is below it.
+    /// Process it after all paths below it.
     last: bool,
 }
 
 impl Queue {
-    /// A path is to be decided at `due`, also if it waits already or is under way. `last`: after all that is
-    /// below it.
+    /// Schedules a path for `due`, even if it is already waiting or in flight. `last`: process it
+    /// after all paths below it.
     pub fn add(&mut self, path: &[u8], due: BootTime, last: bool) {
         let wait = Wait { due, last };
         if let Some(again) = self.busy.get_mut(path) {
@@ -37,7 +37,7 @@ impl Queue {
         }
         self.order.insert((due, path.to_vec()));
         if last {
-            // What is below it does not wait for it any more.
+            // The paths below it no longer wait for it.
             self.release(path);
         }
     }
@@ -50,8 +50,8 @@ impl Queue {
         }
     }
 
-    /// Takes the next path that is due and whose turn it is, and whether it comes after all that is below it.
-    /// It is under way until [`Queue::done`].
+    /// Takes the next due and unblocked path, with its `last` flag. It is in flight until
+    /// [`Queue::done`].
     pub fn begin(&mut self, now: BootTime) -> Option<(Vec<u8>, bool)> {
         while let Some((due, _)) = self.order.first()
             && *due <= now
@@ -69,7 +69,7 @@ impl Queue {
         None
     }
 
-    /// A path is not under way any more.
+    /// Completes an in-flight path.
     pub fn done(&mut self, path: &[u8]) {
         let again = self.busy.remove(path).flatten();
         self.release(path);
@@ -78,8 +78,8 @@ impl Queue {
         }
     }
 
-    /// Takes another path for one that is under way, with all below both: it is under way, too, until
-    /// [`Queue::done`]. False: something of that is under way by itself.
+    /// Also claims `other` for the in-flight `path`, with both subtrees, until [`Queue::done`].
+    /// Returns false if any part of them is already in flight.
     pub fn take(&mut self, path: &[u8], other: &[u8]) -> bool {
         let is_busy = |path: &[u8]| self.busy.contains_key(path);
         let has_busy = |dir: &[u8]| self.busy.range(below(dir)).next().is_some();
@@ -106,7 +106,7 @@ impl Queue {
         self.len() == 0
     }
 
-    /// What has to be done before a path.
+    /// A path that must be completed before `path`.
     fn before(&self, path: &[u8]) -> Option<Vec<u8>> {
         let is_first = |above: &[u8]| {
             self.busy.contains_key(above) || self.waiting.get(above).is_some_and(|wait| !wait.last)
@@ -121,7 +121,7 @@ impl Queue {
     }
 }
 
-/// The directories that a path is in, the outermost first.
+/// The ancestors of a path, outermost first.
 pub fn above(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     let slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/');
     slashes.map(|(at, _)| &path[..at])
@@ -132,7 +132,7 @@ pub fn is_below(path: &[u8], dir: &[u8]) -> bool {
     path.strip_prefix(dir).is_some_and(|rest| rest.starts_with(b"/"))
 }
 
-/// The range of all paths below a directory; of all there are if it is empty.
+/// The key range of all paths below a directory, or of all paths if `dir` is empty.
 pub fn below(dir: &[u8]) -> std::ops::Range<Vec<u8>> {
     match dir {
         b"" => Vec::new()..vec![u8::MAX; 4],
@@ -169,11 +169,11 @@ mod tests {
     }
 
     #[test]
-    fn queue_gives_two_trees_to_who_moves_one() {
+    fn queue_claims_both_subtrees_for_a_rename() {
         let mut queue = queue(&[("a", false), ("b/x", false), ("c", false)]);
         assert_eq!([next(&mut queue), next(&mut queue), next(&mut queue)], ["a", "b/x", "c"]);
-        assert!(!queue.take(b"a", b"b"), "what is in it is under way");
-        assert!(!queue.take(b"a", b"c/x"), "its directory is");
+        assert!(!queue.take(b"a", b"b"), "a child is in flight");
+        assert!(!queue.take(b"a", b"c/x"), "its parent is in flight");
         queue.done(b"b/x");
         assert!(queue.take(b"a", b"b"));
         for path in ["a/x", "b", "b/x", "b-x"] {
@@ -187,10 +187,10 @@ mod tests {
     }
 
     #[test]
-    fn queue_has_what_comes_last_after_what_is_below() {
+    fn queue_orders_last_paths_after_their_children() {
         let mut queue = queue(&[("a", true), ("a/b", true), ("a/b/c", false)]);
         assert_eq!([next(&mut queue), next(&mut queue)], ["a/b/c", ""]);
-        // It becomes the first while others wait for it and it for them.
+        // Changing a path's order while others wait for it must not deadlock.
         queue.add(b"a/b", NOW, false);
         queue.done(b"a/b/c");
         assert_eq!([next(&mut queue), next(&mut queue)], ["a/b", ""]);
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_goes_on_when_what_came_first_comes_last() {
+    fn queue_unblocks_children_when_the_parent_becomes_last() {
         let mut queue = queue(&[("a", false), ("a/b", false)]);
         assert_eq!(next(&mut queue), "a");
         queue.add(b"a", NOW + Duration::from_secs(1), false);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_has_a_path_once_and_again_when_it_is_done() {
+    fn queue_deduplicates_paths_and_repeats_after_completion() {
         let mut queue = queue(&[("a", false), ("a", false)]);
         assert_eq!([next(&mut queue), next(&mut queue)], ["a", ""]);
         queue.add(b"a", NOW, false);

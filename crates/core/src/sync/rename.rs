@@ -1,12 +1,12 @@
-//! Whether what is new at a path was at another one before: then the other side renames, too, and nothing is
-//! sent.
+//! Rename detection. If a new path was moved from an old one, the other side renames too and no
+//! data is transferred.
 
 use super::is_below;
 
-/// The inode numbers of what is, or was, at one path on both sides. `None`: nothing, or it is not known.
+/// The inode numbers of one path on both sides. `None` if absent or unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Inodes {
-    /// On this machine. Numbers of what was removed are used again.
+    /// The local inode number, which the file system may reuse.
     pub here: Option<u64>,
     /// At the server.
     pub there: Option<u64>,
@@ -19,12 +19,13 @@ pub enum Follow {
     Here,
     /// The server.
     There,
-    /// None: both have done it.
+    /// Neither, because both sides made the same rename.
     Neither,
 }
 
-/// Decides about the path `new`, on which nothing was agreed. At the path `old` both sides had `agreed`. With
-/// each path goes what is there now. `None`: it was not renamed, or the other side has done something else.
+/// Decides whether the unsynchronized path `new` is a rename of `old`, whose synchronized inodes
+/// are `agreed`. Each path comes with its current inodes. `None` if it is not a rename, or the
+/// other side made a different change.
 pub fn follow(
     agreed: Inodes,
     (old, at_old): (&[u8], Inodes),
@@ -35,7 +36,7 @@ pub fn follow(
     }
     let here = [agreed.here, at_old.here, at_new.here];
     let there = [agreed.there, at_old.there, at_new.there];
-    // Something that has both names is linked, not renamed.
+    // An inode with both names was linked, not renamed.
     let has_moved =
         |[agreed, old, new]: [Option<u64>; 3]| agreed.is_some() && new == agreed && old != agreed;
     let stays =
@@ -52,7 +53,7 @@ pub fn follow(
 mod tests {
     use super::*;
 
-    /// Two digits: what is here and what is there; 0: nothing.
+    /// Parses two digits: the local and the server's inode, with 0 for none.
     fn inodes(text: &str) -> Inodes {
         let digit = |at: usize| Some(u64::from(text.as_bytes()[at] - b'0')).filter(|ino| *ino > 0);
         Inodes { here: digit(0), there: digit(1) }
@@ -76,9 +77,9 @@ mod tests {
             ("12", "30", "02", None),
             ("12", "02", "13", None),
             ("12", "10", "32", None),
-            // Another thing.
+            // A different inode.
             ("12", "02", "30", None),
-            // It is not known who it was.
+            // The agreed inode is unknown.
             ("10", "00", "10", None),
             ("00", "00", "00", None),
         ] {
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn rename_into_itself_is_none() {
+    fn move_into_itself_is_not_a_rename() {
         let (agreed, old, new) = (inodes("12"), inodes("32"), inodes("10"));
         for (from, to) in [("a", "a/b"), ("a/b", "a"), ("a", "a")] {
             assert_eq!(follow(agreed, (from.as_bytes(), old), (to.as_bytes(), new)), None);

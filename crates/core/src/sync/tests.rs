@@ -13,7 +13,7 @@ fn other(thing: Thing) -> State {
     State { thing, kept: Kept::default() }
 }
 
-/// What the server says of a file: nothing of its checksum.
+/// A file as the server reports it, without a checksum.
 fn told(state: &State, version: u64) -> Stored {
     let mut state = state.clone();
     if let Thing::File { checksum, .. } = &mut state.thing {
@@ -35,7 +35,7 @@ fn state(letter: char) -> Option<State> {
         'T' => file(LARGE, 7, OLD),
         // Another size.
         'C' => file(LARGE + 1, 3, NEW),
-        // Of the same size, and the time says nothing.
+        // The same size, with an uninformative time.
         'R' => file(LARGE, 4, ROUND),
         'S' => file(LARGE, 5, ROUND),
         // A small file.
@@ -51,7 +51,7 @@ fn version(letter: char) -> u64 {
     if "DLM".contains(letter) { 0 } else { letter as u64 }
 }
 
-/// `agreed here there`, and what is to be done.
+/// Decides the step for three letters: agreed, local and server state.
 fn step(line: &str) -> Step {
     let letters: Vec<char> = line.chars().collect();
     let agreed =
@@ -103,7 +103,7 @@ fn steps_of_other_things_are_those_of_the_table() {
         ("LML", Store),
         ("LLM", Fetch),
         ("-LM", Conflict),
-        // Another kind of thing.
+        // A change of file type.
         ("ADA", DeleteThere),
         ("AAD", DeleteHere),
         ("-AD", Conflict),
@@ -148,7 +148,7 @@ fn comparison_settles_files_of_the_same_size() {
     assert_eq!(decide(None, Some(&here), Some(&there)), Step::Conflict);
 }
 
-/// As after the server was given an earlier copy of its data.
+/// This happens after the server is restored from a backup.
 #[test]
 fn version_that_was_used_again_is_compared() {
     let a = file(3, 1, OLD);

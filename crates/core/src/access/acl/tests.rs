@@ -75,7 +75,7 @@ fn manual() -> impl Strategy<Value = Manual> {
     )
 }
 
-fn somebody() -> impl Strategy<Value = Credentials> {
+fn any_caller() -> impl Strategy<Value = Credentials> {
     (9..15u32, 9..15u32, prop::collection::vec(9..15u32, 0..4))
         .prop_map(|(uid, gid, groups)| Credentials::new(uid, gid, groups))
 }
@@ -88,7 +88,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
 
     #[test]
-    fn acl_check_equals_the_manual(model in manual(), who in somebody(), want in 0..8u32) {
+    fn acl_check_equals_the_manual(model in manual(), who in any_caller(), want in 0..8u32) {
         let acl = Acl::new(model.entries()).unwrap();
         let file = inode(acl.mode());
         prop_assert_eq!(file.mode, model.mode());

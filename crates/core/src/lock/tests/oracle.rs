@@ -1,4 +1,4 @@
-//! The rules of record locks written down once more, byte by byte.
+//! A reference model of record locks that tracks single bytes.
 
 use crate::lock::{Denial, Effect, Kind, Owner, RecordLock};
 use crate::{Ino, RequestId, SessionId};
@@ -16,9 +16,9 @@ pub struct Wish {
 
 #[derive(Debug, Default)]
 pub struct Oracle {
-    /// Who has each byte, and whether alone.
+    /// The owners of each byte, and whether each holds it exclusively.
     pub held: BTreeMap<(Ino, u64), BTreeMap<Owner, bool>>,
-    /// In the order in which they came; the one being answered included.
+    /// In order of arrival, including the request being answered.
     pub wishes: Vec<Wish>,
     pub lapsed: BTreeSet<SessionId>,
     pub taking: BTreeSet<(SessionId, Ino)>,
@@ -57,7 +57,7 @@ impl Oracle {
         self.lapsed.contains(&session) || self.taking.contains(&(session, ino))
     }
 
-    /// Owners of bytes in the way.
+    /// The owners of conflicting bytes.
     fn holders_against(&self, wish: &Wish) -> BTreeSet<Owner> {
         let range = wish.lock.range;
         let bytes =
@@ -73,13 +73,13 @@ impl Oracle {
             .collect()
     }
 
-    /// Those of them that do not go by themselves.
+    /// The conflicting owners whose locks cannot be revoked.
     fn lasting(&self, wish: &Wish) -> BTreeSet<Owner> {
         let lasts = |owner: &Owner| !self.takeable(owner.session, wish.ino);
         self.holders_against(wish).into_iter().filter(lasts).collect()
     }
 
-    /// Who waits for whom: the closure of all direct waits. `strictly`: of processes only.
+    /// Reachability in the wait-for graph. `strictly`: follow only process locks.
     fn reaches(&self, from: Owner, to: Owner, strictly: bool) -> bool {
         let mut reached = BTreeSet::from([from]);
         loop {
@@ -97,7 +97,7 @@ impl Oracle {
         }
     }
 
-    /// What flock(2) says of a mode that cannot be changed at once.
+    /// Queues a request. As in flock(2), a blocked mode change loses the existing lock.
     pub fn arrived(&mut self, wish: Wish) {
         self.wishes.push(wish);
         let refused = self.lapsed.contains(&wish.lock.owner.session);
@@ -122,7 +122,7 @@ impl Oracle {
         wish.lock.kind.deadlocks() && self.lasting(wish).into_iter().any(reaches)
     }
 
-    /// A circle that somebody should have been told of, whoever came last.
+    /// Whether the request is in a cycle that should have been reported as a deadlock.
     fn circle(&self, wish: &Wish) -> bool {
         let holders = self.lasting(wish).into_iter().filter(|holder| kind_of(*holder).deadlocks());
         let mut reach = holders.map(|holder| self.reaches(holder, wish.lock.owner, true));
@@ -133,7 +133,7 @@ impl Oracle {
         *self.wishes.iter().find(|w| w.req == req).expect("an answer to an open request")
     }
 
-    /// Checks one effect against the rules and carries it out.
+    /// Checks one effect against the rules and applies it.
     pub fn apply(&mut self, effect: &Effect) {
         match *effect {
             Effect::Granted { req } => {
@@ -162,7 +162,7 @@ impl Oracle {
         }
     }
 
-    /// Whoever waits has a reason, and nobody waits in a circle.
+    /// Checks that every waiter is blocked and that there is no wait cycle.
     pub fn check(&self) {
         for wish in &self.wishes {
             assert!(self.blocked(wish), "{wish:?} waits for nothing: {self:?}");

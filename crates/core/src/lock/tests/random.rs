@@ -62,7 +62,7 @@ impl Pair {
         let nothing = Range::new(0, 0);
         let lock =
             RecordLock { owner, kind, pid: 0, exclusive: false, one_client: false, range: nothing };
-        // The oracle has done it; what is left of the answer is a request that wants nothing.
+        // The model has already unlocked; an empty request matches the table's answer.
         let wish = Wish { req: RequestId(self.next), ino: Ino(0), lock, wait: false };
         self.oracle.wishes.push(wish);
         self.step(event);
@@ -117,7 +117,7 @@ impl Pair {
         }
     }
 
-    /// Everybody who does not wait lets go, and who may wait in a circle gives up, until nobody waits.
+    /// Releases all locks and cancels undetectable cycles until no request waits.
     fn finish(&mut self) {
         while !self.oracle.taking.is_empty() {
             self.durable(0);

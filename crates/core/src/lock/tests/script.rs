@@ -3,7 +3,7 @@
 //! An owner is `A.1` (session `A`, owner 1), a range `0-9` or `0-inf` with both bytes included,
 //! `s` a read lock, `c` one that only its session may share, `x` a write lock. `lock` and `unlock`
 //! begin with the number of the request.
-//! Locks are those of processes unless `openfile`, `flock` or `any` stands in the line.
+//! Locks are process locks unless the line contains `openfile`, `flock` or `any`.
 
 use crate::lock::{Config, Effect, Event, Kind, LockTable, Owner, RecordLock, last_byte, range_of};
 use crate::range::Range;
@@ -41,7 +41,7 @@ fn kind(words: &[&str]) -> Kind {
     words.iter().find_map(named).unwrap_or(Kind::Process)
 }
 
-/// Of `A.1 5 x 0-9`: inode 5 and the lock.
+/// Parses `A.1 5 x 0-9` into inode 5 and the lock.
 fn lock(words: &[&str]) -> (Ino, RecordLock) {
     let owner = owner(words[0]);
     let pid = owner.owner as u32;
@@ -155,12 +155,12 @@ fn lock_cycle_of_owners_is_refused() {
 }
 
 #[test]
-fn lock_kinds_meet_as_on_a_local_disk() {
+fn lock_kinds_conflict_as_on_a_local_disk() {
     run("kinds");
 }
 
 #[test]
-fn lock_of_lapsed_session_is_taken_after_the_journal() {
+fn lock_of_lapsed_session_is_revoked_after_the_journal() {
     run("lapsed");
 }
 

@@ -38,7 +38,7 @@ impl Bench {
         }
     }
 
-    /// The table of a server that starts now with what the journal says of `self`.
+    /// Restarts the table from the journal `records`, in a new leader epoch.
     fn restart(&mut self, records: Vec<OpenSession>, epoch: u16) -> Vec<Effect> {
         self.table = SessionTable::new(self.table.config.clone());
         self.seq = Sequencer::new(epoch);

@@ -1,4 +1,4 @@
-//! Random schedules against a journal and the simplest possible idea of a lease.
+//! Random schedules, checked against a model journal and a simple lease model.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::{Fence, Ino};
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// Time passes; whether anybody notices before the next event.
+    /// Time passes. The flag says whether a `Tick` precedes the next event.
     Wait(u64, bool),
     Establish(u8, u8),
     Attach(usize),
@@ -103,7 +103,7 @@ impl Observer {
         assert_eq!(listed, self.journal.keys().copied().collect::<Vec<_>>());
         assert_eq!(b.table.in_grace(), self.grace_ends_due == 1);
         let reclaiming = b.table.sessions().any(|info| info.state == State::Reclaim);
-        assert_eq!(b.table.in_grace(), reclaiming, "grace is there for whoever may reclaim");
+        assert_eq!(b.table.in_grace(), reclaiming, "grace lasts while a session may reclaim");
         assert!(b.table.next_deadline().is_none_or(|at| at > b.now), "overdue after a step");
         for info in b.table.sessions() {
             if let State::Active { lapse_at } = info.state {

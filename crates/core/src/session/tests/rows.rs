@@ -48,7 +48,7 @@ fn s1_short_numbers_of_sessions_differ_also_after_a_restart() {
     b.restart(vec![record(1, epoch.0, Vec::new())], 2);
     let (second, _) = b.establish(2, 1);
     assert_ne!(first.short(), second.short());
-    // The counter of each start begins at the same place: without a look at the others they were equal.
+    // Each start's counter begins at the same value, so only the uniqueness check separates them.
     assert_eq!(Sequencer::new(2).next().0 as i32, first.short());
 }
 
@@ -85,13 +85,13 @@ fn s3_establish_with_the_same_verifier_resumes() {
 }
 
 #[test]
-fn s3_attach_gives_a_lease_to_who_was_away_and_checks_the_epoch() {
+fn s3_attach_renews_only_a_lapsed_session_and_checks_the_epoch() {
     let mut b = bench();
     let (sid, epoch) = b.establish(1, 1);
     b.wait(LAPSE_MS - 1);
     let attached = Effect::Attached { sid, lost: vec![], reclaim: false };
     assert_eq!(b.step(Event::Attach { sid, epoch }), std::slice::from_ref(&attached));
-    assert_eq!(b.wait(1), [Effect::Lapsed { sid }], "who hears nothing renews nothing");
+    assert_eq!(b.wait(1), [Effect::Lapsed { sid }], "attach does not extend a live lease");
     assert_eq!(b.step(Event::Attach { sid, epoch }).last(), Some(&attached));
     assert_eq!(b.wait(LAPSE_MS - 1), []);
     let wrong = b.step(Event::Attach { sid, epoch: Seq(epoch.0 + 1) });
@@ -176,14 +176,14 @@ fn s8_courtesy_ends_after_its_longest_time() {
 }
 
 #[test]
-fn s1_full_table_gives_the_place_of_who_is_away_the_longest_and_else_refuses() {
+fn s1_full_table_evicts_the_longest_lapsed_session_or_refuses() {
     let mut b = Bench::new(Config { sessions_max: 2, ..Config::default() });
     let (first, _) = b.establish(1, 1);
     b.wait(1_000);
     b.establish(2, 1);
     let effects = b.step(establish(3, 1));
     assert!(matches!(&effects[..], [Effect::Refused(e)] if e.code == Code::Busy), "{effects:?}");
-    // A mount that is known needs no place.
+    // A known mount needs no new slot.
     b.establish(2, 2);
     b.wait(LAPSE_MS - 500);
     let effects = b.step(establish(3, 1));
@@ -274,7 +274,7 @@ fn s13_last_reclaim_done_ends_grace() {
 }
 
 #[test]
-fn s14_session_that_did_not_show_up_is_away_with_nothing() {
+fn s14_session_that_misses_grace_lapses_and_loses_its_grants() {
     let mut b = bench();
     let sid = SessionId(5);
     b.restart(vec![record(1, 5, vec![])], 2);

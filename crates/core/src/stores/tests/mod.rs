@@ -1,5 +1,5 @@
-//! Stores and name servers on random schedules: any of them dies, stands still or is cut off between any two steps,
-//! messages are late or lost, and two name servers believe that they lead.
+//! Stores and name servers on random schedules. Any node may die, stall or be partitioned between
+//! steps, messages may be late or lost, and two name servers may both act as leader.
 
 mod roles;
 mod world;
@@ -37,7 +37,7 @@ proptest! {
     }
 }
 
-/// Runs steps, then lets all find together.
+/// Runs the steps, then heals all partitions.
 fn run(steps: &[Step]) {
     let mut world = World::new();
     for step in steps {
@@ -48,8 +48,8 @@ fn run(steps: &[Step]) {
 }
 
 #[test]
-fn store_that_was_cut_off_brings_nothing_back() {
-    // It has the file; the others hear of its deletion while no name server leads.
+fn partitioned_store_does_not_resurrect_a_deleted_file() {
+    // It has the file; the others learn of the deletion while there is no leader.
     let away = (1..4).flat_map(|store| [Step::Cut(store)]);
     let deleted = [Step::WritePath(0), Step::Cut(3), Step::DeletePath(0, 0), Step::Gossip(0, 1)];
     run(&[&deleted[..], &[Step::Join(3), Step::Gossip(3, 0)]].concat());
@@ -57,7 +57,7 @@ fn store_that_was_cut_off_brings_nothing_back() {
 }
 
 #[test]
-fn name_server_that_is_left_with_one_store_lets_nothing_go() {
+fn name_server_with_one_reachable_store_removes_nothing() {
     let mut steps = vec![];
     for _ in 0..8 {
         steps.extend([Step::Write(3), Step::Commit(0)]);
@@ -71,8 +71,8 @@ fn name_server_that_is_left_with_one_store_lets_nothing_go() {
 }
 
 #[test]
-fn name_server_that_does_not_lead_any_more_removes_nothing() {
-    // It takes an upload for ended, of which the next one has heard again.
+fn deposed_leader_removes_nothing() {
+    // The old leader considers an upload ended that the new leader knows to be active.
     let mut steps =
         vec![Step::Write(3), Step::Wait, Step::Lead, Step::GiveUp(0), Step::Look(true, 0)];
     steps.extend([Step::Wait, Step::Wait, Step::Look(true, 0)]);

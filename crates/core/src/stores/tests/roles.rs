@@ -1,4 +1,4 @@
-//! A file store and a name server of the world: what the first has on its disk, and what the second believes.
+//! The simulated nodes: a file store's disk and a name server's view of the cluster.
 
 use crate::Ino;
 use crate::extent::ObjectName;
@@ -49,9 +49,9 @@ pub struct NameServer {
     pub minver: u64,
     pub table: BTreeMap<String, Holders>,
     pub known: BTreeSet<usize>,
-    /// Uploads that it takes for ended.
+    /// Uploads that it considers ended.
     pub given_up: BTreeSet<String>,
-    /// With what is left to look at, and what files had when it began.
+    /// The running renewal, its remaining items, and the objects referenced at its start.
     pub renewal: Option<(Renewal, Vec<String>, BTreeSet<String>)>,
 }
 

@@ -1,4 +1,4 @@
-//! See the module above. What a store has written down survives its end; what a name server knows does not.
+//! The simulated cluster. A store's disk survives a crash; a name server's memory does not.
 
 use super::roles::*;
 use crate::extent::ObjectName;
@@ -10,38 +10,38 @@ pub const STORES: usize = 4;
 pub const REPLICAS: usize = 3;
 const PATHS: [&str; 2] = ["/a", "/b"];
 
-/// Who and what is chosen by number.
+/// One step of a schedule. The numbers select stores and items.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
-    /// A client writes an object along a chain, which breaks behind so many stores.
+    /// A client writes an object along a chain that breaks after this many stores.
     Write(usize),
     /// It becomes part of a file.
     Commit(u8),
     /// The file is removed.
     Remove(u8),
-    /// The name server takes an upload for ended. Another one may hear of it again.
+    /// A name server considers an upload ended. Its successor may still see it as active.
     GiveUp(u8),
     /// A program writes a file at the stores.
     WritePath(u8),
     /// It deletes one at a store.
     DeletePath(usize, u8),
-    /// A store says what it has.
+    /// A store reports its inventory.
     Register(usize),
-    /// The name server, or the one before, looks after one thing.
+    /// The current or the previous leader checks one item.
     Look(bool, u8),
     /// The same for the next step of a renewal.
     Renew(bool),
     /// An order arrives, or does not.
     Deliver(u8),
     Lose(u8),
-    /// One store tells another one what it knows.
+    /// One store gossips to another.
     Gossip(usize, usize),
-    /// A store does what a name server would.
+    /// A store runs the repair in place of a name server.
     Substitute(usize, u8),
-    /// A store dies, or is cut off.
+    /// A store dies or is partitioned.
     Cut(usize),
     Join(usize),
-    /// Another name server takes the lead; the last one does not know yet.
+    /// A new name server becomes leader; the previous one does not know yet.
     Lead,
     /// A minute passes.
     Wait,
@@ -50,7 +50,7 @@ pub enum Step {
 #[derive(Clone, Debug)]
 enum Message {
     Do(String, Order),
-    /// A name server has a store forget something.
+    /// A name server orders a store to drop a replica.
     Forget {
         to: String,
         name: String,
@@ -65,11 +65,11 @@ pub struct World {
     drawn: BTreeSet<u64>,
     disks: Vec<Disk>,
     up: [bool; STORES],
-    /// The one that leads, and the one before.
+    /// The previous and the current leader.
     names: Vec<NameServer>,
     uploads: BTreeSet<String>,
     files: BTreeSet<String>,
-    /// Up to which writing each path was deleted.
+    /// The highest deleted write of each path.
     deleted: BTreeMap<String, u64>,
     network: Vec<Message>,
     before: Vec<Disk>,
@@ -115,7 +115,7 @@ impl World {
         }
     }
 
-    /// A number; none: somebody else has the lead.
+    /// Draws a number; `None` if a deposed leader would have to reserve more.
     fn draw(&mut self, clock: &mut Clock, leads: bool) -> Option<u64> {
         loop {
             match clock.draw() {
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// Has the name server that leads, or the one before, do something.
+    /// Runs `work` on the current or the previous leader.
     fn with(&mut self, old: bool, work: impl FnOnce(&mut World, &mut NameServer, bool)) {
         let at = if old && self.names.len() > 1 { 0 } else { self.names.len() - 1 };
         let leads = at == self.names.len() - 1;
@@ -207,7 +207,7 @@ impl World {
             self.with(old, |world, names, _| {
                 names.known.retain(|store| world.up[*store]);
                 names.table.clear();
-                // By now the others have said what is new.
+                // By now the reachable stores have reported their changes.
                 names
                     .known
                     .clone()
@@ -303,7 +303,7 @@ impl World {
             return;
         };
         let Some(name) = left.pop() else {
-            // Only who leads can write that down.
+            // Only the leader can persist this.
             if leads && renewal.is_whole(files.len()) {
                 self.minver = renewal.version;
                 names.minver = renewal.version;
@@ -378,7 +378,7 @@ impl World {
             .extend(repair.orders.into_iter().map(|order| Message::Do(name.clone(), order)));
     }
 
-    /// What has to hold after each step.
+    /// Checks the invariants after each step.
     pub fn check(&self) {
         assert!(self.minver <= self.maxver, "I13");
         for name in self.files.iter().chain(&self.uploads) {
@@ -400,7 +400,7 @@ impl World {
         }
     }
 
-    /// All are there again and speak with each other.
+    /// Reconnects all nodes and checks that they converge.
     pub fn heal(&mut self) {
         self.network.clear();
         self.up = [true; STORES];
