@@ -1,8 +1,8 @@
-//! Whether a thread may send a call to the server by itself, so that no other one is woken for it
+//! Lets a driver thread send a call itself, without waking another thread
 //! (`docs/design/delegated-directories.md`).
 //!
-//! A thread of the driver says so with [`allowed`]. What is polled inside may be sent right there, and
-//! answered to the program before the server has answered; everything else is left to the runtime.
+//! The thread opts in with [`allowed`]. A future polled inside may send its call directly and reply
+//! to the program before the server has replied; everything else is left to the runtime.
 
 use crate::interrupt::{self, Interrupt};
 use std::cell::Cell;
@@ -33,11 +33,11 @@ pub(crate) fn may() -> bool {
     ALLOWED.get()
 }
 
-/// A task that was begun; ends as its [`JoinHandle`] does.
+/// A started task, which completes like its [`JoinHandle`].
 pub(crate) enum Begun<T> {
-    /// With this output, until that was taken.
+    /// Completed; holds the output until it is taken.
     Ended(Option<T>),
-    /// In a runtime.
+    /// Running in a runtime.
     Running(JoinHandle<T>),
 }
 
@@ -54,8 +54,8 @@ impl<T> Future for Begun<T> {
     }
 }
 
-/// Begins a task that sends a call, and that nobody can interrupt: on this thread as far as it gets if
-/// that one may send, the rest in `runtime`.
+/// Starts an uninterruptible task that sends a call. If this thread may send, it polls the task
+/// once; the rest runs in `runtime`.
 pub(crate) fn begin<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = T> + Send + 'static,
@@ -65,7 +65,7 @@ pub(crate) fn begin<T: Send + 'static>(
     }
     let mut work: Pin<Box<dyn Future<Output = T> + Send>> =
         Box::pin(interrupt::scope(Interrupt::default(), work));
-    // Nobody is woken by this poll; the runtime polls again as soon as it has the task.
+    // No waker is needed, because the runtime polls the task as soon as it is spawned.
     match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => Begun::Ended(Some(output)),
         Poll::Pending => Begun::Running(runtime.spawn(work)),
@@ -94,13 +94,13 @@ mod tests {
         assert!(panics.is_err() && !may());
     }
 
-    /// The end of a task, whose runtime is driven by a thread of its own.
+    /// Awaits a task, driving its runtime on another thread.
     fn on_another_thread<T: Send>(runtime: &tokio::runtime::Runtime, task: Begun<T>) -> T {
         thread::scope(|scope| scope.spawn(|| runtime.block_on(task).unwrap()).join().unwrap())
     }
 
     #[test]
-    fn task_begins_on_a_thread_that_may_send_and_goes_on_in_the_runtime() {
+    fn task_starts_on_a_sending_thread_and_continues_in_the_runtime() {
         async fn which() -> ThreadId {
             thread::current().id()
         }

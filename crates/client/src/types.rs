@@ -1,22 +1,22 @@
-//! What goes into and comes out of [`Vfs`](crate::vfs::Vfs).
+//! Argument and result types of [`Vfs`](crate::vfs::Vfs).
 
 use dfs_core::Ino;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::lock;
 use std::time::Duration;
 
-/// Attributes and how long the kernel may keep them, and the name they were found by.
+/// Attributes, with the time for which the kernel may cache them and their name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The attributes.
     pub attr: Attr,
-    /// How long; zero: not at all.
+    /// The TTL; zero disables caching.
     pub ttl: Duration,
 }
 
 impl Entry {
-    /// Nothing of it to be kept: when a name is made for an inode that the kernel has already, it takes the
-    /// attributes without a look at the news that came since it asked.
+    /// Disables caching. For a new link to a known inode, the kernel takes the attributes without
+    /// checking for invalidations that arrived since its request.
     pub(crate) fn for_once(self) -> Entry {
         Entry { ttl: Duration::ZERO, ..self }
     }
@@ -29,7 +29,7 @@ pub enum Found {
     Entry(Entry),
     /// It does not.
     Absent {
-        /// How long the kernel may believe that.
+        /// How long the kernel may cache the absence.
         ttl: Duration,
     },
 }
@@ -49,9 +49,9 @@ pub struct OpenFlags {
     pub truncate: bool,
     /// O_EXCL of a create.
     pub exclusive: bool,
-    /// O_DIRECT; also of who writes a file anew (`docs/design/kernel.md`).
+    /// O_DIRECT; also set for a handle that rewrites a file (`docs/design/kernel.md`).
     pub direct: bool,
-    /// Nothing is kept here for this handle: it reads and writes at the server.
+    /// The handle bypasses the cache and reads and writes on the server.
     pub strict: bool,
     /// O_SYNC or O_DSYNC: every write is committed before it returns.
     pub sync: bool,
@@ -66,22 +66,21 @@ pub struct Opened {
     pub keep_cache: bool,
     /// The kernel must not use its page cache for this handle.
     pub direct_io: bool,
-    /// The client must hear of each descriptor of the handle that is closed ([`Vfs::flush`]), not only
-    /// of the end of the handle.
+    /// The client needs a [`Vfs::flush`] for each closed descriptor, not only the final release.
     ///
     /// [`Vfs::flush`]: crate::vfs::Vfs::flush
     pub flush: bool,
-    /// The handle is backed by this file: the kernel reads and maps it by itself, but for what
-    /// `direct_io` lets through. All handles of an inode that are open at a time are, or none.
+    /// The passthrough file, which the kernel reads and maps directly, except for I/O that
+    /// `direct_io` routes to the daemon. Either all open handles of an inode have one, or none.
     pub backing: Option<std::fs::File>,
 }
 
-/// What the places of a listing are called, at which it can go on.
+/// The kind of cookies at which a listing can be resumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Positions {
-    /// As the server does: the same through every handle, also when the directory has changed.
+    /// The server's cookies, valid for every handle even after the directory has changed.
     Lasting,
-    /// Numbers below 2^31, which mean something to the handle that told them only.
+    /// Numbers below 2^31, valid only for the handle that returned them.
     Small,
 }
 
@@ -92,11 +91,11 @@ pub struct Listed {
     pub name: Vec<u8>,
     /// Inode.
     pub ino: Ino,
-    /// What it is.
+    /// File type.
     pub kind: Kind,
     /// The listing goes on after the entry with this cookie; below 2^63.
     pub cookie: u64,
-    /// Attributes, if asked and at hand; never for `.` and `..`.
+    /// Attributes, if requested and cached; never for `.` and `..`.
     pub entry: Option<Entry>,
 }
 
@@ -149,7 +148,7 @@ pub enum Seek {
 pub struct RecordLock {
     /// Owner number the kernel gave.
     pub owner: u64,
-    /// By which call.
+    /// The system call that the lock belongs to.
     pub kind: lock::Kind,
     /// Process id of the caller, or of the holder in an answer (0: on another machine).
     pub pid: u32,

@@ -1,5 +1,5 @@
-//! Where a program does its work beside the calls: on threads of its own, or, in a simulation, on that of
-//! everything.
+//! Runs background work: on dedicated threads in production, or on the single runtime of a
+//! deterministic simulation. Callers use the same interface for both.
 
 mod rest;
 
@@ -14,20 +14,20 @@ use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// See the module.
+/// The threading model for background work.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Threads {
-    /// Threads of its own.
+    /// Dedicated threads.
     #[default]
     Many,
-    /// One for all: then the order in which things happen is that of one runtime.
+    /// A single thread, so that one runtime determines the order of all events.
     One(Pace),
 }
 
-/// How long a service waits for its turn when it was woken, as a thread does on a busy machine.
+/// The scheduling delay of a woken service, which simulates a thread on a busy machine.
 pub type Pace = fn() -> Duration;
 
-/// Blocking work that a service has begun is waited for so long when it ends.
+/// Time for which an ending service waits for its blocking tasks.
 const LEFT: Duration = Duration::from_secs(5);
 
 /// A service that was started.
@@ -35,7 +35,7 @@ const LEFT: Duration = Duration::from_secs(5);
 pub struct Service(Option<thread::JoinHandle<()>>);
 
 impl Threads {
-    /// Does work that waits for a disk, beside the calls that `runtime` drives.
+    /// Runs work that blocks on a disk without stalling the tasks of `runtime`.
     pub fn blocking<T: Send + 'static>(
         self,
         runtime: &Handle,
@@ -50,8 +50,8 @@ impl Threads {
         }
     }
 
-    /// Runs something that may block and takes as long as it likes, with a runtime that drives nothing else
-    /// and knows no sockets; or inside the present one. Errors: no thread, no runtime.
+    /// Runs a long-lived service that may block, on a dedicated runtime without sockets, or with
+    /// `One` on the current runtime. Fails if the thread or runtime cannot be created.
     pub fn serve(
         self,
         name: &str,
@@ -103,8 +103,8 @@ async fn by_turns(service: impl Future<Output = ()>, pace: Pace) {
 }
 
 impl Service {
-    /// Waits for its end, unless it is the service itself that asks, or everything is one thread. False:
-    /// it panicked.
+    /// Waits for the service to end, unless it is the caller or there is only one thread. Returns
+    /// false if it panicked.
     pub fn join(self) -> bool {
         match self.0 {
             Some(thread) if thread.thread().id() != thread::current().id() => thread.join().is_ok(),
@@ -120,7 +120,7 @@ mod tests {
     const ONE: Threads = Threads::One(|| Duration::ZERO);
 
     #[tokio::test]
-    async fn service_that_is_woken_waits_for_its_turn() {
+    async fn woken_service_is_delayed_by_the_pace() {
         let (tell, told) = tokio::sync::oneshot::channel();
         let since = std::time::Instant::now();
         let service = async move {
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn one_thread_does_all_and_many_do_not() {
+    fn work_runs_on_the_calling_thread_only_in_single_thread_mode() {
         let runtime = Builder::new_current_thread().build().unwrap();
         let here = thread::current().id();
         let which = |threads: Threads| {

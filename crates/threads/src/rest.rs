@@ -1,10 +1,10 @@
-//! A task that sleeps as long as there is nothing to do.
+//! Lets a task sleep while it has no work.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
-/// Whether one task rests, and who wakes it. Both sides change or look at what there is to do under one lock:
-/// the task begins to rest before it looks, others end that after they changed something.
+/// The idle flag and wake-up signal of one task. Both sides access the work under one lock: the
+/// task sets the flag before it checks for work, and producers clear it after they add some.
 #[derive(Debug, Default)]
 pub struct Rest {
     resting: AtomicBool,
@@ -12,24 +12,25 @@ pub struct Rest {
 }
 
 impl Rest {
-    /// The task will rest, if there is nothing to do.
+    /// Marks the task as idle. Call it before checking for work.
     pub fn begin(&self) {
         self.resting.store(true, Ordering::Relaxed);
     }
 
-    /// There is something to do. Costs next to nothing if the task is at work.
+    /// Wakes the task if it is idle. Nearly free if it is busy.
     pub fn end(&self) {
         if self.resting.load(Ordering::Relaxed) && self.resting.swap(false, Ordering::Relaxed) {
             self.over.notify_one();
         }
     }
 
-    /// Returns when there is something to do.
+    /// Returns when the task is woken.
     pub async fn over(&self) {
         self.over.notified().await;
     }
 
-    /// The task is at work again though nobody ended its rest: what it does now must not end the next one.
+    /// Clears the flag when the task resumes by itself, so that its own work does not wake it
+    /// later.
     pub fn give_up(&self) {
         self.resting.store(false, Ordering::Relaxed);
     }
@@ -42,16 +43,16 @@ mod tests {
     use tokio::time::timeout;
 
     #[test]
-    fn regression_rest_after_one_that_was_given_up() {
+    fn regression_abandoned_rest_does_not_end_the_next_one() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(async {
             let rest = Rest::default();
             for _ in 0..3 {
                 rest.begin();
                 let over = timeout(Duration::from_millis(1), rest.over()).await;
-                assert!(over.is_err(), "nobody has ended it");
+                assert!(over.is_err(), "woken without work");
                 rest.give_up();
-                // What the task itself does.
+                // Work that the task adds itself.
                 rest.end();
             }
             rest.begin();

@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn contents_follow_each_other_in_messages_of_one_size() {
+    async fn file_data_is_concatenated_into_full_messages() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), vec![2; 2 * PIECE]).unwrap();
         let mut transaction = Transaction::default();
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn file_that_is_shorter_than_it_was_ends_the_transaction() {
+    async fn truncated_local_file_aborts_the_transaction() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut transaction = Transaction::default();
         let content = Content::File(file.path().into(), 1);

@@ -1,7 +1,7 @@
-//! Who the users of this machine are at the server, where each acts by his own Kerberos ticket (`multiuser`).
+//! Maps local users to server identities by their Kerberos tickets (`multiuser`).
 //!
-//! A ticket is looked for when its user first asks something, and counts for all his processes. It is shown anew from
-//! time to time, and when that fails he is nobody again.
+//! A user's ticket is looked up at the first request and applies to all of that user's processes.
+//! It is presented again periodically; if that fails, the user is mapped to `nobody` again.
 
 use super::Rpc;
 use super::backoff::Attempts;
@@ -19,20 +19,20 @@ use std::time::Duration;
 use tokio::sync::Mutex as Queue;
 use tokio::time::{Instant, sleep};
 
-/// A thread of this machine that asks for something.
+/// The local thread that makes a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker {
-    /// Its number.
+    /// Thread ID.
     pub tid: u32,
-    /// Its user.
+    /// User ID.
     pub uid: u32,
-    /// Its group.
+    /// Group ID.
     pub gid: u32,
-    /// Finds out where it says that its ticket is. May wait.
+    /// Finds the name of the thread's ticket cache. May block.
     pub ticket_cache: fn(&Asker) -> Option<OsString>,
 }
 
-/// See the module.
+/// The authenticated users of a `multiuser` mount.
 pub(super) struct Users {
     introducer: Introducer,
     state: Mutex<State>,
@@ -40,11 +40,11 @@ pub(super) struct Users {
 
 #[derive(Default)]
 struct State {
-    /// Who each is at the server, by his number here.
+    /// Server credentials by local user ID.
     proven: HashMap<u32, Credentials>,
-    /// When a thread of a user had no ticket. Not by user alone: what he starts after `kinit` has one at once.
+    /// When a (user, thread) had no ticket. Per thread, so a process started after `kinit` works.
     missed: HashMap<(u32, u32), Instant>,
-    /// Tickets of one user are looked for one at a time: he can make that take long.
+    /// Serializes the ticket lookups of each user, who can make them slow.
     turns: HashMap<u32, Arc<Queue<()>>>,
 }
 
@@ -64,7 +64,7 @@ impl Users {
         state.proven.get(&asker.uid).cloned().or_else(|| missed.then(Credentials::nobody))
     }
 
-    /// Errors: `Interrupted`; those of a server that is away.
+    /// Errors: `Interrupted`; those of an unreachable server.
     async fn find(self: &Arc<Self>, asker: Asker) -> Result<Credentials> {
         let turn = {
             let mut state = self.state();
@@ -77,7 +77,7 @@ impl Users {
             return Ok(known);
         }
         let users = self.clone();
-        // His turn lasts to the end, also if a signal ends the wait.
+        // The user's lock is held to the end, even if a signal interrupts the wait.
         let shown = tokio::spawn(async move {
             let _turn = turn;
             users.show(asker).await
@@ -90,14 +90,14 @@ impl Users {
         let bearer = Bearer { uid, gid, cache: beside(move || Ok(ticket_cache(&asker))).await? };
         match self.introducer.introduce(bearer.clone()).await {
             Ok((user, lasts)) => {
-                tracing::info!(uid, acts_as = user.uid, "a user has shown his ticket");
+                tracing::info!(uid, acts_as = user.uid, "user authenticated with a Kerberos ticket");
                 self.state().proven.insert(uid, user.clone());
                 tokio::spawn(keep(Arc::downgrade(self), bearer, lasts));
                 Ok(user)
             }
             Err(error) if is_away(&error) => Err(error),
             Err(error) => {
-                tracing::warn!(uid, %error, "a user is nobody");
+                tracing::warn!(uid, %error, "no valid ticket: the user is mapped to nobody");
                 self.state().missed.insert((uid, tid), Instant::now());
                 Ok(Credentials::nobody())
             }
@@ -105,7 +105,7 @@ impl Users {
     }
 }
 
-/// Shows the ticket of a user again and again, until he has none that counts or the mount ends.
+/// Presents a user's ticket periodically, until there is no valid one or the mount ends.
 async fn keep(users: Weak<Users>, bearer: Bearer, mut lasts: Duration) {
     loop {
         sleep((lasts / 2).clamp(TICKET_MISSED_FOR, TICKET_SHOWN_EVERY)).await;
@@ -117,7 +117,7 @@ async fn keep(users: Weak<Users>, bearer: Bearer, mut lasts: Duration) {
             }
             Err(error) if is_away(&error) => lasts = lasts.min(TICKET_SHOWN_EVERY / 4),
             Err(error) => {
-                tracing::info!(uid = bearer.uid, %error, "a user is nobody again");
+                tracing::info!(uid = bearer.uid, %error, "ticket no longer valid: user is nobody");
                 users.state().proven.remove(&bearer.uid);
                 return;
             }
@@ -131,12 +131,12 @@ fn is_away(error: &FsError) -> bool {
 }
 
 impl Rpc {
-    /// Who somebody is by his ticket, if that is known.
+    /// The caller's server credentials, if they are cached.
     pub(crate) fn user_now(&self, asker: &Asker) -> Option<Credentials> {
         self.users.as_ref()?.known(asker)
     }
 
-    /// Who somebody is by his ticket. Errors: those of waiting for a lost server.
+    /// The caller's server credentials. Errors: those of waiting for an unreachable server.
     pub(crate) async fn user(&self, asker: Asker) -> Result<Credentials> {
         let Some(users) = &self.users else { return Ok(Credentials::nobody()) };
         let mut attempts = Attempts::new(self);

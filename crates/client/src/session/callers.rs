@@ -1,21 +1,21 @@
-//! How the server takes those who call it through this client.
+//! How the server maps the credentials of this client's callers.
 
 use super::Session;
 use dfs_core::access::Credentials;
 
 impl Session {
-    /// Whether the server takes the superuser for nobody. The first stream says so, before anything
-    /// is cached.
+    /// Whether the server maps root to `nobody`. Known from the first stream, before anything is
+    /// cached.
     pub fn root_squash(&self) -> bool {
         self.multiuser || self.state().root_squash
     }
 
-    /// The user of the server that all calls act as, whoever makes them.
+    /// The server user to which all calls are mapped, if any.
     pub fn acts_as(&self) -> Option<Credentials> {
         self.state().acts_as.clone().filter(|_| !self.multiuser)
     }
 
-    /// A caller as the server takes him, unless each has a ticket of his own.
+    /// A caller's credentials as the server maps them, unless each user has a ticket.
     pub fn seen_by_the_server(&self, who: Credentials) -> Credentials {
         let state = self.state();
         match &state.acts_as {
@@ -25,7 +25,7 @@ impl Session {
         }
     }
 
-    /// Whether the server does not let this client in any more.
+    /// Whether the server has stopped admitting this client.
     pub fn is_refused(&self) -> bool {
         self.state().refused.is_some()
     }

@@ -1,7 +1,8 @@
-//! The control thread: renewals out, pushes in, and what to do when the stream breaks (PROTOCOL 2).
+//! The control thread: sends renewals, receives invalidations and recovers from a broken stream
+//! (PROTOCOL 2).
 //!
-//! It has its own connection and its own runtime, so that neither bulk data nor a busy program can
-//! delay a renewal. Nothing it calls may wait for other requests of this client.
+//! It has its own connection and runtime, so that neither bulk data nor a busy program can delay a
+//! renewal. Nothing it calls may wait for other requests of this client.
 
 use super::Session;
 use super::establish::{self, offset};
@@ -21,27 +22,27 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// Where objects are, as the server says.
+/// Where the server says that objects are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectsAt {
-    /// At the name server, or it passes them on.
+    /// On the name server, or proxied by it.
     NameServer,
-    /// At file stores.
+    /// On file stores.
     Stores,
-    /// At file stores that want to be shown a capability.
+    /// On file stores that require a capability.
     GuardedStores,
 }
 
 /// Messages handed to the connection and not yet sent; more wait in the outbox.
 const OUTGOING: usize = 64;
-/// Longest wait for the answer to one call of the session service.
+/// Timeout for one call of the session service.
 const ANSWER: Duration = Duration::from_secs(10);
-/// Longest wait for the server's consent when the session ends.
+/// Timeout for closing the session.
 const FAREWELL: Duration = Duration::from_secs(2);
-/// Pause before the next attempt to connect: first and longest.
+/// Minimum and maximum reconnect delay.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Longest pause before a server is asked again that lets this client in no more.
+/// Maximum retry delay while the server refuses this client.
 const PAUSE_REFUSED: Duration = Duration::from_secs(30);
 
 /// Why a stream ended.
@@ -67,7 +68,7 @@ pub(super) fn spawn(session: Arc<Session>) -> Result<()> {
     session.begin_beats();
     let body = async move {
         live(&session).await;
-        // Whoever waits for the end may want to start anew in the same cache folder.
+        // A waiter may restart in the same cache directory, so release the session first.
         let closed = session.closed.clone();
         drop(session);
         closed.send_replace(true);
@@ -93,7 +94,7 @@ async fn live(session: &Session) {
     farewell(session, &mut client).await;
 }
 
-/// Looks at the clock all the time, also while nothing can be reached. Never ends by itself.
+/// Checks the clock periodically, even while the server is unreachable. Never returns.
 async fn beats(session: &Session) {
     loop {
         session.tick();
@@ -101,7 +102,7 @@ async fn beats(session: &Session) {
     }
 }
 
-/// Keeps a stream. Never ends by itself.
+/// Keeps a control stream open. Never returns.
 async fn keep(session: &Session, client: &mut SessionClient<Channel>) {
     let mut pause = PAUSE_MIN;
     loop {
@@ -115,7 +116,7 @@ async fn keep(session: &Session, client: &mut SessionClient<Channel>) {
                     session.answered(Some(&e));
                 }
                 tracing::debug!(error = %e, "control stream broke");
-                // Its connection may be dead, and nobody has noticed yet.
+                // The connection may be dead without this being detected yet.
                 match session_client(&session.server) {
                     Ok(other) => *client = other,
                     Err(e) => tracing::error!("{e}"),
@@ -130,16 +131,16 @@ async fn keep(session: &Session, client: &mut SessionClient<Channel>) {
     }
 }
 
-/// Says goodbye; a server that is gone finds out by itself.
+/// Closes the session. An unreachable server lets it expire.
 async fn farewell(session: &Session, client: &mut SessionClient<Channel>) {
     let request = v1::CloseReq { caller: Some(caller(session)) };
     session.metrics.sent(Verb::Close);
     if timeout(FAREWELL, client.close(request)).await.is_err() {
-        tracing::debug!("the server did not answer the goodbye");
+        tracing::debug!("closing the session timed out");
     }
 }
 
-/// Opens a new session in place of one that expired; goes on until it is there.
+/// Replaces an expired session, retrying until that succeeds.
 async fn renew_session(session: &Session, client: &mut SessionClient<Channel>) {
     session.expired(session.identity().sid);
     let mut pause = PAUSE_MIN;
@@ -167,7 +168,7 @@ async fn renew_session(session: &Session, client: &mut SessionClient<Channel>) {
     }
 }
 
-/// The pause after this one.
+/// The next backoff delay.
 fn next(session: &Session, pause: Duration) -> Duration {
     (pause * 2).min(if session.is_refused() { PAUSE_REFUSED } else { PAUSE_MAX })
 }
@@ -177,7 +178,7 @@ fn caller(session: &Session) -> v1::Caller {
     v1::Caller { sid: identity.sid, epoch: identity.epoch, ..v1::Caller::default() }
 }
 
-/// All that is lost with a restart of which this client hears too late.
+/// Everything that is lost if this client misses the grace period after a restart.
 fn held(request: &v1::ReclaimReq) -> Vec<v1::Lost> {
     use v1::lost::What;
     let grants = request.grants.iter().map(|grant| (grant.ino, What::Fence(grant.fence)));
@@ -197,7 +198,7 @@ struct Stream<'a> {
     session: &'a Session,
     client: SessionClient<Channel>,
     attached: bool,
-    /// Renewals sent and not answered: when (boot time, steady time).
+    /// Send times (boot time, steady time) of the outstanding renewals.
     renewals: VecDeque<(BootTime, i128)>,
     next_renewal: BootTime,
 }
@@ -247,11 +248,11 @@ impl<'a> Stream<'a> {
         Ok((say, hear))
     }
 
-    /// What happened to the session while there was no stream.
+    /// Handles what happened to the session while there was no stream.
     async fn settle(&mut self, attached: v1::Attached) -> Result<()> {
         let (restarted, restated) = {
             let mut state = self.session.state();
-            // A lower one: an earlier copy of the data folder took the place of what we knew.
+            // A lower epoch means that the data directory was replaced by an earlier copy.
             let other = attached.leader_epoch != state.leader_epoch;
             let restated = attached.leader_epoch == state.restated_to;
             state.relaxed = attached.relaxed;
@@ -276,17 +277,17 @@ impl<'a> Stream<'a> {
                 request.leader_epoch = attached.leader_epoch;
                 self.reclaim(request).await?;
             } else if !restated && !planted(Fault::LateRestartUnnoticed) {
-                // Too late to restate it: others may have taken what was held.
+                // Too late to reclaim: other clients may have taken what was held.
                 report(self.session, held(&request));
             }
         }
-        // Not before: if this was cut short, the next stream begins it anew.
+        // Only now, so that the next stream repeats an interrupted reclaim.
         self.session.state().leader_epoch = attached.leader_epoch;
         report(self.session, attached.lost);
         Ok(())
     }
 
-    /// Restates what is held (PROTOCOL 2.5).
+    /// Reclaims the held state (PROTOCOL 2.5).
     async fn reclaim(&mut self, request: v1::ReclaimReq) -> Result<()> {
         let no_answer = |_| FsError::new(Code::Unavailable, "no answer to reclaim");
         let leader_epoch = request.leader_epoch;
@@ -341,8 +342,8 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Asks for another term every third of one. A server that leaves a whole third unanswered is
-    /// gone. The renewal goes behind everything taken from the outbox.
+    /// Renews the lease every third of a term, and fails if a renewal is outstanding that long. The
+    /// renewal is queued after everything taken from the outbox.
     fn renew_if_due(&mut self, waiting: &mut VecDeque<v1::FromClient>) -> Result<()> {
         let now = self.session.clock.now();
         let third = self.session.state().term / 3;
@@ -361,7 +362,7 @@ impl<'a> Stream<'a> {
     }
 
     fn heard(&mut self, message: v1::FromServer) -> Result<(), End> {
-        let nobody = || FsError::new(Code::NotConnected, "nobody listens any more");
+        let nobody = || FsError::new(Code::NotConnected, "the client was dropped");
         let events = self.session.events().ok_or_else(nobody)?;
         let number = message.push;
         if number > 0 {
@@ -373,7 +374,7 @@ impl<'a> Stream<'a> {
                 events.inval(number, push);
             }
             Some(Hear::Inval(push)) => {
-                tracing::warn!(number, "push with an unknown item, forgetting everything");
+                tracing::warn!(number, "unknown invalidation item: dropping cached metadata");
                 events.drop_all(number, Some(push.seq));
             }
             Some(Hear::DropAll(push)) => events.drop_all(number, Some(push.seq)),
@@ -381,14 +382,14 @@ impl<'a> Stream<'a> {
             Some(Hear::Recall(recall)) => events.recall(recall),
             Some(Hear::Revoked(revoked)) => events.revoked(revoked),
             Some(Hear::Shutdown(_)) => {
-                return Err(FsError::new(Code::Unavailable, "the server stops").into());
+                return Err(FsError::new(Code::Unavailable, "the server is stopping").into());
             }
-            // Kinds of a newer server.
+            // Message types of a newer server.
             None if number > 0 => {
-                tracing::warn!(number, "push of an unknown kind, forgetting everything");
+                tracing::warn!(number, "unknown invalidation type: dropping cached metadata");
                 events.drop_all(number, None);
             }
-            None => tracing::debug!("message of an unknown kind, passed over"),
+            None => tracing::debug!("ignoring a control message of unknown type"),
             Some(Hear::Attached(_)) => {
                 return Err(FsError::new(Code::Unavailable, "attached a second time").into());
             }
@@ -398,7 +399,7 @@ impl<'a> Stream<'a> {
 
     fn renewed(&mut self, ack: &v1::RenewAck) -> Result<()> {
         let Some((sent, wall)) = self.renewals.pop_front() else {
-            return Err(FsError::new(Code::Unavailable, "an answer to no renewal"));
+            return Err(FsError::new(Code::Unavailable, "unexpected renewal reply"));
         };
         let (attrs, dirs) = self.session.outbox.renewal_answered();
         if let Some(events) = self.session.events()
@@ -407,7 +408,7 @@ impl<'a> Stream<'a> {
             events.heard(&attrs, &dirs);
         }
         if ack.term_ms == 0 {
-            tracing::warn!(push = ack.blocked_on, "renewal refused: a push is not acknowledged");
+            tracing::warn!(push = ack.blocked_on, "renewal refused: unacknowledged invalidation");
             self.next_renewal = self.session.clock.now() + self.session.beat_period();
             return Ok(());
         }

@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-/// A server that is there answers within this time.
+/// Timeout for establishing a session.
 const ANSWER: Duration = Duration::from_secs(5);
 /// Features of the server without which this client cannot work.
 const REQUIRED: &[&str] = &[];
-/// Pause before a server that is just starting is asked again.
+/// Retry delay for a server that is starting.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A session as the server granted it.
@@ -37,7 +37,7 @@ pub(super) struct Granted {
     pub(super) lost: Vec<v1::Lost>,
 }
 
-/// Opens the first session. A server that is not there is an error after 5 seconds.
+/// Opens the first session. Fails after 5 seconds if the server is unreachable.
 pub(super) async fn first(
     server: &Address,
     mount: &MountId,
@@ -64,7 +64,7 @@ pub(super) async fn first(
     match timeout(ANSWER, attempts).await {
         Ok(Err(e)) if e.code == Code::NotLeader => {
             let text =
-                format!("server {server} does not lead, mount the one it names: {}", e.message);
+                format!("server {server} is not the leader, mount the leader instead: {}", e.message);
             Err(FsError::new(Code::NotLeader, text))
         }
         Ok(Err(e)) if e.code == Code::NotPermitted => {
@@ -78,7 +78,7 @@ pub(super) async fn first(
     }
 }
 
-/// Asks once.
+/// Makes one attempt.
 pub(super) async fn once(
     client: &mut SessionClient<Channel>,
     mount: &MountId,
@@ -101,7 +101,7 @@ pub(super) async fn once(
     let rep =
         reply.into_result().map_err(|e| if e.code == Code::TooOld { too_old(e) } else { e })?;
     negotiate::protocol(rep.protocol, rep.protocol).map_err(too_old)?;
-    // An older server does not know that it was asked for them.
+    // An older server ignores the list of required features.
     negotiate::demand(REQUIRED, &rep.features).map_err(too_old)?;
     let wall_offset_nanos = offset(None, rep.server_time, asked, clock.steady_nanos())?;
     Ok(Granted {
@@ -117,21 +117,21 @@ pub(super) async fn once(
     })
 }
 
-/// What this client can do, as it says to the server.
+/// The features that this client announces.
 pub(super) fn features() -> Vec<String> {
     negotiate::FEATURES.iter().map(|name| name.to_string()).collect()
 }
 
 fn too_old(why: FsError) -> FsError {
     let ours = negotiate::numbers(PROTOCOL_MIN, PROTOCOL_MAX);
-    let text = format!("this client (protocol {ours}) and the server cannot talk: {}", why.message);
+    let text = format!("this client (protocol {ours}) and the server are incompatible: {}", why.message);
     FsError::new(Code::TooOld, text)
 }
 
-/// The server's clock minus ours, in nanoseconds, after an exchange: the server read its clock between
-/// our two readings. What was `known` stays if that may be true, else it moves no further than it
-/// must: so only quick exchanges say anything, and one that was slow on its way does not make the
-/// next file look older than the last one.
+/// Estimates the server's clock minus ours, in nanoseconds; the server read its clock between our
+/// two readings. The `known` offset is kept if it is consistent with that, and otherwise moved as
+/// little as possible. A slow exchange therefore cannot make the next file look older than the
+/// previous one.
 pub(super) fn offset(
     known: Option<i64>,
     theirs: Option<v1::Timestamp>,
@@ -153,17 +153,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn regression_slow_renewal_leaves_the_clock_where_it_was() {
+    fn regression_slow_renewal_keeps_the_clock_offset() {
         let theirs = |nanos| Some(v1::Timestamp { seconds: 1, nanos });
         let second = 1_000_000_000;
         // Both clocks are the same; the first exchange took 200 ns, half of it there.
         let first = offset(None, theirs(100), second, second + 200).unwrap();
         assert_eq!(first, 0);
-        // The server read its clock at once, or last of all: nothing new.
+        // The server read its clock at the start or the end of the exchange: no new information.
         let early = offset(Some(first), theirs(500), second + 500, second + 90_000).unwrap();
         let late = offset(Some(first), theirs(99_000), second + 9_000, second + 99_000).unwrap();
         assert_eq!((early, late), (0, 0));
-        // Moved no further than is sure.
+        // The offset moves only as far as necessary.
         let ahead = offset(Some(first), theirs(800), second + 300, second + 500).unwrap();
         let behind = offset(Some(first), theirs(300), second + 600, second + 800).unwrap();
         assert_eq!((ahead, behind), (300, -300));

@@ -1,8 +1,8 @@
 //! The session with the name server and its lease (PROTOCOL 2).
 //!
-//! Owns: who we are to the server, until when cached state may be used (the gate), and the control
-//! stream. It decides nothing about caches: it tells [`Events`] when they are void. The state lock
-//! is short and never held while `Events` run.
+//! It owns the client's identity, the time until which cached state may be used (the gate), and the
+//! control stream. It does not manage caches but notifies [`Events`] when they become invalid. The
+//! state lock is held briefly and never while `Events` run.
 
 mod callers;
 mod control;
@@ -33,46 +33,45 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// The control thread looks at the clock this often, or more often when the term is short. A thread wakes up
-/// once, not twice, for a timer that is due a multiple of 64 ms after its runtime began.
+/// Interval between the control thread's clock checks; shorter with a short term. A timer due at a
+/// multiple of 64 ms after the runtime's start wakes the thread once rather than twice.
 const BEAT: Duration = Duration::from_millis(1024);
-/// A longer time without a look means that the process or the machine stood still.
+/// A longer gap between clock checks means that the process or machine was suspended.
 const STOPPED: Duration = Duration::from_secs(4);
 
-/// What others do about what happens to a session. Called without locks, mostly on the control
-/// thread; nothing here may wait.
+/// Handlers for session events. Called without locks, mostly on the control thread; they must not
+/// block.
 pub trait Events: Send + Sync {
-    /// Carry out push `number` and acknowledge it through the outbox.
+    /// Applies invalidation `number` and acknowledges it through the outbox.
     fn inval(self: Arc<Self>, number: u64, push: v1::Inval);
-    /// As `inval`: forget everything promised up to this sequence number; none: everything, what is
-    /// on its way included.
+    /// Like `inval`, for all promises up to `seq`. `None` includes those in flight.
     fn drop_all(&self, number: u64, seq: Option<u64>);
-    /// As `inval`.
+    /// Like `inval`, for a request to release some promises.
     fn trim(&self, number: u64, push: v1::Trim);
-    /// A grant is wanted back.
+    /// A grant is recalled.
     fn recall(&self, recall: v1::Recall);
-    /// A grant is gone.
+    /// A grant is revoked.
     fn revoked(&self, revoked: v1::Revoked);
-    /// Something was lost while the session was away.
+    /// A grant or lock was lost while the session was disconnected.
     fn lost(&self, lost: v1::Lost);
-    /// The lease ended, or the session with it: nothing cached may be used. The kernel may have been
-    /// wrong since `since`.
+    /// The lease or the session has expired, so nothing cached may be used. The kernel's caches may
+    /// have been stale since `since`.
     fn lapsed(&self, since: BootTime);
-    /// The process or the machine stood still since `since`, the lease lives.
+    /// The process or machine was suspended since `since`, but the lease is still valid.
     fn stopped(&self, since: BootTime);
     /// The lease is live after `lapsed`.
     fn resumed(&self);
-    /// Promises are void because the name server restarted; what is held must be restated.
+    /// The name server restarted, which voids all promises. Returns the state to reclaim.
     fn restarted(&self) -> v1::ReclaimReq;
     /// The session is a new one: nothing of the old one is held any more.
     fn replaced(&self);
-    /// The server heard of promises that were given up (inodes, directories).
+    /// The server confirmed the release of these promises (inodes, directories).
     fn heard(&self, attrs: &[Ino], dirs: &[Ino]);
-    /// The control thread looked at the clock: time for housekeeping.
+    /// The control thread's periodic tick, for housekeeping.
     fn beat(&self);
 }
 
-/// Who we are to the server.
+/// The identity of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Session number.
@@ -85,41 +84,41 @@ pub struct Identity {
 struct State {
     identity: Identity,
     root: Ino,
-    /// The user of the server that all calls act as, whoever makes them.
+    /// The server user to which all calls are mapped, if any.
     acts_as: Option<Credentials>,
     limits: v1::Limits,
     term: Duration,
     leader_epoch: u32,
-    /// The server answers changes of names before they survive a power loss; as long as it has said
-    /// nothing, it may.
+    /// The server acknowledges namespace changes before they are durable. Assumed until it says
+    /// otherwise.
     relaxed: bool,
-    /// The server takes the superuser for nobody.
+    /// The server maps root to `nobody`.
     root_squash: bool,
     /// See [`Session::first_version`].
     first_version: u64,
-    /// The server carries a call out behind another one of the same stream.
+    /// The server can order a call after another one of the same stream.
     ordered_calls: bool,
-    /// It makes directories as their client made them before.
+    /// The server accepts directories with client-chosen inode numbers.
     made_directories: bool,
     objects_at: ObjectsAt,
-    /// The server that has heard what is held here, even if it did not say that all is well.
+    /// The leader epoch that received our reclaim, even if it did not confirm completion.
     restated_to: u32,
     /// See [`Session::calls_in_turn`].
     calls_in_turn: bool,
-    /// The server said that `identity` is no more.
+    /// The server reported that `identity` has expired.
     expired: bool,
-    /// The server does not let this client in any more, and why.
+    /// The reason for which the server has stopped admitting this client.
     refused: Option<FsError>,
     live: bool,
-    /// When the last renewal was sent that the server has answered.
+    /// Send time of the last renewal that the server acknowledged.
     heard: BootTime,
     lease_end: BootTime,
-    /// When the clock was last looked at.
+    /// Time of the last clock check.
     beat: BootTime,
     wall_offset_nanos: i64,
 }
 
-/// See the module.
+/// A client's session with the name server.
 pub struct Session {
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
@@ -133,7 +132,7 @@ pub struct Session {
     /// Changes whenever a wait at the gate may be over.
     gate: watch::Sender<u64>,
     pub(crate) ops: Ops,
-    /// What we have to say on the control stream.
+    /// Messages to send on the control stream.
     pub outbox: Outbox,
     events: OnceLock<Weak<dyn Events>>,
     /// Wakes the control thread: the session expired.
@@ -145,9 +144,9 @@ pub struct Session {
 }
 
 impl Session {
-    /// Opens a session. Fails with `Unavailable` if the server does not answer within 5 seconds,
-    /// `TooOld` if it speaks no common protocol or lacks what this client needs, `NotLeader` if
-    /// another server leads.
+    /// Opens a session. Fails with `Unavailable` if the server does not reply within 5 seconds,
+    /// `TooOld` if it has no common protocol version or lacks a required feature, and `NotLeader`
+    /// if another server is the leader.
     pub async fn establish(
         config: &Config,
         mount: MountId,
@@ -183,7 +182,7 @@ impl Session {
         Ok(Arc::new(session))
     }
 
-    /// Starts the control thread, which brings the lease to life and keeps it. Once.
+    /// Starts the control thread, which obtains and renews the lease. Call once.
     pub fn run(self: &Arc<Self>, events: Weak<dyn Events>) -> Result<()> {
         assert!(self.events.set(events).is_ok(), "a session runs once");
         control::spawn(Arc::clone(self))
@@ -206,7 +205,7 @@ impl Session {
         self.events.get()?.upgrade()
     }
 
-    /// Who we are now.
+    /// The current identity.
     pub fn identity(&self) -> Identity {
         self.state().identity
     }
@@ -216,28 +215,28 @@ impl Session {
         self.state().root
     }
 
-    /// Bounds the server told.
+    /// The limits that the server announced.
     pub fn limits(&self) -> v1::Limits {
         self.state().limits
     }
 
-    /// Whether the server answers changes of names before they survive a power loss.
+    /// Whether the server acknowledges namespace changes before they are durable.
     pub fn relaxed(&self) -> bool {
         self.state().relaxed
     }
 
-    /// Content versions from this number on are given by the running server: an older one that it does
-    /// not name any more was undone by a power loss (`docs/design/durability.md`). 0: it did not say.
+    /// The first content version of the running server, or 0 if unknown. An older version that it
+    /// no longer reports was rolled back by a power loss (`docs/design/durability.md`).
     pub fn first_version(&self) -> u64 {
         self.state().first_version
     }
 
-    /// Whether the server carries a call out behind another one, if it is asked to (`OneCall.after`).
+    /// Whether the server can order a call after another one (`OneCall.after`).
     pub fn ordered_calls(&self) -> bool {
         self.state().ordered_calls
     }
 
-    /// Whether the server makes a directory with the number that its client gave it.
+    /// Whether the server accepts directories with client-chosen inode numbers.
     pub fn made_directories(&self) -> bool {
         self.state().made_directories
     }
@@ -247,7 +246,7 @@ impl Session {
         self.state().objects_at
     }
 
-    /// Whether the server carries a call out behind all before it, if it is asked to.
+    /// Whether the server can order a call after all earlier ones.
     pub fn calls_in_turn(&self) -> bool {
         self.state().calls_in_turn
     }
@@ -257,15 +256,15 @@ impl Session {
         self.state().wall_offset_nanos
     }
 
-    /// The server's wall clock now, as well as it is known.
+    /// An estimate of the server's current wall time.
     pub fn server_time(&self) -> Timestamp {
         let nanos = self.clock.steady_nanos() + i128::from(self.wall_offset());
         let (seconds, nanos) = (nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000));
         Timestamp { seconds: seconds as i64, nanos: nanos as u32 }
     }
 
-    /// What is left of the lease; none: the gate is closed. Looks at the clock, so a lease that ended
-    /// while this process stood still is noticed here, before anything old is used (PROTOCOL 5.2).
+    /// The remaining lease time; `None` if the gate is closed. Checks the clock, so an expiry
+    /// during a suspension is detected before stale state is used (PROTOCOL 5.2).
     pub fn lease_left(&self) -> Option<Duration> {
         let now = self.clock.now();
         let (stopped, lapsed, left) = self.state().look(now);
@@ -277,15 +276,15 @@ impl Session {
                 tracing::warn!("the session lease ran out");
                 events.lapsed(since);
             } else {
-                tracing::info!("stood still, telling the kernel to revalidate");
+                tracing::info!("resumed after a pause: revalidating the kernel's caches");
                 events.stopped(since);
             }
         }
         left
     }
 
-    /// Who we are and which server granted it, while the lease lives. Changes nothing, for who checks
-    /// from outside what may be answered here.
+    /// The identity and leader epoch while the lease is valid. Has no side effects, for external
+    /// consistency checkers.
     pub fn live(&self) -> Option<(Identity, u32)> {
         let state = self.state();
         let live = state.live && !state.expired && self.clock.now() < state.lease_end;
@@ -297,19 +296,20 @@ impl Session {
         self.clock.now().since(self.state().heard)
     }
 
-    /// For how long the answer to the next renewal, which is sent after a third of the term, has been due.
+    /// How long the reply to the next renewal, sent after a third of the term, is overdue.
     pub fn overdue_for(&self) -> Duration {
         let third = self.state().term / 3;
         self.silent_for().saturating_sub(third)
     }
 
-    /// Lifetime for the kernel of what is promised now (PROTOCOL 5.2).
+    /// The TTL for promised metadata given to the kernel now (PROTOCOL 5.2).
     pub fn ttl(&self) -> Duration {
         self.lease_left().unwrap_or_default().saturating_sub(TTL_MARGIN)
     }
 
-    /// Returns as soon as the lease is live: at once in most cases. Else waits as the mount says: for
-    /// ever (`Interrupted` ends it), or until `Io`. A server that refuses this client is not waited for.
+    /// Returns once the lease is valid, usually immediately. A hard mount waits until
+    /// `Interrupted`; a soft mount times out with `Io`. Fails immediately if the server refuses
+    /// this client.
     pub async fn gate(&self) -> Result<()> {
         if self.lease_left().is_some() {
             return Ok(());
@@ -321,7 +321,7 @@ impl Session {
         interrupt::wait(Box::pin(self.gate_until(patience))).await?
     }
 
-    /// As [`gate`](Self::gate), but until `deadline` and not to be interrupted.
+    /// Like [`gate`](Self::gate), but with a `deadline` and not interruptible.
     pub(crate) async fn gate_until(&self, deadline: Option<Instant>) -> Result<()> {
         let mut changed = self.gate.subscribe();
         loop {
@@ -360,8 +360,8 @@ impl Session {
         self.kick.notify_one();
     }
 
-    /// The server let this client in: `None`, or did not. Then nobody waits for it, and what is cached is not
-    /// shown any more.
+    /// Records whether the server admitted this client (`None`) or refused it. After a refusal,
+    /// calls fail without waiting and cached state is no longer served.
     fn answered(&self, error: Option<&FsError>) {
         let refusal = match error {
             Some(error) if error.code != Code::NotPermitted => return,
@@ -378,14 +378,14 @@ impl Session {
             events.lapsed(since);
         }
         if is_new {
-            tracing::error!(%error, "the server does not let this mount in any more");
+            tracing::error!(%error, "the server no longer admits this mount");
             self.gate.send_modify(|n| *n += 1);
         }
     }
 
-    /// A term asked for at `sent` was granted.
+    /// Extends the lease by a term that was requested at `sent`.
     fn extend(&self, sent: BootTime, term: Duration) {
-        // First notice an end that nobody saw, so that nothing old survives it.
+        // First detect an unnoticed expiry, so that no stale state survives it.
         let was_live = self.lease_left().is_some();
         {
             let mut state = self.state();
@@ -408,7 +408,7 @@ impl Session {
     /// Enters a new session that the server granted in place of an expired one.
     fn replace(&self, granted: &Granted) {
         if granted.identity == self.identity() {
-            // The server knows the session after all: what it holds and what it answered stands.
+            // The server still has the session, so its state and its replies remain valid.
             self.state().expired = false;
             return;
         }
@@ -421,8 +421,8 @@ impl Session {
         }
     }
 
-    /// The regular look at the clock, by which a stop is noticed later. A session nobody listens to
-    /// any more closes.
+    /// The periodic clock check, by which a suspension is detected later. Closes the session if its
+    /// client was dropped.
     fn tick(&self) {
         self.lease_left();
         self.state().beat = self.clock.now();
@@ -443,7 +443,7 @@ impl Session {
         *self.began.get_or_init(Instant::now)
     }
 
-    /// The next moment to look at the clock: the same for all who do, so that they wake up together.
+    /// The time of the next clock check. It is the same for all callers, so they wake up together.
     fn next_beat(&self) -> Instant {
         let period = self.beat_period();
         let began = self.begin_beats();
@@ -478,8 +478,8 @@ impl State {
         }
     }
 
-    /// Since when the clock stood still if it did; since when the kernel may be wrong if the lease
-    /// ended just now; what is left of the lease.
+    /// Returns the start of a suspension, if any; the time since which the kernel may be stale, if
+    /// the lease has just expired; and the remaining lease time.
     fn look(&mut self, now: BootTime) -> (Option<BootTime>, Option<BootTime>, Option<Duration>) {
         let last = self.beat;
         let stopped = (now.since(last) > STOPPED).then_some(last);

@@ -1,10 +1,10 @@
-//! Who this mount is to the server (PROTOCOL 2.1, rule 1). The cache folder keeps it.
+//! The identity of a mount (PROTOCOL 2.1, rule 1), stored in the cache directory.
 
 /// Identity of a mount.
 #[derive(Clone, Copy, Debug)]
 pub struct MountId {
-    /// The same as long as the cache folder lives.
+    /// Stable for the lifetime of the cache directory.
     pub uuid: [u8; 16],
-    /// New with each start of the program: a server that sees a new one knows the old is gone.
+    /// New at every start, which tells the server that the previous instance is gone.
     pub verifier: [u8; 16],
 }

@@ -1,10 +1,10 @@
-//! Numbers of the operations of a session (PROTOCOL 2.7).
+//! The operation IDs of a session (PROTOCOL 2.7).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Gives each operation its number and knows which answers are still awaited.
+/// Assigns operation IDs and tracks which replies are outstanding.
 #[derive(Debug)]
 pub(crate) struct Ops {
     state: Mutex<State>,
@@ -19,7 +19,7 @@ struct State {
     running: BTreeSet<u64>,
 }
 
-/// A running operation; its answer counts as received when this goes.
+/// A running operation. Its reply counts as received when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Op<'a> {
     ops: &'a Ops,
@@ -57,7 +57,7 @@ impl Ops {
         Op { ops: self, sid, id, _slot: slot }
     }
 
-    /// Every answer below this number was received.
+    /// The ID below which all replies were received.
     pub(crate) fn done_below(&self) -> u64 {
         let state = self.state();
         state.running.first().copied().unwrap_or(state.next)

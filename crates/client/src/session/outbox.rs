@@ -1,4 +1,4 @@
-//! What the client has to say on the control stream, until the server is known to have heard it.
+//! Outgoing control messages, kept until the server is known to have received them.
 
 use dfs_core::Ino;
 use dfs_proto::v1::from_client::Kind;
@@ -10,13 +10,12 @@ use tokio::sync::Notify;
 /// Inode numbers in one message.
 const BATCH: usize = 10_000;
 
-/// Messages to the server in the order in which they must arrive: what keeps an inode alive before
-/// what gives its promise up, that before the answers to pushes.
+/// Messages to the server in their required order: open holds, then promise releases, then
+/// acknowledgements.
 ///
-/// A stream delivers in order, so the answer to a renewal proves that everything sent before the
-/// renewal has arrived. What is not proven when a stream breaks is sent again on the next one; each
-/// of these messages may arrive twice. The queues are bounded by what causes them: pushes not
-/// answered, promises held, inodes open, grants recalled.
+/// A stream delivers in order, so the reply to a renewal confirms everything sent before it.
+/// Unconfirmed messages are resent on the next stream; all of them are idempotent. The queues are
+/// bounded by their causes: unacknowledged invalidations, promises, open inodes and recalls.
 #[derive(Debug, Default)]
 pub struct Outbox {
     state: Mutex<State>,
@@ -34,7 +33,7 @@ struct State {
     /// By grant; only the newest number counts.
     progress: BTreeMap<u64, u64>,
     acks: BTreeMap<u64, Ack>,
-    /// Sent, and after how many renewals of this stream.
+    /// Sent but unconfirmed messages, each with the number of renewals sent before it.
     unproven: VecDeque<(u64, Kind)>,
     renewals: u64,
     answered: u64,
@@ -50,14 +49,14 @@ impl Outbox {
         self.ready.notify_one();
     }
 
-    /// A push was carried out.
+    /// Acknowledges an invalidation.
     pub fn ack(&self, ack: Ack) {
         self.add(|s| {
             s.acks.insert(ack.number, ack);
         });
     }
 
-    /// Promises were given up and the kernel has forgotten what they covered.
+    /// Releases promises, after the kernel has dropped what they covered.
     pub fn forget(&self, attrs: &[Ino], dirs: &[Ino]) {
         self.add(|s| {
             s.forget_attrs.extend(attrs.iter().map(|ino| ino.0));
@@ -87,7 +86,7 @@ impl Outbox {
         });
     }
 
-    /// Everything that waits, in order.
+    /// Takes all queued messages, in order.
     pub(super) fn take(&self) -> Vec<FromClient> {
         let mut s = self.state();
         let mut out = Vec::new();
@@ -117,13 +116,13 @@ impl Outbox {
         out.into_iter().map(|kind| FromClient { kind: Some(kind) }).collect()
     }
 
-    /// A renewal is sent now, behind everything taken so far.
+    /// Records that a renewal is sent after everything taken so far.
     pub(super) fn renewal_sent(&self) {
         self.state().renewals += 1;
     }
 
-    /// The next renewal was answered. Returns the given-up promises (inodes, directories) the server
-    /// is now known to have heard of.
+    /// Records the reply to the next renewal. Returns the promise releases (inodes, directories)
+    /// that it confirms.
     pub(super) fn renewal_answered(&self) -> (Vec<Ino>, Vec<Ino>) {
         let mut s = self.state();
         s.answered += 1;
@@ -138,7 +137,7 @@ impl Outbox {
         (attrs, dirs)
     }
 
-    /// A new stream begins: what may not have arrived on the last one is to be sent again.
+    /// Requeues the unconfirmed messages for a new stream.
     pub(super) fn rewind(&self) {
         let mut s = self.state();
         (s.renewals, s.answered) = (0, 0);
@@ -163,7 +162,7 @@ impl Outbox {
         }
     }
 
-    /// A new session begins: nothing of the old one matters.
+    /// Discards everything for a new session.
     pub(super) fn reset(&self) {
         *self.state() = State::default();
     }
@@ -196,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn unproven_messages_are_sent_again_on_the_next_stream() {
+    fn unconfirmed_messages_are_resent_on_the_next_stream() {
         let out = Outbox::default();
         out.ack(ack(1));
         assert_eq!(acks(&out.take()), [1]);
@@ -206,11 +205,11 @@ mod tests {
         out.renewal_answered();
         assert!(out.take().is_empty());
         out.rewind();
-        assert_eq!(acks(&out.take()), [2], "1 was proven, 2 came after the renewal");
+        assert_eq!(acks(&out.take()), [2], "1 was confirmed, 2 came after the renewal");
     }
 
     #[test]
-    fn forgotten_promises_are_heard_of_with_the_next_answer() {
+    fn promise_release_is_confirmed_by_the_next_renewal() {
         let out = Outbox::default();
         out.forget(&[Ino(5)], &[Ino(6)]);
         out.open_hold(Ino(5));

@@ -1,4 +1,4 @@
-//! Certificates: the first one for an invitation, and a new one before the last one ends.
+//! Client certificates: enrollment, and renewal before expiry.
 
 use super::connector::{over, reach_one, reason};
 use crate::config::Address;
@@ -17,18 +17,18 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-/// Longest wait for a certificate, and for the connection before it.
+/// Timeout for the connection and for the certificate request.
 const ANSWER: Duration = Duration::from_secs(10);
-/// How often a mount looks whether its certificate is due.
+/// Interval at which a mount checks whether its certificate is due for renewal.
 const LOOK: Duration = Duration::from_secs(3600);
-/// The same when it is about to end, or has ended.
+/// The same when the certificate is about to expire or has expired.
 const LOOK_SOON: Duration = Duration::from_secs(10);
 
-/// Uses an invitation at `server`, as `HOST:PORT`, and stores who one is there from now on; the name. With
-/// `first` nothing is done if that is known already and still counts.
+/// Redeems an invitation at `server` (`HOST:PORT`), stores the identity and returns its name. With
+/// `first`, does nothing if a valid identity is already stored.
 ///
-/// Errors: `Unavailable` if nobody answers, `NotPermitted` if the invitation counts no more or another server
-/// answers, those of the file system.
+/// Errors: `Unavailable` if the server is unreachable; `NotPermitted` if the invitation is no
+/// longer valid or a different server responds; those of the file system.
 pub async fn join(server: &str, invitation: &Invitation, first: bool) -> Result<Option<String>> {
     let changing = change().await?;
     let place = changing.place(server)?;
@@ -46,31 +46,31 @@ pub async fn join(server: &str, invitation: &Invitation, first: bool) -> Result<
     let joined = answer(AuthClient::new(channel).join(request)).await?;
     let identity = identity(key, &joined)?;
     if Pin::of(&identity.authority) != invitation.pin {
-        return Err(FsError::new(Code::NotPermitted, "the server names another authority"));
+        return Err(FsError::new(Code::NotPermitted, "the server's CA does not match the invitation"));
     }
     place.put(&identity)?;
     Ok(Some(joined.name))
 }
 
-/// What a first certificate makes of a key.
+/// Builds an identity from a key and its first certificate.
 fn identity(key: Key, given: &CertificateRep) -> Result<Identity> {
     let (authority, certificate) = (given.authority.to_vec(), given.certificate.to_vec());
     let identity = Identity::new(SERVER_NAME, authority.into(), certificate.into(), key);
-    // Looks whether the parts belong together.
+    // Checks that key and certificate match.
     Connector::of(&identity)?;
     Ok(identity)
 }
 
-/// Shows `server` the certificate that another authority gave to whoever runs this program, and stores it; the
-/// name that the server knows him by.
+/// Presents the user's certificate from an external CA to `server` and stores it. Returns the
+/// user's name on the server.
 ///
-/// Errors: `Unavailable` if nobody answers, `Invalid` for files of no use, `NotPermitted` if the server does not
-/// let him in or another one answers, those of the file system.
+/// Errors: `Unavailable` if the server is unreachable; `Invalid` for unusable files; `NotPermitted`
+/// if the server refuses the certificate or a different server responds; those of the file system.
 pub async fn present(server: &str, files: &Files) -> Result<String> {
     let identity = files.read(host(server))?;
     let known = who_am_i(server, &identity).await?;
     if known.until.is_none() {
-        let text = "the server lets nobody in with this certificate: `dfs-server --client-ca`";
+        let text = "the server does not accept this certificate: see `dfs-server --client-ca`";
         return Err(FsError::new(Code::NotPermitted, text));
     }
     change().await?.place(server)?.put(&identity)?;
@@ -82,21 +82,21 @@ async fn who_am_i(server: &str, identity: &Identity) -> Result<WhoAmIRep> {
     answer(AuthClient::new(channel).who_am_i(WhoAmIReq {})).await
 }
 
-/// Whether the server says that it lets nobody in with this any more.
+/// Whether the server reports that it no longer accepts this identity.
 async fn is_refused(server: &str, identity: &Identity) -> Result<bool> {
     match who_am_i(server, identity).await {
         Ok(known) => Ok(known.until.is_none()),
-        // It can be asked later.
+        // It can be checked later.
         Err(error) if error.code == Code::Unavailable => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// Shows the ticket of whoever runs this program to `server`, as `HOST:PORT`, and stores who one is there until
-/// the ticket ends; the name.
+/// Presents the user's Kerberos ticket to `server` (`HOST:PORT`) and stores an identity that is
+/// valid until the ticket expires. Returns its name.
 ///
-/// Errors: `Unavailable` if nobody answers, `NotPermitted` without a good ticket or if another server answers,
-/// `NotSupported` without the program.
+/// Errors: `Unavailable` if the server is unreachable; `NotPermitted` without a valid ticket or if
+/// a different server responds; `NotSupported` without the Kerberos helper program.
 pub async fn ticket(server: &str) -> Result<String> {
     let Opened { channel, host, binding } = Box::pin(open(server, Connector::unproven()?)).await?;
     let (token, ticket) = beside(move || Ticket::show(&host, &binding, None)).await?;
@@ -106,14 +106,14 @@ pub async fn ticket(server: &str) -> Result<String> {
     let request = TicketReq { token: token.into(), request: key.request()?.into() };
     let mut auth = AuthClient::new(channel);
     let shown = answer(auth.ticket(request)).await?;
-    // Nothing that an unproven server says counts.
+    // The reply is trusted only after the server is authenticated.
     beside(move || ticket.is_answered(&shown.token)).await?;
     let given = shown.certificate.unwrap_or_default();
     place.put(&identity(key, &given)?)?;
     Ok(given.name)
 }
 
-/// That of `HOST:PORT`, as it stands in certificates.
+/// The host of `HOST:PORT`, as it appears in certificates.
 fn host(server: &str) -> &str {
     let host = server.rsplit_once(':').map_or(server, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
@@ -126,7 +126,8 @@ pub(crate) async fn beside<T: Send + 'static>(
     done.map_err(|error| FsError::new(Code::Io, error.to_string()))?
 }
 
-/// Gets a new certificate for `server` if there is one that is due; whether it did. Later connections use it.
+/// Renews the certificate for `server` if that is due, for later connections. Returns whether it
+/// did.
 pub async fn renew(server: &str) -> Result<bool> {
     let due = |identity: Option<Identity>| match identity {
         Some(identity) => Ok(identity.is_due(SystemTime::now())?.then_some(identity)),
@@ -136,14 +137,14 @@ pub async fn renew(server: &str) -> Result<bool> {
         return Ok(false);
     }
     let changing = change().await?;
-    // Somebody else may have been faster, or it is not this user's.
+    // Another process may have renewed it, or it may not belong to this user.
     let place = changing.place(server)?;
     let Some(identity) = due(place.find()?)? else { return Ok(false) };
     let renewed = async {
         if identity.is_over(SystemTime::now())? {
             return Err(FsError::new(
                 Code::NotPermitted,
-                "it has ended: `kinit`, or a new invitation",
+                "the certificate has expired: run `kinit` or use a new invitation",
             ));
         }
         let request = RenewReq { request: identity.key.request()?.into() };
@@ -151,7 +152,7 @@ pub async fn renew(server: &str) -> Result<bool> {
         answer(AuthClient::new(channel).renew(request)).await
     };
     let renewed = match renewed.await {
-        // It was given for a Kerberos ticket, and there may be a newer one.
+        // It may have been issued for a Kerberos ticket, and there may be a newer ticket.
         Err(error) if error.code == Code::NotPermitted => {
             drop(changing);
             return Box::pin(ticket(server)).await.map(|_| true).map_err(|_| error);
@@ -164,7 +165,7 @@ pub async fn renew(server: &str) -> Result<bool> {
     Ok(true)
 }
 
-/// Renews the certificate for a server whenever it is due. Never ends by itself.
+/// Renews the certificate for a server whenever it is due. Never returns.
 pub async fn keep(server: &Address) {
     let Address::Tcp(server) = server else { return pending().await };
     loop {
@@ -179,18 +180,18 @@ pub async fn keep(server: &Address) {
     }
 }
 
-/// Waits for others who change identities, for as long as they wait for a server.
+/// Locks the identity store. Another process may hold the lock while it waits for a server.
 async fn change() -> Result<Changing> {
     beside(|| Identities::of_caller().change()).await
 }
 
-/// A connection that is not made again when it breaks.
+/// A connection that is not reopened when it breaks.
 #[derive(Clone)]
 pub(super) struct Opened {
     pub channel: Channel,
-    /// Which of the name servers it leads to.
+    /// The host of the name server that it reached.
     pub host: String,
-    /// What names it.
+    /// Its TLS channel binding.
     pub binding: [u8; 32],
 }
 

@@ -1,5 +1,5 @@
-//! Connections to the server: three, so that bulk data delays neither metadata nor renewals; and that of
-//! [`Direct`](super::direct::Direct).
+//! The connections to the server. There are three, so that bulk data delays neither metadata nor
+//! renewals, plus that of [`Direct`](super::direct::Direct).
 
 use super::connector::{Opened, open, open_store};
 use super::stream::CallStream;
@@ -21,7 +21,7 @@ use tower::service_fn;
 
 /// Largest HTTP/2 frame; decides the speed of bulk data.
 const DATA_FRAME: u32 = 256 << 10;
-/// How often a peer is asked for a sign of life on connections that are open all the time.
+/// Ping interval on long-lived connections.
 const PING_EVERY: Duration = Duration::from_secs(10);
 /// A peer that neither answers a ping nor transfers data for this long is gone.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,13 +31,13 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Renewals and pushes: pinged all the time.
+    /// Renewals and invalidations: always pinged.
     Control,
     /// Metadata, leases, locks: pinged while a call waits, so that long waits notice a lost peer.
     Metadata,
     /// Objects: big frames.
     Data,
-    /// As metadata, for calls of a bounded time; between them nobody reads it, so no ping is answered.
+    /// Like `Metadata`, for short calls. It is not read between them, so pings go unanswered.
     Direct,
 }
 
@@ -76,7 +76,7 @@ impl Channels {
             .max_encoding_message_size(MESSAGE_MAX)
     }
 
-    /// What leads to the name server, for questions about file stores.
+    /// The channel to the name server, for requests about file stores.
     pub fn names(&self) -> &Channel {
         &self.metadata.channel
     }
@@ -86,13 +86,13 @@ impl Channels {
         &self.metadata.link
     }
 
-    /// What leads to the objects that the server itself has.
+    /// The route to the objects that the server stores itself.
     pub fn data(&self) -> Route {
         self.data.clone()
     }
 }
 
-/// A connection for objects to the file store at `host:port`, opened when first used. `server`: whose store it is.
+/// A data connection to the file store of `server` at `host:port`, opened on first use.
 pub fn data_channel(address: &str, server: &Address) -> Result<Route> {
     let endpoint = endpoint(&Address::Tcp(address.to_owned()), Purpose::Data)?;
     let (address, server) = (address.to_owned(), server.clone());
@@ -176,7 +176,7 @@ pub(super) fn connect_direct(server: &Address, written: &Written) -> Result<Chan
 
 fn endpoint(server: &Address, purpose: Purpose) -> Result<Endpoint> {
     let endpoint = match server {
-        // Others are only for the connector: it knows the way.
+        // For other addresses, only the connector needs the real target.
         Address::Tcp(host_port) if !host_port.contains([',', '/']) => {
             let uri = format!("http://{host_port}");
             Endpoint::from_shared(uri).map_err(|e| {

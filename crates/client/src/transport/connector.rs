@@ -1,4 +1,4 @@
-//! How an address is reached.
+//! Opens TCP, TLS and Unix connections to an address.
 
 use super::lookup::{addresses, candidates};
 use crate::config::{Address, Wire};
@@ -45,12 +45,12 @@ pub(super) async fn open_store(address: &str, server: &Address) -> io::Result<Op
     Ok((encrypted(server, Connector::to_store, stream).await?, socket))
 }
 
-/// Connects to whichever name server answers first: only the one that leads listens.
+/// Connects to the first name server that accepts; only the leader listens.
 pub async fn reach(server: &str) -> io::Result<TcpStream> {
     Ok(reach_one(server).await?.1)
 }
 
-/// The same, with `HOST:PORT` of the one that has answered.
+/// Like [`reach`], and also returns the `HOST:PORT` that accepted.
 pub(super) async fn reach_one(server: &str) -> io::Result<(String, TcpStream)> {
     let resolver =
         service_fn(|name: Name| async move { addresses(name.as_str()).await.map(Vec::into_iter) });
@@ -74,8 +74,8 @@ pub(super) async fn reach_one(server: &str) -> io::Result<(String, TcpStream)> {
     Err(last)
 }
 
-/// Encrypts a new connection if the server is known to want that. What is known is looked up each time: so a
-/// new certificate counts at once. Fails with `PermissionDenied` if it is another server.
+/// Adds TLS to a new connection if there is an identity for the server. It is looked up each time,
+/// so a new certificate applies immediately. Fails with `PermissionDenied` for a different server.
 pub async fn secured(server: &str, stream: TcpStream) -> io::Result<Box<dyn Wire>> {
     encrypted(server, Connector::of, stream).await
 }
@@ -98,25 +98,25 @@ async fn encrypted(
     })
 }
 
-/// Calls over a connection that is open.
+/// A channel over an open connection.
 pub(super) async fn over(stream: impl Wire + 'static) -> Result<Channel, tonic::transport::Error> {
     let mut stream = Some(TokioIo::new(stream));
     let connector = service_fn(move |_: Uri| {
-        // There is no second one.
+        // The channel cannot reconnect.
         let stream = stream.take().ok_or(io::ErrorKind::NotConnected);
         async move { Ok::<_, io::Error>(stream?) }
     });
     Endpoint::from_static("http://dfs").connect_with_connector(connector).await
 }
 
-/// What is behind an error of the transport, which says no more than that itself.
+/// The root cause of a transport error, whose own message is generic.
 pub fn reason(error: &dyn Error) -> String {
     let mut root = error;
     while let Some(source) = root.source() {
         root = source;
     }
     let text = root.to_string();
-    // The number of an error says nothing that its text does not.
+    // The error number adds nothing to the text.
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut letters = text.chars();
     letters.next().map_or_else(String::new, |first| first.to_lowercase().chain(letters).collect())

@@ -1,5 +1,5 @@
-//! Calls that the thread that was asked sends itself, over a connection of its own: no other thread of
-//! the client is woken. Their answers come later (`docs/design/delegated-directories.md`).
+//! Direct calls, which the requesting thread sends over a dedicated connection without waking
+//! another thread. Their replies arrive later (`docs/design/delegated-directories.md`).
 
 mod line;
 
@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tonic::Status;
 
-/// Says that a call is written to the connection, and which one it is there. Cheap to clone.
+/// Records that a call was written to the connection, and its position there. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sent(Arc<Sending>);
 
@@ -28,9 +28,9 @@ struct Sending {
 }
 
 impl Sent {
-    /// The call has its place, and is `written` or not.
+    /// Records the call's position and whether it is `written`.
     fn begun(&self, place: Place, written: bool) {
-        // A call is sent ahead once; a further attempt goes the usual way.
+        // A call is sent directly only once; retries take the normal path.
         let _ = self.0.place.set(place);
         self.0.written.store(written, Ordering::Release);
     }
@@ -40,7 +40,7 @@ impl Sent {
     }
 }
 
-/// The line of one client, opened when first used.
+/// The direct connection of one client, opened on first use.
 #[derive(Debug)]
 pub(crate) struct Direct {
     server: Address,
@@ -48,23 +48,24 @@ pub(crate) struct Direct {
     way: OnceLock<Option<Way>>,
 }
 
-/// Who drives the connection.
+/// What drives the connection.
 #[derive(Debug)]
 enum Way {
     /// The thread that sends.
     Sender(Line),
-    /// The runtime, which is everything: what is begun is as good as written.
+    /// The single-threaded runtime, in which a started call counts as written.
     Runtime(CallStream),
 }
 
 impl Direct {
-    /// To `server`.
+    /// Creates an unopened direct connection to `server`.
     pub(crate) fn new(server: &Address, threads: Threads) -> Direct {
         Direct { server: server.clone(), threads, way: OnceLock::new() }
     }
 
-    /// Makes a call on this thread, if it may, and says so in `sent` if it is written to a line that the
-    /// server has opened. It is carried out when those of `after` are answered. None: the call was not made.
+    /// Sends a call on this thread, if it may, and sets `sent` once it is written to a stream that
+    /// the server has accepted. It is executed after the calls in `after`. `None` if it was not
+    /// sent.
     pub(crate) fn send(
         &self,
         request: impl FnOnce() -> Option<one_call::Request>,
@@ -96,8 +97,7 @@ impl Direct {
         Some(Ok(answering))
     }
 
-    /// Somebody is about to wait for answers of calls that were only sent: they come as soon as the server
-    /// gives them.
+    /// Reads replies without delay, because a caller is about to wait for them.
     pub(crate) fn hurry(&self) {
         if let Some(Some(Way::Sender(line))) = self.way.get() {
             line.hurry();
@@ -110,15 +110,15 @@ impl Direct {
                 Threads::Many => Line::open(&self.server).map(Way::Sender),
                 Threads::One(_) => direct_calls(&self.server, Handle::current()).map(Way::Runtime),
             };
-            way.inspect_err(|error| tracing::warn!(%error, "no direct line")).ok()
+            way.inspect_err(|error| tracing::warn!(%error, "cannot open a direct connection")).ok()
         });
         way.as_ref()
     }
 }
 
-/// The error of a call without answer.
+/// The error for a direct call that timed out.
 pub(crate) fn no_answer() -> Status {
-    status::ended("no answer on the direct line in time")
+    status::ended("no answer on the direct connection in time")
 }
 
 #[cfg(test)]

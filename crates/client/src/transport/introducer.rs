@@ -1,4 +1,4 @@
-//! Showing the server the Kerberos tickets of this machine's users.
+//! Presents the Kerberos tickets of local users to the server.
 
 use super::certificates::{Opened, answer, beside, open};
 use crate::config::Address;
@@ -12,27 +12,27 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tonic::transport::Channel;
 
-/// Has a connection of its own: a ticket counts for the one that it was made ready for.
+/// Presents tickets over a dedicated connection, because a token is bound to its connection.
 pub struct Introducer {
     server: String,
     connection: Mutex<Option<Opened>>,
 }
 
 impl Introducer {
-    /// One for a server; it connects when it is first used.
+    /// Creates an introducer that connects on first use.
     pub fn new(server: &Address) -> Introducer {
         Introducer { server: server.to_string(), connection: Mutex::default() }
     }
 
-    /// Says why, if no ticket would be of any use.
+    /// Fails with the reason if ticket authentication cannot work with this server.
     pub async fn check(&self) -> Result<()> {
         let channel = self.connection().await?.channel;
         beside(Ticket::is_supported).await?;
         self.send(channel, Vec::new()).await.map(drop)
     }
 
-    /// Shows a ticket: who its bearer is at the server, and for how long. Errors: `Unavailable`; `NotPermitted` without
-    /// a good ticket.
+    /// Presents a ticket. Returns the user's server credentials and their lifetime. Errors:
+    /// `Unavailable`; `NotPermitted` without a valid ticket.
     pub(crate) async fn introduce(&self, bearer: Bearer) -> Result<(Credentials, Duration)> {
         let Opened { channel, host, binding } = self.connection().await?;
         let (token, ticket) = beside(move || Ticket::show(&host, &binding, Some(&bearer))).await?;
@@ -56,7 +56,7 @@ impl Introducer {
         if let Some(opened) = &*connection {
             return Ok(opened.clone());
         }
-        let text = "it takes a secured server that has let this machine in: `dfs login INVITATION`";
+        let text = "requires a server with authentication and a login: `dfs login INVITATION`";
         let identity = Identities::of_caller().find(&self.server)?;
         let identity = identity.ok_or_else(|| FsError::new(Code::NotPermitted, text))?;
         let opened = Box::pin(open(&self.server, Connector::of(&identity)?)).await?;

@@ -1,5 +1,5 @@
-//! Connections to the server, and how a call gets over them once: several connections, a stream that small
-//! calls share, and a line of its own for what is answered when it is sent.
+//! The transport: connections to the server and single attempts at a call. Small calls share one
+//! stream, and calls acknowledged on sending use a direct connection. Retries are in `rpc`.
 
 mod certificates;
 mod channel;
@@ -25,9 +25,10 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use std::time::Duration;
 
-/// Between half of `d` and all of it, so that clients that failed together do not come back together.
+/// A random delay between `d / 2` and `d`, so that clients that failed together do not retry
+/// together.
 pub(crate) fn jitter(d: Duration) -> Duration {
-    // Where the system has no randomness, all pauses are equally long: slower, not wrong.
+    // Without randomness all delays are equal, which is slower but correct.
     let chance = SysRng.try_next_u32().unwrap_or(u32::MAX);
     d / 2 + d / 2 * (chance >> 16) / 0xffff
 }

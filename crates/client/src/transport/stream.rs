@@ -1,4 +1,4 @@
-//! Many calls over one stream: no HTTP/2 stream, headers and trailers for each of them.
+//! Multiplexes calls over one stream, saving an HTTP/2 stream, headers and trailers per call.
 
 use dfs_proto::call::AFTER_ALL;
 use dfs_proto::status;
@@ -21,11 +21,11 @@ pub struct CallStream {
     client: CallsClient<Channel>,
     runtime: Handle,
     line: Arc<Mutex<Option<Arc<Line>>>>,
-    /// The server has no such stream.
+    /// The server does not support the call stream.
     absent: Arc<AtomicBool>,
 }
 
-/// What becomes of a call.
+/// The outcome of a call.
 type Answer = Result<one_answer::Reply, Status>;
 type Tell = oneshot::Sender<Answer>;
 
@@ -34,7 +34,7 @@ type Tell = oneshot::Sender<Answer>;
 struct Line {
     calls: mpsc::UnboundedSender<OneCall>,
     waiting: Mutex<Waiting>,
-    /// No call waits any more.
+    /// Notified when no call is outstanding.
     quiet: Notify,
 }
 
@@ -42,7 +42,7 @@ struct Line {
 struct Waiting {
     last: u64,
     answers: HashMap<u64, Tell>,
-    /// The server has the stream.
+    /// The server has accepted the stream.
     opened: bool,
     /// Why the stream has ended.
     ended: Option<Status>,
@@ -54,14 +54,13 @@ impl CallStream {
         CallStream { client, runtime, line: Arc::default(), absent: Arc::default() }
     }
 
-    /// Whether the server has turned out not to know it.
+    /// Whether the server turned out not to support the call stream.
     pub fn is_absent(&self) -> bool {
         self.absent.load(Ordering::Relaxed)
     }
 
-    /// Makes a call and waits for its answer; nothing if the server does not know such a stream, or
-    /// not this call in it. Errors: those of the server for this call; why the stream ended, and then
-    /// nobody knows whether the call was carried out.
+    /// Makes a call and awaits its reply; `None` if the server does not support the stream or this
+    /// call on it. Errors: the server's for this call, or the stream's, with an unknown outcome.
     pub async fn call(
         &self,
         request: one_call::Request,
@@ -77,8 +76,8 @@ impl CallStream {
         self.line().call(request, 0)?.await
     }
 
-    /// Makes a call, whose answer comes while the stream is driven; the server carries it out when those
-    /// at `after` are answered. None: they were made on another stream. Errors: why the stream ended.
+    /// Starts a call, which the server executes after those in `after`. The reply arrives while the
+    /// stream is driven. `None` if `after` is on another stream. Errors: why the stream ended.
     pub fn begin(
         &self,
         request: one_call::Request,
@@ -96,7 +95,7 @@ impl CallStream {
         line.call(request, after).map(Some)
     }
 
-    /// Whether the server has the stream, as far as is known.
+    /// Whether the stream is believed to be open on the server.
     pub fn is_open(&self) -> bool {
         self.present().is_some_and(|line| {
             let waiting = line.waiting();
@@ -104,12 +103,12 @@ impl CallStream {
         })
     }
 
-    /// How many calls wait for an answer.
+    /// The number of calls in flight.
     pub fn under_way(&self) -> usize {
         self.present().map_or(0, |line| line.waiting().answers.len())
     }
 
-    /// Returns when no call waits for an answer.
+    /// Returns when no call is in flight.
     pub async fn quiet(&self) {
         while let Some(line) = self.present() {
             let quiet = line.quiet.notified();
@@ -140,7 +139,7 @@ impl CallStream {
         line
     }
 
-    /// Hands out the answers of a line until it ends.
+    /// Dispatches the replies of a stream until it ends.
     async fn serve(mut self, line: Arc<Line>, queue: mpsc::UnboundedReceiver<OneCall>) {
         let status = match self.client.run(UnboundedReceiverStream::new(queue)).await {
             Ok(answers) => {
@@ -171,7 +170,7 @@ impl Line {
     /// Makes a call; `after` as in [`OneCall`].
     fn call(self: Arc<Self>, request: one_call::Request, after: u64) -> Result<Answering, Status> {
         let (id, answer) = self.begin()?;
-        // Of a line that has just ended the answer says why.
+        // If the stream has just ended, the reply reports why.
         let _ = self.calls.send(OneCall { id, after, request: Some(request) });
         Ok(Answering { line: self, id, answer })
     }
@@ -188,7 +187,7 @@ impl Line {
     }
 
     fn answered(&self, answer: OneAnswer) {
-        // Whoever asked may have given up.
+        // The caller may have stopped waiting.
         let Some(tell) = self.take(answer.id) else { return };
         let _ = tell.send(match answer.reply {
             Some(one_answer::Reply::Unread(unread)) => Err(status::from_unread(unread)),
@@ -197,7 +196,7 @@ impl Line {
         });
     }
 
-    /// Every call under way ends with `status`, and every later one.
+    /// Fails all calls in flight, and all later ones, with `status`.
     fn end(&self, status: &Status) {
         let mut waiting = self.waiting();
         waiting.ended = Some(status.clone());
@@ -218,8 +217,8 @@ impl Line {
     }
 }
 
-/// A call whose answer somebody waits for, until this is dropped. Errors: those of the server for this
-/// call; why the stream ended.
+/// A call that awaits its reply until this is dropped. Errors: the server's for this call; why the
+/// stream ended.
 #[derive(Debug)]
 pub struct Answering {
     line: Arc<Line>,
@@ -227,7 +226,7 @@ pub struct Answering {
     answer: oneshot::Receiver<Answer>,
 }
 
-/// Which call of which stream one is.
+/// The position of a call: its stream and ID.
 #[derive(Clone, Debug)]
 pub struct Place {
     line: Weak<Line>,
@@ -235,7 +234,7 @@ pub struct Place {
 }
 
 impl Answering {
-    /// Its place.
+    /// The position of this call.
     pub fn place(&self) -> Place {
         Place { line: Arc::downgrade(&self.line), id: self.id }
     }

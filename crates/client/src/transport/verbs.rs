@@ -11,22 +11,22 @@ use tonic::Status;
 
 /// A unary request, its reply, and how it is sent.
 pub trait Call: Request + prost::Message + Sync {
-    /// What comes back.
+    /// The reply type.
     type Reply: Reply;
     /// Which call it is.
     const VERB: Verb;
     /// Whether it changes state at the server and so needs an operation number (PROTOCOL 2.7).
     const MUTATES: bool;
-    /// As it goes over a stream of calls; nothing: it does not.
+    /// The request for the call stream; `None` if it does not use the stream.
     fn packed(&self) -> Option<one_call::Request>;
-    /// The reply out of such a stream. Errors: it is that of another call.
+    /// Extracts the reply from the call stream. Fails if it belongs to another type of call.
     fn unpacked(reply: one_answer::Reply) -> Result<Self::Reply, Status>;
     /// Sends it once.
     fn send(self, to: &Channels) -> impl Future<Output = Result<Self::Reply, Status>> + Send;
 }
 
-/// A call goes over the stream of calls if it says so; one that may wait for other clients does not,
-/// since it could not be given up there.
+/// Selects whether a call uses the call stream. One that may wait for other clients does not,
+/// because it could not be cancelled there.
 macro_rules! streamed {
     (pack $verb:ident, $request:expr, alone) => {
         None::<one_call::Request>
@@ -69,7 +69,7 @@ macro_rules! verbs {
             /// All of them, in order of their numbers.
             pub const ALL: &'static [Verb] = &[$(Verb::$verb,)* $(Verb::$other,)*];
 
-            /// Whether it needs no file that was made here and is not told yet: a commit tells of its own
+            /// Whether it need not wait for deferred creates; a commit carries its own
             /// (`docs/design/delegated-directories.md`).
             pub(crate) fn tells_itself(self) -> bool {
                 matches!(self, Verb::Commit | Verb::Reserve)

@@ -1,4 +1,4 @@
-//! Knowing what has left: connections that count what they wrote.
+//! Connections that count the bytes they write, to tell when a call has left the process.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -8,24 +8,24 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-/// Counts the bytes that connections to one server wrote, one after the other. Cheap to clone.
+/// Counts the bytes written by successive connections to one server. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Written(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
     written: AtomicU64,
-    /// `written` when all that its writer had was last written.
+    /// The value of `written` at the last flush.
     flushed: watch::Sender<u64>,
 }
 
 impl Written {
-    /// How many so far.
+    /// The bytes written so far.
     pub(super) fn count(&self) -> u64 {
         self.0.written.load(Ordering::Acquire)
     }
 
-    /// Returns when so many are written, and nothing is left that should be.
+    /// Returns when `count` bytes are written and flushed.
     pub(super) async fn reaches(&self, count: u64) {
         // Fails only if the sender is gone, which is ours.
         let _ = self.0.flushed.subscribe().wait_for(|flushed| *flushed >= count).await;
@@ -116,7 +116,7 @@ mod tests {
         let eight = written.reaches(8);
         tokio::pin!(eight);
         let pending = poll_fn(|cx| Poll::Ready(eight.as_mut().poll(cx).is_pending()));
-        assert!(pending.await, "nobody has said that this was all");
+        assert!(pending.await, "not flushed yet");
         counted.flush().await.unwrap();
         eight.await;
         there.read_exact(&mut [0; 8]).await.unwrap();

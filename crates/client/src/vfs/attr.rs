@@ -11,11 +11,11 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
-/// Bits that change who a program runs as.
+/// The set-user-ID and set-group-ID bits.
 const SET_ID: u32 = S_ISUID | S_ISGID;
 
-/// Newer versions that who looks at an open file waits for: of two looks at once the kernel believes the
-/// answer that comes first, so both are to be of the newest one.
+/// Maximum number of versions that a stat of an open file follows. Of two concurrent stats the
+/// kernel keeps the first reply, so both should report the newest version.
 const FOLLOWED: u32 = 100;
 
 impl Vfs {
@@ -28,7 +28,7 @@ impl Vfs {
             }
             match self.content.follow_up(&attr).await {
                 Err(error) if error.code == Code::Interrupted => return Err(error),
-                // Should that fail, its readers go on with what they have.
+                // On failure its readers continue with the cached version.
                 Err(_) => break,
                 Ok(()) => attr = self.client.attr(ino).await?,
             }
@@ -36,7 +36,7 @@ impl Vfs {
         Ok(self.client.entry(attr))
     }
 
-    /// As [`getattr`](Vfs::getattr), if nobody has to be asked.
+    /// Like [`getattr`](Vfs::getattr), if that needs no request.
     pub fn getattr_now(&self, ino: Ino) -> Option<Result<Entry>> {
         self.client.session.lease_left()?;
         let attr = self.client.metadata.attr(ino)?;
@@ -93,9 +93,9 @@ impl Vfs {
         Ok(self.client.entry(attr))
     }
 
-    /// Leaves new times to the next commit if the file is open for writing here and the caller may
-    /// plainly set them; in every other case the server decides. Mode and owner do not wait, for others
-    /// must see at once who may do what: unless nobody can see the file before the server is told of it.
+    /// Stages new times for the next commit if the file is open for writing here and the caller
+    /// clearly may set them; otherwise the server decides. Mode and owner are not staged, since
+    /// other clients must see permission changes immediately, unless the create is still deferred.
     async fn stage(&self, who: &Credentials, ino: Ino, set: &SetAttr) -> Result<Option<Attr>> {
         if set.size.is_some() || !self.client.is_open(ino) {
             return Ok(None);
@@ -111,15 +111,14 @@ impl Vfs {
             return Ok(Some(attr));
         }
         if set.mode.is_some_and(|mode| mode & SET_ID != 0) {
-            // Writes left to the next commit came before this change: they would take the new bits
-            // away.
+            // Uncommitted writes precede this change, but their commit would clear the new bits.
             self.content.save(ino).await?;
         }
         Ok(None)
     }
 
-    /// Gives a file that the server has not heard of another mode and owner, if there are new ones in
-    /// `set` and the caller may plainly do so (`docs/design/delegated-directories.md`).
+    /// Applies the mode and owner in `set` to a file whose create is deferred, if the caller
+    /// clearly may (`docs/design/delegated-directories.md`).
     fn change_deferred(&self, who: &Credentials, attr: &Attr, set: &SetAttr) -> bool {
         let new = SetAttr { mode: set.mode, uid: set.uid, gid: set.gid, ..SetAttr::default() };
         if new.is_empty() || !may_plainly(who, attr, &new) {
@@ -138,17 +137,17 @@ impl Vfs {
         changed
     }
 
-    /// Changes a directory that only this client knows, and lets the server hear of it. True: that is on its
-    /// way, and will happen. False: nothing was done, the server must be asked.
+    /// Changes a delegated directory locally and sends the change. Returns true if it is in flight,
+    /// and false if nothing was done and the caller must make a synchronous request.
     ///
-    /// Errors: those of waiting for a lost server.
+    /// Errors: those of waiting for an unreachable server.
     async fn change_early(&self, who: &Credentials, ino: Ino, set: &SetAttr) -> Result<bool> {
         let client = &self.client;
         let pending = &client.pending;
         let is_told = |file: &Arc<PendingCreate>| {
             pending.order.last(file.drawn.ino).is_some_and(|step| step.sent().is_set())
         };
-        // A file that is not told would move the time of the directory afterwards.
+        // An unsent create would change the directory's times afterwards.
         if !client.metadata.is_delegated(ino) || !pending.creates.within(ino).iter().all(is_told) {
             return Ok(false);
         }
@@ -209,8 +208,7 @@ impl Vfs {
         }
     }
 
-    /// Whether what is known here permits it; none: there may be an access control list that is not
-    /// known.
+    /// Checks a permission from the cache. `None` if an uncached ACL may apply.
     pub(super) fn permits(&self, who: &Credentials, attr: &Attr, mask: u32) -> Option<bool> {
         let overrides = access::overrides(who, attr, mask);
         let listed = attr.has_xattrs && !overrides && who.uid != attr.uid;
@@ -223,7 +221,7 @@ impl Vfs {
     }
 }
 
-/// Attributes of a directory that are known here and not at the server.
+/// A directory attribute change that the server has not confirmed.
 #[derive(Debug)]
 struct Changed {
     ino: Ino,
@@ -249,8 +247,8 @@ fn acl_among(all: &Xattrs) -> Result<Option<Acl>> {
     found.map(|(_, value)| Acl::decode(value)).transpose()
 }
 
-/// Whether the caller may change mode and owner, and nothing else follows from it: there are no set-id
-/// bits and no access control list.
+/// Whether the caller may change mode and owner without side effects, that is, without set-ID bits
+/// or an ACL.
 fn may_plainly(who: &Credentials, attr: &Attr, new: &SetAttr) -> bool {
     let plain = [Some(attr.mode), new.mode].into_iter().flatten().all(|mode| mode & SET_ID == 0);
     let owner = new.uid.is_none_or(|uid| access::may_set_owner(who, attr, uid));
@@ -276,7 +274,7 @@ mod tests {
     use dfs_core::time::Timestamp;
 
     #[test]
-    fn plain_changes_are_those_from_which_nothing_else_follows() {
+    fn only_changes_without_side_effects_are_plain() {
         let mut file = crate::metadata::plain_attr(Ino(9), Kind::File);
         (file.uid, file.gid, file.mode) = (5, 6, 0o640);
         let (owner, other) = (Credentials::new(5, 6, vec![7]), Credentials::new(8, 6, vec![7]));

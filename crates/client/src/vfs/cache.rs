@@ -1,4 +1,4 @@
-//! What people do with the cache, by inodes.
+//! Cache administration requests, by inode.
 
 use super::Vfs;
 use crate::cache::Cached;
@@ -9,7 +9,7 @@ use dfs_proto::v1::{
     CacheListRep, CachePinRep, CachePinReq, CachedFile,
 };
 
-/// Bytes that are held against their checksums for one question.
+/// Bytes verified per request.
 const CHECK_STEP: u64 = 256 * 1024 * 1024;
 
 impl Vfs {
@@ -18,7 +18,7 @@ impl Vfs {
         self.content.cache.on_recreated(listener);
     }
 
-    /// What is in the cache.
+    /// Lists the cached files.
     pub fn cache_list(&self) -> CacheListRep {
         let file = |file: Cached| CachedFile {
             ino: file.ino.0,
@@ -31,7 +31,7 @@ impl Vfs {
         CacheListRep { files: self.content.cache.list().into_iter().map(file).collect() }
     }
 
-    /// Keeps files in the cache, or no longer. Errors: those of [`change_pins`](crate::cache::Cache::change_pins).
+    /// Pins and unpins files. Errors: those of [`change_pins`](crate::cache::Cache::change_pins).
     pub fn cache_pin(&self, pins: &CachePinReq) -> Result<CachePinRep> {
         let cache = &self.content.cache;
         let inos: Vec<Ino> = pins.unpin.iter().copied().map(Ino).collect();
@@ -40,7 +40,7 @@ impl Vfs {
         Ok(CachePinRep {})
     }
 
-    /// Gives up the clean content of files. Errors: those of the cache's file system.
+    /// Evicts the clean data of files. Errors: those of the cache's file system.
     pub fn cache_drop(&self, files: &CacheDropReq) -> Result<CacheDropRep> {
         let mut bytes = 0;
         for ino in &files.inos {
@@ -49,7 +49,8 @@ impl Vfs {
         Ok(CacheDropRep { bytes })
     }
 
-    /// Brings a part of a file here. Errors: `Unavailable` if the server does not answer; those of reading.
+    /// Caches a part of a file. Errors: `Unavailable` if the server is unreachable; those of
+    /// reading.
     pub async fn cache_fetch(&self, part: CacheFetchReq) -> Result<CacheFetchRep> {
         let away = || FsError::new(Code::Unavailable, "the server does not answer");
         if self.is_away() {
@@ -61,7 +62,7 @@ impl Vfs {
         }
     }
 
-    /// Holds a part of a file's clean content against its checksums. Errors: those of the cache's file system.
+    /// Verifies a part of a file's clean data. Errors: those of the cache's file system.
     pub async fn cache_check(&self, part: CacheCheckReq) -> Result<CacheCheckRep> {
         let Some(file) = self.content.cache.get(Ino(part.ino))? else {
             return Ok(CacheCheckRep::default());

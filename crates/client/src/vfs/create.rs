@@ -1,4 +1,4 @@
-//! Making names.
+//! mknod, symlink and link.
 
 use super::{Entry, Found, Vfs};
 use crate::client::Client;
@@ -11,7 +11,7 @@ use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
 impl Client {
-    /// Takes a new name, what it leads to and its directory from the reply to a change made here.
+    /// Caches a new name, its inode and its directory from the reply to a local change.
     pub(crate) fn named(
         &self,
         asked: Asked,
@@ -26,7 +26,7 @@ impl Client {
             self.pending.unflushed.add();
         }
         if mark.promised_dir && attr.kind == Kind::Directory && attr.dir_ver == 0 {
-            // Nobody has made a name in it yet.
+            // The new directory is still empty.
             let empty = Listing::new(0, Arc::default());
             self.metadata.store_listing(asked, Seq(mark.as_of), attr.ino, empty);
             if mark.delegated_made {
@@ -41,8 +41,8 @@ impl Client {
 }
 
 impl Vfs {
-    /// Makes a file, fifo, socket or device (mknod(2)). Errors: as `mkdir`; `Invalid` for another
-    /// kind.
+    /// Creates a file, FIFO, socket or device (mknod(2)). Errors: as for `mkdir`; `Invalid` for
+    /// another type.
     pub async fn mknod(
         &self,
         who: &Credentials,
@@ -53,7 +53,7 @@ impl Vfs {
         rdev: u32,
     ) -> Result<Entry> {
         if matches!(kind, Kind::Directory | Kind::Symlink) {
-            return Err(FsError::new(Code::Invalid, "mknod makes no directory and no link"));
+            return Err(FsError::new(Code::Invalid, "mknod cannot create a directory or symlink"));
         }
         let request = v1::MknodReq {
             dir: dir.0,
@@ -67,7 +67,7 @@ impl Vfs {
         self.make(who, dir, name, Vec::new(), request).await
     }
 
-    /// Makes a symbolic link to `target`, 1 to 4095 bytes. Errors: as `mkdir`.
+    /// Creates a symbolic link to `target`, 1 to 4095 bytes. Errors: as for `mkdir`.
     pub async fn symlink(
         &self,
         who: &Credentials,
@@ -84,7 +84,7 @@ impl Vfs {
         self.make(who, dir, name, Vec::new(), request).await
     }
 
-    /// Gives `ino` one more name. Errors: as `mkdir`; `NotPermitted` for a directory,
+    /// Creates a hard link to `ino`. Errors: as for `mkdir`; `NotPermitted` for a directory;
     /// `TooManyLinks`.
     pub async fn link(&self, who: &Credentials, ino: Ino, dir: Ino, name: &[u8]) -> Result<Entry> {
         let request = v1::LinkReq {
@@ -102,7 +102,7 @@ impl Vfs {
             self.content.set_linkable(ino, false);
             return Ok(entry.for_once());
         }
-        // Not where it may be refused.
+        // No early acknowledgement if the server might be full.
         let roomy = self.client.pending.creates.has_room(self.client.clock.now());
         let naming = Naming { dir, ino, old: None, new: Name::new(name)? };
         let request_at = |at| v1::LinkReq { at: Some(convert::time_to(at)), ..request.clone() };

@@ -1,8 +1,8 @@
 //! Listing directories.
 //!
-//! A handle shows the directory at one moment: a complete listing from the cache, or the pages of
-//! one stream from the server, which fills the window of its connection with the pages ahead while
-//! the caller looks at the present one.
+//! A handle shows a snapshot of the directory: either a complete cached listing, or the pages of
+//! one stream from the server. The server sends pages ahead, up to the connection's window, while
+//! the caller reads the current one.
 
 use super::walk::Walk;
 use super::{Listed, Positions, Vfs};
@@ -20,16 +20,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 const SELF: u64 = 1;
 const PARENT: u64 = 2;
 
-/// Directories of which it is known what the kernel keeps, but for those that are open.
+/// Maximum number of closed directories whose kernel cache state is tracked.
 const MODES_MAX: usize = 16_384;
 
 /// An open directory.
 struct Handle {
     dir: Ino,
     who: Credentials,
-    /// Whether the kernel keeps what is read.
+    /// Whether the kernel caches the listing.
     kept: bool,
-    /// With small positions: the cookies that they stand for, from 1 on.
+    /// With small positions: the cookie of each position, starting at 1.
     told: Option<Mutex<Vec<u64>>>,
     /// Requests on one handle run one after the other.
     walk: tokio::sync::Mutex<Walk>,
@@ -40,7 +40,7 @@ struct Handle {
 pub(super) struct Handles {
     open: Mutex<HashMap<u64, Arc<Handle>>>,
     last: AtomicU64,
-    /// What the kernel keeps by itself.
+    /// The kernel's cache state of each directory.
     modes: Mutex<HashMap<Ino, DirMode>>,
 }
 
@@ -70,7 +70,7 @@ impl Handles {
 }
 
 impl Vfs {
-    /// Opens a directory, and says what the kernel may keep of what is read. Errors: `NotDirectory`,
+    /// Opens a directory and says whether the kernel may cache its listing. Errors: `NotDirectory`,
     /// `AccessDenied`.
     pub async fn opendir(
         &self,
@@ -82,14 +82,14 @@ impl Vfs {
         if ino != self.root {
             self.check_for_squashed(who, ino, access::READ).await?;
         }
-        // Else the server checks when it is asked for the first page.
+        // Otherwise the server checks with the request for the first page.
         let attr = self.client.metadata.attr(ino);
         let checked = attr.is_some() && !self.client.ttl().is_zero();
         if let Some(attr) = attr {
             if attr.kind != Kind::Directory {
                 return Err(FsError::new(
                     Code::NotDirectory,
-                    format!("inode {ino} is no directory"),
+                    format!("inode {ino} is not a directory"),
                 ));
             }
             let permitted = self.permits(who, &attr, access::READ);
@@ -104,12 +104,12 @@ impl Vfs {
         let listing = self.client.metadata.listing(ino).filter(|_| checked);
         let small = positions == Positions::Small;
         let open = match small || self.client.is_away() || self.client.kernel.is_busy(ino) {
-            // The kernel would show them to others, or for too long.
+            // The kernel would serve the entries to other handles, or for too long.
             true => DirOpen::Plain,
             false => self.dirs.mode(ino, |mode| mode.open(listing.as_ref().map(|l| l.id))),
         };
         let kept = open != DirOpen::Plain;
-        // What the kernel keeps is all of one listing.
+        // Everything the kernel caches comes from one listing.
         let walk = listing.filter(|_| kept).map(|listing| Walk::of(&self.client, listing));
         let walk = walk.unwrap_or_default();
         let handle = Handle {
@@ -123,9 +123,9 @@ impl Vfs {
         Ok((fh, open))
     }
 
-    /// Up to `max` entries behind the one with cookie `after` (0: from the start, as of now). An
-    /// empty answer is the end. `want_attrs`: with attributes where both they and the name are
-    /// promised. Errors: `BadHandle`, `AccessDenied`, `Stale`.
+    /// Up to `max` entries after cookie `after` (0: from the start, as of now). An empty result is
+    /// the end. `want_attrs` adds attributes where both they and the name are promised. Errors:
+    /// `BadHandle`, `AccessDenied`, `Stale`.
     pub async fn readdir(
         &self,
         fh: u64,
@@ -165,8 +165,8 @@ impl Vfs {
                 out.push(Listed { name, ino, kind: Kind::Directory, cookie, entry: None });
             }
         }
-        // Items are added until at least one is there, or the end is: an answer of fewer than `max`
-        // is no end.
+        // Continues until there is at least one real entry or the listing ends. A short result does
+        // not mean the end.
         while out.len() < max {
             let from = out.last().map_or(after, |last: &Listed| last.cookie);
             let items = walk.after(from, max - out.len());
@@ -185,7 +185,7 @@ impl Vfs {
         Ok(out)
     }
 
-    /// The kernel has read a directory to its end: a complete listing, or none.
+    /// The kernel has read a directory to its end. `listing` is the ID of a complete listing.
     fn ended(&self, dir: Ino, listing: Option<u64>) {
         let listing = listing.filter(|id| self.client.metadata.lend_listing(dir, *id));
         if !self.dirs.mode(dir, |mode| mode.ended(listing)) {
@@ -219,15 +219,15 @@ fn cookie_at(told: &Mutex<Vec<u64>>, position: u64) -> Result<u64> {
     let told = told.lock().expect("a panic under this lock is a bug already reported");
     let Some(last) = position.checked_sub(1) else { return Ok(0) };
     let cookie = usize::try_from(last).ok().and_then(|last| told.get(last)).copied();
-    cookie.ok_or_else(|| FsError::new(Code::Invalid, "the listing was never at this place"))
+    cookie.ok_or_else(|| FsError::new(Code::Invalid, "invalid directory offset"))
 }
 
-/// Gives entries the small positions behind `after`.
+/// Assigns the small positions after `after` to the entries.
 fn call_small(told: &Mutex<Vec<u64>>, after: u64, page: &mut [Listed]) {
     let mut told = told.lock().expect("a panic under this lock is a bug already reported");
     for (at, item) in (after as usize..).zip(page) {
         if told.get(at) != Some(&item.cookie) {
-            // What came behind was told of an older listing.
+            // The later positions belong to an older listing.
             told.truncate(at);
             told.push(item.cookie);
         }
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn small_positions_lead_to_where_they_were_told() {
+    fn small_positions_map_back_to_their_cookies() {
         let told = Mutex::default();
         let far = 1 << 62;
         let mut first = page(&[1, 2, far]);

@@ -1,9 +1,9 @@
-//! Record locks (fcntl(2), flock(2)), with the fences that make them useful (PROTOCOL 4.6): unsaved
-//! bytes are committed before a lock is given back, and who is given one reads the newest version.
+//! Record locks (fcntl(2), flock(2)) with their cache fences (PROTOCOL 4.6): unsaved bytes are
+//! committed before an unlock, and a new holder reads the newest version.
 //!
-//! The index of SQLite's write-ahead log is shared through a mapping of `NAME-shm`, which is one only
-//! on one machine. Whoever uses it holds a read lock on one byte of it all the time: only programs of
-//! one mount share that lock, so that others are told the database is busy instead of losing rows.
+//! SQLite shares its write-ahead log index through a mapping of `NAME-shm`, which is coherent only
+//! on one machine. Every user holds a read lock on one byte of it. That lock is shared only within
+//! one mount, so programs elsewhere find the database busy instead of losing rows.
 
 use super::{RecordLock, Vfs};
 use dfs_core::access::Credentials;
@@ -15,8 +15,8 @@ use dfs_proto::{convert, v1};
 const WAL_INDEX_IN_USE: u64 = 128;
 
 impl Vfs {
-    /// Whether only programs of this mount may share `lock`. Where the name is not known it is as if
-    /// it were that of an index: too careful with others that lock exactly this byte.
+    /// Whether only programs of this mount may share `lock`. An unknown name is assumed to be a WAL
+    /// index, which is too strict for other programs that lock exactly this byte.
     fn one_client(&self, ino: Ino, lock: &RecordLock) -> bool {
         let in_use =
             !lock.exclusive && (lock.start, lock.end) == (WAL_INDEX_IN_USE, WAL_INDEX_IN_USE);
@@ -30,7 +30,7 @@ impl Vfs {
         self.content.may_lock(fh)
     }
 
-    /// A lock of somebody else that is in the way of `lock`, if there is one (F_GETLK).
+    /// Another owner's lock that conflicts with `lock`, if any (F_GETLK).
     pub async fn getlk(&self, ino: Ino, lock: &RecordLock) -> Result<Option<RecordLock>> {
         let request = v1::TestLockReq {
             ino: ino.0,
@@ -47,7 +47,7 @@ impl Vfs {
         Ok(held.map(|held| RecordLock {
             owner: held.owner,
             kind: convert::lock_kind_from(held.kind()),
-            // A process number of another machine means nothing here.
+            // A process ID of another machine means nothing here.
             pid: if held.sid == here { held.pid } else { 0 },
             exclusive: held.exclusive,
             start: held.start,
@@ -55,8 +55,8 @@ impl Vfs {
         }))
     }
 
-    /// Takes a lock, or gives it back. `wait`: until it is free. Errors: `WouldBlock`, `Deadlock`,
-    /// `Interrupted`, `NoLocks`; `Io` if what the lock protected could not be saved.
+    /// Takes or releases a lock. `wait`: block until it is free. Errors: `WouldBlock`, `Deadlock`,
+    /// `Interrupted`, `NoLocks`; `Io` if the data that the lock protected could not be committed.
     pub async fn setlk(
         &self,
         who: &Credentials,
@@ -72,7 +72,7 @@ impl Vfs {
             self.release_fence(ino).await?;
         }
         if lock.kind == Kind::Flock && self.client.locks.changes(ino, lock) {
-            // Unless it is given at once, the old lock is lost (flock(2)).
+            // The old lock is lost unless the new one is granted immediately (flock(2)).
             self.client.locks.remove(ino, lock);
             self.client.locks.doubt(ino, lock);
         }
@@ -116,8 +116,8 @@ impl Vfs {
         }
     }
 
-    /// The log and the database beside an index may be open here since before another machine wrote
-    /// them.
+    /// Revalidates all open files, since the index's log and database may have been opened before
+    /// another machine wrote them.
     async fn take_over(&self, who: &Credentials, ino: Ino, lock: &RecordLock) -> Result<()> {
         let current = self.content.advance_all().await;
         if current.is_err() {
@@ -126,14 +126,14 @@ impl Vfs {
         current
     }
 
-    /// Gives back whatever `owner` holds on the inode: its process closed the file.
+    /// Releases all locks of `owner` on the inode, because its process closed the file.
     pub async fn release_locks(&self, ino: Ino, owner: u64) -> Result<()> {
         let (kind, start, end) = (Kind::Any, 0, u64::MAX);
         let all = RecordLock { owner, kind, pid: 0, exclusive: false, start, end };
         self.unlock(&Credentials::root(), ino, &all).await
     }
 
-    /// The lock goes even if the fence fails: a lock nobody can give back would stop everybody.
+    /// Unlocks even if the commit fails, since a lock that cannot be released would block everyone.
     async fn unlock(&self, who: &Credentials, ino: Ino, lock: &RecordLock) -> Result<()> {
         if !self.client.locks.any(ino, lock) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Making directories; in one that only this client knows they are made when they are sent
+//! mkdir. In a delegated directory it is acknowledged once sent
 //! (`docs/design/delegated-directories.md`).
 
 use super::{Entry, Found, Vfs};
@@ -13,7 +13,7 @@ use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
 impl Vfs {
-    /// Makes a directory. Errors: `Exists`, `AccessDenied`, `NotFound`, `NoSpace`, `ReadOnly`.
+    /// Creates a directory. Errors: `Exists`, `AccessDenied`, `NotFound`, `NoSpace`, `ReadOnly`.
     pub async fn mkdir(
         &self,
         who: &Credentials,
@@ -37,11 +37,11 @@ impl Vfs {
         self.make(who, dir, name, Vec::new(), request).await
     }
 
-    /// Makes a directory in one that only this client knows, and lets the server hear of it by `request`,
-    /// to which the number and the time are added. True: that is on its way, and will happen. False:
-    /// nothing was done, the server must be asked.
+    /// Creates a directory locally in a delegated one, and sends `request` with its inode number
+    /// and time. Returns true if it is in flight, and false if nothing was done.
     ///
-    /// Errors: those of waiting for a lost server, and of making it if that was not sent ahead.
+    /// Errors: those of waiting for an unreachable server, and of the mkdir if it was not sent
+    /// ahead.
     async fn mkdir_early(
         &self,
         who: &Credentials,
@@ -51,7 +51,7 @@ impl Vfs {
         request: &v1::MkdirReq,
     ) -> Result<bool> {
         let (client, now) = (&self.client, self.client.clock.now());
-        // Not where it may be refused.
+        // No early acknowledgement if the server might refuse.
         let possible = client.session.made_directories()
             && client.metadata.is_delegated(dir)
             && client.metadata.name(dir, name) == Some(Target::Absent)
@@ -73,17 +73,17 @@ impl Vfs {
             let request = v1::MkdirReq { ino, fence, at, ..request.clone() };
             Some((request, Made { dir, name: name.clone(), ino: drawn.ino, now }))
         };
-        // The one above may be on its way, too.
+        // The parent's mkdir may still be in flight.
         let about = About { dirs: vec![dir], of: drawn.ino, follows: dir, follows_within: false };
         match self.client.answer_early(who, about, known_here).await {
-            // The session that the number was drawn for is no more.
+            // The session for which the inode number was reserved has ended.
             Err(error) if error.code == Code::Fenced => Ok(false),
             other => other,
         }
     }
 }
 
-/// A directory that is known here and not at the server.
+/// A mkdir that the server has not confirmed.
 #[derive(Debug)]
 struct Made {
     dir: Ino,
@@ -109,8 +109,8 @@ impl EarlyChange<v1::EntryRep> for Made {
         client.tell_kernel(&Key::touched_by(*dir, name));
     }
 
-    /// Nobody may look into a directory that is not this client's alone before all that was made there is
-    /// told, and nobody finds it before the one above is given back.
+    /// If the new directory was not delegated, its pending changes must reach the server before
+    /// other clients can see it. They cannot find it until the parent's delegation is released.
     async fn settled(&self, client: &Arc<Client>) {
         if !client.metadata.is_delegated(self.ino) {
             client.removals_over(&[self.ino]).await;

@@ -1,7 +1,8 @@
-//! POSIX calls on the shared tree.
+//! POSIX operations on the shared file system.
 //!
-//! Every call that promises can answer is answered from memory, without waiting. Every call looks at
-//! the session lease before it uses what is cached, and again for the lifetime it gives the kernel.
+//! An operation that callback promises cover is served from memory without waiting; others go to
+//! the content layer or the server. Every operation checks the session lease before it uses the
+//! cache, and again for the TTL it gives the kernel.
 
 mod attr;
 mod cache;
@@ -46,7 +47,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// A server that is there gives a new session its first lease within this time.
+/// Timeout for the first lease of a new session.
 const FIRST_LEASE: Duration = Duration::from_secs(40);
 
 /// One mounted tree. Must be dropped, and its methods polled, inside the runtime it was started on.
@@ -62,7 +63,7 @@ pub struct Vfs {
 
 impl Vfs {
     /// Connects to the server; calls run on `runtime`. Errors: `Unavailable` if the server does not
-    /// answer within 5 seconds, `Busy` if the cache folder is in use, `TooOld`, `NotFound` and
+    /// answer within 5 seconds, `Busy` if the cache directory is in use, `TooOld`, `NotFound` and
     /// `NotDirectory` for the subtree.
     pub async fn start(
         config: Config,
@@ -76,16 +77,16 @@ impl Vfs {
         client.run()?;
         let started = Vfs::over(Arc::clone(&client), content).await;
         if started.is_err() {
-            // Its session would go on, and fight for its place with that of the next try.
+            // Its session would otherwise compete with that of the next attempt.
             client.session.close().await;
         }
         started
     }
 
-    /// The tree of a client that runs.
+    /// Creates the file system interface of a running client.
     pub(crate) async fn over(client: Arc<Client>, content: Arc<Content>) -> Result<Vfs> {
         let lease = timeout(FIRST_LEASE, client.session.gate_until(None)).await;
-        lease.map_err(|_| FsError::new(Code::Unavailable, "the server gives no lease"))??;
+        lease.map_err(|_| FsError::new(Code::Unavailable, "the server granted no lease"))??;
         let told = timeout(FIRST_LEASE, content.tell_left_over()).await;
         told.map_err(|_| FsError::new(Code::Unavailable, "the server does not answer"))?;
         let root = subtree(&client).await?;
@@ -104,8 +105,7 @@ impl Vfs {
         &self.client
     }
 
-    /// The caller as the server takes it, so that what is answered here is what the server would
-    /// answer.
+    /// The caller's credentials as the server maps them, so that local checks match the server's.
     pub fn as_the_server_sees(&self, who: Credentials) -> Credentials {
         self.client.session.seen_by_the_server(who)
     }
@@ -118,7 +118,7 @@ impl Vfs {
         }
     }
 
-    /// Whether the server does not answer, as far as is known.
+    /// Whether the server is believed to be unreachable.
     pub fn is_away(&self) -> bool {
         self.client.is_away()
     }
@@ -150,6 +150,6 @@ async fn subtree(client: &Client) -> Result<Ino> {
     let attr = convert::attr_from(reply.attr.ok_or_else(missing)?)?;
     match attr.kind {
         Kind::Directory => Ok(attr.ino),
-        _ => Err(FsError::new(Code::NotDirectory, format!("'{path}' is no directory"))),
+        _ => Err(FsError::new(Code::NotDirectory, format!("'{path}' is not a directory"))),
     }
 }

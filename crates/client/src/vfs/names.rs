@@ -1,4 +1,4 @@
-//! Finding things by name.
+//! Name lookup.
 
 use super::{Entry, Found, Vfs};
 use crate::metadata::Target;
@@ -37,9 +37,10 @@ impl Vfs {
         Ok(found)
     }
 
-    /// An error would make the kernel throw the name away for everybody: working directories below it
-    /// would be gone, and what is mounted there. A caller that may not look, or a server that does not
-    /// answer, is no reason; whoever goes on from the name hears of it.
+    /// Returns the last known entry instead of an error that says nothing about the name (no
+    /// permission, unreachable server). An error would make the kernel drop the entry for all
+    /// users, detaching working directories and mounts below it. The next operation reports the
+    /// error.
     fn spare(&self, dir: Ino, name: &Name, error: FsError) -> Result<Found> {
         let says_nothing = matches!(error.code, Code::AccessDenied | Code::NotPermitted | Code::Io);
         match self.client.metadata.told_name(dir, name).filter(|_| says_nothing) {
@@ -48,7 +49,7 @@ impl Vfs {
         }
     }
 
-    /// As [`lookup`](Vfs::lookup), if nobody has to be asked.
+    /// Like [`lookup`](Vfs::lookup), if that needs no request.
     pub fn lookup_now(&self, who: &Credentials, dir: Ino, name: &[u8]) -> Option<Result<Found>> {
         if matches!(name, b"." | b"..") {
             return None;
@@ -60,8 +61,8 @@ impl Vfs {
         Some(found.or_else(|error| self.spare(dir, &name, error)))
     }
 
-    /// What a file handle leads to (open_by_handle_at(2)): the kernel looks up `.` in it. Nobody can
-    /// come to an inode without names any more, as on a local disk.
+    /// Resolves a file handle (open_by_handle_at(2)), for which the kernel looks up `.`. As on a
+    /// local disk, an unlinked inode is stale.
     async fn by_handle(&self, ino: Ino) -> Result<Entry> {
         let entry = self.getattr(ino, None).await?;
         match entry.attr.nlink {
@@ -70,7 +71,7 @@ impl Vfs {
         }
     }
 
-    /// The answer if promises cover it: that of the name, and that of what it leads to.
+    /// The cached result, if promises cover both the name and its inode.
     fn known(&self, who: &Credentials, dir: Ino, name: &Name) -> Result<Option<Found>> {
         let metadata = &self.client.metadata;
         let Some(target) = metadata.name(dir, name) else { return Ok(None) };
@@ -115,7 +116,7 @@ impl Vfs {
         Found::Absent { ttl: self.lend(dir, name, Target::Absent, self.client.ttl()) }
     }
 
-    /// An inode found by a name: the lifetime holds for both.
+    /// The entry for an inode found by name. The TTL applies to both.
     pub(crate) fn entry(&self, dir: Ino, name: &Name, attr: Attr) -> Entry {
         if self.client.config.multiuser {
             self.client.metadata.saw(dir, name, Target::Present(attr.ino));
@@ -125,15 +126,15 @@ impl Vfs {
         entry
     }
 
-    /// How long the kernel may believe where a name leads, `ttl` at most.
+    /// How long the kernel may cache the target of a name, at most `ttl`.
     fn lend(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> Duration {
         let ttl = if self.client.kernel.is_busy(dir) { Duration::ZERO } else { ttl };
-        // Also what it may not believe: it knows directories by such names.
+        // Recorded even with a zero TTL, because the kernel knows directories by such names.
         let lent = self.client.metadata.lend_name(dir, name, target, ttl);
         if lent { ttl } else { Duration::ZERO }
     }
 
-    /// The directory above; the root of this mount is its own.
+    /// The parent directory; the root of this mount is its own parent.
     pub(super) async fn parent(&self, dir: Ino) -> Result<Ino> {
         if dir == self.root {
             return Ok(dir);
@@ -141,24 +142,24 @@ impl Vfs {
         let attr = self.client.attr(dir).await?;
         match attr.kind {
             Kind::Directory => Ok(attr.parent),
-            _ => Err(FsError::new(Code::NotDirectory, format!("inode {dir} is no directory"))),
+            _ => Err(FsError::new(Code::NotDirectory, format!("inode {dir} is not a directory"))),
         }
     }
 
-    /// The kernel dropped `n` references to an inode. Nothing is counted here: what is known of it is
-    /// only the first to go when room is needed.
+    /// The kernel dropped `n` references to an inode. References are not counted here; the inode
+    /// only becomes the next to be evicted.
     pub fn forget(&self, ino: Ino, n: u64) {
         if n > 0 {
             self.client.metadata.cheap(ino);
         }
     }
 
-    /// Target of a symbolic link. Errors: `Invalid` if it is none.
+    /// The target of a symbolic link. Errors: `Invalid` for any other file type.
     pub async fn readlink(&self, ino: Ino) -> Result<Vec<u8>> {
         let attr = self.client.attr(ino).await?;
         match attr.kind {
             Kind::Symlink => Ok(attr.link_target),
-            _ => Err(FsError::new(Code::Invalid, format!("inode {ino} is no symbolic link"))),
+            _ => Err(FsError::new(Code::Invalid, format!("inode {ino} is not a symbolic link"))),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! New names of files, answered when they are sent (`docs/design/delegated-directories.md`).
+//! Links and renames that are acknowledged once sent (`docs/design/delegated-directories.md`).
 
 use super::Vfs;
 use crate::client::Client;
@@ -11,7 +11,7 @@ use dfs_core::attr::Attr;
 use dfs_core::time::Timestamp;
 use dfs_proto::{convert, v1};
 
-/// What a reply says of a name that was given: promises, the directory, the file.
+/// Extracts the promises and the directory and file attributes from a link or rename reply.
 pub(super) trait Named {
     fn named(self) -> (Option<v1::Mark>, Option<v1::Attr>, Option<v1::Attr>);
 }
@@ -29,11 +29,10 @@ impl Named for v1::RenameRep {
 }
 
 impl Vfs {
-    /// Gives a file a name in a directory that only this client knows, and lets the server hear of it by
-    /// `request`, which is made for the time of the change. True: that is on its way, and will happen.
-    /// False: nothing was done, the server must be asked.
+    /// Links or renames a file locally in a delegated directory and sends `request`, built with the
+    /// time of the change. Returns true if it is in flight, and false if nothing was done.
     ///
-    /// Errors: those of waiting for a lost server.
+    /// Errors: those of waiting for an unreachable server.
     pub(super) async fn name_early<Q>(
         &self,
         who: &Credentials,
@@ -57,7 +56,7 @@ impl Vfs {
     }
 }
 
-/// A name that is known here and not at the server.
+/// A link or rename that the server has not confirmed.
 #[derive(Debug)]
 struct New {
     naming: Naming,

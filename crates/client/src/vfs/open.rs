@@ -1,4 +1,4 @@
-//! Making, opening and closing files.
+//! Creating, opening and closing files.
 
 use super::{Entry, OpenFlags, Opened, Vfs};
 use crate::client::Client;
@@ -12,8 +12,8 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 
 impl Vfs {
-    /// Makes a file and opens it (O_CREAT); without `exclusive` one that exists is opened. A new file
-    /// comes with its write lease in the same call.
+    /// Creates and opens a file (O_CREAT); without `exclusive`, opens an existing one. A new file
+    /// gets its write lease in the same call.
     ///
     /// Errors: `Exists`, `AccessDenied`, `NotFound`, `NoSpace`, `ReadOnly`, `IsDirectory`; for an
     /// existing file those of [`open`](Vfs::open).
@@ -72,8 +72,8 @@ impl Vfs {
         Ok((if reply.created { entry } else { entry.for_once() }, opened))
     }
 
-    /// As [`create`](Vfs::create), if that can be done without asking anybody: the file is opened for
-    /// writing, and its directory delegated to this client. None: it was not done.
+    /// Like [`create`](Vfs::create) without a request, for a file opened for writing in a delegated
+    /// directory. `None` if nothing was done.
     pub fn create_now(
         &self,
         who: &Credentials,
@@ -106,8 +106,8 @@ impl Vfs {
         }
     }
 
-    /// As [`open`](Vfs::open), for a reader of what is known here; none: it is not opened. No server hears
-    /// of `who`.
+    /// Like [`open`](Vfs::open) without a request, for a reader of a cached file. `None` if it was
+    /// not opened. The server does not check `who`.
     pub fn open_now(&self, who: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
         match self.client.session.root_squash() || self.is_strict_now(ino) != Some(false) {
             true => None,
@@ -115,13 +115,13 @@ impl Vfs {
         }
     }
 
-    /// The kernel did not take the file that backs a handle: says how it is opened instead, and backs no
-    /// handle from now on. To be called before the handle is known to the kernel. Errors: `BadHandle`.
+    /// Reopens a handle whose backing file the kernel refused, and disables passthrough. Call it
+    /// before the handle is given to the kernel. Errors: `BadHandle`.
     pub fn open_without_passthrough(&self, fh: u64) -> Result<Opened> {
         self.content.open_without_passthrough(fh)
     }
 
-    /// From now on no handle is backed by a file. To be called before the first one is opened.
+    /// Disables passthrough. Call it before the first open.
     pub fn stop_passthrough(&self) {
         self.content.stop_passthrough();
     }
@@ -132,8 +132,8 @@ impl Vfs {
         self.content.release(fh)
     }
 
-    /// Where the superuser is nobody: whether the caller may do to content what may be done here,
-    /// without the server. The kernel checked, but it knows the superuser for one.
+    /// With root squashing, checks permissions for operations served without the server. The
+    /// kernel's own check is not enough, because it treats root as privileged.
     pub(super) async fn check_for_squashed(
         &self,
         who: &Credentials,
@@ -159,6 +159,6 @@ fn check_kind(ino: Ino, kind: Kind) -> Result<()> {
     match kind {
         Kind::File => Ok(()),
         Kind::Directory => Err(FsError::new(Code::IsDirectory, format!("inode {ino}"))),
-        _ => Err(FsError::new(Code::NoDevice, format!("inode {ino} is no file"))),
+        _ => Err(FsError::new(Code::NoDevice, format!("inode {ino} is not a regular file"))),
     }
 }

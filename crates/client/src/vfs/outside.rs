@@ -1,6 +1,5 @@
-//! The root as programs see it that look at the mount point and not into it: `df`, or `ls -l` of the
-//! directory above. While the server of a hard mount is away they get what was known last, so that none of
-//! them hangs.
+//! Operations on the mount point itself, such as `df` or `ls -l` of its parent. While the server of
+//! a hard mount is unreachable they get the last known state, so that they do not hang.
 
 use super::{Entry, Vfs};
 use crate::config::Patience;
@@ -12,12 +11,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// A server that does not answer for so long may be away.
+/// Wait after which the server may be considered unreachable.
 const PATIENT: Duration = Duration::from_millis(250);
-/// Longest wait for a first look, without which a mount begins all the same.
+/// Timeout for the initial fetch, after which the mount starts anyway.
 const FIRST_LOOK: Duration = Duration::from_secs(5);
 
-/// What was known last.
+/// The last known attributes and extended attributes of the root.
 #[derive(Debug, Default)]
 pub(super) struct Seen(Mutex<State>);
 
@@ -34,8 +33,7 @@ impl Seen {
 }
 
 impl Vfs {
-    /// Asks for everything that may be asked from outside, so that there are answers when the server is
-    /// away.
+    /// Fetches the root's state, so that it is available when the server is unreachable.
     pub async fn look_from_outside(&self) {
         let look = async {
             self.statfs().await?;
@@ -46,8 +44,8 @@ impl Vfs {
         };
         match timeout(FIRST_LOOK, look).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "the root cannot be looked at"),
-            Err(_) => tracing::warn!("the server takes long to show the root"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot fetch the root's attributes"),
+            Err(_) => tracing::warn!("fetching the root's attributes timed out"),
         }
     }
 
@@ -74,7 +72,7 @@ impl Vfs {
         };
         let known = || {
             let all = self.seen.lock().xattrs.clone()?;
-            // It keeps access control lists until it is told of a change.
+            // The kernel caches ACLs until they are invalidated.
             self.client.kernel.forget_attr(self.root);
             Some(all.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone()))
         };
@@ -91,8 +89,8 @@ impl Vfs {
         self.or_known(self.listxattr(who, self.root), known).await
     }
 
-    /// Returns when the session is live, or, of the root, when the server is away: nothing is known then of
-    /// what is opened, and the first look into it waits.
+    /// Returns when the session is live or, for the root, when the server is unreachable. The
+    /// handle then has no listing, and its first read waits.
     pub(super) async fn gate_of(&self, dir: Ino) -> Result<()> {
         match dir == self.root {
             true => self.or_known(self.client.session.gate(), || Some(())).await,
@@ -100,7 +98,7 @@ impl Vfs {
         }
     }
 
-    /// The answer of the server, or what is `known` if that is away. Soft mounts fail in their time.
+    /// The server's result, or `known` if the server is unreachable. Soft mounts time out instead.
     pub(super) async fn or_known<T>(
         &self,
         fresh: impl Future<Output = Result<T>>,

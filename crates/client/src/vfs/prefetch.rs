@@ -1,5 +1,4 @@
-//! Names that will be looked up next: a directory that is looked through name by name is listed, with
-//! attributes, in the background.
+//! Prefetches the listing and attributes of a directory whose names are looked up one by one.
 
 use super::Vfs;
 use super::walk::Walk;
@@ -9,8 +8,7 @@ use dfs_core::attr::Kind;
 use std::sync::Arc;
 
 impl Vfs {
-    /// The server was asked for a name in `dir`: lists the directory in the background if that is
-    /// worth it and the caller may.
+    /// After a lookup miss, lists `dir` in the background if that is worthwhile and permitted.
     pub(in crate::vfs) fn asked_for_a_name(&self, who: &Credentials, dir: Ino) {
         let metadata = &self.client.metadata;
         let Some(attr) = metadata.attr(dir).filter(|attr| attr.kind == Kind::Directory) else {
@@ -24,7 +22,7 @@ impl Vfs {
         let (client, who) = (Arc::clone(&self.client), who.clone());
         self.client.runtime.spawn(async move {
             if let Err(error) = Walk::through(&client, &who, dir, attr.size).await {
-                tracing::debug!(%dir, %error, "cannot list the names beside one looked up");
+                tracing::debug!(%dir, %error, "cannot prefetch a directory listing");
             }
             client.metadata.end_siblings(dir);
         });

@@ -6,7 +6,7 @@ use dfs_core::{Ino, Result};
 impl Vfs {
     /// Reads up to `len` bytes at `off`; fewer only at the end of the file. All are of one version.
     ///
-    /// Errors: `BadHandle`; `Io` if the bytes cannot be had, or if record locks were lost.
+    /// Errors: `BadHandle`; `Io` if the bytes cannot be fetched, or if record locks were lost.
     pub async fn read(&self, fh: u64, off: u64, len: u32) -> Result<Vec<u8>> {
         match self.read_strict(fh, off, len).await {
             Some(read) => read,
@@ -32,7 +32,7 @@ impl Vfs {
 
     /// The next byte from `off` on that is in data, or in a hole (lseek(2)).
     ///
-    /// Errors: `NoDevice` (ENXIO) behind the end, or if no data follows.
+    /// Errors: `NoDevice` (ENXIO) past the end, or if no data follows.
     pub async fn lseek(&self, fh: u64, off: u64, seek: Seek) -> Result<u64> {
         match self.seek_strict(fh, off, seek).await {
             Some(found) => found,

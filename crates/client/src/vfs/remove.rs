@@ -1,4 +1,4 @@
-//! Removing names; in a directory that only this client knows that is answered when it is sent
+//! unlink and rmdir. In a delegated directory they are acknowledged once sent
 //! (`docs/design/delegated-directories.md`).
 
 use super::Vfs;
@@ -13,17 +13,17 @@ use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 use dfs_proto::{convert, v1};
 
-/// What a name that is removed leads to.
+/// The inode that loses a name.
 #[derive(Clone, Copy, Debug)]
 enum Victim {
     /// A directory.
     Directory(Ino),
-    /// Something else, which is open here or not.
+    /// A non-directory, and whether it is open here.
     File(Ino, bool),
 }
 
 impl Vfs {
-    /// Removes a name of something that is no directory. A file open here stays readable until its
+    /// Removes a name of a non-directory. A file open here stays readable until its
     /// last handle closes. Errors: `NotFound`, `IsDirectory`, `AccessDenied`, `NotPermitted`,
     /// `ReadOnly`.
     pub async fn unlink(&self, who: &Credentials, dir: Ino, name: &[u8]) -> Result<()> {
@@ -40,7 +40,7 @@ impl Vfs {
         let request_at = |at| v1::UnlinkReq { at: Some(convert::time_to(at)), ..request.clone() };
         if let Some(ino) = victim {
             let file = Victim::File(ino, !open.is_empty());
-            // One of several names can follow the last change of its file.
+            // Removing one of several links can be ordered after the file's last change.
             let follows = self.client.pending.order.last(ino).is_some();
             if follows && self.remove_early(who, (dir, &name), file, request_at).await? {
                 return Ok(());
@@ -90,11 +90,10 @@ impl Vfs {
         self.client.change(who, touched, request, apply).await.map(drop)
     }
 
-    /// Removes a name of a directory that only this client knows, and lets the server hear of it by
-    /// `request`, which is made for the time of the change. True: that is on its way, and will happen.
-    /// False: nothing was done, the server must be asked.
+    /// Removes a name locally from a delegated directory and sends `request`, built with the time
+    /// of the change. Returns true if it is in flight, and false if nothing was done.
     ///
-    /// Errors: those of waiting for a lost server.
+    /// Errors: those of waiting for an unreachable server.
     async fn remove_early<Q>(
         &self,
         who: &Credentials,
@@ -127,7 +126,7 @@ impl Vfs {
         self.client.answer_early(who, about, known_here).await
     }
 
-    /// What a name leads to, if anything: needed to say whether it is open here.
+    /// The inode that a name leads to, if any. Needed to tell the server whether it is open here.
     pub(super) async fn victim(
         &self,
         who: &Credentials,
@@ -139,7 +138,7 @@ impl Vfs {
         }
         Ok(match self.client.metadata.name(dir, name) {
             Some(Target::Present(ino)) => Some(ino),
-            // Not promised: should it be open here, it is held when the reply names it.
+            // Without a promise, an open inode is held once the reply identifies it.
             Some(Target::Absent) | None => None,
         })
     }
@@ -150,7 +149,7 @@ impl Vfs {
 }
 
 impl Client {
-    /// Takes a removed name from the reply. Returns the inode that lost it.
+    /// Applies the reply to a removal to the cache. Returns the inode that lost the name.
     fn removed(&self, asked: Asked, name: &Name, reply: &v1::RemoveRep) -> Result<Attr> {
         self.pending.unflushed.add();
         let mark = reply.mark.unwrap_or_default();
@@ -166,9 +165,9 @@ impl Client {
         Ok(gone)
     }
 
-    /// An inode may have lost its last name: then it is let go. If it is open here and the server was not told with the request
-    /// (the name led elsewhere a moment before), it is told now: an inode without names lives for
-    /// another minute (PROTOCOL 3.6).
+    /// Drops an inode that lost its last name, unless it is open here. If the request did not
+    /// report it as open (the name led elsewhere a moment before), it is held now; the server keeps
+    /// an unlinked inode for another minute (PROTOCOL 3.6).
     pub(super) fn keep_orphan(&self, gone: &Attr, told: &[u64]) {
         if gone.nlink > 0 {
             return;
@@ -181,7 +180,7 @@ impl Client {
     }
 }
 
-/// A removal that is known here and not at the server.
+/// A removal that the server has not confirmed.
 #[derive(Debug)]
 struct Removal {
     dir: Ino,

@@ -1,4 +1,4 @@
-//! Moving names.
+//! Renaming.
 
 use super::{RenameFlags, Vfs};
 use crate::client::Client;
@@ -76,7 +76,7 @@ impl Vfs {
     }
 }
 
-/// What a rename asked for.
+/// The arguments of a rename.
 struct Moved<'a> {
     name: &'a Name,
     name2: &'a Name,
@@ -85,7 +85,7 @@ struct Moved<'a> {
 }
 
 impl Client {
-    /// The kernel gives a name that a rename has made the lifetime of the old one, without asking.
+    /// The kernel gives a renamed entry the TTL of the old name, without a lookup.
     fn moved_in_kernel(&self, dir: Ino, name: &Name) {
         if !self.metadata.moved_in_kernel(dir, name, self.ttl()) {
             let name = name.clone();
@@ -111,7 +111,7 @@ impl Client {
         let [edit, edit2] = edits(&from, &to, &moved, replaced_ino, what);
         let target2 = Some(Target::Present(moved.ino));
         if from.ino != to.ino {
-            // Also of those whose names were not known.
+            // Includes inodes whose names were not cached.
             [Some(moved.ino), replaced_ino]
                 .iter()
                 .flatten()
@@ -135,8 +135,7 @@ impl Client {
     }
 }
 
-/// How a rename shows in the listings of the directory left and of the one entered. In one directory
-/// it is one change.
+/// The edits of the source and target listings. Within one directory there is a single edit.
 fn edits(
     from: &Attr,
     to: &Attr,

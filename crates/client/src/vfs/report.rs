@@ -1,4 +1,4 @@
-//! What a mount says of itself.
+//! The status report of a mount.
 
 use super::Vfs;
 use crate::config::Reads;
@@ -7,8 +7,8 @@ use dfs_proto::v1::{MountStatusRep, UnsavedFile};
 use std::os::unix::ffi::OsStrExt;
 
 impl Vfs {
-    /// How the client is. What only its caller knows is left out: the process, the mount point, and why the
-    /// kernel reads nothing by itself.
+    /// The client's status, without what only the caller knows: the process, the mount point, and
+    /// the kernel's reasons for not using passthrough.
     pub fn report(&self) -> MountStatusRep {
         let (config, cache) = (&self.client.config, self.content.cache.stats());
         let without_passthrough = match config.reads == Reads::Snapshot || config.rwlock {
@@ -32,13 +32,13 @@ impl Vfs {
         }
     }
 
-    /// While the server does not answer: for how many milliseconds.
+    /// If the server is unreachable, for how many milliseconds.
     pub fn silent_ms(&self) -> Option<u64> {
         let silent_for = || self.client.session.silent_for().as_millis() as u64;
         self.is_away().then(silent_for)
     }
 
-    /// Where an inode was seen last, from the root of the mount.
+    /// The last known path of an inode, relative to the root of the mount.
     pub fn last_path(&self, ino: Ino) -> Option<Vec<u8>> {
         if ino == self.root {
             return Some(b"/".to_vec());
@@ -51,7 +51,7 @@ impl Vfs {
         self.content.stranded()
     }
 
-    /// What is here only, one line for each file, and why if that is known.
+    /// One line per file with unsaved work, with the reason if known.
     pub fn unsaved(&self) -> Vec<String> {
         let line = |file: UnsavedFile| {
             let path = self.client.metadata.named(Ino(file.ino));

@@ -1,10 +1,10 @@
-//! Room and holes.
+//! Space allocation and holes.
 
 use super::{Fallocate, Vfs};
 use dfs_core::{Code, Result};
 
 impl Vfs {
-    /// fallocate(2). Room is not reserved; holes and zeros are.
+    /// fallocate(2). Punches holes and zeroes ranges, but reserves no space.
     ///
     /// Errors: `BadHandle`; `Invalid` for length 0; `NotSupported` for other modes; `FileTooBig`.
     pub async fn fallocate(&self, fh: u64, off: u64, len: u64, how: Fallocate) -> Result<()> {

@@ -8,12 +8,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Totals are believed for this long.
+/// Lifetime of cached totals.
 const FRESH: Duration = Duration::from_secs(1);
 /// Old totals are better than none when the server takes longer than this.
 const PATIENT: Duration = Duration::from_secs(1);
 
-/// The totals asked for last, and when.
+/// The most recent totals and their time.
 #[derive(Debug, Default)]
 pub(super) struct Totals(Mutex<Option<(BootTime, StatFs)>>);
 
@@ -29,14 +29,15 @@ impl Totals {
 }
 
 impl Vfs {
-    /// Totals, at most a second old; older ones while the server is away, so that `df` never hangs.
+    /// Totals, at most a second old; older ones while the server is unreachable, so `df` never
+    /// hangs.
     ///
-    /// umount(8) asks for them before it has the kernel let go: a server that is there has heard of everything
-    /// that was closed when they are answered.
+    /// umount(8) calls this before it detaches the mount, so it first sends the pending changes of
+    /// all closed files to a reachable server.
     pub async fn statfs(&self) -> Result<StatFs> {
         let now = self.client.clock.now();
         if !self.client.is_away() {
-            // Old totals are no news of what was not told.
+            // Returning cached totals would not send the pending changes.
             let _ = timeout(PATIENT, self.client.tell_all()).await;
         }
         let Some((at, old)) = self.totals.last() else { return self.ask_totals().await };

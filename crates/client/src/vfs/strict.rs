@@ -1,5 +1,5 @@
-//! Files of which nothing is kept here: every read and every write is carried out at the server, before or after those
-//! of others (PROTOCOL 4.4).
+//! Strict mode: files that are not cached. Every read and write is executed on the server, in order
+//! with those of other clients (PROTOCOL 4.4).
 
 use super::{OpenFlags, Opened, Seek, Vfs};
 use crate::client::Client;
@@ -11,10 +11,10 @@ use dfs_proto::v1;
 use std::collections::HashMap;
 use std::sync::{PoisonError, RwLock};
 
-/// A file is opened so, whatever its mount does, if this attribute says `strict`.
+/// If this attribute is `strict`, the file is opened in strict mode on every mount.
 const MODE: &[u8] = b"user.dfs.mode";
 
-/// Handles of such files.
+/// The handles in strict mode.
 #[derive(Default)]
 pub(super) struct Handles(RwLock<HashMap<u64, Handle>>);
 
@@ -30,12 +30,12 @@ impl Handles {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(&fh).cloned()
     }
 
-    /// Whether it is one of these.
+    /// Whether a handle is in strict mode.
     pub fn has(&self, fh: u64) -> bool {
         self.0.read().unwrap_or_else(PoisonError::into_inner).contains_key(&fh)
     }
 
-    /// It is closed.
+    /// Removes a closed handle.
     pub fn remove(&self, fh: u64) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&fh);
     }
@@ -50,7 +50,7 @@ fn says_strict(all: &Xattrs) -> bool {
 }
 
 impl Vfs {
-    /// Whether a file is opened so; none: the server has to be asked.
+    /// Whether a file is opened in strict mode; `None` if that needs a request.
     pub(super) fn is_strict_now(&self, ino: Ino) -> Option<bool> {
         let metadata = &self.client.metadata;
         match self.client.config.strict {
@@ -60,7 +60,7 @@ impl Vfs {
         }
     }
 
-    /// The same, from the server if need be.
+    /// Whether a file is opened in strict mode, asking the server if necessary.
     pub(super) async fn is_strict(&self, ino: Ino) -> Result<bool> {
         match self.is_strict_now(ino) {
             Some(known) => Ok(known),
@@ -68,7 +68,7 @@ impl Vfs {
         }
     }
 
-    /// Opens a file so.
+    /// Opens a file in strict mode.
     pub(super) async fn open_strict(
         &self,
         who: &Credentials,
@@ -78,7 +78,7 @@ impl Vfs {
         if flags.write || flags.truncate {
             self.writable()?;
         }
-        // Keeps the file as long as it is open; nothing is read through it.
+        // Keeps the inode alive while it is open; nothing is read through this handle.
         let anchor = OpenFlags { read: true, direct: true, strict: true, ..OpenFlags::default() };
         let opened = self.content.open(who, ino, anchor).await?;
         self.strict.add(opened.fh, Handle { ino, who: who.clone(), flags });
@@ -91,7 +91,7 @@ impl Vfs {
         Ok(opened)
     }
 
-    /// Reads, if the handle is one of these.
+    /// Reads, if the handle is in strict mode.
     pub(super) async fn read_strict(&self, fh: u64, off: u64, len: u32) -> Option<Result<Vec<u8>>> {
         let handle = self.strict.get(fh)?;
         let request = v1::ReadRangeReq { caller: None, ino: handle.ino.0, off, len };
@@ -99,13 +99,13 @@ impl Vfs {
             let v1::ReadRangeRep { data, crc, .. } = self.client.call(&handle.who, request).await?;
             match crc32c::crc32c(&data) == crc {
                 true => Ok(data.to_vec()),
-                false => Err(FsError::new(Code::BadChecksum, "bytes were damaged on the way")),
+                false => Err(FsError::new(Code::BadChecksum, "data was corrupted in transit")),
             }
         };
         Some(read.await)
     }
 
-    /// Writes, if the handle is one of these. `mapped`: the bytes go where they were.
+    /// Writes, if the handle is in strict mode. `mapped` data goes to `off` even with O_APPEND.
     pub(super) async fn write_strict(
         &self,
         fh: u64,
@@ -124,7 +124,8 @@ impl Vfs {
         };
         let write = async {
             let apply = move |client: &Client, _: &v1::CommitRep| {
-                // Whoever writes next would have to tell everybody who knows its attributes.
+                // Every later writer would have to invalidate all clients that cache the
+                // attributes.
                 client.metadata.forget(&[Key::Attr(ino)]);
                 client.open_hold(ino);
                 Ok(())
@@ -138,7 +139,7 @@ impl Vfs {
         Some(write.await)
     }
 
-    /// Gives the file of a handle another size, as of one moment.
+    /// Atomically sets the size of a handle's file.
     pub(super) async fn cut_strict(
         &self,
         who: &Credentials,

@@ -6,10 +6,10 @@ use dfs_core::{Ino, Result};
 use std::sync::Arc;
 
 impl Vfs {
-    /// close(2): commits what is unsaved and returns what became of it.
+    /// close(2): commits the unsaved work and reports the outcome.
     ///
-    /// Errors: `NoSpace`, `QuotaExceeded`: the bytes stay here and are tried again; `Io`: they are in
-    /// the recovery area; `Interrupted`: the commit goes on.
+    /// Errors: `NoSpace`, `QuotaExceeded`: the bytes stay cached and are retried; `Io`: they are in
+    /// the recovery area; `Interrupted`: the commit continues.
     pub async fn flush(&self, fh: u64) -> Result<()> {
         self.content.flush(fh).await
     }
@@ -23,8 +23,8 @@ impl Vfs {
         }
     }
 
-    /// fsync(2) of the directory `dir` through the handle `fh`: returns when every change of names
-    /// answered so far is durable.
+    /// fsync(2) of the directory `dir` through the handle `fh`: returns when every acknowledged
+    /// namespace change is durable.
     ///
     /// Errors: `Io`, `NoSpace` or `QuotaExceeded` if the server refused such a change of `dir`.
     pub async fn fsync_directory(&self, dir: Ino, fh: u64) -> Result<()> {

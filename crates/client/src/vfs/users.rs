@@ -1,7 +1,7 @@
-//! Callers of a mount on which each acts by his own ticket (`multiuser`).
+//! Callers of a `multiuser` mount, each authenticated by their own Kerberos ticket.
 //!
-//! The kernel judges everybody by his number on this machine, and follows names that it knows without asking. For who
-//! is somebody else at the server, nobody above all, the way to what he uses is checked here once more.
+//! The kernel checks permissions by local user ID and follows cached names without a lookup. For a
+//! caller that the server maps to another user, `nobody` in particular, the path is checked again.
 
 use super::{Asker, Vfs};
 use dfs_core::access::{Credentials, EXEC};
@@ -9,13 +9,14 @@ use dfs_core::attr::Kind;
 use dfs_core::{Code, FsError, Ino, Result};
 
 impl Vfs {
-    /// As [`user`](Vfs::user), if he is known to be whom the kernel takes him for.
+    /// Like [`user`](Vfs::user), if the caller is known to have the same user ID on the server.
     pub fn user_now(&self, asker: &Asker) -> Option<Credentials> {
         self.client.rpc.user_now(asker).filter(|who| who.uid == asker.uid)
     }
 
-    /// Who somebody is at the server who `uses` these inodes. Errors: `AccessDenied` if he may not search a directory
-    /// above one; `Stale` if it is not known where that is, which has the kernel look it up again.
+    /// The server credentials of a caller that `uses` these inodes. Errors: `AccessDenied` without
+    /// search permission on an ancestor; `Stale` if the path is unknown, which makes the kernel
+    /// look it up again.
     pub async fn user(&self, asker: Asker, uses: &[Ino]) -> Result<Credentials> {
         let who = self.client.rpc.user(asker).await?;
         if who.uid != asker.uid {
@@ -26,7 +27,7 @@ impl Vfs {
         Ok(who)
     }
 
-    /// The same for a look at the mount point, which waits for no server.
+    /// The same for an operation on the mount point, which does not wait for an unreachable server.
     pub async fn user_outside(&self, asker: Asker) -> Result<Credentials> {
         self.or_known(self.client.rpc.user(asker), || Some(Credentials::nobody())).await
     }
@@ -41,7 +42,7 @@ impl Vfs {
                 _ => self.client.metadata.last_dir(ino),
             };
             ino =
-                above.ok_or_else(|| FsError::new(Code::Stale, format!("where is inode {ino}?")))?;
+                above.ok_or_else(|| FsError::new(Code::Stale, format!("inode {ino} has no path")))?;
             self.access(who, ino, EXEC).await?;
         }
         Ok(())

@@ -10,26 +10,26 @@ use dfs_core::{Code, FsError, Ino, Result, Seq};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
-/// Where a pass over a directory is. The items at hand are in order of their cookies.
+/// The position of a pass over a directory. The buffered items are in cookie order.
 #[derive(Default)]
 pub(super) struct Walk {
     items: Arc<Vec<Item>>,
-    /// What is behind this cookie is at hand or still to come.
+    /// Items after this cookie are buffered or still to come.
     from: u64,
-    /// Pages still to come; none before the first question, and after the last page.
+    /// The remaining pages; `None` before the first request and after the last page.
     pages: Option<Pages>,
     begun: bool,
-    /// Nothing was given out yet.
+    /// No item has been returned yet.
     unread: bool,
-    /// The complete listing that is shown, once it is one that was kept.
+    /// The ID of the cached listing being shown, if any.
     listing: Option<u64>,
     fresh: Option<Fresh>,
 }
 
-/// A listing that is being received and may be kept if it stays whole.
+/// A listing being received, which may be cached if it stays consistent.
 struct Fresh {
     asked: Asked,
-    /// Version of the directory and number of the first page.
+    /// The directory's version and the sequence number of the first page.
     version: Option<(Option<u64>, u64)>,
 }
 
@@ -41,27 +41,27 @@ impl Walk {
         Walk { items, begun: true, unread: true, listing: Some(id), ..Walk::default() }
     }
 
-    /// The next items are those behind `cookie`. Begins anew if that is the start, or if they are not
-    /// at hand any more (seekdir(3)): then the next question sees the directory of that moment. Tells
-    /// whether it showed, or was to show, something else before.
+    /// Positions the pass after `cookie`. Restarts if that is the start or is no longer buffered
+    /// (seekdir(3)); the next request then sees the current directory. Returns whether a pass that
+    /// had already begun was restarted.
     pub(super) fn seek(&mut self, client: &Client, dir: Ino, cookie: u64) -> bool {
-        // The kernel may have shown it for us and want the next one.
+        // The kernel may have served this listing from its cache and now want a newer one.
         let is_present = || client.metadata.listing(dir).map(|l| l.id) == self.listing;
         let unread = std::mem::take(&mut self.unread) && is_present();
         let back = cookie == 0 && !unread || cookie < self.from;
-        let anew = back && self.begun;
+        let restarted = back && self.begun;
         if back {
             *self = Walk { from: cookie, ..Walk::default() };
         }
-        anew
+        restarted
     }
 
-    /// The complete listing that was shown, once all is given out.
+    /// The ID of the complete listing that was shown, once all items are returned.
     pub(super) fn listing(&self) -> Option<u64> {
         self.listing
     }
 
-    /// Up to `max` of the items at hand that are behind `cookie`.
+    /// Up to `max` buffered items after `cookie`.
     pub(super) fn after(&self, cookie: u64, max: usize) -> &[Item] {
         let start = self.items.partition_point(|item| item.cookie <= cookie);
         &self.items[start..self.items.len().min(start.saturating_add(max))]
@@ -76,8 +76,8 @@ impl Walk {
         want_attrs: bool,
     ) -> Result<bool> {
         if !self.begun {
-            // A kept listing and the server number what was added here differently: who came from a
-            // place that the server named goes on there.
+            // A cached listing and the server assign different cookies to locally added names, so a
+            // pass that resumes at a server's cookie continues on the server.
             let whole = self.from == 0;
             if let Some(listing) = client.metadata.listing(dir).filter(|_| whole) {
                 client.metrics.hits.inc();
@@ -90,8 +90,7 @@ impl Walk {
         self.next_page(client, dir).await
     }
 
-    /// Asks the server for the whole directory of about so many `entries`, with attributes, for the
-    /// cache only.
+    /// Fetches a whole directory of about `entries` entries, with attributes, to fill the cache.
     pub(super) async fn through(
         client: &Client,
         who: &Credentials,
@@ -100,7 +99,7 @@ impl Walk {
     ) -> Result<()> {
         let mut walk = Walk::default();
         walk.begin(client, who, dir, true);
-        // One that has grown much meanwhile is left alone.
+        // Stops if the directory has grown much meanwhile.
         while (walk.items.len() as u64) <= entries && walk.next_page(client, dir).await? {}
         Ok(())
     }
@@ -130,7 +129,7 @@ impl Walk {
         }
     }
 
-    /// Takes a page: into the cache what was promised, and its items. Tells whether there were any.
+    /// Caches what a page promises and buffers its items. Returns whether there were any.
     fn take(
         &mut self,
         client: &Client,
@@ -140,13 +139,13 @@ impl Walk {
     ) -> Result<bool> {
         let mark = page.mark.unwrap_or_default();
         self.check_whole(&mark, page.dir.as_ref());
-        // Names and attributes were true when the whole question was sent, or later.
+        // Names and attributes are as of the request for the whole listing, or later.
         let asked = self.fresh.as_ref().map_or(asked, |fresh| fresh.asked);
         if let Some(attr) = page.dir {
             client.metadata.store_attr(asked, &mark, convert::attr_from(attr)?);
         }
         if self.items.len() >= LISTING_MAX {
-            // Too long to keep: what was given out makes way.
+            // Too long to cache, so the items already returned are dropped.
             self.from = self.items.last().map_or(self.from, |item| item.cookie);
             self.items = Arc::default();
             self.fresh = None;
@@ -171,10 +170,10 @@ impl Walk {
         Ok(items.len() > before)
     }
 
-    /// The listing stays whole while every page is promised and shows one version of the directory.
-    /// It is as of the first page: its promise holds from there on, so a change of names since then
-    /// is pushed with a higher number, before it happens (PROTOCOL 3.2, 3.3). Changes elsewhere move
-    /// the number of the later pages, and mean nothing here.
+    /// The listing stays cacheable while every page is promised and shows the same directory
+    /// version. It is as of the first page, whose promise guarantees an invalidation with a higher
+    /// sequence number before any later change of names (PROTOCOL 3.2, 3.3). Changes elsewhere
+    /// raise the numbers of later pages and are irrelevant.
     fn check_whole(&mut self, mark: &v1::Mark, dir: Option<&v1::Attr>) {
         let Some(fresh) = &mut self.fresh else { return };
         let dir_ver = dir.map(|dir| dir.dir_ver);

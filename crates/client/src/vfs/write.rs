@@ -5,12 +5,12 @@ use dfs_core::access::Credentials;
 use dfs_core::{Code, Result};
 
 impl Vfs {
-    /// Writes all of `data` at `off`, or at the end of the file if the handle appends. Returns the
-    /// number of bytes. `unprivileged`: set-user-id and set-group-id go (HANDLE_KILLPRIV_V2); it says
-    /// who writes, and is asked only if the latter depends on that.
+    /// Writes `data` at `off`, or at the end of the file if the handle appends. Returns the number
+    /// of bytes. `unprivileged` clears set-user-ID and set-group-ID (HANDLE_KILLPRIV_V2); it
+    /// supplies the writer's credentials, and is called only if set-group-ID depends on them.
     ///
-    /// Errors: `BadHandle`; `FileTooBig`; `NoSpace` if the cache is full; `Io` after unsaved bytes of
-    /// this handle had to be put aside; those of waiting for the lease.
+    /// Errors: `BadHandle`; `FileTooBig`; `NoSpace` if the cache is full; `Io` after unsaved bytes
+    /// of this handle went to the recovery area; those of waiting for the lease.
     pub async fn write(
         &self,
         fh: u64,
@@ -25,9 +25,9 @@ impl Vfs {
         self.content.write(fh, off, data, kill_suid).await
     }
 
-    /// As [`write`](Vfs::write), of bytes that were stored into a mapping: they go where they were, also
-    /// through a handle that appends. If the file was closed before, nobody will ask whether they are saved:
-    /// so they are when this returns. Errors: those of a commit, too.
+    /// Like [`write`](Vfs::write), for the writeback of mapped pages, which go to `off` even
+    /// through an appending handle. If the file was already closed no flush follows, so they are
+    /// committed before this returns. Errors: also those of a commit.
     pub async fn write_pages(
         &self,
         fh: u64,
@@ -42,7 +42,7 @@ impl Vfs {
         self.content.write_pages(fh, off, data, kill_suid).await
     }
 
-    /// Whether set-user-id and set-group-id go with what is written through a handle.
+    /// Whether a write through this handle clears set-user-ID and set-group-ID.
     async fn leave_group(
         &self,
         fh: u64,
@@ -54,8 +54,8 @@ impl Vfs {
         Ok(true)
     }
 
-    /// As [`write`](Vfs::write), if that can be done without waiting for anything; none: it was not. When
-    /// it is answered, [`wrote`](Vfs::wrote) is to be called.
+    /// The non-blocking path of [`write`](Vfs::write); `None` if the write would have to wait. Call
+    /// [`wrote`](Vfs::wrote) after replying.
     pub fn write_now(
         &self,
         fh: u64,
@@ -69,7 +69,7 @@ impl Vfs {
         self.content.write_now(fh, off, data, unprivileged)
     }
 
-    /// Carries out what [`write_now`](Vfs::write_now) left for after the answer.
+    /// Applies the writes that [`write_now`](Vfs::write_now) buffered.
     pub fn wrote(&self, fh: u64) {
         self.content.wrote(fh);
     }
@@ -86,7 +86,7 @@ impl Vfs {
         len: u64,
     ) -> Result<u64> {
         if [src, dst].into_iter().any(|fh| self.strict.has(fh)) {
-            // Whoever asks copies by reading and writing then.
+            // The caller then falls back to reading and writing.
             return Err(Code::NotSupported.into());
         }
         self.content.copy_file_range(src, src_off, dst, dst_off, len).await

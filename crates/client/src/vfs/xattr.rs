@@ -9,13 +9,13 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
-/// Made up here, read-only: the entry of the recovery area that holds unsaved bytes of the file
+/// A virtual, read-only attribute that names the recovery entry with the file's unsaved bytes
 /// (PROTOCOL 2.4).
 const CONFLICT: &[u8] = b"user.dfs.conflict";
 
 impl Vfs {
-    /// The value of one attribute. Errors: `NoData` if there is none, `NotSupported` and `Invalid` for
-    /// names that cannot be.
+    /// The value of one attribute. Errors: `NoData` if there is none; `NotSupported` and `Invalid`
+    /// for invalid names.
     pub async fn getxattr(&self, ino: Ino, name: &[u8]) -> Result<Vec<u8>> {
         if name == CONFLICT
             && let Some(entry) = self.content.conflict_of(ino)
@@ -35,8 +35,8 @@ impl Vfs {
         }
     }
 
-    /// As [`getxattr`](Vfs::getxattr), for the question that Linux asks before the first write to each
-    /// file, and the answer that it nearly always gets.
+    /// The fast path of [`getxattr`](Vfs::getxattr) for `security.capability`, which Linux reads
+    /// before the first write to each file and which is nearly always absent.
     pub fn getxattr_now(&self, ino: Ino, name: &[u8]) -> Option<Result<Vec<u8>>> {
         if name != CAPABILITY {
             return None;
@@ -75,7 +75,7 @@ impl Vfs {
     ) -> Result<()> {
         self.writable()?;
         if name == CONFLICT {
-            return Err(FsError::new(Code::NotPermitted, "this attribute tells of a conflict"));
+            return Err(FsError::new(Code::NotPermitted, "user.dfs.conflict is read-only"));
         }
         let mode = match mode {
             XattrMode::Any => v1::XattrMode::Unspecified,
@@ -116,8 +116,8 @@ impl Vfs {
         self.client.change(who, vec![Key::Attr(ino)], request, apply).await.map(drop)
     }
 
-    /// The kernel keeps access control lists, present or not, until it is told to forget the inode:
-    /// from now on it must be told of every change, or else at once.
+    /// The kernel caches ACLs, and their absence, until the inode is invalidated. So either every
+    /// later change must invalidate it, or it is invalidated now.
     async fn lend_acls(&self, ino: Ino) -> Result<()> {
         self.client.attr(ino).await?;
         if !self.client.metadata.lend_acls(ino) {
@@ -126,12 +126,12 @@ impl Vfs {
         Ok(())
     }
 
-    /// Writes left to the next commit came before a change of this attribute: they would take it away.
+    /// Commits earlier writes before this attribute changes, since their commit would remove it.
     async fn save_before(&self, ino: Ino, name: &[u8]) -> Result<()> {
         if self.is_spent(ino, name) { self.content.save(ino).await } else { Ok(()) }
     }
 
-    /// Whether unsaved writes take the attribute away when they are committed.
+    /// Whether committing the unsaved writes will remove the attribute.
     fn is_spent(&self, ino: Ino, name: &[u8]) -> bool {
         name == CAPABILITY && self.content.is_written(ino)
     }
@@ -142,7 +142,7 @@ impl Vfs {
 }
 
 impl Client {
-    /// All attributes: known to be none, known, or asked for.
+    /// All extended attributes, from the cache if possible.
     pub(crate) async fn xattrs(&self, ino: Ino) -> Result<Arc<Xattrs>> {
         let attr = self.attr(ino).await?;
         if !attr.has_xattrs {

@@ -1,4 +1,4 @@
-//! Calls against a server that loses them, loses answers, asks to wait or never answers.
+//! Tests of calls against a server that loses requests or replies, delays them or hangs.
 
 use crate::fake::{Fake, Fate, ROOT, config, run, tree};
 use dfs_client::config::Patience;
@@ -20,7 +20,7 @@ fn root() -> Credentials {
 }
 
 #[test]
-fn lost_answer_is_fetched_with_the_same_number_and_nothing_happens_twice() {
+fn lost_reply_is_retried_with_the_same_operation_id_exactly_once() {
     run(async {
         let fake = Fake::new();
         let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
@@ -33,12 +33,12 @@ fn lost_answer_is_fetched_with_the_same_number_and_nothing_happens_twice() {
         vfs.mkdir(&root(), DIR, b"e", 0o755.into()).await.unwrap();
         assert_eq!(fake.ops("mkdir"), [1, 1, 1, 2]);
         let below = fake.with(|s| s.calls.last().unwrap().1.done_below);
-        assert_eq!(below, 2, "the first answer was received");
+        assert_eq!(below, 2, "the first reply was received");
     });
 }
 
 #[test]
-fn recovering_server_is_asked_again_with_the_same_number() {
+fn call_in_the_grace_period_is_retried_with_the_same_operation_id() {
     run(async {
         let fake = Fake::new();
         let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
@@ -52,7 +52,7 @@ fn recovering_server_is_asked_again_with_the_same_number() {
 }
 
 #[test]
-fn change_without_answer_in_an_expired_session_is_an_error_and_a_refused_one_is_not() {
+fn session_expiry_fails_a_change_in_doubt_but_retries_a_refused_one() {
     run(async {
         let fake = Fake::new();
         let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
@@ -83,7 +83,7 @@ fn soft_mount_gives_up_on_a_server_that_loses_everything() {
 }
 
 #[test]
-fn interrupted_lock_wait_is_given_up_at_the_server() {
+fn interrupted_lock_wait_is_cancelled_on_the_server() {
     run(async {
         let fake = Fake::new();
         let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
@@ -100,14 +100,14 @@ fn interrupted_lock_wait_is_given_up_at_the_server() {
         };
         let (outcome, ()) = tokio::join!(wait, signal);
         assert_eq!(outcome.unwrap_err().code, Code::Interrupted);
-        fake.until("the server heard of it", |s| s.cancelled == 1).await;
-        assert_eq!(fake.ops("lock"), [1, 1], "asked once more whether it was given after all");
+        fake.until("the server sees the cancellation", |s| s.cancelled == 1).await;
+        assert_eq!(fake.ops("lock"), [1, 1], "repeated once to check for a grant");
         assert!(!fake.with(|s| s.lock_calls[1].wait));
     });
 }
 
 #[test]
-fn lock_given_in_the_moment_of_the_interrupt_is_held() {
+fn lock_granted_during_the_interrupt_is_held() {
     run(async {
         let fake = Fake::new();
         let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
@@ -131,7 +131,7 @@ fn lock_given_in_the_moment_of_the_interrupt_is_held() {
 }
 
 #[test]
-fn interrupted_change_is_followed_to_its_end() {
+fn interrupted_change_runs_to_completion() {
     run(async {
         let fake = Fake::new();
         let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
@@ -150,7 +150,7 @@ fn interrupted_change_is_followed_to_its_end() {
             "not from the cache: {found:?}"
         );
         fake.with(|s| s.fates.clear());
-        fake.until("the directory is made", |s| s.done == 1).await;
+        fake.until("the directory is created", |s| s.done == 1).await;
         let wait = async {
             while !matches!(vfs.lookup(&root(), DIR, b"d").await.unwrap(), Found::Entry(_)) {}
         };
@@ -159,7 +159,7 @@ fn interrupted_change_is_followed_to_its_end() {
 }
 
 #[test]
-fn own_changes_are_known_without_asking() {
+fn own_changes_are_served_from_the_cache() {
     run(async {
         let fake = Fake::new();
         let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
@@ -219,7 +219,7 @@ fn listing_survives_a_broken_connection_and_is_then_cached() {
 }
 
 #[test]
-fn regression_seek_back_in_a_listing_too_long_to_keep_leaves_nothing_out() {
+fn regression_seek_back_in_an_uncacheable_listing_omits_nothing() {
     run(async {
         let fake = Fake::new();
         let count = LISTING_MAX as u64 + 1_000;
@@ -237,13 +237,13 @@ fn regression_seek_back_in_a_listing_too_long_to_keep_leaves_nothing_out() {
         assert_eq!(rest(0).await, 2 + count);
         // The fake numbers its names from 256.
         for passed in [1_000, 500, 0, count - 10] {
-            assert_eq!(rest(255 + passed).await, count - passed, "behind {passed} names");
+            assert_eq!(rest(255 + passed).await, count - passed, "after {passed} names");
         }
     });
 }
 
 #[test]
-fn fsync_of_a_directory_asks_a_relaxed_server_only() {
+fn directory_fsync_sends_a_flush_only_to_a_relaxed_server() {
     run(async {
         for (relaxed, calls) in [(false, 0), (true, 1)] {
             let fake = Fake::new();
@@ -256,7 +256,7 @@ fn fsync_of_a_directory_asks_a_relaxed_server_only() {
 }
 
 #[test]
-fn listing_of_two_versions_is_not_kept() {
+fn listing_of_two_versions_is_not_cached() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names = (0..7).map(|i| (format!("f{i}").into_bytes(), 10 + i)).collect());
@@ -295,7 +295,7 @@ fn read_only_mount_refuses_every_change() {
 }
 
 #[test]
-fn what_is_known_is_answered_on_the_first_poll() {
+fn cached_operations_complete_on_the_first_poll() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names.insert(b"a".to_vec(), 5));

@@ -1,4 +1,4 @@
-//! What the kernel may keep of a listing (`dfs_core::dir_mode`).
+//! Tests of the kernel's caching of listings (`dfs_core::dir_mode`).
 
 use crate::fake::{Fake, Fate, ROOT, run, tree};
 use dfs_client::config::Patience;
@@ -37,7 +37,7 @@ async fn pass(vfs: &Vfs) -> DirOpen {
 }
 
 #[test]
-fn listing_read_to_its_end_is_kept_until_a_name_changes_here_or_elsewhere() {
+fn complete_listing_is_cached_until_a_local_or_remote_change() {
     run(async {
         let fake = Fake::new();
         seven(&fake);
@@ -55,7 +55,7 @@ fn listing_read_to_its_end_is_kept_until_a_name_changes_here_or_elsewhere() {
 
         let new = vec![b"new".to_vec().into()];
         let number = fake.push(vec![What::DirNames(DirNames { ino: ROOT, names: new })]);
-        fake.until("the push is acknowledged", |s| s.acks.iter().any(|a| a.number == number)).await;
+        fake.until("the invalidation is acknowledged", |s| s.acks.iter().any(|a| a.number == number)).await;
         assert_eq!(*kernel.listings.lock().unwrap(), [DIR]);
         assert_eq!(pass(&vfs).await, DirOpen::Fill);
         assert_eq!(pass(&vfs).await, DirOpen::Keep);
@@ -63,7 +63,7 @@ fn listing_read_to_its_end_is_kept_until_a_name_changes_here_or_elsewhere() {
 }
 
 #[test]
-fn listing_that_is_read_anew_shows_what_changed_and_is_not_kept() {
+fn reread_listing_shows_changes_and_is_not_cached() {
     run(async {
         let fake = Fake::new();
         seven(&fake);
@@ -71,12 +71,12 @@ fn listing_that_is_read_anew_shows_what_changed_and_is_not_kept() {
         pass(&vfs).await;
         let (fh, open) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
         assert_eq!(open, DirOpen::Keep);
-        // The kernel may have shown it without a word, and now asks because of the new name.
+        // The kernel may have served it from its cache, and now rereads because of the new name.
         vfs.mkdir(&root(), DIR, b"d", 0o755.into()).await.unwrap();
         assert_eq!(
             vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap().1,
             DirOpen::Plain,
-            "beside the old one"
+            "while the old handle is open"
         );
         assert_eq!(read(&vfs, fh).await, 10);
         vfs.releasedir(fh);

@@ -1,4 +1,4 @@
-//! Directories that are made when they are sent (`docs/design/delegated-directories.md`).
+//! Tests of mkdir calls that are acknowledged once sent (`docs/design/delegated-directories.md`).
 
 use crate::fake::{Fake, Fate, ROOT, Recorder, ask, run, tree};
 use dfs_client::config::Patience;
@@ -11,27 +11,27 @@ use tempfile::TempDir;
 
 const DIR: Ino = Ino(ROOT);
 
-/// A client with numbers, and a directory that is delegated to it; the next one that it makes is held.
+/// A client with reserved inodes and a delegated directory. Its next mkdir is held.
 async fn alone() -> (Fake, Arc<Vfs>, Arc<Recorder>, TempDir) {
     let fake = Fake::new();
     fake.with(|s| (s.delegates, s.makes, s.held) = (true, true, true));
     let (vfs, kernel, dir) = tree(&fake, Patience::Hard).await;
     let vfs = Arc::new(vfs);
-    // The first one is asked for and brings the directory, the second one asks for numbers.
+    // The first mkdir is synchronous and brings the delegation; the second reserves inodes.
     for name in [b"a", b"b"] {
         mkdir(&vfs, name).await.unwrap();
     }
-    fake.until("numbers are drawn", |s| s.calls.iter().any(|(verb, _)| *verb == "reserve")).await;
-    // Behind that answer.
+    fake.until("inodes are reserved", |s| s.calls.iter().any(|(verb, _)| *verb == "reserve")).await;
+    // A round trip after that reply.
     vfs.client().rpc.call(&Credentials::root(), StatFsReq::default()).await.unwrap();
-    // The first call opens the line, and waits.
+    // The first call opens the direct connection, and waits.
     mkdir(&vfs, b"first").await.unwrap();
     fake.until("it arrived", |s| s.names.len() == 3).await;
     fake.fate("mkdir", Fate::Held);
     (fake, vfs, kernel, dir)
 }
 
-/// mkdir(2), on a thread that may send. The kernel has looked for the name.
+/// mkdir(2) on a thread that may send, after the kernel's lookup of the name.
 async fn mkdir(vfs: &Arc<Vfs>, name: &'static [u8]) -> Result<Entry> {
     assert_eq!(found(vfs, name).await, None);
     let vfs = Arc::clone(vfs);
@@ -47,22 +47,22 @@ async fn found(vfs: &Vfs, name: &[u8]) -> Option<Ino> {
 }
 
 #[test]
-fn directory_is_made_when_it_is_sent_and_not_given_back_before_it_is_answered() {
+fn early_mkdir_returns_when_sent_and_delays_the_delegation_release() {
     run(async {
         let (fake, vfs, _kernel, _dir) = alone().await;
         let made = mkdir(&vfs, b"c").await.unwrap().attr;
         assert!(made.ino.0 >= 5000 && made.parent == DIR, "{made:?}");
-        assert!(!fake.with(|s| s.names.contains_key(&b"c"[..])), "it is not carried out");
+        assert!(!fake.with(|s| s.names.contains_key(&b"c"[..])), "it is not executed");
         assert_eq!(found(&vfs, b"c").await, Some(made.ino));
         assert!(vfs.client().metadata.is_delegated(made.ino));
         fake.directory_is_given_back_behind_what_is_held().await;
         assert_eq!(fake.with(|s| s.names[&b"c"[..]]), made.ino.0);
-        assert!(vfs.client().metadata.is_delegated(made.ino), "nobody looks into this one");
+        assert!(vfs.client().metadata.is_delegated(made.ino), "the new directory stays delegated");
     });
 }
 
 #[test]
-fn directory_that_the_answer_does_not_give_is_not_this_clients() {
+fn early_directory_is_not_delegated_unless_the_reply_says_so() {
     run(async {
         let (fake, vfs, kernel, _dir) = alone().await;
         let made = mkdir(&vfs, b"c").await.unwrap().attr.ino;
@@ -75,7 +75,7 @@ fn directory_that_the_answer_does_not_give_is_not_this_clients() {
 }
 
 #[test]
-fn directory_that_is_refused_is_gone_and_the_kernel_hears_of_it() {
+fn refused_early_mkdir_is_undone_and_invalidated_in_the_kernel() {
     run(async {
         let (fake, vfs, kernel, _dir) = alone().await;
         fake.with(|s| s.fates.clear());

@@ -1,4 +1,4 @@
-//! A client against a server made for tests, over real sockets.
+//! Tests of a client against a fake server, over real sockets.
 
 mod calls;
 mod fake;

@@ -1,4 +1,4 @@
-//! A client and a server that is older or newer, or not the one to talk to.
+//! Tests against a server that is older, newer or not the leader.
 
 use crate::fake::{Fake, Fate, ROOT, config, run, tree};
 use dfs_client::config::Patience;
@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 
 const DIR: Ino = Ino(ROOT);
 
-/// What a mount against the fake ends with.
+/// The error with which a mount of the fake fails.
 async fn refused(fake: &Fake) -> FsError {
     let dir = tempfile::tempdir().unwrap();
     let config = config(fake.tcp().await, dir.path().join("cache"), Patience::Hard);
@@ -37,24 +37,24 @@ fn server_without_common_protocol_is_refused_in_one_line() {
 }
 
 #[test]
-fn refusal_of_the_server_reaches_the_one_line_of_the_mount() {
+fn server_refusal_appears_in_the_mount_error() {
     run(async {
         let fake = Fake::new();
         fake.fate("establish", Fate::Refuse(Code::TooOld));
         let error = refused(&fake).await;
         assert_eq!(error.code, Code::TooOld);
-        assert!(error.message.ends_with("cannot talk: as the test says"), "{error}");
+        assert!(error.message.ends_with("are incompatible: as the test says"), "{error}");
     });
 }
 
 #[test]
-fn server_that_does_not_lead_is_named_and_not_asked_again() {
+fn non_leader_is_reported_and_not_retried() {
     run(async {
         let fake = Fake::new();
         fake.fate("establish", Fate::Refuse(Code::NotLeader));
         let error = refused(&fake).await;
         assert_eq!(error.code, Code::NotLeader);
-        assert!(error.message.contains("does not lead"), "{error}");
+        assert!(error.message.contains("is not the leader"), "{error}");
         assert!(error.message.ends_with(": as the test says"), "{error}");
         let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
         fake.fate("lookup", Fate::Refuse(Code::NotLeader));
@@ -64,7 +64,7 @@ fn server_that_does_not_lead_is_named_and_not_asked_again() {
 }
 
 #[test]
-fn features_offered_are_those_of_the_program_and_foreign_ones_are_passed_over() {
+fn client_offers_its_features_and_ignores_unknown_ones() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.features = vec!["of-the-future".into()]);
@@ -75,7 +75,7 @@ fn features_offered_are_those_of_the_program_and_foreign_ones_are_passed_over() 
 }
 
 #[test]
-fn push_of_an_unknown_kind_or_item_drops_everything_and_is_acknowledged() {
+fn unknown_invalidation_drops_everything_and_is_acknowledged() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names.insert(b"a".to_vec(), 5));
@@ -83,7 +83,7 @@ fn push_of_an_unknown_kind_or_item_drops_everything_and_is_acknowledged() {
         let look = async || vfs.lookup(&Credentials::root(), DIR, b"a").await.unwrap();
         let lookups = || vfs.client().rpc.counts()["lookup"];
         look().await;
-        // Not a push: nobody has to forget anything.
+        // Not an invalidation, so nothing is dropped.
         fake.with(|s| s.say_message(FromServer { kind: None, push: 0 }));
         let known = What::Attr(77);
         let items = vec![InvalItem { what: Some(known) }, InvalItem { what: None }];
@@ -99,6 +99,6 @@ fn push_of_an_unknown_kind_or_item_drops_everything_and_is_acknowledged() {
             assert!(matches!(look().await, Found::Entry(entry) if !entry.ttl.is_zero()));
             assert_eq!(lookups(), asked);
         }
-        assert_eq!(fake.with(|s| s.attaches.len()), 1, "the stream goes on");
+        assert_eq!(fake.with(|s| s.attaches.len()), 1, "the stream stays open");
     });
 }

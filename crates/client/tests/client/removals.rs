@@ -1,4 +1,4 @@
-//! Removals that are answered when they are sent (`docs/design/delegated-directories.md`).
+//! Tests of removals that are acknowledged once sent (`docs/design/delegated-directories.md`).
 
 use crate::fake::{Fake, Fate, ROOT, Recorder, State, ask, run, tree};
 use dfs_client::config::Patience;
@@ -17,7 +17,7 @@ fn root() -> Credentials {
     Credentials::root()
 }
 
-/// A client with names in a directory that is delegated to it; what it removes next is held.
+/// A client with names in a delegated directory. Its next removal is held.
 async fn alone() -> (Fake, Arc<Vfs>, Arc<Recorder>, TempDir) {
     alone_with(Patience::Hard).await
 }
@@ -30,7 +30,7 @@ async fn alone_with(patience: Patience) -> (Fake, Arc<Vfs>, Arc<Recorder>, TempD
     for name in [b"a", b"b", b"c", b"d"] {
         vfs.mkdir(&root(), DIR, name, 0o755.into()).await.unwrap();
     }
-    // The first call opens the line, and waits.
+    // The first call opens the direct connection, and waits.
     unlink(&vfs, b"d").await;
     fake.until("it arrived", |s| s.names.len() == 3).await;
     fake.with(|s| s.calls.clear());
@@ -38,7 +38,7 @@ async fn alone_with(patience: Patience) -> (Fake, Arc<Vfs>, Arc<Recorder>, TempD
     (fake, vfs, kernel, dir)
 }
 
-/// unlink(2), as far as a thread gets that may send.
+/// Starts unlink(2) on a thread that may send.
 async fn unlinking(vfs: &Arc<Vfs>, name: &'static [u8]) -> JoinHandle<Result<()>> {
     let vfs = Arc::clone(vfs);
     ask(async move { vfs.unlink(&root(), DIR, name).await }).await
@@ -52,7 +52,7 @@ fn names(fake: &Fake) -> Vec<Vec<u8>> {
     fake.with(|s| s.names.keys().cloned().collect())
 }
 
-/// Polls a call; true: it waits, although everything sent since has been answered.
+/// Whether a call is still pending after later round trips have completed.
 async fn waits(vfs: &Vfs, call: &mut (impl Future<Output = impl Sized> + Unpin)) -> bool {
     let round_trips = async {
         for _ in 0..3 {
@@ -72,16 +72,16 @@ async fn is_there(vfs: &Vfs, name: &[u8]) -> bool {
 }
 
 #[test]
-fn removal_is_answered_when_it_is_sent_and_over_before_anything_is_asked() {
+fn early_removal_returns_when_sent_and_precedes_later_requests() {
     run(async {
         let (fake, vfs, _kernel, _dir) = alone().await;
         unlink(&vfs, b"a").await;
         let arrived = |s: &State| s.calls.last().is_some_and(|(verb, _)| *verb == "unlink");
         fake.until("it arrived", arrived).await;
-        assert_eq!(names(&fake), [b"a", b"b", b"c"], "it is not carried out");
+        assert_eq!(names(&fake), [b"a", b"b", b"c"], "it is not executed");
         assert!(!is_there(&vfs, b"a").await && is_there(&vfs, b"b").await);
         unlink(&vfs, b"b").await;
-        fake.until("the other one is carried out", |s| s.names.len() == 2).await;
+        fake.until("the other one is executed", |s| s.names.len() == 2).await;
         let who = root();
         let mut made = Box::pin(vfs.mkdir(&who, DIR, b"a", 0o755.into()));
         assert!(waits(&vfs, &mut made).await && fake.ops("mkdir").is_empty(), "it comes after");
@@ -99,7 +99,7 @@ fn removal_waits_for_a_server_that_does_not_answer() {
     run(async {
         let (fake, vfs, _kernel, _dir) = alone().await;
         fake.with(|s| s.fates.clear());
-        // Over the line, and the usual way.
+        // Lost on the direct connection, then on the normal path.
         fake.fate("unlink", Fate::Lose);
         fake.fate("unlink", Fate::Lose);
         fake.fate("unlink", Fate::Held);
@@ -110,14 +110,14 @@ fn removal_waits_for_a_server_that_does_not_answer() {
         assert!(waits(&vfs, &mut removed).await && fake.with(|s| sent(s)) == 3);
         fake.with(|s| s.held = false);
         removed.await.unwrap().unwrap();
-        // It was answered when it was sent.
-        fake.until("both are carried out", |s| s.names.len() == 1).await;
+        // It was acknowledged when it was sent.
+        fake.until("both are executed", |s| s.names.len() == 1).await;
         assert_eq!(names(&fake), [b"c"]);
     });
 }
 
 #[test]
-fn removal_of_a_soft_mount_waits_for_its_answer() {
+fn removal_on_a_soft_mount_waits_for_its_reply() {
     run(async {
         let (fake, vfs, _kernel, _dir) = alone_with(Patience::Soft(Duration::from_secs(9))).await;
         let mut removed = unlinking(&vfs, b"a").await;
@@ -129,7 +129,7 @@ fn removal_of_a_soft_mount_waits_for_its_answer() {
 }
 
 #[test]
-fn directory_is_given_back_when_its_removals_are_over() {
+fn delegation_is_released_after_its_removals_complete() {
     run(async {
         let (fake, vfs, _kernel, _dir) = alone().await;
         unlink(&vfs, b"a").await;
@@ -138,7 +138,7 @@ fn directory_is_given_back_when_its_removals_are_over() {
         fake.with(|s| (s.delegates, s.held) = (false, true));
         fake.fate("unlink", Fate::Held);
         let mut removed = unlinking(&vfs, b"b").await;
-        assert!(waits(&vfs, &mut removed).await, "somebody else may look");
+        assert!(waits(&vfs, &mut removed).await, "no longer delegated");
         fake.with(|s| s.held = false);
         removed.await.unwrap().unwrap();
         assert_eq!(names(&fake), [b"c"]);
@@ -146,22 +146,22 @@ fn directory_is_given_back_when_its_removals_are_over() {
 }
 
 #[test]
-fn removal_that_is_refused_is_undone_and_the_kernel_hears_of_it() {
+fn refused_early_removal_is_undone_and_invalidated_in_the_kernel() {
     run(async {
         let (fake, vfs, kernel, _dir) = alone().await;
         fake.with(|s| s.fates.clear());
         fake.fate("unlink", Fate::Refuse(Code::AccessDenied));
         unlink(&vfs, b"a").await;
-        // Asks, and so comes after the refusal.
+        // A synchronous request, which is ordered after the refusal.
         vfs.mkdir(&root(), DIR, b"d", 0o755.into()).await.unwrap();
         assert!(kernel.attrs.lock().unwrap().contains(&DIR));
         assert!(is_there(&vfs, b"a").await && is_there(&vfs, b"d").await);
-        // One whose answer is lost happens once.
+        // A removal that is retried takes effect once.
         fake.fate("unlink", Fate::Lose);
         unlink(&vfs, b"a").await;
         vfs.mkdir(&root(), DIR, b"e", 0o755.into()).await.unwrap();
         let ops = fake.ops("unlink");
-        assert_eq!((ops.len(), ops[1]), (3, ops[2]), "it is sent again under its number");
+        assert_eq!((ops.len(), ops[1]), (3, ops[2]), "resent with the same operation ID");
         assert_eq!(names(&fake), [b"b", b"c", b"d", b"e"]);
     });
 }

@@ -1,4 +1,4 @@
-//! The session of a client against a server that fails in every way: lease, pushes, expiry, restart.
+//! Tests of the session against a failing server: lease, invalidations, expiry, restart.
 
 use crate::fake::{Fake, Fate, ROOT, config, run, tree};
 use dfs_client::config::{Address, Dialer, Dialing, Patience, Wire};
@@ -35,7 +35,7 @@ fn ino(found: &Found) -> Option<Ino> {
 }
 
 #[test]
-fn client_works_over_tcp_and_unix_sockets_and_says_goodbye() {
+fn client_works_over_tcp_and_unix_sockets_and_closes_its_session() {
     run(async {
         let fake = Fake::new();
         let dir = tempfile::tempdir().unwrap();
@@ -66,7 +66,7 @@ fn absent_server_is_a_clear_error_in_seconds() {
 }
 
 #[test]
-fn pushed_names_are_forgotten_everywhere_before_the_ack() {
+fn invalidated_names_are_dropped_everywhere_before_the_ack() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names.insert(b"a".to_vec(), 5));
@@ -82,7 +82,7 @@ fn pushed_names_are_forgotten_everywhere_before_the_ack() {
         assert_eq!(vfs.client().rpc.counts()["lookup"], 2);
 
         let number = fake.push(vec![names(&["a", "c"]), What::Attr(5)]);
-        fake.until("the push is acknowledged", |s| s.acks.iter().any(|a| a.number == number)).await;
+        fake.until("the invalidation is acknowledged", |s| s.acks.iter().any(|a| a.number == number)).await;
         assert_eq!(*kernel.attrs.lock().unwrap(), [Ino(5)]);
         let told: Vec<_> =
             kernel.entries.lock().unwrap().iter().map(|e| e.name.to_string()).collect();
@@ -94,12 +94,12 @@ fn pushed_names_are_forgotten_everywhere_before_the_ack() {
 }
 
 #[test]
-fn broken_stream_is_attached_again_and_pushes_are_not_lost() {
+fn broken_stream_is_reattached_without_losing_invalidations() {
     run(async {
         let fake = Fake::new();
         let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
         fake.push(vec![names(&["a"])]);
-        fake.until("the push is acknowledged", |s| s.acks.len() == 1).await;
+        fake.until("the invalidation is acknowledged", |s| s.acks.len() == 1).await;
         fake.break_stream();
         let second = fake.push(vec![names(&["b"])]);
         fake.until("the other one as well", |s| s.acks.iter().any(|a| a.number == second)).await;
@@ -110,9 +110,9 @@ fn broken_stream_is_attached_again_and_pushes_are_not_lost() {
     });
 }
 
-/// The old connection may be dead without anybody having noticed.
+/// The old connection may be dead without this being detected.
 #[test]
-fn stream_that_broke_is_followed_by_one_on_another_connection() {
+fn broken_stream_is_reopened_on_a_new_connection() {
     run(async {
         let (fake, dir) = (Fake::new(), tempfile::tempdir().unwrap());
         let Address::Tcp(address) = fake.tcp().await else { panic!("an address") };
@@ -135,7 +135,7 @@ fn stream_that_broke_is_followed_by_one_on_another_connection() {
 }
 
 #[test]
-fn lease_that_is_not_renewed_closes_the_gate_and_voids_the_caches() {
+fn expired_lease_closes_the_gate_and_invalidates_the_caches() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.term = Duration::from_millis(600));
@@ -204,7 +204,7 @@ fn expired_session_is_replaced_and_reads_go_on() {
 }
 
 #[test]
-fn restarted_server_is_told_what_is_held() {
+fn locks_are_reclaimed_after_a_server_restart() {
     run(async {
         let fake = Fake::new();
         let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
@@ -214,7 +214,7 @@ fn restarted_server_is_told_what_is_held() {
             (s.leader_epoch, s.reclaim) = (2, true);
             s.stream = None;
         });
-        fake.until("everything is restated", |s| s.reclaims_done == 1).await;
+        fake.until("everything is reclaimed", |s| s.reclaims_done == 1).await;
         let restated = fake.with(|s| s.reclaims[0].clone());
         assert_eq!(restated.caller.unwrap().sid, 1);
         let lock = &restated.locks[0];
@@ -225,9 +225,9 @@ fn restarted_server_is_told_what_is_held() {
     });
 }
 
-/// The server was started anew, and no longer waits for what its clients held.
+/// The server has restarted and has already ended this client's reclaim.
 #[test]
-fn restarted_server_whose_consent_was_lost_knows_what_is_held() {
+fn lost_reply_to_reclaim_done_keeps_the_reclaimed_lock() {
     run(async {
         let fake = Fake::new();
         let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
@@ -240,7 +240,7 @@ fn restarted_server_whose_consent_was_lost_knows_what_is_held() {
         });
         fake.until("it is attached once more", |s| s.attaches.len() == 3).await;
         let push = fake.push(vec![names(&["a"])]);
-        fake.until("it goes on", |s| s.acks.iter().any(|ack| ack.number == push)).await;
+        fake.until("the invalidation is acknowledged", |s| s.acks.iter().any(|ack| ack.number == push)).await;
         let reclaims = fake.with(|s| s.reclaims.clone());
         assert_eq!(reclaims.iter().map(|r| r.leader_epoch).collect::<Vec<_>>(), [2]);
         assert!(vfs.client().locks.any(Ino(5), &lock));
@@ -248,7 +248,7 @@ fn restarted_server_whose_consent_was_lost_knows_what_is_held() {
 }
 
 #[test]
-fn regression_restart_that_is_heard_of_too_late_has_taken_what_was_held() {
+fn regression_missed_grace_period_loses_held_locks() {
     run(async {
         let fake = Fake::new();
         let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
@@ -265,7 +265,7 @@ fn regression_restart_that_is_heard_of_too_late_has_taken_what_was_held() {
 }
 
 #[test]
-fn lock_of_an_index_in_use_is_for_one_client_also_when_restated() {
+fn wal_index_lock_is_limited_to_one_client_also_when_reclaimed() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names.extend([(b"db-shm".to_vec(), 5), (b"db".to_vec(), 6)]));
@@ -276,7 +276,7 @@ fn lock_of_an_index_in_use_is_for_one_client_also_when_restated() {
         let kind = dfs_core::lock::Kind::Process;
         let lock =
             |byte| RecordLock { owner: 9, kind, pid: 7, exclusive: false, start: byte, end: byte };
-        // An inode of which no name is known may be one.
+        // An inode without a known name may be a WAL index.
         let cases = [(5, 128, true), (5, 127, false), (6, 128, false), (7, 128, true)];
         for (ino, byte, one_client) in cases {
             vfs.setlk(&root(), Ino(ino), &lock(byte), false, false).await.unwrap();
@@ -287,7 +287,7 @@ fn lock_of_an_index_in_use_is_for_one_client_also_when_restated() {
             (s.leader_epoch, s.reclaim) = (2, true);
             s.stream = None;
         });
-        fake.until("everything is restated", |s| s.reclaims_done == 1).await;
+        fake.until("everything is reclaimed", |s| s.reclaims_done == 1).await;
         let restated = fake.with(|s| s.reclaims[0].locks.clone());
         let mut found: Vec<_> = restated.iter().map(|l| (l.ino, l.start, l.one_client)).collect();
         found.sort_unstable();

@@ -1,11 +1,10 @@
-//! The connection of the direct line, and whose turn it is to drive it.
+//! The direct connection, and the handoff between the threads that drive it.
 //!
-//! Whoever has its turn drives the connection on its own thread, until its call is written. Then
-//! nobody need come again: a thread of the line, which gives way to everybody else, then drives it
-//! until all are answered.
+//! A sender drives the connection on its own thread until its call is written. A background thread,
+//! which yields to any sender, then drives it until all replies have arrived.
 //!
-//! When nobody drives it, a server that pings in vain, or stops, closes it: the next call finds that out
-//! at once and goes the usual way, the one after it opens the line anew.
+//! While it is not driven, the server closes it after an unanswered ping or at shutdown. The next
+//! call detects that immediately and takes the normal path; the one after that reopens it.
 
 use super::no_answer;
 use crate::config::Address;
@@ -25,18 +24,18 @@ use tonic::Status;
 /// Scales the time budgets of the fast path. Unit tests assert that a call takes that path, which
 /// must not depend on the load of the machine.
 const BUDGET_SCALE: u64 = if cfg!(test) { 250 } else { 1 };
-/// What is not written after so long waits for its answer.
+/// A call that is not written within this time waits for its reply.
 const WRITE: Duration = Duration::from_millis(20 * BUDGET_SCALE);
-/// Answers wait so long for somebody to come with a call, before the line's thread looks for them.
+/// Time for which replies are left to the next sender before the background thread reads them.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Pauses without a call after which the line's thread sleeps until it is woken.
+/// Idle intervals after which the background thread sleeps until it is woken.
 const IDLE_PAUSES: u32 = 20;
-/// Heads of a message and of its frame: what a call takes at least on the connection, beside itself.
+/// Message and frame headers: the minimum overhead of a call on the connection.
 const HEADS: u64 = 5 + 9;
-/// A thread looks so long whether who has the line has left it.
+/// Maximum time that a sender spins for the connection.
 const ENTER: Duration = Duration::from_millis(BUDGET_SCALE);
 
-/// A line; its thread ends with it.
+/// A direct connection. Its background thread ends when it is dropped.
 #[derive(Debug)]
 pub(super) struct Line(Arc<Shared>);
 
@@ -44,7 +43,7 @@ pub(super) struct Line(Arc<Shared>);
 struct Shared {
     state: Mutex<State>,
     calls: CallStream,
-    /// The line's thread shall leave it.
+    /// Asks the background thread to yield the connection.
     wanted: Notify,
     thread: Mutex<Thread>,
     due: Condvar,
@@ -52,34 +51,35 @@ struct Shared {
 
 #[derive(Debug)]
 struct State {
-    /// Drives the connection; there until the end.
+    /// Drives the connection; `None` only after the drop.
     runtime: Option<Runtime>,
     written: Written,
-    /// How much will be written when all calls are that were sent.
+    /// The value that `written` reaches once all calls sent so far are written.
     due: u64,
 }
 
 #[derive(Debug, Default)]
 struct Thread {
-    /// It looks by itself when the pause is over.
+    /// The thread checks again after the pause without being woken.
     awake: bool,
-    /// It is to look at once.
+    /// The thread must read replies immediately.
     hurried: bool,
     /// Calls sent so far.
     sent: u64,
     closed: bool,
 }
 
-/// The line, as long as this lives.
+/// Exclusive use of the connection until this is dropped.
 pub(super) struct Turn<'a> {
     shared: &'a Arc<Shared>,
     state: MutexGuard<'a, State>,
 }
 
 impl Line {
-    /// Not connected yet. Errors: no runtime, no thread, an address that is none.
+    /// Does not connect yet. Fails if runtime or thread cannot be created, or the address is
+    /// invalid.
     pub(super) fn open(server: &Address) -> Result<Line> {
-        let failed = |e| FsError::new(Code::Io, format!("no runtime for the direct line: {e}"));
+        let failed = |e| FsError::new(Code::Io, format!("cannot set up the direct connection: {e}"));
         let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let written = Written::default();
         let channel = {
@@ -100,7 +100,7 @@ impl Line {
         Ok(Line(shared))
     }
 
-    /// The line, if it is free or will be in a moment.
+    /// Takes the connection if it is free or becomes free shortly.
     pub(super) fn enter(&self) -> Option<Turn<'_>> {
         let shared = &self.0;
         let begun = Instant::now();
@@ -116,7 +116,7 @@ impl Line {
         }
     }
 
-    /// Has the line's thread look at once for answers, if any are waited for.
+    /// Makes the background thread read outstanding replies immediately.
     pub(super) fn hurry(&self) {
         if self.0.calls.under_way() > 0 {
             self.0.thread().hurried = true;
@@ -131,19 +131,19 @@ impl Turn<'_> {
         &self.shared.calls
     }
 
-    /// Sends a call, behind those if they are of the same stream; whether it is written. Takes up answers
-    /// that have come. None: `after` are of another stream.
+    /// Sends a call ordered after `after`, and reads any replies that have arrived. Also returns
+    /// whether it was written. `None` if `after` belongs to another stream.
     pub(super) fn send(
         &mut self,
         request: one_call::Request,
         after: &[&Place],
     ) -> Result<Option<(Answering, bool)>, Status> {
-        // Nothing of a call that was answered is still to be written.
+        // A call that has its reply is completely written.
         let before = if self.calls().under_way() == 0 { 0 } else { self.state.due };
         let due = before.max(self.state.written.count()) + request.encoded_len() as u64 + HEADS;
         self.state.due = due;
         let sent = self.drive(async |calls, written| {
-            // The connection reads what has come, its end too.
+            // Lets the connection read what has arrived, including a close.
             for _ in 0..2 {
                 tokio::task::yield_now().await;
             }
@@ -167,7 +167,7 @@ impl Shared {
         self.thread.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A call was sent: the thread sees to it that its answer is read.
+    /// Makes sure that the background thread reads the reply to a call just sent.
     fn was_sent(&self) {
         let mut thread = self.thread();
         thread.sent += 1;
@@ -176,7 +176,7 @@ impl Shared {
         }
     }
 
-    /// The line's thread.
+    /// The background thread.
     fn run(&self) {
         let (mut seen, mut idle) = (0, 0);
         loop {
@@ -194,28 +194,28 @@ impl Shared {
             let hurried = std::mem::take(&mut thread.hurried);
             let busy = std::mem::replace(&mut seen, thread.sent) != thread.sent;
             idle = if busy || hurried { 0 } else { idle + 1 };
-            // Not before all is answered: nobody else need come.
+            // Stays awake while replies are outstanding, since no further sender may come.
             thread.awake = idle <= IDLE_PAUSES || self.calls.under_way() > 0;
             drop(thread);
-            // Whoever sends reads answers, too.
+            // Senders read replies too.
             if hurried || !busy {
                 self.read_answers();
             }
         }
     }
 
-    /// Drives the line until all calls are answered or somebody else wants it.
+    /// Drives the connection until all replies have arrived or a sender wants it.
     fn read_answers(&self) {
         if self.calls.under_way() == 0 {
             return;
         }
-        // Who has it reads them.
+        // The current holder reads them.
         let Ok(state) = self.state.try_lock() else { return };
         let Some(runtime) = &state.runtime else { return };
         runtime.block_on(async {
-            // Of somebody who has been here since; who still wants the line says so again and again.
+            // Consumes a stale notification; a sender that still waits keeps notifying.
             std::pin::pin!(self.wanted.notified()).enable();
-            // Of the last one, who says so once.
+            // The drop notifies only once.
             if self.thread().closed {
                 return;
             }
@@ -228,7 +228,7 @@ impl Shared {
 }
 
 impl Drop for Line {
-    /// Wherever that is, a runtime's thread too.
+    /// Safe on any thread, including one of a runtime.
     fn drop(&mut self) {
         self.0.thread().closed = true;
         self.0.due.notify_one();

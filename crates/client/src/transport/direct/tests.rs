@@ -1,4 +1,4 @@
-//! The line against a server that answers as a test tells it to.
+//! Tests of the direct connection against a scripted server.
 
 use super::*;
 use crate::transport::stream::tests::{Opened, serve};
@@ -26,7 +26,7 @@ fn get_attr() -> Option<one_call::Request> {
     Some(one_call::Request::GetAttr(GetAttrReq::default()))
 }
 
-/// Sends a call on a thread that may, and says whether it left.
+/// Sends a call on a thread that may send. Also returns whether it was written.
 async fn send(direct: &Arc<Direct>, request: one_call::Request) -> Option<(Answering, bool)> {
     let direct = Arc::clone(direct);
     let sent = spawn_blocking(move || {
@@ -44,7 +44,7 @@ async fn answer(server: &mut Opened) {
     server.answer(id, one_answer::Reply::GetAttr(AttrRep::default()));
 }
 
-/// A line that is open.
+/// An open direct connection.
 async fn opened() -> (Arc<Direct>, Opened) {
     let (direct, mut opened) = start().await;
     let (answering, _) = send(&direct, get_attr().unwrap()).await.unwrap();
@@ -55,7 +55,7 @@ async fn opened() -> (Arc<Direct>, Opened) {
 }
 
 #[test]
-fn direct_call_that_is_sent_is_answered_though_nobody_comes_again() {
+fn direct_call_gets_its_reply_without_a_later_sender() {
     run(async {
         let (direct, mut server) = opened().await;
         let nobody = direct.send(get_attr, &Sent::default(), &[]);
@@ -63,7 +63,7 @@ fn direct_call_that_is_sent_is_answered_though_nobody_comes_again() {
         let (one, sent) = send(&direct, get_attr().unwrap()).await.unwrap();
         assert!(sent);
         let (two, sent) = send(&direct, get_attr().unwrap()).await.unwrap();
-        assert!(sent, "and nobody has answered yet");
+        assert!(sent, "sent while the first is outstanding");
         answer(&mut server).await;
         answer(&mut server).await;
         assert!(one.await.is_ok() && two.await.is_ok());
@@ -71,7 +71,7 @@ fn direct_call_that_is_sent_is_answered_though_nobody_comes_again() {
 }
 
 #[test]
-fn direct_call_that_opens_the_line_does_not_count_as_sent() {
+fn direct_call_that_opens_the_stream_does_not_count_as_sent() {
     run(async {
         let (direct, mut opened) = start().await;
         let (answering, sent) = send(&direct, get_attr().unwrap()).await.unwrap();
@@ -104,8 +104,8 @@ fn direct_call_that_the_server_does_not_read_does_not_count_as_sent() {
 }
 
 #[test]
-fn direct_call_follows_another_one_of_the_same_line_only() {
-    /// Sends a call behind another one.
+fn direct_call_is_ordered_only_after_calls_of_the_same_stream() {
+    /// Sends a call ordered after another one.
     async fn follow(direct: &Arc<Direct>, after: Option<&Sent>) -> (Option<Answering>, Sent) {
         let (direct, after) = (Arc::clone(direct), after.cloned());
         let sent = spawn_blocking(move || {
@@ -124,13 +124,13 @@ fn direct_call_follows_another_one_of_the_same_line_only() {
         assert_eq!((one.after, two.after), (0, one.id));
         assert!(first.is_some() && second.is_some());
         let (other, _) = opened().await;
-        assert!(follow(&other, Some(&of_first)).await.0.is_none(), "nobody there knows that call");
+        assert!(follow(&other, Some(&of_first)).await.0.is_none(), "that call is on another stream");
         assert!(follow(&direct, Some(&Sent::default())).await.0.is_none(), "it is not sent yet");
     });
 }
 
 #[test]
-fn direct_line_ends_calls_that_were_sent_when_it_breaks() {
+fn broken_direct_connection_fails_its_calls() {
     run(async {
         let (direct, server) = opened().await;
         let (answering, sent) = send(&direct, get_attr().unwrap()).await.unwrap();
@@ -141,7 +141,7 @@ fn direct_line_ends_calls_that_were_sent_when_it_breaks() {
 }
 
 #[test]
-fn direct_line_that_broke_is_opened_again() {
+fn broken_direct_connection_is_reopened() {
     run(async {
         let (direct, mut opened) = start().await;
         for _ in 0..2 {
@@ -158,7 +158,7 @@ fn direct_line_that_broke_is_opened_again() {
 }
 
 #[test]
-fn direct_line_may_end_on_a_thread_of_a_runtime() {
+fn direct_connection_can_be_dropped_inside_a_runtime() {
     run(async {
         let (direct, _server) = opened().await;
         drop(Arc::into_inner(direct).expect("nobody else has it"));
@@ -166,14 +166,14 @@ fn direct_line_may_end_on_a_thread_of_a_runtime() {
 }
 
 #[test]
-fn direct_line_is_left_to_who_wants_it() {
+fn background_reader_yields_the_direct_connection_to_senders() {
     run(async {
         let (direct, mut server) = opened().await;
         let (waiting, _) = send(&direct, get_attr().unwrap()).await.unwrap();
         let first = server.next().await.id;
         for _ in 0..20 {
             direct.hurry();
-            // The line's thread may not have run yet.
+            // The background thread may not have run yet.
             let (answering, sent) = loop {
                 if let Some(sent) = send(&direct, get_attr().unwrap()).await {
                     break sent;

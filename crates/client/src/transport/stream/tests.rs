@@ -1,4 +1,4 @@
-//! The stream against a server that answers as a test tells it to.
+//! Tests of the call stream against a scripted server.
 
 use super::*;
 use dfs_proto::v1::calls_server::{Calls, CallsServer};
@@ -11,7 +11,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 type Answers = mpsc::UnboundedSender<Result<OneAnswer, Status>>;
 
-/// A stream as the server has it.
+/// The server's end of a stream.
 pub(in crate::transport) struct Opened {
     calls: Streaming<OneCall>,
     answers: Answers,
@@ -45,7 +45,7 @@ impl Calls for Server {
     }
 }
 
-/// A server; answers its `host:port` and the streams that are opened there.
+/// Starts a server. Returns its `host:port` and the streams opened on it.
 pub(in crate::transport) async fn serve() -> (String, mpsc::UnboundedReceiver<Opened>) {
     let (tell, opened) = mpsc::unbounded_channel();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -113,7 +113,7 @@ fn stream_that_breaks_fails_its_calls_and_is_opened_again() {
 }
 
 #[test]
-fn call_that_nobody_waits_for_is_forgotten() {
+fn abandoned_call_is_removed() {
     run(async {
         let (stream, mut opened) = start().await;
         let given_up = tokio::time::timeout(Duration::ZERO, stream.call(get_attr())).await;

@@ -43,7 +43,7 @@ fn mark(s: &State) -> Option<Mark> {
     })
 }
 
-/// Tells the test that a call was given up by the client.
+/// Records that the client cancelled a call.
 struct Waiting(Fake);
 
 impl Drop for Waiting {
@@ -53,14 +53,14 @@ impl Drop for Waiting {
 }
 
 impl Fake {
-    /// Does what the test said should happen to a call of this kind; answers only with a refusal.
+    /// Applies the injected fault to a call. Returns a refusal, if that is the fault.
     async fn befall(&self, fate: &Option<Fate>) -> Result<Option<Fail>, Status> {
         match fate {
             None | Some(Fate::LoseAnswer | Fate::Move) => Ok(None),
             Some(Fate::Lose) => Err(Status::unavailable("lost")),
             Some(Fate::Refuse(code)) => Ok(Some(refusal(*code))),
             Some(Fate::Held) => {
-                self.until("the call is let go", |s| !s.held).await;
+                self.until("the call is released", |s| !s.held).await;
                 Ok(None)
             }
             Some(Fate::Hang) => {
@@ -203,7 +203,7 @@ impl Meta for Fake {
             let mut pages: Vec<_> = entries.chunks(size).map(&mut page).collect();
             pages.push(ReadDirRep { end: true, ..page(&[]) });
             if matches!(fate, Some(Fate::Move)) {
-                // A name came and went between the pages.
+                // A name was added and removed between the pages.
                 pages.last_mut().and_then(|page| page.dir.as_mut()).expect("a page").dir_ver += 2;
             }
             pages.into_iter().map(Ok).collect::<Vec<_>>()

@@ -1,4 +1,4 @@
-//! A name server that keeps a few names in memory and does to its client what a test tells it to.
+//! An in-memory name server with fault injection.
 
 mod meta;
 mod session;
@@ -28,10 +28,10 @@ use tonic::transport::server::{Router, TcpIncoming};
 
 pub use stream::ask;
 
-/// What happens to the next call of a kind.
+/// A fault injected into the next call of a kind.
 #[derive(Clone, Debug)]
 pub enum Fate {
-    /// It is carried out, and the answer is lost.
+    /// It is executed, and the reply is lost.
     LoseAnswer,
     /// It is lost.
     Lose,
@@ -39,13 +39,13 @@ pub enum Fate {
     Refuse(Code),
     /// It is never answered.
     Hang,
-    /// It is carried out when `State::held` is taken back.
+    /// It is executed once `State::held` is cleared.
     Held,
     /// The directory changes between the pages of a listing.
     Move,
 }
 
-/// What the server knows and what it was asked.
+/// The server's state and the requests it has received.
 pub struct State {
     pub sid: u64,
     pub term: Duration,
@@ -65,7 +65,7 @@ pub struct State {
     pub forgotten: bool,
     /// The directory is delegated with every change of it.
     pub delegates: bool,
-    /// Directories are made with the numbers of their clients; there is room.
+    /// Client-chosen inode numbers are accepted for directories, and free space is reported.
     pub makes: bool,
     /// Calls whose fate is `Held` wait.
     pub held: bool,
@@ -142,7 +142,7 @@ impl Fake {
         Fake { state: Arc::new(Mutex::new(state)), changed }
     }
 
-    /// Looks at or changes the state; tests that wait look again.
+    /// Reads or changes the state, and wakes waiting tests.
     pub fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         let out = f(&mut self.lock());
         self.changed.send_modify(|n| *n += 1);
@@ -162,7 +162,7 @@ impl Fake {
             }
         };
         let waited = tokio::time::timeout(Duration::from_secs(20), wait).await;
-        waited.unwrap_or_else(|_| panic!("never happened: {what}"));
+        waited.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
     }
 
     pub fn fate(&self, verb: &'static str, fate: Fate) {
@@ -175,18 +175,19 @@ impl Fake {
         calls.calls.iter().filter(|(v, _)| *v == verb).map(|(_, c)| c.op_id).collect()
     }
 
-    /// Asks for the directory: it is not given back while calls are held, and then it is.
+    /// Recalls the directory's delegation, and checks that it is released only after the held
+    /// calls.
     pub async fn directory_is_given_back_behind_what_is_held(&self) {
         let asked = self.push(vec![v1::inval_item::What::Undelegate(ROOT)]);
         let later = self.push(vec![v1::inval_item::What::Attr(77)]);
         let answered = |number| move |s: &State| s.acks.iter().any(|ack| ack.number == number);
-        self.until("a later push is answered", answered(later)).await;
+        self.until("a later invalidation is acknowledged", answered(later)).await;
         assert!(!self.with(|s| answered(asked)(s)));
         self.with(|s| s.held = false);
-        self.until("it is given back", answered(asked)).await;
+        self.until("the delegation is released", answered(asked)).await;
     }
 
-    /// Tells the client that things change.
+    /// Sends an invalidation to the client.
     pub fn push(&self, what: Vec<v1::inval_item::What>) -> u64 {
         self.with(|s| {
             s.push_number += 1;
@@ -236,7 +237,7 @@ impl Fake {
             .add_service(CoherenceServer::new(meta::Locks(self.clone())))
     }
 
-    /// What is to happen to a call that just arrived.
+    /// Records a call and returns its injected fault, if any.
     fn arrived(&self, verb: &'static str, caller: Option<v1::Caller>) -> Option<Fate> {
         self.with(|s| {
             s.calls.push((verb, caller.unwrap_or_default()));
@@ -278,7 +279,7 @@ pub fn config(server: Address, cache_dir: PathBuf, patience: Patience) -> Config
     }
 }
 
-/// A kernel that remembers what it was told.
+/// A fake kernel that records invalidations.
 #[derive(Default)]
 pub struct Recorder {
     pub attrs: Mutex<Vec<Ino>>,
@@ -289,12 +290,12 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Waits until everything cached was declared void once more.
+    /// Waits until the kernel's caches have been invalidated `times` times.
     pub async fn until_bumped(&self, times: usize) {
         let mut epochs = self.epochs.subscribe();
         let wait = epochs.wait_for(|n| *n >= times);
         let waited = tokio::time::timeout(Duration::from_secs(20), wait).await;
-        waited.expect("the kernel's caches are declared void").unwrap();
+        waited.expect("the kernel's caches are invalidated").unwrap();
     }
 }
 
@@ -321,7 +322,7 @@ impl KernelCache for Recorder {
     }
 }
 
-/// The tree a client sees of `fake`, and the kernel above it. The folder is the client's.
+/// Starts a client of `fake`. Also returns its fake kernel and its temporary directory.
 pub async fn tree(fake: &Fake, patience: Patience) -> (Vfs, Arc<Recorder>, TempDir) {
     let (dir, kernel) = (tempfile::tempdir().unwrap(), Arc::new(Recorder::default()));
     let config = config(fake.tcp().await, dir.path().join("cache"), patience);

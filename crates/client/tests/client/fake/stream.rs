@@ -1,4 +1,4 @@
-//! The stream of calls of the fake, with those calls that tests send over it.
+//! The fake's call stream, with the calls that tests send over it.
 
 use super::Fake;
 use dfs_client::sending::allowed;
@@ -16,7 +16,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// One service for the stream, another for calls by themselves.
+/// The service for the call stream, separate from that for unary calls.
 #[derive(Clone)]
 pub struct Stream(pub Fake);
 
@@ -62,7 +62,7 @@ impl Calls for Stream {
     }
 }
 
-/// Asks as a driver does: on a thread that may send, as far as it gets there. The rest is in the runtime.
+/// Runs a request as a driver does: first on a thread that may send, then in the runtime.
 pub async fn ask<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
