@@ -47,7 +47,7 @@ impl Spares {
         if let Some(other) = spares.pop_back() {
             match std::fs::rename(&other.path, &path) {
                 Ok(()) => return Ok(other.file),
-                Err(error) => tracing::debug!(path = %other.path.display(), %error, "cannot reuse spare"),
+                Err(error) => tracing::debug!(path = %other.path.display(), %error, "not reused"),
             }
         }
         let options =

@@ -90,7 +90,7 @@ impl Users {
         let bearer = Bearer { uid, gid, cache: beside(move || Ok(ticket_cache(&asker))).await? };
         match self.introducer.introduce(bearer.clone()).await {
             Ok((user, lasts)) => {
-                tracing::info!(uid, acts_as = user.uid, "user authenticated with a Kerberos ticket");
+                tracing::info!(uid, acts_as = user.uid, "user authenticated by Kerberos");
                 self.state().proven.insert(uid, user.clone());
                 tokio::spawn(keep(Arc::downgrade(self), bearer, lasts));
                 Ok(user)

@@ -71,7 +71,7 @@ impl WorkingFile {
     pub fn dirty_snapshot(&self) -> Result<Snapshot> {
         let mut state = self.settled()?;
         if let Err(error) = state.sum_for_commit() {
-            tracing::warn!(ino = %self.ino, %error, "cannot checksum mapped stores; commit may lag");
+            tracing::warn!(ino = %self.ino, %error, "mapped stores may be committed late");
         }
         state.snapshot += 1;
         state.rewritten.clear();

@@ -150,7 +150,7 @@ impl Content {
             let ino = request.ino;
             match self.client.call(&system(), request).await {
                 Ok(_) => tracing::info!(ino, "sent a deferred create of the previous daemon"),
-                Err(error) => tracing::debug!(ino, %error, "deferred create already sent or refused"),
+                Err(error) => tracing::debug!(ino, %error, "create already sent or refused"),
             }
             left.pop();
         }
