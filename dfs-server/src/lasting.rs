@@ -1,4 +1,4 @@
-//! A connection that can be read to its end although its peer is gone.
+//! A connection that can be read to its end after the peer has died.
 
 use std::io;
 use std::pin::Pin;
@@ -6,13 +6,14 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-/// What a client has sent before it died is to be carried out (`docs/design/delegated-directories.md`), but
-/// HTTP/2 drops a connection, with all that was not read yet, as soon as it cannot write to it. Here what
-/// cannot be written is dropped instead, and the peer's death shows when all of its bytes were read.
+/// Requests that a client sent before it died must still be executed
+/// (`docs/design/delegated-directories.md`), but HTTP/2 drops a connection and its unread data as
+/// soon as a write fails. This wrapper discards failed writes instead, so the peer's death shows
+/// only after all its bytes were read.
 #[derive(Debug)]
 pub struct Lasting<S> {
     stream: S,
-    /// It cannot be written to any more.
+    /// A write has failed.
     gone: bool,
 }
 
@@ -22,10 +23,10 @@ impl<S> Lasting<S> {
         Lasting { stream, gone: false }
     }
 
-    /// What a write of `len` bytes comes to.
+    /// Replaces a write error with `instead` and marks the peer as gone.
     fn wrote<T>(&mut self, done: io::Result<T>, instead: T) -> io::Result<T> {
         Ok(done.unwrap_or_else(|error| {
-            tracing::debug!(%error, "the peer is gone; what it sent is read to its end");
+            tracing::debug!(%error, "the peer is gone; draining its remaining data");
             self.gone = true;
             instead
         }))
@@ -111,7 +112,7 @@ mod tests {
         let mut heard = vec![0; 14];
         stream.read_exact(&mut heard).await.unwrap();
         assert_eq!(heard, b"the last words");
-        // Unread bytes at the peer's death show as an error, as the end otherwise does.
+        // If the peer died with unread bytes, the end shows as an error instead of end of file.
         assert!(!matches!(stream.read(&mut heard).await, Ok(1..)));
     }
 }

@@ -1,11 +1,12 @@
-//! The dfs server: name server and file store in one process.
+//! The dfs server: a name server, a file store, or both in one process.
 //!
-//! `datadir` owns the folder everything durable lives in, `metastore` the metadata in it,
-//! `filestore` the objects in it; `nameserver` decides what they hold and `collect` frees what
-//! nothing refers to any more; `care` copies, checks and repairs all that. `rpc` is what clients
-//! reach and `http` what browsers and scripts do, `import` takes in a plain directory, `server` the
-//! process around it all.
-//! `dfs-core` has the rules, this crate carries them out.
+//! `dfs-core` defines the rules and this crate executes them. Requests arrive through `rpc` (gRPC)
+//! or `http`, are authenticated by `security` and handled by `nameserver`, which keeps metadata in
+//! `metastore` and file data in `filestore`. Both live in the directory that `datadir` owns.
+//!
+//! `cluster` and `stores` replicate file data across servers, `collect` frees unreferenced objects,
+//! `care` checks, repairs and backs up, `import` copies a local directory, and `server` assembles
+//! the process.
 
 pub mod care;
 pub mod cli;

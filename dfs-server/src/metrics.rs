@@ -1,4 +1,4 @@
-//! Counters of the server, and the only place where their names and meanings stand.
+//! The server's Prometheus metrics. All metric names and help texts are defined here.
 
 mod roles;
 
@@ -81,7 +81,7 @@ impl Availability {
     }
 }
 
-/// What is known of file stores.
+/// The metrics of the file stores.
 #[derive(Default)]
 struct Stores {
     there: Gauge,
@@ -97,23 +97,23 @@ impl Stores {
         let gauges = [
             (
                 "stores",
-                "File stores that are there; 0: the server has all files itself",
+                "Registered file stores; 0 on a single server",
                 &self.there,
             ),
-            ("stores_planned", "File stores when all are there", &self.planned),
-            ("copies_missing", "Copies that are still to be made", &self.missing),
+            ("stores_planned", "File stores in the complete cluster", &self.planned),
+            ("copies_missing", "Replicas that are missing", &self.missing),
         ];
         for (name, text, gauge) in gauges {
             registry.register(name, text, gauge.clone());
         }
         let bytes = [
-            ("store_stored", "Bytes of the copies in a file store", &self.stored),
-            ("store_free", "Bytes that a file store has room for", &self.free),
+            ("store_stored", "Size of the replicas in a file store", &self.stored),
+            ("store_free", "Free space of a file store", &self.free),
         ];
         for (name, text, family) in bytes {
             registry.register_with_unit(name, text, Unit::Bytes, family.clone());
         }
-        registry.register("leads", "1: the name server that leads", self.leader.clone());
+        registry.register("leads", "1 for the leading name server", self.leader.clone());
     }
 
     fn set(&self, seen: &StoresRep) {
@@ -133,14 +133,14 @@ impl Stores {
     }
 }
 
-/// What is looked up when somebody wants to see the metrics.
+/// The state that is sampled for each scrape.
 #[derive(Debug, Default)]
 pub struct Seen {
-    /// Sessions that are not over.
+    /// The live sessions.
     pub sessions: Vec<SessionInfo>,
-    /// How long what was done one call at a time, see `NameServer::serial`.
+    /// The time spent in each serialized section; see `NameServer::serial`.
     pub serial: Vec<(&'static str, Duration)>,
-    /// The file stores, if there are others than that of the server.
+    /// The file stores of a cluster.
     pub stores: StoresRep,
     /// The last scan of the replicas.
     pub scan: Option<Arc<Scan>>,
@@ -166,10 +166,10 @@ impl Metrics {
         let (sessions, promises) = (Gauge::default(), Gauge::default());
         registry.register("rpc", "Calls received, by operation", rpcs.clone());
         registry.register("rpc_refused", "Calls refused, by operation", refusals.clone());
-        registry.register("sessions", "Sessions that are not over", sessions.clone());
-        registry.register("promises", "Promises of all sessions", promises.clone());
+        registry.register("sessions", "Live sessions", sessions.clone());
+        registry.register("promises", "Callback promises of all sessions", promises.clone());
         let serial = Family::default();
-        let text = "Time in which one call alone was at work, by what it did: with 1 in a second more threads do not help";
+        let text = "Time in serialized sections, by part; at a rate of 1, more threads do not help";
         registry.register_with_unit("serial", text, Unit::Seconds, serial.clone());
         let stores = Stores::default();
         stores.register(&mut registry);
@@ -183,12 +183,12 @@ impl Metrics {
         self.rpcs.get_or_create(&Verb { op }).inc();
     }
 
-    /// Counts a refusal.
+    /// Counts a failed call.
     pub fn refused(&self, op: &'static str) {
         self.refusals.get_or_create(&Verb { op }).inc();
     }
 
-    /// All of them in Prometheus' text format.
+    /// All metrics in the Prometheus text format.
     pub fn text(&self, seen: &Seen) -> String {
         self.sessions.set(seen.sessions.len() as i64);
         self.promises.set(seen.sessions.iter().map(|s| s.promises as i64).sum());
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn metrics_show_the_stores_that_are_there_now() {
+    fn metrics_show_only_registered_stores() {
         let metrics = Metrics::new();
         let store = |address: &str| StoreInfo {
             address: address.into(),
@@ -253,6 +253,6 @@ mod tests {
         ] {
             assert!(both.lines().any(|found| found == line), "{line}: {both}");
         }
-        assert!(!text(&["a:1"]).contains("b:1"), "it has left");
+        assert!(!text(&["a:1"]).contains("b:1"), "a departed store is not listed");
     }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::futures::TaskLocalFuture;
 
-/// A sender that makes no progress for so long has left.
+/// The timeout for a sender that makes no progress.
 const STALLED: Duration = Duration::from_secs(30);
 
 tokio::task_local! {
@@ -120,7 +120,7 @@ pub async fn receive<T>(link: &Link, data: impl Future<Output = T>) -> Result<T>
             return Ok(data);
         }
         if !Reservation::current().is_some_and(|reservation| reservation.was_delayed()) {
-            return Err(FsError::new(Code::Unavailable, "the sender has stopped"));
+            return Err(FsError::new(Code::Unavailable, "the sender has stalled"));
         }
     }
 }

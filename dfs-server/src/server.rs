@@ -1,5 +1,5 @@
-//! The process: opens the data folder, starts the name server with its embedded file store, listens,
-//! and drains when told to stop. What each process of a cluster does differently is in `roles`.
+//! The server process: opens the data directory, starts the name server with its embedded file
+//! store, listens, and drains on shutdown. `roles` has what differs between cluster roles.
 
 mod admission;
 mod advertise;
@@ -43,9 +43,9 @@ use tokio::task::JoinSet;
 
 /// Smallest reserve in bytes, for small disks.
 const RESERVE_MIN: u64 = 4 << 20;
-/// The reserve is at most this part of the disk.
+/// The reserve is at most the disk size divided by this.
 const RESERVE_PART: u64 = 20;
-/// A start that takes long says after half of this time that it goes on.
+/// The extension of the service manager's start timeout, requested every half of this time.
 const START_TERM: Duration = Duration::from_secs(60);
 /// A stopping server waits this long for calls to end.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ struct Started {
     collector: Arc<Collector>,
 }
 
-/// Serves until a signal says stop.
+/// Serves until a stop signal arrives.
 pub fn run(options: &Options) -> Result<()> {
     let (runtime, threads) = database::runtime(options)?;
     let mut signals = runtime.block_on(async { Signals::install() })?;
@@ -112,7 +112,7 @@ async fn start(
     let settings = Settings {
         durability: options.durability,
         root_squash: options.root_squash,
-        // Objects stop first: the metadata that frees them must still go.
+        // Object writes stop first, so that the metadata changes that free space still fit.
         reserve_bytes: reserve / 2,
         threads: Threads::Many,
         root: options.root,
@@ -160,7 +160,7 @@ fn open(
     Ok(server)
 }
 
-/// Opens the objects; answers also how many bytes they leave free.
+/// Opens the object store, and also returns the bytes that it keeps in reserve.
 fn open_objects(data: &DataDir) -> Result<(ObjectStore, u64)> {
     let reserve = (data.space()?.total / RESERVE_PART).clamp(RESERVE_MIN, filestore::RESERVE);
     // Objects are flushed in every mode (docs/design/durability.md).
@@ -171,7 +171,7 @@ fn open_objects(data: &DataDir) -> Result<(ObjectStore, u64)> {
     Ok((objects, reserve))
 }
 
-/// Brings in the files of `--import`, before anybody is served.
+/// Runs `--import` before serving starts.
 async fn take_in(options: &Options, server: &Arc<NameServer>, data: &DataDir) -> Result<()> {
     Ok(extend_start(import::run(server, data, options.import.as_deref())).await?)
 }
@@ -182,7 +182,7 @@ async fn extend_start<T>(step: impl Future<Output = T>) -> T {
     loop {
         match tokio::time::timeout(START_TERM / 2, step.as_mut()).await {
             Ok(done) => return done,
-            // A service manager would take it for hung. One that does not listen is not told.
+            // Keep the service manager from assuming a hang. Without one, this does nothing.
             Err(_) => {
                 let term = START_TERM.as_micros() as u32;
                 let _ = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(term)]);
@@ -191,7 +191,7 @@ async fn extend_start<T>(step: impl Future<Output = T>) -> T {
     }
 }
 
-/// Whom the server lets in; none: everybody.
+/// Opens the CA and the member list; `None` if authentication is disabled.
 fn security(
     options: &Options,
     server: &Arc<NameServer>,
@@ -201,8 +201,8 @@ fn security(
     if !data.is_secured()? {
         anyhow::ensure!(
             options.audit.is_none() && options.given == Given::default(),
-            "--audit, --tls-cert and --client-ca are for a server that asks who somebody is, and this one lets \
-             everybody in: `dfs-server secure --data {path}` changes that"
+            "--audit, --tls-cert and --client-ca require authentication, which is disabled: \
+             enable it with `dfs-server secure --data {path}`"
         );
         return Ok(None);
     }
@@ -249,7 +249,7 @@ async fn serve(
         let served = http::serve(listener, http.router(address), encrypted, stopped.clone());
         tasks.spawn(served.map(Ok));
     }
-    // Last: whoever is served finds everything else, too.
+    // Last, so that everything else is up once a client is served.
     for listen in &options.listen {
         if let (Some(security), Listen::Tcp(address)) = (&security, listen) {
             security.announce_owner(*address);
@@ -266,7 +266,7 @@ async fn serve(
     Ok(())
 }
 
-/// Says where the page is, and how it is served to others than this machine.
+/// Logs the address of the web page, and returns the TLS settings for a non-loopback address.
 fn page(
     options: &Options,
     address: SocketAddr,
@@ -274,7 +274,7 @@ fn page(
     door: &Door,
 ) -> Result<Option<Encrypted>> {
     let Some(security) = security else {
-        anyhow::ensure!(address.ip().is_loopback(), "over HTTP everybody would be let in");
+        anyhow::ensure!(address.ip().is_loopback(), "remote HTTP requires authentication");
         tracing::info!("files and a page for browsers are at http://{address}/");
         return Ok(None);
     };
@@ -290,24 +290,24 @@ fn page(
     Ok(encrypted)
 }
 
-/// Serves until a signal says stop, or until somebody cannot.
+/// Serves until a stop signal arrives or a listener fails.
 async fn until_stopped(tasks: &mut JoinSet<Result<()>>, signals: &mut Signals) -> Result<()> {
     tokio::select! {
         () = signals.stop() => {}
         Some(ended) = tasks.join_next() => ended??,
     }
-    // A service manager that does not listen is not told.
+    // Without a service manager, this does nothing.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     Ok(())
 }
 
-/// Takes no more calls, and waits for those that are under way.
+/// Stops accepting calls and waits for those in flight.
 async fn drain(stop: watch::Sender<bool>, mut tasks: JoinSet<Result<()>>) {
-    // Nobody listens any more if every task has ended.
+    // Fails only if every task has already ended.
     let _ = stop.send(true);
     let drained = async { while tasks.join_next().await.is_some() {} };
     if tokio::time::timeout(DRAIN, drained).await.is_err() {
-        tracing::warn!("some calls did not end in time");
+        tracing::warn!("timed out waiting for calls in flight");
     }
 }
 
@@ -319,8 +319,8 @@ fn announce(options: &Options, secured: bool) {
             && !secured
         {
             tracing::warn!(
-                "whoever reaches {address} is believed about who it is: for trusted networks only \
-                 (`dfs-server secure` changes that)"
+                "authentication is disabled on {address}: use it on trusted networks only \
+                 (`dfs-server secure` enables authentication)"
             );
         }
     }
@@ -328,9 +328,9 @@ fn announce(options: &Options, secured: bool) {
     ready();
 }
 
-/// Tells a service manager that the start is over.
+/// Tells the service manager that startup is complete.
 fn ready() {
-    // Not started by one: nobody to tell.
+    // Without a service manager, this does nothing.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }
 

@@ -56,7 +56,7 @@ pub fn lock_kind_to(kind: lock::Kind) -> v1::LockKind {
     }
 }
 
-/// Kind of a record lock from the wire; one that this version does not know meets every other.
+/// Kind of a record lock from the wire; an unknown one conflicts with every kind.
 pub fn lock_kind_from(kind: v1::LockKind) -> lock::Kind {
     match kind {
         v1::LockKind::Any => lock::Kind::Any,
@@ -192,13 +192,13 @@ pub fn range_from(r: Option<v1::Range>) -> Range {
     }
 }
 
-/// Inode number from the wire. Those from 2^63 on, which are never given, become 0, which is none
-/// either: nothing behind this has to reckon with them.
+/// Inode number from the wire. Numbers from 2^63 on are never allocated and become the invalid
+/// number 0, so later code need not handle them.
 pub fn ino_from(number: u64) -> Ino {
     Ino(if number >> 63 == 0 { number } else { 0 })
 }
 
-/// A file store, as far as it concerns where things are put.
+/// The placement-related fields of a file store.
 pub fn store_from(info: &v1::StoreInfo) -> Store {
     Store {
         address: info.address.clone(),
@@ -208,10 +208,10 @@ pub fn store_from(info: &v1::StoreInfo) -> Store {
     }
 }
 
-/// What a file store has, as far as it concerns what is to be done about it.
+/// The fields of a replica that repair decisions need.
 pub fn held_from(copy: &v1::Copy) -> Held {
     let v1::Copy { version, tombstone, .. } = *copy;
-    // Of old deletions and of those of objects only one number is told.
+    // Tombstones of objects and of earlier releases carry only one version.
     let born = if tombstone && copy.born == 0 { version } else { copy.born };
     Held { version, tombstone, born }
 }
@@ -248,7 +248,7 @@ pub fn extent_from(e: v1::Extent) -> Result<Extent> {
         None => Source::Hole,
         Some(v1::extent::Source::Object(o)) => Source::Object(object_from(Some(o))?, e.object_off),
         Some(v1::extent::Source::Inline(bytes)) if bytes.len() as u64 == e.len => {
-            // A copy: they may be a small part of all that was received with them.
+            // Copied, so that a small slice does not keep the whole receive buffer alive.
             Source::Inline(Bytes::copy_from_slice(&bytes))
         }
         Some(v1::extent::Source::Inline(bytes)) => {
@@ -280,8 +280,7 @@ pub fn credentials_from(caller: &v1::Caller) -> Credentials {
     Credentials { privileges, ..plain }
 }
 
-/// The part of a request that says who the calling process is; capabilities only if they are not those
-/// its user has anyway.
+/// The credentials of a request. Capabilities are sent only if they differ from the user's default.
 pub fn credentials_to(who: &Credentials) -> v1::Caller {
     let special = who.privileges != Privileges::of_user(who.uid);
     v1::Caller {
@@ -323,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_survive_both_ways() {
+    fn credentials_round_trip() {
         let user = Credentials::new(1000, 7, vec![8, 9]);
         let realm = Realm { uids: vec![Range::new(5, 7)], gids: vec![Range::new(0, 1 << 31)] };
         let some = Privileges::of_capabilities(0b1010);
@@ -344,6 +343,6 @@ mod tests {
         assert_eq!((root.capabilities, root.realm.clone()), (None, None));
         assert_eq!(credentials_from(&root), Credentials::root());
         let strange = v1::Caller { realm: Some(v1::Realm::default()), ..root };
-        assert_eq!(credentials_from(&strange), Credentials::root(), "a realm of nothing");
+        assert_eq!(credentials_from(&strange), Credentials::root(), "an empty realm is ignored");
     }
 }

@@ -1,20 +1,20 @@
-//! What operators see, as JSON: the same from `dfs --json` and over HTTP.
+//! The JSON forms of server state, shared by `dfs --json` and the HTTP API.
 
 use crate::convert::lock_kind_from;
 use crate::v1::{GrantInfo, LockInfo, Rights, SessionInfo, StatusRep, StoreInfo, StoresRep};
 use serde_json::{Value, json};
 
-/// What a lease or a lock gives.
+/// The access mode of a lease or lock.
 pub fn access(write: bool) -> &'static str {
     if write { "write" } else { "read" }
 }
 
-/// When changes are answered.
+/// The name of the durability mode.
 pub fn durability(relaxed: bool) -> &'static str {
     if relaxed { "relaxed" } else { "strict" }
 }
 
-/// A client.
+/// A session.
 pub fn session(info: &SessionInfo) -> Value {
     json!({
         "session": info.sid,
@@ -25,7 +25,7 @@ pub fn session(info: &SessionInfo) -> Value {
     })
 }
 
-/// Who may write which file, and how many wait for it.
+/// A lease and the number of its waiters.
 pub fn lease(info: &GrantInfo, client: Option<&str>) -> Value {
     json!({
         "inode": info.ino,
@@ -62,7 +62,7 @@ pub fn stores(rep: &StoresRep) -> Value {
     })
 }
 
-/// How a file store is, in a word.
+/// The state of a file store as one word.
 pub fn store_state(store: &StoreInfo) -> &'static str {
     match (store.draining, store.copies, store.weight) {
         (true, 0, _) => "empty",
@@ -72,7 +72,7 @@ pub fn store_state(store: &StoreInfo) -> &'static str {
     }
 }
 
-/// A record lock, or who waits for one.
+/// A record lock, held or waiting.
 pub fn lock(info: &LockInfo) -> Value {
     let lock = info.lock.unwrap_or_default();
     json!({
@@ -88,7 +88,7 @@ pub fn lock(info: &LockInfo) -> Value {
     })
 }
 
-/// What somebody may do.
+/// The permissions of a member.
 pub fn rights(rights: &Rights) -> Value {
     let Rights { user, root, path, read_only, admin, store } = rights;
     json!({
@@ -101,22 +101,22 @@ pub fn rights(rights: &Rights) -> Value {
     })
 }
 
-/// The same read again, all of it. Fails with what is wrong.
+/// Parses the output of [`rights`]. Fails with a description of the invalid field.
 pub fn rights_from(value: &Value) -> Result<Rights, String> {
-    let text = |key: &str| value[key].as_str().ok_or_else(|| format!("{key} is a text"));
-    let flag = |key: &str| value[key].as_bool().ok_or_else(|| format!("{key} is true or false"));
+    let text = |key: &str| value[key].as_str().ok_or_else(|| format!("{key} must be text"));
+    let flag = |key: &str| value[key].as_bool().ok_or_else(|| format!("{key} must be a boolean"));
     Ok(Rights {
         user: text("user")?.into(),
         root: flag("root")?,
         path: text("path")?.to_owned().into(),
         read_only: flag("read_only")?,
         admin: flag("admin")?,
-        // Those that were noted before there were any have no word of it.
+        // Records of earlier releases lack this field.
         store: !value["store"].is_null() && flag("store")?,
     })
 }
 
-/// How a server is; the number of its clients is for operators.
+/// The status of a server. The client count is given only to operators.
 pub fn status(status: &StatusRep, clients: Option<usize>) -> Value {
     json!({
         "version": status.version,

@@ -22,6 +22,6 @@ pub mod status;
 pub mod v1 {
     tonic::include_proto!("dfs.v1");
 
-    /// What all files of the package say, for programs that ask the server (gRPC reflection).
+    /// The file descriptors of the package, for gRPC reflection.
     pub const DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("dfs.v1");
 }

@@ -1,21 +1,21 @@
-//! How the daemon of a mount is asked (`dfs/v1/mount.proto`): the name of its socket, and messages on it.
+//! The control socket of a mount daemon (`dfs/v1/mount.proto`): its name and message framing.
 //!
-//! The socket is an abstract one (unix(7)). It goes with its process, so that a daemon that was killed
-//! leaves nothing behind; and it is named by the device number of the mount, which the table of mounts
-//! shows, so that nobody has to touch the mount to find it. The process number keeps a daemon that saves
-//! its last changes apart from the next mount, which may get the same device number.
+//! The socket is abstract (unix(7)), so a killed daemon leaves nothing behind. Its name contains
+//! the mount's device number, which the mount table shows, so it can be found without touching the
+//! mount. The PID in the name distinguishes a daemon that is still saving its last changes from the
+//! next mount with the same device number.
 
 use dfs_core::{Code, FsError, Result};
 use prost::Message;
 use std::collections::BTreeSet;
 
-/// What the names of all such sockets begin with.
+/// The prefix of all socket names.
 const PREFIX: &str = "dfs-fuse/";
 /// The table of sockets (proc(5)).
 pub const SOCKETS: &str = "/proc/net/unix";
-/// `__SO_ACCEPTCON` in the fourth column: it listens.
+/// `__SO_ACCEPTCON` in the fourth column marks a listening socket.
 const LISTENS: &str = "00010000";
-/// Longest answer: it may list a million files.
+/// The longest reply in bytes; it may list a million files.
 pub const ANSWER_MAX: u64 = 256 * 1024 * 1024;
 
 /// The socket of a daemon.
@@ -23,7 +23,7 @@ pub const ANSWER_MAX: u64 = 256 * 1024 * 1024;
 pub struct Socket {
     /// Device number of the mount, `major:minor`.
     pub device: String,
-    /// Process of the daemon.
+    /// The daemon's process ID.
     pub pid: u32,
 }
 
@@ -39,7 +39,7 @@ impl Socket {
     }
 }
 
-/// The daemons that listen, by [`SOCKETS`].
+/// The listening daemons, from the contents of [`SOCKETS`].
 pub fn listening(table: &str) -> BTreeSet<Socket> {
     let socket = |line: &str| {
         let mut fields = line.split_ascii_whitespace();
@@ -50,15 +50,15 @@ pub fn listening(table: &str) -> BTreeSet<Socket> {
     table.lines().filter_map(socket).collect()
 }
 
-/// A message as it is sent.
+/// Encodes a message with its length prefix.
 pub fn to_bytes(message: &impl Message) -> Vec<u8> {
     message.encode_length_delimited_to_vec()
 }
 
-/// A message from all that was received. One that was cut off is none.
+/// Decodes a length-prefixed message. Fails with `Invalid` if it is truncated.
 pub fn from_bytes<M: Message + Default>(bytes: &[u8]) -> Result<M> {
     M::decode_length_delimited(bytes)
-        .map_err(|error| FsError::new(Code::Invalid, format!("no message of a mount: {error}")))
+        .map_err(|error| FsError::new(Code::Invalid, format!("invalid mount message: {error}")))
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
     use crate::v1::{WaitingCall, WaitingRep};
 
     #[test]
-    fn sockets_that_listen_are_found_by_their_name() {
+    fn listening_sockets_are_found_by_name() {
         let socket = Socket { device: "0:41".to_owned(), pid: 77 };
         let table = format!(
             "Num       RefCount Protocol Flags    Type St Inode Path\n\
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn message_that_was_cut_off_is_refused() {
+    fn truncated_message_is_refused() {
         let call = WaitingCall { tid: 7, op: "open".to_owned(), ..WaitingCall::default() };
         let message = WaitingRep { calls: vec![call], ..WaitingRep::default() };
         let bytes = to_bytes(&message);

@@ -1,4 +1,4 @@
-//! Objects on their way to a file store and back, in pieces that are checked.
+//! Transfers objects to and from a file store in checksummed pieces.
 
 use crate::bulk::{Keeping, Sending, WithBody};
 use crate::call::Reply;
@@ -20,17 +20,17 @@ const WRITE: Duration = Duration::from_secs(60);
 /// A read fails after this time without progress.
 const PIECE: Duration = Duration::from_secs(10);
 
-/// Writes an object once. Errors: `Unavailable` if nobody answers, those of the store.
+/// Writes an object, without retries. Fails with `Unavailable` or the store's error.
 pub async fn create(store: impl Into<Route>, header: ObjectHeader, bytes: Bytes) -> Result<()> {
     let Route { channel, link } = store.into();
     let header = ObjectHeader { len: bytes.len() as u64, ..header };
-    let late = |_| FsError::new(Code::Unavailable, "no answer to an object in time");
+    let late = |_| FsError::new(Code::Unavailable, "writing an object timed out");
     let sent = Box::pin(send(channel, stream::iter(messages(header, bytes))));
     link.timeout(WRITE, sent).await.map_err(late)?
 }
 
-/// The same to the first of some stores, which passes it on along the rest.
-/// Fails with `NoCopy` if one of them cannot keep it.
+/// Writes an object to the first store of a chain, which forwards it to `rest`. Fails with `NoCopy`
+/// if one of the stores cannot keep it.
 pub async fn create_along(
     first: impl Into<Route>,
     rest: &[String],
@@ -42,12 +42,12 @@ pub async fn create_along(
     written.map_err(|error| FsError::new(error.code.in_chain(0), error.message))
 }
 
-/// What is said before the bytes of an object. `version`: the number of the copies.
+/// The header for writing an object with the replica version `version`.
 pub fn header(name: ObjectName, version: u64) -> ObjectHeader {
     ObjectHeader { name: Some(object_to(name)), version, ..ObjectHeader::default() }
 }
 
-/// Writes what comes as messages, until their end.
+/// Streams the messages of a write to a store and waits for its reply.
 pub async fn send(
     store: Channel,
     messages: impl Stream<Item = CreateObjectReq> + Send + Unpin + 'static,
@@ -59,8 +59,8 @@ pub async fn send(
     sent.map_err(|s| status::to_error(&s))?.into_inner().into_result().map(drop)
 }
 
-/// Reads once what is asked for, and adds it to `pieces` as it comes. Errors: `Unavailable` if nobody answers,
-/// those of the store, `BadChecksum`.
+/// Reads a range, without retries, and appends to `pieces` as data arrives. Fails with
+/// `Unavailable`, `BadChecksum` or the store's error.
 pub async fn read(
     store: impl Into<Route>,
     request: ReadObjectReq,
@@ -81,19 +81,19 @@ pub async fn read(
     Ok(())
 }
 
-/// Something that is being read.
+/// A read in progress.
 pub struct Reading {
     pieces: crate::bulk::Receiving<ReadObjectRep>,
-    /// The link over which it comes.
+    /// The link that carries it.
     pub link: Link,
-    /// What it is, if it was asked for by name and its first piece has come.
+    /// The replica's header, once it has arrived for a read by name.
     pub header: Option<CopyHeader>,
 }
 
 impl Reading {
-    /// Asks for it.
+    /// Sends the read request.
     pub async fn start(store: impl Into<Route>, request: ReadObjectReq) -> Result<Reading> {
-        let late = |_| FsError::new(Code::Unavailable, "no piece of an object in time");
+        let late = |_| FsError::new(Code::Unavailable, "reading an object timed out");
         let Route { channel, link } = store.into();
         let (channel, body) = Keeping::new(channel);
         let mut store = FileStoreClient::new(channel);
@@ -102,9 +102,9 @@ impl Reading {
         Ok(Reading { pieces: body.received(MESSAGE_MAX), link, header: None })
     }
 
-    /// The next piece; none: that was all.
+    /// The next verified piece; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
-        let late = |_| FsError::new(Code::Unavailable, "no piece of an object in time");
+        let late = |_| FsError::new(Code::Unavailable, "reading an object timed out");
         loop {
             let piece = self.link.timeout(PIECE, self.pieces.message()).await.map_err(late)?;
             let piece = piece.map_err(|s| status::to_error(&s))?;
@@ -116,7 +116,7 @@ impl Reading {
                 }
             }
             if crc32c::crc32c(&piece.data) != piece.crc {
-                let text = "a piece of an object was damaged on the way";
+                let text = "a piece of an object was corrupted in transit";
                 return Err(FsError::new(Code::BadChecksum, text));
             }
             return Ok(Some(piece.data));
@@ -124,7 +124,7 @@ impl Reading {
     }
 }
 
-/// The messages of one attempt, made as they are sent.
+/// The messages of one attempt, built lazily.
 fn messages(
     header: ObjectHeader,
     bytes: Bytes,
@@ -137,7 +137,7 @@ fn messages(
     })
 }
 
-/// Cuts bytes at the size of a message.
+/// Splits bytes into pieces that each fit a message.
 pub fn chunks(mut bytes: Bytes) -> impl Iterator<Item = Bytes> + Send + Unpin {
     std::iter::from_fn(move || {
         let len = bytes.len().min(CHUNK);

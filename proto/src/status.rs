@@ -1,14 +1,14 @@
-//! `tonic::Status`: transport trouble only, never a result of the file system.
+//! `tonic::Status`, which reports transport and authorization failures, never file system results.
 
 use crate::v1::Unread;
 use dfs_core::{Code, FsError};
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
-/// What a client makes of a failed transport.
+/// Converts a transport failure to an error.
 pub fn to_error(status: &Status) -> FsError {
     if status.code() == tonic::Code::PermissionDenied {
-        // For people: the server says what to do.
+        // The server's message tells the user what to do, so it gets no prefix.
         return FsError::new(Code::NotPermitted, status.message());
     }
     let code = match status.code() {
@@ -21,12 +21,12 @@ pub fn to_error(status: &Status) -> FsError {
     FsError::new(code, format!("rpc failed: {:?}: {}", status.code(), status.message()))
 }
 
-/// What a server answers to a message it cannot read.
+/// The status for a malformed request.
 pub fn malformed(error: &FsError) -> Status {
     Status::invalid_argument(error.message.clone())
 }
 
-/// What a server answers to a call that is not for this client, or not yet.
+/// The status for a call that the peer may not make, or not yet.
 pub fn refused(error: &FsError) -> Status {
     match error.code {
         Code::Grace(_) => Status::unavailable(error.message.clone()),
@@ -34,12 +34,12 @@ pub fn refused(error: &FsError) -> Status {
     }
 }
 
-/// What a server answers while it stops.
+/// The status while the server is stopping.
 pub fn stopping() -> Status {
     Status::unavailable("the server is stopping")
 }
 
-/// The stream of calls has ended; what became of the calls under way is unknown.
+/// The stream of calls has ended; the outcome of the calls in flight is unknown.
 pub fn ended(why: &str) -> Status {
     Status::unavailable(why)
 }
@@ -49,27 +49,27 @@ pub fn internal(why: &str) -> Status {
     Status::internal(why)
 }
 
-/// The failure that the end of a reply tells of.
+/// The failure in the trailers of a reply, if any.
 pub fn of_trailers(trailers: &HeaderMap) -> Option<Status> {
     Status::from_header_map(trailers).filter(|status| status.code() != tonic::Code::Ok)
 }
 
-/// The peer sent a message of so many bytes, more than is taken.
+/// The peer sent a message that exceeds the size limit.
 pub fn too_long(len: usize) -> Status {
-    Status::out_of_range(format!("a message of {len} bytes"))
+    Status::out_of_range(format!("a message of {len} bytes is too long"))
 }
 
-/// A call that this server does not know.
+/// The status for an unknown call.
 pub fn unknown_call() -> Status {
-    Status::unimplemented("a call that this server does not know")
+    Status::unimplemented("this server does not support the call")
 }
 
-/// What a server says of one call of a stream that it could not carry out.
+/// Encodes the status of one call of a stream that could not be executed.
 pub fn to_unread(status: &Status) -> Unread {
     Unread { code: status.code().into(), message: status.message().to_owned() }
 }
 
-/// The status of a call that the server could not carry out.
+/// Decodes the status of a call that the server could not execute.
 pub fn from_unread(unread: Unread) -> Status {
     Status::new(tonic::Code::from(unread.code), unread.message)
 }

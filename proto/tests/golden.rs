@@ -1,9 +1,10 @@
-//! The wire format, written down: one filled example of every message as bytes, every number of every
-//! enum and the path of every call. A change of any line is a change of the protocol: a new field or
-//! message may add lines, but what programs in the field speak must keep its bytes.
+//! Golden files of the wire format: one filled example of every message as bytes, every enum value
+//! and the path of every call. A changed line is a protocol change. A new field or message may add
+//! lines, but what released programs send must keep its bytes.
 //!
-//! The examples are made from the `.proto` files alone; the generated types must read them and write
-//! the same bytes. `REWRITE=1 cargo test -p dfs-proto --test golden` writes the files anew.
+//! The examples are generated from the `.proto` files alone; the generated types must decode and
+//! re-encode them identically. `REWRITE=1 cargo test -p dfs-proto --test golden` regenerates the
+//! files.
 
 use dfs_proto::v1;
 use prost::Message;
@@ -31,7 +32,7 @@ const FILES: [&str; 13] = [
     "transaction",
 ];
 
-/// Reads bytes as the generated type of a name and writes them again.
+/// Decodes bytes as the generated type `name` and encodes them again.
 fn reencode(name: &str, bytes: &[u8]) -> Vec<u8> {
     macro_rules! generated {
         ($($name:ident)*) => {
@@ -108,7 +109,7 @@ fn describe(file: &FileDescriptor) -> String {
     text
 }
 
-/// How many examples show each member of the message's `oneof`.
+/// The number of examples needed to cover each member of the message's `oneof`.
 fn choices(message: &MessageDescriptor) -> usize {
     message.oneofs().map(|o| o.fields().len()).max().unwrap_or(1).max(1)
 }

@@ -95,7 +95,7 @@ impl Cluster {
                 v1::DeleteCopyReq { name: path.clone(), version, ..v1::DeleteCopyReq::default() };
             let mut client = FileStoreClient::new(self.peers.to(&store)?);
             if let Err(error) = answer(COPY, client.delete(request)).await {
-                // Repair delivers the tombstone later.
+                // Another store gets the tombstone instead.
                 tracing::info!(store, %error, "cannot send a deletion to a file store");
             }
         }

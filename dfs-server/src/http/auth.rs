@@ -226,13 +226,13 @@ pub async fn invite(State(http): State<Http>, query: Query, body: Body) -> Answe
                 return Err(Refusal::invalid(format!("'{key}' is empty: give a value or omit it")));
             }
             Some(known) => *known = value.clone(),
-            None => return Err(Refusal::invalid(format!("no '{key}' here; all there is: {all}"))),
+            None => return Err(Refusal::invalid(format!("unknown field '{key}'; the fields are {all}"))),
         }
     }
     let rights = json::rights_from(&all).map_err(Refusal::invalid)?;
-    let name = all["name"].as_str().ok_or_else(|| Refusal::invalid("name is a text"))?.to_owned();
+    let name = all["name"].as_str().ok_or_else(|| Refusal::invalid("name must be text"))?.to_owned();
     let days = all["days"].as_u64().and_then(|days| u32::try_from(days).ok());
-    let days = days.ok_or_else(|| Refusal::invalid("days is a number"))?;
+    let days = days.ok_or_else(|| Refusal::invalid("days must be a number"))?;
     let by = operator(&http);
     let invite = move |its: &Security| {
         let invitation = its.invite(&by, &name, rights.clone(), days)?;
@@ -245,7 +245,7 @@ pub async fn invite(State(http): State<Http>, query: Query, body: Body) -> Answe
     Ok(json_with(StatusCode::CREATED, &security::ask(http.security.as_ref(), invite).await?))
 }
 
-/// Lets somebody in no more.
+/// Revokes a member's access.
 pub async fn revoke(State(http): State<Http>, Path(name): Path<String>, query: Query) -> Answer {
     query.only(&[])?;
     let by = operator(&http);
@@ -254,7 +254,7 @@ pub async fn revoke(State(http): State<Http>, Path(name): Path<String>, query: Q
 }
 
 #[test]
-fn each_route_is_for_all_or_for_operators() {
+fn each_route_is_public_or_restricted_to_operators() {
     use dfs_core::access::Credentials;
     for (path, _) in super::routes() {
         let for_all = match path.trim_start_matches("/v1/").split('{').next().unwrap() {
@@ -263,7 +263,7 @@ fn each_route_is_for_all_or_for_operators() {
             | "auth" | "status" | "openapi.json" => true,
             "sessions" | "leases" | "locks" | "auth/members" | "auth/members/" | "stores"
             | "stores/" | "copies/" | "/metrics" => false,
-            _ => panic!("a new route: who may not ask for {path}?"),
+            _ => panic!("classify the new route {path} as public or operator-only"),
         };
         let may = |admin, read_only, method| {
             let mut who = Credentials::root();
@@ -271,7 +271,7 @@ fn each_route_is_for_all_or_for_operators() {
             may_ask(&Asking { name: String::new(), who, admin }, &method, path).is_ok()
         };
         assert_eq!(may(false, false, Method::GET), for_all, "a user: {path}");
-        assert_eq!(may(true, true, Method::POST), for_all, "an operator who only reads: {path}");
+        assert_eq!(may(true, true, Method::POST), for_all, "a read-only operator: {path}");
         assert!(may(true, true, Method::GET) && may(true, false, Method::POST), "{path}");
     }
 }

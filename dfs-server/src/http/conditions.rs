@@ -17,12 +17,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// The routes whose handlers evaluate preconditions against a file or directory.
 const WITH_VALIDATORS: [&str; 5] = ["files", "ids", "fetch", "store", "directories"];
 
-/// The name of a version: that of the file, and that of its content, which is never used twice.
+/// The entity tag of a file: its inode number and its content version, which is never reused.
 pub fn etag(attr: &Attr) -> String {
     format!("\"{}-{}\"", attr.ino.0, attr.content_ver)
 }
 
-/// What preconditions are compared with.
+/// The entity tag and date that preconditions are compared with.
 #[derive(Default)]
 pub struct Validators {
     etag: Option<ETag>,
@@ -32,7 +32,8 @@ pub struct Validators {
 }
 
 impl Validators {
-    /// Those of a file or directory. A date is neither before 1970 nor in the future (8.8.2.1).
+    /// The validators of a file or directory. The date is clamped to between 1970 and now
+    /// (8.8.2.1).
     pub fn of(attr: &Attr, now: SystemTime) -> Validators {
         let now_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let modified_s = u64::try_from(attr.mtime.seconds).unwrap_or(0).min(now_s);
@@ -124,7 +125,7 @@ impl Preconditions {
         }
     }
 
-    /// Refuses a change of what is there unless they hold.
+    /// Fails unless the preconditions hold for `current`.
     pub fn check(&self, current: Option<&Attr>) -> Result<()> {
         let current = current.map(|attr| Validators::of(attr, SystemTime::now()));
         self.evaluate(current.as_ref()).into_result()
@@ -166,7 +167,7 @@ pub async fn without_validators(request: Request, next: Next) -> Response {
     verdict.into_result().map(|()| StatusCode::NOT_MODIFIED).map_err(Refusal::from).into_response()
 }
 
-/// A header that is text.
+/// The value of a header as text.
 fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
@@ -182,8 +183,8 @@ fn is_range_current(headers: &HeaderMap, current: &Validators) -> bool {
     headers.typed_get::<IfRange>().is_some_and(|sent| strong.contains(&Some(sent)))
 }
 
-/// The part that is asked for, empty if it lies behind the end; `None`: all of the file, as also for what
-/// is not understood, or about another version.
+/// The requested range; empty if it starts beyond the end. `None` means the whole file, also for an
+/// unsupported `Range` or a stale `If-Range`.
 pub fn part(headers: &HeaderMap, current: &Validators, size: u64) -> Option<Range> {
     if !is_range_current(headers, current) {
         return None;
@@ -203,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn part_is_cut_at_the_end_or_ignored() {
+    fn range_is_clamped_or_ignored() {
         let part = |range: &str| {
             let headers = HeaderMap::from_iter([(header::RANGE, range.parse().unwrap())]);
             part(&headers, &Validators::default(), 10).map(|range| (range.start, range.end))

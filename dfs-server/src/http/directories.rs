@@ -1,4 +1,4 @@
-//! Names and attributes.
+//! Handlers for attributes, listings, directory creation and renames.
 
 use super::Http;
 use super::answer::{Answer, Refusal, json_of, json_with};
@@ -14,10 +14,10 @@ use dfs_core::{Code, Ino, hex};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Longest document that is read, in bytes: two paths, each byte written with three.
+/// The longest request body in bytes: two fully percent-encoded paths.
 const DOCUMENT_MAX: usize = 64 * 1024;
 
-/// What is known of a path. Without attributes where the user may not see them.
+/// The JSON for a path. `attr` is `None` if the user may not see the attributes.
 pub fn node(path: &[u8], attr: Option<&Attr>) -> Value {
     let mut value = json!({
         "path": format!("/{}", String::from_utf8_lossy(path)),
@@ -43,14 +43,14 @@ pub fn node(path: &[u8], attr: Option<&Attr>) -> Value {
     value
 }
 
-/// Attributes of what is there.
+/// Returns the attributes of a path.
 pub async fn stat(State(http): State<Http>, At(place): At, query: Query) -> Answer {
     query.only(&[])?;
     let attr = http.paths.stat(&http.user, &place).await?;
     Ok(json_of(&node(&place.path(), Some(&attr))))
 }
 
-/// A page of a directory, or of all below it.
+/// Lists one page of a directory, optionally recursively.
 pub async fn list(State(http): State<Http>, At(place): At, query: Query) -> Answer {
     let query = query.only(&["recursive", "glob", "limit", "after"])?;
     let filter = Filter::new(query.flag("recursive")?, query.text("glob")?)?;
@@ -67,7 +67,7 @@ pub async fn list(State(http): State<Http>, At(place): At, query: Query) -> Answ
     })))
 }
 
-/// A path from the root on, of what lies below a directory.
+/// Joins a directory's path and a path relative to it.
 pub fn below(above: &[u8], path: &[u8]) -> Vec<u8> {
     match above.is_empty() {
         true => path.to_vec(),
@@ -75,7 +75,7 @@ pub fn below(above: &[u8], path: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Where a listing goes on, in signs that need no `%` in an address.
+/// Encodes a listing cursor with URL-safe characters.
 fn token(steps: &[Step]) -> String {
     let step =
         |step: &Step| format!("{:x}-{:x}-{}", step.dir.0, step.cookie, hex::encode(&step.name));
@@ -90,10 +90,10 @@ fn steps(token: &str) -> Answer<Vec<Step>> {
         Some(Step { dir, cookie, name: hex::decode(parts.next()?.as_bytes())? })
     };
     let steps = token.split('.').filter(|text| !text.is_empty()).map(step).collect::<Option<_>>();
-    steps.ok_or_else(|| Refusal::invalid("after is what the page before has of this name"))
+    steps.ok_or_else(|| Refusal::invalid("after must be the value of 'after' in the previous page"))
 }
 
-/// Makes a directory.
+/// Creates a directory.
 pub async fn make(
     State(http): State<Http>,
     At(place): At,
@@ -112,7 +112,7 @@ pub async fn make(
     Ok(json_with(StatusCode::CREATED, &node(&place.path(), Some(&made))))
 }
 
-/// What is moved where, each path written as in an address.
+/// The body of a rename. Both paths are percent-encoded.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Move {
@@ -122,7 +122,7 @@ struct Move {
     noreplace: bool,
 }
 
-/// Gives something another path.
+/// Renames a file or directory.
 pub async fn rename(State(http): State<Http>, query: Query, body: Body) -> Answer {
     query.only(&[])?;
     let Move { from, to, noreplace } = document(body, DOCUMENT_MAX).await?;
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_leads_to_where_it_came_from() {
+    fn listing_cursor_round_trips() {
         let way = vec![
             Step { dir: Ino(1), name: Vec::new(), cookie: u64::MAX },
             Step { dir: Ino(77), name: b"a.b-\xff".to_vec(), cookie: 0 },

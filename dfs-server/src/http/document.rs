@@ -8,15 +8,15 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A sender that stops for this long has left.
+/// The timeout for each chunk of the body.
 const STALLED: Duration = Duration::from_secs(30);
 /// Characters of a parser's message that are shown; it may quote the whole document.
 const MESSAGE_MAX: usize = 500;
 
-/// The body, which may have `max` bytes.
+/// Reads and parses a body of at most `max` bytes.
 pub async fn document<T: DeserializeOwned>(body: Body, max: usize) -> Answer<T> {
-    let cut = || Refusal::invalid(format!("the body is cut, or longer than {max} bytes"));
-    let stalled = |_| FsError::new(Code::Unavailable, "the sender has stopped");
+    let cut = || Refusal::invalid(format!("the body is truncated or longer than {max} bytes"));
+    let stalled = |_| FsError::new(Code::Unavailable, "the sender has stalled");
     let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
     while let Some(chunk) = timeout(STALLED, chunks.next()).await.map_err(stalled)? {
         let chunk = chunk.ok().filter(|chunk| bytes.len() + chunk.len() <= max).ok_or_else(cut)?;
@@ -25,7 +25,7 @@ pub async fn document<T: DeserializeOwned>(body: Body, max: usize) -> Answer<T> 
     serde_json::from_slice(bytes.strip_prefix(dfs_core::text::UTF8_BOM).unwrap_or(&bytes)).map_err(
         |error| {
             let error: String = error.to_string().chars().take(MESSAGE_MAX).collect();
-            Refusal::invalid(format!("the body is not as described: {error}"))
+            Refusal::invalid(format!("invalid request body: {error}"))
         },
     )
 }

@@ -1,4 +1,4 @@
-//! The content of files.
+//! Handlers that read, write and remove files.
 
 use super::Http;
 use super::answer::{Answer, Refusal};
@@ -23,11 +23,11 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// A client whose file is refused may go on sending for so long.
+/// How long the body of a rejected upload is drained.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// What holes are sent as.
+/// The buffer from which holes are sent.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
-/// Endings of names, and what a browser may show as itself because nothing in it can run.
+/// File extensions that a browser may display inline because they cannot contain scripts.
 const SHOWN: [(&str, &str); 11] = [
     ("csv", "text/plain; charset=utf-8"),
     ("gif", "image/gif"),
@@ -42,7 +42,7 @@ const SHOWN: [(&str, &str); 11] = [
     ("webp", "image/webp"),
 ];
 
-/// `GET` and `HEAD` of a file: all of it or a part, always of one version.
+/// `GET` and `HEAD` of a file or a range of it, always from a single version.
 pub async fn read(
     State(http): State<Http>,
     At(place): At,
@@ -54,7 +54,7 @@ pub async fn read(
     // One time for all evaluations: they must agree on the range.
     let now = SystemTime::now();
     let choose = |attr: &Attr| select(&method, &headers, &Validators::of(attr, now), attr.size);
-    // Also for who wants no bytes: it says whether he may have them.
+    // Fetch even if no bytes are needed, because the fetch checks read permission.
     let sent = |attr: &Attr| match method == Method::HEAD {
         true => Range::new(0, 0),
         false => choose(attr).map_or(Range::new(0, 0), |(_, range)| range),
@@ -65,7 +65,7 @@ pub async fn read(
     let Fetched { attr, pieces } = fetched;
     let (status, range) = choose(&attr).inspect_err(|_| {
         if let Some(lock) = lock.filter(|_| matches!(locks::token(&headers), Ok(None))) {
-            // The client never learns the token of this new lock, which may also have ended.
+            // The client never learns the token of this new lock, which may also have expired.
             let _ = http.paths.unlock(&user, lock.token);
         }
     })?;
@@ -87,7 +87,7 @@ pub async fn read(
     Validators::of(&attr, now).add_to(&mut response);
     let lock = lock.into_iter().flat_map(locks::headers);
     for (name, value) in known.into_iter().chain(place_of_part).chain(lock) {
-        // Digits and the signs between them are a header.
+        // These values are always valid headers.
         response.headers_mut().extend(value.parse().ok().map(|value| (name, value)));
     }
     Ok(response)
@@ -110,7 +110,7 @@ fn select(
     })
 }
 
-/// Bytes of a file. A browser saves them unless their kind is known to be harmless.
+/// A response with file data. It is an attachment unless its type is known to be safe.
 fn content(
     status: StatusCode,
     place: &Place,
@@ -132,7 +132,7 @@ fn content(
     (status, headers, body(pieces)).into_response()
 }
 
-/// The pieces as they come. An error cuts the body, which is then shorter than was said.
+/// Streams the pieces. An error truncates the body, which then falls short of `Content-Length`.
 fn body(pieces: mpsc::Receiver<dfs_core::Result<Piece>>) -> Body {
     Body::from_stream(unfold((pieces, 0), async |(mut pieces, hole)| {
         let piece = match hole {
@@ -156,16 +156,16 @@ fn body(pieces: mpsc::Receiver<dfs_core::Result<Piece>>) -> Body {
 /// The body of a request.
 struct Incoming {
     stream: BodyDataStream,
-    /// The client sends it, or waits to be told that it is wanted (`Expect`).
+    /// Whether the client is sending; false while it waits for `100 Continue`.
     sent: bool,
 }
 
 impl Incoming {
-    /// Reads what is left. A client that still sends when the connection ends does not hear why.
+    /// Drains the body. A client that is still sending when the connection closes misses the error.
     async fn discard(mut self) {
         let rest = async { while let Some(Ok(_)) = self.stream.next().await {} };
         if self.sent {
-            // Who takes longer is cut off.
+            // A slower client is disconnected.
             let _ = timeout(PATIENCE, rest).await;
         }
     }
@@ -174,7 +174,7 @@ impl Incoming {
 impl paths::Source for Incoming {
     async fn next(&mut self) -> dfs_core::Result<Option<Piece>> {
         let cut = |error| {
-            let text = format!("the body was cut, so nothing is changed: {error}");
+            let text = format!("the body was truncated; nothing was changed: {error}");
             FsError::new(Code::Invalid, text)
         };
         self.sent = true;
@@ -209,7 +209,7 @@ async fn store(
 ) -> Answer {
     let user = sessions::client(http, &query.only(&["client"])?)?;
     if headers.contains_key(header::CONTENT_RANGE) {
-        return Err(Refusal::invalid("a file is stored as a whole, not in parts"));
+        return Err(Refusal::invalid("Content-Range is not supported: send the whole file"));
     }
     let is_new = matches!(place, Place::Path(_))
         && http.paths.stat(&http.user, place).await.is_err_and(|e| e.code == Code::NotFound);

@@ -1,5 +1,4 @@
-//! Keeps pages of other sites from reaching the server through the browser of somebody who may do so himself,
-//! counts requests and logs those that are refused.
+//! Middleware that blocks cross-site requests and DNS rebinding, counts requests and logs errors.
 
 use super::Http;
 use super::answer::{Answer, Refusal};
@@ -13,8 +12,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use dfs_core::{Code, FsError};
 
-/// What is said with every answer: run no script but that of the page, guess no type, show this in no
-/// frame and to no other site, and ask again next time.
+/// Security headers for every response: only same-origin scripts, no type sniffing, no framing, no
+/// cross-origin reads, and revalidation before reuse.
 const HEADERS: [(header::HeaderName, &str); 5] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -27,18 +26,18 @@ const HEADERS: [(header::HeaderName, &str); 5] = [
     (header::CACHE_CONTROL, "no-cache"),
 ];
 
-/// What a request passes first.
+/// The state of the outermost middleware.
 #[derive(Clone)]
 pub struct Guard {
-    /// Whose counters count it.
+    /// The shared state, including the metrics.
     pub http: Http,
-    /// What there is behind it.
+    /// The routes behind the middleware.
     pub routes: Router<Http>,
-    /// Where the server is.
+    /// The server's origin.
     pub origin: Origin,
 }
 
-/// Lets a request through or refuses it.
+/// Checks, authenticates and dispatches a request.
 pub async fn watch(State(guard): State<Guard>, request: Request, next: Next) -> Response {
     let op = match *request.method() {
         Method::GET => "http.get",
@@ -66,31 +65,31 @@ fn check(origin: Origin, request: &Request) -> Answer<()> {
     let refuse = |status, text| Err(Refusal::new(status, Code::AccessDenied, text));
     let headers = request.headers();
     let mut hosts = headers.get_all(header::HOST).iter();
-    // A page of another site can make its own name lead here, but not another one be sent.
+    // DNS rebinding can point a foreign name here, but it cannot forge the `Host` header.
     let host = match (hosts.next().map(HeaderValue::to_str), hosts.next()) {
         (Some(Ok(host)), None) if origin.is_at(host) => host,
         _ => {
             let text = match origin {
-                Origin::Here(port) => format!("this is localhost:{port}, ask for it by that name"),
-                Origin::Encrypted => "the request does not say which host it is for".into(),
+                Origin::Here(port) => format!("wrong Host header: use localhost:{port}"),
+                Origin::Encrypted => "the request has no valid Host header".into(),
             };
             return Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, Code::AccessDenied, text));
         }
     };
     let says = |name: &str, value: &str| headers.get(name).is_some_and(|found| found == value);
     let reads = [Method::GET, Method::HEAD].contains(request.method());
-    // A link that somebody follows is no request of the page it stands on.
+    // Following a link from another site is allowed.
     let follows = reads && says("sec-fetch-mode", "navigate");
     if says("sec-fetch-site", "cross-site") && !follows {
-        return refuse(StatusCode::FORBIDDEN, "a page of another site asks");
+        return refuse(StatusCode::FORBIDDEN, "cross-site requests are not allowed");
     }
     if !reads && !origin.is_own(headers, host) {
-        return refuse(StatusCode::FORBIDDEN, "a page of another origin wants to change something");
+        return refuse(StatusCode::FORBIDDEN, "cross-origin changes are not allowed");
     }
     Ok(())
 }
 
-/// Whether no other page asks: neither one of another site nor a link there.
+/// Whether the request is same-origin or user-initiated. A link on another site is neither.
 pub fn is_asked_here(headers: &HeaderMap) -> bool {
     let site = headers.get("sec-fetch-site");
     site.is_none_or(|site| site == "same-origin" || site == "none")

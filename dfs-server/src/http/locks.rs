@@ -1,4 +1,5 @@
-//! Locks that outlive a request: that of a file which is fetched to be written, and that of a file by its number.
+//! Locks that outlive a request: timed locks from a fetch for writing, and persistent locks by
+//! inode number.
 
 use super::Http;
 use super::answer::{Answer, Refusal, json_of};
@@ -18,9 +19,9 @@ use dfs_core::{Code, Ino};
 use serde_json::json;
 use std::time::Duration;
 
-/// What a lock is used with, in requests and answers.
+/// The token of a timed lock, in requests and responses.
 const LOCK_TOKEN: HeaderName = HeaderName::from_static("lock-token");
-/// Seconds after which it ends when it is not used.
+/// The seconds after which an unused lock expires.
 const LOCK_TERM: HeaderName = HeaderName::from_static("lock-term");
 
 /// The lock that a request uses, if any.
@@ -29,12 +30,12 @@ pub fn token(headers: &HeaderMap) -> Answer<Option<Token>> {
     Ok(Some(value.to_str().unwrap_or_default().parse()?))
 }
 
-/// What is said of a lock.
+/// The response headers that describe a lock.
 pub fn headers(lock: Kept) -> [(HeaderName, String); 2] {
     [(LOCK_TOKEN, lock.token.to_string()), (LOCK_TERM, lock.term.as_secs().to_string())]
 }
 
-/// Fetches a file, for `mode=w` under a lock.
+/// Fetches a file; with `mode=w`, under a timed lock.
 pub async fn fetch(
     http: &Http,
     user: &User,
@@ -46,7 +47,7 @@ pub async fn fetch(
     match query.text("mode")? {
         "" | "r" => Ok((http.paths.fetch(user, place, part).await?, None)),
         "w" if !is_asked_here(headers) => {
-            let text = "a page of another origin wants to lock a file";
+            let text = "cross-origin requests cannot lock a file";
             Err(Refusal::new(StatusCode::FORBIDDEN, Code::AccessDenied, text))
         }
         "w" => {
@@ -54,11 +55,11 @@ pub async fn fetch(
             let (fetched, lock) = http.paths.fetch_to_write(user, place, how, part).await?;
             Ok((fetched, Some(lock)))
         }
-        other => Err(Refusal::invalid(format!("mode is r or w, not '{other}'"))),
+        other => Err(Refusal::invalid(format!("mode must be r or w, not '{other}'"))),
     }
 }
 
-/// Ends the lock whose token the address ends with, or gives one of the file of that number back.
+/// Releases a timed lock by token, or one hold of a persistent lock by inode number.
 pub async fn unlock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
     let query = query.only(&["client"])?;
     match number(&uri) {
@@ -68,13 +69,13 @@ pub async fn unlock(State(http): State<Http>, uri: Uri, query: Query) -> Answer 
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Locks the file of that number until it is given back.
+/// Takes a persistent lock on an inode.
 pub async fn lock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
     let query = query.only(&["client", "mode", "wait"])?;
     let write = match query.text("mode")? {
         "w" => true,
         "r" => false,
-        other => return Err(Refusal::invalid(format!("mode is r or w, not '{other}'"))),
+        other => return Err(Refusal::invalid(format!("mode must be r or w, not '{other}'"))),
     };
     let wait = match query.text("wait")? {
         "" => LEASE_WAIT_MAX,
@@ -85,7 +86,7 @@ pub async fn lock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Who has locked the file of that number.
+/// Lists the holders of an inode's persistent lock.
 pub async fn holders(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
     query.only(&[])?;
     let holders = http.paths.standing(&http.user, number(&uri)?).await?;
@@ -108,5 +109,5 @@ fn number(uri: &Uri) -> Answer<Ino> {
     last(uri)
         .parse()
         .map(Ino)
-        .map_err(|_| Refusal::invalid("a file is locked by its number, `inode`"))
+        .map_err(|_| Refusal::invalid("a lock needs the file's inode number"))
 }

@@ -1,9 +1,9 @@
-//! Files and the state of the server over HTTP, for programs, scripts and browsers: of this machine, or, over TLS, of
-//! others.
+//! The HTTP API and web page: files and server state for programs, scripts and browsers. It is
+//! plain HTTP on loopback and TLS on any other address.
 //!
-//! Like `rpc` it decodes, makes one call and encodes; files are those of `paths`. Everybody acts as one
-//! user, unless a request has a user's token or a Kerberos ticket. `guard` keeps pages of other sites away, and `auth`
-//! authenticates requests to a secured server.
+//! A request passes `guard` (cross-site checks), `auth` (if authentication is enabled) and then a
+//! handler, which decodes it, makes one call into `paths` and encodes the result. Requests act as
+//! one configured user unless they carry a user's token or a Kerberos ticket.
 
 mod answer;
 mod auth;
@@ -45,7 +45,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What every request works with.
+/// The state shared by all handlers.
 #[derive(Clone)]
 pub struct Http {
     server: Arc<NameServer>,
@@ -54,9 +54,9 @@ pub struct Http {
     user: User,
     sessions: Arc<Sessions>,
     stopped: watch::Receiver<bool>,
-    /// If it asks who somebody is.
+    /// Set if authentication is enabled.
     security: Option<Arc<Security>>,
-    /// The file stores, if it knows of any.
+    /// Set in a cluster.
     cluster: Option<Arc<Cluster>>,
     monitor: Arc<Monitor>,
     /// The member that sent the request; none for the operator's token.
@@ -67,7 +67,7 @@ pub struct Http {
 }
 
 impl Http {
-    /// These files as a user sees them, until `stopped` says true.
+    /// Serves files with the credentials `who` until `stopped` becomes true.
     pub fn new(
         paths: Paths,
         metrics: Arc<Metrics>,
@@ -92,12 +92,12 @@ impl Http {
         }
     }
 
-    /// The same for who has the token of a secured server.
+    /// Enables authentication if `security` is set.
     pub fn secured(self, security: Option<Arc<Security>>) -> Http {
         Http { security, ..self }
     }
 
-    /// The same of a server that knows of file stores.
+    /// Adds the cluster, if there is one.
     pub fn of_cluster(self, cluster: Option<Arc<Cluster>>) -> Http {
         Http { cluster, ..self }
     }
@@ -107,13 +107,13 @@ impl Http {
         Http { monitor, ..self }
     }
 
-    /// The same for one request of somebody.
+    /// The state for one request of an authenticated user.
     fn of(&self, asking: Asking) -> Http {
         let user = User { who: asking.who, client: format!("HTTP {}", asking.name) };
         Http { user, name: Some(asking.name.into()), ..self.clone() }
     }
 
-    /// Everything, for who reaches it at this address: over TLS unless it is a loopback one.
+    /// The router for a listener on `address`, which uses TLS unless it is a loopback address.
     pub fn router(self, address: SocketAddr) -> Router {
         let mut router = page::routes();
         let known = routes().map(|(path, _)| path);
@@ -130,12 +130,12 @@ impl Http {
         let router = router
             .route_layer(from_fn(conditions::without_validators))
             .fallback(async || {
-                refuse(StatusCode::NOT_FOUND, "see /v1/openapi.json for what is here")
+                refuse(StatusCode::NOT_FOUND, "no such endpoint: see /v1/openapi.json")
             })
             .method_not_allowed_fallback(async || {
                 refuse(
                     StatusCode::METHOD_NOT_ALLOWED,
-                    "the header Allow says what can be done here",
+                    "method not allowed: see the Allow header",
                 )
             });
         let (http, routes) = (self.clone(), router.clone());
@@ -143,7 +143,7 @@ impl Http {
         router.layer(from_fn_with_state(guard, guard::watch)).with_state(self)
     }
 
-    /// Nothing but the counters, whatever path is asked for.
+    /// A router that serves only the metrics, at every path.
     pub fn counters(self) -> Router {
         Router::new().fallback_service(get(operators::metrics).with_state(self))
     }
@@ -153,7 +153,7 @@ fn refuse(status: StatusCode, text: &str) -> Refusal {
     Refusal::new(status, Code::NotSupported, text)
 }
 
-/// What `openapi.json` describes: paths and what can be done there.
+/// The API routes, as described in `openapi.json`.
 pub fn routes() -> [(&'static str, MethodRouter<Http>); 26] {
     [
         ("/v1/files/{*path}", get(files::read).put(files::write).delete(files::remove)),

@@ -1,4 +1,4 @@
-//! A flat directory: the number of every file by its path.
+//! A flat listing that maps the path of every file to its inode number.
 
 use super::Http;
 use super::answer::{Answer, json_text};
@@ -12,7 +12,7 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::{FsError, Ino, Result};
 use futures_util::stream::{self, StreamExt, unfold};
 
-/// All files below a directory, or the one file, as a JSON object.
+/// Returns all files below a directory, or a single file, as a JSON object.
 pub async fn all(State(http): State<Http>, At(place): At, query: Query) -> Answer {
     query.only(&[])?;
     let attr = http.paths.stat(&http.user, &place).await?;
@@ -21,7 +21,7 @@ pub async fn all(State(http): State<Http>, At(place): At, query: Query) -> Answe
         return Ok(json_text(Body::from(format!("{{{line}}}\n"))));
     }
     let mut listing = Listing { http, place, after: Some(Vec::new()), sign: "{" };
-    // Before anything is said, so that a refusal is heard.
+    // Fetch the first page before responding, so that an error gets its status code.
     let first = listing.next().await?;
     let rest = unfold(listing, async |mut listing| {
         let text = listing.next().await.transpose()?;
@@ -38,13 +38,13 @@ fn line(path: &[u8], ino: Ino) -> String {
     format!("\"/{}\":{}", url::encode(path), ino.0)
 }
 
-/// An object that is written page by page: a tree may have any number of files.
+/// A JSON object that is streamed page by page, because a tree can be arbitrarily large.
 struct Listing {
     http: Http,
     place: Place,
-    /// Where the next page begins; none: all is written.
+    /// The cursor of the next page; `None` at the end.
     after: Option<Vec<Step>>,
-    /// What stands before the next name.
+    /// The separator before the next entry.
     sign: &'static str,
 }
 

@@ -1,4 +1,4 @@
-//! What operators see: who uses what, and how the server is.
+//! Operator endpoints: sessions, leases, locks, status and metrics.
 
 use super::Http;
 use super::answer::{Answer, json_of, json_text};
@@ -23,13 +23,13 @@ use std::time::Duration;
 /// Longest wait for a scan of the replicas, well below the timeout of a Prometheus scrape.
 const SCAN_WAIT: Duration = Duration::from_secs(2);
 
-/// The clients.
+/// Lists the sessions.
 pub async fn sessions(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
     Ok(json_list(move |page| http.server.session_page(page), json::session))
 }
 
-/// Who may write which file, and how many wait for it.
+/// Lists the leases and the number of their waiters.
 pub async fn leases(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
     let server = http.server.clone();
@@ -40,7 +40,7 @@ pub async fn leases(State(http): State<Http>, query: Query) -> Answer {
     Ok(json_list(move |page| http.server.grant_page(page), lease))
 }
 
-/// Record locks, and who waits for them.
+/// Lists the record locks, held and waiting.
 pub async fn locks(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
     Ok(json_list(move |page| http.server.lock_page(page), json::lock))
@@ -66,14 +66,14 @@ fn json_list<T>(
     json_text(Body::from_stream(stream::iter(pieces.map(Ok::<_, Infallible>))))
 }
 
-/// How the server is.
+/// Returns the server's status.
 pub async fn status(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
     let status = StatusRep { secured: http.security.is_some(), ..http.server.status()? };
     Ok(json_of(&json::status(&status, Some(http.server.session_list().len()))))
 }
 
-/// Counters for a Prometheus server.
+/// Returns the metrics in the Prometheus text format.
 pub async fn metrics(State(http): State<Http>) -> Response {
     let stores = http.cluster.as_ref().map(|cluster| cluster.known()).unwrap_or_default();
     let (sessions, serial) = (http.server.session_list(), http.server.serial().into());

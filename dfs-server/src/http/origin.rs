@@ -1,19 +1,19 @@
-//! Where a browser finds the server, and which pages are its own.
+//! The server's web origin, for validating `Host` and `Origin` headers.
 
 use axum::http::{HeaderMap, header};
 use std::net::{IpAddr, SocketAddr};
 
-/// By what a browser knows the server.
+/// The names under which browsers reach the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// This machine, at a port.
+    /// A loopback name with this port.
     Here(u16),
-    /// Any name that its certificate is for: a browser has compared them.
+    /// Any name in its certificate; the browser has verified it.
     Encrypted,
 }
 
 impl Origin {
-    /// That of a server which listens there.
+    /// The origin of a server that listens on `address`.
     pub fn of(address: SocketAddr) -> Origin {
         match address.ip().is_loopback() {
             true => Origin::Here(address.port()),
@@ -21,7 +21,7 @@ impl Origin {
         }
     }
 
-    /// What stands before a name.
+    /// The URL scheme.
     pub fn scheme(self) -> &'static str {
         match self {
             Origin::Here(_) => "http",
@@ -29,10 +29,10 @@ impl Origin {
         }
     }
 
-    /// Whether a `Host` may be the server.
+    /// Whether `host` is a valid `Host` header for this server.
     pub fn is_at(self, host: &str) -> bool {
         let Origin::Here(port) = self else { return !host.is_empty() };
-        // A browser leaves out the port of the protocol.
+        // A browser omits the default port.
         let (name, at) = match host.rsplit_once(':') {
             Some((name, at)) if !at.ends_with(']') => (name, at.parse().ok()),
             _ => (host, Some(80)),
@@ -42,7 +42,7 @@ impl Origin {
         at == Some(port) && (is_loopback || name.eq_ignore_ascii_case("localhost"))
     }
 
-    /// Whether it is no page that asks, or one from here.
+    /// Whether the request has no `Origin` header or the server's own.
     pub fn is_own(self, headers: &HeaderMap, host: &str) -> bool {
         let own = format!("{}://{host}", self.scheme());
         let mut origins = headers.get_all(header::ORIGIN).iter();
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn host_is_this_machine_with_the_port() {
+    fn host_must_be_loopback_with_the_port() {
         let is_here = |host, port| Origin::Here(port).is_at(host);
         for host in
             ["localhost:7480", "LocalHost:7480", "127.0.0.1:7480", "127.1.2.3:7480", "[::1]:7480"]
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn page_is_own_if_it_came_the_same_way() {
+    fn origin_must_match_scheme_host_and_port() {
         let asks = |page: &str| HeaderMap::from_iter([(header::ORIGIN, page.parse().unwrap())]);
         let (here, encrypted) = (Origin::of(([127, 0, 0, 1], 80).into()), Origin::Encrypted);
         assert_eq!(Origin::of(([0, 0, 0, 0], 80).into()), encrypted);

@@ -1,4 +1,4 @@
-//! The page for people, and the description for programs: files of `page/` as they are.
+//! Static files: the web page and the OpenAPI description.
 
 use super::Http;
 use axum::Router;
@@ -6,7 +6,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
 
-/// The page and what it needs.
+/// The routes of the web page and its assets.
 pub fn routes() -> Router<Http> {
     Router::new()
         .route("/", get(async || text("text/html", include_str!("page/page.html"))))
@@ -14,7 +14,7 @@ pub fn routes() -> Router<Http> {
         .route("/page.js", get(async || text("text/javascript", include_str!("page/page.js"))))
 }
 
-/// What can be asked, as OpenAPI 3.1.
+/// The API description, in OpenAPI 3.1.
 pub async fn description() -> impl IntoResponse {
     text("application/json", include_str!("openapi.json"))
 }

@@ -1,4 +1,4 @@
-//! Connections over which HTTP/1 is spoken, encrypted if others than this machine reach them.
+//! Accepts HTTP/1 connections, with TLS on non-loopback addresses.
 
 use crate::security::Door;
 use axum::Router;
@@ -16,19 +16,19 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-/// Connections at once; further ones wait.
+/// The limit on concurrent connections; further ones wait.
 const CONNECTIONS: u32 = 256;
-/// A client must have sent the head of its next request after this time.
+/// The timeout for the head of a connection's next request.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Before another connection is taken, when there was no room for the last one.
+/// The pause after a failed accept.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How others than this machine are served.
+/// The TLS settings of a non-loopback listener.
 #[derive(Clone)]
 pub struct Encrypted {
-    /// What is spoken.
+    /// Performs the handshake.
     pub tls: TlsAcceptor,
-    /// Has room for so many of one address.
+    /// Limits the connections per address.
     pub door: Door,
 }
 
@@ -40,17 +40,17 @@ impl Encrypted {
         stopped: watch::Receiver<bool>,
     ) {
         let Some(_counted) = self.door.stranger(address) else {
-            return tracing::debug!(%address, "too many connections over HTTP");
+            return tracing::debug!(%address, "too many HTTP connections");
         };
         match timeout(HANDSHAKE_MAX, self.tls.accept(conn)).await {
             Ok(Ok(conn)) => talk(conn, router, stopped).await,
-            Ok(Err(error)) => tracing::debug!(%address, %error, "no TLS over HTTP"),
-            Err(_) => tracing::debug!(%address, "no word over HTTP in time"),
+            Ok(Err(error)) => tracing::debug!(%address, %error, "HTTPS handshake failed"),
+            Err(_) => tracing::debug!(%address, "HTTPS handshake timed out"),
         }
     }
 }
 
-/// Serves until `stopped`, and then what was asked before.
+/// Serves until `stopped`, then finishes the requests in flight.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
@@ -69,7 +69,8 @@ pub async fn serve(
         };
         match conn {
             Ok((conn, address)) => {
-                // Without it a small answer can wait for the peer's delayed ACK; it arrives all the same.
+                // Keeps small responses from waiting for a delayed ACK. A failure only costs
+                // latency.
                 let _ = conn.set_nodelay(true);
                 let (router, stopped, encrypted) =
                     (router.clone(), stopped.clone(), encrypted.clone());
@@ -83,12 +84,12 @@ pub async fn serve(
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot take a connection over HTTP");
+                tracing::warn!(%error, "cannot accept an HTTP connection");
                 tokio::time::sleep(PAUSE).await;
             }
         }
     }
-    // All places are free when all connections have ended.
+    // All permits are free once all connections have closed.
     let _ = places.acquire_many(CONNECTIONS).await;
 }
 
@@ -115,6 +116,6 @@ async fn talk(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection over HTTP was cut");
+        tracing::debug!(%error, "an HTTP connection was interrupted");
     }
 }

@@ -1,4 +1,4 @@
-//! Clients that stay: those that are told of changes, and what those with a name have fetched.
+//! Change notifications as server-sent events, and the files that named clients have fetched.
 
 use super::Http;
 use super::answer::{Answer, Refusal};
@@ -22,19 +22,19 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-/// Clients whose names are remembered; then the one that asked least recently is forgotten.
+/// The number of named clients that are tracked; the least recently used is evicted.
 const CLIENTS: NonZeroUsize = NonZeroUsize::new(256).expect("not 0");
 /// Longest name of a client in bytes.
 const NAME_MAX: usize = 100;
-/// Streams of changes at once. Each takes a connection.
+/// The limit on concurrent event streams. Each occupies a connection.
 const STREAMS: usize = 128;
-/// Something is sent after so much silence: who has left is noticed by it.
+/// The keep-alive interval, which also detects disconnected clients.
 const BEAT: Duration = Duration::from_secs(15);
 
 /// The member, and the name that it gives its client: users do not share their lists of files.
 type ClientKey = (Option<Arc<str>>, String);
 
-/// What is remembered of clients.
+/// The state of named clients and event streams.
 pub struct Sessions {
     named: Mutex<LruCache<ClientKey, Arc<Known>>>,
     streams: Arc<Semaphore>,
@@ -48,7 +48,7 @@ impl Default for Sessions {
 }
 
 impl Sessions {
-    /// The files that a client has fetched; none of a new one.
+    /// The files that a client has fetched; empty for a new client.
     fn of(&self, http: &Http, client: &str) -> Arc<Known> {
         let mut named = self.named.lock().expect("no panic under this lock");
         named.get_or_insert((http.name.clone(), client.into()), Arc::default).clone()
@@ -64,22 +64,22 @@ fn named(query: &Query) -> Answer<Option<&str>> {
     }
 }
 
-/// Who asks, by the name that the request gives its client.
+/// The request's user, with the client name from the query.
 pub fn client(http: &Http, query: &Query) -> Answer<User> {
     let named = named(query)?.map(|client| format!("HTTP {client}"));
     let user = http.user.clone();
     Ok(User { client: named.unwrap_or(user.client), ..user })
 }
 
-/// Who fetches a file. If it is a client with a name, it is going to be told when the file changes.
+/// The user for a fetch. A named client is also subscribed to changes of the file.
 pub async fn user(http: &Http, place: &Place, query: &Query) -> Answer<User> {
     let Some(client) = named(query)? else { return Ok(http.user.clone()) };
-    // Before it is read: a change meanwhile is told, at worst for nothing.
+    // Subscribe before reading, so that a concurrent change is at worst reported needlessly.
     http.sessions.of(http, client).note(&http.paths.stat(&http.user, place).await?);
     self::client(http, query)
 }
 
-/// Tells of changes as they happen: below a directory, or of what a client has fetched.
+/// Streams changes below a directory, or of the files that a named client has fetched.
 pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> Answer {
     let query = query.only(&["client", "recursive"])?;
     let recursive = query.text("recursive")?.is_empty() || query.flag("recursive")?;
@@ -89,7 +89,7 @@ pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> A
         return events(&http, told, move |told| of_table(&above, &mut live, &told));
     };
     if place != Place::Path(Vec::new()) {
-        return Err(Refusal::invalid("a client is told of what it has fetched, wherever that is"));
+        return Err(Refusal::invalid("the parameter 'client' cannot be combined with a path"));
     }
     let user = self::client(&http, &query)?;
     let (told, mut begun) =
@@ -103,14 +103,14 @@ pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> A
     })
 }
 
-/// An answer that goes on until its reader leaves, an error is told or the server stops.
+/// An event stream. It ends when the client disconnects, an error is sent or the server stops.
 fn events<T: Send + 'static>(
     http: &Http,
     told: mpsc::Receiver<Result<T>>,
     write: impl FnMut(T) -> String + Send + 'static,
 ) -> Answer {
     let stream = http.sessions.streams.clone().try_acquire_owned().map_err(|_| {
-        FsError::new(Code::Unavailable, format!("{STREAMS} others are told of changes already"))
+        FsError::new(Code::Unavailable, format!("the limit of {STREAMS} change streams is reached"))
     })?;
     let state = (told, write, http.clone(), Some(stream));
     let body = unfold(state, async |(mut told, mut write, mut http, mut stream)| {
@@ -141,7 +141,7 @@ fn event(name: &str, data: &Value) -> String {
     format!("event: {name}\ndata: {data}\n\n")
 }
 
-/// What has changed below a directory. What was there before is not told, only that it is known.
+/// The events for changes below a directory. The initial table yields only `ready`.
 fn of_table(above: &[u8], live: &mut bool, told: &Told) -> String {
     *live &= !told.begins;
     let mut text = String::new();
@@ -160,7 +160,7 @@ fn of_table(above: &[u8], live: &mut bool, told: &Told) -> String {
     text
 }
 
-/// A file that has another content than the client knows, or is gone.
+/// The event for a fetched file that has changed or was removed.
 fn of_file((ino, attr): &Callback) -> String {
     match attr {
         Some(attr) => event("changed", &json!({"inode": ino.0, "etag": etag(attr)})),

@@ -1,4 +1,4 @@
-//! The file stores of a cluster: who is there, who has a file, and emptying one.
+//! Cluster endpoints: list the file stores, locate a file, drain a store.
 
 use super::Http;
 use super::answer::{Answer, json_of};
@@ -13,31 +13,31 @@ use serde_json::json;
 use std::sync::Arc;
 
 fn cluster(http: &Http) -> Answer<&Arc<Cluster>> {
-    let text = "this server has all files itself";
+    let text = "this server has no separate file stores";
     Ok(http.cluster.as_ref().ok_or_else(|| FsError::new(Code::NotSupported, text))?)
 }
 
-/// All of them.
+/// Lists the file stores.
 pub async fn all(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
     Ok(json_of(&json::stores(&cluster(&http)?.known())))
 }
 
-/// Moves everything away from one.
+/// Starts draining a store.
 pub async fn drain(State(http): State<Http>, Path(store): Path<String>, query: Query) -> Answer {
     query.only(&[])?;
     cluster(&http)?.drain(&store, false).await?;
     Ok(StatusCode::ACCEPTED.into_response())
 }
 
-/// Lets one have new things again.
+/// Cancels the drain of a store.
 pub async fn undo(State(http): State<Http>, Path(store): Path<String>, query: Query) -> Answer {
     query.only(&[])?;
     cluster(&http)?.drain(&store, true).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Who has a file.
+/// Lists the stores that hold a file.
 pub async fn copies(State(http): State<Http>, At(place): At, query: Query) -> Answer {
     query.only(&[])?;
     let path = String::from_utf8_lossy(&place.path()).into_owned();

@@ -1,4 +1,4 @@
-//! Names in addresses: bytes of any value, written with `%` where they are not plain.
+//! Percent-encoding of paths, which may contain any byte, and query parameters.
 
 use super::answer::{Answer, Refusal};
 use crate::paths::Place;
@@ -7,7 +7,7 @@ use axum::http::request::Parts;
 use dfs_core::{Ino, hex};
 use std::fmt::Write;
 
-/// What `text` stands for. A `%` without two hexadecimal digits behind it is refused.
+/// Percent-decodes `text`. A `%` that is not followed by two hex digits is an error.
 pub fn decode(text: &str) -> Answer<Vec<u8>> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
     while let Some((first, after)) = rest.split_first() {
@@ -17,14 +17,14 @@ pub fn decode(text: &str) -> Answer<Vec<u8>> {
             continue;
         }
         let digits = after.get(..2).and_then(hex::decode);
-        let digits = digits.ok_or_else(|| Refusal::invalid("a '%' is written %25 in a path"))?;
+        let digits = digits.ok_or_else(|| Refusal::invalid("write a literal '%' as %25"))?;
         bytes.extend(digits);
         rest = &after[2..];
     }
     Ok(bytes)
 }
 
-/// A path as it stands in an address.
+/// Percent-encodes a path.
 pub fn encode(path: &[u8]) -> String {
     let mut text = String::with_capacity(path.len());
     for byte in path {
@@ -38,7 +38,7 @@ pub fn encode(path: &[u8]) -> String {
     text
 }
 
-/// The place for a path such as `/a%20b/c`.
+/// Parses a path such as `/a%20b/c`.
 pub fn place(path: &str) -> Answer<Place> {
     // Lazily: a path in a document can have millions of components.
     let mut invalid = None;
@@ -47,7 +47,7 @@ pub fn place(path: &str) -> Answer<Place> {
     invalid.map_or_else(|| Ok(place?), Err)
 }
 
-/// The file or directory that a request is about: what follows `/v1/files/` and the like.
+/// The target of a request: the part of the URL after a prefix such as `/v1/files/`.
 pub struct At(pub Place);
 
 impl<S: Sync> FromRequestParts<S> for At {
@@ -57,7 +57,7 @@ impl<S: Sync> FromRequestParts<S> for At {
         let rest = parts.uri.path().strip_prefix("/v1/").and_then(|path| path.split_once('/'));
         Ok(At(match rest {
             Some(("ids" | "fetch" | "store", id)) => {
-                let id = id.parse().map_err(|_| Refusal::invalid("an id is a number"))?;
+                let id = id.parse().map_err(|_| Refusal::invalid("id must be a number"))?;
                 Place::File(Ino(id))
             }
             _ => place(rest.map_or("", |(_, path)| path))?,
@@ -65,7 +65,7 @@ impl<S: Sync> FromRequestParts<S> for At {
     }
 }
 
-/// What follows the `?`.
+/// The query parameters.
 pub struct Query(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl<S: Sync> FromRequestParts<S> for Query {
@@ -82,41 +82,41 @@ impl<S: Sync> FromRequestParts<S> for Query {
 }
 
 impl Query {
-    /// Refuses parameters that mean nothing here.
+    /// Rejects parameters that are not in `known`.
     pub fn only(self, known: &[&str]) -> Answer<Query> {
         match self.0.iter().find(|(key, _)| !known.iter().any(|known| known.as_bytes() == key)) {
             None => Ok(self),
             Some((key, _)) => {
                 let key = String::from_utf8_lossy(key);
                 let known = if known.is_empty() { "none".into() } else { known.join(", ") };
-                Err(Refusal::invalid(format!("no parameter '{key}' here; there is {known}")))
+                Err(Refusal::invalid(format!("unknown parameter '{key}'; accepted: {known}")))
             }
         }
     }
 
-    /// A text, empty unless it is given.
+    /// A text parameter; empty if absent.
     pub fn text(&self, key: &str) -> Answer<&str> {
         let found = self.0.iter().find(|(found, _)| found == key.as_bytes());
         let text = str::from_utf8(found.map_or(b"", |(_, value)| value));
-        text.map_err(|_| Refusal::invalid(format!("{key} is no text")))
+        text.map_err(|_| Refusal::invalid(format!("{key} is not valid UTF-8")))
     }
 
-    /// Whether something is to be done.
+    /// A boolean parameter; false if absent.
     pub fn flag(&self, key: &str) -> Answer<bool> {
         match self.text(key)? {
             "true" => Ok(true),
             "false" | "" => Ok(false),
-            other => Err(Refusal::invalid(format!("{key} is true or false, not '{other}'"))),
+            other => Err(Refusal::invalid(format!("{key} must be true or false, not '{other}'"))),
         }
     }
 
-    /// A number, 0 unless it is given.
+    /// A numeric parameter; 0 if absent.
     pub fn number(&self, key: &str) -> Answer<usize> {
         match self.text(key)? {
             "" => Ok(0),
             text => text
                 .parse()
-                .map_err(|_| Refusal::invalid(format!("{key} is a number, not '{text}'"))),
+                .map_err(|_| Refusal::invalid(format!("{key} must be a number, not '{text}'"))),
         }
     }
 }
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_comes_back_from_an_address() {
+    fn every_byte_round_trips_through_a_url() {
         let all: Vec<u8> = (0..=255).collect();
         assert_eq!(decode(&encode(&all)).unwrap(), all);
         assert_eq!(encode("a b/ü".as_bytes()), "a%20b/%C3%BC");

@@ -1,8 +1,8 @@
-//! `--import`: takes in all files of a plain directory before anybody is served.
+//! `--import`: copies a local directory into the file system before the server starts serving.
 //!
-//! Each file comes with all its content and attributes in one change, so a start that was killed leaves none
-//! half, and the next one goes on with those that are missing. Directories get their own attributes last,
-//! because what is made in them changes their times.
+//! Each file is stored with its data and attributes in one change, so a killed import leaves no
+//! partial file and the next start resumes with the missing ones. Directory attributes are set
+//! last, because creating entries changes their times.
 
 mod note;
 mod source;
@@ -24,15 +24,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Files at a time: they share the flushes of the disk. Each has up to 8 MiB in memory.
+/// Files imported concurrently, so that they share disk flushes. Each uses up to 8 MiB of memory.
 const AT_ONCE: usize = 48;
-/// Directories whose content is known at a time.
+/// Directories whose listings are held in memory at a time.
 const DIRECTORIES: usize = 256;
-/// After so many files it is said how far it is.
+/// Progress is logged after this many files.
 const REPORT: u64 = 10_000;
 
-/// Takes in the files of `wanted`, unless that was done before. Errors: those of [`note::imports`]; what cannot
-/// be read, or stored, with its path.
+/// Imports `wanted` unless it was imported before. Fails as [`note::imports`], or with the path of
+/// a file that cannot be read or stored.
 pub async fn run(server: &Arc<NameServer>, data: &DataDir, wanted: Option<&Path>) -> Result<()> {
     let note = data.import()?.map(|bytes| Note::decode(&bytes)).transpose()?;
     let absolute = |path| std::path::absolute(path).map_err(|error| failed(path, &error));
@@ -45,22 +45,22 @@ pub async fn run(server: &Arc<NameServer>, data: &DataDir, wanted: Option<&Path>
     check_apart(&source, data.path())?;
     let mut note = Note { done: false, source };
     data.note_import(&note.encode())?;
-    tracing::info!("taking in the files of {}", note.source.display());
+    tracing::info!("importing the files of {}", note.source.display());
     let files = import.all(&note.source).await?;
     let guest = Guest::enter_as_is(server, import.user.who.clone(), &import.user.client)?;
     server.flush_for(&guest.caller()).await?;
     note.done = true;
     data.note_import(&note.encode())?;
-    tracing::info!(files, "took in the files of {}", note.source.display());
+    tracing::info!(files, "imported the files of {}", note.source.display());
     Ok(())
 }
 
-/// Neither is in the other, or what is taken in would never end.
+/// Fails if one directory contains the other: the import would never end.
 fn check_apart(source: &Path, data: &Path) -> Result<()> {
     let real = |path: &Path| path.canonicalize().map_err(|error| failed(path, &error));
     let (source, data) = (real(source)?, real(data)?);
     if source.starts_with(&data) || data.starts_with(&source) {
-        let text = format!("--import {}: the data folder must be elsewhere", source.display());
+        let text = format!("--import {}: it overlaps the data directory", source.display());
         return Err(FsError::new(Code::Invalid, text));
     }
     match source.is_dir() {
@@ -77,12 +77,12 @@ struct Import {
     user: User,
 }
 
-/// Something to take in.
+/// An entry to import.
 struct Offer {
     from: PathBuf,
     to: Vec<Name>,
     item: Item,
-    /// What an earlier start has made of it.
+    /// The entry that an earlier run has created, if any.
     there: Option<Attr>,
 }
 
@@ -91,7 +91,7 @@ impl Offer {
         Place::Path(self.to.clone())
     }
 
-    /// Whether the file, or the link, is there as it should be, but for its extended attributes.
+    /// Whether the file or link is already imported, ignoring extended attributes.
     fn is_there(&self) -> bool {
         let Some(there) = &self.there else { return false };
         let (meta, set) = (&self.item.meta, attributes(&self.item.meta));
@@ -104,7 +104,7 @@ impl Offer {
 }
 
 impl Import {
-    /// Takes in a tree; answers how many files it has.
+    /// Imports a tree and returns the number of files.
     async fn all(&self, source: &Path) -> Result<u64> {
         let (mut left, mut files) = (vec![(source.to_path_buf(), Vec::new())], 0);
         let (mut dirs, mut linked) = (Vec::new(), BTreeMap::<_, Vec<Offer>>::new());
@@ -133,7 +133,7 @@ impl Import {
                 } else {
                     files += 1;
                     if files % REPORT == 0 {
-                        tracing::info!(files, "taking in files");
+                        tracing::info!(files, "importing files");
                     }
                 }
             }
@@ -155,11 +155,11 @@ impl Import {
         Ok(files)
     }
 
-    /// What is in a directory of the source, and what is there of it.
+    /// The entries of a source directory, each with its existing counterpart.
     async fn offers(&self, from: PathBuf, to: Vec<Name>) -> Result<Vec<Offer>> {
         let dir = from.clone();
         let items = self.paths.server().beside(async move { source::inside(&dir) });
-        let cut = |_| FsError::new(Code::Io, "reading a directory was cut off");
+        let cut = |_| FsError::new(Code::Io, "reading a directory was interrupted");
         let (items, mut there) = (items.await.map_err(cut)??, self.inside(&to).await?);
         let offer = |item: Item| {
             let (mut to, name) = (to.clone(), item.name.as_bytes());
@@ -169,7 +169,7 @@ impl Import {
         items.into_iter().map(offer).collect()
     }
 
-    /// What is in a directory of the tree.
+    /// The entries of a destination directory.
     async fn inside(&self, dir: &[Name]) -> Result<HashMap<Vec<u8>, Attr>> {
         let (place, filter) = (Place::Path(dir.to_vec()), Filter::new(false, "")?);
         let (mut found, mut after) = (HashMap::new(), Vec::new());
@@ -184,7 +184,7 @@ impl Import {
         }
     }
 
-    /// Takes in one thing; of a directory no more than that it is there.
+    /// Imports one entry. A directory is only created, without contents or attributes.
     async fn take(&self, offer: &Offer) -> Result<()> {
         let (kind, place) = (offer.item.meta.file_type(), offer.place());
         let taken = async {
@@ -205,7 +205,7 @@ impl Import {
             } else if kind.is_file() {
                 self.store(offer, &place).await?;
             } else {
-                tracing::warn!("{} is left out: it is a special file", offer.from.display());
+                tracing::warn!("skipping the special file {}", offer.from.display());
             }
             Ok(())
         };
@@ -227,7 +227,7 @@ impl Import {
         self.set_xattrs(place, &offer.item).await
     }
 
-    /// Takes in a file with several names.
+    /// Imports a file with several hard links.
     async fn take_linked(&self, names: &[Offer]) -> Result<()> {
         let Some((first, others)) = names.split_first() else { return Ok(()) };
         self.take(first).await?;
@@ -248,7 +248,7 @@ impl Import {
         Ok(())
     }
 
-    /// Gives a directory its attributes.
+    /// Sets the attributes of a directory.
     async fn dress(&self, from: &Path, place: &Place, item: &Item) -> Result<()> {
         let dressed = async {
             self.paths.set(&self.user, place, attributes(&item.meta)).await?;
@@ -265,7 +265,7 @@ impl Import {
     }
 }
 
-/// The same error with the path it is about.
+/// Adds the path to an error message that lacks it.
 fn about(path: &Path, error: FsError) -> FsError {
     let named = path.display().to_string();
     if error.message.contains(&named) {

@@ -1,8 +1,8 @@
-//! What the data folder notes of an import, and what a start does then.
+//! The import record of a data directory, which decides whether a start imports.
 //!
 //! ```text
-//! unfinished /home/alice\n    its files are being taken in
-//! done /home/alice\n          they are there
+//! unfinished /home/alice\n    the import is in progress
+//! done /home/alice\n          the import is complete
 //! ```
 
 use dfs_core::{Code, FsError, Result};
@@ -10,25 +10,25 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// The file `import` of a data folder.
+/// The file `import` of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// All is there.
+    /// The import is complete.
     pub done: bool,
-    /// The directory.
+    /// The source directory.
     pub source: PathBuf,
 }
 
 impl Note {
-    /// As it is stored.
+    /// The stored form.
     pub fn encode(&self) -> Vec<u8> {
         let word: &[u8] = if self.done { b"done " } else { b"unfinished " };
         [word, self.source.as_os_str().as_bytes(), b"\n"].concat()
     }
 
-    /// Reads it. `Invalid` for anything else.
+    /// Parses the stored form. Fails with `Invalid`.
     pub fn decode(bytes: &[u8]) -> Result<Note> {
-        let wrong = || FsError::new(Code::Invalid, "the file 'import' of the data folder is none");
+        let wrong = || FsError::new(Code::Invalid, "the data directory's file 'import' is corrupt");
         let line = bytes.strip_suffix(b"\n").ok_or_else(wrong)?;
         let (done, source) = match line.strip_prefix(b"done ") {
             Some(source) => (true, source),
@@ -38,8 +38,8 @@ impl Note {
     }
 }
 
-/// Whether a start takes in the directory that is `wanted`. Errors: `Busy` where another import is not
-/// finished, `Exists` where the tree has files that did not come from there.
+/// Whether this start must import `wanted`. Fails with `Busy` if another import is unfinished, or
+/// `Exists` if the file system has files from elsewhere.
 pub fn imports(note: Option<&Note>, wanted: Option<&Path>, is_empty: bool) -> Result<bool> {
     if let Some(Note { done: false, source }) = note {
         if wanted == Some(source) {
@@ -47,8 +47,8 @@ pub fn imports(note: Option<&Note>, wanted: Option<&Path>, is_empty: bool) -> Re
         }
         let source = source.display();
         let text = format!(
-            "not all files of {source} are in the data folder yet: start with --import {source}, \
-             which goes on, or remove the file 'import' there to serve what there is"
+            "the import of {source} is unfinished: start with --import {source} \
+             to resume it, or remove the data directory's file 'import' to serve the partial result"
         );
         return Err(FsError::new(Code::Busy, text));
     }
@@ -59,7 +59,7 @@ pub fn imports(note: Option<&Note>, wanted: Option<&Path>, is_empty: bool) -> Re
     if is_empty {
         return Ok(true);
     }
-    let text = "the data folder has files already, and --import fills a new one: start without it \
+    let text = "the data directory has files already, and --import needs a new one: start without it \
                 and copy with `dfs put`";
     Err(FsError::new(Code::Exists, text))
 }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn note_comes_back_whatever_the_directory_is_called() {
+    fn import_record_round_trips_with_any_path() {
         for (done, name) in [(true, &b"/a b"[..]), (false, b"/\xff\n"), (true, b"/done ")] {
             let note = Note { done, source: OsStr::from_bytes(name).into() };
             assert_eq!(Note::decode(&note.encode()).unwrap(), note);
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn import_fills_an_empty_tree_once_and_goes_on_where_it_ended() {
+    fn import_fills_an_empty_tree_once_and_resumes() {
         let (a, b) = (Path::new("/a"), Path::new("/b"));
         let note = |done| Some(Note { done, source: a.into() });
         let code = |note: Option<Note>, wanted, is_empty| {

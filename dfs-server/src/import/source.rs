@@ -1,4 +1,4 @@
-//! Reading a plain directory.
+//! Reads the source directory of an import.
 
 use crate::nameserver::NameServer;
 use crate::paths::{Piece, Source};
@@ -18,23 +18,23 @@ use std::sync::Arc;
 /// Bytes that are read at a time.
 const PIECE: u64 = 1 << 20;
 
-/// Something in a plain directory.
+/// An entry of a source directory.
 pub struct Item {
     /// Its name.
     pub name: OsString,
     /// Its attributes.
     pub meta: Metadata,
-    /// Its extended attributes, as far as a tree has such.
+    /// Those of its extended attributes that dfs supports.
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// An error of this machine with the path it is about.
+/// Converts a local error and adds the path.
 pub fn failed(path: &Path, error: &io::Error) -> FsError {
     let code = error.raw_os_error().map_or(Code::Io, errno::code_of);
     FsError::new(code, format!("{}: {error}", path.display()))
 }
 
-/// What is in a directory, by name.
+/// The entries of a directory, sorted by name.
 pub fn inside(dir: &Path) -> Result<Vec<Item>> {
     let list = || -> io::Result<Vec<Item>> {
         let mut items = Vec::new();
@@ -49,7 +49,7 @@ pub fn inside(dir: &Path) -> Result<Vec<Item>> {
     list().map_err(|error| failed(dir, &error))
 }
 
-/// Extended attributes of users, access control lists and capabilities.
+/// The `user.*` attributes, ACLs and file capabilities of a path.
 pub fn xattrs(path: &Path) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut names = match llistxattr_query(path) {
         Ok(0) | Err(rustix::io::Errno::NOTSUP) => return Ok(Vec::new()),
@@ -81,19 +81,19 @@ pub fn attributes(meta: &Metadata) -> SetAttr {
     }
 }
 
-/// The content of a file.
+/// Streams the data of a source file.
 pub struct Content {
     server: Arc<NameServer>,
     path: PathBuf,
     /// None: not opened yet.
     file: Option<File>,
-    /// As far as that is known before.
+    /// The expected number of remaining bytes.
     left: u64,
     end: bool,
 }
 
 impl Content {
-    /// That of a file which had so many bytes.
+    /// A reader for a file whose size was `size`.
     pub fn new(server: Arc<NameServer>, path: PathBuf, size: u64) -> Content {
         Content { server, path, file: None, left: size, end: false }
     }
@@ -108,7 +108,7 @@ impl Source for Content {
         let read = self.server.beside(async move {
             let read = || -> io::Result<_> {
                 let file = file.map_or_else(|| File::open(&path), Ok)?;
-                // One more, so that the end is seen at once.
+                // One extra byte, so that detecting the end needs no reallocation.
                 let mut bytes = Vec::with_capacity(expected as usize + 1);
                 let mut part = file.take(PIECE);
                 part.read_to_end(&mut bytes)?;
@@ -116,7 +116,7 @@ impl Source for Content {
             };
             read().map_err(|error| failed(&path, &error))
         });
-        let read = read.await.map_err(|_| FsError::new(Code::Io, "reading was cut off"))?;
+        let read = read.await.map_err(|_| FsError::new(Code::Io, "the read was interrupted"))?;
         let (end, file, bytes) = read?;
         (self.end, self.file) = (end, Some(file));
         self.left = self.left.saturating_sub(bytes.len() as u64);

@@ -1,4 +1,4 @@
-//! Being the one name server that leads, among others that wait for their turn.
+//! The leadership lease of a name server.
 
 use crate::clock::Clock;
 use dfs_core::{BootTime, Result};
@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// For so long after a question that was answered well nobody else leads: less than ZooKeeper waits.
+/// Leadership is certain for this long after a successful check. Must be shorter than the ZooKeeper
+/// session timeout.
 const SURE: Duration = Duration::from_secs(SESSION.as_secs() * 2 / 3);
-/// How often it is asked.
+/// The interval between checks.
 const EVERY: Duration = Duration::from_millis(500);
 
 /// Asks the coordination service whether the session of this server still holds the leadership.
@@ -21,7 +22,7 @@ type Check = Box<dyn Fn() -> BoxFuture<'static, Result<bool>> + Send + Sync>;
 pub struct Lead {
     leads: Check,
     clock: Arc<dyn Clock>,
-    /// Nobody else leads until then, in nanoseconds of the clock.
+    /// No other server can lead before this time, in nanoseconds of the clock.
     until: AtomicU64,
 }
 
@@ -29,7 +30,7 @@ impl Lead {
     /// The coordination service keeps the session of a silent leader for at least this long.
     pub const SESSION: Duration = SESSION;
 
-    /// Of a session that leads since `asked`.
+    /// The lease of a session whose leadership was confirmed by a request sent at `asked`.
     pub fn new(zookeeper: Arc<ZooKeeper>, clock: Arc<dyn Clock>, asked: BootTime) -> Lead {
         let leads = move || {
             let zookeeper = zookeeper.clone();
@@ -44,12 +45,12 @@ impl Lead {
         Lead { leads, clock, until }
     }
 
-    /// Whether it is certain that nobody else leads. Looked at before each answer goes out.
+    /// Whether no other server can be the leader. Checked before every reply.
     pub fn is_sure(&self) -> bool {
         nanos(self.clock.now()) < self.until.load(Ordering::Acquire)
     }
 
-    /// Returns when that is not certain any more.
+    /// Renews the lease, and returns when leadership is lost or no longer certain.
     pub async fn lost(&self) {
         loop {
             let asked = self.clock.now();
@@ -58,7 +59,7 @@ impl Lead {
                     self.until.store(nanos(asked) + SURE.as_nanos() as u64, Ordering::Release);
                 }
                 Ok(false) => return,
-                Err(error) => tracing::warn!(%error, "whether this server leads is not known"),
+                Err(error) => tracing::warn!(%error, "cannot confirm the leadership of this server"),
             }
             if !self.is_sure() {
                 return;

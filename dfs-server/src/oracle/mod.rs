@@ -1,5 +1,6 @@
-//! What name servers agree on: who leads, which numbers copies may have, and which file stores there are (PROTOCOL 6.7).
-//! One server alone keeps that in its data folder; several ask ZooKeeper.
+//! The coordination service (PROTOCOL 6.7): leadership, the range of valid replica versions, and
+//! the lists of file stores. A single name server keeps these in its data directory; several share
+//! them in ZooKeeper. Every write is durable when it returns.
 
 mod lead;
 
@@ -12,16 +13,16 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// What is kept.
+/// The stored values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
-    /// Copies with a lower one go.
+    /// Replicas with a lower version are obsolete.
     Minver,
-    /// All up to it are used.
+    /// All versions up to this one may be in use.
     Maxver,
-    /// The file stores that were there last.
+    /// The last known members among the file stores.
     Roster,
-    /// Those that everything is moved away from.
+    /// The file stores that are being drained.
     Draining,
     /// The file stores that are not registered and may hold replicas.
     Absent,
@@ -30,7 +31,7 @@ pub enum Key {
 }
 
 impl Key {
-    /// Its name.
+    /// The name of its file or ZooKeeper node.
     pub fn name(self) -> &'static str {
         match self {
             Key::Minver => "minver",
@@ -43,38 +44,38 @@ impl Key {
     }
 }
 
-/// See the module.
+/// The storage for coordination values.
 #[derive(Clone)]
 pub enum Oracle {
-    /// In files of a folder that this process alone has.
+    /// Files in a directory that this process has locked.
     Alone(PathBuf),
-    /// ZooKeeper, of which this process has a session.
+    /// A ZooKeeper session.
     Shared(Arc<ZooKeeper>),
 }
 
 impl Oracle {
-    /// A number; 0 if none was kept.
+    /// Reads a number; 0 if it is unset.
     pub async fn get(&self, key: Key) -> Result<u64> {
         let number = self.read(key).await?.map_or(Ok(0), |text| text.trim().parse());
-        number.map_err(|_| FsError::new(Code::Io, format!("'{}' has no number", key.name())))
+        number.map_err(|_| FsError::new(Code::Io, format!("'{}' is not a number", key.name())))
     }
 
-    /// Keeps a number, durably.
+    /// Stores a number durably.
     pub async fn set(&self, key: Key, value: u64) -> Result<()> {
         self.write(key, &value.to_string()).await
     }
 
-    /// Addresses of file stores.
+    /// Reads a list of file store addresses.
     pub async fn stores(&self, key: Key) -> Result<BTreeSet<String>> {
         Ok(self.read(key).await?.unwrap_or_default().split_whitespace().map(Into::into).collect())
     }
 
-    /// Keeps them, durably.
+    /// Stores a list of addresses durably.
     pub async fn set_stores(&self, key: Key, stores: &BTreeSet<String>) -> Result<()> {
         self.write(key, &Vec::from_iter(stores.iter().cloned()).join("\n")).await
     }
 
-    /// A text; `None` if none was kept.
+    /// Reads a text; `None` if it is unset.
     pub async fn read(&self, key: Key) -> Result<Option<String>> {
         let folder = match self {
             Oracle::Alone(folder) => folder,
@@ -87,7 +88,7 @@ impl Oracle {
         }
     }
 
-    /// Keeps a text, durably.
+    /// Stores a text durably.
     pub async fn write(&self, key: Key, text: &str) -> Result<()> {
         match self {
             Oracle::Alone(folder) => {
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn oracle_of_one_server_keeps_numbers() {
+    async fn single_server_oracle_stores_numbers() {
         let folder = tempfile::tempdir().unwrap();
         keeps_numbers(Oracle::Alone(folder.path().into())).await;
     }

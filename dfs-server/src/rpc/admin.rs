@@ -1,4 +1,4 @@
-//! The `Admin` service: what operators see.
+//! The `Admin` service: monitoring and administration.
 
 use super::paths::place_from;
 use super::{NOBODY, Services};
@@ -63,7 +63,7 @@ impl Admin for Services {
             let (user, place) = (self.user(req.user), place_from(req.place)?);
             let found = self.paths.stat(&user, &place).await?;
             let Place::Path(mut above) = place else {
-                return Err(FsError::new(Code::Invalid, "a name is wanted, not a number"));
+                return Err(FsError::new(Code::Invalid, "a path is required, not an inode number"));
             };
             above.pop();
             let dir = self.paths.stat(&user, &Place::Path(above)).await?;

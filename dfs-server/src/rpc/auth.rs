@@ -1,4 +1,4 @@
-//! The `Auth` service: who somebody is, and whom the server lets in.
+//! The `Auth` service: certificates, invitations and membership.
 
 use super::{NOBODY, Services};
 use crate::security::{self, Certified, Member, Security, moment};
@@ -20,7 +20,7 @@ impl Services {
 }
 
 fn no_certificate() -> FsError {
-    FsError::new(Code::NotPermitted, "you have no certificate")
+    FsError::new(Code::NotPermitted, "the connection has no client certificate")
 }
 
 fn certificate_rep(certified: Certified) -> CertificateRep {

@@ -1,4 +1,4 @@
-//! The `Calls` service: calls of the other services over one stream.
+//! The `Calls` service: multiplexes calls of the other services over one stream.
 
 use super::Services;
 use crate::request_memory::Reservation;
@@ -24,12 +24,13 @@ use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Response, Status, Streaming};
 
-/// The answers of one stream. If the connection breaks, what has arrived is carried out all the same: a
-/// client that died may have answered for it (`docs/design/delegated-directories.md`).
+/// The replies of one stream. Calls that have arrived are executed even if the connection breaks,
+/// because a dead client may already have acknowledged them to an application
+/// (`docs/design/delegated-directories.md`).
 pub struct Answers(Option<Incoming>);
 
-/// The calls of a stream. Polled by the connection, it reads calls and carries them out in the same task: no
-/// other one has to be woken.
+/// The calls of a stream. They are read and executed in the connection's task, which saves waking
+/// another one.
 struct Incoming {
     services: Arc<Services>,
     calls: Streaming<OneCall>,
@@ -38,13 +39,13 @@ struct Incoming {
     /// Whether more calls are read.
     open: bool,
     running: FuturesUnordered<BoxFuture<'static, OneAnswer>>,
-    /// Numbers of the calls that were read and are not answered.
+    /// The IDs of the calls that were read and not yet answered.
     under_way: BTreeSet<u64>,
-    /// Those of them that begin when another one is answered, by the number of that one.
+    /// Calls that wait for another call, by the ID of that call.
     after: BTreeMap<u64, Vec<Received>>,
-    /// Those of them that begin when all before them are answered.
+    /// Calls that wait for all earlier ones.
     in_turn: BTreeMap<u64, Received>,
-    /// How many those are, both kinds.
+    /// The number of calls in `after` and `in_turn`.
     held: usize,
     stopped: BoxFuture<'static, ()>,
 }
@@ -53,7 +54,7 @@ struct Incoming {
 type Received = (OneCall, Option<OwnedSemaphorePermit>);
 
 impl Incoming {
-    /// Begins the calls that have arrived, as far as the client may have so many under way.
+    /// Starts the calls that have arrived, up to the client's limit of calls in flight.
     fn begin(&mut self, cx: &mut Context<'_>) {
         self.open &= self.stopped.poll_unpin(cx).is_pending();
         while self.open && self.running.len() + self.held < REPLAY_SLOTS {
@@ -81,7 +82,7 @@ impl Incoming {
         }
     }
 
-    /// Begins those before which all are answered.
+    /// Starts the calls whose predecessors have all been answered.
     fn next_in_turn(&mut self) {
         while let Some(next) = self.in_turn.first_entry()
             && self.under_way.first() == Some(next.key())
@@ -101,7 +102,7 @@ impl Incoming {
         self.running.push(answer.boxed());
     }
 
-    /// The next answer; none if all calls are answered and no more are read.
+    /// The next reply; `None` once the stream is closed and all calls are answered.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Option<OneAnswer>> {
         self.begin(cx);
         match Pin::new(&mut self.running).poll_next(cx) {
@@ -134,7 +135,7 @@ impl Stream for Answers {
 
 impl Drop for Answers {
     fn drop(&mut self) {
-        // Without a runtime the server has ended.
+        // Without a runtime, the server has already stopped.
         if let Some(mut rest) = self.0.take()
             && let Ok(runtime) = Handle::try_current()
         {
@@ -145,7 +146,7 @@ impl Drop for Answers {
 }
 
 impl Services {
-    /// Carries out one call. A panic is our bug, and that of this call alone.
+    /// Executes one call. A panic fails only this call.
     async fn one(&self, call: OneCall) -> OneAnswer {
         let reply = AssertUnwindSafe(self.reply(call.request)).catch_unwind().await;
         let reply = reply.unwrap_or_else(|_| Err(status::internal("the server panicked")));

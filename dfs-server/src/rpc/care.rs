@@ -1,4 +1,4 @@
-//! The `Care` service: what keeps a server whole.
+//! The `Care` service: checks, backups and garbage collection.
 
 use super::{NOBODY, Services, log_refusal};
 use crate::care::backup::Backup;
@@ -27,28 +27,28 @@ const QUEUE: usize = 4;
 /// Findings in one message; each may have a long path.
 const FINDINGS_PAGE: usize = 100;
 
-/// Where the messages of a stream go.
+/// The sending side of a reply stream.
 struct Replies<T>(mpsc::Sender<Sent<T>>);
 
 impl<T> Replies<T> {
-    /// Fails if nobody listens any more.
+    /// Fails if the client has disconnected.
     async fn send(&self, reply: T) -> Result<()> {
-        let gone = |_| FsError::new(Code::Interrupted, "the client has gone");
+        let gone = |_| FsError::new(Code::Interrupted, "the client has disconnected");
         self.0.send(Ok(reply)).await.map_err(gone)
     }
 }
 
 impl Services {
-    /// Refuses who may not read all that the server stores.
+    /// Fails unless the caller may read everything that the server stores.
     fn is_for(&self, user: Option<User>) -> Result<()> {
         if self.security.is_some() {
-            // Nobody but an operator comes so far.
+            // The gate admits only administrators to this service.
             return Ok(());
         }
         self.server.may_read_all(&self.user(user).who)
     }
 
-    /// Answers by a stream, beside the calls, until `work` ends or the server stops.
+    /// Runs `work` in the background and streams its replies, until it ends or the server stops.
     fn stream<T: Reply, Work: Future<Output = Result<()>> + Send + 'static>(
         &self,
         verb: &'static str,
@@ -66,7 +66,7 @@ impl Services {
             };
             if let Err(error) = ended {
                 log_refusal(verb, NOBODY.0, &error);
-                // Who has gone need not know.
+                // The client may have disconnected.
                 let _ = tx.send(Ok(T::refuse(&error))).await;
             }
         });
@@ -133,7 +133,7 @@ impl Services {
         self.is_for(user)?;
         let read_only = self.peer.rights().read_only;
         if repair && read_only {
-            return Err(FsError::new(Code::ReadOnly, "this client may only read"));
+            return Err(FsError::new(Code::ReadOnly, "this client is read-only"));
         }
         let _alone = match repair {
             true => Some(self.repairing.lock().await),

@@ -1,4 +1,4 @@
-//! The `NameServer` service: what file stores say, and where programs find files in them.
+//! The `NameServer` service: reports from file stores, and replica lookup for clients.
 
 use super::{NOBODY, Services, Sharing};
 use crate::stores::names::Name;
@@ -17,7 +17,7 @@ type Answer<T> = Result<Response<T>, Status>;
 
 fn store_of(store: Option<StoreInfo>) -> Result<StoreInfo> {
     let named = store.filter(|store| !store.address.is_empty());
-    named.ok_or_else(|| FsError::new(Code::Invalid, "which file store? Its address is missing"))
+    named.ok_or_else(|| FsError::new(Code::Invalid, "the request has no file store address"))
 }
 
 impl Services {
@@ -35,12 +35,12 @@ impl Services {
         Ok(RegisterRep { trust: self.trust(), ..rep })
     }
 
-    /// What stores are told of those who come to them.
+    /// The authorization data for the stores, if authentication is enabled.
     fn trust(&self) -> Option<Trust> {
         self.security.as_ref().map(|security| security.trust())
     }
 
-    /// The same as stores look it up: a file by its path.
+    /// A capability for a whole file, under the normalized name that stores use.
     fn capability_for(&self, right: Right, path: &str) -> Result<Bytes> {
         Ok(self.capability(right, Name::parse(&format!("/{path}"))?.to_string()))
     }
@@ -157,7 +157,7 @@ impl NameServer for Services {
     async fn add_file_or_tombstone(&self, req: Request<AddCopyReq>) -> Answer<AddCopyRep> {
         let AddCopyReq { store, copy, is_new } = req.into_inner();
         let work = async {
-            let copy = copy.ok_or_else(|| FsError::new(Code::Invalid, "a copy of nothing"))?;
+            let copy = copy.ok_or_else(|| FsError::new(Code::Invalid, "the report names no replica"))?;
             self.cluster()?.cluster.got(&store, copy, is_new).await?;
             Ok(AddCopyRep::default())
         };

@@ -44,7 +44,7 @@ fn content_rep(found: Found) -> ContentRep {
     }
 }
 
-/// The objects that extents name, each with the end of the bytes they take of it.
+/// The objects that the extents refer to, each with the highest end offset used.
 fn named(extents: &[Extent]) -> BTreeMap<ObjectName, u64> {
     let mut ends = BTreeMap::new();
     for extent in extents {
@@ -62,7 +62,7 @@ fn commit_rep(applied: &Applied, roomy: bool) -> CommitRep {
     CommitRep { fail: None, mark, attr, dir, roomy }
 }
 
-/// A lock that programs of other clients may share.
+/// Builds a record lock with no PID that may be shared across clients.
 fn record_lock(
     session: SessionId,
     owner: u64,
@@ -76,7 +76,7 @@ fn record_lock(
 }
 
 impl Services {
-    /// Counts the bytes that a reply about content has.
+    /// Builds a content reply and counts its bytes as traffic.
     fn content_for(&self, session: SessionId, found: Found) -> ContentRep {
         let data = found.data.as_ref().map_or(0, |data| data.len() as u64);
         let extents = found.content.iter().flat_map(|content| &content.extents);
@@ -128,7 +128,7 @@ impl Services {
         self.server.traffic.session(caller.sid).written(inline);
         let check = |(name, end)| self.server.check_object(&caller, name, guard.ino, end);
         if let Err(error) = named(&extents).into_iter().try_for_each(check) {
-            // A commit that is repeated has ended its upload.
+            // A retried commit finds its upload ended: return the cached reply.
             let answered = self.server.answered(&caller)?;
             return answered.map(|applied| commit_rep(&applied, false)).ok_or(error);
         }
@@ -171,7 +171,7 @@ impl Services {
         self.server.touched(guard.ino, &extents);
         self.server.truncated(guard.ino, req.min_size);
         if req.release {
-            // Taken by force since the commit: then it is given back already.
+            // Fails only if the grant was revoked since the commit.
             let _ = self.server.release(&caller, guard);
         }
         Ok(commit_rep(&applied, self.server.is_roomy()))
@@ -180,7 +180,7 @@ impl Services {
     async fn write_range(&self, mut req: WriteRangeReq) -> Result<CommitRep> {
         let (caller, data) = (self.caller(&req), std::mem::take(&mut req.data));
         if crc32c::crc32c(&data) != req.crc {
-            return Err(FsError::new(Code::BadChecksum, "bytes were damaged on the way"));
+            return Err(FsError::new(Code::BadChecksum, "the data was corrupted in transit"));
         }
         self.server.traffic.session(caller.sid).written(data.len() as u64);
         let data = (data, req.tell);

@@ -1,5 +1,5 @@
-//! The `FileStore` service: objects of the embedded store, for clients with a session; and what other stores and
-//! programs ask of it.
+//! The `FileStore` service of a name server: object I/O for clients with a session, and requests of
+//! other stores and programs to the embedded store.
 
 use super::{NOBODY, Services, file_store};
 use bytes::Bytes;
@@ -24,14 +24,14 @@ fn invalid(text: impl Into<String>) -> FsError {
 }
 
 fn cut_off() -> FsError {
-    FsError::new(Code::Io, "the disk task was cut off")
+    FsError::new(Code::Io, "the disk task was interrupted")
 }
 
 impl Services {
-    /// Receives an object; the disk works on a thread of its own while chunks come in.
+    /// Receives an object. A separate thread writes to disk while further chunks arrive.
     async fn receive(&self, mut stream: Receiving<CreateObjectReq>) -> Result<CreateObjectRep> {
-        let first = next(&mut stream).await?.ok_or_else(|| invalid("an object without header"))?;
-        let header = first.header.clone().ok_or_else(|| invalid("an object without header"))?;
+        let first = next(&mut stream).await?.ok_or_else(|| invalid("missing object header"))?;
+        let header = first.header.clone().ok_or_else(|| invalid("missing object header"))?;
         if !header.path.is_empty() || header.version != 0 {
             let keeper = self.own_store()?.clone();
             file_store::may_create(&keeper, &self.peer, &header)?;
@@ -41,7 +41,7 @@ impl Services {
         let caller = self.caller(&header);
         let name = object_from(header.name)?;
         if header.len == 0 || header.len > STRIPE_UNIT {
-            return Err(invalid(format!("an object of {} bytes", header.len)));
+            return Err(invalid(format!("invalid object length {}", header.len)));
         }
         self.server.may_upload(&caller, name)?;
         self.server.note_stored(name);
@@ -53,7 +53,7 @@ impl Services {
         let mut chunk = Some(first);
         while let Some(piece) = chunk {
             counts.written(piece.data.len() as u64);
-            // The disk task has ended early: its error is the answer.
+            // The disk task has ended early; its error is returned below.
             if !piece.data.is_empty() && tx.send((piece.data, piece.crc)).await.is_err() {
                 break;
             }
@@ -72,12 +72,12 @@ impl Services {
         self.server.may_fetch(&caller, file, name)?;
         let (off, len) = (req.off, req.len);
         if !(1..=STRIPE_UNIT).contains(&len) {
-            return Err(invalid(format!("a read of {len} bytes at {off}")));
+            return Err(invalid(format!("invalid read of {len} bytes at {off}")));
         }
         let (tx, rx) = mpsc::channel(QUEUE);
         let counts = self.server.traffic.session(caller.sid);
         let (objects, session) = (self.server.objects.clone(), caller.sid.0);
-        // Ends with the object or when the client leaves.
+        // Ends at the end of the object or when the client disconnects.
         tokio::spawn(async move {
             let to = tx.clone();
             let piece = move |data: Bytes, crc| {
@@ -87,7 +87,7 @@ impl Services {
             };
             if let Err(error) = objects.stream(name, off, len, piece).await {
                 super::log_refusal("object_read", session, &error);
-                // A client that has left does not need the error.
+                // The client may have disconnected.
                 let _ = tx.send(ReadObjectRep::refuse(&error)).await;
             }
         });
@@ -177,7 +177,7 @@ impl FileStore for Services {
     }
 }
 
-/// A reply whose body goes past the generated code.
+/// A reply whose body bypasses the generated code.
 fn handed(
     queue: mpsc::Receiver<ReadObjectRep>,
 ) -> Response<tokio_stream::Empty<Result<ReadObjectRep, Status>>> {
@@ -190,7 +190,7 @@ fn refused(error: &FsError) -> Response<tokio_stream::Empty<Result<ReadObjectRep
     handed(only(error))
 }
 
-/// A refusal as the only message.
+/// A stream whose only message is an error.
 fn only(error: &FsError) -> mpsc::Receiver<ReadObjectRep> {
     let (tx, rx) = mpsc::channel(1);
     // The queue is new and holds one message.

@@ -1,4 +1,4 @@
-//! The `FileStore` service of a process that is nothing else, and what it has in common with that of a name server.
+//! The `FileStore` service of a dedicated store, and the handlers that a name server shares.
 
 use super::bounded::Bounded;
 use super::fields::FieldLimit;
@@ -25,7 +25,7 @@ type Answer<T> = std::result::Result<Response<T>, Status>;
 /// Messages that may wait for the network.
 const QUEUE: usize = 4;
 
-/// See the module.
+/// The gRPC service of a process that runs only a file store.
 #[derive(Clone)]
 pub struct StoreService(pub Arc<Keeper>);
 
@@ -46,7 +46,7 @@ impl StoreService {
     }
 }
 
-/// Refuses who may not write what a header names.
+/// Fails unless the peer may write the object or file that the header names.
 pub fn may_create(keeper: &Keeper, peer: &Peer, header: &ObjectHeader) -> Result<()> {
     let name = match header.path.as_str() {
         "" => Name::Object(object_from(header.name)?),
@@ -55,7 +55,7 @@ pub fn may_create(keeper: &Keeper, peer: &Peer, header: &ObjectHeader) -> Result
     keeper.guard().admit(peer, Right::Create, &name.to_string(), &header.capability)
 }
 
-/// Sends something to who may read it, in a body that goes past the generated code.
+/// Checks the peer's capability and streams the data in a body that bypasses the generated code.
 pub fn sent(
     keeper: &Arc<Keeper>,
     peer: Arc<Peer>,
@@ -63,12 +63,12 @@ pub fn sent(
 ) -> Response<tokio_stream::Empty<std::result::Result<ReadObjectRep, Status>>> {
     let (tx, rx) = mpsc::channel(QUEUE);
     let keeper = keeper.clone();
-    // Ends with what is sent or when the client leaves.
+    // Ends at the end of the data or when the client disconnects.
     tokio::spawn(async move {
         let done = async {
             let name = match req.path.as_str() {
                 "" if !(1..=STRIPE_UNIT).contains(&req.len) => {
-                    let text = format!("a read of {} bytes", req.len);
+                    let text = format!("invalid read length {}", req.len);
                     return Err(FsError::new(Code::Invalid, text));
                 }
                 "" => Name::Object(object_from(req.name)?),
@@ -79,7 +79,7 @@ pub fn sent(
         };
         if let Err(error) = done.await {
             super::log_refusal("file_read", 0, &error);
-            // Who has left does not need it.
+            // The client may have disconnected.
             let _ = tx.send(ReadObjectRep::refuse(&error)).await;
         }
     });
@@ -88,7 +88,7 @@ pub fn sent(
     response
 }
 
-/// Tells all that a store has, or some of it.
+/// Streams all of a store's replicas and tombstones, or those of the requested names.
 pub fn listed(
     keeper: &Arc<Keeper>,
     req: ListCopiesReq,
@@ -130,7 +130,7 @@ impl FileStore for StoreService {
         let work = async {
             let first = stream.message().await.map_err(|s| dfs_proto::status::to_error(&s))?;
             let first = first.filter(|first| first.header.is_some());
-            let first = first.ok_or_else(|| FsError::new(Code::Invalid, "no header came"))?;
+            let first = first.ok_or_else(|| FsError::new(Code::Invalid, "missing header"))?;
             may_create(&self.0, &peer, first.header.as_ref().unwrap_or(&ObjectHeader::default()))?;
             Box::pin(self.0.receive(first, &mut stream)).await
         };

@@ -1,4 +1,5 @@
-//! Each connection of a secured server has services of its own, which know who is at its other end.
+//! Per-call authorization. With authentication enabled, each connection gets its own service
+//! instances, bound to its peer.
 
 use super::{Services, StoreService};
 use crate::security::{AtStore, Peer};
@@ -10,11 +11,11 @@ use std::convert::Infallible;
 use tonic::service::Routes;
 use tower::{ServiceExt, service_fn};
 
-/// Backups, checks and repairs: acts of operators that are noted.
+/// Backups, checks and repairs; every such call is written to the audit log.
 const CARE: &str = "/dfs.v1.Care/";
 
 impl Services {
-    /// All services, as the peer of a connection may use them.
+    /// The routes of all services, restricted to what each connection's peer may call.
     pub fn guarded(self) -> Routes {
         let serve = service_fn(move |request| answer(self.clone(), request));
         Routes::from(Router::new().fallback_service(serve))
@@ -22,7 +23,7 @@ impl Services {
 }
 
 impl StoreService {
-    /// The same of a file store that asks who somebody is.
+    /// The routes of a file store with authentication enabled.
     pub fn guarded(self) -> Routes {
         let (keeper, routes) = (self.0.clone(), self.routes().prepare());
         let serve = service_fn(move |request: Request<Body>| {
@@ -31,7 +32,7 @@ impl StoreService {
                 let (peer, path) = (Peer::of(request.extensions()), request.uri().path());
                 let may = match (peer.may_call(path), peer.at_store()) {
                     (Err(error), _) => Err(error),
-                    // Whether it is for him is looked at when it is known what he asks for.
+                    // The handler checks the client's capability once it knows the object.
                     (Ok(()), AtStore::Client(_)) => Ok(()),
                     (Ok(()), _) => Box::pin(keeper.serves_server(&peer)).await,
                 };

@@ -1,4 +1,4 @@
-//! The `Locks` service: standing locks.
+//! The `Locks` service: persistent locks.
 
 use super::{NOBODY, Services};
 use dfs_core::Ino;

@@ -1,4 +1,4 @@
-//! The `Meta` service: names and attributes.
+//! The `Meta` service: the namespace and attributes.
 
 use super::{Services, attr_of, mark, mark_of, name_of};
 use crate::nameserver::mutation::{Applied, Mutation};
@@ -40,7 +40,7 @@ fn attr_rep(applied: &Applied) -> AttrRep {
     AttrRep { fail: None, mark, attr }
 }
 
-/// When a removal happened, if the caller has shown it before.
+/// The time of a change that the client has already applied locally.
 fn shown_at(at: Option<Timestamp>) -> Result<Option<dfs_core::time::Timestamp>> {
     at.map(|at| time_from(Some(at))).transpose()
 }
@@ -83,7 +83,7 @@ impl Services {
         let outcome = &applied.outcome;
         let is_first = !applied.again || planted(Fault::NewFileRefused);
         let grant = match &outcome.object {
-            // Who asks again may not be the only one any more who knows the file.
+            // On a retry, other clients may already know the file, so no lease is granted.
             Some(new) if req.lease && outcome.created && is_first => {
                 self.server.lease_of_new(&caller, new.ino).await?
             }
@@ -150,7 +150,7 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("lookup_path", req.identity(), async {
             if req.components.len() > PATH_COMPONENTS {
-                let text = format!("a path of {} components", req.components.len());
+                let text = format!("too many path components: {}", req.components.len());
                 return Err(FsError::new(Code::NameTooLong, text));
             }
             let path = req.components.iter().map(|c| name_of(c)).collect::<Result<Vec<_>>>()?;
@@ -183,7 +183,7 @@ impl Meta for Services {
         self.count("readdir", req.identity().0);
         let (tx, rx) = tokio::sync::mpsc::channel(2);
         let services = self.clone();
-        // Ends when the listing does or when the client leaves.
+        // Ends with the listing or when the client disconnects.
         tokio::spawn(async move {
             let mut cookie = req.cookie;
             loop {

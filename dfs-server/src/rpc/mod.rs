@@ -1,7 +1,8 @@
-//! The gRPC services: decode, one call, encode.
+//! The gRPC services. Each handler decodes a request, makes one call and encodes the reply.
 //!
-//! Refusals of the file system travel inside replies; a `tonic::Status` says only that a message
-//! could not be read. Each error is logged here, once.
+//! A request passes `gate` (authorization) and `bounded` (size and memory limits) first. File
+//! system errors travel inside replies; a `tonic::Status` means that the call was not authorized or
+//! could not be decoded. Each error is logged here, exactly once.
 
 mod admin;
 mod auth;
@@ -53,21 +54,21 @@ use tonic::{Response, Status};
 use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
 use tracing::Instrument;
 
-/// Session and operation number of calls that name none.
+/// The session and operation ID of calls that have none.
 const NOBODY: (u64, u64) = (0, 0);
 
-/// Many file stores: all of them, and the one of this process.
+/// The cluster state of a name server.
 #[derive(Clone)]
 pub struct Sharing {
-    /// All of them.
+    /// All file stores.
     pub cluster: Arc<Cluster>,
-    /// The one here, if there is one.
+    /// The file store of this process, if any.
     pub keeper: Option<Arc<Keeper>>,
-    /// If another name server may take the lead.
+    /// The leadership lease, if another name server can take over.
     pub lead: Option<Arc<Lead>>,
 }
 
-/// What every service works with.
+/// The state shared by all services.
 #[derive(Clone)]
 pub struct Services {
     server: Arc<NameServer>,
@@ -80,16 +81,16 @@ pub struct Services {
     repairing: Arc<tokio::sync::Mutex<()>>,
     /// Scans the replicas for health reports.
     pub monitor: Arc<Monitor>,
-    /// What it has to do with other file stores.
+    /// Set if the server is part of a cluster.
     sharing: Option<Sharing>,
-    /// If the server asks who somebody is.
+    /// Set if authentication is enabled.
     security: Option<Arc<Security>>,
-    /// Who asks.
+    /// The peer of the connection.
     peer: Arc<Peer>,
 }
 
 impl Services {
-    /// All services of this process, until `stopped` says true.
+    /// Creates the services, which run until `stopped` becomes true.
     pub fn new(
         server: Arc<NameServer>,
         metrics: Arc<Metrics>,
@@ -114,24 +115,24 @@ impl Services {
         }
     }
 
-    /// The same of a server that knows of file stores.
+    /// Adds the cluster state.
     pub fn with_stores(self, sharing: Sharing) -> Services {
         Services { sharing: Some(sharing), ..self }
     }
 
-    /// The file store of this process, which looks itself who may use it.
+    /// The file store of this process, which does its own authorization.
     fn own_store(&self) -> Result<&Arc<Keeper>> {
         let keeper = self.sharing()?.keeper.as_ref();
         keeper.ok_or_else(|| FsError::new(Code::NotSupported, "this server has no file store"))
     }
 
-    /// The same for who may use it past all names and permissions.
+    /// The file store, for administrators and servers, who bypass file permissions.
     fn keeper(&self) -> Result<&Arc<Keeper>> {
         self.cluster()?;
         self.own_store()
     }
 
-    /// The same of all file stores.
+    /// The cluster state, for administrators and servers.
     fn cluster(&self) -> Result<&Sharing> {
         match self.peer.is_admin() {
             true => self.sharing(),
@@ -140,12 +141,12 @@ impl Services {
     }
 
     fn sharing(&self) -> Result<&Sharing> {
-        let text = "this server knows of no file stores: it listens on no TCP address";
+        let text = "this server has no file stores because it does not listen on TCP";
         self.sharing.as_ref().ok_or_else(|| FsError::new(Code::NotSupported, text))
     }
 
-    /// What shows file stores that the caller may do that with what is called so; empty: they do not ask, or do not
-    /// know him.
+    /// A capability that grants the caller `right` on `names` at the file stores. Empty if
+    /// authentication is disabled or the stores do not accept the caller's certificate.
     fn capability(&self, right: Right, names: String) -> Bytes {
         let signed = |security: &Arc<Security>| {
             Some(security.capability(self.peer.at_stores()?, right, names))
@@ -153,17 +154,17 @@ impl Services {
         self.security.as_ref().and_then(signed).unwrap_or_default().into()
     }
 
-    /// The same of a server that asks who somebody is.
+    /// Enables authentication.
     pub fn secured(self, security: Arc<Security>) -> Services {
         Services { security: Some(security), ..self }
     }
 
-    /// What they are for somebody.
+    /// The services for one peer.
     fn of(&self, peer: Arc<Peer>) -> Services {
         Services { peer, ..self.clone() }
     }
 
-    /// The files, for other protocols: they share the locks of their users.
+    /// The path API, shared with other protocols so that they see the same locks.
     pub fn paths(&self) -> &Paths {
         &self.paths
     }
@@ -206,12 +207,12 @@ impl Services {
             .add_service(reflection())
     }
 
-    /// Who asks.
+    /// The authorized caller of a request.
     fn caller(&self, request: &impl Request) -> Caller {
         self.caller_of(&request.caller())
     }
 
-    /// Who asks, if he says so.
+    /// Restricts the stated caller to what the peer may act as.
     fn caller_of(&self, stated: &v1::Caller) -> Caller {
         let mut caller = self.peer.call(&self.server, self.server.caller(stated));
         if let Some(security) = &self.security {
@@ -221,7 +222,7 @@ impl Services {
         caller
     }
 
-    /// Counts a call; session 0 is nobody's.
+    /// Counts a call; session 0 means no session.
     fn count(&self, verb: &'static str, session: u64) {
         self.metrics.rpc(verb);
         if session != 0 {
@@ -229,7 +230,7 @@ impl Services {
         }
     }
 
-    /// Counts a call, turns its refusal into a reply and logs it.
+    /// Counts and runs a call. An error is logged and turned into a reply.
     async fn answer<R: Reply>(
         &self,
         verb: &'static str,
@@ -239,11 +240,11 @@ impl Services {
         self.count(verb, session);
         let span = tracing::debug_span!("rpc", op = verb, session, request);
         let done = work.instrument(span.clone()).await.and_then(|reply| {
-            // Another server may have said something else meanwhile.
+            // If the lease has lapsed, another leader may have contradicted this reply.
             let lead = self.sharing.as_ref().and_then(|sharing| sharing.lead.as_ref());
             match lead.is_none_or(|lead| lead.is_sure()) {
                 true => Ok(reply),
-                false => Err(FsError::new(Code::StaleLeader, "another name server may lead")),
+                false => Err(FsError::new(Code::StaleLeader, "leadership may have been lost")),
             }
         });
         match done {
@@ -257,7 +258,7 @@ impl Services {
     }
 }
 
-/// Tells programs such as grpcurl which calls there are.
+/// The reflection service, for tools such as grpcurl.
 fn reflection() -> ServerReflectionServer<impl ServerReflection> {
     let services = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(v1::DESCRIPTORS)
@@ -265,7 +266,7 @@ fn reflection() -> ServerReflectionServer<impl ServerReflection> {
     services.expect("the descriptors come from the same build")
 }
 
-/// Logs a refusal at the level its code deserves; the message names the inode.
+/// Logs an error at a level that depends on its code; the message names the inode.
 pub fn log_refusal(op: &'static str, session: u64, error: &FsError) {
     match error.code {
         Code::Io | Code::BadChecksum | Code::StaleLeader => {
@@ -284,7 +285,7 @@ fn attr_of(attr: &Option<Attr>) -> Option<v1::Attr> {
     attr.as_ref().map(attr_to)
 }
 
-/// What a mutation's reply may say about the future: only if all of a kind are promised.
+/// The promises of a mutation's reply. A flag is set only if it holds for all inodes it covers.
 fn mark_of(applied: &Applied) -> v1::Mark {
     let outcome = &applied.outcome;
     let has = |key: Key| applied.kept.keys.contains(&key);

@@ -1,4 +1,4 @@
-//! The `Paths` service: files by their path.
+//! The `Paths` service: path-based file access.
 
 use super::{NOBODY, Services, attr_of};
 use crate::nameserver::traffic::Counts;
@@ -31,7 +31,7 @@ const QUEUE: usize = 2;
 
 pub(super) fn place_from(place: Option<Place>) -> Result<paths::Place> {
     let path = match place.and_then(|place| place.at) {
-        None => return Err(FsError::new(Code::Invalid, "which file? no place is named")),
+        None => return Err(FsError::new(Code::Invalid, "the request has no path or inode number")),
         Some(place::At::FileId(ino)) => return Ok(paths::Place::File(ino_from(ino))),
         Some(place::At::Path(path)) => path.into(),
         Some(place::At::RawPath(path)) => path,
@@ -39,12 +39,12 @@ pub(super) fn place_from(place: Option<Place>) -> Result<paths::Place> {
     paths::Place::of_names(path.split(|byte| *byte == b'/'))
 }
 
-/// The token of a lock; none if there is no text.
+/// Parses a lock token; `None` if it is empty.
 fn lock_from(token: &str) -> Result<Option<Token>> {
     (!token.is_empty()).then(|| token.parse()).transpose()
 }
 
-/// What is shown of a path. Only bytes that are no text are sent as they are, too.
+/// A path as text, and also as bytes if it is not valid UTF-8.
 pub(super) fn shown(path: &[u8]) -> (String, Vec<u8>) {
     match std::str::from_utf8(path) {
         Ok(text) => (text.into(), Vec::new()),
@@ -81,7 +81,7 @@ fn table_rep(told: paths::Told) -> TableRep {
     }
 }
 
-/// A stream of requests that bring a file.
+/// The request stream of `Paths.Store`.
 struct Incoming {
     counts: Arc<Counts>,
     stream: Streaming<StoreReq>,
@@ -103,7 +103,7 @@ impl paths::Source for Incoming {
             };
             self.end = request.end;
             match (request.data.is_empty(), request.hole_bytes) {
-                // It brings nothing, so the sender does not get on.
+                // An empty message does not count as progress of the sender.
                 (true, 0) => {}
                 (true, len) => return Ok(Some(Piece::Hole(len))),
                 (false, 0) => {
@@ -111,7 +111,7 @@ impl paths::Source for Incoming {
                     return Ok(Some(Piece::Data(request.data, request.crc)));
                 }
                 (false, _) => {
-                    return Err(FsError::new(Code::Invalid, "bytes and a hole in one message"));
+                    return Err(FsError::new(Code::Invalid, "a message has both data and a hole"));
                 }
             }
         }
@@ -121,11 +121,11 @@ impl paths::Source for Incoming {
 
 async fn received(stream: &mut Streaming<StoreReq>) -> Result<StoreReq> {
     let message = stream.message().await.map_err(|e| dfs_proto::status::to_error(&e))?;
-    message.ok_or_else(|| FsError::new(Code::Invalid, "the stream was cut: nothing is changed"))
+    message.ok_or_else(|| FsError::new(Code::Invalid, "the stream ended early; nothing was changed"))
 }
 
 impl Services {
-    /// Who asks.
+    /// Restricts the stated user to what the peer may act as.
     pub(super) fn user(&self, stated: Option<User>) -> paths::User {
         let client = stated.as_ref().map_or("", |user| &user.client);
         let client = client.chars().take(DESCRIPTION_MAX).collect();
@@ -170,7 +170,7 @@ impl Services {
                 let term_ms = kept.term.as_millis() as u32;
                 (fetched, Some(FileLock { token: kept.token.to_string(), term_ms }))
             }
-            Err(_) => return Err(FsError::new(Code::Invalid, "a file is fetched for what?")),
+            Err(_) => return Err(FsError::new(Code::Invalid, "unknown fetch mode")),
         };
         let Fetched { attr, mut pieces } = fetched;
         let node = Some(node(&place.path(), &Some(attr)));
@@ -182,7 +182,7 @@ impl Services {
             }
             next = pieces.recv().await.transpose()?.map(fetch_rep);
         }
-        // Who has left does not need it.
+        // The client may have disconnected.
         let _ = to.send(Ok(FetchRep { end: true, ..FetchRep::default() })).await;
         Ok(())
     }
@@ -229,16 +229,16 @@ impl Paths for Services {
         self.metrics.rpc("paths.fetch");
         let (req, services) = (req.into_inner(), self.clone());
         let (tx, rx) = mpsc::channel(QUEUE);
-        // Ends with the file or when the client leaves.
+        // Ends at the end of the file or when the client disconnects.
         tokio::spawn(async move {
             let sent = tokio::select! {
                 sent = services.send_file(req, &tx) => sent,
-                // Who waits for a lock and leaves must not get it.
+                // A client that disconnects while it waits for the lock must not get it.
                 () = tx.closed() => return,
             };
             if let Err(error) = sent {
                 super::log_refusal("paths.fetch", 0, &error);
-                // Who has left does not need it.
+                // The client may have disconnected.
                 let _ = tx.send(Ok(FetchRep::refuse(&error))).await;
             }
         });
@@ -279,7 +279,7 @@ impl Paths for Services {
                     self.paths.remove(&user, &place, recursive).await?
                 }
                 (_, true) => {
-                    let text = "only one thing can be compared: not with `recursive`";
+                    let text = "a conditional delete cannot be `recursive`";
                     return Err(FsError::new(Code::Invalid, text));
                 }
                 (seen, false) => self.paths.remove_seen(&user, &place, seen).await.map(|()| 1)?,
@@ -322,7 +322,7 @@ impl Paths for Services {
         self.answer("paths.names", NOBODY, async {
             let req = req.into_inner();
             if req.file_ids.len() > READDIR_PAGE {
-                let text = format!("{} numbers, more than {READDIR_PAGE}", req.file_ids.len());
+                let text = format!("{} inodes; the limit is {READDIR_PAGE}", req.file_ids.len());
                 return Err(FsError::new(Code::Invalid, text));
             }
             let inos = req.file_ids.into_iter().map(ino_from).collect();

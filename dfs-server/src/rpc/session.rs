@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// A stream must say which session it is for within this time.
+/// The timeout for the `Attach` message of a control stream.
 const ATTACH_WITHIN: Duration = Duration::from_secs(10);
 
 impl Services {
@@ -31,7 +31,7 @@ impl Services {
 
     fn attach(&self, attach: &mut Attach) -> Result<(u64, mpsc::Receiver<Message>)> {
         if !self.peer.has_session(&self.server, SessionId(attach.sid)) {
-            let text = format!("session {} is not that of {}", attach.sid, self.peer.name());
+            let text = format!("session {} does not belong to {}", attach.sid, self.peer.name());
             return Err(FsError::new(Code::SessionExpired, text));
         }
         self.peer.limit(&mut attach.features);
@@ -43,7 +43,7 @@ impl Services {
         self.server.attach(attach, self.peer.is_squashed(), stores)
     }
 
-    /// Takes in what a client says until its stream ends.
+    /// Processes the client's control messages until the stream ends.
     async fn listen(self, attach: Attach, number: u64, mut stream: Streaming<FromClient>) {
         let (sid, epoch) = (SessionId(attach.sid), Seq(attach.epoch));
         while let Ok(Some(message)) = stream.message().await {
@@ -65,7 +65,7 @@ impl Services {
 }
 
 fn no_attach() -> Status {
-    status::malformed(&FsError::new(Code::Invalid, "a control stream begins with Attach"))
+    status::malformed(&FsError::new(Code::Invalid, "a control stream must begin with Attach"))
 }
 
 #[tonic::async_trait]
@@ -131,7 +131,7 @@ impl Session for Services {
     }
 }
 
-/// A stream that says why there is none.
+/// A control stream that carries only an error.
 fn refused(error: &FsError) -> mpsc::Receiver<Message> {
     let (tx, rx) = mpsc::channel(1);
     let kind = from_server::Kind::Attached(Attached::refuse(error));

@@ -1,4 +1,4 @@
-//! The `Transactions` service: many changes at one moment.
+//! The `Transactions` service: atomic changes to many files.
 
 use super::paths::place_from;
 use super::{NOBODY, Services};
@@ -27,7 +27,7 @@ fn condition_from(condition: Condition) -> Result<op::Condition> {
         (Some(Wire::Version(_)), Some(_)) => {
             return invalid("`since` needs `exists` or `not_after`");
         }
-        (None, _) => return invalid("a condition that demands nothing"),
+        (None, _) => return invalid("a condition has no expected state"),
     };
     Ok(op::Condition { place: place_from(condition.place)?, expected })
 }
@@ -61,12 +61,12 @@ fn change_from(change: Change) -> Result<op::Change> {
             op::Change::SetXattr { place, name: name.into(), value: None }
         }
         Some(What::Remove(false)) | None => {
-            return Err(FsError::new(Code::Invalid, "a change that changes nothing"));
+            return Err(FsError::new(Code::Invalid, "a change has no operation"));
         }
     })
 }
 
-/// A stream of requests that bring a transaction.
+/// The request stream of a transaction.
 struct Incoming {
     stream: Streaming<TransactReq>,
     link: Link,
@@ -76,13 +76,13 @@ struct Incoming {
 }
 
 impl Incoming {
-    /// Reads the next message; answers who asks.
+    /// Reads the next message and returns its `user` field.
     async fn read(&mut self) -> Result<Option<User>> {
         let message = self.stream.message().await.map_err(|e| dfs_proto::status::to_error(&e))?;
-        let cut = || FsError::new(Code::Invalid, "the stream was cut: nothing is changed");
+        let cut = || FsError::new(Code::Invalid, "the stream ended early; nothing was changed");
         let message = message.ok_or_else(cut)?;
         if message.crc.is_some_and(|crc| crc32c::crc32c(&message.data) != crc) {
-            return Err(FsError::new(Code::BadChecksum, "bytes were damaged on the way"));
+            return Err(FsError::new(Code::BadChecksum, "the data was corrupted in transit"));
         }
         for condition in message.conditions {
             self.parts.push_back(Part::Condition(condition_from(condition)?));

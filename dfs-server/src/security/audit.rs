@@ -1,4 +1,4 @@
-//! A line for each login, each refusal and each act of an operator.
+//! The audit log: one line per login, refusal and administrative action.
 
 use crate::disk;
 use dfs_core::Result;
@@ -9,37 +9,37 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Where the lines go: to the log, and to a file if there is one.
+/// Writes audit events to the server log, and to a file if one is configured.
 #[derive(Clone, Debug, Default)]
 pub struct Audit(PathBuf);
 
 impl Audit {
-    /// Adds lines to the end of this file, too. Fails if that cannot be written.
+    /// Also appends events to `file`. Fails if it is not writable.
     pub fn open(file: Option<PathBuf>) -> Result<Audit> {
         let Some(path) = file else { return Ok(Audit::default()) };
         let failed = |e| disk::failed(format!("write the audit file {}", path.display()), &e);
-        // Others write it from elsewhere.
+        // Administrative commands append to it from other working directories.
         let audit = Audit(std::path::absolute(&path).map_err(failed)?);
         audit.file().map_err(failed)?;
         Ok(audit)
     }
 
-    /// That of a running server.
+    /// The audit log that a running server uses.
     pub fn at(path: PathBuf) -> Audit {
         Audit(path)
     }
 
-    /// The file; empty: there is none.
+    /// The path of the file; empty if there is none.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Opened each time: who moves the file away need not tell the server.
+    /// Opened for each event, so that the file can be rotated without signalling the server.
     fn file(&self) -> io::Result<File> {
         OpenOptions::new().append(true).create(true).mode(0o600).open(&self.0)
     }
 
-    /// Notes what somebody did, or why it was refused.
+    /// Records `event` on success, or a refusal with its reason.
     pub fn outcome<T>(
         &self,
         event: &'static str,
@@ -54,7 +54,7 @@ impl Audit {
         done
     }
 
-    /// Notes what somebody did.
+    /// Records an event.
     pub fn note(&self, event: &'static str, who: &str, what: &str) {
         tracing::info!(target: "dfs_server::audit", event, who, what);
         if self.0.as_os_str().is_empty() {
@@ -65,7 +65,7 @@ impl Audit {
         let written =
             self.file().and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()));
         if let Err(error) = written {
-            tracing::error!(%error, path = %self.0.display(), "the audit file cannot be written");
+            tracing::error!(%error, path = %self.0.display(), "cannot write the audit file");
         }
     }
 }

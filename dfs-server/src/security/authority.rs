@@ -1,8 +1,8 @@
-//! The authority of a data folder: it signs the certificates of the server and of its clients.
+//! The certificate authority (CA) of a data directory. It signs server and client certificates.
 //!
 //! ```text
 //! security/authority.key   its private key (PKCS #8, DER)
-//! security/authority.crt   its certificate (X.509, DER), whose SHA-256 stands in every invitation
+//! security/authority.crt   its certificate (X.509, DER), whose SHA-256 every invitation contains
 //! ```
 
 use crate::disk;
@@ -20,24 +20,24 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 use x509_parser::extensions::GeneralName;
 
-/// Its private key: who has that lets others in.
+/// The file of the CA's private key. Anyone who has it can issue certificates.
 pub const KEY: &str = "authority.key";
 const CERTIFICATE: &str = "authority.crt";
-/// It is as good as new for longer than the disk below it.
+/// The lifetime of the CA certificate, long enough never to expire in practice.
 pub const LASTS: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
-/// Certificates count from before they were made: clocks differ.
+/// Certificates are backdated by up to this much to tolerate clock skew.
 const SKEW: Duration = Duration::from_secs(24 * 3600);
 
-/// See the module.
+/// The CA's certificate and signing key.
 pub struct Authority {
     certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// Whom a certificate of the authority is for.
+/// The role that a certificate is issued for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Somebody who was invited.
+    /// An invited client.
     Client,
     /// A file store.
     Store,
@@ -46,7 +46,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The names that clients and other servers ask for.
+    /// The subject alternative names that peers verify.
     pub fn names(self) -> Vec<String> {
         let names: &[&str] = match self {
             Kind::Client => &[],
@@ -57,7 +57,7 @@ impl Kind {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    /// That of a certificate of the authority.
+    /// The role of a certificate that this CA has signed.
     pub fn of(certificate: &CertificateDer<'_>) -> Kind {
         let is_for = |wanted: &str| {
             let parsed = x509_parser::parse_x509_certificate(certificate);
@@ -78,7 +78,7 @@ impl Kind {
 pub struct Key(rcgen::PublicKey);
 
 impl Key {
-    /// What tells it from others.
+    /// The encoded public key, which identifies it.
     pub fn spki(&self) -> &[u8] {
         self.0.der_bytes()
     }
@@ -89,7 +89,7 @@ fn failed(error: rcgen::Error) -> FsError {
 }
 
 impl Authority {
-    /// Makes the one of a folder. Fails with `Exists` if there is one.
+    /// Creates a CA in a directory. Fails if the directory already has one.
     pub fn make(folder: &Path) -> Result<()> {
         let key = KeyPair::generate().map_err(failed)?;
         let mut params = named("dfs authority", SystemTime::now() + LASTS)?;
@@ -101,7 +101,7 @@ impl Authority {
         disk::sync_folder(folder)
     }
 
-    /// Reads that of a folder.
+    /// Loads the CA of a directory.
     pub fn open(folder: &Path) -> Result<Authority> {
         let read = |name: &str| {
             let path = folder.join(name);
@@ -119,7 +119,7 @@ impl Authority {
         &self.certificate
     }
 
-    /// A certificate for the key of a client or a file store.
+    /// Issues a certificate for the key of a client or a file store.
     pub fn certify(
         &self,
         (name, kind): (&str, Kind),
@@ -131,7 +131,8 @@ impl Authority {
         Ok(certificate.der().clone())
     }
 
-    /// A key with a certificate for the server itself, which is known by these names and addresses.
+    /// Generates a key and a certificate for the server itself, valid for these names and
+    /// addresses.
     pub fn certify_server(
         &self,
         until: SystemTime,
@@ -143,13 +144,13 @@ impl Authority {
         Ok((certificate.der().clone(), PrivatePkcs8KeyDer::from(key.serialize_der())))
     }
 
-    /// What only the authority can sign with: a key follows from a text and from its own one.
+    /// A signer keyed with the CA's private key, from which further keys are derived.
     pub fn seal(&self) -> Seal {
         Seal::new(self.issuer.key().serialized_der())
     }
 }
 
-/// For who is called so, and as others call it if it is a server.
+/// Certificate parameters with the common name `name` and, for a server, its alternative names.
 fn params((name, names): (&str, &[String]), until: SystemTime) -> Result<CertificateParams> {
     let mut params = named(name, until)?;
     params.subject_alt_names = CertificateParams::new(names).map_err(failed)?.subject_alt_names;
@@ -165,10 +166,11 @@ fn params((name, names): (&str, &[String]), until: SystemTime) -> Result<Certifi
     Ok(params)
 }
 
-/// The key of a request, which proves that it has the private one. Nothing else of it counts.
+/// The public key of a signing request, after verifying its signature. All other fields are
+/// ignored.
 pub fn key_of(request: &[u8]) -> Result<Key> {
     let request = CertificateSigningRequestParams::from_der(&request.into());
-    let refused = |e| FsError::new(Code::Invalid, format!("no certificate signing request: {e}"));
+    let refused = |e| FsError::new(Code::Invalid, format!("bad certificate signing request: {e}"));
     Ok(Key(request.map_err(refused)?.public_key))
 }
 
@@ -181,21 +183,21 @@ pub fn subject_of(certificate: &CertificateDer<'_>) -> Result<(String, u64)> {
         let until = certificate.validity().not_after.timestamp();
         Some((name.to_owned(), until.try_into().ok()?))
     });
-    subject.ok_or_else(|| FsError::new(Code::NotPermitted, "a certificate without name"))
+    subject.ok_or_else(|| FsError::new(Code::NotPermitted, "the certificate has no common name"))
 }
 
 fn named(name: &str, until: SystemTime) -> Result<CertificateParams> {
     let mut params = CertificateParams::new(Vec::new()).map_err(failed)?;
     params.distinguished_name.push(DnType::CommonName, name);
     let now = SystemTime::now();
-    // Of a short one no more than a tenth: who has it sees how old it is.
+    // Backdate by at most a tenth of the lifetime, because clients renew by the elapsed fraction.
     let lasts = until.duration_since(now).unwrap_or_default();
     params.not_before = (now - SKEW.min(lasts / 10)).into();
     params.not_after = until.into();
     Ok(params)
 }
 
-/// A new file for the owner of the folder alone.
+/// Creates and syncs a new file with mode 0600.
 fn write(path: &Path, bytes: &[u8]) -> Result<()> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let written = file.and_then(|mut file| {
@@ -206,14 +208,14 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 #[test]
-fn certificate_says_whom_it_is_for() {
+fn certificate_identifies_its_role() {
     let folder = tempfile::tempdir().unwrap();
     Authority::make(folder.path()).unwrap();
     let authority = Authority::open(folder.path()).unwrap();
     let request = dfs_tls::Key::generate().unwrap().request().unwrap();
     let (key, until) = (key_of(&request).unwrap(), SystemTime::now() + SKEW);
     for kind in [Kind::Client, Kind::Store] {
-        // A name is no kind.
+        // The common name does not determine the role.
         let certificate = authority.certify(("dfs-server", kind), &key, until).unwrap();
         assert_eq!(Kind::of(&certificate), kind);
     }

@@ -1,4 +1,4 @@
-//! Encrypted connections to other servers of a cluster.
+//! TLS connections to other servers of a cluster.
 
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::auth_client::AuthClient;
@@ -11,19 +11,19 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-/// Longest wait for one.
+/// The connection timeout.
 const CONNECT: Duration = Duration::from_secs(10);
 
-/// How servers of the same authority reach each other.
+/// The connectors to other servers of the same CA.
 #[derive(Clone)]
 pub struct Encrypted {
-    /// The name server.
+    /// To name servers.
     pub names: Connector,
-    /// File stores.
+    /// To file stores.
     pub stores: Connector,
 }
 
-/// One to `host:port`, opened when it is first used, and again after it broke.
+/// A channel to `host:port` that connects on first use and reconnects after a failure.
 pub fn open(endpoint: Endpoint, address: &str, connector: &Connector) -> Channel {
     let (connector, address) = (connector.clone(), address.to_owned());
     endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
@@ -41,7 +41,7 @@ async fn connect(
     connector.connect(stream).await.map(TokioIo::new)
 }
 
-/// Questions to a name server about who one is, over a connection of their own. Fails with `Unavailable`.
+/// An `Auth` client with its own connection to a name server. Fails with `Unavailable`.
 pub async fn auth(server: &str, connector: &Connector) -> Result<AuthClient<Channel>> {
     once(server, connector).await.map(AuthClient::new)
 }
@@ -51,10 +51,10 @@ pub async fn once(server: &str, connector: &Connector) -> Result<Channel> {
     let away =
         |why: String| FsError::new(Code::Unavailable, format!("name server {server}: {why}"));
     let connected = timeout(CONNECT, connect(server, connector)).await;
-    let connected = connected.map_err(|_| away("no answer in time".into()))?;
+    let connected = connected.map_err(|_| away("connection timed out".into()))?;
     let mut stream = Some(connected.map_err(|error| away(error.to_string()))?);
     let once = service_fn(move |_: Uri| {
-        // There is no second one.
+        // The connection is not reopened.
         let stream = stream.take().ok_or(io::ErrorKind::NotConnected);
         async move { Ok::<_, io::Error>(stream?) }
     });
@@ -63,7 +63,7 @@ pub async fn once(server: &str, connector: &Connector) -> Result<Channel> {
     channel.await.map_err(|error| away(error.to_string()))
 }
 
-/// The same to one that has invited.
+/// An `Auth` client for the server that issued an invitation.
 pub async fn invited(invitation: &Invitation) -> Result<AuthClient<Channel>> {
     auth(&invitation.server, &Connector::invited(invitation.pin)?).await
 }

@@ -1,4 +1,4 @@
-//! Those who are connected, for as long as they are let in.
+//! Admits connections by certificate, and closes them when access is revoked or expires.
 
 use super::authority::{self, Kind};
 use super::introduced::Introduced;
@@ -12,25 +12,25 @@ use rustls::pki_types::CertificateDer;
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
-/// So often the server looks whose certificate has ended.
+/// The interval between checks for expired certificates.
 const LOOK: Duration = Duration::from_secs(60);
-/// What changes with those who come and go.
+/// State derived from the member list and the open connections.
 #[derive(Default)]
 pub struct Known {
-    /// Those who are connected.
+    /// The connected members.
     pub peers: Vec<Weak<Peer>>,
-    /// The certificates of file stores, as SHA-256.
+    /// The SHA-256 fingerprints of the file stores' certificates.
     pub stores: Vec<Vec<u8>>,
-    /// For whom machines speak that have shown their tickets.
+    /// The users that each host may act for, by their Kerberos tickets.
     pub introduced: Introduced,
-    /// Whose capabilities have ended.
+    /// The members whose capabilities are revoked.
     pub leavers: Leavers,
 }
 
 impl Security {
-    /// Whose the first certificate of a chain is. Fails with `NotPermitted` if he is not let in.
+    /// Authenticates the first certificate of a chain. Fails with `NotPermitted`.
     fn whose(&self, chain: &[CertificateDer<'_>]) -> Result<Admitted> {
-        let text = "a connection without certificate";
+        let text = "the connection has no client certificate";
         let certificate = chain.first().ok_or_else(|| FsError::new(Code::NotPermitted, text))?;
         let (name, until) = authority::subject_of(certificate)?;
         let pin = Pin::of(certificate);
@@ -56,7 +56,7 @@ impl Security {
         let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
         let mut member = self.members.enter(&name, &name)?;
         if member.rights.user == name && machine::user(&name)?.uid == 0 {
-            let text = "the superuser is invited: `dfs-server invite NAME --certified --root`";
+            let text = "root needs an invitation: `dfs-server invite NAME --certified --root`";
             return Err(FsError::new(Code::NotPermitted, text));
         }
         member.add_certificate(&pin, until, now());
@@ -64,9 +64,9 @@ impl Security {
         self.admit(member, &pin)
     }
 
-    /// Ends the connections of whoever is revoked or whose certificate has ended, from now on.
+    /// Starts a thread that closes the connections of revoked and expired members.
     pub fn watch(self: &Arc<Self>) -> Result<()> {
-        let failed = |e| disk::failed("watch who is let in", &e);
+        let failed = |e| disk::failed("watch the member list", &e);
         let (news, security) = (self.members.news(), Arc::downgrade(self));
         let watch = move || {
             while let Some(security) = security.upgrade() {
@@ -78,9 +78,9 @@ impl Security {
         std::thread::Builder::new().name("members".into()).spawn(watch).map(drop).map_err(failed)
     }
 
-    /// Ends the connections of those who are not let in any more, or for whom something else holds now.
+    /// Reloads the members, and closes connections whose access has ended or changed.
     pub fn look_again(&self) {
-        // Of two looks at once the earlier one must not have the last word.
+        // Serialized, so that an older check cannot overwrite a newer one.
         let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
         match self.members.all() {
             Ok(all) => {
@@ -91,8 +91,8 @@ impl Security {
                 (known.stores, known.introduced) = (stores, introduced);
             }
             Err(error) => {
-                tracing::error!(%error, "cannot read who is let in");
-                // Else they would outlast their tickets, and `revoke`.
+                tracing::error!(%error, "cannot read the member list");
+                // Fail closed: otherwise users would outlast their tickets and `revoke`.
                 self.known().introduced = Introduced::default();
             }
         }
@@ -103,7 +103,7 @@ impl Security {
             if is.is_ok_and(|is| is == *was) || peer.is_over() {
                 continue;
             }
-            self.audit.note("ended", peer.name(), "is not let in any more, or not as before");
+            self.audit.note("ended", peer.name(), "access was revoked, expired or changed");
             peer.end();
             self.known().leavers.add(peer.name(), now());
         }

@@ -1,4 +1,4 @@
-//! Where clients come in: finds out who is at the other end of a connection.
+//! The connection acceptor: performs the TLS handshake and authenticates the peer.
 
 use super::{Audit, Peer, machine};
 use crate::lasting::Lasting;
@@ -23,44 +23,45 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::server::Connected;
 
-/// How the first message of TLS begins; HTTP/2 begins with a letter.
+/// The first byte of a TLS handshake; plain HTTP/2 begins with a letter.
 const TLS: u8 = 0x16;
 /// A silent client is pinged after this time, and dropped after the same time without progress.
 pub const KEEPALIVE: Duration = Duration::from_secs(20);
 
-/// Who knows whom a server lets in.
+/// Authenticates peers by their certificates.
 pub trait Porter: Send + Sync {
-    /// How connections are encrypted.
+    /// The TLS configuration.
     fn tls(&self) -> Arc<ServerConfig>;
 
-    /// Where it is noted who came.
+    /// The audit log.
     fn audit(&self) -> &Audit;
 
-    /// Whose the first certificate of a chain is. May wait for the disk. Fails with `NotPermitted` if he is not let in.
+    /// Authenticates the first certificate of a chain. May block on the disk. Fails with
+    /// `NotPermitted`.
     fn know(&self, chain: &[CertificateDer<'_>], binding: Option<[u8; 32]>) -> Result<Arc<Peer>>;
 }
 
-/// What all connections share.
+/// Accepts connections and limits the unauthenticated ones per address.
 #[derive(Clone)]
 pub struct Door {
     porter: Option<Arc<dyn Porter>>,
     strangers: Arc<Mutex<HashMap<IpAddr, usize>>>,
 }
 
-/// A connection, and who is at its other end.
+/// A connection with its peer.
 pub struct Guest {
     stream: Watched<Lasting<Box<dyn Wire>>>,
     peer: Arc<Peer>,
-    /// Ends when he has left; none: he may always stay.
+    /// Completes when the connection must close; `None` if it never has to.
     leave: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
-/// Bytes in both directions.
+/// A bidirectional byte stream.
 trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
 
-/// Counts a connection of somebody whom the server does not know yet.
+/// Counts an unauthenticated connection against its address until dropped.
 pub struct Stranger(Arc<Mutex<HashMap<IpAddr, usize>>>, IpAddr);
 
 impl Drop for Stranger {
@@ -76,17 +77,17 @@ impl Drop for Stranger {
 }
 
 impl Door {
-    /// To a server that asks who somebody is if it has a porter.
+    /// Creates an acceptor. Authentication is enabled if `porter` is set.
     pub fn new(porter: Option<Arc<dyn Porter>>) -> Door {
         Door { porter, strangers: Arc::default() }
     }
 
-    /// Whether the server asks who somebody is.
+    /// Whether authentication is enabled.
     pub fn asks(&self) -> bool {
         self.porter.is_some()
     }
 
-    /// Who a process of this machine is; none: it has gone already.
+    /// Identifies a local process by its socket credentials; `None` if it has disconnected.
     pub async fn meet_local(&self, stream: UnixStream) -> Option<Guest> {
         if self.porter.is_none() {
             return Some(Guest::new(Box::new(stream), None, Peer::anybody().into(), None));
@@ -98,9 +99,10 @@ impl Door {
         Some(Guest::new(Box::new(stream), None, Peer::local(who).into(), None))
     }
 
-    /// Who it is at the other end of a network; none: he said nothing that could be understood.
+    /// Authenticates a TCP peer; `None` if the handshake fails or its address is over the limit.
     pub async fn meet(&self, stream: TcpStream, address: IpAddr) -> Option<Guest> {
-        // Without it a small answer waits 40 ms for the peer's delayed ACK. It fails if the peer has gone.
+        // Avoids a 40 ms wait for a delayed ACK on small replies. Fails if the peer has
+        // disconnected.
         stream.set_nodelay(true).ok()?;
         let socket = Some(stream.as_raw_fd());
         let Some(porter) = &self.porter else {
@@ -108,7 +110,7 @@ impl Door {
         };
         let audit = porter.audit();
         let Some(stranger) = self.stranger(address) else {
-            audit.note("refused", &address.to_string(), "too many connections without a name");
+            audit.note("refused", &address.to_string(), "too many unauthenticated connections");
             return None;
         };
         match timeout(HANDSHAKE_MAX, self.greet(porter, stream, address)).await {
@@ -121,13 +123,13 @@ impl Door {
                 None
             }
             Err(_) => {
-                audit.note("refused", &address.to_string(), "no word in time");
+                audit.note("refused", &address.to_string(), "the handshake timed out");
                 None
             }
         }
     }
 
-    /// Counts somebody as long as that is kept; none: there are too many of this address.
+    /// Counts an unauthenticated connection; `None` if its address has too many.
     pub fn stranger(&self, address: IpAddr) -> Option<Stranger> {
         let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
         let count = strangers.entry(address).or_default();
@@ -147,7 +149,7 @@ impl Door {
         let mut first = [0];
         stream.peek(&mut first).await.map_err(gone)?;
         if first != [TLS] {
-            // An old client, or one that was not invited: it is told so in its own words.
+            // An old or uninvited client: accept plain HTTP/2, so that it gets a readable error.
             return Ok((Box::new(stream), Peer::stranger(None).into()));
         }
         let stream = TlsAcceptor::from(porter.tls()).accept(stream).await.map_err(gone)?;
@@ -164,7 +166,7 @@ impl Door {
                 porter.audit().note("login", peer.name(), &format!("from {address}"));
                 Ok((Box::new(stream), peer))
             }
-            // He is told so.
+            // Keep the connection, so that the client's calls get the reason.
             Err(error) => {
                 porter.audit().note("refused", &address.to_string(), &error.message);
                 Ok((Box::new(stream), Peer::refused(error.message).into()))
@@ -181,12 +183,12 @@ impl Guest {
         stranger: Option<Stranger>,
     ) -> Guest {
         let stays = stranger.is_none() && peer.admitted().is_none();
-        let his = peer.clone();
+        let own = peer.clone();
         let leave = async move {
-            if stranger.is_some() && timeout(STRANGER_MAX, his.ended()).await.is_err() {
-                his.end();
+            if stranger.is_some() && timeout(STRANGER_MAX, own.ended()).await.is_err() {
+                own.end();
             }
-            his.ended().await;
+            own.ended().await;
         };
         let leave = (!stays).then(|| Box::pin(leave) as Pin<Box<_>>);
         let stream = Watched::server(Lasting::new(stream), socket, &peer.link, KEEPALIVE);
@@ -208,7 +210,7 @@ impl AsyncRead for Guest {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // It is ready only when he has to go, and not looked at after that.
+        // `leave` completes only once the peer is over, so it is never polled after completion.
         let mut has_to_go = self.peer.is_over();
         if let Some(leave) = self.leave.as_mut().filter(|_| !has_to_go) {
             has_to_go = leave.as_mut().poll(cx).is_ready();

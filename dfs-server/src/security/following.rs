@@ -1,5 +1,5 @@
-//! A name server that stands by lets in whom the one that leads does, as soon as it leads itself. Both have the same
-//! authority.
+//! Replicates the leader's member list to a standby name server, so that it admits the same clients
+//! after a failover. Both have the same CA.
 
 use super::authority::{Authority, Kind};
 use super::channel::{self, Encrypted};
@@ -13,17 +13,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An answer comes within this time.
+/// The request timeout.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// A standby's replica of the member list.
 pub struct Following {
     members: Members,
     encrypted: Encrypted,
 }
 
 impl Following {
-    /// That of a data folder; none if it lets everybody in.
+    /// The replica in a data directory; `None` if authentication is disabled.
     pub fn of(data: &DataDir) -> Result<Option<Following>> {
         if !data.is_secured()? {
             return Ok(None);
@@ -33,7 +33,8 @@ impl Following {
         Ok(Some(Following { members, encrypted }))
     }
 
-    /// Learns whom the server at `host:port` lets in. Errors: `Unavailable`, `NotPermitted`, those of the disk.
+    /// Copies the member list from the leader at `host:port`. Fails with `Unavailable`,
+    /// `NotPermitted` or a disk error.
     pub async fn follow(&self, leader: &str) -> Result<()> {
         let mut auth = Box::pin(channel::auth(leader, &self.encrypted.names)).await?;
         let records = answer(ANSWER, auth.records(RecordsReq {})).await?.records;
@@ -45,7 +46,7 @@ impl Following {
     }
 }
 
-/// What reaches the servers of the authority in a folder `security`.
+/// The connectors to other servers, from the CA in a `security` directory.
 pub fn encrypted(folder: &Path) -> Result<Encrypted> {
     let authority = Arc::new(Authority::open(folder)?);
     let own = Present::of_authority(&authority, Kind::NameServer.names())?;

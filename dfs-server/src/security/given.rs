@@ -1,5 +1,5 @@
-//! Certificates that another authority has signed: one for the server, shown to clients who know that authority
-//! and not the server's own, and those of clients. All files are PEM.
+//! Certificates from an external CA: a server certificate for clients that trust that CA, and the
+//! CAs of client certificates. All files are PEM.
 
 use dfs_core::{Code, FsError, Result};
 use dfs_tls::pem::{certificates, private_key};
@@ -13,17 +13,17 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What the command line names.
+/// The certificate files named on the command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Given {
-    /// The server's certificate, followed by those between it and its authority; and its private key.
+    /// The server's certificate followed by its intermediates, and its private key.
     pub server: Option<(PathBuf, PathBuf)>,
-    /// The authorities that say who a client is.
+    /// The CAs that are trusted to identify clients.
     pub clients: Option<PathBuf>,
 }
 
 impl Given {
-    /// The authorities of clients.
+    /// Reads the client CAs.
     pub fn roots(&self) -> Result<Vec<CertificateDer<'static>>> {
         self.clients.as_deref().map_or(Ok(Vec::new()), certificates)
     }
@@ -36,12 +36,12 @@ pub fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey> {
     CertifiedKey::from_der(chain, read, &provider()).map_err(|error| failed(certificate, error))
 }
 
-/// Says whom the authorities of clients know.
+/// Verifies client certificates against a set of CAs.
 #[derive(Clone)]
 pub struct Vouchers(Arc<dyn ClientCertVerifier>);
 
 impl Vouchers {
-    /// Those with these certificates; none if there are none.
+    /// A verifier for these roots; `None` if there are none.
     pub fn of(roots: Vec<CertificateDer<'static>>) -> Result<Option<Vouchers>> {
         if roots.is_empty() {
             return Ok(None);
@@ -56,7 +56,7 @@ impl Vouchers {
         Ok(Some(Vouchers(verifier.build().map_err(|error| wrong(&error))?)))
     }
 
-    /// Whether one of them has signed the first certificate of a chain.
+    /// Whether the chain's first certificate is valid and signed by one of the CAs.
     pub fn know(&self, chain: &[CertificateDer<'_>]) -> bool {
         let Some((certificate, between)) = chain.split_first() else { return false };
         self.0.verify_client_cert(certificate, between, UnixTime::now()).is_ok()

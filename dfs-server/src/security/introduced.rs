@@ -1,7 +1,8 @@
-//! Users whose Kerberos tickets a machine has shown: it speaks for them until these end (`multiuser`).
+//! Users whose Kerberos tickets a host has presented (`multiuser`). The host may act on their
+//! behalf until the tickets expire.
 //!
-//! That is noted with the user among the members. So it outlives the server, name servers that stand by know it, and
-//! `revoke` ends it.
+//! This is stored in the user's member record, so it survives restarts, is replicated to standbys
+//! and ends with `revoke`.
 
 use super::{Admitted, Member, Security, machine, no_program, now};
 use dfs_core::access::Credentials;
@@ -11,12 +12,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// The users of each machine, by its name.
+/// The users of each host, by the host's member name.
 #[derive(Default)]
 pub struct Introduced(HashMap<String, Arc<[Credentials]>>);
 
 impl Introduced {
-    /// As it is noted with these members. Who is no user of the server any more is left out.
+    /// Builds the map from member records, omitting users that no longer exist on the server.
     pub fn of(members: &[Member], now: u64) -> Introduced {
         let mut all: HashMap<String, Vec<Credentials>> = HashMap::new();
         for member in members {
@@ -28,24 +29,24 @@ impl Introduced {
     }
 }
 
-/// What a ticket has proven.
+/// The result of verifying a user's ticket.
 pub struct Introduction {
-    /// Who he is here.
+    /// The user's credentials on the server.
     pub user: Credentials,
-    /// For how long.
+    /// The remaining lifetime of the ticket.
     pub lasts: Duration,
-    /// What proves the server to him.
+    /// The token that authenticates the server to the user.
     pub token: Vec<u8>,
 }
 
 impl Security {
-    /// Fails with `NotSupported` if the server cannot look at tickets. Waits for another program.
+    /// Fails with `NotSupported` if the server cannot verify tickets. Blocks on a helper process.
     pub fn takes_tickets(&self) -> Result<()> {
         Ticket::is_supported().map_err(no_program)
     }
 
-    /// Looks at a ticket that a machine shows over a connection with this binding. Waits for other programs. Fails with
-    /// `NotPermitted`.
+    /// Verifies a ticket that a host presents on a connection with this binding. Blocks on a helper
+    /// process. Fails with `NotPermitted`.
     pub fn introduce(&self, by: &Admitted, token: &[u8], binding: &[u8]) -> Result<Introduction> {
         let introduced = Shown::by(token, binding).map_err(no_program).and_then(|shown| {
             let user = self.note_user(by, &shown)?;
@@ -71,11 +72,11 @@ impl Security {
     fn note_user(&self, by: &Admitted, shown: &Shown) -> Result<Credentials> {
         let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
         let mut member = self.member_of(shown)?;
-        let (his, its) = (&member.rights, &by.rights);
-        // All users of a machine share its cache and its leases.
-        if his.read_only && !its.read_only || !his.path.is_empty() && his.path != its.path {
+        let (own, host) = (&member.rights, &by.rights);
+        // All users of a host share its cache and its leases.
+        if own.read_only && !host.read_only || !own.path.is_empty() && own.path != host.path {
             let text =
-                format!("{} may do less than {}: he mounts for himself", member.name, by.name);
+                format!("{} is more restricted than {} and needs a separate mount", member.name, by.name);
             return Err(FsError::new(Code::NotPermitted, text));
         }
         let user = user_of(&member)?;
@@ -87,7 +88,7 @@ impl Security {
         Ok(user)
     }
 
-    /// Those for whom a member speaks.
+    /// The users that a host may act on behalf of.
     pub fn users_of(&self, machine: &str) -> Arc<[Credentials]> {
         self.known().introduced.0.get(machine).cloned().unwrap_or_default()
     }

@@ -1,6 +1,7 @@
-//! A file store that has joined a secured cluster: who it is to the others, and who comes.
+//! The credentials of a file store in a cluster with authentication enabled, and how it
+//! authenticates its peers.
 //!
-//! `security/` in its data folder has the same files as an identity of a client (`dfs-tls`).
+//! Its `security/` directory has the same files as a client identity (`dfs-tls`).
 
 use super::authority::{Kind, subject_of};
 use super::channel::{self, Encrypted};
@@ -17,10 +18,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Longest wait for a certificate.
+/// The timeout for certificate requests.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// The identity and TLS configuration of a file store that has joined a cluster.
 pub struct Joined {
     place: Place,
     own: Arc<Present>,
@@ -30,13 +31,13 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// That of a data folder. Fails with `NotFound` if it never joined.
+    /// Loads the identity of a data directory. Fails with `NotFound` if it never joined.
     pub fn open(data: &DataDir, audit: Audit) -> Result<Arc<Joined>> {
         let place = || Place::new(data.security());
         let text = || {
             format!(
-                "{0} is that of no file store yet: `dfs-server invite NAME --store` at the name server prints a line \
-                 for `dfs-server join LINE --data {0}`",
+                "{0} has not joined a cluster: run `dfs-server invite NAME --store` at the name server, \
+                 then `dfs-server join LINE --data {0}`",
                 data.path().display()
             )
         };
@@ -47,12 +48,12 @@ impl Joined {
         Ok(Arc::new(Joined { place: place(), own, authority, tls: Arc::new(tls), audit }))
     }
 
-    /// What reaches the other servers.
+    /// The connectors to the other servers.
     pub fn encrypted(&self) -> Result<Encrypted> {
         self.own.encrypted(&self.authority)
     }
 
-    /// Gets a newer certificate from the name server at `host:port` if it is time for one; whether it did.
+    /// Renews the certificate at the name server `host:port` if it is due. Returns whether it did.
     pub async fn renew(&self, names: &str) -> Result<bool> {
         let Some(identity) = self.place.find()? else { return Ok(false) };
         if !identity.is_due(SystemTime::now())? {
@@ -76,7 +77,7 @@ impl Porter for Joined {
     }
 
     fn know(&self, chain: &[CertificateDer<'_>], _: Option<[u8; 32]>) -> Result<Arc<Peer>> {
-        let text = "a connection without certificate";
+        let text = "the connection has no client certificate";
         let certificate = chain.first().ok_or_else(|| FsError::new(Code::NotPermitted, text))?;
         let name = subject_of(certificate)?.0;
         Ok(Arc::new(match Kind::of(certificate) {
@@ -87,21 +88,21 @@ impl Porter for Joined {
     }
 }
 
-/// Uses an invitation to make `data` the folder of a file store of that cluster; says so.
+/// Joins `data` to a cluster as a file store. Returns the message for the user.
 pub fn join(data: &Path, invitation: &Invitation) -> Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| crate::disk::failed("start", &e))?;
     let folder = DataDir::open(data)?;
     let place = Place::new(folder.security());
     if folder.is_secured()? && place.find().ok().flatten().is_none() && folder.security().exists() {
-        let text = format!("{} is that of a name server: choose another folder", data.display());
+        let text = format!("{} belongs to a name server: use another directory", data.display());
         return Err(FsError::new(Code::Exists, text));
     }
     let name = runtime.block_on(get(&place, invitation))?;
     folder.set_secured()?;
     let (names, data) = (&invitation.server, data.display());
     Ok(format!(
-        "this is {name} from now on: dfs-server --role store --data {data} --name-server {names} --listen HOST:PORT\n"
+        "joined as {name}; start with: dfs-server --role store --data {data} --name-server {names} --listen HOST:PORT\n"
     ))
 }
 
@@ -113,7 +114,7 @@ async fn get(place: &Place, invitation: &Invitation) -> Result<String> {
     let joined = answer(ANSWER, auth.join(request)).await?;
     let (authority, certificate) = (joined.authority.to_vec(), joined.certificate.to_vec());
     let identity = Identity::new(SERVER_NAME, authority.into(), certificate.into(), key);
-    // Looks whether the parts belong together.
+    // Checks that the key, the certificate and the CA are usable together.
     Connector::of(&identity)?;
     place.put(&identity)?;
     Ok(joined.name)

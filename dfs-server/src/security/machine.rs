@@ -1,11 +1,11 @@
-//! What this machine knows: its name, and its users.
+//! The host name and the local user database.
 
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Result};
 use nix::unistd::{Gid, Uid, User, getgrouplist, gethostname};
 use std::ffi::CString;
 
-/// How others call it.
+/// The host name, or `localhost` if it is unknown.
 pub fn host() -> String {
     let name = gethostname().ok().and_then(|name| name.into_string().ok());
     name.filter(|name| !name.is_empty()).unwrap_or_else(|| "localhost".into())
@@ -20,7 +20,7 @@ pub fn find(name: &str) -> Option<User> {
     found.ok().flatten()
 }
 
-/// The same with its groups. Fails with `NotPermitted` if there is none.
+/// The credentials of a user, with groups. Fails with `NotPermitted` if there is no such user.
 pub fn user(name: &str) -> Result<Credentials> {
     let unknown = || FsError::new(Code::NotPermitted, format!("the server has no user '{name}'"));
     let user = find(name).ok_or_else(unknown)?;

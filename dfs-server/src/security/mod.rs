@@ -1,11 +1,12 @@
-//! Whom the server lets in, and what each may do (`docs/SECURITY.md`).
+//! Authentication and authorization (`docs/SECURITY.md`).
 //!
-//! A data folder is secured when it has the folder `security`: an authority of its own (`authority`) and a
-//! file for everybody whom it knows (`members`). `door` finds out who is at the other end of a connection,
-//! which is its [`Peer`] from then on: every call passes it. `command` is what an administrator types.
+//! Authentication is enabled when the data directory contains `security`, with a CA (`authority`)
+//! and one file per member (`members`). `door` authenticates each connection and creates its
+//! [`Peer`], which then authorizes every call. A connection is closed when its member's access ends
+//! or changes. `command` implements the administrative commands.
 //!
-//! File stores know nobody. They are members who have `joined`, and serve those for whom the name server has signed
-//! that they may (`trust`).
+//! File stores have no member list. They are members themselves (`joined`) and serve clients that
+//! present a capability signed by the name server (`trust`).
 
 mod audit;
 mod authority;
@@ -58,21 +59,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::task::spawn_blocking;
 use tokio_rustls::TlsAcceptor;
 
-/// Certificates of clients end after so many days; they get a new one before.
+/// The lifetime of client certificates. Clients renew them earlier.
 const CERTIFIED: Duration = Duration::from_secs(90 * 24 * 3600);
-/// The file that says where the server listens, for the commands of an administrator.
+/// The file with the server's address, for administrative commands.
 const ADDRESS: &str = "address";
-/// The same of the page.
+/// The file with the address of the web page.
 const PAGE: &str = "page";
-/// The same of the lines about who came.
+/// The file with the path of the audit log.
 const AUDIT: &str = "audit";
 
-/// The authority of a data folder, and whom it knows.
+/// The CA, member list and audit log of a running name server.
 pub struct Security {
     server: Arc<NameServer>,
     folder: PathBuf,
     members: Members,
-    /// What opens the page.
+    /// The operator's HTTP token.
     token: String,
     /// The owner of the data directory; none if its identity could not be written.
     owner: Option<Admitted>,
@@ -82,36 +83,36 @@ pub struct Security {
     tls: Arc<ServerConfig>,
     /// The server's own certificate.
     own: Arc<Present>,
-    /// Says whom the own authority has certified.
+    /// Verifies certificates of the server's own CA.
     ours: Option<Vouchers>,
     vouchers: Option<Vouchers>,
     known: Mutex<Known>,
-    /// Held while a member is changed, or all are looked at.
+    /// Held while a member is changed or all members are checked.
     joining: Mutex<()>,
 }
 
-/// Somebody who has shown who he is for one request.
+/// The authenticated user of one HTTP request.
 pub struct Asking {
-    /// How he is called.
+    /// The member name.
     pub name: String,
-    /// As whom he acts.
+    /// The credentials that the request acts with.
     pub who: Credentials,
-    /// Whether he sees and does what operators do.
+    /// Whether the user is an administrator.
     pub admin: bool,
 }
 
 /// A certificate for a client.
 pub struct Certified {
-    /// Its name.
+    /// The member name.
     pub name: String,
     /// The certificate.
     pub certificate: CertificateDer<'static>,
-    /// That of the authority.
+    /// The CA certificate.
     pub authority: CertificateDer<'static>,
 }
 
 impl Security {
-    /// That of the data folder of `server`, which others reach at `address`.
+    /// Opens the `security` directory of `server`, whose advertised address is `address`.
     pub fn open(
         server: Arc<NameServer>,
         folder: &Path,
@@ -156,12 +157,12 @@ impl Security {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What reaches the file stores, and other name servers.
+    /// The connectors to file stores and other name servers.
     pub fn encrypted(&self) -> Result<Encrypted> {
         self.own.encrypted(self.authority.certificate())
     }
 
-    /// How it speaks to browsers and scripts that reach it at `address`.
+    /// The TLS acceptor for HTTPS on `address`.
     pub fn for_browsers(&self, address: SocketAddr, given: &Given) -> Result<TlsAcceptor> {
         let mut names = vec![machine::host(), "localhost".into(), "127.0.0.1".into(), "::1".into()];
         if !address.ip().is_unspecified() {
@@ -171,27 +172,27 @@ impl Security {
         Ok(Arc::new(config).into())
     }
 
-    /// Notes where the page is.
+    /// Records the address of the web page.
     pub fn note_page(&self, address: &str) -> Result<()> {
         datadir::replace(&self.folder, PAGE, address.as_bytes())
     }
 
-    /// Whom it knows.
+    /// The member list.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Where logins, refusals and acts of operators are noted.
+    /// The audit log.
     pub fn audit(&self) -> &Audit {
         &self.audit
     }
 
-    /// Makes an invitation for so many days, as an operator asks.
+    /// Creates an invitation that is valid for `days`, on behalf of the administrator `by`.
     pub fn invite(&self, by: &str, name: &str, rights: Rights, days: u32) -> Result<Invitation> {
         let invited = match self.address.as_str() {
             "" => Err(FsError::new(
                 Code::Invalid,
-                "the server listens on no address that others reach: --listen HOST:PORT",
+                "the server has no address that clients can reach: use --listen HOST:PORT",
             )),
             address => {
                 let pin = Pin::of(self.authority.certificate());
@@ -208,8 +209,8 @@ impl Security {
         missing.then(|| missing_path(&rights.path))
     }
 
-    /// Turns an invitation into a certificate for the key of a request. Whoever did not get the answer may
-    /// ask again with the same key. `store`: it is a file store.
+    /// Exchanges an invitation for a certificate. A client that lost the reply may retry with the
+    /// same key. `store` says that the caller is a file store.
     pub fn join(&self, secret: &[u8], request: &[u8], store: bool) -> Result<Certified> {
         let joined = self.certify(request, |key| {
             let member = self.members.redeem(&digest(secret), &digest(key.spki()), now())?;
@@ -223,14 +224,14 @@ impl Security {
             Ok((member, SystemTime::now() + CERTIFIED))
         });
         if store {
-            // Others ask who it is as soon as it comes.
+            // Other stores must recognize its certificate as soon as it connects.
             self.look_again();
         }
         self.audit.outcome("join", STRANGER, joined, |certified| certified.name.clone())
     }
 
-    /// Turns a Kerberos ticket, shown over a connection with this binding, into a certificate. Waits for other
-    /// programs. The second part proves the server to the client.
+    /// Exchanges a Kerberos ticket, bound to this connection, for a certificate. Also returns the
+    /// token that authenticates the server. Blocks on a helper process.
     pub fn ticket(
         &self,
         token: &[u8],
@@ -248,7 +249,8 @@ impl Security {
         self.audit.outcome("ticket", STRANGER, certified, |(certified, _)| certified.name.clone())
     }
 
-    /// Who asks over HTTP with a Kerberos ticket, and what proves the server to him. Waits for other programs.
+    /// Authenticates an HTTP request by its Kerberos ticket. Also returns the token that
+    /// authenticates the server. Blocks on a helper process.
     pub fn over_http(&self, token: &[u8]) -> Result<(Asking, Vec<u8>)> {
         let shown = Shown::over_http(token).map_err(no_program)?;
         let Member { name, rights, .. } = self.member_of(&shown)?;
@@ -257,12 +259,12 @@ impl Security {
         Ok((Asking { name, who, admin: rights.admin }, shown.token))
     }
 
-    /// A new certificate for somebody who has one.
+    /// Renews a member's certificate.
     pub fn renew(&self, name: &str, request: &[u8]) -> Result<Certified> {
         let renewed = self.certify(request, |_| {
             let member = self.members.get(name)?;
             if member.is_vouched_for() {
-                let text = "your certificate ends with your Kerberos ticket: \
+                let text = "your certificate expires with your Kerberos ticket: \
                             `kinit`, then `dfs login --krb5`";
                 return Err(FsError::new(Code::NotPermitted, text));
             }
@@ -271,7 +273,7 @@ impl Security {
         self.audit.outcome("renew", name, renewed, |certified| certified.name.clone())
     }
 
-    /// Certifies the key of a request to whom `find` finds, until then.
+    /// Issues a certificate for the key of `request`. `find` returns the member and the expiry.
     fn certify(
         &self,
         request: &[u8],
@@ -288,16 +290,16 @@ impl Security {
         Ok(Certified { name: member.name, certificate, authority })
     }
 
-    /// Lets somebody in no more, and ends what he has under way.
+    /// Revokes a member's access and closes its connections.
     pub fn revoke(&self, by: &str, name: &str) -> Result<()> {
         self.audit.outcome("revoke", by, self.members.revoke(name), |()| name.into())?;
         self.look_again();
         Ok(())
     }
 
-    /// What a member may do over a connection with this certificate. Fails with `NotPermitted`.
+    /// The permissions of a member's connection with this certificate. Fails with `NotPermitted`.
     fn admit(&self, member: Member, pin: &Pin) -> Result<Admitted> {
-        let text = || format!("the certificate of {} has ended", member.name);
+        let text = || format!("the certificate of {} has expired", member.name);
         let until = member.until_when(pin, now());
         let until = until.ok_or_else(|| FsError::new(Code::NotPermitted, text()))?;
         let (speaker, reach) = self.reach(&member.rights)?;
@@ -305,7 +307,7 @@ impl Security {
         Ok(Admitted { name, rights, pin: *pin, until, speaker, reach })
     }
 
-    /// As whom somebody with these rights may act, and how far he gets.
+    /// The users that a member with these rights may act as, and its access scope.
     fn reach(&self, rights: &Rights) -> Result<(Speaker, Reach)> {
         let Rights { user, root, read_only, .. } = rights;
         let speaker = match user.as_str() {
@@ -323,16 +325,16 @@ impl Security {
     }
 }
 
-/// The folder that says whom the server of a secured data folder lets in. Fails with `NotFound`.
+/// The `security` directory of a name server's data directory. Fails with `NotFound`.
 pub fn check_folder(data: &DataDir) -> Result<PathBuf> {
     let (folder, path) = (data.security(), data.path().display());
     let text = if !folder.is_dir() || has_only_backup_marker(data) {
         format!(
-            "{path} is secured, but its folder 'security' is missing: bring it back, or make a new one with \
-             `dfs-server secure`"
+            "{path} requires authentication, but its directory 'security' is missing: restore it, \
+             or create a new one with `dfs-server secure`"
         )
     } else if !folder.join(authority::KEY).exists() {
-        format!("{path} is the folder of a file store: --role store")
+        format!("{path} belongs to a file store: use --role store")
     } else {
         return Ok(folder);
     };
@@ -355,23 +357,23 @@ pub fn remove_backup_marker(data: &DataDir) -> Result<()> {
     removed.map_err(|e| crate::disk::failed(format!("remove {}", data.security().display()), &e))
 }
 
-/// Says what is missing for tickets.
+/// Explains a missing `dfs-krb5` to the client.
 fn no_program(error: FsError) -> FsError {
     match error.code {
         Code::NotSupported => {
-            FsError::new(error.code, "this server takes no Kerberos tickets: install dfs-krb5")
+            FsError::new(error.code, "this server cannot verify Kerberos tickets: install dfs-krb5")
         }
         _ => error,
     }
 }
 
-/// Asks about those who are let in, beside the runtime: it waits for the disk, and for other programs. Fails
-/// with `NotSupported` if that is everybody.
+/// Runs `question` on a blocking thread, because it may wait for the disk or a helper process.
+/// Fails with `NotSupported` if authentication is disabled.
 pub async fn ask<T: Send + 'static>(
     security: Option<&Arc<Security>>,
     question: impl FnOnce(&Security) -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let text = "this server lets everybody in: `dfs-server secure` changes that";
+    let text = "authentication is disabled: enable it with `dfs-server secure`";
     let security = security.ok_or_else(|| FsError::new(Code::NotSupported, text))?.clone();
     let answered = spawn_blocking(move || question(&security)).await;
     answered.map_err(|error| FsError::new(Code::Io, error.to_string()))?
@@ -387,7 +389,7 @@ fn missing_path(path: &[u8]) -> String {
     format!("the directory '{path}' does not exist; access is refused until it is created")
 }
 
-/// Refuses rights that lead nowhere.
+/// Rejects invalid or contradictory permissions.
 fn check(rights: &Rights) -> Result<()> {
     let invalid = |text: String| Err(FsError::new(Code::Invalid, text));
     if let Err(error) = path_of(rights) {
@@ -396,11 +398,11 @@ fn check(rights: &Rights) -> Result<()> {
     }
     if rights.admin && !rights.path.is_empty() {
         return invalid(
-            "who has --admin sees everything, also without a name: leave out --path".into(),
+            "--admin gives access to everything and cannot be combined with --path".into(),
         );
     }
     if rights.store && *rights != (Rights { store: true, ..Rights::default() }) {
-        return invalid("a file store has no other rights: leave out all but --store".into());
+        return invalid("--store cannot be combined with other permissions".into());
     }
     match rights.user.as_str() {
         "" => Ok(()),
@@ -408,7 +410,7 @@ fn check(rights: &Rights) -> Result<()> {
     }
 }
 
-/// Notes an invitation to an authority's server.
+/// Records an invitation to `server`, whose CA has the fingerprint `pin`.
 fn invite(
     members: &Members,
     pin: Pin,
@@ -434,7 +436,7 @@ fn seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-/// As a time of the wire.
+/// Converts Unix seconds to a timestamp.
 pub fn moment(seconds: u64) -> Timestamp {
     Timestamp { seconds: seconds as i64, nanos: 0 }
 }
@@ -443,6 +445,6 @@ fn random<const N: usize>() -> Result<[u8; N]> {
     use rand::TryRng;
     let mut bytes = [0; N];
     let filled = rand::rngs::SysRng.try_fill_bytes(&mut bytes);
-    filled.map_err(|e| FsError::new(Code::Io, format!("no randomness: {e}")))?;
+    filled.map_err(|e| FsError::new(Code::Io, format!("cannot get random bytes: {e}")))?;
     Ok(bytes)
 }

@@ -1,4 +1,4 @@
-//! Waits for changes of a folder.
+//! Waits for changes in a directory.
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
@@ -6,11 +6,12 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::Duration;
 
-/// Tells when a file is new, replaced or gone; without a watch of the kernel it does not.
+/// An inotify watch for added, replaced and removed files. If inotify is unavailable, waits time
+/// out.
 pub struct News(Option<Inotify>);
 
 impl News {
-    /// Begins to watch a folder.
+    /// Starts watching a directory.
     pub fn of(folder: &Path) -> News {
         let watching = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK);
         let watching = watching.and_then(|inotify| {
@@ -18,15 +19,15 @@ impl News {
             inotify.add_watch(folder, changes).map(|_| inotify)
         });
         if let Err(error) = &watching {
-            tracing::warn!(%error, "who is revoked by a command goes on until the server looks again");
+            tracing::warn!(%error, "cannot watch the member list; revocations will be delayed");
         }
         News(watching.ok())
     }
 
-    /// Waits for the next change, but not longer than that.
+    /// Waits for the next change, at most for `most`.
     pub fn wait(&self, most: Duration) {
         let most = PollTimeout::try_from(most).unwrap_or(PollTimeout::MAX);
-        // Too early or late: whoever waits looks at the files themselves.
+        // Errors and spurious wakeups are harmless: the caller rereads the files.
         let told = self.0.iter().map(|watch| PollFd::new(watch.as_fd(), PollFlags::POLLIN));
         let _ = poll(&mut told.collect::<Vec<_>>(), most);
         let _ = self.0.as_ref().map(Inotify::read_events);
@@ -34,7 +35,7 @@ impl News {
 }
 
 #[test]
-fn files_that_come_and_go_are_told() {
+fn added_and_removed_files_wake_the_watcher() {
     let folder = tempfile::tempdir().unwrap();
     let (news, begun) = (News::of(folder.path()), std::time::Instant::now());
     let (new, file) = (folder.path().join("a.new"), folder.path().join("a"));

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection.
+//! The authenticated peer of a connection, and the calls that it may make.
 
 use crate::nameserver::{Caller, NameServer};
 use dfs_core::access::{Credentials, Reach, Speaker};
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tonic::codegen::http::Extensions;
 use tonic::service::Routes;
 
-/// What anybody may ask who is let in.
+/// Exceptions to [`FOR_ADMINS`] that every member may call.
 const FOR_ALL: [&str; 5] = [
     "/dfs.v1.Admin/Health",
     "/dfs.v1.Admin/Status",
@@ -21,7 +21,7 @@ const FOR_ALL: [&str; 5] = [
     "/dfs.v1.NameServer/Find",
     "/dfs.v1.NameServer/Allow",
 ];
-/// What operators may ask.
+/// Path prefixes that only administrators may call.
 const FOR_ADMINS: [&str; 6] = [
     "/dfs.v1.Admin/",
     "/dfs.v1.Care/",
@@ -30,7 +30,7 @@ const FOR_ADMINS: [&str; 6] = [
     "/dfs.v1.Auth/Revoke",
     "/dfs.v1.NameServer/",
 ];
-/// What only file stores and the name server ask each other.
+/// Calls that only file stores and name servers may make.
 const FOR_SERVERS: [&str; 11] = [
     "/dfs.v1.FileStore/Quarantine",
     "/dfs.v1.FileStore/Verify",
@@ -44,7 +44,7 @@ const FOR_SERVERS: [&str; 11] = [
     "/dfs.v1.FileStore/BumpVersion",
     "/dfs.v1.FileStore/Gossip",
 ];
-/// What they ask as well, and nothing else.
+/// The only other calls that servers may make.
 const OF_SERVERS: [&str; 6] = [
     "/dfs.v1.NameServer/DoRead",
     "/dfs.v1.NameServer/Find",
@@ -53,7 +53,7 @@ const OF_SERVERS: [&str; 6] = [
     "/dfs.v1.Auth/Renew",
     "/dfs.v1.Auth/WhoAmI",
 ];
-/// What changes something past the permissions of files, and is not for who may only read.
+/// Calls that make changes outside file permissions; refused for read-only members.
 const CHANGES: [&str; 8] = [
     "/dfs.v1.Admin/Collect",
     "/dfs.v1.Auth/Invite",
@@ -64,7 +64,7 @@ const CHANGES: [&str; 8] = [
     "/dfs.v1.NameServer/DoDelete",
     "/dfs.v1.NameServer/Drain",
 ];
-/// What somebody may ask whom the server does not know.
+/// Calls that need no authentication.
 const FOR_STRANGERS: [&str; 4] = [
     "/dfs.v1.Auth/Join",
     "/dfs.v1.Auth/Ticket",
@@ -72,77 +72,77 @@ const FOR_STRANGERS: [&str; 4] = [
     "/dfs.v1.Session/Establish",
 ];
 
-/// How somebody is called whom the server does not know.
+/// The name of an unauthenticated peer, as in the audit log.
 pub const STRANGER: &str = "a stranger";
 
-/// Who speaks over a connection, and what he may do.
+/// The identity and permissions of a connection's peer.
 #[derive(Debug)]
 pub struct Peer {
     who: Who,
     speaker: Speaker,
     reach: Reach,
-    /// How the identities of his clients begin; none: the server does not ask.
+    /// The prefix of this peer's client IDs; `None` if authentication is disabled.
     tag: Option<[u8; 8]>,
-    /// The session that was found to be his last.
+    /// The session that was last verified to belong to this peer.
     session: AtomicU64,
-    /// What names his TLS connection, if it is one (RFC 9266).
+    /// The TLS channel binding, if any (RFC 9266).
     binding: Option<[u8; 32]>,
-    /// File stores know his certificate, too.
+    /// File stores accept this peer's certificate as well.
     is_ours: bool,
     over: AtomicBool,
     ended: Notify,
-    /// He was refused a call.
+    /// A call of this peer has been refused.
     refused: AtomicBool,
-    /// The services as he sees them, made at his first call.
+    /// The services for this peer, created on its first call.
     routes: OnceLock<Routes>,
     /// Shows the progress of the connection.
     pub link: dfs_proto::link::Link,
 }
 
-/// Somebody with a certificate, and what follows from that.
+/// A member with a valid certificate, and the permissions derived from it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Admitted {
-    /// How he is called.
+    /// The member's name.
     pub name: String,
-    /// What he may do.
+    /// The member's permissions.
     pub rights: Rights,
-    /// His certificate.
+    /// The fingerprint of the certificate.
     pub pin: Pin,
-    /// When it ends, in seconds since 1970.
+    /// The certificate's expiry, in Unix seconds.
     pub until: u64,
-    /// As whom he acts.
+    /// The users that the member may act as.
     pub speaker: Speaker,
-    /// What of the tree is there for him.
+    /// The member's access scope.
     pub reach: Reach,
 }
 
 #[derive(Debug)]
 enum Who {
-    /// The server does not ask.
+    /// Authentication is disabled.
     Anybody,
-    /// Nobody whom it lets in, and why not if he has a certificate.
+    /// An unauthenticated peer, with the reason if its certificate was rejected.
     Stranger { why: String },
-    /// A user of this machine, by a Unix socket.
+    /// A local user on a Unix socket.
     Local { name: String, admin: bool },
-    /// Somebody with a certificate.
+    /// A member with a certificate.
     Member(Box<Admitted>),
     /// The name server of this cluster.
     NameServer,
-    /// At a file store: another one with this certificate.
+    /// At a file store: another store with this certificate.
     Store { name: String, pin: Pin },
-    /// At a file store: somebody for whom the name server speaks.
+    /// At a file store: a client, which needs a capability from the name server.
     Client { name: String },
 }
 
-/// Who somebody is to a file store.
+/// The role of a peer at a file store.
 pub enum AtStore<'a> {
-    /// He may do everything: the name server, a store that it lets in, or anybody where nobody is asked.
+    /// May do anything: the name server, a member store, or anyone if authentication is disabled.
     Trusted,
     /// A file store with this certificate.
     Store(Pin),
     /// A client of this name.
     Client(&'a str),
-    /// Nobody whom it serves.
+    /// Not served.
     Nobody,
 }
 
@@ -183,27 +183,27 @@ impl Peer {
         }
     }
 
-    /// Who has sent a request. Whoever came in another way than by the door is nobody.
+    /// The peer of a request. A request that bypassed the acceptor is unauthenticated.
     pub fn of(request: &Extensions) -> Arc<Peer> {
         request.get::<Arc<Peer>>().cloned().unwrap_or_else(|| Peer::stranger(None).into())
     }
 
-    /// The services as he sees them.
+    /// The services for this peer.
     pub fn routes(&self, make: impl FnOnce() -> Routes) -> Routes {
         self.routes.get_or_init(make).clone()
     }
 
-    /// Anybody, who is believed.
+    /// A fully trusted peer, for a server without authentication.
     pub fn anybody() -> Peer {
         Peer::new(Who::Anybody, Speaker::Everybody, Reach::default())
     }
 
-    /// Somebody whom the server does not know.
+    /// An unauthenticated peer.
     pub fn stranger(binding: Option<[u8; 32]>) -> Peer {
         Peer { binding, ..Peer::refused(String::new()) }
     }
 
-    /// Somebody whose certificate does not count any more.
+    /// A peer whose certificate is no longer accepted.
     pub fn refused(why: String) -> Peer {
         Peer::nobody(Who::Stranger { why })
     }
@@ -212,7 +212,7 @@ impl Peer {
         Peer::new(who, Speaker::One(Credentials::nobody()), Reach::default())
     }
 
-    /// A process of this machine. The superuser and the user that the server runs as speak for everybody.
+    /// A local process. Root and the server's own user may act as any user.
     pub fn local(who: Credentials) -> Peer {
         let name = format!("uid:{}", who.uid);
         let admin = who.uid == 0 || who.uid == crate::disk::own_user();
@@ -220,7 +220,7 @@ impl Peer {
         Peer::new(Who::Local { name, admin }, speaker, Reach::default())
     }
 
-    /// Somebody with a certificate, which the authority of the server has signed or another one.
+    /// A member with a certificate from the server's CA or an external one.
     pub fn member(admitted: Admitted, is_ours: bool, binding: Option<[u8; 32]>) -> Peer {
         let (speaker, reach) = (admitted.speaker.clone(), admitted.reach);
         Peer { is_ours, binding, ..Peer::new(Who::Member(admitted.into()), speaker, reach) }
@@ -231,17 +231,17 @@ impl Peer {
         Peer::nobody(Who::NameServer)
     }
 
-    /// Another file store, to a file store.
+    /// Another file store, as seen by a file store.
     pub fn store(name: String, pin: Pin) -> Peer {
         Peer::nobody(Who::Store { name, pin })
     }
 
-    /// Somebody for whom the name server speaks, to a file store.
+    /// A client, as seen by a file store.
     pub fn client(name: String) -> Peer {
         Peer::nobody(Who::Client { name })
     }
 
-    /// Who he is to a file store.
+    /// The peer's role at a file store.
     pub fn at_store(&self) -> AtStore<'_> {
         match &self.who {
             Who::Anybody | Who::NameServer | Who::Local { admin: true, .. } => AtStore::Trusted,
@@ -252,12 +252,12 @@ impl Peer {
         }
     }
 
-    /// Whether he is a name server of this cluster.
+    /// Whether the peer is a name server of this cluster.
     pub fn is_name_server(&self) -> bool {
         matches!(self.who, Who::NameServer)
     }
 
-    /// Whether he is a server of this cluster.
+    /// Whether the peer is a server of this cluster.
     fn is_server(&self) -> bool {
         match &self.who {
             Who::NameServer | Who::Store { .. } => true,
@@ -266,12 +266,12 @@ impl Peer {
         }
     }
 
-    /// How he is called; empty: the server did not ask.
+    /// The peer's name; empty if authentication is disabled.
     pub fn name(&self) -> &str {
         self.who.name()
     }
 
-    /// What follows from his certificate, if he has one that counts.
+    /// The member, if the peer has a valid certificate.
     pub fn admitted(&self) -> Option<&Admitted> {
         match &self.who {
             Who::Member(admitted) => Some(admitted),
@@ -279,12 +279,13 @@ impl Peer {
         }
     }
 
-    /// What a ticket must be bound to that he shows. Fails with `NotPermitted` without TLS.
+    /// The channel binding that the peer's tickets must carry. Fails with `NotPermitted` without
+    /// TLS.
     pub fn binding(&self) -> Result<[u8; 32]> {
-        self.binding.ok_or_else(|| FsError::new(Code::NotPermitted, "a ticket is shown over TLS"))
+        self.binding.ok_or_else(|| FsError::new(Code::NotPermitted, "a ticket requires TLS"))
     }
 
-    /// What he may do.
+    /// The peer's permissions.
     pub fn rights(&self) -> Rights {
         match &self.who {
             Who::Member(member) => member.rights.clone(),
@@ -296,7 +297,7 @@ impl Peer {
         }
     }
 
-    /// Whether he sees and does what operators do, or is one of the servers, which do that for them.
+    /// Whether the peer is an administrator or a server.
     pub fn is_admin(&self) -> bool {
         match &self.who {
             Who::Anybody | Who::NameServer | Who::Store { .. } => true,
@@ -306,19 +307,20 @@ impl Peer {
         }
     }
 
-    /// Refuses a stranger.
+    /// Fails if the peer is unauthenticated.
     pub fn is_known(&self) -> Result<()> {
         let Who::Stranger { why } = &self.who else { return Ok(()) };
-        let why = if why.is_empty() { "the server lets in only whom it knows" } else { why };
+        let why = if why.is_empty() { "the server requires authentication" } else { why };
         Err(FsError::new(Code::NotPermitted, format!("{why}: `dfs login INVITATION`")))
     }
 
-    /// Whether to note that he was refused a call: a stranger could fill the disk with that.
+    /// Whether to audit a refused call. Only the first of an unauthenticated peer is, so that it
+    /// cannot fill the disk.
     pub fn is_to_be_noted(&self) -> bool {
         !self.refused.swap(true, Ordering::Relaxed) || self.is_known().is_ok()
     }
 
-    /// Refuses a call that is not for him, by its path.
+    /// Fails unless the peer may call the method with this gRPC path.
     pub fn may_call(&self, path: &str) -> Result<()> {
         if !FOR_STRANGERS.contains(&path) {
             self.is_known()?;
@@ -333,7 +335,7 @@ impl Peer {
         }
         let is_admins = FOR_ADMINS.iter().any(|service| path.starts_with(service));
         if self.reach.read_only && CHANGES.contains(&path) {
-            return Err(FsError::new(Code::ReadOnly, "this client may only read"));
+            return Err(FsError::new(Code::ReadOnly, "this client is read-only"));
         }
         match is_admins && !FOR_ALL.contains(&path) && !self.is_admin() {
             true => {
@@ -344,7 +346,7 @@ impl Peer {
         }
     }
 
-    /// Refuses him a session if the server does not know him, or if he has too many.
+    /// Fails if the peer is unauthenticated or has too many sessions.
     pub fn may_establish(&self, server: &NameServer) -> Result<()> {
         self.is_known()?;
         if self.tag.is_some_and(|tag| server.clients(&tag) >= SESSIONS_PER_MEMBER) {
@@ -354,7 +356,7 @@ impl Peer {
         Ok(())
     }
 
-    /// The identity of a client of his: another one who says the same is another client.
+    /// Scopes a client UUID to this peer, so that another member cannot impersonate the client.
     pub fn identity(&self, uuid: &[u8]) -> Vec<u8> {
         match self.tag {
             Some(tag) if uuid.len() == 16 => [&tag[..], &digest(uuid)[..8]].concat(),
@@ -362,7 +364,7 @@ impl Peer {
         }
     }
 
-    /// Whose name the stores know if the server speaks for him there; else his objects go through the server.
+    /// The peer's name at the file stores; `None` if its data must go through this server.
     pub fn at_stores(&self) -> Option<&str> {
         match &self.who {
             Who::Member(member) if self.is_ours => Some(&member.name),
@@ -370,22 +372,22 @@ impl Peer {
         }
     }
 
-    /// Whether he may read whatever object he names.
+    /// Whether the peer may read any object.
     pub fn reads_all(&self) -> bool {
         self.admit(Credentials::root()).reads_all()
     }
 
-    /// As whom he acts when he says that `stated` does.
+    /// The effective credentials for a request that states `stated`.
     pub fn admit(&self, stated: Credentials) -> Credentials {
         self.speaker.admit(stated, self.reach)
     }
 
-    /// The directory that is his root.
+    /// The peer's root directory.
     pub fn root(&self) -> Ino {
         self.reach.root
     }
 
-    /// Who acts in all calls of his client, whatever it says; none: whom it says.
+    /// The user that all calls of this peer act as; `None` if it may state the user.
     pub fn acts_as(&self) -> Option<&Credentials> {
         match &self.speaker {
             Speaker::One(who) => Some(who),
@@ -393,20 +395,20 @@ impl Peer {
         }
     }
 
-    /// Whether the superuser of his client is nobody, or he acts as himself only.
+    /// Whether the peer cannot act as root: root is mapped to nobody, or it is a single user.
     pub fn is_squashed(&self) -> bool {
         self.speaker != Speaker::Everybody
     }
 
-    /// Takes away the abilities that his client must not use: what one makes in a directory of its own is made
-    /// by whom it says.
+    /// Removes features that the peer must not use. A single-user peer gets no delegations, because
+    /// files in a delegated directory are created with the credentials that the client states.
     pub fn limit(&self, features: &mut Vec<String>) {
         if matches!(self.speaker, Speaker::One(_)) {
             features.retain(|feature| feature != DELEGATION);
         }
     }
 
-    /// Makes a caller of what he says: as whom he may act, and without session if it is somebody else's.
+    /// Restricts a stated caller to the peer's credentials, and clears a session of another peer.
     pub fn call(&self, server: &NameServer, mut caller: Caller) -> Caller {
         caller.who = self.admit(caller.who);
         if !self.has_session(server, caller.sid) {
@@ -415,7 +417,7 @@ impl Peer {
         caller
     }
 
-    /// Whether a session is his.
+    /// Whether a session belongs to this peer.
     pub fn has_session(&self, server: &NameServer, sid: SessionId) -> bool {
         let Some(tag) = self.tag else { return true };
         if self.is_over() {
@@ -424,26 +426,26 @@ impl Peer {
         if self.session.load(Ordering::Relaxed) == sid.0 {
             return true;
         }
-        let is_his = server.has_client(sid, &tag);
-        if is_his {
+        let is_own = server.has_client(sid, &tag);
+        if is_own {
             self.session.store(sid.0, Ordering::Relaxed);
         }
-        is_his
+        is_own
     }
 
-    /// Whether he is not let in any more.
+    /// Whether the peer's access has ended.
     pub fn is_over(&self) -> bool {
         self.over.load(Ordering::Acquire)
     }
 
-    /// Lets him do nothing from now on.
+    /// Ends the peer's access.
     pub fn end(&self) {
         self.over.store(true, Ordering::Release);
         self.ended.notify_waiters();
         self.ended.notify_one();
     }
 
-    /// Returns when he is not let in any more.
+    /// Waits until the peer's access ends.
     pub async fn ended(&self) {
         while !self.is_over() {
             let ended = self.ended.notified();

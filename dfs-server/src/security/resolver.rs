@@ -1,4 +1,4 @@
-//! How servers speak TLS: their certificates are made or read anew by themselves, those of others are checked.
+//! Server TLS configuration. Certificates are reissued or reloaded automatically.
 
 use super::authority::Authority;
 use super::channel::Encrypted;
@@ -15,15 +15,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// The certificate of the own authority ends after so long, and a new one is made after half of that.
+/// The lifetime of a self-issued server certificate. It is reissued after half of that.
 const LASTS: Duration = Duration::from_secs(30 * 24 * 3600);
-/// So often at most the files of another one are read, and what has failed is tried again.
+/// The minimum interval between reloads of certificate files, and between retries.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// A certificate with its key, and when to make the next one.
+/// A certificate with its key, and the time to refresh it.
 type Made = (Arc<CertifiedKey>, SystemTime);
 
-/// The present certificate of a server.
+/// A server's current certificate, refreshed on use.
 pub struct Present {
     made: Mutex<Made>,
     make: Box<dyn Fn() -> Result<Made> + Send + Sync>,
@@ -34,16 +34,16 @@ impl Present {
         Ok(Present { made: Mutex::new(make()?), make: Box::new(make) })
     }
 
-    /// That of the server that has the authority, which others call by these names.
+    /// A certificate for `names`, issued by this server's own CA.
     pub fn of_authority(authority: &Arc<Authority>, names: Vec<String>) -> Result<Arc<Present>> {
         let authority = authority.clone();
         Present::new(move || certified(&authority, &names)).map(Arc::new)
     }
 
-    /// That of a file store, which gets newer ones.
+    /// A file store's certificate, reloaded from disk to pick up renewals.
     pub fn of_store(place: Place) -> Result<Arc<Present>> {
         let read = move || {
-            let text = "the certificate of this file store is gone: `dfs-server join`";
+            let text = "the certificate of this file store is missing: run `dfs-server join`";
             let found = place.find()?.ok_or_else(|| FsError::new(Code::NotFound, text))?;
             let chain = vec![found.certificate, found.authority];
             let key = PrivateKeyDer::Pkcs8(found.key.der().clone_key());
@@ -53,7 +53,7 @@ impl Present {
         Present::new(read).map(Arc::new)
     }
 
-    /// What reaches other servers of an authority with it.
+    /// The connectors to other servers of this CA, using this certificate.
     pub fn encrypted(self: &Arc<Self>, authority: &CertificateDer<'_>) -> Result<Encrypted> {
         let to = |name| Connector::of_server(authority, self.clone(), name);
         Ok(Encrypted { names: to(SERVER_NAME)?, stores: to(STORE_NAME)? })
@@ -66,7 +66,7 @@ impl Present {
             match (self.make)() {
                 Ok(new) => *made = new,
                 Err(error) => {
-                    tracing::error!(%error, "the server's certificate was not renewed");
+                    tracing::error!(%error, "cannot renew the server's certificate");
                     made.1 = now + LOOK;
                 }
             }
@@ -98,7 +98,7 @@ struct Resolver {
 }
 
 impl Resolver {
-    /// With the own certificate, and with a `given` one and its key.
+    /// Uses the server's own certificate and, optionally, an external one with its key.
     fn new(own: Arc<Present>, given: Option<(PathBuf, PathBuf)>) -> Result<Resolver> {
         let read = |(certificate, key): (PathBuf, PathBuf)| {
             Present::new(move || {
@@ -111,7 +111,7 @@ impl Resolver {
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // Whoever was invited asks for it by this name, others by that of the machine.
+        // Invited clients request these fixed names; all others request the host name.
         let is_invited = [Some(SERVER_NAME), Some(STORE_NAME)].contains(&hello.server_name());
         Some(match &self.given {
             Some(given) if !is_invited => given.get(),
@@ -132,8 +132,9 @@ fn certified(authority: &Authority, names: &[String]) -> Result<Made> {
     Ok((Arc::new(key.map_err(failed)?), now + LASTS / 2))
 }
 
-/// What a server speaks with its own certificate, and with a `given` one and its key. Clients have theirs from one of
-/// these authorities. A client without certificate gets as far as an invitation leads.
+/// The TLS configuration for gRPC, with the server's own certificate and optionally an external
+/// one. Client certificates must be signed by one of `authorities`. A client without one may
+/// connect, in order to redeem an invitation.
 pub fn config(
     own: Arc<Present>,
     given: Option<(PathBuf, PathBuf)>,
@@ -158,7 +159,7 @@ pub fn config(
     Ok(config)
 }
 
-/// The same for browsers and scripts, which call the server by one of these names and show no certificate.
+/// The TLS configuration for HTTPS under these host names, without client certificates.
 pub fn for_browsers(
     authority: &Arc<Authority>,
     given: Option<(PathBuf, PathBuf)>,
@@ -175,7 +176,7 @@ pub fn for_browsers(
 }
 
 #[test]
-fn certificate_is_made_anew_when_it_is_time_and_stays_if_that_fails() {
+fn certificate_is_refreshed_when_due_and_kept_on_failure() {
     let folder = tempfile::tempdir().unwrap();
     Authority::make(folder.path()).unwrap();
     let authority = Authority::open(folder.path()).unwrap();
@@ -188,5 +189,5 @@ fn certificate_is_made_anew_when_it_is_time_and_stays_if_that_fails() {
     let asked = Mutex::new(asked);
     let present = Present::new(move || asked.lock().unwrap().try_recv().unwrap()).unwrap();
     let (second, kept, same) = (present.get(), present.get(), present.get());
-    assert!(Arc::ptr_eq(&second, &kept) && Arc::ptr_eq(&kept, &same), "tried again after a pause");
+    assert!(Arc::ptr_eq(&second, &kept) && Arc::ptr_eq(&kept, &same), "the retry is delayed");
 }

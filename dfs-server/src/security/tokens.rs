@@ -47,7 +47,7 @@ pub fn create(members: &Members, name: &str, rights: Rights, days: u32) -> Resul
 impl Security {
     /// Whether this is the operator's token.
     pub fn is_token(&self, token: &str) -> bool {
-        // Compared as digests: how long it takes tells nothing.
+        // Digests are compared, so that timing reveals nothing about the token.
         digest(token.as_bytes()) == digest(self.token.as_bytes())
     }
 

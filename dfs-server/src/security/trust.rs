@@ -1,4 +1,4 @@
-//! What a secured name server tells its file stores: whom to serve, and what it has signed for whom (PROTOCOL 6.2).
+//! Capabilities, and the data that file stores need to verify them (PROTOCOL 6.2).
 
 use super::{Security, now};
 use dfs_core::limits::CAPABILITY_TERM;
@@ -7,15 +7,16 @@ use dfs_proto::v1::{Ended, Trust};
 use dfs_tls::Seal;
 use std::collections::HashMap;
 
-/// A key is for capabilities that are given within so many seconds.
+/// The rotation interval of the signing key, in seconds.
 const KEY_TERM: u64 = 3600;
 
-/// Who was let out, or may do something else since, and when.
+/// The revocation list: when each member's access ended or changed.
 #[derive(Default)]
 pub struct Leavers(HashMap<String, u64>);
 
 impl Leavers {
-    /// Somebody was, now. Who has left long ago has no capability any more.
+    /// Revokes a member's capabilities as of `now`, and prunes entries that no valid capability
+    /// predates.
     pub fn add(&mut self, name: &str, now: u64) {
         self.0.retain(|_, at| *at + 2 * CAPABILITY_TERM.as_secs() > now);
         self.0.insert(name.to_owned(), now);
@@ -23,18 +24,18 @@ impl Leavers {
 }
 
 impl Security {
-    /// All name servers with the same authority have the same keys, also after a restart.
+    /// All name servers with the same CA derive the same keys, also after a restart.
     fn key(&self, number: u64) -> [u8; 32] {
         self.authority.seal().derive(&format!("dfs capabilities {number}"))
     }
 
-    /// A signed word that somebody may do that with what is called so, for a minute.
+    /// Signs a capability that grants `holder` the `right` on `names` for one minute.
     pub fn capability(&self, holder: &str, right: Right, names: String) -> Vec<u8> {
         let capability = Capability { given: now(), right, holder: holder.to_owned(), names };
         Seal::new(&self.key(capability.given / KEY_TERM)).close(&capability.to_string())
     }
 
-    /// What stores go by until they are told anew.
+    /// The authorization data that stores use until the next update.
     pub fn trust(&self) -> Trust {
         let (now, known) = (now(), self.known());
         let number = now / KEY_TERM;

@@ -1,7 +1,7 @@
-//! Connections: taken here, and dealt out to the threads that serve them.
+//! Accepts connections and distributes them to worker threads.
 //!
-//! Each of these has a runtime of its own, which drives a connection from its first byte to its last, with the calls
-//! that come over it. What calls share is behind locks, whichever thread they are on.
+//! Each worker has its own runtime, which drives a connection and all its calls for its whole life.
+//! State that calls share is behind locks.
 
 use crate::cli::Listen;
 use crate::security::{Door, Guest, KEEPALIVE};
@@ -29,11 +29,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-/// HTTP/2 frames: bulk data at full speed, small calls beside it.
+/// The HTTP/2 frame size: large enough for bulk data, small enough to interleave small calls.
 const FRAME: u32 = 256 << 10;
 /// Connections that wait to be served.
 const QUEUE: usize = 16;
-/// Before another connection is taken, when there was no room for the last one.
+/// The pause after a failed accept.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The HTTP/2 server below all services. Its connections must be `Watched`.
@@ -47,7 +47,7 @@ pub fn grpc() -> Server {
         .http2_keepalive_timeout(Some(PING_TIMEOUT_DISABLED))
 }
 
-/// The threads that serve connections.
+/// The pool of worker threads that serve connections.
 pub struct Crew {
     runtimes: Vec<Handle>,
     threads: Vec<Service>,
@@ -55,7 +55,7 @@ pub struct Crew {
 }
 
 impl Crew {
-    /// So many threads; a single one is that of `own`, which does everything else, too.
+    /// Starts `count` workers. With 1, no thread is started and the runtime `own` serves.
     pub fn start(own: &Handle, count: usize) -> Result<Crew> {
         let (over, _) = watch::channel(());
         let mut crew = Crew { runtimes: Vec::new(), threads: Vec::new(), over };
@@ -67,9 +67,9 @@ impl Crew {
             let (tell, told) = sync_channel(1);
             let mut over = crew.over.subscribe();
             let thread = async move {
-                // Who asked waits for it.
+                // The receiver is waiting below.
                 let _ = tell.send(Handle::current());
-                // An error, when the sender is gone.
+                // Returns an error when the pool drops the sender.
                 let _ = over.changed().await;
             };
             let name = format!("calls-{number}");
@@ -79,7 +79,7 @@ impl Crew {
         Ok(crew)
     }
 
-    /// Ends them, with what they still do.
+    /// Stops the workers and cancels their tasks.
     pub fn end(self) {
         drop(self.over);
         if !self.threads.into_iter().all(Service::join) {
@@ -87,7 +87,7 @@ impl Crew {
         }
     }
 
-    /// Serves whoever comes until `stopped` says true.
+    /// Accepts and serves connections until `stopped` becomes true.
     pub async fn listen(
         &self,
         tasks: &mut JoinSet<Result<()>>,
@@ -116,7 +116,8 @@ impl Crew {
             Listen::Unix(path) => {
                 let listener = bind_unix(path)?;
                 if door.asks() {
-                    // The system says who somebody is, and he acts as that.
+                    // Any user may connect: the kernel identifies the peer, which acts as that
+                    // user.
                     let all = Permissions::from_mode(0o666);
                     std::fs::set_permissions(path, all).with_context(|| {
                         format!("cannot open unix:{} to all users", path.display())
@@ -132,7 +133,7 @@ impl Crew {
                         }
                     };
                     take(accept, meet, lines, over).await;
-                    // Gone already: then there is nothing to tidy up.
+                    // The socket may already have been removed.
                     let _ = std::fs::remove_file(&path);
                     Ok(())
                 });
@@ -141,7 +142,7 @@ impl Crew {
         Ok(())
     }
 
-    /// Has every thread serve whom it is sent.
+    /// Starts a gRPC server on every worker and returns their connection queues.
     fn serve(
         &self,
         tasks: &mut JoinSet<Result<()>>,
@@ -161,18 +162,18 @@ impl Crew {
     }
 }
 
-/// The way to a thread.
+/// The connection queue of a worker.
 struct Line {
     runtime: Handle,
     let_in: mpsc::Sender<io::Result<Guest>>,
 }
 
-/// Who of so many gets the next connection. Each has one turn in a round, so those of a mount are with different
-/// threads, its bulk data apart from its small calls; and chance decides about the order, or one thread would have the
-/// bulk data of all.
+/// Picks the worker for each connection. Every worker is picked once per round, which separates a
+/// mount's bulk data from its small calls. The order is random, or one worker would get the bulk
+/// connections of all mounts.
 struct Turns {
     count: usize,
-    /// Who has had no turn in this round.
+    /// The workers not yet picked in this round.
     left: Vec<usize>,
 }
 
@@ -186,8 +187,8 @@ impl Turns {
     }
 }
 
-/// Takes connections until it is over, and has each met by the thread that will serve it: `meet` lets go of the
-/// present runtime at once, and what it returns belongs to the other one.
+/// Accepts connections until `over` completes, and authenticates each on the worker that will serve
+/// it. `meet` detaches the stream from this runtime immediately; its future runs on the worker's.
 async fn take<S, M>(
     mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<S>>,
     meet: impl Fn(S) -> M,
@@ -209,14 +210,14 @@ async fn take<S, M>(
                 let let_in = line.let_in.clone();
                 line.runtime.spawn(async move {
                     if let Some(guest) = met.await {
-                        // Nobody takes him any more: the server stops.
+                        // Fails only if the server is stopping.
                         let _ = let_in.send(Ok(guest)).await;
                     }
                 });
             }
             Err(error) => {
-                // No descriptor is free, for instance.
-                tracing::warn!(%error, "cannot take a connection");
+                // For example, no file descriptor is free.
+                tracing::warn!(%error, "cannot accept a connection");
                 sleep(PAUSE).await;
             }
         }
@@ -229,7 +230,7 @@ async fn until(mut stopped: watch::Receiver<bool>) {
     let _ = stopped.wait_for(|stop| *stop).await;
 }
 
-/// Listens on a network.
+/// Binds a TCP listener.
 pub async fn bind(address: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
 }
@@ -238,7 +239,7 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener> {
 fn bind_unix(path: &Path) -> Result<UnixListener> {
     if path.exists() {
         if std::os::unix::net::UnixStream::connect(path).is_ok() {
-            anyhow::bail!("cannot listen on unix:{}: another server does", path.display());
+            anyhow::bail!("cannot listen on unix:{}: another server is listening there", path.display());
         }
         std::fs::remove_file(path)
             .with_context(|| format!("cannot replace the dead socket {}", path.display()))?;
@@ -247,7 +248,7 @@ fn bind_unix(path: &Path) -> Result<UnixListener> {
 }
 
 #[test]
-fn connections_that_follow_each_other_are_with_different_threads() {
+fn consecutive_connections_go_to_different_threads() {
     let mut turns = Turns { count: 4, left: Vec::new() };
     for _ in 0..100 {
         let mut round = [0; 4].map(|_| turns.next());

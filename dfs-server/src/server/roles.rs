@@ -1,4 +1,4 @@
-//! The processes of a cluster: file stores, and name servers of which one leads.
+//! The process roles of a cluster: file store, standby name server and leader.
 
 use super::connections::{Crew, bind};
 use super::{Signals, Standby, address, advertise, announce, ballast, drain, until_stopped};
@@ -30,9 +30,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// Before ZooKeeper is looked for again.
+/// The delay between attempts to reach ZooKeeper.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often a file store looks whether its certificate is due; at its start it knows no name server yet.
+/// The interval between a file store's certificate renewal checks. The first finds no name server
+/// yet.
 const LOOK: Duration = Duration::from_secs(60);
 
 /// Refuses settings with which this process cannot take part in its cluster.
@@ -47,7 +48,7 @@ pub fn check(options: &Options) -> Result<()> {
     advertise::check(options)
 }
 
-/// The file store of this process, which tells whoever leads what it has.
+/// Opens the file store of this process, which reports its replicas to the leader.
 fn keeper(
     options: &Options,
     data: &DataDir,
@@ -67,7 +68,7 @@ fn keeper(
     Ok(keeper)
 }
 
-/// Serves content only, until a signal says stop.
+/// Runs a dedicated file store until a stop signal arrives.
 pub async fn store(
     options: &Options,
     crew: &Crew,
@@ -75,7 +76,7 @@ pub async fn store(
     objects: ObjectStore,
     signals: &mut Signals,
 ) -> Result<()> {
-    anyhow::ensure!(!address(options).is_empty(), "a file store listens on HOST:PORT");
+    anyhow::ensure!(!address(options).is_empty(), "a file store must listen on HOST:PORT");
     let leaders = match &options.cluster.oracle {
         Some(cluster) => Leaders::Asked(LeaderLookup::new(cluster)),
         None => Leaders::Listed(options.cluster.names.clone()),
@@ -121,7 +122,7 @@ async fn keep_certified(joined: Arc<Joined>, keeper: Arc<Keeper>) {
             match joined.renew(&names).await {
                 Ok(true) => tracing::info!("the certificate was renewed"),
                 Ok(false) => {}
-                Err(error) => tracing::warn!(%error, "the certificate was not renewed"),
+                Err(error) => tracing::warn!(%error, "cannot renew the certificate"),
             }
         }
         sleep(LOOK).await;
@@ -144,23 +145,23 @@ pub async fn zookeeper(cluster: &str) -> ZooKeeper {
     }
 }
 
-/// What a server that leads has from the oracle.
+/// The leader's coordination service and leadership lease.
 pub struct Leading {
     oracle: Oracle,
     lead: Option<Arc<Lead>>,
 }
 
-/// Returns when this name server leads: at once if it is the only one.
+/// Waits until this name server is the leader. Returns immediately without `--oracle`.
 pub async fn lead(options: &Options, data: &DataDir, standby: &Standby) -> Result<Leading> {
     let Some(cluster) = &options.cluster.oracle else {
         return Ok(Leading { oracle: Oracle::Alone(data.path().into()), lead: None });
     };
     let (service, clock) = (address(options), Arc::new(SystemClock));
-    anyhow::ensure!(!service.is_empty(), "name servers listen on HOST:PORT");
+    anyhow::ensure!(!service.is_empty(), "a name server must listen on HOST:PORT");
     let (following, host) = (Following::of(data)?, machine::host());
     let stands_by = |leader: &str| {
         println!("dfs-server stands by on {service}, {leader} leads");
-        tracing::info!(leader, "another name server leads");
+        tracing::info!(leader, "standing by for the leader");
         standby.follows(Some(leader));
         super::ready();
     };
@@ -236,7 +237,7 @@ pub async fn replicas(options: &Options, leading: &Leading) -> Result<Arc<Replic
     Ok(Replicas::open(plan, has_own_store, leading.oracle.clone(), Arc::new(SystemClock)).await?)
 }
 
-/// What a name server has to do with file stores; nothing if it listens on no TCP address.
+/// Starts the name server's cluster tasks; `None` if it does not listen on TCP.
 pub async fn sharing(
     options: &Options,
     server: &Arc<NameServer>,

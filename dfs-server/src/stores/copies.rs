@@ -1,6 +1,7 @@
-//! The table of a file store: the number of each copy, and what was deleted. It survives a power loss.
+//! The durable replica index of a file store: the version of each replica, and tombstones.
 //!
-//! A deletion is noted twice: in the place of the copy, until there is a newer one, and by itself ([`deletions`]).
+//! A deletion is recorded twice: in the replica's row, until a newer replica replaces it, and in a
+//! table of its own ([`deletions`]).
 
 use super::deletions::{self, failed};
 use super::names::Name;
@@ -25,13 +26,13 @@ CREATE TABLE IF NOT EXISTS number (name TEXT PRIMARY KEY, value INTEGER NOT NULL
 CREATE TABLE IF NOT EXISTS note (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 ";
 const COLUMNS: &str = "name, version, tombstone, len, born";
-/// Copies in a message.
+/// The number of replicas per message.
 pub const PAGE: usize = 4096;
 
-/// See the module.
+/// The replica index, in SQLite.
 pub struct Copies {
     table: Mutex<Connection>,
-    /// That of the deletions. Taken while the table is locked.
+    /// The digest of all tombstones. Lock order: `table`, then `digest`.
     digest: Mutex<Digest>,
 }
 
@@ -46,7 +47,7 @@ fn copy_of(row: &Row<'_>) -> rusqlite::Result<v1::Copy> {
 }
 
 impl Copies {
-    /// Opens the table at `path`; makes it if it is missing.
+    /// Opens the index at `path`, creating it if missing.
     pub fn open(path: &Path) -> Result<Copies> {
         let open = || {
             let table = Connection::open(path).map_err(failed)?;
@@ -64,7 +65,7 @@ impl Copies {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The digest of all deletions that are remembered.
+    /// The digest of all tombstones.
     pub fn digest(&self) -> MutexGuard<'_, Digest> {
         self.digest.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -81,42 +82,42 @@ impl Copies {
         self.lock().execute(write, (name, value as i64)).map(drop).map_err(failed)
     }
 
-    /// Copies with a lower number go.
+    /// The minimum replica version; replicas below it are obsolete.
     pub fn minver(&self) -> Result<u64> {
         self.number("minver")
     }
 
-    /// The number of the last name server that this store has heard of.
+    /// The fencing token of the latest leader that this store knows.
     pub fn leader(&self) -> Result<u64> {
         self.number("leader")
     }
 
-    /// There is a newer one.
+    /// Records a newer leader.
     pub fn follow(&self, leader: u64) -> Result<()> {
         self.raise_number("leader", leader)
     }
 
-    /// The highest number that this store knows.
+    /// The highest version that this store knows.
     pub fn highest(&self) -> Result<u64> {
         let read = "SELECT max((SELECT coalesce(max(version), 0) FROM copy), coalesce(max(value), 0)) FROM number";
         let highest = self.lock().query_row(read, (), |row| row.get::<_, i64>(0));
         Ok(highest.map_err(failed)? as u64)
     }
 
-    /// Something that was noted for the next start; empty if nothing was.
+    /// Reads a persisted value; empty if it is unset.
     pub fn noted(&self, name: &str) -> Result<Vec<u8>> {
         let read = "SELECT value FROM note WHERE name = ?1";
         let found = self.lock().query_row(read, [name], |row| row.get(0)).optional();
         Ok(found.map_err(failed)?.unwrap_or_default())
     }
 
-    /// Notes it.
+    /// Persists a value.
     pub fn note(&self, name: &str, value: &[u8]) -> Result<()> {
         let write = "INSERT OR REPLACE INTO note VALUES (?1, ?2)";
         self.lock().execute(write, (name, value)).map(drop).map_err(failed)
     }
 
-    /// Raises that number, and answers what goes.
+    /// Raises `minver` and returns the entries below it.
     pub fn raise(&self, minver: u64) -> Result<Vec<v1::Copy>> {
         self.raise_number("minver", minver)?;
         let table = self.lock();
@@ -127,13 +128,13 @@ impl Copies {
         old.collect::<rusqlite::Result<_>>().map_err(failed)
     }
 
-    /// One of them.
+    /// The entry for a name.
     pub fn get(&self, name: &Name) -> Result<Option<v1::Copy>> {
         get(&self.lock(), &name.to_string())
     }
 
-    /// Notes what was written; `is_new`: its file has no name yet. Fails with `StaleVersion` if the number is too low,
-    /// or if it was deleted since.
+    /// Records a written replica. `is_new` marks a file without a directory entry yet. Fails with
+    /// `StaleVersion` if the version is too low or a newer deletion exists.
     pub fn put(&self, copy: &v1::Copy, is_new: bool) -> Result<()> {
         let minver = self.minver()?;
         let mut table = self.lock();
@@ -142,8 +143,8 @@ impl Copies {
         let known = later(has, deletions::get(&change, &copy.name)?);
         let Some(held) = merged(known, held_from(copy), minver) else {
             let why = match known {
-                Some(known) if copy.version >= minver => format!("has number {}", known.version),
-                _ => format!("number {} is below {minver}", copy.version),
+                Some(known) if copy.version >= minver => format!("has version {}", known.version),
+                _ => format!("version {} is below {minver}", copy.version),
             };
             return Err(FsError::new(Code::StaleVersion, format!("{}: {why}", copy.name)));
         };
@@ -151,8 +152,8 @@ impl Copies {
         change.commit().map_err(failed)
     }
 
-    /// Notes deletions, at once. Answers those that say something new of what is in this table, each with the copy
-    /// that was here.
+    /// Records tombstones in one transaction. Returns those that changed the index, each with the
+    /// replica that it replaced.
     pub fn delete(&self, deleted: &[v1::Copy]) -> Result<Vec<(v1::Copy, Option<v1::Copy>)>> {
         let minver = self.minver()?;
         let mut table = self.lock();
@@ -175,12 +176,13 @@ impl Copies {
         Ok(buried)
     }
 
-    /// The deletions in some parts of the digest, and which parts these are: not all if they are many.
+    /// The tombstones in some parts of the digest, and the parts covered, which may be fewer than
+    /// requested.
     pub fn deleted(&self, parts: &[usize]) -> Result<(Vec<usize>, Vec<v1::Copy>)> {
         deletions::of(&self.lock(), parts)
     }
 
-    /// Notes objects that are not known yet, at once.
+    /// Adds the objects that are not indexed yet, in one transaction.
     pub fn add(&self, copies: &[v1::Copy]) -> Result<()> {
         let mut table = self.lock();
         let change = table.transaction().map_err(failed)?;
@@ -195,13 +197,13 @@ impl Copies {
         change.commit().map_err(failed)
     }
 
-    /// The file has its name.
+    /// Records that a file has its directory entry.
     pub fn named(&self, name: &str) -> Result<()> {
         let write = "UPDATE copy SET is_new = 0 WHERE name = ?1";
         self.lock().execute(write, [name]).map(drop).map_err(failed)
     }
 
-    /// Files that have no name yet.
+    /// The files that have no directory entry yet.
     pub fn unnamed(&self) -> Result<Vec<v1::Copy>> {
         let table = self.lock();
         let read = format!("SELECT {COLUMNS} FROM copy WHERE is_new ORDER BY version");
@@ -210,14 +212,14 @@ impl Copies {
         found.collect::<rusqlite::Result<_>>().map_err(failed)
     }
 
-    /// Forgets a copy, unless it got another number.
+    /// Removes an entry unless its version has changed.
     pub fn forget(&self, copy: &v1::Copy) -> Result<bool> {
         let write = "DELETE FROM copy WHERE name = ?1 AND version = ?2";
         let gone = self.lock().execute(write, (&copy.name, copy.version as i64)).map_err(failed)?;
         Ok(gone > 0)
     }
 
-    /// Forgets many copies in one transaction, except those that got another number.
+    /// Removes many entries in one transaction, except those whose version has changed.
     pub fn forget_all(&self, copies: &[v1::Copy]) -> Result<()> {
         let mut table = self.lock();
         let change = table.transaction().map_err(failed)?;
@@ -238,7 +240,7 @@ impl Copies {
         Ok(())
     }
 
-    /// Gives a higher number to those that are as expected, and answers their names.
+    /// Raises the version of the replicas that match `expected`, and returns their names.
     pub fn bump(&self, expected: &[v1::Copy], version: u64) -> Result<Vec<String>> {
         let mut table = self.lock();
         let change = table.transaction().map_err(failed)?;
@@ -259,7 +261,7 @@ impl Copies {
         Ok(bumped)
     }
 
-    /// The next ones behind a name, in the order of their names.
+    /// The next page of entries after a name, in name order.
     pub fn page(&self, after: &str) -> Result<Vec<v1::Copy>> {
         let table = self.lock();
         let read = format!("SELECT {COLUMNS} FROM copy WHERE name > ?1 ORDER BY name LIMIT {PAGE}");
@@ -268,7 +270,7 @@ impl Copies {
         found.collect::<rusqlite::Result<_>>().map_err(failed)
     }
 
-    /// How many there are, and their bytes; files count by their objects.
+    /// The number and total size of the replicas. Whole files count through their objects.
     pub fn totals(&self) -> Result<(u64, u64)> {
         let read = "SELECT count(*), coalesce(sum(len), 0) FROM copy WHERE NOT tombstone AND name NOT LIKE '/%'";
         let both = |row: &Row<'_>| Ok((row.get::<_, i64>(0)? as u64, row.get::<_, i64>(1)? as u64));
@@ -301,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_and_old_copies_do_not_come_back() {
+    fn deleted_and_obsolete_replicas_cannot_return() {
         let folder = tempfile::tempdir().unwrap();
         let open = || Copies::open(&folder.path().join("copies.db")).unwrap();
         let copies = open();
@@ -318,7 +320,7 @@ mod tests {
         assert_eq!(put(&copies, copy("/a", 6)), Err(Code::StaleVersion), "the deletion wins");
         put(&copies, copy("/a", 7)).unwrap();
         put(&copies, copy("/b", 3)).unwrap();
-        // What is needed gets a newer number; what is not goes.
+        // Needed replicas get a newer version; the others are dropped.
         assert_eq!(copies.bump(&[copy("/a", 7), copy("/b", 4), copy("/c", 1)], 9).unwrap(), ["/a"]);
         let old: Vec<_> = copies.raise(9).unwrap().into_iter().map(|copy| copy.name).collect();
         assert_eq!(old, ["/b", "/never"]);
@@ -332,11 +334,11 @@ mod tests {
     }
 
     #[test]
-    fn deletions_that_an_older_server_noted_are_known() {
+    fn tombstones_of_an_earlier_release_are_loaded() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("copies.db");
         let old = Connection::open(&path).unwrap();
-        // As the first release has made it.
+        // The schema of the first release.
         let schema = "CREATE TABLE copy (name TEXT PRIMARY KEY, version INTEGER NOT NULL, tombstone INTEGER NOT NULL, \
                       len INTEGER NOT NULL, born INTEGER NOT NULL, is_new INTEGER NOT NULL) WITHOUT ROWID; \
                       CREATE TABLE number (name TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID; \
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn files_without_name_are_remembered_until_they_have_one() {
+    fn files_are_pending_until_they_have_a_directory_entry() {
         let folder = tempfile::tempdir().unwrap();
         let copies = Copies::open(&folder.path().join("copies.db")).unwrap();
         copies.put(&copy("/a", 1), true).unwrap();

@@ -1,23 +1,23 @@
-//! What was deleted, in the table of a file store: all stores know the same deletions, also of what they never had,
-//! until copies with such low numbers do not count any more.
+//! The tombstone table of a file store. All stores hold the same tombstones, even for names they
+//! never had, until `minver` passes them.
 
 use dfs_core::stores::{Digest, Held, merged, part_of};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
-/// `part` is that of the digest.
+/// `part` is the tombstone's part of the digest.
 const SCHEMA: &str = "
 CREATE TABLE IF NOT EXISTS deletion (
   part INTEGER NOT NULL, name TEXT NOT NULL, version INTEGER NOT NULL, born INTEGER NOT NULL, PRIMARY KEY (part, name)
 ) WITHOUT ROWID;
 ";
-/// Deletions in a message, but for a whole part of the digest.
+/// The soft limit on tombstones per message; a digest part is never split.
 const MANY: usize = 4096;
 
-/// What SQLite says is wrong.
+/// Converts a SQLite error.
 pub fn failed(error: rusqlite::Error) -> FsError {
-    FsError::new(Code::Io, format!("the table of copies: {error}"))
+    FsError::new(Code::Io, format!("replica index: {error}"))
 }
 
 fn held_of(row: &Row<'_>, at: usize) -> rusqlite::Result<Held> {
@@ -25,7 +25,8 @@ fn held_of(row: &Row<'_>, at: usize) -> rusqlite::Result<Held> {
     Ok(Held { version: number(at)?, tombstone: true, born: number(at + 1)? })
 }
 
-/// Looks through them. A server that did not know this table has noted deletions in that of copies only.
+/// Loads the digest, and migrates tombstones that an earlier release kept only in the replica
+/// table.
 pub fn open(table: &Connection) -> Result<Digest> {
     table.execute_batch(SCHEMA).map_err(failed)?;
     let mut digest = Digest::default();
@@ -61,7 +62,7 @@ fn each(
     Ok(())
 }
 
-/// The last deletion of something.
+/// The latest tombstone for a name.
 pub fn get(table: &Connection, name: &str) -> Result<Option<Held>> {
     let read = "SELECT version, born FROM deletion WHERE part = ?1 AND name = ?2";
     let mut read = table.prepare_cached(read).map_err(failed)?;
@@ -69,14 +70,14 @@ pub fn get(table: &Connection, name: &str) -> Result<Option<Held>> {
     found.map_err(failed)
 }
 
-/// What a new deletion changes in the digest, when it is durable.
+/// A pending change to the digest, to be applied once the tombstone is durable.
 pub struct Change {
     old: Option<u64>,
     new: u64,
 }
 
 impl Change {
-    /// Keeps the digest up to date.
+    /// Applies the change to the digest.
     pub fn note(&self, name: &str, digest: &mut Digest) {
         if let Some(old) = self.old {
             digest.remove(name, old);
@@ -85,7 +86,7 @@ impl Change {
     }
 }
 
-/// Notes a deletion; none: it is an old one.
+/// Records a tombstone; `None` if it is not newer than the known state.
 pub fn put(table: &Connection, name: &str, new: Held, minver: u64) -> Result<Option<Change>> {
     let has = get(table, name)?;
     let Some(held) = merged(has, new, minver) else { return Ok(None) };
@@ -95,7 +96,7 @@ pub fn put(table: &Connection, name: &str, new: Held, minver: u64) -> Result<Opt
     Ok(Some(Change { old: has.map(|has| has.born), new: held.born }))
 }
 
-/// Those with a lower number are forgotten.
+/// Removes the tombstones with a version below `minver`.
 pub fn raise(table: &Connection, minver: u64, digest: &mut Digest) -> Result<()> {
     let gone = "DELETE FROM deletion WHERE version < ?1 RETURNING name, version, born";
     let mut gone = table.prepare(gone).map_err(failed)?;
@@ -108,7 +109,7 @@ pub fn raise(table: &Connection, minver: u64, digest: &mut Digest) -> Result<()>
     Ok(())
 }
 
-/// Those in some parts of the digest: whole parts, until there are many. Answers which.
+/// The tombstones of whole digest parts, up to the message limit. Also returns the parts covered.
 pub fn of(table: &Connection, parts: &[usize]) -> Result<(Vec<usize>, Vec<v1::Copy>)> {
     let mut read = table
         .prepare_cached("SELECT name, version, born FROM deletion WHERE part = ?1")

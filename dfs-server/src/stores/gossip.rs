@@ -1,5 +1,5 @@
-//! What file stores tell each other, every second one of them another one (PROTOCOL 6.9): who lives, below which
-//! number copies go, and what was deleted. So they agree while no name server leads.
+//! Gossip between file stores (PROTOCOL 6.9). Every second, each store exchanges liveness, `minver`
+//! and tombstones with a random peer, so the stores converge even without a leader.
 
 use super::names::Name;
 use super::{Copies, Keeper};
@@ -17,23 +17,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often a store speaks to another one.
+/// The gossip interval.
 const EVERY: Duration = Duration::from_secs(1);
-/// The same as long as there is no other one.
+/// The interval while no other store is known.
 const ALONE: Duration = Duration::from_secs(15);
-/// An answer comes sooner, or the other one is away.
+/// The request timeout.
 const ANSWER: Duration = Duration::from_secs(5);
-/// Under which name the cluster is noted for the next start.
+/// The key under which the cluster membership is persisted.
 const CLUSTER: &str = "cluster";
 
-/// What a store knows of the others.
+/// A store's view of the cluster membership.
 pub struct Circle(Mutex<Known>);
 
 struct Known {
-    /// As the last name server said; `id` 0: none has said anything yet.
+    /// As last reported by a leader; `id` is 0 if none has reported yet.
     info: ClusterInfo,
     members: Members,
-    /// When a name server was heard of last.
+    /// When a leader last replied.
     led: BootTime,
 }
 
@@ -46,10 +46,10 @@ fn stores_of(info: &ClusterInfo) -> Vec<Store> {
 }
 
 impl Circle {
-    /// As it was when the last process of the store at this address ended.
+    /// Loads the membership that the previous process of this store persisted.
     pub fn open(address: &str, copies: &Copies) -> Circle {
         let noted =
-            copies.noted(CLUSTER).inspect_err(|error| tracing::error!(%error, "the stores"));
+            copies.noted(CLUSTER).inspect_err(|error| tracing::error!(%error, "cannot load peers"));
         let info = ClusterInfo::decode(&noted.unwrap_or_default()[..]).unwrap_or_default();
         let mut members = Members::new(address);
         members.list(stores_of(&info), now());
@@ -71,7 +71,8 @@ impl Circle {
         *self.lock() = Known { info, members, led: now() };
     }
 
-    /// All stores that live, and how many copies there are to be over how many places; none: a name server leads.
+    /// The live stores, the replication factor and the stripe width; `None` while there is a
+    /// leader.
     pub fn left_alone(&self) -> Option<(Vec<Store>, usize, u32)> {
         let known = self.lock();
         let is_left = known.info.id != 0 && now().since(known.led) >= GONE;
@@ -79,14 +80,15 @@ impl Circle {
         is_left.then(|| (known.members.alive(now()), replicas as usize, width))
     }
 
-    /// Where all stores are that live.
+    /// The addresses of all live stores.
     pub fn alive(&self) -> Vec<String> {
         self.lock().members.alive(now()).into_iter().map(|store| store.address).collect()
     }
 }
 
 impl Keeper {
-    /// A name server has answered, and says who belongs to the cluster; none: it is an old one, or has no other stores.
+    /// Records a leader's reply. `info` is `None` from an earlier release or a server without other
+    /// stores.
     pub(super) async fn led(self: &Arc<Self>, info: Option<ClusterInfo>) -> Result<()> {
         let is_new = {
             let mut known = self.circle.lock();
@@ -117,16 +119,16 @@ impl Keeper {
         Ok(ListCopiesRep { cluster, address, highest, epoch, ..ListCopiesRep::default() })
     }
 
-    /// Speaks with the other stores until the process ends.
+    /// Gossips with the other stores until the process ends.
     pub(super) async fn keep_talking(self: &Arc<Self>) {
         loop {
-            // Without chance it is always the same one, which does, too.
+            // Without randomness the same peer is always picked, which still works.
             let random = SysRng.try_next_u32().unwrap_or_default() as usize;
             let other = self.circle.lock().members.other(random).map(str::to_owned);
             sleep(if other.is_some() { EVERY } else { ALONE }).await;
             let Some(other) = other else { continue };
             if let Err(error) = self.talk(&other).await {
-                tracing::debug!(store = other, %error, "another store does not answer");
+                tracing::debug!(store = other, %error, "cannot gossip with another store");
             }
         }
     }
@@ -138,7 +140,7 @@ impl Keeper {
         let rep = answer(ANSWER, store.gossip(request.clone())).await?;
         self.hear((rep.leader, rep.minver), rep.members).await?;
         if rep.parts.is_empty() || rep.minver != minver {
-            // If the numbers differ, one of them is about to forget some.
+            // If `minver` differs, one side is about to drop tombstones.
             return Ok(());
         }
         let differing = self.copies.digest().differing(&rep.parts);
@@ -150,7 +152,7 @@ impl Keeper {
         self.beside(move |its| its.bury(&rep.deleted)).await.map(drop)
     }
 
-    /// What this store has to say.
+    /// Builds this store's gossip message.
     fn tell(&self) -> Result<GossipReq> {
         let (cluster, told) = {
             let mut known = self.circle.lock();
@@ -182,11 +184,11 @@ impl Keeper {
         .await
     }
 
-    /// See `FileStore.Gossip`. Fails with `Invalid` if the other one belongs to another cluster.
+    /// See `FileStore.Gossip`. Fails with `Invalid` if the sender belongs to another cluster.
     pub async fn gossip(self: &Arc<Self>, req: GossipReq) -> Result<GossipRep> {
         let own = self.circle.lock().info.id;
         if own == 0 || own != req.cluster {
-            let text = format!("{} is no store of this cluster", self.address);
+            let text = format!("{} is not a store of this cluster", self.address);
             return Err(FsError::new(Code::Invalid, text));
         }
         for deleted in &req.deleted {

@@ -1,5 +1,6 @@
-//! Whom a file store of a secured cluster serves: other servers, and clients for whom the name server has signed that
-//! they may (PROTOCOL 6.2). It tells the store whom to trust, again with each sign of life.
+//! Authorization at a file store (PROTOCOL 6.2). It serves other servers, and clients with a
+//! capability signed by the name server. Every heartbeat reply refreshes the keys and lists that
+//! this needs.
 
 use crate::security::{AtStore, Peer};
 use dfs_core::stores::{Capability, Right};
@@ -8,10 +9,10 @@ use dfs_proto::v1::Trust;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Who asks before the store was told anything asks again.
+/// The retry delay for requests that arrive before the authorization data.
 const SOON: Duration = Duration::from_millis(300);
 
-/// See the module. Clones are the same.
+/// The latest authorization data from the name server. Clones share it.
 #[derive(Clone, Default)]
 pub struct Guard(Arc<Mutex<Option<Told>>>);
 
@@ -21,7 +22,7 @@ struct Told {
 }
 
 impl Guard {
-    /// The name server has said whom to trust.
+    /// Stores new authorization data.
     pub fn told(&self, trust: Option<Trust>) {
         if let Some(trust) = trust {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
@@ -41,14 +42,14 @@ impl Guard {
         question(told.as_ref().ok_or_else(|| FsError::new(Code::Grace(SOON), text))?)
     }
 
-    /// Refuses what is only for other servers.
+    /// Fails unless the peer is a server of this cluster.
     pub fn is_server(&self, peer: &Peer) -> Result<()> {
         match peer.at_store() {
             AtStore::Trusted => Ok(()),
             AtStore::Store(pin) => self.ask(|told| {
                 let is_known = told.trust.stores.iter().any(|one| **one == pin.0);
-                // One that has just joined will be known soon, one that was revoked never.
-                let text = "the name server has not named this file store";
+                // A store that has just joined becomes known soon; a revoked one never does.
+                let text = "the name server does not list this file store";
                 is_known.then_some(()).ok_or_else(|| FsError::new(Code::Grace(SOON), text))
             }),
             AtStore::Client(_) | AtStore::Nobody => {
@@ -57,13 +58,13 @@ impl Guard {
         }
     }
 
-    /// Refuses who may not do that with something of this name.
+    /// Fails unless the peer has `right` on `name`; `shown` is its capability.
     pub fn admit(&self, peer: &Peer, right: Right, name: &str, shown: &[u8]) -> Result<()> {
         let AtStore::Client(holder) = peer.at_store() else { return self.is_server(peer) };
         self.ask(|told| {
             let Trust { now, keys, ended, .. } = &told.trust;
             let text = dfs_tls::opened(keys.iter().map(|key| &**key), shown).ok_or_else(|| {
-                let text = format!("{holder} shows no capability of the name server for {name}");
+                let text = format!("{holder} has no capability from the name server for {name}");
                 FsError::new(Code::NotPermitted, text)
             })?;
             let ended = ended.iter().filter(|ended| ended.name == holder).map(|ended| ended.at);

@@ -1,8 +1,10 @@
-//! One file store among others (PROTOCOL 6): objects and whole files, each with a number that tells old copies.
+//! A file store in a cluster (PROTOCOL 6). It holds replicas of objects and whole files, each with
+//! a version that identifies obsolete replicas.
 //!
-//! What is written goes on along a chain of stores while it comes, and is durable in all of them when it is
-//! answered (`receive`). `copies` has the numbers and what was deleted, `reporter` tells the name server, `gossip` the
-//! other stores. `scrub` finds damage; `substitute` has copies made while no name server leads.
+//! A write is pipelined along a chain of stores and is durable on all of them before it is
+//! acknowledged (`receive`). `copies` indexes versions and tombstones, `reporter` reports them to
+//! the name server and `gossip` to the other stores. `scrub` finds corrupt replicas, and
+//! `substitute` re-replicates while there is no leader.
 
 mod binding;
 mod copies;
@@ -43,9 +45,9 @@ use std::sync::{Arc, Mutex};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-/// What this store has.
+/// A file store: its objects, its replica index and its connections to the cluster.
 pub struct Keeper {
-    /// Where others reach it.
+    /// Its advertised address.
     pub address: String,
     /// Its objects.
     pub objects: ObjectStore,
@@ -58,7 +60,7 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// Keeps `objects`, whose numbers are in `copies`, and tells `reporter`.
+    /// Creates a store for `objects`, indexed by `copies`, that reports through `reporter`.
     pub fn new(
         address: String,
         objects: ObjectStore,
@@ -102,7 +104,7 @@ impl Keeper {
         self.guard().is_server(peer)
     }
 
-    /// Whom it serves.
+    /// The store's authorization state.
     pub fn guard(&self) -> &Guard {
         self.reporter.guard()
     }
@@ -119,7 +121,8 @@ impl Keeper {
             let Entry::Object { name, .. } = entry? else { continue };
             if let Some(copy) = self.copies.get(&Name::Object(name))? {
                 if copy.tombstone {
-                    // The last process ended between the two, or the index is wrong.
+                    // The previous process died between the tombstone and the removal, or the index
+                    // is wrong.
                     self.objects.quarantine(name, now_s())?;
                 }
                 continue;
@@ -140,7 +143,7 @@ impl Keeper {
         self.copies.add(&found)
     }
 
-    /// All that is here and was deleted, page by page; the last one is empty, or an error.
+    /// Streams all replicas and tombstones in pages. The last page is empty, or an error.
     pub fn pages(self: &Arc<Self>) -> mpsc::Receiver<Result<Vec<v1::Copy>>> {
         let (tx, rx) = mpsc::channel(1);
         let me = self.clone();
@@ -161,7 +164,7 @@ impl Keeper {
         rx
     }
 
-    /// What is known here of some things.
+    /// The replicas and tombstones for these names.
     pub async fn some(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> {
         self.beside(move |its| {
             let known = names.iter().map(|name| its.copies.get(&Name::parse(name)?));
@@ -170,7 +173,7 @@ impl Keeper {
         .await
     }
 
-    /// Runs something that waits for the disk.
+    /// Runs blocking disk work off the async workers.
     pub async fn beside<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Keeper) -> Result<T> + Send + 'static,
@@ -180,7 +183,7 @@ impl Keeper {
         done.await.map_err(|_| cut_off())?
     }
 
-    /// Notes an object that somebody else wrote into the store.
+    /// Indexes and reports an object that the name server wrote directly into the object store.
     pub async fn note(self: &Arc<Self>, name: ObjectName, version: u64, len: u64) -> Result<()> {
         let copy = copy_of(name, version.max(self.copies.minver()?), len);
         self.put(&copy, false).await?;
@@ -194,13 +197,13 @@ impl Keeper {
         self.beside(move |its| its.copies.put(&copy, is_new)).await
     }
 
-    /// Removes a copy that is not newer than `version`, and remembers that, as all other stores will; whether there was
-    /// one. `born`: see `v1::Copy`.
+    /// Removes a replica that is not newer than `version` and records a tombstone, which spreads to
+    /// all stores. Returns whether there was a replica. For `born`, see `v1::Copy`.
     pub async fn delete(self: &Arc<Self>, name: Name, version: u64, born: u64) -> Result<bool> {
         self.beside(move |its| {
             let has = its.copies.get(&name)?.filter(|copy| !copy.tombstone);
             let (version, born) = match (version, has) {
-                // Remembered for as long as any copy can have been renewed.
+                // The tombstone must last as long as any replica that may have been renewed.
                 (0, Some(has)) => (its.copies.highest()?, has.born),
                 (0, None) => (its.copies.minver()?, 0),
                 _ => (version, born),
@@ -210,7 +213,7 @@ impl Keeper {
             match its.bury(std::slice::from_ref(&deleted))?.first() {
                 Some(had) => Ok(*had),
                 None => {
-                    let text = format!("{} is newer than number {version}", deleted.name);
+                    let text = format!("{} is newer than version {version}", deleted.name);
                     Err(FsError::new(Code::StaleVersion, text))
                 }
             }
@@ -218,7 +221,8 @@ impl Keeper {
         .await
     }
 
-    /// Notes deletions, and removes what they are about. Answers for each that says something new whether there was a copy.
+    /// Records tombstones and removes their replicas. For each new tombstone, returns whether there
+    /// was a replica.
     fn bury(&self, deleted: &[v1::Copy]) -> Result<Vec<bool>> {
         let buried = self.copies.delete(deleted)?;
         buried
@@ -266,7 +270,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Removes the bytes of a copy. Those of a file go with the numbers of its objects: a mount may use them.
+    /// Removes the data of a replica. The objects of a whole file stay until their own versions
+    /// become obsolete, because a mount may use them.
     fn remove(&self, copy: &v1::Copy) -> Result<()> {
         match Name::parse(&copy.name)? {
             Name::Object(name) => self.objects.remove(name).map(drop),
@@ -294,7 +299,7 @@ impl Keeper {
         Ok(quarantined > 0)
     }
 
-    /// Gives a higher number to copies that are as expected and whole; answers their names.
+    /// Raises the version of the replicas that match and exist on disk, and returns their names.
     pub async fn bump(
         self: &Arc<Self>,
         copies: Vec<v1::Copy>,
@@ -307,7 +312,7 @@ impl Keeper {
         .await
     }
 
-    /// Whether a copy has its file on the disk.
+    /// Whether a replica's file is on disk with the right length.
     fn is_there(&self, copy: &v1::Copy) -> bool {
         match Name::parse(&copy.name) {
             Ok(Name::Object(name)) => {
@@ -317,7 +322,8 @@ impl Keeper {
         }
     }
 
-    /// Copies something from another store. Fails with `NotFound`, `BadChecksum`, or because of the other.
+    /// Copies a replica from another store. Fails with `NotFound`, `BadChecksum` or that store's
+    /// error.
     pub async fn copy(self: &Arc<Self>, name: Name, from: &str, version: u64) -> Result<()> {
         let wanted = name.clone();
         let has = self.beside(move |its| {
@@ -334,11 +340,11 @@ impl Keeper {
         Ok(())
     }
 
-    /// Writes a damaged object anew. Fails with `BadChecksum` if nobody has a whole one.
+    /// Rewrites a corrupt object from another replica. Fails with `BadChecksum` if none is intact.
     async fn mend(self: &Arc<Self>, object: ObjectName) -> Result<()> {
         let name = Name::Object(object);
-        let mut last = FsError::new(Code::BadChecksum, format!("{name} is damaged"));
-        // If nobody knows who has it, one of all may.
+        let mut last = FsError::new(Code::BadChecksum, format!("{name} is corrupt"));
+        // If the name server cannot be asked, try all live stores.
         let found = self.reporter.find(object).await.unwrap_or_else(|_| self.circle.alive());
         for store in found {
             if store == self.address {
@@ -350,7 +356,7 @@ impl Keeper {
             };
             match pulled {
                 Ok(_) => {
-                    tracing::warn!(%name, from = store, "a damaged copy was written anew");
+                    tracing::warn!(%name, from = store, "a corrupt replica was repaired");
                     // It may have been removed meanwhile.
                     return self
                         .beside(move |its| match its.copies.get(&name)? {
@@ -365,14 +371,14 @@ impl Keeper {
         Err(last)
     }
 
-    /// Gets something from another store and writes it here.
+    /// Reads a replica from another store and writes it locally.
     async fn pull(self: &Arc<Self>, name: Name, from: &str, version: u64) -> Result<v1::Copy> {
         let request = v1::ReadObjectReq { path: name.to_string(), ..v1::ReadObjectReq::default() };
         let mut reading = Reading::start(self.peers.to(from)?, request).await?;
         let first = reading.next().await?;
         let header = reading
             .header
-            .ok_or_else(|| FsError::new(Code::Io, format!("{from} does not say what {name} is")))?;
+            .ok_or_else(|| FsError::new(Code::Io, format!("{from} sent no header for {name}")))?;
         let mut put = receive::Writing::start(self, name, header.len, header.version)?;
         let mut piece = first;
         while let Some(data) = piece {
@@ -386,14 +392,14 @@ impl Keeper {
         Ok(v1::Copy { version: copy.version.max(version), ..copy })
     }
 
-    /// Tells the name server and the other stores what is here, and looks after it, until the process ends.
+    /// Runs reporting, gossip, scrubbing and leaderless repair until the process ends.
     pub async fn keep_reporting(self: Arc<Self>) {
         let reporting = Box::pin(self.reporter.clone().run(self.clone()));
         let (talking, scrubbing) = (Box::pin(self.keep_talking()), Box::pin(self.keep_scrubbing()));
         tokio::join!(reporting, talking, scrubbing, Box::pin(self.keep_substituting()));
     }
 
-    /// The objects of a file that is here as a whole.
+    /// The objects of a whole file, with their lengths.
     fn parts(&self, copy: &v1::Copy) -> Vec<(ObjectName, u64)> {
         let parts = objects_of(&copy.name, copy.born, copy.len);
         parts.map(|(name, range)| (name, range.len())).collect()
@@ -415,5 +421,5 @@ pub fn part_of(name: ObjectName, off: u64, len: u64) -> v1::ReadObjectReq {
 }
 
 fn cut_off() -> FsError {
-    FsError::new(Code::Io, "the disk task was cut off")
+    FsError::new(Code::Io, "the disk task was interrupted")
 }

@@ -1,4 +1,4 @@
-//! What a file store calls the things that it has: objects by `INO.BORN.N`, files by their path.
+//! Replica names: `INO.BORN.N` for an object, the path for a whole file.
 
 use crate::filestore::ObjectStore;
 use dfs_core::extent::ObjectName;
@@ -10,10 +10,10 @@ use siphasher::sip::SipHasher13;
 use std::fmt;
 use std::hash::Hasher;
 
-/// Inode numbers above are those of files that were written by their path: no inode has one.
+/// Inode numbers from here on are reserved for files that were written by path.
 const OF_PATHS: u64 = 1 << 62;
 
-/// The name of a copy.
+/// The name of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Name {
     /// A part of a file.
@@ -23,19 +23,19 @@ pub enum Name {
 }
 
 impl Name {
-    /// What somebody calls it. A path may come without its leading `/`. Fails with `Invalid`.
+    /// Parses a name. The leading `/` of a path is optional. Fails with `Invalid`.
     pub fn parse(text: &str) -> Result<Name> {
         if let Some(object) = ObjectStore::named(text) {
             return Ok(Name::Object(object));
         }
         let names: Vec<&str> = text.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
         match names.is_empty() || names.contains(&"..") {
-            true => Err(FsError::new(Code::Invalid, format!("'{text}' is no path of a file"))),
+            true => Err(FsError::new(Code::Invalid, format!("'{text}' is not a valid file path"))),
             false => Ok(Name::File(format!("/{}", names.join("/")))),
         }
     }
 
-    /// Decides where it is, if the objects of a file go to so many places.
+    /// The placement key, for a stripe width of `width`.
     pub fn key(&self, width: u32) -> Key {
         match self {
             Name::Object(name) => key_of(*name, width),
@@ -53,12 +53,12 @@ impl fmt::Display for Name {
     }
 }
 
-/// What stores call their cluster, by the key that its name servers keep.
+/// The cluster ID, derived from the name server's cookie key.
 pub fn cluster_of(key: &[u8; 16]) -> u64 {
     dfs_core::identity::FileSystemId::of_key(key).0
 }
 
-/// The objects of a file that was written by its path under a number, and the bytes that each has.
+/// The objects of a file that was written by path with version `born`, and their byte ranges.
 pub fn objects_of(path: &str, born: u64, len: u64) -> impl Iterator<Item = (ObjectName, Range)> {
     let ranges = Range::new(0, len).cut(STRIPE_UNIT);
     let name = move |n| object_of(path, born, n);
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_of_objects_or_paths() {
+    fn names_parse_as_objects_or_paths() {
         let object = ObjectName { ino: Ino(1), born: 2, n: 3 };
         assert_eq!(Name::parse("1.2.3").unwrap(), Name::Object(object));
         assert_eq!(Name::Object(object).to_string(), "1.2.3");

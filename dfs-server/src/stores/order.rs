@@ -1,4 +1,4 @@
-//! Has a file store do what `dfs_core::stores` has decided.
+//! Sends a repair order from `dfs_core::stores` to a file store.
 
 use super::Peers;
 use dfs_core::Result;
@@ -8,10 +8,10 @@ use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::v1::{CopyFileReq, DeleteCopyReq};
 use std::time::Duration;
 
-/// A store takes no longer, not even to copy an object.
+/// The timeout for an order, including copying an object.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Returns when the store has done it. Errors: `Unavailable`, those of the store.
+/// Executes an order and waits for it. Fails with `Unavailable` or the store's error.
 pub async fn carry_out(peers: &Peers, name: String, order: Order) -> Result<()> {
     match order {
         Order::Copy { from, to, version } => {

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
-/// HTTP/2 frames, as those of clients.
+/// The HTTP/2 frame size, the same as for clients.
 const FRAME: u32 = 256 << 10;
-/// A server that is there answers sooner.
+/// The connection timeout.
 const CONNECT: Duration = Duration::from_secs(1);
-/// A server that does not answer a ping for this long is gone.
+/// The ping interval and timeout.
 const PING: Duration = Duration::from_secs(5);
 
 /// Calls to a name server.
@@ -37,7 +37,7 @@ struct Inner {
 type Transport = fn(Endpoint, &str) -> Channel;
 
 impl Peers {
-    /// Those of a cluster that is secured if it has something that encrypts.
+    /// Connections that use TLS if `encrypted` is set.
     pub fn new(encrypted: Option<Encrypted>) -> Peers {
         Peers(Arc::new(Inner { encrypted, ..Inner::default() }))
     }
@@ -47,7 +47,7 @@ impl Peers {
         Peers(Arc::new(Inner { transport: Some(transport), ..Inner::default() }))
     }
 
-    /// The one to the file store at `host:port`. Fails with `Invalid` if that is no address.
+    /// The channel to the file store at `host:port`. Fails with `Invalid` for a malformed address.
     pub fn to(&self, address: &str) -> Result<Channel> {
         let encrypted = self.0.encrypted.as_ref().map(|encrypted| &encrypted.stores);
         open(&self.0.stores, address, encrypted, self.0.transport)
@@ -73,7 +73,7 @@ fn open(
         return Ok(channel.clone());
     }
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|e| FsError::new(Code::Invalid, format!("'{address}' is no address: {e}")))?;
+        .map_err(|e| FsError::new(Code::Invalid, format!("bad address '{address}': {e}")))?;
     let endpoint = endpoint
         .tcp_nodelay(true)
         .connect_timeout(CONNECT)

@@ -1,4 +1,4 @@
-//! Writing an object or a whole file, here and along the chain at the same time.
+//! Writes an object or a whole file locally while forwarding it along the chain.
 
 use super::names::{Name, object_of};
 use super::{Keeper, copy_of, cut_off};
@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 const QUEUE: usize = 4;
 
 impl Keeper {
-    /// Receives what `first` and the stream have, and answers when it is durable here and in all of the chain.
+    /// Receives `first` and the stream, and returns once the data is durable on the whole chain.
     pub async fn receive(
         self: &Arc<Self>,
         first: CreateObjectReq,
@@ -45,7 +45,7 @@ impl Keeper {
                     passed_on: true,
                     ..header
                 });
-                // The next store has refused it: its error is the answer.
+                // The next store has failed; its error is returned below.
                 if pass.send(piece.clone()).await.is_err() {
                     break;
                 }
@@ -59,16 +59,16 @@ impl Keeper {
         if let Some((pass, passed)) = next.take() {
             drop(pass);
             let passed = passed.await.map_err(|_| cut_off())?;
-            // Whoever failed first has kept the other from getting all of the bytes.
+            // Report the first failure: it kept the other side from getting all the data.
             if is_kept {
                 passed.map_err(|error| {
-                    let text = format!("{} has no copy: {}", chain[0], error.message);
+                    let text = format!("{} did not store it: {}", chain[0], error.message);
                     FsError::new(error.code.in_chain(1), text)
                 })?;
             }
         }
         let copy = writing.finish().await?;
-        // Whoever passes it on is asked for the name, and says so.
+        // Only the first store of the chain asks for the file's directory entry.
         let is_new = is_file && !passed_on;
         self.put(&copy, is_new).await?;
         match is_new {
@@ -80,7 +80,7 @@ impl Keeper {
         }
     }
 
-    /// Begins to send messages to the next store.
+    /// Starts forwarding messages to the next store.
     fn pass_on(&self, to: &str) -> Result<(mpsc::Sender<CreateObjectReq>, JoinHandle<Result<()>>)> {
         let (pass, passing) = mpsc::channel(QUEUE);
         let sent = objects::send(self.peers.to(to)?, ReceiverStream::new(passing));
@@ -88,17 +88,17 @@ impl Keeper {
     }
 }
 
-/// A copy that is being written, on a thread of its own.
+/// A replica that is being written on a separate thread.
 pub struct Writing {
     chunks: Option<mpsc::Sender<(Bytes, u32)>>,
     disk: JoinHandle<Result<v1::Copy>>,
 }
 
 impl Writing {
-    /// Begins to write `len` bytes, of a file 0 for as many as come.
+    /// Starts writing `len` bytes. For a file, 0 means the length of the stream.
     pub fn start(keeper: &Arc<Keeper>, name: Name, len: u64, version: u64) -> Result<Writing> {
         if matches!(name, Name::Object(_)) && !(1..=STRIPE_UNIT).contains(&len) {
-            return Err(FsError::new(Code::Invalid, format!("an object of {len} bytes")));
+            return Err(FsError::new(Code::Invalid, format!("invalid object length {len}")));
         }
         let (chunks, rx) = mpsc::channel(QUEUE);
         let (threads, keeper) = (keeper.threads, keeper.clone());
@@ -114,7 +114,7 @@ impl Writing {
         Ok(Writing { chunks: Some(chunks), disk })
     }
 
-    /// Takes the next bytes; false: the disk has refused them.
+    /// Queues the next bytes. Returns false if the disk write has failed.
     pub async fn take(&mut self, data: Bytes, crc: u32) -> bool {
         match &self.chunks {
             Some(chunks) => chunks.send((data, crc)).await.is_ok(),
@@ -122,7 +122,7 @@ impl Writing {
         }
     }
 
-    /// All have come: what is there now.
+    /// Completes the write and returns the new replica.
     pub async fn finish(mut self) -> Result<v1::Copy> {
         self.chunks = None;
         self.disk.await.map_err(|_| cut_off())?
@@ -142,7 +142,7 @@ async fn write_object(
     writer.finish()
 }
 
-/// A file is written as the objects that a mount would make of it.
+/// Writes a whole file as the same objects that a mount would create.
 async fn write_file(
     keeper: &Keeper,
     path: String,
@@ -165,7 +165,7 @@ async fn write_file(
     };
     while let Some((mut data, crc)) = chunks.recv().await {
         if crc != 0 && crc32c::crc32c(&data) != crc {
-            let text = format!("bytes at {len} were damaged on the way");
+            let text = format!("the data at offset {len} was corrupted in transit");
             return Err(FsError::new(Code::BadChecksum, text));
         }
         len += data.len() as u64;
@@ -178,7 +178,7 @@ async fn write_file(
         }
     }
     if announced != 0 && announced != len {
-        let text = format!("{len} bytes came of {announced}");
+        let text = format!("received {len} bytes instead of {announced}");
         return Err(FsError::new(Code::Invalid, text));
     }
     if !part.is_empty() {

@@ -1,4 +1,5 @@
-//! What a file store tells the name server: all that it has, once; then what is new, and that it lives.
+//! A file store's reports to the name server: all replicas at registration, then changes and
+//! heartbeats.
 
 use super::binding::leader_identity;
 use super::{Guard, Keeper, Peers};
@@ -18,28 +19,29 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// How often a store says that it lives. The name server is patient for longer; this finds a new one soon.
+/// The heartbeat interval. It is far below the store timeout, so that a new leader is found
+/// quickly.
 const BEAT: Duration = Duration::from_secs(2);
-/// An answer comes sooner, or the name server is away.
+/// The request timeout.
 const ANSWER: Duration = Duration::from_secs(5);
-/// The same when it is told all that is here.
+/// The timeout for a registration, which lists all replicas.
 const REGISTER: Duration = Duration::from_secs(600);
-/// The same when it first collects garbage.
+/// The timeout for a heartbeat that triggers garbage collection.
 const RECLAIM: Duration = Duration::from_secs(15);
-/// Before it is asked again.
+/// The delay between registration attempts.
 const PAUSE: Duration = Duration::from_millis(300);
-/// News that may wait; more, and all is told anew.
+/// The limit on queued reports. Beyond it, the store registers again.
 const NEWS_MAX: usize = 100_000;
 
-/// See the module. Clones are the same.
+/// The store's client of the name server. Clones share their state.
 #[derive(Clone)]
 pub struct Reporter(Arc<Inner>);
 
-/// Who may be the name server.
+/// How the leader is found.
 pub enum Leaders {
-    /// One of these.
+    /// By trying these addresses.
     Listed(Vec<String>),
-    /// Whom ZooKeeper names.
+    /// By asking ZooKeeper.
     Asked(LeaderLookup),
 }
 
@@ -57,7 +59,7 @@ impl Leaders {
 
 struct Inner {
     leaders: Leaders,
-    /// Where this store is, and what fails together with it.
+    /// This store's address and failure domain.
     store: v1::StoreInfo,
     peers: Peers,
     guard: Guard,
@@ -70,13 +72,13 @@ struct News {
     /// The name server that answered last.
     leader: Option<String>,
     copies: VecDeque<v1::Copy>,
-    /// It does not know all that is here.
+    /// The queue has overflowed, so the store must register again.
     is_lost: bool,
     is_registered: bool,
 }
 
 impl Reporter {
-    /// Tells whoever leads of a store, over these connections.
+    /// Creates a reporter for `store` that reaches the leader through `peers`.
     pub fn new(leaders: Leaders, store: v1::StoreInfo, peers: Peers) -> Reporter {
         let (guard, news, more) = Default::default();
         let instance = SysRng.try_next_u64().unwrap_or_else(|_| std::process::id().into()).max(1);
@@ -94,12 +96,12 @@ impl Reporter {
         matches!(&self.0.leaders, Leaders::Listed(names) if *names == [address])
     }
 
-    /// What leads to other servers.
+    /// The connections to other servers.
     pub fn peers(&self) -> &Peers {
         &self.0.peers
     }
 
-    /// What the name server has said of those who come.
+    /// The authorization data from the name server.
     pub fn guard(&self) -> &Guard {
         &self.0.guard
     }
@@ -113,7 +115,7 @@ impl Reporter {
         self.0.news.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells what is new, soon.
+    /// Queues a report of a new replica or tombstone.
     pub fn tell(&self, copy: v1::Copy) {
         let mut news = self.news();
         news.is_lost |= news.copies.len() >= NEWS_MAX;
@@ -124,14 +126,14 @@ impl Reporter {
         self.0.more.notify_one();
     }
 
-    /// Asks whoever leads. Fails with `Unavailable` if nobody answers.
+    /// Sends a request to the leader. Fails with `Unavailable` if no candidate replies.
     async fn ask<T, A>(&self, limit: Duration, ask: impl Fn(super::peers::Names) -> A) -> Result<T>
     where
         T: Reply,
         A: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
         let known = self.news().leader.take();
-        let mut last = FsError::new(Code::Unavailable, "no name server answers");
+        let mut last = FsError::new(Code::Unavailable, "no name server is reachable");
         let mut left: VecDeque<String> = known.into_iter().collect();
         let mut asked = false;
         loop {
@@ -152,7 +154,7 @@ impl Reporter {
         }
     }
 
-    /// Where the bytes of a file are.
+    /// All extents of a file, from a single version.
     pub async fn where_is(&self, path: &str) -> Result<v1::DoReadRep> {
         let mut all = v1::DoReadRep::default();
         loop {
@@ -176,7 +178,7 @@ impl Reporter {
         }
     }
 
-    /// Who has an object.
+    /// The stores that hold an object.
     pub async fn find(&self, object: ObjectName) -> Result<Vec<String>> {
         let request = v1::FindReq { objects: vec![object_to(object)] };
         let rep = self.ask(ANSWER, |mut names| {
@@ -196,7 +198,8 @@ impl Reporter {
         told.await.map(drop)
     }
 
-    /// Tells of a file that is to have its name now. If nobody answers, it gets it later.
+    /// Reports a new file, so that it gets its directory entry. If no leader replies, the next
+    /// registration does.
     pub(super) async fn tell_new(&self, keeper: &Keeper, copy: v1::Copy) -> Result<()> {
         let name = copy.name.clone();
         match self.add(copy, true).await {
@@ -209,7 +212,7 @@ impl Reporter {
         }
     }
 
-    /// Tells all there is to tell, until the process ends.
+    /// Registers and reports until the process ends.
     pub(super) async fn run(self, keeper: Arc<Keeper>) {
         let mut refusal = None;
         loop {
@@ -225,13 +228,13 @@ impl Reporter {
                 }
                 Ok(()) => {
                     refusal = None;
-                    tracing::info!("the name server knows what is here");
+                    tracing::info!("registered with the name server");
                     self.news().is_registered = true;
                     let error = self.go_on(&keeper).await;
-                    tracing::info!(why = %error, "the name server is told anew");
+                    tracing::info!(why = %error, "registering with the name server again");
                 }
                 Err(error) if error.code == Code::NotPermitted => {
-                    tracing::warn!(%error, "the name server serves no file store that was not invited");
+                    tracing::warn!(%error, "the name server refused this file store: it needs an invitation");
                 }
                 Err(error) => tracing::debug!(%error, "no name server yet"),
             }
@@ -297,7 +300,7 @@ impl Reporter {
         }
     }
 
-    /// Says that the store lives, and hears what is new there.
+    /// Sends a heartbeat and returns the reply.
     pub(super) async fn hear(&self, keeper: &Arc<Keeper>) -> Result<v1::HeartBeatRep> {
         self.heartbeat(keeper, false).await
     }
@@ -315,7 +318,7 @@ impl Reporter {
         Ok(rep)
     }
 
-    /// Says what is new, and that the store lives, until the name server does not know it any more.
+    /// Sends reports and heartbeats until the store must register again, and returns the reason.
     async fn go_on(&self, keeper: &Arc<Keeper>) -> FsError {
         loop {
             match self.hear(keeper).await {
@@ -329,18 +332,18 @@ impl Reporter {
                         tracing::error!(%error, "cannot record the reply of the name server");
                     }
                 }
-                Ok(_) => return FsError::new(Code::Stale, "it has started since"),
+                Ok(_) => return FsError::new(Code::Stale, "the name server lost the registration"),
                 Err(error) => return error,
             }
             // A name server in the same process does not fail on its own.
             let interval = if keeper.is_embedded() { timers().store_wait() / 2 } else { BEAT };
-            // Ends when it is time for the next sign of life.
+            // Times out when the next heartbeat is due.
             let told = timeout(interval, async {
                 loop {
                     let next = {
                         let mut news = self.news();
                         if news.is_lost {
-                            return FsError::new(Code::NoMemory, "there was too much news");
+                            return FsError::new(Code::NoMemory, "the report queue overflowed");
                         }
                         news.copies.pop_front()
                     };
@@ -368,14 +371,15 @@ impl Keeper {
     }
 }
 
-/// All that a store has, behind who it is. If that cannot be read there is no end: what is not named would count as lost.
+/// The registration stream: the store's identity, then all replicas. After a read error the stream
+/// never ends, because unlisted replicas would count as lost.
 fn all_of(keeper: &Arc<Keeper>, first: v1::RegisterReq) -> ReceiverStream<v1::RegisterReq> {
     let (tx, rx) = mpsc::channel(1);
     let mut pages = keeper.pages();
     tokio::spawn(async move {
         let mut first = Some(first);
         while let Some(page) = pages.recv().await {
-            let Ok(copies) = page.inspect_err(|error| tracing::error!(%error, "what is here"))
+            let Ok(copies) = page.inspect_err(|error| tracing::error!(%error, "cannot list replicas"))
             else {
                 return tx.closed().await;
             };

@@ -1,4 +1,5 @@
-//! Looks for damaged copies before a reader finds them, and writes them anew from whole ones.
+//! Background scrubbing: finds corrupt replicas before a reader does and repairs them from intact
+//! ones.
 
 use super::Keeper;
 use super::names::Name;
@@ -8,29 +9,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// All is read once in this time.
+/// The period in which every replica is read once.
 const ROUND: Duration = Duration::from_secs(14 * 24 * 3600);
-/// So many bytes in a second, or as many more as that takes.
+/// The read rate in bytes per second; raised if a round would otherwise take too long.
 const RATE: u64 = 8 << 20;
-/// Before a copy is looked at again that nobody could replace.
+/// The retry delay for a replica that could not be repaired.
 const AGAIN: Duration = Duration::from_secs(60);
-/// Such copies that are remembered.
+/// The number of such replicas that are tracked.
 const HURT_MAX: usize = 10_000;
-/// Under which name it is noted how far it got.
+/// The key under which the scrub position is persisted.
 const PLACE: &str = "scrubbed";
 
 impl Keeper {
-    /// Reads all copies, again and again, until the process ends.
+    /// Scrubs all replicas repeatedly until the process ends.
     pub(super) async fn keep_scrubbing(self: &Arc<Self>) {
         let mut hurt = Vec::new();
-        // One that was always alone removes objects in another way, and nobody else has any.
+        // A store that never had peers removes objects differently and has no source for repairs.
         while self.circle.alive().is_empty() {
             sleep(AGAIN).await;
         }
         loop {
             let next = Instant::now() + ROUND;
             if let Err(error) = self.scrub(&mut hurt).await {
-                tracing::error!(%error, "content could not be compared with its checksums");
+                tracing::error!(%error, "cannot scrub the replicas");
             }
             while !hurt.is_empty() && Instant::now() < next {
                 sleep(AGAIN).await;
@@ -42,7 +43,7 @@ impl Keeper {
         }
     }
 
-    /// From where the last process got to until the end.
+    /// Scrubs from the persisted position to the end.
     async fn scrub(self: &Arc<Self>, hurt: &mut Vec<ObjectName>) -> Result<()> {
         let (_, all) = self.beside(|its| its.copies.totals()).await?;
         let rate = RATE.max(all / ROUND.as_secs());
@@ -73,11 +74,11 @@ impl Keeper {
         });
         match looked.await {
             Err(FsError { code: Code::BadChecksum | Code::NotFound, .. }) => {}
-            Err(error) => return tracing::error!(%error, "a copy cannot be read"),
+            Err(error) => return tracing::error!(%error, "cannot read a replica"),
             Ok(()) => return,
         }
         if let Err(error) = self.mend(name).await {
-            tracing::error!(%error, "a damaged copy is left: there is no whole one");
+            tracing::error!(%error, "cannot repair a corrupt replica: no intact replica is available");
             if hurt.len() < HURT_MAX {
                 hurt.push(name);
             }

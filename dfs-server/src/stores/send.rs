@@ -1,4 +1,4 @@
-//! Reading something by its name: an object that is here, or a file, wherever its bytes are.
+//! Serves reads by name: a local object, or a whole file from whichever stores hold its data.
 
 use super::names::Name;
 use super::{Keeper, part_of};
@@ -14,11 +14,11 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-/// Where the messages go.
+/// The reply stream of a read.
 pub type To = mpsc::Sender<ReadObjectRep>;
 
 impl Keeper {
-    /// Sends `len` bytes from `off` on, 0: to the end, behind a message that says what it is.
+    /// Sends a header and then `len` bytes from `off`; 0 means to the end.
     pub async fn send(self: &Arc<Self>, name: &Name, off: u64, len: u64, to: &To) -> Result<()> {
         let part = |whole: u64| match len {
             0 => Range::new(off.min(whole), whole),
@@ -34,7 +34,7 @@ impl Keeper {
                 self.send_object(*object, range.start, range.len(), to).await
             }
             (Name::Object(_), None) => Err(absent(name)),
-            // The name server knows whether somebody has changed it since.
+            // Only the name server knows whether the file has changed since.
             (Name::File(path), copy) => match self.reporter.where_is(path).await {
                 Ok(file) => {
                     head(to, file.version, file.size).await;
@@ -80,7 +80,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Sends a part of an object that is here; answers how many bytes were whole.
+    /// Sends a part of a local object. Returns the number of bytes sent before any corruption.
     async fn send_own(
         self: &Arc<Self>,
         object: ObjectName,
@@ -97,7 +97,7 @@ impl Keeper {
             };
             match objects.stream(object, off, len, send).await {
                 Err(error) if error.code == Code::BadChecksum => Ok(sent),
-                // Who has left wants no more.
+                // A disconnected client counts as served.
                 read => read.map(|()| len),
             }
         });
@@ -117,7 +117,7 @@ impl Keeper {
             if sent == len {
                 return Ok(());
             }
-            // The rest is damaged here, and whole elsewhere.
+            // The rest is corrupt here: repair it from another replica.
             self.mend(object).await?;
             return self.send_own(object, (off + sent, len - sent), to).await.map(drop);
         }
@@ -141,19 +141,19 @@ impl Keeper {
 }
 
 fn absent(name: &Name) -> FsError {
-    FsError::new(Code::NotFound, format!("{name} is not here"))
+    FsError::new(Code::NotFound, format!("{name} is not on this file store"))
 }
 
 async fn head(to: &To, version: u64, len: u64) {
     let header = Some(CopyHeader { version, len });
-    // Who has left does not need it.
+    // The client may have disconnected.
     let _ = to.send(v1::ReadObjectRep { header, ..ReadObjectRep::default() }).await;
 }
 
 async fn send_bytes(bytes: Bytes, to: &To) {
     for data in objects::chunks(bytes) {
         let crc = crc32c::crc32c(&data);
-        // The same.
+        // The client may have disconnected.
         let _ = to.send(ReadObjectRep { data, crc, ..ReadObjectRep::default() }).await;
     }
 }

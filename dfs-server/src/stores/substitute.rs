@@ -1,5 +1,5 @@
-//! While no name server leads, the stores themselves make up for copies that went with one of them. They find what it
-//! would find: `dfs_core::stores` decides for both.
+//! Leaderless repair: while there is no leader, the stores replace the replicas of a failed store
+//! themselves. They reach the same result as a leader, because both use `dfs_core::stores`.
 
 use super::names::Name;
 use super::{Keeper, carry_out};
@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often it is looked whether somebody leads.
+/// The interval between checks for a missing leader.
 const EVERY: Duration = Duration::from_secs(5);
 
 impl Keeper {
-    /// Does so until the process ends.
+    /// Runs leaderless repair until the process ends.
     pub(super) async fn keep_substituting(self: &Arc<Self>) {
         // The live stores at the last complete pass.
         let mut done = Vec::new();

@@ -17,8 +17,8 @@
 //!               4    CRC-32C of the 60 bytes before
 //! ```
 //!
-//! The content starts at 0, so that its pages are those of the file; table and footer stand at the
-//! end, where the writer knows them, and one read fetches both: `len` follows from the file's size.
+//! The data starts at offset 0, so it is page-aligned. The table and footer come last, when the
+//! writer knows them, and one read fetches both because `len` follows from the file size.
 
 pub mod name;
 
@@ -33,7 +33,7 @@ const FORMAT: u32 = 1;
 /// Bytes of a checksum.
 const SUM: u64 = 4;
 
-/// What the footer says.
+/// The fields of the footer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Footer {
     /// Name of the object.
@@ -44,10 +44,10 @@ pub struct Footer {
     pub table_crc: u32,
 }
 
-/// Why bytes are no footer of ours.
+/// Why a footer cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadFooter {
-    /// Some byte is not what was written.
+    /// The footer is corrupt.
     Damaged,
     /// Written in another format, by a newer program.
     Format(u32),
@@ -58,7 +58,7 @@ pub fn blocks(len: u64) -> u64 {
     len.div_ceil(CHECKSUM_BLOCK)
 }
 
-/// Length of content in a file of `file_len` bytes, `None` if no object has such a file.
+/// The data length in a file of `file_len` bytes; `None` if that is not a valid object file size.
 pub fn content_len(file_len: u64) -> Option<u64> {
     let rest = file_len.checked_sub(FOOTER as u64)?;
     let len = rest.checked_sub(SUM * rest.div_ceil(CHECKSUM_BLOCK + SUM))?;
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn footer_round_trips_and_every_bit_counts() {
+    fn footer_round_trips_and_detects_every_flipped_bit() {
         let bytes = footer().encode();
         assert_eq!(Footer::decode(&bytes), Ok(footer()));
         for bit in 0..FOOTER * 8 {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn footer_of_a_newer_format_is_told_apart() {
+    fn footer_of_a_newer_format_is_distinguished_from_corruption() {
         let mut bytes = footer().encode();
         bytes[8] = 2;
         let sum = crc32c::crc32c(&bytes[..60]);

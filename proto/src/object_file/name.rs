@@ -1,10 +1,10 @@
-//! Names of objects as names of files and folders.
+//! The file and directory names of objects.
 
 use dfs_core::Ino;
 use dfs_core::extent::ObjectName;
 use std::ops::Range;
 
-/// Number of leaf folders: 64 times 64.
+/// The number of leaf directories: 64 times 64.
 pub const LEAVES: u16 = 1 << (2 * BITS);
 /// Bits of the hash that one level takes.
 const BITS: u32 = 6;
@@ -14,7 +14,7 @@ pub fn text(name: ObjectName) -> String {
     format!("{}.{}.{}", name.ino, name.born, name.n)
 }
 
-/// The object of a file name. Only what [`text`] gives is a name: no signs, no leading zeros.
+/// Parses a file name. Only the exact output of [`text`] is accepted: no signs or leading zeros.
 pub fn parse(file_name: &str) -> Option<ObjectName> {
     let mut parts = file_name.splitn(3, '.');
     let name = ObjectName {
@@ -25,18 +25,18 @@ pub fn parse(file_name: &str) -> Option<ObjectName> {
     (text(name) == file_name).then_some(name)
 }
 
-/// The leaf folder of an inode's objects, below [`LEAVES`].
+/// The leaf directory of an inode's objects; less than [`LEAVES`].
 pub fn leaf(ino: Ino) -> u16 {
     (crc32c::crc32c(&ino.0.to_le_bytes()) >> (u32::BITS - 2 * BITS)) as u16
 }
 
-/// The leaf folders in the same upper folder as this one.
+/// The leaf directories that have the same parent as this one.
 pub fn beside(leaf: u16) -> Range<usize> {
     let first = usize::from(leaf >> BITS) << BITS;
     first..first + (1 << BITS)
 }
 
-/// The path of a leaf folder below the store's folder.
+/// The path of a leaf directory, relative to the object directory.
 pub fn leaf_folder(leaf: u16) -> String {
     format!("{:02x}/{:02x}", leaf >> BITS, leaf & ((1 << BITS) - 1))
 }
@@ -56,9 +56,9 @@ mod tests {
         }
     }
 
-    /// The places of stored objects: a change of this test is a change of the format.
+    /// The paths of stored objects: changing this test changes the on-disk format.
     #[test]
-    fn object_folders_stay_where_they_are() {
+    fn object_directories_are_stable() {
         assert_eq!(leaf_folder(0), "00/00");
         assert_eq!(leaf_folder(LEAVES - 1), "3f/3f");
         assert_eq!((beside(0), beside(LEAVES - 1)), (0..64, 4032..4096));

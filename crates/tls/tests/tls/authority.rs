@@ -49,7 +49,7 @@ impl Authority {
     }
 
     /// A client identity that is currently valid.
-    pub fn somebody(&self) -> Identity {
+    pub fn client(&self) -> Identity {
         let now = SystemTime::now();
         self.identity(Key::generate().unwrap(), now - DAY, now + DAY)
     }

@@ -38,7 +38,7 @@ async fn greet(
 #[tokio::test]
 async fn identity_trusts_only_its_own_server() {
     let (own, other) = (Authority::new(), Authority::new());
-    let (now, me) = (SystemTime::now(), own.somebody());
+    let (now, me) = (SystemTime::now(), own.client());
     let client = || Connector::of(&me).unwrap();
     let seen = greet(&own.server(now + DAY, &own), client()).await.unwrap();
     assert_eq!(seen, Some(me.certificate.clone()));
@@ -46,7 +46,7 @@ async fn identity_trusts_only_its_own_server() {
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied, "{error}");
     let error = greet(&own.server(now - DAY, &own), client()).await.unwrap_err();
     assert!(error.to_string().contains("expired or not yet valid"), "{error}");
-    let mixed = Identity { key: Key::generate().unwrap(), ..own.somebody() };
+    let mixed = Identity { key: Key::generate().unwrap(), ..own.client() };
     assert!(Connector::of(&mixed).is_err(), "the certificate is for another key");
 }
 
@@ -80,7 +80,7 @@ async fn server_without_tls_is_refused() {
     let (here, mut there) = duplex(1 << 16);
     there.write_all(b"\0\0\x12\x04\0\0\0\0\0").await.unwrap();
     let error =
-        Connector::of(&Authority::new().somebody()).unwrap().connect(here).await.unwrap_err();
+        Connector::of(&Authority::new().client()).unwrap().connect(here).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied, "{error}");
 }
 
@@ -89,7 +89,7 @@ async fn flushed_data_reaches_the_peer() {
     let own = Authority::new();
     let server = own.server(SystemTime::now() + DAY, &own);
     let (here, there) = duplex(4096);
-    let client = Connector::of(&own.somebody()).unwrap();
+    let client = Connector::of(&own.client()).unwrap();
     let (client, server) = tokio::join!(client.connect(here), server.accept(there));
     let (mut client, mut server) = (client.unwrap(), server.unwrap());
     assert_eq!(client.write(&[7; 8192]).await.unwrap(), 8192, "exceeds the pipe's buffer");

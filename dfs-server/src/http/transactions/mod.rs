@@ -1,4 +1,4 @@
-//! Changes of many files at one moment, as a document (PROTOCOL 7).
+//! Transactions as JSON documents (PROTOCOL 7).
 
 mod reply;
 mod request;
@@ -22,9 +22,9 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// Bytes of a document, and of the files that one answer brings. The gRPC service takes any number.
+/// The size limit of a document, and of the files in one reply. The gRPC service has none.
 const WHOLE_MAX: usize = 64 << 20;
-/// Times that others may change a file that is read.
+/// The number of attempts when other clients change the files being read.
 const TRIES: usize = 8;
 /// Bytes of memory for all documents in flight, and the most that one of them is charged.
 const DOCUMENTS_MEMORY: usize = 512 << 20;
@@ -69,13 +69,13 @@ impl<I: Iterator<Item = Part> + Send> Parts for Attempt<I> {
 #[derive(Default)]
 struct Reads {
     files: Vec<reply::File>,
-    /// What must hold for their content to be that of one moment.
+    /// The conditions that make these reads one consistent snapshot.
     conditions: Vec<Part>,
     /// Held until the reply is sent.
     permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Carries out what the document says, all of it or nothing.
+/// Executes a transaction atomically.
 pub async fn run(State(http): State<Http>, query: Query, body: Body) -> Answer {
     query.only(&[])?;
     let len = body.size_hint().upper().unwrap_or(u64::MAX);
@@ -93,7 +93,7 @@ pub async fn run(State(http): State<Http>, query: Query, body: Body) -> Answer {
             done => return Ok(done.map(|_| json_text(body_of(files, permit)))?),
         }
     }
-    Err(FsError::new(Code::Busy, "the files that are read change all the time").into())
+    Err(FsError::new(Code::Busy, "the files to read kept changing; try again").into())
 }
 
 fn body_of(files: Vec<reply::File>, permit: Option<OwnedSemaphorePermit>) -> Body {

@@ -135,7 +135,7 @@ impl Demand {
             (Some(true), None) => Expected::Present,
             (Some(false), None) => Expected::Absent,
             (None, Some(etag)) => Expected::Version(version(etag)?),
-            _ => return Err(Refusal::invalid("a condition has either exists or etag")),
+            _ => return Err(Refusal::invalid("a condition needs either exists or etag")),
         };
         Ok(Condition { place: url::place(&self.path)?, expected })
     }
@@ -145,12 +145,12 @@ impl Demand {
 fn version(etag: &str) -> Answer<u64> {
     let version =
         etag.trim_matches('"').split_once('-').and_then(|(_, version)| version.parse().ok());
-    version.ok_or_else(|| Refusal::invalid("etag is what an answer has of this name"))
+    version.ok_or_else(|| Refusal::invalid("etag must be an ETag returned by the server"))
 }
 
 fn mode_of(text: &str) -> Answer<u32> {
     let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
-    mode.ok_or_else(|| Refusal::invalid(format!("mode is written as 0644, not '{text:.20}'")))
+    mode.ok_or_else(|| Refusal::invalid(format!("mode must be octal like 0644, not '{text:.20}'")))
 }
 
 /// Takes a field that the verb needs.
@@ -213,7 +213,7 @@ impl Action {
         match (self.text.take(), self.base64.take()) {
             (Some(text), None) => Ok(text.into()),
             (None, Some(text)) => Ok(BASE64_STANDARD.decode(text).map_err(invalid)?.into()),
-            _ => Err(Refusal::invalid("a store has either text or base64")),
+            _ => Err(Refusal::invalid("a store needs either text or base64")),
         }
     }
 

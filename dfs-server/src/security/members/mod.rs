@@ -1,5 +1,6 @@
-//! Whom the server knows: `security/members/NAME`, one JSON file each. The commands of an administrator
-//! write them while the server runs.
+//! The member list: one JSON file per member, `security/members/NAME`. A member is a client, user,
+//! token or file store that may authenticate. Administrative commands write the files while the
+//! server runs, and each write replaces a file atomically.
 
 use super::news::News;
 use crate::datadir;
@@ -16,29 +17,29 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Invitations end after so many days, unless others are asked for.
+/// The default lifetime of an invitation, in days.
 pub const INVITED_DAYS: u32 = 7;
 /// Longest name.
 const NAME_MAX: usize = 64;
-/// A client that gets a new certificate may use the last ones until they end.
+/// The number of certificates kept per member; after a renewal, earlier ones stay valid.
 const CERTIFICATES: usize = 4;
-/// The same for whom others vouch: he has one for each machine and ticket.
+/// The same limit for externally authenticated members, who have one per host and ticket.
 const OF_OTHERS: usize = 64;
 
-/// Somebody whom the server knows. Times are seconds since 1970.
+/// A member record. Times are Unix seconds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Member {
-    /// How he is called.
+    /// The member's name.
     pub name: String,
-    /// What he may do.
+    /// The member's permissions.
     pub rights: Rights,
-    /// His certificates, as SHA-256, and when each ends.
+    /// The SHA-256 fingerprint and expiry of each certificate.
     certificates: Vec<(String, u64)>,
-    /// The members that have shown his ticket, and when it ends.
+    /// The hosts that have presented this user's ticket, with its expiry.
     machines: BTreeMap<String, u64>,
-    /// What he was invited with, if that may still be used.
+    /// The invitation; `None` for an externally authenticated member.
     invitation: Option<Invited>,
-    /// He was let in, and is not any more, whatever others say of him.
+    /// Access was revoked, even if a KDC or an external CA still authenticates the member.
     revoked: bool,
     /// SHA-256 of its HTTP token. Its invitation then has no secret and holds the expiry.
     token: Option<String>,
@@ -52,12 +53,12 @@ struct Invited {
     /// SHA-256 of the secret.
     secret: String,
     until: u64,
-    /// SHA-256 of the key that has used it.
+    /// SHA-256 of the key that redeemed it.
     key: Option<String>,
 }
 
 impl Member {
-    /// Whether somebody else says who he is: a KDC, or the authority of his certificate.
+    /// Whether the member is authenticated externally, by a KDC or another CA.
     pub fn is_vouched_for(&self) -> bool {
         self.invitation.is_none()
     }
@@ -77,12 +78,12 @@ impl Member {
         self.mapped_user.as_deref().or(self.name.split('@').next()).unwrap_or_default()
     }
 
-    /// Whether he has not used his invitation yet.
+    /// Whether the invitation is still unused.
     pub fn is_invited(&self) -> bool {
         self.certificates.is_empty() && self.machines.is_empty() && !self.is_token()
     }
 
-    /// When his last certificate or ticket ends, or his invitation.
+    /// The latest expiry of its certificates and tickets, or else of its invitation.
     pub fn until(&self) -> u64 {
         let last = self
             .certificates
@@ -94,20 +95,20 @@ impl Member {
         last.or(self.invitation.as_ref().map(|invited| invited.until)).unwrap_or_default()
     }
 
-    /// When a certificate of his ends; none if it is not his, or not any more.
+    /// The expiry of a certificate; `None` if it is expired or not this member's.
     pub fn until_when(&self, pin: &Pin, now: u64) -> Option<u64> {
         let pin = pin.to_string();
-        let mut his = self.certificates.iter().filter(|(his, until)| *his == pin && *until > now);
-        his.next().map(|(_, until)| *until)
+        let mut own = self.certificates.iter().filter(|(own, until)| *own == pin && *until > now);
+        own.next().map(|(_, until)| *until)
     }
 
-    /// The SHA-256 of each certificate of his that counts.
+    /// The SHA-256 fingerprints of the member's valid certificates.
     pub fn certified(&self, now: u64) -> impl Iterator<Item = Vec<u8>> {
         let counting = self.certificates.iter().filter(move |(_, until)| *until > now);
         counting.filter_map(|(pin, _)| hex::decode(pin.as_bytes()))
     }
 
-    /// Gives him another certificate.
+    /// Adds a certificate, and drops expired ones and the oldest beyond the limit.
     pub fn add_certificate(&mut self, pin: &Pin, until: u64, now: u64) {
         self.certificates.retain(|(_, until)| *until > now);
         self.certificates.push((pin.to_string(), until));
@@ -116,15 +117,16 @@ impl Member {
         self.certificates.drain(..old);
     }
 
-    /// The members that speak for him.
+    /// The hosts that may act on behalf of this user.
     pub fn machines(&self, now: u64) -> impl Iterator<Item = &String> {
         self.machines.iter().filter(move |(_, until)| **until > now).map(|(name, _)| name)
     }
 
-    /// Has a member speak for him until then, at least; whether that is news.
+    /// Lets a host act on behalf of this user at least until `until`. Returns whether that is a
+    /// change.
     pub fn add_machine(&mut self, name: &str, until: u64, now: u64) -> bool {
         self.machines.retain(|_, until| *until > now);
-        // The end of one ticket is worked out a little differently each time.
+        // The computed expiry of one ticket can vary by a second.
         let is_new = self.machines.get(name).is_none_or(|known| until > known + 1);
         if is_new {
             self.machines.insert(name.into(), until);
@@ -173,20 +175,20 @@ impl Member {
     }
 }
 
-/// The folder of members.
+/// The directory of member records.
 #[derive(Clone, Debug)]
 pub struct Members(PathBuf);
 
 impl Members {
-    /// That of the folder `security`.
+    /// The member list in a `security` directory.
     pub fn new(folder: &Path) -> Members {
         Members(folder.join("members"))
     }
 
-    /// Makes it.
+    /// Creates the directory.
     pub fn make(&self) -> Result<()> {
         let made = DirBuilder::new().mode(0o700).create(&self.0);
-        made.map_err(|e| disk::failed(format!("make {}", self.0.display()), &e))
+        made.map_err(|e| disk::failed(format!("create {}", self.0.display()), &e))
     }
 
     /// Begins to watch for changes.
@@ -194,13 +196,13 @@ impl Members {
         News::of(&self.0)
     }
 
-    /// Everybody, by name.
+    /// All members that are not revoked, sorted by name.
     pub fn all(&self) -> Result<Vec<Member>> {
         let failed = |e| disk::failed(format!("list {}", self.0.display()), &e);
         let mut members = Vec::new();
         for entry in fs::read_dir(&self.0).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
-            // Others are on their way there, or are not ours.
+            // Skip temporary and foreign files.
             if let Some(name) = name.to_str().and_then(member_name) {
                 match self.get(&name) {
                     Err(error) if error.code == Code::NotPermitted => {}
@@ -212,10 +214,10 @@ impl Members {
         Ok(members)
     }
 
-    /// One of them. Fails with `NotPermitted` if the name is nobody's.
+    /// A member by name. Fails with `NotPermitted` if it is unknown or revoked.
     pub fn get(&self, name: &str) -> Result<Member> {
         let known = self.find(name)?.filter(|member| !member.revoked);
-        let nobody = || FsError::new(Code::NotPermitted, format!("the server knows no '{name}'"));
+        let nobody = || FsError::new(Code::NotPermitted, format!("unknown member '{name}'"));
         known.ok_or_else(nobody)
     }
 
@@ -231,11 +233,11 @@ impl Members {
         let value: Option<Value> = serde_json::from_slice(&text).ok();
         let member = value.and_then(|value| Member::from_json(name, &value));
         member.map(Some).ok_or_else(|| {
-            FsError::new(Code::Io, format!("{} is damaged: revoke '{name}'", path.display()))
+            FsError::new(Code::Io, format!("{} is corrupt: revoke '{name}'", path.display()))
         })
     }
 
-    /// What is noted of everybody, by name.
+    /// The file name and contents of every record, including revoked ones.
     pub fn records(&self) -> Result<Vec<(String, Bytes)>> {
         let failed = |e| disk::failed(format!("read {}", self.0.display()), &e);
         let mut records = Vec::new();
@@ -244,7 +246,7 @@ impl Members {
             let name = entry.file_name().into_string().unwrap_or_default();
             if member_name(&name).is_some() {
                 match fs::read(entry.path()) {
-                    // Revoked in this moment.
+                    // Revoked concurrently.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     text => records.push((name, text.map_err(failed)?.into())),
                 }
@@ -253,7 +255,7 @@ impl Members {
         Ok(records)
     }
 
-    /// Notes the same as another server has noted, and forgets whom that one does not know.
+    /// Replaces all records with those of another server.
     pub fn take(&self, records: Vec<(String, Bytes)>) -> Result<()> {
         let had: BTreeMap<_, _> = self.records()?.into_iter().collect();
         let records: BTreeMap<_, _> = records.into_iter().collect();
@@ -270,7 +272,7 @@ impl Members {
         disk::sync_folder(&self.0)
     }
 
-    /// Notes what is new of one.
+    /// Writes a member's record.
     pub fn put(&self, member: &Member) -> Result<()> {
         datadir::replace(
             &self.0,
@@ -279,19 +281,19 @@ impl Members {
         )
     }
 
-    /// Lets one in no more. Fails with `NotFound`.
+    /// Revokes a member. Fails with `NotFound`.
     pub fn revoke(&self, name: &str) -> Result<()> {
         match self.find(name) {
             Ok(Some(member)) if !member.revoked && member.is_vouched_for() => {
-                // He would come again.
+                // Keep a tombstone, or the next login would create the member again.
                 let Member { name, rights, .. } = member;
                 return self.put(&Member { name, rights, revoked: true, ..Member::default() });
             }
             Ok(Some(member)) if !member.revoked => {}
-            // Damaged.
+            // A corrupt record is removed as well.
             Err(_) => {}
             Ok(_) => {
-                let text = format!("the server knows no '{name}'");
+                let text = format!("unknown member '{name}'");
                 return Err(FsError::new(Code::NotFound, text));
             }
         }
@@ -300,7 +302,7 @@ impl Members {
         disk::sync_folder(&self.0)
     }
 
-    /// Notes an invitation. Fails with `Exists` if the name is somebody's, `Invalid` if it is none.
+    /// Records an invitation. Fails with `Exists` if the name is in use, or `Invalid`.
     pub fn invite(&self, secret: &[u8; 32], name: &str, rights: Rights, until: u64) -> Result<()> {
         let invitation = Some(Invited { secret: text(secret), until, key: None });
         self.add(Member { name: name.into(), rights, invitation, ..Member::default() })
@@ -320,7 +322,8 @@ impl Members {
         self.add(Member { name: name.into(), rights, invitation, token, ..Member::default() })
     }
 
-    /// Notes what somebody may do for whom others vouch. Fails like [`Members::invite`].
+    /// Records the permissions of an externally authenticated member. Fails like
+    /// [`Members::invite`].
     pub fn expect(&self, name: &str, rights: Rights) -> Result<()> {
         let mapped_user = Some(String::new());
         self.add(Member { name: name.into(), rights, mapped_user, ..Member::default() })
@@ -329,16 +332,17 @@ impl Members {
     fn add(&self, member: Member) -> Result<()> {
         let Member { name, rights, .. } = &member;
         if !is_name(name) {
-            let text = format!("'{name}' is no name: up to {NAME_MAX} letters, digits and . _ @ -");
+            let text =
+                format!("invalid name '{name}': use up to {NAME_MAX} letters, digits and . _ @ -");
             return Err(FsError::new(Code::Invalid, text));
         }
         if std::str::from_utf8(&rights.path).is_err() {
-            return Err(FsError::new(Code::Invalid, "the path is no text"));
+            return Err(FsError::new(Code::Invalid, "the path is not valid UTF-8"));
         }
-        // Who did not come may be invited again.
+        // An unused invitation may be replaced.
         if self.find(name)?.is_some_and(|member| !member.revoked && !member.is_invited()) {
             let text =
-                format!("'{name}' is let in already: revoke it first, or choose another name");
+                format!("'{name}' is already a member: revoke it first, or choose another name");
             return Err(FsError::new(Code::Exists, text));
         }
         self.put(&member)
@@ -355,7 +359,8 @@ impl Members {
         Ok(member)
     }
 
-    /// For whom others vouch: the user of that name, if nothing else was said of him. Fails with `NotPermitted`.
+    /// The record of an externally authenticated member; a new one acts as `user`. Fails with
+    /// `NotPermitted`.
     pub fn enter(&self, name: &str, user: &str) -> Result<Member> {
         let refused = |why: &str| Err(FsError::new(Code::NotPermitted, format!("'{name}' {why}")));
         match self.find(name)? {
@@ -363,18 +368,19 @@ impl Members {
                 let rights = Rights { user: user.into(), ..Rights::default() };
                 Ok(Member { name: name.into(), rights, ..Member::default() })
             }
-            None => refused("is no name for a member"),
+            None => refused("is not a valid member name"),
             Some(member) if member.revoked => {
-                refused("was revoked: `dfs-server invite NAME --certified` lets him in again")
+                refused("was revoked: `dfs-server invite NAME --certified` restores access")
             }
             Some(member) if !member.is_vouched_for() => {
-                refused("was invited and is let in with that certificate only")
+                refused("was invited and must use the certificate from that invitation")
             }
             Some(member) => Ok(member),
         }
     }
 
-    /// Who was invited with a secret, which counts for this key from now on. Fails with `NotPermitted`.
+    /// Finds the member with this invitation secret and binds the invitation to `key`. Fails with
+    /// `NotPermitted`.
     pub fn redeem(&self, secret: &[u8; 32], key: &[u8; 32], now: u64) -> Result<Member> {
         let (secret, key) = (text(secret), text(key));
         for mut member in self.all()? {
@@ -385,14 +391,14 @@ impl Members {
             let refused =
                 |why| Err(FsError::new(Code::NotPermitted, format!("this invitation {why}")));
             if invited.until <= now {
-                return refused("has ended: ask for a new one");
+                return refused("has expired: ask for a new one");
             }
             if invited.key.get_or_insert_with(|| key.clone()) != &key {
                 return refused("was used already: ask for a new one");
             }
             return Ok(member);
         }
-        Err(FsError::new(Code::NotPermitted, "the server knows no such invitation"))
+        Err(FsError::new(Code::NotPermitted, "the invitation is unknown to this server"))
     }
 }
 
@@ -401,7 +407,7 @@ fn file_name(name: &str) -> String {
     name.replace('/', "+")
 }
 
-/// The member of a file, if it is a member's.
+/// The member name for a file name, if it is valid.
 fn member_name(file: &str) -> Option<String> {
     Some(file.replace('+', "/")).filter(|name| is_name(name) && !file.contains('/'))
 }

@@ -8,7 +8,7 @@ fn members() -> (tempfile::TempDir, Members) {
 }
 
 #[test]
-fn invitation_counts_for_one_key_until_it_ends() {
+fn invitation_is_valid_for_one_key_until_it_expires() {
     let (_folder, members) = members();
     let rights = Rights { user: "alice".into(), path: "/a b".into(), ..Rights::default() };
     members.invite(&[1; 32], "laptop", rights.clone(), 100).unwrap();
@@ -21,7 +21,7 @@ fn invitation_counts_for_one_key_until_it_ends() {
     member.add_certificate(&Pin([5; 32]), 1000, 99);
     members.put(&member).unwrap();
     assert_eq!(members.all().unwrap(), [member]);
-    assert!(code(1, 7, 99).is_ok(), "the answer was lost");
+    assert!(code(1, 7, 99).is_ok(), "a retry after a lost reply");
     assert_eq!(code(1, 8, 99), Err(Code::NotPermitted));
     let again = members.invite(&[2; 32], "laptop", Rights::default(), 100);
     assert_eq!(again.unwrap_err().code, Code::Exists);
@@ -42,7 +42,7 @@ fn member_may_use_its_last_certificates() {
 }
 
 #[test]
-fn others_vouch_for_nobody_who_was_invited_or_revoked() {
+fn external_login_is_refused_for_invited_or_revoked_members() {
     let (_folder, members) = members();
     members.put(&members.enter("alice@ONE", "alice").unwrap()).unwrap();
     assert_eq!(members.enter("alice@ONE", "alice").unwrap().rights.user, "alice");
@@ -50,7 +50,7 @@ fn others_vouch_for_nobody_who_was_invited_or_revoked() {
     members.invite(&[1; 32], "bob@ONE", rights.clone(), 100).unwrap();
     let refused = |name| members.enter(name, "bob").unwrap_err().code;
     assert_eq!(refused("bob@ONE"), Code::NotPermitted);
-    // Who is revoked does not come again by himself.
+    // A revoked member cannot log in again.
     members.revoke("alice@ONE").unwrap();
     assert_eq!(members.revoke("alice@ONE").unwrap_err().code, Code::NotFound);
     assert_eq!((members.all().unwrap().len(), refused("alice@ONE")), (1, Code::NotPermitted));
@@ -59,7 +59,7 @@ fn others_vouch_for_nobody_who_was_invited_or_revoked() {
 }
 
 #[test]
-fn members_follow_those_of_another_server() {
+fn members_are_replicated_from_another_server() {
     let ((_one, leading), (_other, following)) = (members(), members());
     leading.invite(&[1; 32], "laptop", Rights::default(), 100).unwrap();
     leading.expect("alice@ONE", Rights::default()).unwrap();
@@ -67,13 +67,13 @@ fn members_follow_those_of_another_server() {
     following.invite(&[2; 32], "old", Rights::default(), 100).unwrap();
     following.take(leading.records().unwrap()).unwrap();
     assert_eq!(following.all().unwrap(), leading.all().unwrap());
-    assert!(following.enter("alice@ONE", "alice").is_err(), "revoked there, revoked here");
+    assert!(following.enter("alice@ONE", "alice").is_err(), "revocation is replicated");
     following.take(vec![("../x".into(), Bytes::new())]).unwrap();
     assert_eq!(following.records().unwrap(), []);
 }
 
 #[test]
-fn names_are_names_of_files() {
+fn member_names_must_be_safe_file_names() {
     let (_folder, members) = members();
     for bad in ["", ".", "..", "a/b", "-x", ".x", "a b", "ä", &"a".repeat(65)] {
         let invited = members.invite(&[1; 32], bad, Rights::default(), 1);
