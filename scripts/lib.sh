@@ -30,7 +30,7 @@ ensure_packages() {
         { apt-get -qq update && DEBIAN_FRONTEND=noninteractive apt-get -qq install -y \
             --no-install-recommends "${packages[@]}"; } >/dev/null 2>&1 && return 0
     fi
-    warn "missing and not installable here: ${missing[*]} (Debian: apt install ${packages[*]})"
+    warn "cannot install missing programs: ${missing[*]} (Debian: apt install ${packages[*]})"
     return 1
 }
 
@@ -155,7 +155,7 @@ stop_cluster() {
             umount -l "$dir/$name" || true
         }
         # Commits made at unmount are through when the daemon has let go of its cache.
-        until_true "$STOP_S" cache_is_free "$dir/cache-$name" || warn "the daemon of $dir/$name still saves"
+        until_true "$STOP_S" cache_is_free "$dir/cache-$name" || warn "the daemon of $dir/$name is still saving data"
     done
     pid=$(cat "$dir/server.pid" 2>/dev/null) || return 0
     rm -f "$dir/server.pid"

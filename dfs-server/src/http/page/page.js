@@ -55,13 +55,13 @@ function row(entry) {
   const isDirectory = entry.kind === "directory";
   const href = (isDirectory ? "#" : "/v1/files") + entry.url_path;
   const rename = act(async () => {
-    const wanted = prompt("New name of " + name, name);
+    const wanted = prompt("New name for " + name, name);
     if (!wanted || wanted === name) return;
     const to = inside(place(), wanted);
     await ask("POST", "move", { from: entry.url_path, to, noreplace: true });
   });
   const remove = act(async () => {
-    const all = isDirectory ? " and all that is in it" : "";
+    const all = isDirectory ? " and all its contents" : "";
     if (!confirm("Delete " + name + all + "? This cannot be undone.")) return;
     await ask("DELETE", "files" + entry.url_path + "?recursive=" + isDirectory);
   });
@@ -152,7 +152,7 @@ function send(file, path, condition) {
     request.onloadend = () => {
       line.remove();
       if (request.status >= 200 && request.status < 300) return resolve();
-      let why = "the connection was cut";
+      let why = "the connection was interrupted";
       try { why = JSON.parse(request.responseText).error.message; } catch { /* no answer came */ }
       reject(new Error(file.name + " was not uploaded: " + why));
     };
@@ -170,7 +170,7 @@ async function upload(files) {
       const old = await ask("GET", "stat" + path).catch((error) => {
         if (error.status !== 404) throw error;
       });
-      if (old && !confirm(file.name + " is there already. Replace it?")) return;
+      if (old && !confirm(file.name + " already exists. Replace it?")) return;
       await send(file, path, old ? ["If-Match", old.etag] : ["If-None-Match", "*"]);
     })();
   }
@@ -189,9 +189,9 @@ function table(id, columns, lines) {
 function showStores(known) {
   const { stores = [], planned = 1, missing, leader } = known ?? {};
   $("cluster").hidden = stores.length === 0 && planned === 1;
-  $("copies").textContent = stores.length + " of " + planned + " are there, "
-    + (missing ? missing + " copies are missing" : "no copy is missing") + "; " + leader + " leads";
-  table("stores", ["Store", "State", "Copies", "Stored", "Free", "Group"],
+  $("copies").textContent = stores.length + " of " + planned + " file stores registered, "
+    + (missing ? missing + " replicas missing" : "no replicas missing") + "; leader: " + leader;
+  table("stores", ["Store", "State", "Replicas", "Stored", "Free", "Group"],
     stores.map((s) => [s.address, s.state, s.copies, size(s.stored_bytes), size(s.free_bytes), s.group]));
 }
 
@@ -203,13 +203,13 @@ async function showServer() {
   showStores(stores);
   const { total_bytes: total, available_bytes: free } = status;
   $("space").textContent = size(free) + " free of " + size(total) + ", " + status.inodes + " files and directories"
-    + (status.secured ? "" : "; everybody who reaches the server is let in");
+    + (status.secured ? "" : "; authentication is disabled");
   $("used").value = 1 - free / total;
   table("sessions", ["Client", "State"], sessions.map((s) => [s.client, s.state]));
   table("leases", ["Inode", "Client", "Access", "State", "Waiting"],
     leases.map((l) => [l.inode, l.client ?? "session " + l.session, l.access, l.state, l.waiters]));
   table("locks", ["Inode", "Client", "Process", "Access", "Kind", "State"],
-    locks.map((l) => [l.inode, l.client, l.pid, l.access, l.kind, l.waiting_ms == null ? "held" : "waits"]));
+    locks.map((l) => [l.inode, l.client, l.pid, l.access, l.kind, l.waiting_ms == null ? "held" : "waiting"]));
 }
 
 // ---- Both
