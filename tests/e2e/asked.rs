@@ -127,7 +127,7 @@ fn asked_mount_replies_only_to_root_and_mount_owner() {
         other.arg("status").arg(mount.path()).current_dir("/");
         let output = shell::output_within(ANSWERED_WITHIN, other);
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(said.contains("only root and the user who mounted may ask"), "{said}");
+        assert!(said.contains("only root and the user who mounted may query this mount"), "{said}");
 
         // A dead daemon's socket refuses connections and does not obstruct the next daemon.
         mount.kill();

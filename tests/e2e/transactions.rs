@@ -102,7 +102,7 @@ fn command_that_fails_or_conflicts_changes_nothing() {
             assert_eq!(met.status.code(), Some(1), "{change}: {said}");
             let file = if change.ends_with("new") { "d/new" } else { "d/one" };
             assert!(
-                said.starts_with(&format!("dfs: {file}: somebody else has changed it")),
+                said.starts_with(&format!("dfs: {file}: another client has changed it")),
                 "{said}"
             );
             assert_ne!(tree(&b), before, "the other client's change is kept");

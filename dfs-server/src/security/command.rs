@@ -309,9 +309,9 @@ mod tests {
         assert!(run(&["clients", "--data", data]).unwrap().starts_with("a "));
         run(&["revoke", "a", "--data", data]).unwrap();
         assert_eq!(run(&["clients", "--data", data]).unwrap(), "");
-        assert!(run(&["revoke", "a", "--data", data]).unwrap_err().contains("knows no 'a'"));
+        assert!(run(&["revoke", "a", "--data", data]).unwrap_err().contains("unknown member 'a'"));
         for (rights, why) in [
-            (["--admin", "--path=/d"], "leave out --path"),
+            (["--admin", "--path=/d"], "cannot be combined with --path"),
             (["--as", "no such"], "no user 'no such'"),
             (["--path", "/a/../b"], "not a plain path"),
         ] {

@@ -122,7 +122,7 @@ fn check_reports_corruption_and_repairs_what_it_can() {
         let now = format!("it is /lost+found/#{} now", inos["unnamed"]);
         let of_names = [
             ["", "says 7 names and has 6", "corrected"],
-            [&unnamed, "no name leads to it", &now],
+            [&unnamed, "no directory entry refers to it", &now],
             ["links", "says 5 links and has 1", "corrected"],
             ["nowhere", &nowhere, "the name was removed"],
         ];

@@ -139,7 +139,7 @@ fn lock_is_bound_to_one_user_one_file_and_one_server_start() {
         let mut a = Program::new(&Running::start(dir.path()).await).await;
         let gone = store(&mut a, "f", &lock.token, b"x").await.unwrap_err();
         assert_eq!(gone.code, Code::Fenced);
-        assert!(gone.to_string().contains("started anew"), "{gone}");
+        assert!(gone.to_string().contains("server restart"), "{gone}");
         let began = Instant::now();
         a.put("f", b"new").await;
         assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());

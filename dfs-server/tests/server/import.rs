@@ -171,5 +171,5 @@ fn directory_that_cannot_be_imported_is_named() {
     fs::write(&none, "").unwrap();
     assert!(refusal(&data, &["--import", none.to_str().unwrap()]).contains("not a directory"));
     let around = refusal(&data, &["--import", dir.path().to_str().unwrap()]);
-    assert!(around.contains("must be elsewhere"), "{around}");
+    assert!(around.contains("overlaps the data directory"), "{around}");
 }

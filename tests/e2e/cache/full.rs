@@ -168,7 +168,7 @@ fn removed_file_that_did_not_fit_on_the_server_is_discarded() {
         });
         assert_eq!(error.raw_os_error(), Some(libc::ENOSPC), "{error}");
         wait::until_true(Duration::from_secs(30), "the failed commit to be logged", || {
-            a.log().contains("cannot be saved yet")
+            a.log().contains("commit failed, will retry")
         });
         std::fs::remove_file(a.at("new")).unwrap();
         let content = a.cache().join("data");

@@ -81,7 +81,7 @@ fn regression_rebuild_finds_all_stores_or_names_the_missing_ones() {
         assert_eq!(rebuild(&[&stores[0], &foreign], &partial, &["--allow-partial"]), Ok(403));
 
         assert_eq!(rebuild(&[&stores[1]], &new, &[]), Ok(403));
-        assert!(rebuild(&[&stores[1]], &new, &[]).unwrap_err().contains("name a new folder"));
+        assert!(rebuild(&[&stores[1]], &new, &[]).unwrap_err().contains("specify a new directory"));
         let again = name_server(w, "new", 3).at(names.address()).start();
         let b = w.mount(&again, "b");
         assert_eq!(tree::describe(b.path()), before);

@@ -4,8 +4,8 @@
 //! tests therefore show that the server writes before it replies, in an order that a restart can
 //! use, and that clients resume. `power.rs` covers lost writes. Timely *flushing* can only be shown
 //! on an instrumented disk:
-//! `relaxed_change_is_durable_when_a_flush_is_answered`,
-//! `relaxed_commit_waits_for_the_disk_only_if_somebody_syncs`,
+//! `relaxed_change_is_durable_when_flush_completes`,
+//! `relaxed_commit_waits_for_the_disk_only_on_sync`,
 //! `strict_object_has_no_name_before_its_bytes_are_durable`, and, with a log cut at any byte,
 //! `sqlite_store_with_a_torn_log_holds_a_prefix`.
 

@@ -171,9 +171,9 @@ fn backups_and_data_directories_are_not_confused() {
     assert!(world.fails("backup data").contains("neither empty nor a backup"));
     assert!(world.fails("restore bk new").contains("bk"));
     assert!(!world.folder.join("new").exists(), "the failed restore left nothing behind");
-    assert!(world.fails("restore mine new").contains("not a data folder"));
+    assert!(world.fails("restore mine new").contains("not a data directory"));
     world.ok("backup bk");
-    assert!(world.fails("restore bk mine").contains("name a new folder"));
+    assert!(world.fails("restore bk mine").contains("specify a new directory"));
     assert!(world.fails("restore data new").contains("in use by another process"));
     // A server can run directly on a backup, which then stops being a backup.
     let other = World::without_server();

@@ -70,7 +70,7 @@ fn certificate_of_an_external_ca_authenticates_its_subject() {
     ops.ok(&login("ops", "site"));
     ops.ok("mkdir d");
     administer(&folder, "revoke ops");
-    assert!(ops.fails(&login("ops", "site")).contains("nobody in with this certificate"));
+    assert!(ops.fails(&login("ops", "site")).contains("does not accept this certificate"));
     assert_eq!(user.ok("ls"), "d\n");
 }
 

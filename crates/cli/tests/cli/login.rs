@@ -164,9 +164,9 @@ fn failed_login_reports_the_cause_in_one_line() {
     let free = dfs_fixtures::free_address().to_string();
     for (line, why) in [
         (line[..line.len() - 1].to_owned(), "some characters are missing or changed"),
-        ("hello".to_owned(), "it begins with dfs-invite:"),
+        ("hello".to_owned(), "it must begin with dfs-invite:"),
         (line.replace(&server.address, &free), "connection refused"),
-        (line.replace(&server.address, &other.address), "another server answers there"),
+        (line.replace(&server.address, &other.address), "not the server that invited you (untrusted CA)"),
     ] {
         let said = user.fails(&format!("login {line}"));
         assert!(said.contains(why) && said.contains("\nhint: "), "{said}");

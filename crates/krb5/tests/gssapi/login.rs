@@ -16,7 +16,7 @@ fn ticket_authenticates_its_user() {
         String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
     };
     let entered = site.dfs("daemon", "login --krb5");
-    assert!(said(&entered).contains("knows you as daemon@ONE.TEST"), "{entered:?}");
+    assert!(said(&entered).contains("as daemon@ONE.TEST; try"), "{entered:?}");
     assert!(site.dfs("daemon", "ls").status.success());
     // The root directory is owned by root.
     let refused = site.dfs("daemon", "mkdir d");

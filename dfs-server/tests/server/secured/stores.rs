@@ -78,7 +78,7 @@ async fn gets_nothing(
     (object, new): (ObjectName, ObjectName),
     for_all: &Bytes,
 ) {
-    is_refused(who, &member.reads(object, for_all).await, "somebody else");
+    is_refused(who, &member.reads(object, for_all).await, "another holder");
     let reads_all = member.for_all().await;
     assert_eq!(reads_all.is_empty(), who != "reader", "{who}");
     let said = member.reads(object, &reads_all).await;
@@ -118,20 +118,20 @@ fn store_serves_only_with_a_capability_from_the_name_server() {
         let operator = Member::new(&site, "laptop", &["--root", "--admin"]).await;
         let for_all = operator.for_all().await;
         assert!(matches!(operator.reads(object, &for_all).await, Said::Done(_)));
-        is_refused("without one", &operator.reads(object, &Bytes::new()).await, "shows no");
-        is_refused("to write", &operator.creates(new, &for_all).await, "something else");
+        is_refused("without one", &operator.reads(object, &Bytes::new()).await, "has no capability");
+        is_refused("to write", &operator.creates(new, &for_all).await, "does not cover");
 
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let term = CAPABILITY_TERM.as_secs();
         let good = signed(&site, now, "read laptop ");
         assert!(matches!(operator.reads(object, &good).await, Said::Done(_)));
         let old = signed(&site, now - term - 5, "read laptop ");
-        is_refused("an old one", &operator.reads(object, &old).await, "has ended");
+        is_refused("an old one", &operator.reads(object, &old).await, "has expired");
         let other = signed(&site, now, &format!("read laptop {}.", object.ino + 1));
-        is_refused("another file's", &operator.reads(object, &other).await, "something else");
+        is_refused("another file's", &operator.reads(object, &other).await, "does not cover");
         let mut forged = good.to_vec();
         *forged.last_mut().unwrap() ^= 1;
-        is_refused("a changed one", &operator.reads(object, &forged.into()).await, "shows no");
+        is_refused("a changed one", &operator.reads(object, &forged.into()).await, "has no capability");
 
         for (who, rights, _) in rows::WHO {
             let member = Member::new(&site, who, rights).await;
