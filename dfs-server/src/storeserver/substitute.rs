@@ -1,5 +1,5 @@
-//! While no name server leads, the stores themselves make up for copies that went with one of them. They find what it
-//! would find: `dfs_core::stores` decides for both.
+//! Leaderless repair: while there is no leader, the stores replace the replicas of a failed store
+//! themselves. They reach the same result as a leader, because both use `dfs_core::stores`.
 
 use super::names::Name;
 use super::{Keeper, carry_out};
@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often it is looked whether somebody leads.
+/// The interval between checks for a missing leader.
 const EVERY: Duration = Duration::from_secs(5);
 
 impl Keeper {
-    /// Does so until the process ends.
+    /// Runs leaderless repair until the process ends.
     pub(super) async fn keep_substituting(self: &Arc<Self>) {
-        // Who was there when all was looked at last.
+        // The live stores at the last complete pass.
         let mut done = Vec::new();
         loop {
             sleep(EVERY).await;
@@ -33,15 +33,15 @@ impl Keeper {
             }
             match self.look_after(&stores, replicas, width).await {
                 Ok(made) => {
-                    tracing::info!(made, "no name server leads: copies were made");
+                    tracing::info!(made, "created replicas without a leader");
                     done = stores;
                 }
-                Err(error) => tracing::info!(%error, "no name server leads: copies are missing"),
+                Err(error) => tracing::info!(%error, "cannot create replicas without a leader"),
             }
         }
     }
 
-    /// Makes up for what is missing of all that is here; how many copies.
+    /// Re-replicates the local replicas that have too few copies. Returns the number created.
     async fn look_after(
         self: &Arc<Self>,
         stores: &[Store],
@@ -65,7 +65,7 @@ impl Keeper {
             for (name, holders) in things {
                 let key = Name::parse(&name)?.key(width);
                 for order in repair(stores, key, &holders, replicas, true).orders {
-                    // One of those who have it takes care.
+                    // Only the store chosen as the source acts.
                     if matches!(&order, Order::Copy { from, .. } if *from == self.address) {
                         if self.circle.left_alone().is_none() {
                             return Ok(made);
@@ -79,7 +79,7 @@ impl Keeper {
         Ok(made)
     }
 
-    /// Which of these another store knows.
+    /// Another store's replicas and tombstones of these names.
     async fn having(&self, store: &str, names: &[String]) -> Result<Vec<Copy>> {
         if names.is_empty() {
             return Ok(Vec::new());

@@ -25,8 +25,8 @@ fn rebuild(stores: &[&Server], to: &Path, flags: &[&str]) -> Result<u64, String>
     }
 }
 
-/// Waits until the records in the stores hold so many inodes. A file can be recorded before its
-/// content, so tests create a directory after their last write.
+/// Waits until the stores' records hold `inodes` inodes. A file can be recorded before its data, so
+/// tests create a directory after their last write.
 fn until_recorded(w: &World, store: &Server, inodes: u64, flags: &[&str]) {
     let probe = w.dir().join("probe");
     wait::until_true(STEP, "all metadata is in the stores", || {
@@ -81,7 +81,7 @@ fn regression_rebuild_finds_all_stores_or_names_the_missing_ones() {
         assert_eq!(rebuild(&[&stores[0], &foreign], &partial, &["--allow-partial"]), Ok(403));
 
         assert_eq!(rebuild(&[&stores[1]], &new, &[]), Ok(403));
-        assert!(rebuild(&[&stores[1]], &new, &[]).unwrap_err().contains("name a new folder"));
+        assert!(rebuild(&[&stores[1]], &new, &[]).unwrap_err().contains("specify a new directory"));
         let again = name_server(w, "new", 3).at(names.address()).start();
         let b = w.mount(&again, "b");
         assert_eq!(tree::describe(b.path()), before);

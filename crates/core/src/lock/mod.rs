@@ -1,18 +1,17 @@
 //! Record locks of all inodes (PROTOCOL 4.6 "flock, fcntl"; POSIX.1-2017 fcntl).
 //!
-//! Locks of one owner never conflict: a new one replaces, splits and merges what the owner had.
-//! Requests in whose way somebody holds a lock wait in one line per inode, and are served first come,
-//! first served. Only held locks are in the way, as on a local disk: a reader that passes a writer who
-//! waits may be one whom the writer waits for. A cycle of owners that hold what the next one wants is
-//! refused with `Deadlock`.
+//! Locks of one owner never conflict: a new one replaces, splits and merges the owner's existing
+//! ones. Blocked requests wait in one FIFO queue per inode. As on a local disk, only held locks
+//! block a request, because a waiting writer may be waiting for the reader that overtakes it. A
+//! request that would close a wait cycle fails with `Deadlock`.
 //!
-//! Locks of a lapsed session stay until somebody else wants them; then their loss is journaled
-//! first (I3) and the waiter gets them after that.
+//! The locks of a lapsed session stay until another session requests them. Their loss is then
+//! journaled (I3) before the waiter gets them.
 //!
-//! `flock` and `fcntl` locks do not see each other, as on a local disk. A client that cannot tell which
-//! it has in its hands says so, and that lock counts as both. Only a process is told of a
-//! deadlock: whoever holds an open file may have a thread that gives the lock back (fcntl(2)).
-//! A `flock` lock whose mode cannot be changed at once is lost, as flock(2) says.
+//! `flock` and `fcntl` locks are independent, as on a local disk. A lock whose kind the client
+//! cannot determine counts as both. Deadlocks are reported only for process locks, because another
+//! thread may release an open-file lock (fcntl(2)). A `flock` lock whose mode cannot be changed
+//! immediately is lost, as flock(2) specifies.
 
 mod graph;
 mod ranges;
@@ -27,7 +26,7 @@ pub use table::LockTable;
 use crate::range::Range;
 use crate::{BootTime, Code, FsError, Ino, RequestId, Result, SessionId};
 
-/// Who holds a lock: a session and what its kernel calls the lock owner (a process or an open file).
+/// A lock owner: a session and its kernel's lock owner (a process or an open file).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner {
     /// The session.
@@ -36,10 +35,10 @@ pub struct Owner {
     pub owner: u64,
 }
 
-/// By which call a lock is taken.
+/// The system call that took a lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// Unknown: in the way of every other kind.
+    /// Unknown; conflicts with every kind.
     #[default]
     Any,
     /// fcntl(2) for the process.
@@ -61,7 +60,7 @@ impl Kind {
         }
     }
 
-    /// Whether locks of these kinds know of each other.
+    /// Whether locks of these kinds can conflict.
     pub fn meets(self, other: Kind) -> bool {
         let any = self == Kind::Any || other == Kind::Any;
         any || (self == Kind::Flock) == (other == Kind::Flock)
@@ -72,7 +71,7 @@ impl Kind {
         matches!(self, Kind::Any | Kind::Process)
     }
 
-    /// As administrators see it, in the words of `/proc/locks`.
+    /// The name of the kind in `/proc/locks`.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Any => "ANY",
@@ -83,12 +82,12 @@ impl Kind {
     }
 }
 
-/// A lock somebody holds or wants.
+/// A held or requested lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordLock {
-    /// Whose it is.
+    /// The owner.
     pub owner: Owner,
-    /// By which call.
+    /// The kind of lock.
     pub kind: Kind,
     /// Process id on the owner's host, for `F_GETLK` only.
     pub pid: u32,
@@ -96,7 +95,7 @@ pub struct RecordLock {
     pub exclusive: bool,
     /// A read lock that only owners of one session may share.
     pub one_client: bool,
-    /// What it covers; never empty.
+    /// The locked range; never empty.
     pub range: Range,
 }
 
@@ -118,12 +117,12 @@ impl RecordLock {
     }
 }
 
-/// The range of a lock from its first and last byte as `fcntl` and the wire have them. A last byte
-/// at or beyond the largest file offset means "to infinity". `Invalid` if there is no byte in it.
+/// Converts the inclusive first and last byte of `fcntl` and the wire format into a range. A last
+/// byte at or past the largest file offset means infinity. `Invalid` if the range is empty.
 pub fn range_of(first: u64, last: u64) -> Result<Range> {
     let range = Range::new(first, if last >= i64::MAX as u64 { u64::MAX } else { last + 1 });
     if last < first || range.is_empty() {
-        return Err(FsError::new(Code::Invalid, format!("lock range {first} to {last}")));
+        return Err(FsError::new(Code::Invalid, format!("invalid lock range {first} to {last}")));
     }
     Ok(range)
 }
@@ -136,9 +135,9 @@ pub fn last_byte(range: Range) -> u64 {
 /// Bounds of the table; the default is that of `limits.rs`.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Locks of one inode; a waiting request counts twice, for the most it can add.
+    /// Locks per inode. A waiting request counts as two, the most that it can add.
     pub per_inode: usize,
-    /// The same of one session.
+    /// Locks per session, counted the same way.
     pub per_session: usize,
 }
 
@@ -151,10 +150,10 @@ impl Default for Config {
     }
 }
 
-/// What happened.
+/// An input to the lock table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A lock is wanted (F_SETLK, F_SETLKW). Answered by `Granted` or `Denied`, perhaps later.
+    /// Requests a lock (F_SETLK, F_SETLKW). Answered by `Granted` or `Denied`, possibly later.
     Lock {
         /// The request, never used before.
         req: RequestId,
@@ -162,51 +161,51 @@ pub enum Event {
         ino: Ino,
         /// The lock.
         lock: RecordLock,
-        /// Wait for it. Without, an answer may still have to wait for `LostDurable`.
+        /// Whether to wait for conflicts. Even without it, the answer may wait for `LostDurable`.
         wait: bool,
     },
-    /// A range is given back (F_UNLCK). Answered at once: `Denied` with `NoLocks` if it would split
-    /// a lock and the table is full.
+    /// Unlocks a range (F_UNLCK). Answered immediately. Denied with `NoLocks` if it would split a
+    /// lock while the table is full.
     Unlock {
         /// The request, never used before.
         req: RequestId,
         /// The inode.
         ino: Ino,
-        /// Whose lock.
+        /// The owner.
         owner: Owner,
-        /// Of which kind; `Any`: of every kind.
+        /// The kind of lock; `Any` matches every kind.
         kind: Kind,
         /// Which bytes.
         range: Range,
     },
-    /// The requester waits no longer (a signal); nothing if it was answered already.
+    /// Cancels a waiting request after a signal. No effect if it was already answered.
     Cancel {
         /// The request.
         req: RequestId,
     },
-    /// The owner closed the inode: all its locks on it go.
+    /// The owner closed the inode, which releases all its locks on it.
     ReleaseOwner {
         /// The inode.
         ino: Ino,
         /// The owner.
         owner: Owner,
     },
-    /// The session is closed or expired: all its locks and requests go.
+    /// The session is closed or expired. Its locks and requests are removed.
     Gone {
         /// The session.
         session: SessionId,
     },
-    /// The session's term ran out: its requests go, its locks stay until somebody wants them.
+    /// The session has lapsed. Its requests fail; its locks stay until another session needs them.
     Lapsed {
         /// The session.
         session: SessionId,
     },
-    /// The session is back; what was not taken is its own again.
+    /// The session is active again and keeps the locks that were not revoked.
     Back {
         /// The session.
         session: SessionId,
     },
-    /// A lock held before a restart (PROTOCOL 2.5). Answered at once.
+    /// Reclaims a lock held before a restart (PROTOCOL 2.5). Answered immediately.
     Reclaim {
         /// The request, never used before.
         req: RequestId,
@@ -224,12 +223,12 @@ pub enum Event {
     },
 }
 
-/// Why there is no lock.
+/// The reason why a request was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denial {
     /// It conflicts and the requester does not wait.
     WouldBlock,
-    /// Waiting would close a cycle of owners that hold what the next one wants.
+    /// Waiting would close a cycle in the wait-for graph.
     Deadlock,
     /// It was cancelled.
     Interrupted,
@@ -281,10 +280,10 @@ pub enum Effect {
 pub struct Waiting {
     /// The request.
     pub req: RequestId,
-    /// What it wants.
+    /// The requested lock.
     pub lock: RecordLock,
     /// It waits for a conflicting lock, not only for a journal.
     pub wait: bool,
-    /// Since when.
+    /// When it started waiting.
     pub since: BootTime,
 }

@@ -1,5 +1,4 @@
-//! What only a store on a disk must do: outlive its process, refuse what it does not know, and
-//! stay whole when the disk is full.
+//! Tests specific to an on-disk store: durability, unknown formats, and a full disk.
 
 use super::*;
 use crate::storage::datadir::DataDir;
@@ -23,7 +22,7 @@ fn one_inode(ino: u64) -> Batch {
 }
 
 #[test]
-fn copy_of_a_store_has_all_but_its_clients() {
+fn store_copy_omits_client_state() {
     let (store, temp) = new_store();
     let epoch = store.raise_epoch().unwrap();
     let mut batch = one_inode(7);
@@ -40,7 +39,7 @@ fn copy_of_a_store_has_all_but_its_clients() {
     store.copy_to(&path, &mut |_| objects += 1).unwrap();
     assert_eq!(objects, 1);
     assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 3, "store, log and copy");
-    // What comes later is not in it.
+    // Later commits are not in the copy.
     store.commit(epoch, Seq(3), &one_inode(8), Durability::Strict).unwrap();
     let model = MemoryStore::new();
     model.commit(model.raise_epoch().unwrap(), Seq(1), &batch, Durability::Strict).unwrap();
@@ -61,8 +60,7 @@ fn sqlite_store_passes_the_suite() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 16, ..Default::default() })]
 
-    /// Opened again after a clean end, and opened as a killed process leaves it (the files copied
-    /// while the store is open), every commit is there.
+    /// Every commit survives a clean shutdown and a kill (simulated by copying the open files).
     #[test]
     fn sqlite_store_keeps_every_commit(
         batches in prop::collection::vec((suite::batch(), any::<bool>()), 1..6),
@@ -99,7 +97,7 @@ fn copy_of(dir: &Path) -> TempDir {
     copy
 }
 
-/// A log cut at any byte is a power loss without a sync: what is left is a prefix of the commits.
+/// Truncating the WAL simulates a power loss without a sync. A prefix of the commits remains.
 #[test]
 fn sqlite_store_with_a_torn_log_holds_a_prefix() {
     let (store, temp) = new_store();
@@ -139,7 +137,7 @@ fn sqlite_store_of_a_newer_format_is_refused() {
 }
 
 #[test]
-fn sqlite_store_refuses_files_of_others() {
+fn sqlite_store_rejects_foreign_files() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("meta.db");
     fs::write(&path, "x".repeat(9000)).unwrap();
@@ -190,9 +188,9 @@ fn sqlite_store_readers_see_the_last_commit() {
     });
 }
 
-/// Past the automatic checkpoint the log starts over, and a flush still covers everything.
+/// The WAL is reset after an automatic checkpoint, and a flush still covers everything.
 #[test]
-fn sqlite_store_checkpoints_and_goes_on() {
+fn sqlite_store_continues_after_checkpoints() {
     let (store, temp) = new_store();
     let epoch = store.raise_epoch().unwrap();
     let mut ino = 0;
@@ -207,7 +205,7 @@ fn sqlite_store_checkpoints_and_goes_on() {
     }
     store.flush().unwrap();
     let log = fs::metadata(temp.path().join("meta.db-wal")).unwrap().len();
-    assert!(log < 8 << 20, "log of {log} bytes was never started over");
+    assert!(log < 8 << 20, "log of {log} bytes was never reset");
     let copy = copy_of(temp.path());
     let copied = SqliteStore::open(&copy.path().join("meta.db")).unwrap();
     assert_eq!(copied.inodes(), Ok(ino));
@@ -235,7 +233,7 @@ fn sqlite_store_refuses_all_after_a_failed_sync() {
 }
 
 #[test]
-fn sqlite_store_on_a_full_disk_says_so_and_stays_whole() {
+fn sqlite_store_on_full_disk_reports_no_space_and_stays_intact() {
     let disk = crate::storage::disk::tests::TinyDisk::new(8 << 20);
     let dir = DataDir::open(disk.path()).unwrap();
     let filler = dir.path().join("filler");
@@ -255,7 +253,7 @@ fn sqlite_store_on_a_full_disk_says_so_and_stays_whole() {
     assert_eq!(err.code, Code::NoSpace, "{err}");
     assert_eq!(store.inodes(), Ok(ino));
     assert_eq!(store.inode(Ino(ino + 1)), Ok(None));
-    // Space that others free can be used at once, and after another start.
+    // Freed space is usable immediately, and after a restart.
     fs::remove_file(filler).unwrap();
     let mut freed = Batch::default();
     freed.xattrs.insert((Ino(1), b"user.x".to_vec()), None);
