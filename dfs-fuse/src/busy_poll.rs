@@ -1,4 +1,4 @@
-//! Busy polling for the next request (`docs/design/threads-and-calls.md`).
+//! Busy polling for the next request (`docs/internals/design/threads-and-calls.md`).
 //!
 //! A program that reads many small files sends its next request about 20 us after a reply. Waking a
 //! sleeping thread on another CPU takes longer than serving the request. So the thread that replied

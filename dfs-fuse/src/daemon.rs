@@ -84,7 +84,8 @@ fn serve(
     if options.background {
         wait_for_server(&args.source.server, reporter)?;
     }
-    let runtime = start_runtime().map_err(|e| Failure::system(format!("cannot start the runtime: {e}")))?;
+    let runtime =
+        start_runtime().map_err(|e| Failure::system(format!("cannot start the runtime: {e}")))?;
     // The client must be dropped inside its runtime.
     let _inside = runtime.enter();
     let notifier = Notifier::new(Threads::Many);
@@ -98,7 +99,8 @@ fn serve(
     let (session, insight) =
         start_session(args, &mountpoint, &place.cache, &ending).inspect_err(|_| ending.finish())?;
     let connection = session.as_fd().try_clone_to_owned();
-    let connection = connection.map_err(|e| Failure::system(format!("cannot duplicate the FUSE descriptor: {e}")))?;
+    let connection = connection
+        .map_err(|e| Failure::system(format!("cannot duplicate the FUSE descriptor: {e}")))?;
     let own = Arc::new(Own::at(&mountpoint, connection));
     mounting::raise_read_ahead(&mountpoint);
     ending.announce(|holder| holder.mountpoint = Some(mountpoint.clone()));

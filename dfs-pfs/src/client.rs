@@ -148,7 +148,8 @@ impl Open {
             return Err(FsError::new(Code::NotFound, text));
         }
         if offset > attr.size {
-            let text = format!("offset {offset} is past the end of '{}' ({} bytes)", self.name, attr.size);
+            let text =
+                format!("offset {offset} is past the end of '{}' ({} bytes)", self.name, attr.size);
             return Err(FsError::new(Code::Invalid, text));
         }
         Ok(())

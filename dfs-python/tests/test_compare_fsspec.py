@@ -1,6 +1,6 @@
 """Random fsspec calls, compared with `LocalFileSystem`. DFS_SEED replays one.
 
-The generator leaves out the differences that docs/LIBRARY.md lists; test_filesystem.py has those.
+The generator leaves out the differences that docs/guide/libraries.md lists; test_filesystem.py has those.
 """
 
 import os

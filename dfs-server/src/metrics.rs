@@ -95,11 +95,7 @@ struct Stores {
 impl Stores {
     fn register(&self, registry: &mut Registry) {
         let gauges = [
-            (
-                "stores",
-                "Registered file stores; 0 on a single server",
-                &self.there,
-            ),
+            ("stores", "Registered file stores; 0 on a single server", &self.there),
             ("stores_planned", "File stores in the complete cluster", &self.planned),
             ("copies_missing", "Replicas that are missing", &self.missing),
         ];

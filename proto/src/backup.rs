@@ -1,4 +1,4 @@
-//! The parts of a backup directory that both `dfs` and `dfs-server` know (docs/FORMATS.md).
+//! The parts of a backup directory that both `dfs` and `dfs-server` know (docs/internals/formats.md).
 
 use crate::object_file::name;
 use dfs_core::extent::ObjectName;

@@ -24,7 +24,7 @@ fn prepared(w: &World) -> (Server, Mount, PathBuf) {
 }
 
 /// Creates files until the client has preallocated inode numbers
-/// (`docs/design/delegated-directories.md`).
+/// (`docs/internals/design/delegated-directories.md`).
 fn draw_numbers(server: &Server, mount: &Mount) {
     let folder = mount.at("drawing");
     std::fs::create_dir(&folder).unwrap();
@@ -34,7 +34,7 @@ fn draw_numbers(server: &Server, mount: &Mount) {
         std::fs::remove_file(&file).unwrap();
         !calls.contains_key("create")
     });
-    // The last unlink is asynchronous (`docs/design/delegated-directories.md`).
+    // The last unlink is asynchronous (`docs/internals/design/delegated-directories.md`).
     std::fs::File::open(&folder).unwrap().sync_all().unwrap();
 }
 

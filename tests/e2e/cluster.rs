@@ -103,7 +103,11 @@ fn cluster_survives_killed_stores_and_name_server() {
         let stores: Vec<_> = (0..4).map(|i| store(w, &names, &format!("store{i}"))).collect();
         let a = w.mount(&names, "a");
         write(&a, "first", 1);
-        assert_eq!(stores.iter().map(objects).sum::<usize>(), 3 * 7, "three replicas of each object");
+        assert_eq!(
+            stores.iter().map(objects).sum::<usize>(),
+            3 * 7,
+            "three replicas of each object"
+        );
         check(&w.mount(&names, "b"), "first", 1);
         stores[0].kill();
         write(&a, "second", 2);
@@ -285,7 +289,10 @@ fn cluster_rebuilds_lost_metadata() {
         let before = tree::describe(a.path());
         a.unmount();
         names.kill();
-        assert!(old.elapsed() < Duration::from_secs(15), "too slow for the next check to be meaningful");
+        assert!(
+            old.elapsed() < Duration::from_secs(15),
+            "too slow for the next check to be meaningful"
+        );
         names.start();
         let all = stores.iter().map(Server::source).collect::<Vec<_>>().join(",");
         let (mut tried, rebuild) = (0, ["rebuild", "--from-stores", &all, "--data"]);

@@ -41,7 +41,10 @@ fn contention_in_one_directory_behaves_like_a_local_disk() {
         }
         tree::compare(&a.at("arena"), &b.at("arena"));
         assert!(operations > 100, "only {operations} operations");
-        w.say(format!("{operations} operations of {} processes, 0 unexpected results", children.len()));
+        w.say(format!(
+            "{operations} operations of {} processes, 0 unexpected results",
+            children.len()
+        ));
     });
 }
 

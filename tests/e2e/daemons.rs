@@ -23,7 +23,8 @@ fn daemons_reopen_their_logs_on_sighup() {
             std::fs::rename(log, &aside).unwrap();
             process.signal(Signal::SIGHUP);
             wait::until_true(LIMIT, "a new log", || {
-                std::fs::read_to_string(log).is_ok_and(|text| text.contains("reopened the log file"))
+                std::fs::read_to_string(log)
+                    .is_ok_and(|text| text.contains("reopened the log file"))
             });
             assert!(std::fs::metadata(aside).unwrap().len() > 0);
         };

@@ -1,5 +1,5 @@
 //! System call edge cases, run on both the local disk and a mount. The results must match, except
-//! for the known differences that docs/SEMANTICS.md explains.
+//! for the known differences that docs/reference/semantics.md explains.
 
 mod content;
 mod handles;

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
 /// Creates that are still deferred when the server is killed
-/// (`docs/design/delegated-directories.md`).
+/// (`docs/internals/design/delegated-directories.md`).
 #[test]
 fn kills_of_the_server_keep_deferred_creates() {
     world::run(Duration::from_secs(600), |w| {

@@ -76,7 +76,7 @@ fn locks_of_a_reader_are_released_on_close() {
         std::fs::write(a.at("f"), "x").unwrap();
         let there = open(&b.at("f"));
         let free = || random::lock(&there, libc::F_WRLCK, 0, 0).is_ok();
-        // For this reader the kernel reports only the handle's release (docs/design/kernel.md).
+        // For this reader the kernel reports only the handle's release (docs/internals/design/kernel.md).
         let reader = File::open(a.at("f")).unwrap();
         sys::try_record_lock(&reader, false).unwrap();
         assert!(!free());

@@ -50,7 +50,7 @@ fn names_both_mounts_change_in_turn() {
 }
 
 /// One mount defers creates in delegated directories. Any operation of the other mount must see
-/// those files immediately (`docs/design/delegated-directories.md`).
+/// those files immediately (`docs/internals/design/delegated-directories.md`).
 #[test]
 fn names_of_deferred_creates_are_visible_to_other_clients() {
     world::run(Duration::from_secs(600), |w| {
@@ -105,7 +105,7 @@ fn names_of_deferred_creates_are_visible_to_other_clients() {
 }
 
 /// Models the final directory updates of `tar -x`, and `rm -r`
-/// (`docs/design/delegated-directories.md`).
+/// (`docs/internals/design/delegated-directories.md`).
 #[test]
 fn names_in_a_delegated_tree_change_without_waiting_for_the_server() {
     // Alone, because a change that cannot be sent within 20 ms waits for its reply.
@@ -152,7 +152,7 @@ fn names_in_a_delegated_tree_change_without_waiting_for_the_server() {
 }
 
 /// One mount unlinks asynchronously in delegated directories. Any operation of the other mount must
-/// see the removals immediately (`docs/design/delegated-directories.md`).
+/// see the removals immediately (`docs/internals/design/delegated-directories.md`).
 #[test]
 fn names_removed_asynchronously_are_gone_for_other_clients() {
     world::run(Duration::from_secs(600), |w| {
@@ -355,9 +355,11 @@ fn regression_working_directory_follows_a_move_out_of_a_busy_directory() {
         let _keeps_busy = shell::Running::start(keeps_busy);
         for (from, to) in [("busy/in", "out"), ("out", "busy/in")].repeat(10) {
             std::fs::rename(b.at(from), b.at(to)).unwrap();
-            wait::until_true(Duration::from_secs(20), "the working directory to follow the move", || {
-                program.folder() == a.at(to)
-            });
+            wait::until_true(
+                Duration::from_secs(20),
+                "the working directory to follow the move",
+                || program.folder() == a.at(to),
+            );
         }
     });
 }

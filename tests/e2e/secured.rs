@@ -109,7 +109,8 @@ fn user_owns_the_same_files_regardless_of_the_local_uid() {
                        chown 65534:65534 other";
         shell::script(LIMIT, host.path(), prepare);
 
-        let (here, line) = (w.folder("client"), administer(server.data(), "invite user --as daemon"));
+        let (here, line) =
+            (w.folder("client"), administer(server.data(), "invite user --as daemon"));
         std::os::unix::fs::chown(&here, Some(65534), Some(65534)).unwrap();
         // Make /dev/fuse accessible to all in this namespace; some machines restrict it to root.
         let device = "mknod fuse c 10 229; chmod 666 fuse; mount --bind fuse /dev/fuse

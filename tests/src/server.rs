@@ -194,7 +194,8 @@ impl Server {
         let mut child = self.child.lock().unwrap();
         assert!(child.is_none(), "the server is already running");
         let _ = std::fs::remove_file(self.spec.stdout());
-        let mut started = self.standby.lock().unwrap().pop().expect("the server was restarted too often");
+        let mut started =
+            self.standby.lock().unwrap().pop().expect("the server was restarted too often");
         let mut go = started.stdin.take().expect("it waits for its input");
         go.write_all(b"go\n").expect("dfs-server is gone before it started");
         drop(go);
@@ -275,7 +276,8 @@ impl Server {
 
     /// The metrics as text.
     pub fn metrics(&self) -> String {
-        let mut stream = TcpStream::connect(self.spec.metrics).expect("cannot connect to the metrics port");
+        let mut stream =
+            TcpStream::connect(self.spec.metrics).expect("cannot connect to the metrics port");
         stream.set_read_timeout(Some(Duration::from_secs(10))).expect("set a timeout");
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("request metrics");
         let mut text = String::new();

@@ -153,7 +153,10 @@ fn run_here(name: &str, limit: Duration, body: impl FnOnce(&World) + Send + 'sta
 impl World {
     fn new(name: &str) -> World {
         let seed = crate::seed::of_this_run();
-        let dir = tempfile::Builder::new().prefix("dfs-e2e-").tempdir().expect("cannot create the test directory");
+        let dir = tempfile::Builder::new()
+            .prefix("dfs-e2e-")
+            .tempdir()
+            .expect("cannot create the test directory");
         let left = Arc::new(Left::default());
         World { name: name.to_owned(), seed, started: Instant::now(), left, dir }
     }

@@ -101,7 +101,10 @@ fn graph_has_no_duplicates_without_reason() {
     let skipped = strings_of("deny.toml", "skip");
     let doubled: Vec<&str> = versions.into_iter().filter(|v| v.1 > 1).map(|v| v.0).collect();
     let unlisted = doubled.iter().filter(|d| !skipped.iter().any(|s| s == **d));
-    assert_none("each dependency must have one version", unlisted.map(|d| format!("{d}: see cargo tree -d")).collect());
+    assert_none(
+        "each dependency must have one version",
+        unlisted.map(|d| format!("{d}: see cargo tree -d")).collect(),
+    );
     let needless = skipped.iter().filter(|s| !doubled.contains(&s.as_str()));
     assert_none("deny.toml must list only duplicated crates", needless.cloned().collect());
 }

@@ -1,6 +1,6 @@
 //! Checks that each row ID of the protocol's tables (PROTOCOL 9.1 to 9.4) appears at the branch
 //! that implements it and in a test name, and that no unknown ID appears. A page under
-//! `docs/design/` must explain each row that is not implemented.
+//! `docs/internals/design/` must explain each row that is not implemented.
 
 use crate::assert_none;
 use crate::source::{self, File, code, files, without_tests, words};
@@ -22,7 +22,7 @@ const TABLES: &[Table] = &[
         letter: 'H',
         rows: 12,
         folder: "crates/core/src/hub/",
-        dropped: &[(6, "docs/design/kernel.md")],
+        dropped: &[(6, "docs/internals/design/kernel.md")],
     },
     // Numbered in the module, in the order of table 9.4.
     Table { letter: 'I', rows: 12, folder: "crates/core/src/inode_state/", dropped: &[] },

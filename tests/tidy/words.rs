@@ -14,7 +14,7 @@ const MARKS: &[&str] = &[
     concat!("HA", "CK"),
 ];
 
-/// Words of identifiers, and ours for the same thing (docs/GLOSSARY.md).
+/// Words of identifiers, and ours for the same thing (docs/reference/glossary.md).
 const TERMS: &[(&str, &str)] = &[
     ("master", "name server"),
     ("slave", "replica"),

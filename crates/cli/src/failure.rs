@@ -77,9 +77,7 @@ impl Failure {
     pub fn of_server(subject: impl fmt::Display, error: &FsError) -> Failure {
         let failure = Failure::new(subject, explain(error));
         match error.code {
-            Code::Unavailable => {
-                failure.final_for_all().hint("`dfs health` checks the server")
-            }
+            Code::Unavailable => failure.final_for_all().hint("`dfs health` checks the server"),
             Code::TooOld => {
                 failure.final_for_all().hint("dfs and dfs-server have different versions")
             }

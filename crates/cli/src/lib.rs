@@ -11,6 +11,7 @@ mod cli;
 mod client;
 mod command;
 mod failure;
+mod help;
 mod local;
 mod mount;
 mod mounts;
@@ -60,7 +61,7 @@ pub fn main() -> ExitCode {
 fn run() -> Result<()> {
     let args: Vec<OsString> = std::env::args_os().collect();
     let behind = args.get(1..).unwrap_or_default();
-    let definition = Cli::command();
+    let definition = help::grouped(Cli::command());
     if mount::is_asked(behind, definition.get_subcommands().map(|command| command.get_name())) {
         return mount::become_it(mount::FUSE, behind);
     }

@@ -108,7 +108,7 @@ mod tests {
         });
     }
 
-    /// See `docs/design/threads-and-calls.md`: an `async fn` would make each of them twice as large.
+    /// See `docs/internals/design/threads-and-calls.md`: an `async fn` would make each of them twice as large.
     #[test]
     fn scope_and_wait_do_not_duplicate_the_request_future() {
         let request = async {

@@ -1,5 +1,5 @@
 //! Lets a driver thread send a call itself, without waking another thread
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 //!
 //! The thread opts in with [`allowed`]. A future polled inside may send its call directly and reply
 //! to the program before the server has replied; everything else is left to the runtime.

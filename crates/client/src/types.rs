@@ -49,7 +49,7 @@ pub struct OpenFlags {
     pub truncate: bool,
     /// O_EXCL of a create.
     pub exclusive: bool,
-    /// O_DIRECT; also set for a handle that rewrites a file (`docs/design/kernel.md`).
+    /// O_DIRECT; also set for a handle that rewrites a file (`docs/internals/design/kernel.md`).
     pub direct: bool,
     /// The handle bypasses the cache and reads and writes on the server.
     pub strict: bool,

@@ -1,5 +1,5 @@
 //! Initial attributes of a new inode, and the update to its directory. Shared by the server and by
-//! clients that create files locally under a delegation (`docs/design/delegated-directories.md`).
+//! clients that create files locally under a delegation (`docs/internals/design/delegated-directories.md`).
 
 use crate::Ino;
 use crate::access::Credentials;

@@ -52,7 +52,7 @@ pub enum Code {
     /// Repeat the same operation number after this time.
     Retry(Duration),
     /// Another server, named in the message, is the leader: give up
-    /// (docs/design/leases-and-sessions.md).
+    /// (docs/internals/design/leases-and-sessions.md).
     NotLeader,
     /// A newer leader exists: treat the peer as unavailable.
     StaleLeader,

@@ -1,4 +1,4 @@
-//! Decides what becomes of stored objects (`docs/SAFETY.md`).
+//! Decides what becomes of stored objects (`docs/admin/safety.md`).
 //!
 //! An object is deleted only on positive evidence: its reference count dropped to zero in a
 //! committed transaction, or its upload ended without a commit. An object that the metadata merely

@@ -1,5 +1,5 @@
 //! The identity check that every holder of state applies before it trusts a peer
-//! (`docs/SAFETY.md`).
+//! (`docs/admin/safety.md`).
 //!
 //! A file system has a random ID and a history. The history lists each start of a name server with
 //! the highest sequence number that this start checkpointed. A data directory, a file store, the

@@ -21,7 +21,7 @@ pub const RECALL_KEEP_EVERY: Duration = Duration::from_secs(1);
 /// An invalidation unacknowledged for this long blocks renewal (`D_inval`).
 pub const INVAL_DEADLINE: Duration = Duration::from_secs(3);
 /// On a kernel without epochs, a client acknowledges a push this long after it found an entry
-/// notification blocked (PROTOCOL 5.3 rule 8, docs/design/kernel.md).
+/// notification blocked (PROTOCOL 5.3 rule 8, docs/internals/design/kernel.md).
 pub const SOFT_ACK_DELAY: Duration = Duration::from_millis(50);
 /// Longest wait of an open or write for a lease.
 pub const LEASE_WAIT_MAX: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use crate::{Code, FsError, Result};
 /// The client releases promises on request (`Trim`). Other clients must drop everything instead.
 pub const TRIM: &str = "trim";
 
-/// The client supports directory delegations (`docs/design/delegated-directories.md`).
+/// The client supports directory delegations (`docs/internals/design/delegated-directories.md`).
 pub const DELEGATION: &str = "delegation";
 
 /// The features that this build supports.

@@ -218,7 +218,9 @@ pub(crate) fn description() -> String {
 
 /// A thread that drives the client's tasks until the sender is dropped.
 fn start_runtime() -> Result<(Handle, oneshot::Sender<()>)> {
-    let fail = |e: std::io::Error| FsError::new(Code::NoMemory, format!("cannot start the client runtime: {e}"));
+    let fail = |e: std::io::Error| {
+        FsError::new(Code::NoMemory, format!("cannot start the client runtime: {e}"))
+    };
     let runtime = Builder::new_current_thread().enable_all().build().map_err(fail)?;
     let (handle, (running, over)) = (runtime.handle().clone(), oneshot::channel::<()>());
     let thread = std::thread::Builder::new().name("dfs-library".to_owned());

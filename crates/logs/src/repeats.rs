@@ -46,7 +46,8 @@ impl Repeats {
             if is_over && said.again > 0 {
                 let minutes = now.duration_since(said.at).as_secs() / 60;
                 let text = text.trim_end();
-                lines += &format!("{time} {text} (repeated {} times in {minutes} min)\n", said.again);
+                lines +=
+                    &format!("{time} {text} (repeated {} times in {minutes} min)\n", said.again);
             }
             !is_over
         });

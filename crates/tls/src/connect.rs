@@ -124,7 +124,9 @@ fn explained(error: io::Error) -> io::Error {
     let (kind, text) = match cause {
         Some(rustls::Error::InvalidCertificate(
             Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
-        )) => (io::ErrorKind::Other, "its certificate is expired or not yet valid: check both clocks"),
+        )) => {
+            (io::ErrorKind::Other, "its certificate is expired or not yet valid: check both clocks")
+        }
         Some(rustls::Error::InvalidCertificate(
             NotValidForName | NotValidForNameContext { .. },
         )) => (io::ErrorKind::PermissionDenied, "its certificate is for another host"),

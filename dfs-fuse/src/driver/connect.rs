@@ -10,7 +10,7 @@ const MAX_BACKGROUND: u16 = 128;
 /// The capabilities to request, each with the effect of its absence. Deliberately omitted:
 /// WRITEBACK_CACHE (the kernel would ignore our sizes), AUTO_INVAL_DATA (it would drop pages after
 /// our own commits), EXPLICIT_INVAL_DATA (it would adopt a new size before dropping the old last
-/// page, so readers would see zeros; docs/design/kernel.md), NO_OPEN, and flags unknown to fuser.
+/// page, so readers would see zeros; docs/internals/design/kernel.md), NO_OPEN, and flags unknown to fuser.
 const WANTED: &[(InitFlags, &str)] = &[
     (InitFlags::FUSE_ASYNC_READ, "reads are slower"),
     (InitFlags::FUSE_ASYNC_DIO, "direct reads and writes are slower"),

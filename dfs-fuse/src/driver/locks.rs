@@ -9,7 +9,7 @@
 //! reached the server. This module uses the unique handle number instead.
 //!
 //! A small file that was never locked here is opened for reading without FLUSH. Locks taken through
-//! such a handle end with its last descriptor (`docs/design/kernel.md`).
+//! such a handle end with its last descriptor (`docs/internals/design/kernel.md`).
 
 use super::call::Call;
 use super::lock_call;

@@ -1,4 +1,4 @@
-//! Passthrough: the kernel reads cached files directly (`docs/design/kernel.md`).
+//! Passthrough: the kernel reads cached files directly (`docs/internals/design/kernel.md`).
 //!
 //! The client decides which handles have a backing file. This module registers that file once per
 //! inode while such handles are open, because the kernel refuses a second registration.

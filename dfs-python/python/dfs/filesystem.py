@@ -1,6 +1,6 @@
 """An fsspec file system, for pandas, pyarrow, dask and others: dfs://HOST[:PORT]/PATH.
 
-The calls behave like those of fsspec's `LocalFileSystem`. docs/LIBRARY.md lists the differences.
+The calls behave like those of fsspec's `LocalFileSystem`. docs/guide/libraries.md lists the differences.
 """
 
 from __future__ import annotations

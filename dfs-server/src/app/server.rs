@@ -163,7 +163,7 @@ fn open(
 /// Opens the object store, and also returns the bytes that it keeps in reserve.
 fn open_objects(data: &DataDir) -> Result<(ObjectStore, u64)> {
     let reserve = (data.space()?.total / RESERVE_PART).clamp(RESERVE_MIN, objects::RESERVE);
-    // Objects are flushed in every mode (docs/design/durability.md).
+    // Objects are flushed in every mode (docs/internals/design/durability.md).
     let durability = Durability::Strict;
     let (objects, repaired) =
         ObjectStore::open(&data.objects(), objects::Options { durability, reserve })?;

@@ -75,8 +75,10 @@ impl Security {
         let (own, host) = (&member.rights, &by.rights);
         // All users of a host share its cache and its leases.
         if own.read_only && !host.read_only || !own.path.is_empty() && own.path != host.path {
-            let text =
-                format!("{} is more restricted than {} and needs a separate mount", member.name, by.name);
+            let text = format!(
+                "{} is more restricted than {} and needs a separate mount",
+                member.name, by.name
+            );
             return Err(FsError::new(Code::NotPermitted, text));
         }
         let user = user_of(&member)?;

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 /// Requests that a client sent before it died must still be executed
-/// (`docs/design/delegated-directories.md`), but HTTP/2 drops a connection and its unread data as
+/// (`docs/internals/design/delegated-directories.md`), but HTTP/2 drops a connection and its unread data as
 /// soon as a write fails. This wrapper discards failed writes instead, so the peer's death shows
 /// only after all its bytes were read.
 #[derive(Debug)]

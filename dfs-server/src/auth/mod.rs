@@ -1,4 +1,4 @@
-//! Authentication and authorization (`docs/SECURITY.md`).
+//! Authentication and authorization (`docs/admin/security.md`).
 //!
 //! Authentication is enabled when the data directory contains `security`, with a CA (`authority`)
 //! and one file per member (`members`). `door` authenticates each connection and creates its

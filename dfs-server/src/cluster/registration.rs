@@ -1,5 +1,5 @@
 //! Admits a file store: checks its identity, learns its replicas, and restores those in its
-//! quarantine that files need (`docs/SAFETY.md`).
+//! quarantine that files need (`docs/admin/safety.md`).
 
 use super::records::place_of;
 use super::{Cluster, SOON};

@@ -59,7 +59,9 @@ impl Lead {
                     self.until.store(nanos(asked) + SURE.as_nanos() as u64, Ordering::Release);
                 }
                 Ok(false) => return,
-                Err(error) => tracing::warn!(%error, "cannot confirm the leadership of this server"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot confirm the leadership of this server")
+                }
             }
             if !self.is_sure() {
                 return;

@@ -1,5 +1,5 @@
 //! Garbage collection: the only code of a name server that deletes the last replica of an object
-//! (`docs/SAFETY.md`).
+//! (`docs/admin/safety.md`).
 //!
 //! `garbage` deletes the objects of the garbage queue, at a cost that follows the rate of change.
 //! `audit` is the slow pass over everything: it recounts references, and quarantines objects that

@@ -1,4 +1,4 @@
-//! The identity checks of a starting name server (`docs/SAFETY.md`).
+//! The identity checks of a starting name server (`docs/admin/safety.md`).
 //!
 //! The object directory and the coordination service are witnesses: each records the file system
 //! and the last position that a leader published. They are compared with the metadata before the

@@ -1,5 +1,5 @@
 //! Records directory delegations for recovery after a crash
-//! (`docs/design/delegated-directories.md`). A delegate may have changes that the server has not
+//! (`docs/internals/design/delegated-directories.md`). A delegate may have changes that the server has not
 //! received, so the directory must stay blocked until the delegate reconnects and sends them, or
 //! expires.
 //!

@@ -1,4 +1,4 @@
-//! Which inodes each session has looked up (`docs/SECURITY.md`).
+//! Which inodes each session has looked up (`docs/admin/security.md`).
 //!
 //! A descriptor stays usable when its path becomes inaccessible or is removed, even across a
 //! restart, so the record is durable. It is a bitmap per session, in pages that are stored among

@@ -83,7 +83,7 @@ impl NameServer {
             || objects_of(&*self.store, ino)?.iter().all(|name| name.born != upload.ver))
     }
 
-    /// Whether a power loss undid the holder's content version (`docs/design/durability.md`). A
+    /// Whether a power loss undid the holder's content version (`docs/internals/design/durability.md`). A
     /// version older than the server's only means that the holder missed the reply to a commit.
     fn is_undone(&self, claim: &v1::ReclaimGrant) -> Result<bool> {
         let row = self.store.inode(ino_from(claim.ino))?;

@@ -1,5 +1,5 @@
 //! Preallocated inode numbers, with which clients create files and directories locally before
-//! telling the server, and the creation of such files (`docs/design/delegated-directories.md`).
+//! telling the server, and the creation of such files (`docs/internals/design/delegated-directories.md`).
 
 use super::committer::Work;
 use super::mutation::{Applied, Guard, Mutation};

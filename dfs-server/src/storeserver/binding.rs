@@ -1,4 +1,4 @@
-//! Binds a file store to its file system (`docs/SAFETY.md`).
+//! Binds a file store to its file system (`docs/admin/safety.md`).
 //!
 //! A store obeys only a name server of the file system that its object directory records. The
 //! check precedes everything that a name server can cause: registration, `minver`, and trust.

@@ -379,7 +379,8 @@ fn all_of(keeper: &Arc<Keeper>, first: v1::RegisterReq) -> ReceiverStream<v1::Re
     tokio::spawn(async move {
         let mut first = Some(first);
         while let Some(page) = pages.recv().await {
-            let Ok(copies) = page.inspect_err(|error| tracing::error!(%error, "cannot list replicas"))
+            let Ok(copies) =
+                page.inspect_err(|error| tracing::error!(%error, "cannot list replicas"))
             else {
                 return tx.closed().await;
             };

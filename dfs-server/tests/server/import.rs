@@ -138,7 +138,10 @@ fn killed_import_resumes_and_runs_only_once() {
         }
         assert!(killed > 0);
         if noted().starts_with(b"unfinished") {
-            assert!(refusal(&data, &[]).contains("start with --import"), "a partial import is not served");
+            assert!(
+                refusal(&data, &[]).contains("start with --import"),
+                "a partial import is not served"
+            );
         }
         let (process, running) = import(&data, &source).await;
         let mut a = Program::new(&running).await;

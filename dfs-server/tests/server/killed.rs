@@ -1,4 +1,4 @@
-//! A client is killed with many replies outstanding (`docs/design/delegated-directories.md`).
+//! A client is killed with many replies outstanding (`docs/internals/design/delegated-directories.md`).
 
 use crate::harness::process::{Process, until_it_listens};
 use crate::harness::{Client, DEADLINE, Running, run};

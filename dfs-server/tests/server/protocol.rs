@@ -394,7 +394,7 @@ fn call_that_follows_another_begins_when_that_one_is_answered() {
 }
 
 /// A client may already have reported success for what it sent
-/// (`docs/design/delegated-directories.md`). Here the server sees the calls and the end of the
+/// (`docs/internals/design/delegated-directories.md`). Here the server sees the calls and the end of the
 /// connection at the same time.
 #[test]
 fn calls_sent_before_a_client_died_are_executed() {
@@ -474,7 +474,11 @@ fn directory_is_created_once_with_its_preallocated_number() {
         };
         let first = make(request.clone()).await.unwrap();
         let attr = first.attr.as_ref().unwrap();
-        assert_eq!((attr.ino, attr.mtime), (drawn.first_ino, Some(at)), "as the client reported it");
+        assert_eq!(
+            (attr.ino, attr.mtime),
+            (drawn.first_ino, Some(at)),
+            "as the client reported it"
+        );
         let mark = first.mark.unwrap();
         assert!(mark.promised_attr && mark.promised_dir);
         assert_eq!(make(request).await.unwrap().attr, first.attr, "the stored reply");
@@ -489,6 +493,10 @@ fn directory_is_created_once_with_its_preallocated_number() {
         assert_eq!(refused.code, Code::Exists);
         let other = a.ask(made("e", 1));
         let made = a.meta.mkdir(other).await.unwrap().into_inner().into_result().unwrap();
-        assert_eq!(made.attr.unwrap().ino, drawn.first_ino + 1, "a refusal does not use up the number");
+        assert_eq!(
+            made.attr.unwrap().ino,
+            drawn.first_ino + 1,
+            "a refusal does not use up the number"
+        );
     });
 }

@@ -69,7 +69,10 @@ fn lock_keeps_mounts_and_programs_from_writing_until_it_is_released() {
         assert_eq!(b.lock(ino, false, 0).await, Some(Code::WouldBlock));
         let mut opening = pin!(open(&mut mount, ino, 20_000));
         for _ in 0..2 {
-            assert!(timeout(Duration::from_millis(200), &mut opening).await.is_err(), "the open waits");
+            assert!(
+                timeout(Duration::from_millis(200), &mut opening).await.is_err(),
+                "the open waits"
+            );
             assert_eq!(a.unlock(ino).await, None);
         }
         assert!(opening.await.unwrap().write);

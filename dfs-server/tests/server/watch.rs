@@ -218,7 +218,11 @@ fn names_are_found_by_inode_number() {
         let change = ChangeReq { user: root(), place: at("a"), set };
         a.paths.change(change).await.unwrap().into_inner().into_result().unwrap();
         let found = a.paths.names(request(None)).await.unwrap().into_inner();
-        assert_eq!(found.into_result().unwrap().nodes.len(), 1, "only the root is visible to all users");
+        assert_eq!(
+            found.into_result().unwrap().nodes.len(),
+            1,
+            "only the root is visible to all users"
+        );
         let absent = Table::of(&mut a, "none").await.hear().await.unwrap_err();
         assert_eq!(absent.code, Code::NotFound);
     });

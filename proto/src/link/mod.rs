@@ -1,4 +1,4 @@
-//! Liveness of a connection, judged by progress (`docs/design/slow-links.md`).
+//! Liveness of a connection, judged by progress (`docs/internals/design/slow-links.md`).
 //!
 //! On a slow link a ping, a request or a reply can wait for minutes behind bulk data. A fixed
 //! timeout would take that for a dead peer and restart the transfer forever. [`Watched`] wraps one

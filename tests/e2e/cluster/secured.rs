@@ -34,7 +34,11 @@ fn cluster_with_authentication_survives_the_loss_of_a_store() {
             asks.into_iter().filter(is_asked).collect::<Vec<_>>()
         };
         assert_eq!(asked(), [""; 0]);
-        assert_eq!(stores.iter().map(super::objects).sum::<usize>(), 3 * 7, "three replicas of each object");
+        assert_eq!(
+            stores.iter().map(super::objects).sum::<usize>(),
+            3 * 7,
+            "three replicas of each object"
+        );
         stores[0].kill();
         write(&a, "second", 2);
         // A client with restricted permissions requests authorization for each file.

@@ -1,5 +1,5 @@
 //! Small files whose pages are pushed into the kernel's page cache at open
-//! (`docs/design/kernel.md`), modified in every way from both mounts.
+//! (`docs/internals/design/kernel.md`), modified in every way from both mounts.
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;

@@ -1,5 +1,5 @@
 //! Handles whose writes bypass the page cache, combined with readers and mappings that use it
-//! (`docs/design/kernel.md`).
+//! (`docs/internals/design/kernel.md`).
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;

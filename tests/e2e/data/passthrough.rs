@@ -1,4 +1,4 @@
-//! Passthrough: the kernel reads large files directly from the cache (`docs/design/kernel.md`).
+//! Passthrough: the kernel reads large files directly from the cache (`docs/internals/design/kernel.md`).
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
@@ -80,11 +80,7 @@ fn passthrough_reader_and_its_mapping_see_what_another_mount_saves_in_place() {
         assert_eq!(mapping.get(70_000, 4), b"oooo");
         write_at(&a.at("f"), 70_000, b"news");
         assert_eq!(std::fs::read(b.at("f")).unwrap()[69_999..70_005], *b"onewso", "a new open");
-        assert_eq!(
-            at(&file, 69_999, 6),
-            b"onewso",
-            "the open reader, after a new open returned"
-        );
+        assert_eq!(at(&file, 69_999, 6), b"onewso", "the open reader, after a new open returned");
         assert_eq!(mapping.get(69_999, 6), b"onewso", "its mapping");
         // Replace all data with a longer version.
         let longer = vec![b'n'; 2 * LENGTH];

@@ -103,7 +103,7 @@ fn edges_between_two_mounts_are_those_between_two_disks() {
     });
 }
 
-/// `ETXTBSY` applies within one client only (docs/SEMANTICS.md). Replacing a program by `rename`
+/// `ETXTBSY` applies within one client only (docs/reference/semantics.md). Replacing a program by `rename`
 /// does not affect running instances.
 #[test]
 fn edges_programs_run_while_other_mounts_write_and_replace_them() {

@@ -1,4 +1,4 @@
-//! Writes that are acknowledged before they are applied (`docs/design/client-cache.md`) are visible
+//! Writes that are acknowledged before they are applied (`docs/internals/design/client-cache.md`) are visible
 //! immediately and survive a daemon crash.
 
 use dfs_tests::mapping::{Mapping, Sharing};

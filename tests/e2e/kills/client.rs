@@ -27,7 +27,7 @@ fn kills_of_the_client_lose_nothing_acknowledged() {
             let dirty =
                 sys::open(&a.at(format!("u{round}")), libc::O_RDWR | libc::O_CREAT).unwrap();
             dirty.write_all_at(&unsaved, 0).unwrap();
-            // Deferred creates in a delegated directory (docs/design/delegated-directories.md).
+            // Deferred creates in a delegated directory (docs/internals/design/delegated-directories.md).
             std::fs::create_dir(a.at(format!("d{round}"))).unwrap();
             let ahead = std::fs::File::create_new(a.at(format!("d{round}/new"))).unwrap();
             let ahead2 = std::fs::File::create_new(a.at(format!("d{round}/empty"))).unwrap();
@@ -159,6 +159,8 @@ fn killed_client_with_a_conflict_saves_its_data_to_the_recovery_area() {
         let manifest = std::fs::read_to_string(data.with_extension("txt")).unwrap();
         assert!(manifest.contains("path = /d/f\n"), "{manifest}");
         assert!(manifest.contains(&format!("local = 0-{}\n", base.len())), "{manifest}");
-        w.say("1 conflict after a kill: newer content stays, unsaved bytes are in the recovery area");
+        w.say(
+            "1 conflict after a kill: newer content stays, unsaved bytes are in the recovery area",
+        );
     });
 }

@@ -1,5 +1,5 @@
 //! Crashes of the client, the server or both right after a close. Closing a new file returns as
-//! soon as its commit is sent (`docs/design/delegated-directories.md`).
+//! soon as its commit is sent (`docs/internals/design/delegated-directories.md`).
 
 use super::behind;
 use dfs_tests::mount::Mount;
@@ -114,7 +114,7 @@ fn kills_of_both_do_not_resurrect_removed_files() {
             let path = a.at(&folder);
             let gone = |n| [format!("c{n}"), format!("e{n}")].map(|name| path.join(name));
             (0..files.count).flat_map(gone).for_each(|path| fs::remove_file(path).unwrap());
-            // Unlinks are asynchronous, so sync them (`docs/design/delegated-directories.md`).
+            // Unlinks are asynchronous, so sync them (`docs/internals/design/delegated-directories.md`).
             File::open(&path).unwrap().sync_all().unwrap();
             server.kill();
             a.kill();

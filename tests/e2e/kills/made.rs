@@ -1,5 +1,5 @@
 //! Directory trees created right before another client reads them or a process is killed. `mkdir`
-//! returns as soon as the request is sent (`docs/design/delegated-directories.md`).
+//! returns as soon as the request is sent (`docs/internals/design/delegated-directories.md`).
 
 use super::behind;
 use dfs_tests::mount::Mount;

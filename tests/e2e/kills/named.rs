@@ -1,5 +1,5 @@
 //! New files renamed or linked right before another client reads them or a process is killed. These
-//! calls return as soon as the request is sent (`docs/design/delegated-directories.md`).
+//! calls return as soon as the request is sent (`docs/internals/design/delegated-directories.md`).
 
 use super::behind;
 use dfs_tests::mount::Mount;

@@ -124,7 +124,11 @@ fn relaxed_fsync_sends_a_flush_only_if_no_commit_flushed() {
         assert_eq!(calls.get("flush"), Some(&1), "the name of an empty file: {calls:?}");
         (&file).write_all(b"content").unwrap();
         let (_, calls) = budget::of(&relaxed, || file.sync_all().unwrap());
-        assert_eq!(calls, budget::exactly(&[("commit", 1)]), "a commit flushes all earlier changes");
+        assert_eq!(
+            calls,
+            budget::exactly(&[("commit", 1)]),
+            "a commit flushes all earlier changes"
+        );
         (&file).write_all(b"and more").unwrap();
         let other = file.try_clone().unwrap();
         let (_, calls) = budget::of(&relaxed, || drop(other));

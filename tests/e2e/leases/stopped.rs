@@ -53,7 +53,9 @@ fn stopped_holder_loses_its_lease_and_late_writes_go_to_the_recovery_area() {
             "no copy of the late bytes in {:?}",
             a.cache().join("recovered")
         );
-        w.say(format!("the other wrote after {waited:.1?}; late bytes failed with EIO and were recovered"));
+        w.say(format!(
+            "the other wrote after {waited:.1?}; late bytes failed with EIO and were recovered"
+        ));
     });
 }
 

@@ -164,7 +164,9 @@ impl Play {
     fn call(&mut self, worker: usize, number: usize) {
         let order = self.order();
         let Some(wish) = Wish::of(worker, order) else {
-            let Order::Close { file } = order else { unreachable!("only a close has no lock request") };
+            let Order::Close { file } = order else {
+                unreachable!("only a close has no lock request")
+            };
             self.model.closed(worker, file);
             return self.expect(worker, order, 0, number);
         };
@@ -225,7 +227,11 @@ impl Play {
         for side in &self.sides {
             for (worker, wish) in &self.model.waiting {
                 let has = side.workers[*worker].has_answer();
-                assert!(!has, "after call {number}: {wish:?} was granted despite a conflict on {}", side.name);
+                assert!(
+                    !has,
+                    "after call {number}: {wish:?} was granted despite a conflict on {}",
+                    side.name
+                );
             }
         }
     }

@@ -121,7 +121,7 @@ fn permissions_privileges_are_cleared_as_on_ext4() {
                 for mode in [0o6777, 0o6767, 0o2777, 0o2767, 0o4777] {
                     for (who, person) in [("root", root()), ("owner", alice()), ("other", bob())] {
                         if who == "other" && mode & 0o010 == 0 {
-                            continue; // docs/SEMANTICS.md, "Not promised"
+                            continue; // docs/reference/semantics.md, "Not promised"
                         }
                         let name = format!("{what} {mode:o} {who}");
                         let path = place.here.join(&name);

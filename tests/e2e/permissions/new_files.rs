@@ -1,5 +1,5 @@
 //! Mode and owner changes on files whose create may still be deferred
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 
 use super::LIMIT;
 use dfs_tests::{sys, world};

@@ -187,7 +187,7 @@ fn mount_points_inside_a_mount() {
         // These mounts hide the underlying directories on this client only.
         assert!(sys::names(&b.at("bound")).unwrap().is_empty());
         assert!(sys::names(&b.at("inner")).unwrap().is_empty());
-        // Change only file data: a rename may detach the mount (docs/SEMANTICS.md, "Not promised").
+        // Change only file data: a rename may detach the mount (docs/reference/semantics.md, "Not promised").
         shell::script(STEP, b.path(), "echo more >> tree/sub/f");
         assert_eq!(std::fs::read_to_string(a.at("bound/sub/f")).unwrap(), "text\nmore\n");
         assert_eq!(sys::names(&a.at("bound")).unwrap(), ["sub"]);

@@ -233,6 +233,8 @@ fn sqlite_in_wal_mode_is_usable_from_one_mount_at_a_time() {
         assert!(
             !shell::script(STEP, a.path(), "sqlite3 db 'select who from t'").contains("refused")
         );
-        w.say(format!("2 refusals, {handovers} handovers to the other mount, {noted} rows: none lost"));
+        w.say(format!(
+            "2 refusals, {handovers} handovers to the other mount, {noted} rows: none lost"
+        ));
     });
 }

@@ -1,4 +1,4 @@
-//! Invariants that span client and server, checked after each event (`docs/PROTOCOL.md` 10).
+//! Invariants that span client and server, checked after each event (`docs/internals/protocol.md` 10).
 
 use crate::history::Moment;
 use dfs_client::vfs::Vfs;

@@ -1,6 +1,6 @@
 //! Decides whether a server's metadata continues the history of a backup.
 //!
-//! Both sides are read from their `meta.db` (docs/FORMATS.md), so this also works for servers and
+//! Both sides are read from their `meta.db` (docs/internals/formats.md), so this also works for servers and
 //! backups of earlier releases.
 
 use super::directory::{Directory, failed};

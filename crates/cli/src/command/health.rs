@@ -127,7 +127,8 @@ async fn answers(server: &str) -> Result<Answers> {
 fn of_stores(stores: &StoresRep) -> Option<HealthCheck> {
     let count = stores.stores.len();
     let few = count < stores.planned as usize || stores.missing > 0;
-    let found = format!("{count} of {} online, {} replicas missing", stores.planned, stores.missing);
+    let found =
+        format!("{count} of {} online, {} replicas missing", stores.planned, stores.missing);
     let hint = few.then_some("`dfs stores` lists the online stores");
     (count > 0 || stores.planned > 1).then(|| check("stores", !few, found, hint))
 }
@@ -162,8 +163,7 @@ fn checks(answers: &Answers) -> Vec<HealthCheck> {
         check(
             "changes",
             !status.recovering,
-            if status.recovering { "waiting for clients to reconnect" } else { "accepted" }
-                .into(),
+            if status.recovering { "waiting for clients to reconnect" } else { "accepted" }.into(),
             when(status.recovering, "the grace period after a restart ends within 15 s"),
         ),
         check(
@@ -226,8 +226,7 @@ fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> 
     let late = Duration::from_millis(oldest) >= UNSAVED_LONG;
     if late {
         let found = format!("{at}: {files} files unsaved for up to {}", text::millis(oldest));
-        let hint =
-            "`dfs status` lists them with the cause; keep this machine running until they are saved";
+        let hint = "`dfs status` lists them with the cause; keep this machine running until they are saved";
         checks.push(check("unsaved", false, found, Some(hint)));
     }
     if status.recovered > 0 {

@@ -70,7 +70,8 @@ fn known(server: &str, name: &str) -> Result<()> {
         false => format!("dfs-fuse {server} DIR"),
     };
     let mut output = Output::new();
-    output
-        .line(&format!("logged in to {server} as {name}; try `{mount}` or `dfs ls --server {server}`"))?;
+    output.line(&format!(
+        "logged in to {server} as {name}; try `{mount}` or `dfs ls --server {server}`"
+    ))?;
     output.flush()
 }

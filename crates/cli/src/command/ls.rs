@@ -110,7 +110,8 @@ pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
 }
 
 fn pattern(glob: &[u8]) -> Result<&str> {
-    let failure = |_| Failure::usage(format!("{}: a pattern must be valid UTF-8", text::safe(glob)));
+    let failure =
+        |_| Failure::usage(format!("{}: a pattern must be valid UTF-8", text::safe(glob)));
     str::from_utf8(glob).map_err(failure)
 }
 

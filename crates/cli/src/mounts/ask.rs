@@ -101,7 +101,8 @@ pub async fn ask<Q: Question>(mount: &Mount, question: Q) -> Result<Q::Answer> {
         }),
         Err(_) => {
             let what = format!("its daemon, process {}, does not answer", socket.pid);
-            let hint = "it is stopped or overloaded; `umount -f` aborts the calls that are blocked on it";
+            let hint =
+                "it is stopped or overloaded; `umount -f` aborts the calls that are blocked on it";
             Err(failure(&what).hint(hint))
         }
     }

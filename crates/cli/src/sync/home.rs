@@ -43,7 +43,8 @@ impl Home {
         let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
         let state = state.filter(|path| path.is_absolute()).or_else(home);
         let state = state.filter(|path| path.is_absolute()).ok_or_else(|| {
-            Failure::line("cannot find a state directory for the sync journal").hint("set HOME or XDG_STATE_HOME")
+            Failure::line("cannot find a state directory for the sync journal")
+                .hint("set HOME or XDG_STATE_HOME")
         })?;
         let mut name = SipHasher13::new();
         name.write(dir.as_os_str().as_bytes());

@@ -10,7 +10,7 @@ use rusqlite::{Connection, OptionalExtension, Row, params};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The format version (`docs/FORMATS.md`). `TABLES` stores it.
+/// The format version (`docs/internals/formats.md`). `TABLES` stores it.
 const FORMAT: u32 = 2;
 const TABLES: &str = "
     PRAGMA user_version = 2;

@@ -1,7 +1,7 @@
 //! `cp`, `mv`, `rm`, `mkdir`, `put` and `get` with random odd arguments, compared with coreutils.
 //!
 //! Each case has its own copy of a small tree. `DFS_SEED` replays a run, and `DFS_CASES` sets its
-//! length. [`Case::reference`] adapts the coreutils command to each difference in docs/COMMAND.md.
+//! length. [`Case::reference`] adapts the coreutils command to each difference in docs/reference/cli.md.
 
 use crate::world::{Said, World, run, serve_at};
 use rand::rngs::StdRng;

@@ -166,7 +166,10 @@ fn failed_login_reports_the_cause_in_one_line() {
         (line[..line.len() - 1].to_owned(), "some characters are missing or changed"),
         ("hello".to_owned(), "it must begin with dfs-invite:"),
         (line.replace(&server.address, &free), "connection refused"),
-        (line.replace(&server.address, &other.address), "not the server that invited you (untrusted CA)"),
+        (
+            line.replace(&server.address, &other.address),
+            "not the server that invited you (untrusted CA)",
+        ),
     ] {
         let said = user.fails(&format!("login {line}"));
         assert!(said.contains(why) && said.contains("\nhint: "), "{said}");
@@ -204,5 +207,9 @@ fn certificate_is_renewed_in_time() {
     let new = std::fs::read(file("client.crt")).unwrap();
     assert_ne!(new, old.to_vec());
     user.ok("ls");
-    assert_eq!(std::fs::read(file("client.crt")).unwrap(), new, "a recent certificate is not renewed");
+    assert_eq!(
+        std::fs::read(file("client.crt")).unwrap(),
+        new,
+        "a recent certificate is not renewed"
+    );
 }

@@ -12,40 +12,13 @@ mod login;
 mod manual;
 mod mistakes;
 mod recovered;
+mod reference;
 mod sync;
 mod world;
 
 use std::net::TcpListener;
-use std::path::Path;
 use std::time::{Duration, Instant};
 use world::{Said, dfs, run};
-
-/// The subcommands that the help lists.
-fn commands() -> Vec<String> {
-    let help = run(dfs().arg("--help")).stdout;
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    listed.map_while(|line| Some(line.split_whitespace().next()?.to_owned())).collect()
-}
-
-/// Users read the help, so any change to it must show up in review. `DFS_WRITE_HELP=1` regenerates
-/// the file.
-#[test]
-fn help_matches_the_snapshot() {
-    let mut help = run(dfs().arg("--help")).stdout;
-    for command in commands() {
-        help += &format!("\n$ dfs {command} --help\n");
-        help += &run(dfs().args([&command, "--help"])).stdout;
-    }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/help.txt");
-    if std::env::var_os("DFS_WRITE_HELP").is_some() {
-        std::fs::write(&path, &help).unwrap();
-    }
-    let known = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        help == known,
-        "the help has changed: see it with DFS_WRITE_HELP=1 and git diff\n{help}"
-    );
-}
 
 #[test]
 fn usage_error_is_one_line_and_exits_with_2() {

@@ -1,6 +1,6 @@
 //! Every command has a valid manual page and working completions.
 
-use crate::commands;
+use crate::reference::commands;
 use crate::world::{dfs, run};
 use std::process::Command;
 
@@ -9,7 +9,8 @@ fn pages_are_valid_and_bash_completes_commands_and_options() {
     let dir = tempfile::tempdir().unwrap();
     let said = run(dfs().arg("manual").arg(dir.path()));
     assert_eq!((said.code, said.stderr.as_str()), (0, ""));
-    let of_commands = commands().into_iter().map(|command| format!("man1/dfs-{command}.1"));
+    let help = run(dfs().arg("--help")).stdout;
+    let of_commands = commands(&help).into_iter().map(|command| format!("man1/dfs-{command}.1"));
     let others = ["man1/dfs.1", "man8/dfs-server.8", "man8/dfs-fuse.8", "man8/mount.dfs.8"];
     let pages: Vec<_> = of_commands.chain(others.map(str::to_owned)).collect();
     let mut man = Command::new("man");
@@ -20,9 +21,12 @@ fn pages_are_valid_and_bash_completes_commands_and_options() {
     let shown = run(man.current_dir(dir.path().join("man")));
     assert_eq!((shown.code, shown.stderr.as_str()), (0, ""), "see with: man --warnings -l PAGE");
     let text = shown.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
-    for part in
-        ["dfs-who-has - List the clients", "--durability MODE", "mount -t dfs SOURCE", "soft[=TIME]"]
-    {
+    for part in [
+        "dfs-who-has - List the clients",
+        "--durability MODE",
+        "mount -t dfs SOURCE",
+        "soft[=TIME]",
+    ] {
         assert!(text.contains(part), "{part}: {text}");
     }
 

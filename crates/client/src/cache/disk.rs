@@ -17,7 +17,7 @@ pub const DISK_BLOCK: u64 = 4096;
 /// MiB. Steps of 64 KiB make reads slower.
 pub const WRITE_STEP: u64 = 256 * 1024;
 /// Write step for fetched data. It is larger because the data is about to be read, and a mapping
-/// takes one page fault per step (docs/design/client-cache.md).
+/// takes one page fault per step (docs/internals/design/client-cache.md).
 pub const FILL_STEP: u64 = 512 * 1024;
 /// Maximum number of buffers per call (writev(2), "C library/kernel differences").
 const IOV_MAX: usize = 1024;

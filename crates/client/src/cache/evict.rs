@@ -97,7 +97,8 @@ impl Cache {
 
     fn space(&self) -> Result<Space> {
         let root = self.shared.folder.root();
-        let totals = || statvfs(root).map_err(|e| disk::io_error("get the free space of", root, &e.into()));
+        let totals =
+            || statvfs(root).map_err(|e| disk::io_error("get the free space of", root, &e.into()));
         let fs = self.shared.retry_if_lost(totals)?;
         let free = fs.blocks_available() * fs.fragment_size();
         let used = self.shared.used.load(Ordering::Relaxed);

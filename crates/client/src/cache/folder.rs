@@ -288,8 +288,9 @@ fn read_or_make_uuid(path: &Path) -> Result<[u8; 16]> {
 fn boot_id() -> Result<[u8; 16]> {
     let path = Path::new(BOOT_ID);
     let text = std::fs::read_to_string(path).map_err(|e| io_error("read", path, &e))?;
-    parse_id(&text.trim().replace('-', ""))
-        .ok_or_else(|| FsError::new(Code::Io, format!("{BOOT_ID} does not contain a valid boot ID")))
+    parse_id(&text.trim().replace('-', "")).ok_or_else(|| {
+        FsError::new(Code::Io, format!("{BOOT_ID} does not contain a valid boot ID"))
+    })
 }
 
 fn parse_id(text: &str) -> Option<[u8; 16]> {

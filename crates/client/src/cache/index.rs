@@ -5,7 +5,7 @@
 //! file, and every other byte must match its checksum. A corrupt index is discarded.
 //!
 //! It also stores the data of small files, which have no working file
-//! (docs/design/client-cache.md).
+//! (docs/internals/design/client-cache.md).
 
 use super::folder::Folder;
 use super::sums::Sums;

@@ -1,7 +1,7 @@
 //! Earlier bytes of files that a program may have changed through a passthrough mapping.
 //!
 //! The daemon cannot always tell such a change from corruption of the cache, so it keeps what the
-//! commit overwrites on the server (`docs/design/kernel.md`). The files are for manual recovery.
+//! commit overwrites on the server (`docs/internals/design/kernel.md`). The files are for manual recovery.
 
 use super::Cache;
 use super::disk::{self, io_error};

@@ -1,4 +1,4 @@
-//! Storage for writes that are acknowledged but not yet applied (`docs/design/client-cache.md`).
+//! Storage for writes that are acknowledged but not yet applied (`docs/internals/design/client-cache.md`).
 //!
 //! Before clean data may change, the rest of its block must be verified, checksummed and journaled.
 //! A small write is instead stored in a slot of one shared file and acknowledged; the same thread

@@ -73,7 +73,9 @@ pub(crate) async fn run<Q: Call>(
         joined = &mut task => joined,
         () = patience => interrupt::wait(task).await?,
     };
-    joined.unwrap_or_else(|e| Err(FsError::new(Code::Io, format!("metadata change task failed: {e}"))))
+    joined.unwrap_or_else(|e| {
+        Err(FsError::new(Code::Io, format!("metadata change task failed: {e}")))
+    })
 }
 
 /// Handles a failed change. Its keys are dropped, in case the refusal contradicts the cache. After

@@ -1,4 +1,4 @@
-//! Changes that are acknowledged as soon as they are sent (`docs/design/delegated-directories.md`).
+//! Changes that are acknowledged as soon as they are sent (`docs/internals/design/delegated-directories.md`).
 //! This is limited to directories delegated to this client, where no other client can observe
 //! whether the server has executed them yet.
 

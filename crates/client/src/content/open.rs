@@ -370,7 +370,7 @@ impl Content {
 }
 
 /// A write-only handle that starts from an empty file bypasses the page cache
-/// (`docs/design/kernel.md`).
+/// (`docs/internals/design/kernel.md`).
 fn past_pages(flags: OpenFlags) -> OpenFlags {
     OpenFlags { direct: flags.direct || (flags.write && !flags.read), ..flags }
 }

@@ -1,4 +1,4 @@
-//! Deferred creates (`docs/design/delegated-directories.md`). In a delegated directory a file is
+//! Deferred creates (`docs/internals/design/delegated-directories.md`). In a delegated directory a file is
 //! created locally with a preallocated inode number, and its first commit carries the create.
 //!
 //! Every other request waits until the server has received all earlier creates

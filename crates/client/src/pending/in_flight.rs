@@ -1,5 +1,5 @@
 //! Directory changes that were acknowledged when they were sent
-//! (`docs/design/delegated-directories.md`). In a delegated directory no other client can observe
+//! (`docs/internals/design/delegated-directories.md`). In a delegated directory no other client can observe
 //! whether the server has executed them yet.
 //!
 //! Other requests wait until these changes complete, and so does the acknowledgement that releases

@@ -1,5 +1,5 @@
 //! Changes acknowledged to programs before the server has replied
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 //!
 //! Invariant: *a change in a delegated directory is acknowledged once it is sent, and reaches the
 //! server before anyone else can observe the directory.* Its effect is overlaid on the cached

@@ -1,5 +1,5 @@
 //! Orders each change of a file after the previous one in flight
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 
 use crate::transport::Sent;
 use dfs_core::Ino;

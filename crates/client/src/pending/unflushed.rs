@@ -1,5 +1,5 @@
 //! Changes of this client that the server may have acknowledged before flushing them. Servers up to
-//! 6834e99 do that for removals, new directories and empty files (`docs/design/durability.md`).
+//! 6834e99 do that for removals, new directories and empty files (`docs/internals/design/durability.md`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

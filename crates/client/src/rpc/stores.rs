@@ -274,7 +274,8 @@ impl Stores {
         left: &mut VecDeque<String>,
     ) -> Result<Begun> {
         let mut running = JoinSet::new();
-        let (mut hedge, mut last) = (HEDGE, FsError::new(Code::NotFound, "no store has the object"));
+        let (mut hedge, mut last) =
+            (HEDGE, FsError::new(Code::NotFound, "no store has the object"));
         loop {
             if let Some(from) = left.pop_front() {
                 let (channel, request) = (self.channel(&from)?, request.clone());

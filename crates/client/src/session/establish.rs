@@ -63,8 +63,10 @@ pub(super) async fn first(
     };
     match timeout(ANSWER, attempts).await {
         Ok(Err(e)) if e.code == Code::NotLeader => {
-            let text =
-                format!("server {server} is not the leader, mount the leader instead: {}", e.message);
+            let text = format!(
+                "server {server} is not the leader, mount the leader instead: {}",
+                e.message
+            );
             Err(FsError::new(Code::NotLeader, text))
         }
         Ok(Err(e)) if e.code == Code::NotPermitted => {
@@ -124,7 +126,8 @@ pub(super) fn features() -> Vec<String> {
 
 fn too_old(why: FsError) -> FsError {
     let ours = negotiate::numbers(PROTOCOL_MIN, PROTOCOL_MAX);
-    let text = format!("this client (protocol {ours}) and the server are incompatible: {}", why.message);
+    let text =
+        format!("this client (protocol {ours}) and the server are incompatible: {}", why.message);
     FsError::new(Code::TooOld, text)
 }
 

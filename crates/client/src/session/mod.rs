@@ -226,7 +226,7 @@ impl Session {
     }
 
     /// The first content version of the running server, or 0 if unknown. An older version that it
-    /// no longer reports was rolled back by a power loss (`docs/design/durability.md`).
+    /// no longer reports was rolled back by a power loss (`docs/internals/design/durability.md`).
     pub fn first_version(&self) -> u64 {
         self.state().first_version
     }

@@ -46,7 +46,10 @@ pub async fn join(server: &str, invitation: &Invitation, first: bool) -> Result<
     let joined = answer(AuthClient::new(channel).join(request)).await?;
     let identity = identity(key, &joined)?;
     if Pin::of(&identity.authority) != invitation.pin {
-        return Err(FsError::new(Code::NotPermitted, "the server's CA does not match the invitation"));
+        return Err(FsError::new(
+            Code::NotPermitted,
+            "the server's CA does not match the invitation",
+        ));
     }
     place.put(&identity)?;
     Ok(Some(joined.name))

@@ -1,5 +1,5 @@
 //! Direct calls, which the requesting thread sends over a dedicated connection without waking
-//! another thread. Their replies arrive later (`docs/design/delegated-directories.md`).
+//! another thread. Their replies arrive later (`docs/internals/design/delegated-directories.md`).
 
 mod line;
 

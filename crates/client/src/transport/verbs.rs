@@ -70,7 +70,7 @@ macro_rules! verbs {
             pub const ALL: &'static [Verb] = &[$(Verb::$verb,)* $(Verb::$other,)*];
 
             /// Whether it need not wait for deferred creates; a commit carries its own
-            /// (`docs/design/delegated-directories.md`).
+            /// (`docs/internals/design/delegated-directories.md`).
             pub(crate) fn tells_itself(self) -> bool {
                 matches!(self, Verb::Commit | Verb::Reserve)
             }

@@ -118,7 +118,7 @@ impl Vfs {
     }
 
     /// Applies the mode and owner in `set` to a file whose create is deferred, if the caller
-    /// clearly may (`docs/design/delegated-directories.md`).
+    /// clearly may (`docs/internals/design/delegated-directories.md`).
     fn change_deferred(&self, who: &Credentials, attr: &Attr, set: &SetAttr) -> bool {
         let new = SetAttr { mode: set.mode, uid: set.uid, gid: set.gid, ..SetAttr::default() };
         if new.is_empty() || !may_plainly(who, attr, &new) {

@@ -1,5 +1,5 @@
 //! mkdir. In a delegated directory it is acknowledged once sent
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 
 use super::{Entry, Found, Vfs};
 use crate::client::Client;

@@ -1,4 +1,4 @@
-//! Links and renames that are acknowledged once sent (`docs/design/delegated-directories.md`).
+//! Links and renames that are acknowledged once sent (`docs/internals/design/delegated-directories.md`).
 
 use super::Vfs;
 use crate::client::Client;

@@ -1,5 +1,5 @@
 //! unlink and rmdir. In a delegated directory they are acknowledged once sent
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 
 use super::Vfs;
 use crate::client::Client;

@@ -41,8 +41,8 @@ impl Vfs {
                 Kind::Directory => Some(attr.parent),
                 _ => self.client.metadata.last_dir(ino),
             };
-            ino =
-                above.ok_or_else(|| FsError::new(Code::Stale, format!("inode {ino} has no path")))?;
+            ino = above
+                .ok_or_else(|| FsError::new(Code::Stale, format!("inode {ino} has no path")))?;
             self.access(who, ino, EXEC).await?;
         }
         Ok(())

@@ -55,7 +55,10 @@ fn complete_listing_is_cached_until_a_local_or_remote_change() {
 
         let new = vec![b"new".to_vec().into()];
         let number = fake.push(vec![What::DirNames(DirNames { ino: ROOT, names: new })]);
-        fake.until("the invalidation is acknowledged", |s| s.acks.iter().any(|a| a.number == number)).await;
+        fake.until("the invalidation is acknowledged", |s| {
+            s.acks.iter().any(|a| a.number == number)
+        })
+        .await;
         assert_eq!(*kernel.listings.lock().unwrap(), [DIR]);
         assert_eq!(pass(&vfs).await, DirOpen::Fill);
         assert_eq!(pass(&vfs).await, DirOpen::Keep);

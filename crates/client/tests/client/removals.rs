@@ -1,4 +1,4 @@
-//! Tests of removals that are acknowledged once sent (`docs/design/delegated-directories.md`).
+//! Tests of removals that are acknowledged once sent (`docs/internals/design/delegated-directories.md`).
 
 use crate::fake::{Fake, Fate, ROOT, Recorder, State, ask, run, tree};
 use dfs_client::config::Patience;

@@ -82,7 +82,10 @@ fn invalidated_names_are_dropped_everywhere_before_the_ack() {
         assert_eq!(vfs.client().rpc.counts()["lookup"], 2);
 
         let number = fake.push(vec![names(&["a", "c"]), What::Attr(5)]);
-        fake.until("the invalidation is acknowledged", |s| s.acks.iter().any(|a| a.number == number)).await;
+        fake.until("the invalidation is acknowledged", |s| {
+            s.acks.iter().any(|a| a.number == number)
+        })
+        .await;
         assert_eq!(*kernel.attrs.lock().unwrap(), [Ino(5)]);
         let told: Vec<_> =
             kernel.entries.lock().unwrap().iter().map(|e| e.name.to_string()).collect();
@@ -240,7 +243,10 @@ fn lost_reply_to_reclaim_done_keeps_the_reclaimed_lock() {
         });
         fake.until("it is attached once more", |s| s.attaches.len() == 3).await;
         let push = fake.push(vec![names(&["a"])]);
-        fake.until("the invalidation is acknowledged", |s| s.acks.iter().any(|ack| ack.number == push)).await;
+        fake.until("the invalidation is acknowledged", |s| {
+            s.acks.iter().any(|ack| ack.number == push)
+        })
+        .await;
         let reclaims = fake.with(|s| s.reclaims.clone());
         assert_eq!(reclaims.iter().map(|r| r.leader_epoch).collect::<Vec<_>>(), [2]);
         assert!(vfs.client().locks.any(Ino(5), &lock));

@@ -98,9 +98,7 @@ impl Acl {
             && (names == 0 || masks == 1);
         match valid {
             true => Ok(Acl(entries)),
-            false => {
-                Err(FsError::new(Code::Invalid, format!("invalid ACL entries: {entries:?}")))
-            }
+            false => Err(FsError::new(Code::Invalid, format!("invalid ACL entries: {entries:?}"))),
         }
     }
 

@@ -141,8 +141,12 @@ impl fmt::Display for Damage {
                 write!(f, "its entry {name} is in directory {dir}, which does not exist")
             }
             Damage::Kind { name, .. } => write!(f, "entry {name} has the wrong file type"),
-            Damage::Links { said, found, .. } => write!(f, "link count is {said}, expected {found}"),
-            Damage::Entries { said, found, .. } => write!(f, "entry count is {said}, expected {found}"),
+            Damage::Links { said, found, .. } => {
+                write!(f, "link count is {said}, expected {found}")
+            }
+            Damage::Entries { said, found, .. } => {
+                write!(f, "entry count is {said}, expected {found}")
+            }
             Damage::Parent { said, found, .. } => {
                 write!(f, "parent directory is {said}, expected {found}")
             }

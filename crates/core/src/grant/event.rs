@@ -67,7 +67,7 @@ pub struct Reclaim {
     /// The byte range; not empty.
     pub range: Range,
     /// Guaranteed time of possession from now. Nonzero for a new grant whose ID was preallocated
-    /// (`docs/design/delegated-directories.md`).
+    /// (`docs/internals/design/delegated-directories.md`).
     pub min_hold: Duration,
 }
 

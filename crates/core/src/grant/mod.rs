@@ -195,7 +195,10 @@ impl GrantTable {
         out: &mut Vec<Effect>,
     ) {
         let Request { req, session, ino, required, desired, .. } = request;
-        assert!(!required.is_empty() && desired.covers(required), "empty or inconsistent request range");
+        assert!(
+            !required.is_empty() && desired.covers(required),
+            "empty or inconsistent request range"
+        );
         assert!(!self.waiting(req), "request number {req} is used twice");
         if self.away.contains(&session) {
             let why = format!("cannot grant inode {ino}: session {session} has lapsed");

@@ -1,5 +1,5 @@
 //! Directory delegations. A session that is the only one to cache a directory may create files in
-//! it locally and report them later (`docs/design/delegated-directories.md`).
+//! it locally and report them later (`docs/internals/design/delegated-directories.md`).
 //!
 //! A delegation is an exclusive promise on a directory's entries. It is issued with the reply to a
 //! change of those entries. It ends with the promise, or with the ack of an `Undelegate`, which the

@@ -205,7 +205,7 @@ pub enum Event {
         m: MutationId,
         /// The keys on which the origin wants promises; answered by `Kept`.
         keep: Vec<Key>,
-        /// Whether the origin accepts delegations (`docs/design/delegated-directories.md`).
+        /// Whether the origin accepts delegations (`docs/internals/design/delegated-directories.md`).
         delegate: bool,
     },
     /// Aborts the mutation. Allowed at any time before `Committed`, even for an unknown mutation.

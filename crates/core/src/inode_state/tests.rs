@@ -355,5 +355,9 @@ fn i6_rested_writer_yields_at_once_and_a_new_write_has_its_time_again() {
     again.step(at(1), Event::Wrote);
     assert_eq!(again.step(at(1), recall(held.hold)), None);
     again.step(at(1), Event::Committed { clean: true });
-    assert_eq!(again.step(at(1), Event::Rested), Some(Effect::Return), "the lease was already recalled");
+    assert_eq!(
+        again.step(at(1), Event::Rested),
+        Some(Effect::Return),
+        "the lease was already recalled"
+    );
 }

@@ -101,7 +101,10 @@ impl SessionTable {
                 // S15: a mutation could collide with what is yet to be reclaimed. Also after `end`
                 // until a step has ended grace, which journals who missed it.
                 let wait = end.since(now).min(self.config.grace_retry);
-                Err(FsError::new(Code::Grace(wait), "the name server is waiting for clients to reclaim"))
+                Err(FsError::new(
+                    Code::Grace(wait),
+                    "the name server is waiting for clients to reclaim",
+                ))
             }
             None => Ok(()),
         }

@@ -79,8 +79,7 @@ async fn invitation_trusts_only_servers_signed_by_the_pinned_ca() {
 async fn server_without_tls_is_refused() {
     let (here, mut there) = duplex(1 << 16);
     there.write_all(b"\0\0\x12\x04\0\0\0\0\0").await.unwrap();
-    let error =
-        Connector::of(&Authority::new().client()).unwrap().connect(here).await.unwrap_err();
+    let error = Connector::of(&Authority::new().client()).unwrap().connect(here).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied, "{error}");
 }
 

@@ -26,7 +26,7 @@ use tonic::{Response, Status, Streaming};
 
 /// The replies of one stream. Calls that have arrived are executed even if the connection breaks,
 /// because a dead client may already have acknowledged them to an application
-/// (`docs/design/delegated-directories.md`).
+/// (`docs/internals/design/delegated-directories.md`).
 pub struct Answers(Option<Incoming>);
 
 /// The calls of a stream. They are read and executed in the connection's task, which saves waking

@@ -157,7 +157,8 @@ impl NameServer for Services {
     async fn add_file_or_tombstone(&self, req: Request<AddCopyReq>) -> Answer<AddCopyRep> {
         let AddCopyReq { store, copy, is_new } = req.into_inner();
         let work = async {
-            let copy = copy.ok_or_else(|| FsError::new(Code::Invalid, "the report names no replica"))?;
+            let copy =
+                copy.ok_or_else(|| FsError::new(Code::Invalid, "the report names no replica"))?;
             self.cluster()?.cluster.got(&store, copy, is_new).await?;
             Ok(AddCopyRep::default())
         };

@@ -121,7 +121,8 @@ impl paths::Source for Incoming {
 
 async fn received(stream: &mut Streaming<StoreReq>) -> Result<StoreReq> {
     let message = stream.message().await.map_err(|e| dfs_proto::status::to_error(&e))?;
-    message.ok_or_else(|| FsError::new(Code::Invalid, "the stream ended early; nothing was changed"))
+    message
+        .ok_or_else(|| FsError::new(Code::Invalid, "the stream ended early; nothing was changed"))
 }
 
 impl Services {

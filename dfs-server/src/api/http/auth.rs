@@ -226,11 +226,16 @@ pub async fn invite(State(http): State<Http>, query: Query, body: Body) -> Answe
                 return Err(Refusal::invalid(format!("'{key}' is empty: give a value or omit it")));
             }
             Some(known) => *known = value.clone(),
-            None => return Err(Refusal::invalid(format!("unknown field '{key}'; the fields are {all}"))),
+            None => {
+                return Err(Refusal::invalid(format!(
+                    "unknown field '{key}'; the fields are {all}"
+                )));
+            }
         }
     }
     let rights = json::rights_from(&all).map_err(Refusal::invalid)?;
-    let name = all["name"].as_str().ok_or_else(|| Refusal::invalid("name must be text"))?.to_owned();
+    let name =
+        all["name"].as_str().ok_or_else(|| Refusal::invalid("name must be text"))?.to_owned();
     let days = all["days"].as_u64().and_then(|days| u32::try_from(days).ok());
     let days = days.ok_or_else(|| Refusal::invalid("days must be a number"))?;
     let by = operator(&http);

@@ -106,8 +106,5 @@ fn last(uri: &Uri) -> &str {
 }
 
 fn number(uri: &Uri) -> Answer<Ino> {
-    last(uri)
-        .parse()
-        .map(Ino)
-        .map_err(|_| Refusal::invalid("a lock needs the file's inode number"))
+    last(uri).parse().map(Ino).map_err(|_| Refusal::invalid("a lock needs the file's inode number"))
 }

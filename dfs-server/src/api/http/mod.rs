@@ -133,10 +133,7 @@ impl Http {
                 refuse(StatusCode::NOT_FOUND, "no such endpoint: see /v1/openapi.json")
             })
             .method_not_allowed_fallback(async || {
-                refuse(
-                    StatusCode::METHOD_NOT_ALLOWED,
-                    "method not allowed: see the Allow header",
-                )
+                refuse(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: see the Allow header")
             });
         let (http, routes) = (self.clone(), router.clone());
         let guard = guard::Guard { http, routes, origin: Origin::of(address) };

@@ -239,7 +239,10 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener> {
 fn bind_unix(path: &Path) -> Result<UnixListener> {
     if path.exists() {
         if std::os::unix::net::UnixStream::connect(path).is_ok() {
-            anyhow::bail!("cannot listen on unix:{}: another server is listening there", path.display());
+            anyhow::bail!(
+                "cannot listen on unix:{}: another server is listening there",
+                path.display()
+            );
         }
         std::fs::remove_file(path)
             .with_context(|| format!("cannot replace the dead socket {}", path.display()))?;

@@ -6,7 +6,7 @@
 //!
 //! A dedicated thread commits. As an exception, the request thread commits a single job itself once
 //! no other request is runnable, which saves a thread handoff. It stops doing so while the disk is
-//! slow (`docs/design/durability.md`).
+//! slow (`docs/internals/design/durability.md`).
 
 mod batches;
 mod counts;

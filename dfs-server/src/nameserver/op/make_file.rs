@@ -1,5 +1,5 @@
 //! Creates a file that a client has already created locally in a delegated directory, together with
-//! the first commit of its content or attributes (`docs/design/delegated-directories.md`).
+//! the first commit of its content or attributes (`docs/internals/design/delegated-directories.md`).
 
 use super::commit::{Commit, near};
 use super::intents::Intents;

@@ -1,5 +1,5 @@
 //! Creates a directory (mkdir(2)), which the client may already have created locally
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 
 use super::commit::near;
 use super::intents::Intents;

@@ -116,7 +116,7 @@ pub enum Flush {
     /// If the server runs `--durability strict`.
     AsSet,
     /// Never; the next flush, within 10 ms, makes it durable. Not for namespace changes, which a
-    /// client cannot repeat after a power loss (`docs/design/durability.md`).
+    /// client cannot repeat after a power loss (`docs/internals/design/durability.md`).
     Later,
 }
 

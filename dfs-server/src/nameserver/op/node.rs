@@ -29,7 +29,7 @@ pub(super) struct NewNode<'a> {
     pub rdev: u32,
     pub link_target: &'a [u8],
     /// The inode number and time, if the client created it locally first
-    /// (`docs/design/delegated-directories.md`).
+    /// (`docs/internals/design/delegated-directories.md`).
     pub made: Option<(Ino, Timestamp)>,
 }
 

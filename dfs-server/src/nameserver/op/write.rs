@@ -30,7 +30,8 @@ impl Write {
         let row = resolve::inode(view, self.ino)?;
         let at = self.at.unwrap_or(row.attr.size);
         let end = at.checked_add(self.len).filter(|end| *end <= FILE_SIZE_MAX);
-        let end = end.ok_or_else(|| FsError::new(Code::FileTooBig, "the file would be too large"))?;
+        let end =
+            end.ok_or_else(|| FsError::new(Code::FileTooBig, "the file would be too large"))?;
         let drop_suid = !cx.who.may(Privilege::SetId);
         Ok(Commit {
             ino: self.ino,

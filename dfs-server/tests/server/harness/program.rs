@@ -104,7 +104,8 @@ impl Program {
 pub async fn rest(stream: &mut Streaming<FetchRep>) -> dfs_core::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     loop {
-        let rep = stream.message().await.unwrap().expect("the stream has an end marker").into_result()?;
+        let rep =
+            stream.message().await.unwrap().expect("the stream has an end marker").into_result()?;
         assert_eq!(rep.crc, crc32c::crc32c(&rep.data));
         bytes.extend_from_slice(&rep.data);
         bytes.resize(bytes.len() + rep.hole_bytes as usize, 0);

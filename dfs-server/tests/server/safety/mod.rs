@@ -1,4 +1,4 @@
-//! Operator mistakes on real processes: nothing is deleted without evidence (`docs/SAFETY.md`).
+//! Operator mistakes on real processes: nothing is deleted without evidence (`docs/admin/safety.md`).
 
 mod cluster;
 mod single;

@@ -118,7 +118,11 @@ fn store_serves_only_with_a_capability_from_the_name_server() {
         let operator = Member::new(&site, "laptop", &["--root", "--admin"]).await;
         let for_all = operator.for_all().await;
         assert!(matches!(operator.reads(object, &for_all).await, Said::Done(_)));
-        is_refused("without one", &operator.reads(object, &Bytes::new()).await, "has no capability");
+        is_refused(
+            "without one",
+            &operator.reads(object, &Bytes::new()).await,
+            "has no capability",
+        );
         is_refused("to write", &operator.creates(new, &for_all).await, "does not cover");
 
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
@@ -131,7 +135,11 @@ fn store_serves_only_with_a_capability_from_the_name_server() {
         is_refused("another file's", &operator.reads(object, &other).await, "does not cover");
         let mut forged = good.to_vec();
         *forged.last_mut().unwrap() ^= 1;
-        is_refused("a changed one", &operator.reads(object, &forged.into()).await, "has no capability");
+        is_refused(
+            "a changed one",
+            &operator.reads(object, &forged.into()).await,
+            "has no capability",
+        );
 
         for (who, rights, _) in rows::WHO {
             let member = Member::new(&site, who, rights).await;

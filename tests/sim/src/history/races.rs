@@ -28,7 +28,10 @@ impl Race {
                 Err(("it exists, but no program created it".into(), self.lost.clone()))
             }
             0 | 1 => Ok(()),
-            _ => Err(("two exclusive creates succeeded".into(), self.won.iter().map(|won| won.2).collect())),
+            _ => Err((
+                "two exclusive creates succeeded".into(),
+                self.won.iter().map(|won| won.2).collect(),
+            )),
         }
     }
 }

@@ -151,9 +151,9 @@ async fn check(chosen: Chosen) -> Result<()> {
     out.flush()?;
     match damaged {
         0 => Ok(()),
-        _ => Err(chosen.failure("cached data does not match its checksums").hint(
-            "it is downloaded again on the next read; check the disk that holds the cache",
-        )),
+        _ => Err(chosen
+            .failure("cached data does not match its checksums")
+            .hint("it is downloaded again on the next read; check the disk that holds the cache")),
     }
 }
 

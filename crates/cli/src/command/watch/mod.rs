@@ -76,7 +76,9 @@ async fn listen(
             match told {
                 Ok(told) => {
                     if told.complete && std::mem::take(&mut is_away) {
-                        stderr.say("dfs: the server is back; reporting the changes since the disconnect\n");
+                        stderr.say(
+                            "dfs: the server is back; reporting the changes since the disconnect\n",
+                        );
                     }
                     show(told)?;
                 }

@@ -1,4 +1,4 @@
-//! Tests of small files, whose data is stored in the index (`docs/design/client-cache.md`).
+//! Tests of small files, whose data is stored in the index (`docs/internals/design/client-cache.md`).
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Passthrough mode, in which the kernel reads a working file directly (`docs/design/kernel.md`).
+//! Passthrough mode, in which the kernel reads a working file directly (`docs/internals/design/kernel.md`).
 //!
 //! Such reads bypass checksums and cannot fetch missing bytes. A file therefore enters passthrough
 //! mode (is *lent*) only when it is complete and this daemon has verified it. A mapping outlives

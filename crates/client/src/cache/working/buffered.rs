@@ -1,4 +1,4 @@
-//! Buffered writes, which are acknowledged before they are applied (`docs/design/client-cache.md`).
+//! Buffered writes, which are acknowledged before they are applied (`docs/internals/design/client-cache.md`).
 //!
 //! They are queued in order, each in a slot that survives a daemon crash. A thread that takes the
 //! file's lock applies the queue first, so the file is never seen without them. Only writes that

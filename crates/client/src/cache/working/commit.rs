@@ -97,7 +97,8 @@ impl WorkingFile {
     pub fn committed(&self, snapshot: &Snapshot, ver: u64) -> Result<()> {
         let mut state = self.lock();
         if snapshot.serial != state.snapshot {
-            let text = format!("snapshot {} of {} is obsolete", snapshot.serial, state.path.display());
+            let text =
+                format!("snapshot {} of {} is obsolete", snapshot.serial, state.path.display());
             return Err(FsError::new(Code::Invalid, text));
         }
         let kept = snapshot.ranges.iter().flat_map(|r| state.map.dirty.within(*r));

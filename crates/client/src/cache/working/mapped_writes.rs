@@ -1,6 +1,6 @@
 //! Stores through a shared mapping of a file in passthrough mode.
 //!
-//! Such stores reach the working file without the daemon (`docs/design/kernel.md`). They show as
+//! Such stores reach the working file without the daemon (`docs/internals/design/kernel.md`). They show as
 //! bytes that differ from their checksum, and so does corruption. The evidence that separates the
 //! two is the modification time of the working file, which a store moves and corruption does not.
 //!

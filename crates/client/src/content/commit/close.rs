@@ -1,5 +1,5 @@
 //! Returns from the close of a new file once its commit is sent
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 
 use crate::config::Patience;
 use crate::content::Content;

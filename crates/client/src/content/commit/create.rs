@@ -1,5 +1,5 @@
 //! Deferred creates: files created locally and sent to the server later
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 
 use crate::content::Content;
 use crate::content::file::File;

@@ -38,7 +38,7 @@ use std::sync::Arc;
 pub(crate) enum Aim {
     /// Visibility to other clients, with the server's configured durability.
     Show,
-    /// Like `Show`, but sending is enough (`docs/design/delegated-directories.md`).
+    /// Like `Show`, but sending is enough (`docs/internals/design/delegated-directories.md`).
     Close(Sent),
     /// Like `Show`, and also releases the lease.
     Return,
@@ -371,7 +371,8 @@ impl Content {
     /// protocol violation (row I12).
     async fn own_newer_base(&self, file: &Arc<File>, job: &Job, error: FsError) -> Result<u64> {
         if !file.lock().unsure {
-            let text = format!("the version of inode {} changed under its lease: {error}", file.ino);
+            let text =
+                format!("the version of inode {} changed under its lease: {error}", file.ino);
             return Err(FsError::new(Code::Fenced, text));
         }
         let wanted = Wanted { have_ver: job.snapshot.base_ver, data_max: 0, from: 0, opened: true };

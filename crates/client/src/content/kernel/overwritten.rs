@@ -1,5 +1,5 @@
 //! Saves the server's bytes before a commit that may contain corruption of the cache
-//! (`docs/design/kernel.md`). A failure here never fails the commit.
+//! (`docs/internals/design/kernel.md`). A failure here never fails the commit.
 
 use crate::content::Content;
 use crate::content::file::File;

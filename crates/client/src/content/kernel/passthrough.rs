@@ -1,5 +1,5 @@
 //! Passthrough handles, which the kernel serves directly from the working file
-//! (`docs/design/kernel.md`).
+//! (`docs/internals/design/kernel.md`).
 //!
 //! `dfs_core::open_mode` picks the mode under the file's state lock. This module supplies its
 //! inputs and keeps such files complete by overwriting them in place with newer versions.

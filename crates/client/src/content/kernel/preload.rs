@@ -1,4 +1,4 @@
-//! Preloads small files into the page cache before replying to an open (`docs/design/kernel.md`).
+//! Preloads small files into the page cache before replying to an open (`docs/internals/design/kernel.md`).
 
 use crate::cache::ReadOutcome;
 use crate::content::Content;

@@ -1,5 +1,5 @@
 //! Closes of new files that return once the commit is sent
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 
 use super::creates::{DIR, alone_at, alone_with, make, stopped_clock};
 use super::rig::{Rig, asked, root, run};
@@ -211,7 +211,11 @@ fn closed_file_that_is_refused_is_not_lost() {
         rig.until("the commit ends", |_| !file.lock().closing).await;
         assert!(rig.client.pending.creates.has(ino) && file.lock().has_work());
         let next = close(&rig, other).await.unwrap();
-        assert_eq!(next.unwrap_err().code, Code::NoSpace, "a server known to be full fails the close");
+        assert_eq!(
+            next.unwrap_err().code,
+            Code::NoSpace,
+            "a server known to be full fails the close"
+        );
         rig.fake.lock().refuse = None;
         rig.content.fsync(other).await.unwrap();
         rig.content.fsync(fh).await.unwrap_err();

@@ -213,7 +213,8 @@ fn recovered_work_goes_to_the_recovery_area_if_the_base_changed() {
     run(async {
         let rig = after_work(Some(b"newer")).await;
         rig.promise(7);
-        rig.until("the recovery entry exists", |rig| rig.content.conflict_of(Ino(7)).is_some()).await;
+        rig.until("the recovery entry exists", |rig| rig.content.conflict_of(Ino(7)).is_some())
+            .await;
         assert_eq!(rig.fake.lock().bytes(7), b"newer");
         let fh = rig.open(7, "rw").await;
         assert_eq!(rig.content.read(fh, 0, 9).await.unwrap(), b"newer");

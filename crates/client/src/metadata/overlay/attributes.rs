@@ -1,5 +1,5 @@
 //! Directory attribute changes applied ahead of the server
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 
 use crate::metadata::cache::Cache;
 use crate::metadata::untold::Effect;

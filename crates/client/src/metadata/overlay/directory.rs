@@ -1,4 +1,4 @@
-//! Directories created ahead of the server (`docs/design/delegated-directories.md`). Each is
+//! Directories created ahead of the server (`docs/internals/design/delegated-directories.md`). Each is
 //! delegated to this client from the start, as are the directories created in it.
 
 use crate::metadata::cache::{Cache, Dir};

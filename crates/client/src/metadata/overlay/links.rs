@@ -1,4 +1,4 @@
-//! Links and renames applied ahead of the server (`docs/design/delegated-directories.md`).
+//! Links and renames applied ahead of the server (`docs/internals/design/delegated-directories.md`).
 //!
 //! The link count changes early only for private files: those created here whose names have always
 //! been in one directory, which has been delegated to this client throughout.
@@ -332,7 +332,10 @@ mod tests {
             assert!(metadata.is_delegated(DIR));
             assert!(give(&metadata, &naming(None, 1), 50).is_none(), "the name is taken");
             let linked = give(&metadata, &naming(None, 2), 50).is_some();
-            assert!(give(&metadata, &naming(Some(1), 3), 60).is_some(), "a rename keeps the link count");
+            assert!(
+                give(&metadata, &naming(Some(1), 3), 60).is_some(),
+                "a rename keeps the link count"
+            );
             linked
         };
         assert!(!is_named(&undelegated));

@@ -1,5 +1,5 @@
 //! Overlays local changes that the server has not confirmed on the cached metadata
-//! (`docs/design/delegated-directories.md`).
+//! (`docs/internals/design/delegated-directories.md`).
 
 mod attributes;
 mod directory;

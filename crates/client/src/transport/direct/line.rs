@@ -79,7 +79,8 @@ impl Line {
     /// Does not connect yet. Fails if runtime or thread cannot be created, or the address is
     /// invalid.
     pub(super) fn open(server: &Address) -> Result<Line> {
-        let failed = |e| FsError::new(Code::Io, format!("cannot set up the direct connection: {e}"));
+        let failed =
+            |e| FsError::new(Code::Io, format!("cannot set up the direct connection: {e}"));
         let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let written = Written::default();
         let channel = {

@@ -124,7 +124,10 @@ fn direct_call_is_ordered_only_after_calls_of_the_same_stream() {
         assert_eq!((one.after, two.after), (0, one.id));
         assert!(first.is_some() && second.is_some());
         let (other, _) = opened().await;
-        assert!(follow(&other, Some(&of_first)).await.0.is_none(), "that call is on another stream");
+        assert!(
+            follow(&other, Some(&of_first)).await.0.is_none(),
+            "that call is on another stream"
+        );
         assert!(follow(&direct, Some(&Sent::default())).await.0.is_none(), "it is not sent yet");
     });
 }

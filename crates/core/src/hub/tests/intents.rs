@@ -35,7 +35,10 @@ struct Checked {
 impl Checked {
     fn grant(&mut self, m: MutationId) {
         for other in &self.running {
-            assert!(!conflict(&self.wants[&m], &self.wants[other]), "{m} runs concurrently with {other}");
+            assert!(
+                !conflict(&self.wants[&m], &self.wants[other]),
+                "{m} runs concurrently with {other}"
+            );
         }
         // Mutations with a single key are granted strictly in order.
         if self.wants[&m].len() == 1 {

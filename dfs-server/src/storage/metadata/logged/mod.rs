@@ -1,4 +1,4 @@
-//! A write-ahead log in front of a store (`docs/design/durability.md`). A commit appends a log
+//! A write-ahead log in front of a store (`docs/internals/design/durability.md`). A commit appends a log
 //! record and keeps its rows in memory; a background thread applies many commits to the store at a
 //! time.
 //!

@@ -2,7 +2,7 @@
 //! (`format.rs`) and is reused once they are all durable in the store.
 //!
 //! Writes cover whole blocks, padded with zeros. A record that must be durable immediately uses
-//! direct I/O, which saves the separate sync (`docs/design/durability.md`).
+//! direct I/O, which saves the separate sync (`docs/internals/design/durability.md`).
 
 use super::format::{self, DURABLE, HEAD, HEADER};
 use crate::storage::disk::{self, Aligned, BLOCK};

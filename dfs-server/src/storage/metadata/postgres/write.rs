@@ -134,8 +134,7 @@ impl PostgresStore {
                     expected.confirmed
                 }
                 _ => {
-                    let text =
-                        format!("cannot commit: leader epoch {epoch} is not current");
+                    let text = format!("cannot commit: leader epoch {epoch} is not current");
                     return Err(FsError::new(Code::StaleLeader, text));
                 }
             };

@@ -69,8 +69,7 @@ pub(super) fn walk(conn: &Connection, each: &mut dyn FnMut(Result<Row>)) -> Resu
 
 /// See [`MetaStore::copy_to`](crate::storage::metadata::MetaStore::copy_to).
 pub(super) fn copy(store: &SqliteStore, to: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
-    let len =
-        std::fs::metadata(&store.path).map_err(|e| disk::failed("stat meta.db", &e))?.len();
+    let len = std::fs::metadata(&store.path).map_err(|e| disk::failed("stat meta.db", &e))?.len();
     let available = Space::of(to.parent().unwrap_or(Path::new(".")))?.available;
     if available < len.saturating_add(LEFT_FREE) {
         let text = format!(

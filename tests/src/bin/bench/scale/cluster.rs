@@ -88,7 +88,8 @@ impl Cluster {
     /// Stops the server gracefully.
     pub fn stop(&mut self) -> Result<(), Failure> {
         let Some(mut server) = self.server.take() else { return Ok(()) };
-        let process = Process::running(server.id() as i32).ok_or("the server exited unexpectedly")?;
+        let process =
+            Process::running(server.id() as i32).ok_or("the server exited unexpectedly")?;
         process.signal(nix::sys::signal::Signal::SIGTERM);
         until(STOP_WITHIN, "server shutdown", || {
             server.try_wait().is_ok_and(|ended| ended.is_some())
