@@ -149,6 +149,8 @@ replies!(
     CollectRep,
     StatusRep,
     WhoHasRep,
+    LocksRep,
+    BreakLocksRep,
     NodeRep,
     UnlockFileRep,
     ListRep,

@@ -1,6 +1,5 @@
 //! What operators see, as JSON: the same from `dfs --json` and over HTTP.
 
-use crate::convert::lock_kind_from;
 use crate::v1::{GrantInfo, LockInfo, Rights, SessionInfo, StatusRep, StoreInfo, StoresRep};
 use serde_json::{Value, json};
 
@@ -74,14 +73,15 @@ pub fn store_state(store: &StoreInfo) -> &'static str {
 
 /// A record lock, or who waits for one.
 pub fn lock(info: &LockInfo) -> Value {
-    let lock = info.lock.unwrap_or_default();
+    let lock = info.as_record_lock();
     json!({
         "inode": info.ino,
-        "session": lock.sid,
+        "session": info.persistent.is_none().then_some(lock.sid),
         "client": info.client,
-        "pid": lock.pid,
+        "pid": info.lock.map(|lock| lock.pid),
+        "uid": info.persistent.as_ref().map(|holder| holder.uid),
         "access": access(lock.exclusive),
-        "kind": lock_kind_from(lock.kind()).call(),
+        "kind": info.kind_name(),
         "first_byte": lock.start,
         "last_byte": lock.end,
         "waiting_ms": info.waiting_ms,

@@ -12,6 +12,7 @@ pub mod convert;
 pub mod fail;
 pub mod json;
 pub mod link;
+mod lock_info;
 pub mod mount;
 pub mod object_file;
 pub mod objects;

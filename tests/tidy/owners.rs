@@ -146,7 +146,10 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/cli/src/sync/journal.rs",
         ],
     ),
-    ("rustls", &["crates/tls/", "dfs-server/src/metastore/postgres/tls/", "dfs-server/src/security/"]),
+    (
+        "rustls",
+        &["crates/tls/", "dfs-server/src/metastore/postgres/tls/", "dfs-server/src/security/"],
+    ),
     ("sd_notify", &["dfs-server/src/server.rs", "dfs-fuse/src/daemon.rs"]),
     (
         "siphasher",

@@ -6,6 +6,7 @@ use crate::command::care::{Fsck, Gc, Scrub};
 use crate::command::cat::Cat;
 use crate::command::health::Health;
 use crate::command::holders::Held;
+use crate::command::locks::Locks;
 use crate::command::login::Login;
 use crate::command::ls::{Find, Ls};
 use crate::command::manual::Manual;
@@ -117,8 +118,8 @@ pub enum Command {
     Clients(Table),
     /// List who may write which file, and how many wait for it
     Leases(Held),
-    /// List record locks, and who waits for them
-    Locks(Held),
+    /// List record locks and persistent locks, or break a persistent lock
+    Locks(Locks),
     /// List the file stores of a cluster, or empty one
     Stores(Stores),
     /// Copy all that the server stores, as of one moment, while it serves

@@ -179,7 +179,7 @@ async fn carry_out(cli: &Cli, name: &str, source: &Source, named: Named) -> Resu
         Command::Recovered(args) => Box::pin(recovered::run(here, args, of)).await,
         Command::Clients(table) => status::clients(&client().await?, *table).await,
         Command::Leases(args) => holders::leases(&client().await?, here, args).await,
-        Command::Locks(args) => holders::locks(&client().await?, here, args).await,
+        Command::Locks(args) => command::locks::run(&client().await?, here, args).await,
         Command::Stores(args) => stores::run(&client().await?, args).await,
         Command::Backup(args) if args.verify => backup::verify(args),
         Command::Backup(args) => backup::run(&client().await?, args).await,

@@ -124,10 +124,10 @@ struct Move {
 
 /// Gives something another path.
 pub async fn rename(State(http): State<Http>, query: Query, body: Body) -> Answer {
-    query.only(&[])?;
+    let user = super::sessions::client(&http, &query.only(&["client"])?)?;
     let Move { from, to, noreplace } = document(body, DOCUMENT_MAX).await?;
     let (from, to) = (url::place(&from)?, url::place(&to)?);
-    let moved = Box::pin(http.paths.rename(&http.user, &from, &to, noreplace)).await?;
+    let moved = Box::pin(http.paths.rename(&user, &from, &to, noreplace)).await?;
     Ok(json_of(&node(&to.path(), Some(&moved))))
 }
 

@@ -12,6 +12,7 @@ mod directories;
 mod document;
 mod files;
 mod guard;
+mod lock_list;
 mod locks;
 mod names;
 mod operators;
@@ -171,7 +172,7 @@ pub fn routes() -> [(&'static str, MethodRouter<Http>); 26] {
         ("/v1/changes/{*path}", get(sessions::changes)),
         ("/v1/sessions", get(operators::sessions)),
         ("/v1/leases", get(operators::leases)),
-        ("/v1/locks", get(operators::locks)),
+        ("/v1/locks", get(lock_list::list)),
         ("/v1/locks/{lock}", get(locks::holders).put(locks::lock).delete(locks::unlock)),
         ("/v1/auth", get(auth::who)),
         ("/v1/auth/members", get(auth::members).post(auth::invite)),

@@ -40,12 +40,6 @@ pub async fn leases(State(http): State<Http>, query: Query) -> Answer {
     Ok(json_list(move |page| http.server.grant_page(page), lease))
 }
 
-/// Record locks, and who waits for them.
-pub async fn locks(State(http): State<Http>, query: Query) -> Answer {
-    query.only(&[])?;
-    Ok(json_list(move |page| http.server.lock_page(page), json::lock))
-}
-
 /// One JSON array. Each page is fetched when the reader has taken the previous one.
 fn json_list<T>(
     fetch: impl Fn(PageRequest) -> Page<T> + Send + 'static,

@@ -194,6 +194,12 @@ impl MetaStore for MemoryStore {
         Ok(names.iter().map(|name| tables.counts.get(name).copied()).collect())
     }
 
+    fn xattrs_named(&self, name: &[u8], first: Ino, limit: usize) -> Result<Vec<(Ino, Vec<u8>)>> {
+        let tables = self.tables();
+        let rows = tables.xattrs.range((first, Vec::new())..).filter(|(key, _)| key.1 == name);
+        Ok(rows.take(limit).map(|(key, value)| (key.0, value.clone())).collect())
+    }
+
     fn garbage(
         &self,
         after: Option<ObjectName>,

@@ -134,6 +134,12 @@ pub trait MetaStore: Read + Send + Sync {
         after: Option<ObjectName>,
         limit: usize,
     ) -> Result<Vec<(ObjectName, RefCount)>>;
+    /// The values of the extended attribute `name` on at most `limit` inodes from `first` on,
+    /// sorted by inode. It scans the attribute table, so it is meant for administrative listings.
+    fn xattrs_named(&self, name: &[u8], first: Ino, limit: usize) -> Result<Vec<(Ino, Vec<u8>)>> {
+        let _ = (name, first, limit);
+        Err(FsError::new(Code::NotSupported, "this metadata store cannot list attributes"))
+    }
     /// Calls `each` for every extent in an object and every reference count, in one read snapshot.
     fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()>;
     /// Calls `each` for every name of every directory, as of one moment.

@@ -284,6 +284,10 @@ impl<S: MetaStore> MetaStore for Recent<S> {
         self.store.counts(names)
     }
 
+    fn xattrs_named(&self, name: &[u8], first: Ino, limit: usize) -> Result<Vec<(Ino, Vec<u8>)>> {
+        self.store.xattrs_named(name, first, limit)
+    }
+
     fn garbage(
         &self,
         after: Option<ObjectName>,

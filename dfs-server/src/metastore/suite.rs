@@ -233,6 +233,23 @@ pub(crate) fn whole_tree() -> Batch {
     batch
 }
 
+fn attributes_are_listed_by_name(store: &dyn MetaStore) {
+    let mut batch = Batch::default();
+    let rows = NUMBERS.map(|ino| (Ino(ino), ino.to_le_bytes().to_vec()));
+    for (ino, value) in &rows {
+        batch.xattrs.insert((*ino, b"wanted".to_vec()), Some(value.clone()));
+        batch.xattrs.insert((*ino, b"other".to_vec()), Some(vec![1]));
+    }
+    let epoch = store.raise_epoch().unwrap();
+    store.commit(epoch, Seq(1), &batch, Durability::Strict).unwrap();
+    for (at, (first, _)) in rows.iter().enumerate() {
+        for limit in [0, 1, 3, usize::MAX] {
+            let expected: Vec<_> = rows[at..].iter().take(limit).cloned().collect();
+            assert_eq!(store.xattrs_named(b"wanted", *first, limit), Ok(expected));
+        }
+    }
+}
+
 /// Runs every check against new stores of `new`; what it returns beside a store is kept alive.
 pub(super) fn run<K>(new: impl Fn() -> (Box<dyn MetaStore>, K)) {
     run_with(24, new);
@@ -245,6 +262,7 @@ pub(super) fn run_with<K>(cases: u32, new: impl Fn() -> (Box<dyn MetaStore>, K))
     refused_batch_leaves_nothing(&*new().0);
     forgotten_stays_forgotten(&*new().0);
     flush_follows_relaxed(&*new().0);
+    attributes_are_listed_by_name(&*new().0);
 }
 
 fn batches_equal_the_model<K>(cases: u32, new: &impl Fn() -> (Box<dyn MetaStore>, K)) {

@@ -50,6 +50,7 @@ impl NameServer {
                 lock: Some(held_to(&lock)),
                 client: machines.sessions.description(lock.owner.session).unwrap_or("").into(),
                 waiting_ms: since.map(|since| now.since(since).as_millis() as u64),
+                ..v1::LockInfo::default()
             };
             ((ino.0, 0), info)
         });

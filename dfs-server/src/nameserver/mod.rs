@@ -19,6 +19,8 @@ mod journal;
 pub mod leases;
 mod line;
 mod listings;
+pub mod lock_list;
+mod locked_names;
 pub mod locks;
 mod lookups;
 mod machines;

@@ -150,7 +150,8 @@ impl NameServer {
             return Ok(None);
         }
         let verdict = self.dry_run(is_large, caller, &mutation.op, |server, caller, op| {
-            op.check(&server.context(caller), &*server.store)
+            let verdict = op.check(&server.context(caller), &*server.store)?;
+            server.check_displaced(caller, &**op).map(|()| verdict)
         });
         let items = match verdict.await? {
             Verdict::Done(outcome) => return Ok(Some(self.unpromised(outcome))),

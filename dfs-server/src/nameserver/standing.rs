@@ -47,6 +47,11 @@ impl Pool {
         Ok(Pool { turns, ever: AtomicBool::new(store.number(EVER_STOOD)?.is_some()) })
     }
 
+    /// Whether this file system has ever had a persistent lock.
+    pub fn is_used(&self) -> bool {
+        self.ever.load(Ordering::SeqCst)
+    }
+
     fn of(&self, ino: Ino) -> &Turn {
         &self.turns[ino.0 as usize % self.turns.len()]
     }
@@ -122,6 +127,17 @@ impl NameServer {
         guest.ask(|caller| self.mutate(caller, mutation.clone())).await?;
         turn.freed.notify_waiters();
         Ok(())
+    }
+
+    /// Removes all persistent locks of a file, wakes the waiters and returns the former holders.
+    /// Fails with `Invalid` if the file has none.
+    pub async fn break_locks(self: &Arc<Self>, guest: &Guest, ino: Ino) -> Result<Holders> {
+        let (mutation, turn) = (Mutation::new(op::BreakLocks { ino }), self.standing.of(ino));
+        let _turn = turn.call.lock().await;
+        let holders = op::holders(&*self.store, ino)?;
+        guest.ask(|caller| self.mutate(caller, mutation.clone())).await?;
+        turn.freed.notify_waiters();
+        Ok(holders)
     }
 
     /// Who has locked a file. Errors: `Stale`.

@@ -122,7 +122,8 @@ impl Paths {
             whiteout: false,
             at: None,
         };
-        self.change(&guest, Mutation::new(rename)).await
+        let applied = self.server.mutate_when_unlocked(&guest, Mutation::new(rename)).await?;
+        applied.outcome.object.ok_or_else(|| FsError::new(Code::Io, "rename returned no inode"))
     }
 
     /// Removes a file when nobody writes it, or an empty directory, or with `recursive` any directory

@@ -19,6 +19,14 @@ impl Paths {
         self.server.unstand(&self.guest(user)?, ino).await
     }
 
+    /// Removes all persistent locks of a file and returns their holders. The caller must have
+    /// checked that the user is an administrator. Errors: `NotFound`; `Invalid` without a lock.
+    pub async fn break_locks(&self, user: &User, place: &Place) -> Result<Holders> {
+        let guest = self.guest(user)?;
+        let ino = self.find(&guest, place).await?.ino;
+        self.server.break_locks(&guest, ino).await
+    }
+
     /// Who has locked a file. Errors: `NotFound`.
     pub async fn standing(&self, user: &User, ino: Ino) -> Result<Holders> {
         let guest = self.guest(user)?;

@@ -146,7 +146,7 @@ impl Paths {
             if written.iter().all(|ino| leases.contains_key(ino)) {
                 let guards = leases.values().copied().collect();
                 let mutation = Mutation { guards, ..Mutation::new(transaction.clone()) };
-                let done = guest.ask(|caller| self.server.mutate(caller, mutation.clone())).await;
+                let done = Box::pin(self.server.mutate_when_unlocked(guest, mutation)).await;
                 match done {
                     // Another file has the name by now, or a lease was taken by force.
                     Err(error) if error.code == Code::Fenced => leases.clear(),

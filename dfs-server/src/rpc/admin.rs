@@ -2,10 +2,12 @@
 
 use super::paths::place_from;
 use super::{NOBODY, Services};
+use crate::nameserver::lock_list::LockTypes;
 use crate::paths::Place;
 use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::page::{Key, Page, PageRequest};
-use dfs_core::{Code, FsError};
+use dfs_core::{Code, FsError, Ino};
+use dfs_proto::call::Reply;
 use dfs_proto::status;
 use dfs_proto::v1::admin_server::Admin;
 use dfs_proto::v1::*;
@@ -33,10 +35,25 @@ impl Admin for Services {
 
     async fn locks(&self, req: Request<LocksReq>) -> Answer<LocksRep> {
         self.metrics.rpc("locks");
-        let cursor = req.into_inner().page;
-        let Page { entries, next } = self.server.lock_page(page_from(cursor));
+        let LocksReq { page: cursor, persistent, leases, ino } = req.into_inner();
+        let types = LockTypes { persistent, leases };
+        let page = match ino {
+            0 => self.server.list_locks(types, page_from(cursor)).await,
+            ino => self.server.blockers(Ino(ino)).map(|mut entries| {
+                entries.retain(|lock| types.includes(lock));
+                Page { entries, next: None }
+            }),
+        };
+        let Page { entries, next } = match page {
+            Ok(page) => page,
+            Err(error) => return Ok(Response::new(LocksRep::refuse(&error))),
+        };
         let next = next_to(cursor, next).map_err(|error| status::malformed(&error))?;
-        Ok(Response::new(LocksRep { locks: entries, next }))
+        Ok(Response::new(LocksRep { locks: entries, next, fail: None }))
+    }
+
+    async fn break_locks(&self, req: Request<BreakLocksReq>) -> Answer<BreakLocksRep> {
+        self.answer("break_locks", NOBODY, self.break_and_audit(req.into_inner())).await
     }
 
     async fn status(&self, _: Request<StatusReq>) -> Answer<StatusRep> {
@@ -69,7 +86,10 @@ impl Admin for Services {
             let dir = self.paths.stat(&user, &Place::Path(above)).await?;
             let (ver, page) = self.server.who_has(found.ino, dir.ino, page_from(req.page))?;
             let next = next_to(req.page, page.next)?;
-            Ok(WhoHasRep { fail: None, ver, holders: page.entries, next })
+            let is_first = req.page.unwrap_or_default() == Cursor::default();
+            let locks = if is_first { self.server.blockers(found.ino)? } else { Vec::new() };
+            let persistent_locks = locks.into_iter().filter_map(|lock| lock.persistent).collect();
+            Ok(WhoHasRep { fail: None, ver, holders: page.entries, next, persistent_locks })
         })
         .await
     }

@@ -1,17 +1,12 @@
 //! The `Locks` service: standing locks.
 
 use super::{NOBODY, Services};
+use crate::nameserver::lock_list::holder_to;
 use dfs_core::Ino;
-use dfs_core::standing::Holder;
 use dfs_proto::v1::locks_server::Locks;
 use dfs_proto::v1::*;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
-
-fn holder_to(holder: Holder) -> LockHolder {
-    let Holder { owner, write, count } = holder;
-    LockHolder { uid: owner.uid, client: owner.client, write, count }
-}
 
 #[tonic::async_trait]
 impl Locks for Services {

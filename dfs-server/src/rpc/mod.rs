@@ -6,6 +6,7 @@
 mod admin;
 mod auth;
 mod bounded;
+mod break_locks;
 mod calls;
 mod care;
 mod cluster;

@@ -54,7 +54,8 @@ const OF_SERVERS: [&str; 6] = [
     "/dfs.v1.Auth/WhoAmI",
 ];
 /// What changes something past the permissions of files, and is not for who may only read.
-const CHANGES: [&str; 8] = [
+const CHANGES: [&str; 9] = [
+    "/dfs.v1.Admin/BreakLocks",
     "/dfs.v1.Admin/Collect",
     "/dfs.v1.Auth/Invite",
     "/dfs.v1.Auth/Revoke",

@@ -18,6 +18,7 @@ mod mutated;
 mod negotiation;
 mod page;
 mod paths;
+mod persistent_locks;
 mod protocol;
 mod request_memory;
 mod safety;

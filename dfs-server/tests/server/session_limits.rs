@@ -79,7 +79,8 @@ fn uploads_and_locks_reach_their_limits_and_all_locks_are_listed() {
         let mut admin = Program::new(&server.running).await.admin;
         let (mut starts, mut page) = (Vec::new(), Some(Cursor::default()));
         while page.is_some() {
-            let reply = admin.locks(LocksReq { page }).await.unwrap().into_inner();
+            let reply =
+                admin.locks(LocksReq { page, ..LocksReq::default() }).await.unwrap().into_inner();
             assert!(reply.encoded_len() < MESSAGE_MAX / 8);
             starts.extend(reply.locks.iter().map(|info| info.lock.unwrap().start));
             page = reply.next;

@@ -30,3 +30,30 @@ fn file_that_a_program_has_locked_is_written_by_no_mount() {
         }
     });
 }
+
+#[test]
+fn mount_does_not_replace_a_file_with_a_persistent_lock() {
+    world::run(LIMIT, |w| {
+        let (server, a, b) = w.two_mounts();
+        // Only `a` uses the directory, so it is delegated.
+        std::fs::create_dir(a.at("d")).unwrap();
+        let (locked, new) = (a.at("d/f"), a.at("d/new"));
+        std::fs::write(&locked, "old").unwrap();
+        std::fs::File::open(&locked).unwrap().sync_all().unwrap();
+        let ino = std::fs::metadata(&locked).unwrap().ino();
+        assert_eq!(admin::lock_file(&server, ino, true), None);
+        std::fs::write(&new, "new").unwrap();
+        let busy = std::io::ErrorKind::ResourceBusy;
+        assert_eq!(std::fs::rename(&new, &locked).unwrap_err().kind(), busy);
+        assert_eq!(dfs_tests::sys::exchange(&locked, &new).unwrap_err().kind(), busy);
+        // The mount may answer these before the server refuses them.
+        std::fs::write(a.at("d/other"), "").unwrap();
+        let _ = std::fs::remove_file(&locked);
+        let _ = std::fs::rename(&new, &locked);
+        assert_eq!(std::fs::read_to_string(b.at("d/f")).unwrap(), "old");
+        assert_eq!(std::fs::remove_file(b.at("d/f")).unwrap_err().kind(), busy);
+        assert_eq!(admin::lock_file(&server, ino, false), None);
+        std::fs::rename(b.at("d/new"), b.at("d/f")).unwrap();
+        assert_eq!(std::fs::read_to_string(b.at("d/f")).unwrap(), "new");
+    });
+}

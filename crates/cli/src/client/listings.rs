@@ -45,7 +45,12 @@ impl Client {
     /// The record locks that are held, then the requests that wait.
     pub async fn locks(&self) -> Result<Vec<LockInfo>> {
         let locks = all_pages(|page| async move {
-            let reply = self.admin.clone().locks(LocksReq { page }).await?.into_inner();
+            let reply = self
+                .admin
+                .clone()
+                .locks(LocksReq { page, ..LocksReq::default() })
+                .await?
+                .into_inner();
             Ok((reply.locks, reply.next))
         });
         let mut locks = locks.await.map_err(admin_failure)?;
@@ -69,13 +74,16 @@ impl Client {
         for page in pages.await.map_err(|error| Failure::of_server(path, &error))? {
             all.ver = page.ver;
             all.holders.extend(page.holders);
+            all.persistent_locks.extend(page.persistent_locks);
         }
         Ok(all)
     }
 }
 
 /// Follows the cursors. The reply of an earlier server has none and is the whole list.
-async fn all_pages<T, E, F>(fetch: impl Fn(Option<Cursor>) -> F) -> std::result::Result<Vec<T>, E>
+pub(super) async fn all_pages<T, E, F>(
+    fetch: impl Fn(Option<Cursor>) -> F,
+) -> std::result::Result<Vec<T>, E>
 where
     F: Future<Output = std::result::Result<(Vec<T>, Option<Cursor>), E>>,
 {

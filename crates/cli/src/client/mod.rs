@@ -4,6 +4,7 @@ mod care;
 mod content;
 mod exact;
 mod listings;
+mod locks;
 mod resolve;
 mod sync;
 

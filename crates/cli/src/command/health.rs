@@ -41,6 +41,8 @@ struct Answers {
     sessions: Vec<SessionInfo>,
     grants: Vec<GrantInfo>,
     locks: Vec<LockInfo>,
+    /// Set if there are persistent locks.
+    persistent: Option<HealthCheck>,
     stores: StoresRep,
 }
 
@@ -119,6 +121,7 @@ async fn answers(server: &str) -> Result<Answers> {
         sessions,
         grants: client.grants().await?,
         locks: client.locks().await?,
+        persistent: Box::pin(super::locks::health_check(&client)).await,
         stores: client.stores().await.unwrap_or_default(),
     })
 }
@@ -133,7 +136,8 @@ fn of_stores(stores: &StoresRep) -> Option<HealthCheck> {
 }
 
 fn checks(answers: &Answers) -> Vec<HealthCheck> {
-    let Answers { after, status, reported, operator, sessions, grants, locks, stores } = answers;
+    let Answers { after, status, reported, operator, sessions, grants, locks, stores, .. } =
+        answers;
     let (free, total) = (status.available_bytes, status.total_bytes);
     let away = sessions.iter().filter(|session| session.state != "active").count();
     let waiters: u32 = grants.iter().map(|grant| grant.waiters).sum();
@@ -197,6 +201,7 @@ fn checks(answers: &Answers) -> Vec<HealthCheck> {
             when(long > 0, "some for over a minute: `dfs locks` shows for whom"),
         ),
     ]);
+    checks.extend(answers.persistent.clone());
     checks
 }
 

@@ -8,7 +8,6 @@ use clap::Args;
 use dfs_core::Ino;
 use dfs_core::attr::Kind;
 use dfs_core::sync::is_below;
-use dfs_proto::convert::lock_kind_from;
 use dfs_proto::json::{self, access};
 use dfs_proto::v1::{GrantInfo, LockInfo};
 use std::collections::{BTreeSet, HashMap};
@@ -23,7 +22,7 @@ pub struct Held {
     /// Only of this file, or of all below this directory
     pub path: Option<OsString>,
     #[command(flatten)]
-    table: Table,
+    pub(super) table: Table,
 }
 
 /// Lists who may write which file.
@@ -63,11 +62,12 @@ pub async fn leases(client: &Client, here: &[u8], args: &Held) -> Result<()> {
     out.flush()
 }
 
-/// Lists record locks.
-pub async fn locks(client: &Client, here: &[u8], args: &Held) -> Result<()> {
-    let (table, mut locks) = (args.table, client.locks().await?);
-    let paths = Paths::of(client, locks.iter().map(|lock| lock.ino)).await;
+/// Lists record locks and persistent locks, and optionally leases.
+pub async fn locks(client: &Client, here: &[u8], args: &Held, leases: bool) -> Result<()> {
     let wanted = Wanted::of(client, here, args).await?;
+    let file = if let Wanted::File(ino) = wanted { Some(ino.0) } else { None };
+    let (table, mut locks) = (args.table, client.all_locks(file, leases).await?);
+    let paths = Paths::of(client, locks.iter().map(|lock| lock.ino)).await;
     locks.retain(|lock| wanted.has(lock.ino, &paths));
     let mut out = Output::new();
     if table.json {
@@ -81,7 +81,8 @@ pub async fn locks(client: &Client, here: &[u8], args: &Held) -> Result<()> {
     }
     let mut rows = vec![row!["STATE", "ACCESS", "KIND", "BYTES", "PID", "CLIENT", "FILE"]];
     for info in &locks {
-        let lock = info.lock.unwrap_or_default();
+        let lock = info.as_record_lock();
+        let client = info.persistent.as_ref().map_or(info.client.clone(), super::locks::owner);
         let state = match info.waiting_ms {
             Some(ms) => format!("waits {}", text::millis(ms)),
             None => "held".to_owned(),
@@ -89,10 +90,10 @@ pub async fn locks(client: &Client, here: &[u8], args: &Held) -> Result<()> {
         rows.push(row![
             state,
             access(lock.exclusive),
-            lock_kind_from(lock.kind()).call(),
+            info.kind_name(),
             bytes(lock.start, lock.end),
-            lock.pid.to_string(),
-            out.name(info.client.as_bytes()),
+            info.lock.map_or("-".to_owned(), |lock| lock.pid.to_string()),
+            out.name(client.as_bytes()),
             out.name(&paths.shown(info.ino)),
         ]);
     }
@@ -141,10 +142,10 @@ impl Wanted {
 }
 
 /// The paths of inodes, as far as this user may know them.
-struct Paths(HashMap<u64, Vec<u8>>);
+pub(super) struct Paths(HashMap<u64, Vec<u8>>);
 
 impl Paths {
-    async fn of(client: &Client, inos: impl Iterator<Item = u64>) -> Paths {
+    pub(super) async fn of(client: &Client, inos: impl Iterator<Item = u64>) -> Paths {
         let distinct: BTreeSet<u64> = inos.collect();
         let inos: Vec<Ino> = distinct.into_iter().take(NAMED_MAX).map(Ino).collect();
         let names = match inos.is_empty() {
@@ -162,7 +163,7 @@ impl Paths {
     }
 
     /// For people.
-    fn shown(&self, ino: u64) -> Vec<u8> {
+    pub(super) fn shown(&self, ino: u64) -> Vec<u8> {
         match self.0.get(&ino) {
             Some(path) => [b"/", path.as_slice()].concat(),
             None => format!("inode {ino}").into_bytes(),

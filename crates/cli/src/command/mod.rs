@@ -6,6 +6,7 @@ pub mod cat;
 pub mod health;
 pub mod holders;
 pub mod live;
+pub mod locks;
 pub mod login;
 pub mod ls;
 pub mod manual;

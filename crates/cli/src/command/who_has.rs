@@ -37,13 +37,25 @@ pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
                 "state": state(holder),
             })
         };
-        out.json(&found.holders.iter().map(line).collect())?;
+        let lock_line = |holder| {
+            let mut line = super::locks::to_json(holder);
+            line["session"] = serde_json::Value::Null;
+            line["version"] = found.ver.into();
+            line["state"] = "locked".into();
+            line
+        };
+        let locks = found.persistent_locks.iter().map(lock_line);
+        out.json(&found.holders.iter().map(line).chain(locks).collect())?;
         return out.flush();
     }
     let mut rows = vec![row!["VERSION", "STATE", "CLIENT"]];
     for holder in &found.holders {
         let client = out.name(holder.client.as_bytes());
         rows.push(row![holder.ver.to_string(), state(holder), client]);
+    }
+    for holder in &found.persistent_locks {
+        let lock = super::locks::describe(holder);
+        rows.push(row![found.ver.to_string(), "locked", out.name(lock.as_bytes())]);
     }
     out.table(&[Align::Right, Align::Left, Align::Left], &rows)?;
     out.flush()

@@ -8,6 +8,7 @@ mod cluster;
 mod coreutils;
 mod files;
 mod insight;
+mod locks;
 mod login;
 mod manual;
 mod mistakes;

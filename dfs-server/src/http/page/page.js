@@ -208,8 +208,8 @@ async function showServer() {
   table("sessions", ["Client", "State"], sessions.map((s) => [s.client, s.state]));
   table("leases", ["Inode", "Client", "Access", "State", "Waiting"],
     leases.map((l) => [l.inode, l.client ?? "session " + l.session, l.access, l.state, l.waiters]));
-  table("locks", ["Inode", "Client", "Process", "Access", "Kind", "State"],
-    locks.map((l) => [l.inode, l.client, l.pid, l.access, l.kind, l.waiting_ms == null ? "held" : "waits"]));
+  table("locks", ["Inode", "Path", "Client", "User", "Process", "Access", "Kind", "State"],
+    locks.map((l) => [l.inode, l.path ?? "", l.client, l.uid ?? "", l.pid ?? "", l.access, l.kind, l.waiting_ms == null ? "held" : "waits"]));
 }
 
 // ---- Both

@@ -438,6 +438,11 @@ impl<S: MetaStore + 'static> MetaStore for Logged<S> {
             .collect())
     }
 
+    fn xattrs_named(&self, name: &[u8], first: Ino, limit: usize) -> Result<Vec<(Ino, Vec<u8>)>> {
+        self.shared.apply()?;
+        self.shared.store.xattrs_named(name, first, limit)
+    }
+
     fn garbage(
         &self,
         after: Option<ObjectName>,

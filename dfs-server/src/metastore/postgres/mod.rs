@@ -36,7 +36,7 @@ use connection::{Failure, Query};
 use database::{Database, Primary, State};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
-use dfs_core::{Result, Seq};
+use dfs_core::{Ino, Result, Seq};
 use locate::{Found, SEARCH_PAUSE, WaitLog};
 use schema::Contents;
 use snapshot::Snapshot;
@@ -228,6 +228,10 @@ impl MetaStore for PostgresStore {
 
     fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
         self.read_counts(names)
+    }
+
+    fn xattrs_named(&self, name: &[u8], first: Ino, limit: usize) -> Result<Vec<(Ino, Vec<u8>)>> {
+        self.read_xattrs_named(name, first, limit)
     }
 
     fn garbage(

@@ -111,6 +111,23 @@ impl PostgresStore {
         Ok(names.iter().map(|name| found.get(name).copied()).collect())
     }
 
+    /// See [`MetaStore::xattrs_named`](crate::metastore::MetaStore::xattrs_named).
+    pub(super) fn read_xattrs_named(
+        &self,
+        name: &[u8],
+        first: Ino,
+        limit: usize,
+    ) -> Result<Vec<(Ino, Vec<u8>)>> {
+        let filter = "WHERE ino BETWEEN $1 AND $2 AND name = $3 ORDER BY ino LIMIT $4";
+        let mut found = BTreeMap::new();
+        for (first, last) in runs(first.0, u64::MAX) {
+            let query = select(&table::XATTR, filter).with(first).with(last).with(name.to_vec());
+            let rows = self.rows(&table::XATTR, query.with(sql_limit(limit - found.len())))?;
+            found.extend(rows.iter().map(table::xattr_of).map(|(ino, _, value)| (ino, value)));
+        }
+        Ok(found.into_iter().collect())
+    }
+
     /// See [`MetaStore::garbage`](crate::metastore::MetaStore::garbage).
     pub(super) fn read_garbage(
         &self,

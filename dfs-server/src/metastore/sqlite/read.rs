@@ -54,6 +54,8 @@ pub(super) const COUNT: Lookup = Lookup {
 /// All lookups, which together use every key column and key index.
 pub(super) const LOOKUPS: [Lookup; 6] = [INODE, DENTRIES, XATTRS, STRIPES, NUMBER, COUNT];
 const NAMES_OF: &str = "SELECT * FROM dentry WHERE ino = ?1";
+const XATTRS_NAMED: &str =
+    "SELECT * FROM xattr WHERE ino BETWEEN ?1 AND ?2 AND name = ?3 ORDER BY ino LIMIT ?4";
 const ANSWER: &str = "SELECT * FROM answer WHERE sid = ?1 AND op = ?2";
 const ORPHANS: &str = "SELECT * FROM inode WHERE nlink = 0";
 const COOKIE_KEY: &str = "SELECT * FROM config WHERE name = 'cookie_key'";
@@ -113,6 +115,23 @@ impl Read for SqliteStore {
     fn number(&self, name: &str) -> Result<Option<u64>> {
         self.snapshot(|txn| Ok(NUMBER.run(txn, [name], |row| loaded(row, 1).map(Ok))?.pop()))
     }
+}
+
+/// See [`MetaStore::xattrs_named`](crate::metastore::MetaStore::xattrs_named).
+pub(super) fn xattrs_named(
+    store: &SqliteStore,
+    name: &[u8],
+    first: Ino,
+    limit: usize,
+) -> Result<Vec<(Ino, Vec<u8>)>> {
+    let (conn, mut found) = (store.readers.lend(), Vec::new());
+    for (first, last) in runs(first.0, u64::MAX) {
+        let left = i64::try_from(limit - found.len()).unwrap_or(i64::MAX);
+        found.extend(tables::XATTR.all(&conn, XATTRS_NAMED, (first, last, name, left), |row| {
+            Ok(Ok((Ino(loaded(row, 0)?), row.get(2)?)))
+        })?);
+    }
+    Ok(found)
 }
 
 /// See [`MetaStore::recover`](crate::metastore::MetaStore::recover).

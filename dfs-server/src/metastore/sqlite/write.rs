@@ -7,7 +7,7 @@ use crate::metastore::codec::stripe;
 use crate::metastore::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
-use dfs_core::{Code, FsError, OpId, Result, Seq, errno};
+use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, errno};
 use rusqlite::{Connection, ffi, params};
 use std::path::Path;
 use std::sync::PoisonError;
@@ -111,6 +111,10 @@ impl MetaStore for SqliteStore {
 
     fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
         counts::get(self, names)
+    }
+
+    fn xattrs_named(&self, name: &[u8], first: Ino, limit: usize) -> Result<Vec<(Ino, Vec<u8>)>> {
+        read::xattrs_named(self, name, first, limit)
     }
 
     fn garbage(

@@ -38,6 +38,10 @@ impl<T: Op> Op for Exactly<T> {
         self.op.intents(cx, view)
     }
 
+    fn displaced(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<Ino>> {
+        self.op.displaced(cx, view)
+    }
+
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let found = rules::named(cx, view, self.dir, &self.name)?;
         let is_seen = self.ino.is_none_or(|ino| ino == found.ino)

@@ -5,6 +5,7 @@
 //! `effect` inside the next batch (PROTOCOL 3.2). Nothing here waits, locks or sends.
 
 mod attributes;
+mod break_locks;
 mod clone;
 mod commit;
 mod compact;
@@ -40,6 +41,7 @@ mod unnamed;
 mod write;
 mod xattr;
 
+pub use break_locks::BreakLocks;
 pub use clone::CloneRange;
 pub use commit::{Commit, after_clock_step};
 pub use compact::Compact;
@@ -139,6 +141,11 @@ pub trait Op: Send + Sync {
     /// The keys it touches, as the view shows them now. Asked again once they are held: if the
     /// answer differs, the pipeline starts over.
     fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>>;
+    /// The inodes whose name it removes or gives to another inode. Its intents cover their
+    /// attributes. A persistent lock of another owner on one of them blocks the operation.
+    fn displaced(&self, _cx: &Context<'_>, _view: &dyn Read) -> Result<Vec<Ino>> {
+        Ok(Vec::new())
+    }
     /// Permission, existence, preconditions; then what others must forget.
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict>;
     /// Writes the change. `check` has passed and its intents were held since; only what several

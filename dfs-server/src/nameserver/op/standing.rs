@@ -39,7 +39,11 @@ impl Stand {
             }
             None if holders.give_back(&self.owner) => {}
             None => {
-                let text = format!("'{}' has no lock of file {}", self.owner.client, self.ino);
+                let text = format!(
+                    "cannot unlock inode {}: '{}' holds no persistent lock on it; the lock was \
+                     never taken, was already released, or was broken by an administrator",
+                    self.ino, self.owner.client
+                );
                 return Err(FsError::new(Code::Fenced, text));
             }
         }

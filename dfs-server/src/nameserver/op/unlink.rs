@@ -37,6 +37,11 @@ impl Op for Unlink {
         Ok(intents.done())
     }
 
+    fn displaced(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<Ino>> {
+        let entry = resolve::entry(cx.cookie_key, view, self.dir, &self.name)?;
+        Ok(entry.map(|entry| entry.ino).into_iter().collect())
+    }
+
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let child = rules::named(cx, view, self.dir, &self.name)?;
         rules::removable(cx, view, &resolve::attr(view, self.dir)?, &child)?;

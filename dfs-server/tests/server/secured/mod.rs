@@ -1,6 +1,7 @@
 //! Every call of every service, by everybody who must not: the rows come from the descriptors, and a new
 //! call without one fails.
 
+mod break_locks;
 mod numbers;
 mod rows;
 mod site;

@@ -89,7 +89,8 @@ impl Site {
         false
     }
 
-    async fn start_with(args: &[&str]) -> Site {
+    /// A server with these options.
+    pub async fn start_with(args: &[&str]) -> Site {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("data").display().to_string();
         administer(&["secure", "--data", &data]);

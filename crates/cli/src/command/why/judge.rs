@@ -207,7 +207,13 @@ mod tests {
 
     fn lock(sid: u64, (start, end): (u64, u64), waiting_ms: Option<u64>) -> LockInfo {
         let lock = HeldLock { sid, pid: 40, exclusive: true, start, end, ..HeldLock::default() };
-        LockInfo { ino: 7, lock: Some(lock), client: format!("m{sid}"), waiting_ms }
+        LockInfo {
+            ino: 7,
+            lock: Some(lock),
+            client: format!("m{sid}"),
+            waiting_ms,
+            ..LockInfo::default()
+        }
     }
 
     fn found(op: &str, change: impl FnOnce(&mut Insight)) -> Cause {

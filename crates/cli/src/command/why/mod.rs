@@ -9,7 +9,7 @@ use crate::mounts::{self, Mount};
 use crate::output::{Output, Table};
 use crate::text;
 use clap::Args;
-use dfs_proto::v1::{WaitingCall, WaitingRep, WaitingReq};
+use dfs_proto::v1::{LockHolder, WaitingCall, WaitingRep, WaitingReq};
 use judge::{Cause, Insight};
 use process::Process;
 use serde_json::{Value, json};
@@ -44,6 +44,8 @@ struct Blocked {
     call: WaitingCall,
     path: Option<PathBuf>,
     cause: Cause,
+    /// The persistent locks that the call waits for.
+    persistent: Vec<LockHolder>,
 }
 
 /// Says what blocked programs wait for. `named`: the server that the user names.
@@ -97,9 +99,23 @@ async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &About<'_>) -> Vec<
             insight(mount, (waiting.session, waiting.silent_ms), inos).await
         }
     };
-    let cause = |call: &WaitingCall| judge::cause(call, &insight);
-    let judged = |(process, call, path)| Blocked { cause: cause(&call), process, call, path };
+    let judged = |(process, call, path)| {
+        let cause = judge::cause(&call, &insight);
+        let persistent = persistent_locks(&call, &cause, &insight);
+        Blocked { cause, persistent, process, call, path }
+    };
     blocked.into_iter().map(judged).collect()
+}
+
+/// The persistent locks that a call waits for. Record lock requests never wait for them.
+fn persistent_locks(call: &WaitingCall, cause: &Cause, insight: &Insight) -> Vec<LockHolder> {
+    match (cause, insight) {
+        (Cause::Lock(_), Insight::Answers { locks, .. }) if call.op != "setlk" => {
+            let of_file = locks.iter().filter(|lock| lock.ino == call.ino);
+            of_file.filter_map(|lock| lock.persistent.clone()).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// What the server says, unless the mount knows that it is silent.
@@ -115,8 +131,11 @@ async fn insight(
     }
     let asked = async {
         let client = Client::connect(server, "why").await?;
-        let mut standing = Vec::new();
+        let (mut standing, mut locks) = (Vec::new(), Vec::new());
         for ino in inos {
+            // An earlier server lists the record locks of all files, and no persistent locks.
+            let blockers = client.all_locks(Some(ino), false).await?;
+            locks.extend(blockers.into_iter().filter(|lock| lock.ino == ino));
             standing.extend(client.lockers(ino).await.into_iter().map(|program| (ino, program)));
         }
         Ok::<_, Failure>(Insight::Answers {
@@ -124,7 +143,7 @@ async fn insight(
             recovering: client.status().await?.recovering,
             sessions: client.sessions().await?,
             grants: client.grants().await?,
-            locks: client.locks().await?,
+            locks,
             standing,
         })
     };
@@ -142,7 +161,7 @@ fn say(blocked: &[Blocked], about: &About<'_>, table: Table) -> Result<()> {
             Some(path) => out.name(path.as_os_str().as_bytes()).into_owned(),
             None => format!("inode {}", one.call.ino).into_bytes(),
         };
-        let cause = out.name(one.cause.to_string().as_bytes()).into_owned();
+        let cause = out.name(one.text().as_bytes()).into_owned();
         let process = out.name(one.process.to_string().as_bytes()).into_owned();
         let does = format!(" {} ", judge::does(&one.call.op)).into_bytes();
         let waits = format!(": waits {} ", text::millis(one.call.since_ms)).into_bytes();
@@ -161,6 +180,12 @@ fn say(blocked: &[Blocked], about: &About<'_>, table: Table) -> Result<()> {
 }
 
 impl Blocked {
+    fn text(&self) -> String {
+        let locks =
+            self.persistent.iter().map(|lock| format!("; {}", super::locks::describe(lock)));
+        format!("{}{}", self.cause, locks.collect::<String>())
+    }
+
     fn json(&self) -> Value {
         json!({
             "pid": self.process.pid,
@@ -172,7 +197,8 @@ impl Blocked {
             "since_ms": self.call.since_ms,
             "waits_for": self.cause.kind(),
             "whom": self.cause.whom(),
-            "text": self.cause.to_string(),
+            "text": self.text(),
+            "persistent_locks": self.persistent.iter().map(super::locks::to_json).collect::<Value>(),
         })
     }
 }

@@ -90,6 +90,16 @@ impl Op for Rename {
         Ok(intents.done())
     }
 
+    fn displaced(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<Ino>> {
+        let moved = resolve::entry(cx.cookie_key, view, self.from_dir, &self.from_name)?;
+        let target = resolve::entry(cx.cookie_key, view, self.to_dir, &self.to_name)?;
+        Ok(match moved.zip(target).map(|(moved, target)| (moved.ino, target.ino)) {
+            Some((moved, target)) if moved != target && self.exchange => vec![moved, target],
+            Some((moved, target)) if moved != target => vec![target],
+            _ => Vec::new(),
+        })
+    }
+
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let ends = self.ends(cx, view)?;
         self.check_loop(view, &ends)?;

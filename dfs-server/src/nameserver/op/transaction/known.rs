@@ -18,6 +18,8 @@ pub(super) struct Known {
     inodes: BTreeMap<(Ino, bool), Item>,
     /// Files that were there before and get another content.
     pub written: BTreeSet<Ino>,
+    /// Inodes that lose a name: see [`Op::displaced`](super::Op::displaced).
+    pub displaced: BTreeSet<Ino>,
     /// Where directories were that have moved.
     pub moved_from: Vec<Ino>,
     /// The number of changes that succeeded.

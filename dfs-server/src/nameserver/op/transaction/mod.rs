@@ -125,6 +125,7 @@ fn carry_out(
         Verdict::Done(outcome) => Ok(outcome),
         Verdict::Change(items) => {
             known.tells(items);
+            known.displaced.extend(op.displaced(cx, &txn.view())?);
             let outcome = op.effect(cx, txn)?;
             known.moved_from.extend(&outcome.moved_from);
             Ok(outcome)
@@ -147,6 +148,10 @@ impl Op for Transaction {
 
     fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(self.rehearse(cx, view).0.intents())
+    }
+
+    fn displaced(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<Ino>> {
+        Ok(self.rehearse(cx, view).0.displaced.into_iter().collect())
     }
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
