@@ -14,15 +14,12 @@ const MARKS: &[&str] = &[
     concat!("HA", "CK"),
 ];
 
-/// Words of identifiers, and ours for the same thing (docs/reference/glossary.md).
-const TERMS: &[(&str, &str)] = &[
-    ("master", "name server"),
-    ("slave", "replica"),
-    ("metaserver", "name server"),
-    ("namenode", "name server"),
-    ("datanode", "file store"),
-    ("trash", "tombstone"),
-];
+/// Words of a private vocabulary that this project once had. A client or a process is "it".
+const DIALECT: &[&str] = &["he", "him", "himself", "his", "whom", "anew", "somebody"];
+/// A public JSON key of `dfs why`.
+const ALLOWED: [&str; 2] = ["\"whom\"", "`whom`"];
+/// The kinds of files that have text.
+const TEXTS: &[&str] = &[".rs", ".proto", ".md", ".py", ".h", ".toml", ".json", ".service"];
 
 #[test]
 fn words_of_unfinished_work_are_absent() {
@@ -38,20 +35,20 @@ fn words_of_unfinished_work_are_absent() {
 }
 
 #[test]
-fn words_are_ours() {
+fn words_are_standard_english() {
     let mut findings = Vec::new();
-    for file in files(".rs") {
-        let code = code(&file.text);
-        for (at, word) in words(&code) {
-            for part in parts(word) {
-                if let Some((_, ours)) = TERMS.iter().find(|t| t.0 == part) {
-                    let line = line_of(&code, at);
-                    findings.push(format!("{}:{line}: {word} (ours: {ours})", file.path));
-                }
+    for file in TEXTS.iter().flat_map(|ending| files(ending)) {
+        if file.path == "tests/tidy/words.rs" {
+            continue;
+        }
+        let text = ALLOWED.iter().fold(file.text, |text, allowed| text.replace(allowed, ""));
+        for (at, word) in words(&text) {
+            if parts(word).iter().any(|part| DIALECT.contains(&part.as_str())) {
+                findings.push(format!("{}:{}: {word}", file.path, line_of(&text, at)));
             }
         }
     }
-    assert_none("identifiers use our words", findings);
+    assert_none("names and text use standard technical English", findings);
 }
 
 /// The words of an identifier in either case style, in lower case.

@@ -6,6 +6,7 @@ use crate::command::care::{Fsck, Gc, Scrub};
 use crate::command::cat::Cat;
 use crate::command::health::Health;
 use crate::command::holders::Held;
+use crate::command::locks::Locks;
 use crate::command::login::Login;
 use crate::command::ls::{Find, Ls};
 use crate::command::manual::Manual;
@@ -117,8 +118,8 @@ pub enum Command {
     Clients(Table),
     /// List write leases and the number of clients waiting for each
     Leases(Held),
-    /// List record locks and waiting lock requests
-    Locks(Held),
+    /// List record locks and persistent locks, or break a persistent lock
+    Locks(Locks),
     /// List the file stores of a cluster, or drain one
     Stores(Stores),
     /// Create or update a consistent backup of a running server

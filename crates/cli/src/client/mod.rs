@@ -7,6 +7,7 @@ mod care;
 mod content;
 mod exact;
 mod listings;
+mod locks;
 mod resolve;
 mod sync;
 

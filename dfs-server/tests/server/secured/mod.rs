@@ -1,6 +1,7 @@
 //! Every call of every service, by every kind of unauthorized caller. The calls come from the
 //! protobuf descriptors, so a new call without a row in `rows` fails the test.
 
+mod break_locks;
 mod numbers;
 mod rows;
 mod site;

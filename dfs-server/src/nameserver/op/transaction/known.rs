@@ -18,6 +18,8 @@ pub(super) struct Known {
     inodes: BTreeMap<(Ino, bool), Item>,
     /// Existing files whose content is replaced.
     pub written: BTreeSet<Ino>,
+    /// Inodes that lose a name: see [`Op::displaced`](super::Op::displaced).
+    pub displaced: BTreeSet<Ino>,
     /// The former parents of moved directories.
     pub moved_from: Vec<Ino>,
     /// The number of changes that succeeded.
