@@ -18,9 +18,9 @@ use std::time::Duration;
 
 /// The results of a group of calls, as (call, result) pairs.
 #[derive(Default)]
-pub struct Answers(Vec<(String, String)>);
+pub struct CallResults(Vec<(String, String)>);
 
-impl Answers {
+impl CallResults {
     /// Records a value.
     pub fn note(&mut self, call: impl Display, value: impl Debug) {
         self.0.push((call.to_string(), format!("{value:?}")));
@@ -49,7 +49,7 @@ fn errno(error: std::io::Error) -> String {
     }
 }
 
-type Group = fn(&Path, &mut Answers);
+type Group = fn(&Path, &mut CallResults);
 
 /// A known difference: the call and the mount's result.
 type Differs = (&'static str, &'static str);
@@ -65,7 +65,7 @@ fn compare(groups: &'static [(&'static str, Group)], known: &'static [Differs]) 
             let [here, there] = [&local, &a.path().to_path_buf()].map(|side| {
                 let folder = side.join(name);
                 std::fs::create_dir(&folder).unwrap();
-                let mut answers = Answers::default();
+                let mut answers = CallResults::default();
                 group(&folder, &mut answers);
                 answers.0
             });

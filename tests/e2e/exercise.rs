@@ -5,18 +5,18 @@ mod check;
 mod player;
 
 use dfs_tests::{sizes, world};
-use player::{Passing, Player, Shape};
+use player::{Exerciser, Handover, Shape};
 use std::path::Path;
 use std::time::Duration;
 
 /// Files from inline size up to several blocks.
-const SMALL: Shape = Shape { limit: 300_000, step: 40_000, passing: Passing::Close, direct: true };
+const SMALL: Shape = Shape { limit: 300_000, step: 40_000, passing: Handover::Close, direct: true };
 /// Files with several stripes.
 const LARGE: Shape =
-    Shape { limit: 9_500_000, step: 700_000, passing: Passing::Close, direct: true };
+    Shape { limit: 9_500_000, step: 700_000, passing: Handover::Close, direct: true };
 
 fn play(folders: &[&Path], shape: Shape, random: rand::rngs::StdRng, operations: usize) {
-    let mut player = Player::new(folders, shape, random);
+    let mut player = Exerciser::new(folders, shape, random);
     for number in 0..operations {
         player.step().unwrap_or_else(|wrong| panic!("operation {number}: {wrong}"));
     }
@@ -69,7 +69,7 @@ fn exercise_of_three_mounts_that_pass_a_lock_around() {
     world::run(Duration::from_secs(7200), |w| {
         let (server, a, b) = w.two_mounts();
         let c = w.mount(&server, "c");
-        let shape = Shape { passing: Passing::Lock, ..SMALL };
+        let shape = Shape { passing: Handover::Lock, ..SMALL };
         let operations = sizes::exercised();
         play(&[a.path(), b.path(), c.path()], shape, w.random(1), operations);
         w.say(format!("{operations} operations, all match the image"));

@@ -3,7 +3,7 @@
 //! The tests run in a private mount namespace and write to overlays, so the machine's /sbin, /etc
 //! and /usr/local are not modified.
 
-use dfs_tests::cover::Cover;
+use dfs_tests::cover::SystemOverlay;
 use dfs_tests::process::Process;
 use dfs_tests::server::Server;
 use dfs_tests::world::World;
@@ -19,20 +19,20 @@ const STEP: Duration = Duration::from_secs(60);
 
 /// Overlays on the directories that an installation writes to.
 struct System {
-    covers: [Cover; 2],
+    covers: [SystemOverlay; 2],
     script: PathBuf,
     /// A directory that all users can access.
     open: PathBuf,
-    _others: [Cover; 2],
+    _others: [SystemOverlay; 2],
 }
 
 impl System {
     fn covered(w: &World) -> System {
         let system = System {
-            covers: ["/usr/local", "/sbin"].map(|folder| Cover::over(w, folder)),
+            covers: ["/usr/local", "/sbin"].map(|folder| SystemOverlay::over(w, folder)),
             script: programs::workspace().join("scripts/install"),
             open: PathBuf::from("/mnt"),
-            _others: ["/etc", "/mnt"].map(|folder| Cover::over(w, folder)),
+            _others: ["/etc", "/mnt"].map(|folder| SystemOverlay::over(w, folder)),
         };
         // Hide any existing installation, so that it cannot stand in for the one under test.
         let remove = "rm -f /usr/local/bin/dfs-* /sbin/mount.dfs /sbin/*mount.fuse.dfs";
@@ -59,7 +59,7 @@ impl System {
     }
 
     fn changes(&self) -> String {
-        self.covers.iter().map(Cover::changes).collect()
+        self.covers.iter().map(SystemOverlay::changes).collect()
     }
 }
 

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// A system directory, covered by an overlay for one test.
-pub struct Cover {
+pub struct SystemOverlay {
     upper: PathBuf,
 }
 
-impl Cover {
+impl SystemOverlay {
     /// Mounts a writable overlay on `folder`.
-    pub fn over(world: &World, folder: &str) -> Cover {
+    pub fn over(world: &World, folder: &str) -> SystemOverlay {
         let folder = Path::new(folder).canonicalize().expect("the system directory exists");
         let layers = memory(world, &format!("cover{}", folder.display()).replace('/', "-"));
         let [upper, work] = ["upper", "work"].map(|name| layers.join(name));
@@ -31,7 +31,7 @@ impl Cover {
         mount(kind, &folder, kind, MsFlags::empty(), Some(options.as_str()))
             .unwrap_or_else(|e| panic!("overlay on {}: {e}", folder.display()));
         world.left().mount(&folder);
-        Cover { upper }
+        SystemOverlay { upper }
     }
 
     /// Lists the files that are currently added, changed or removed. Directories are omitted.

@@ -9,7 +9,7 @@ use rustix::thread::{
 
 /// A user with groups and a umask.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Person {
+pub struct TestUser {
     /// User.
     pub uid: u32,
     /// Group.
@@ -23,10 +23,10 @@ pub struct Person {
     pub capabilities: Option<u64>,
 }
 
-impl Person {
+impl TestUser {
     /// A user with these groups and no umask.
-    pub fn new(uid: u32, gid: u32, groups: &[u32]) -> Person {
-        Person { uid, gid, groups: groups.to_vec(), umask: 0, capabilities: None }
+    pub fn new(uid: u32, gid: u32, groups: &[u32]) -> TestUser {
+        TestUser { uid, gid, groups: groups.to_vec(), umask: 0, capabilities: None }
     }
 
     /// Runs `work` as this user; the test itself must run as root.
@@ -39,7 +39,7 @@ impl Person {
         joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Switches this thread's credentials. The saved UID stays root for [`Person::regroup`].
+    /// Switches this thread's credentials. The saved UID stays root for [`TestUser::regroup`].
     fn become_it(&self) {
         unshare(CloneFlags::CLONE_FS).expect("a umask of its own");
         umask(rustix::fs::Mode::from_raw_mode(self.umask));
@@ -55,7 +55,7 @@ impl Person {
         }
     }
 
-    /// Changes the supplementary groups of a thread that [`Person::does`] runs, as a login shell
+    /// Changes the supplementary groups of a thread that [`TestUser::does`] runs, as a login shell
     /// does.
     pub fn regroup(&self, groups: &[u32]) {
         let (uid, root) = (Uid::from_raw(self.uid), Uid::ROOT);

@@ -202,16 +202,16 @@ pub fn joined<T>(ended: std::result::Result<T, JoinError>) -> T {
 }
 
 /// Reports errors on individual items immediately, so that the command can continue.
-pub struct Complaints {
+pub struct ErrorReporter {
     progress: Progress,
     any: bool,
     last_hint: Option<String>,
 }
 
-impl Complaints {
+impl ErrorReporter {
     /// Starts with no errors.
-    pub fn new() -> Complaints {
-        Complaints { progress: Progress::none(), any: false, last_hint: None }
+    pub fn new() -> ErrorReporter {
+        ErrorReporter { progress: Progress::none(), any: false, last_hint: None }
     }
 
     /// Prints later errors without garbling this progress bar.
@@ -236,7 +236,7 @@ impl Complaints {
         Ok(())
     }
 
-    /// Calls [`Complaints::add`] if `result` is an error.
+    /// Calls [`ErrorReporter::add`] if `result` is an error.
     pub fn take(&mut self, result: Result<()>) -> Result<()> {
         result.or_else(|failure| self.add(failure))
     }
@@ -272,11 +272,11 @@ mod tests {
 
     #[test]
     fn errors_are_collected_until_one_is_fatal() {
-        let mut complaints = Complaints::new();
+        let mut complaints = ErrorReporter::new();
         complaints.add(Failure::new("a", "b")).unwrap();
         let lost = Failure::line("gone").final_for_all();
         assert_eq!(complaints.add(lost.clone()), Err(lost));
         assert_eq!(complaints.end(), Err(Failure::Told));
-        assert_eq!(Complaints::new().end(), Ok(()));
+        assert_eq!(ErrorReporter::new().end(), Ok(()));
     }
 }

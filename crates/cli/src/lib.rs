@@ -63,7 +63,7 @@ fn run() -> Result<()> {
     let behind = args.get(1..).unwrap_or_default();
     let definition = help::grouped(Cli::command());
     if mount::is_asked(behind, definition.get_subcommands().map(|command| command.get_name())) {
-        return mount::become_it(mount::FUSE, behind);
+        return mount::exec_program(mount::FUSE, behind);
     }
     let (cli, name) = match parse(definition, &args) {
         Ok(parsed) => parsed,

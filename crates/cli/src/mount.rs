@@ -25,7 +25,7 @@ pub fn is_asked<'a>(args: &[OsString], mut commands: impl Iterator<Item = &'a st
 }
 
 /// Replaces this process with another dfs program. Returns only on failure.
-pub fn become_it(name: &str, args: &[OsString]) -> Result<()> {
+pub fn exec_program(name: &str, args: &[OsString]) -> Result<()> {
     let error = program(name).args(args).exec();
     let hint = "this command needs it: install it next to dfs or in PATH";
     Err(Failure::of_system(name, &error).hint(hint))

@@ -124,7 +124,7 @@ pub fn traversed_directories(written: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// How the destination of a copy or move is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Landing {
+pub enum DestinationKind {
     /// Sources go into the destination directory and keep their names.
     Inside,
     /// The destination is the new path of the single source.
@@ -137,11 +137,11 @@ pub fn landing(
     from_directory: bool,
     to: &[u8],
     to_directory: bool,
-) -> Option<Landing> {
+) -> Option<DestinationKind> {
     let needs_directory = sources > 1 || (to.ends_with(b"/") && !from_directory);
     match (to_directory, needs_directory) {
-        (true, _) => Some(Landing::Inside),
-        (false, false) => Some(Landing::There),
+        (true, _) => Some(DestinationKind::Inside),
+        (false, false) => Some(DestinationKind::There),
         (false, true) => None,
     }
 }
@@ -228,9 +228,9 @@ mod tests {
 
     #[test]
     fn landing_is_that_of_cp() {
-        assert_eq!(landing(1, false, b"new", false), Some(Landing::There));
-        assert_eq!(landing(1, false, b"there/", true), Some(Landing::Inside));
-        assert_eq!(landing(1, true, b"new/", false), Some(Landing::There));
+        assert_eq!(landing(1, false, b"new", false), Some(DestinationKind::There));
+        assert_eq!(landing(1, false, b"there/", true), Some(DestinationKind::Inside));
+        assert_eq!(landing(1, true, b"new/", false), Some(DestinationKind::There));
         assert_eq!(landing(1, false, b"new/", false), None);
         assert_eq!(landing(2, true, b"new", false), None);
     }

@@ -6,7 +6,7 @@
 //! configured age. If that is not enough, the work stays in the cache.
 
 use crate::cache::{
-    PutAside, Unusable, WorkingFile, allocated, io_error, make_dir, remove_file, replace,
+    PreservedWork, Unusable, WorkingFile, allocated, io_error, make_dir, remove_file, replace,
 };
 use dfs_core::range::Range;
 use dfs_core::time::Timestamp;
@@ -203,7 +203,7 @@ impl RecoveryArea {
         Ok(names)
     }
 
-    fn link(&self, file: &WorkingFile, time: Timestamp) -> Result<(String, PutAside)> {
+    fn link(&self, file: &WorkingFile, time: Timestamp) -> Result<(String, PreservedWork)> {
         for n in 0..NAME_TRIES {
             let name = format!("{:x}-{}-{n}", file.ino().0, time.seconds);
             match file.link_out(&self.data_path(&name)) {

@@ -14,7 +14,7 @@ use admission::Admission;
 pub use connections::grpc;
 
 use advertise::{address, reached};
-use connections::{Crew, bind};
+use connections::{WorkerPool, bind};
 use signals::Signals;
 use standby::Standby;
 
@@ -67,7 +67,7 @@ pub fn run(options: &Options) -> Result<()> {
     let data = Arc::new(DataDir::open(&options.data)?);
     let (objects, reserve) = open_objects(&data)?;
     runtime.spawn(ballast::keep_adjusting(options.data.clone()));
-    let crew = Crew::start(runtime.handle(), threads)?;
+    let crew = WorkerPool::start(runtime.handle(), threads)?;
     if options.cluster.role == Role::Store {
         runtime.block_on(roles::store(options, &crew, &data, objects, &mut signals))?;
         crew.end();
@@ -213,7 +213,7 @@ fn security(
 
 async fn serve(
     options: &Options,
-    crew: &Crew,
+    crew: &WorkerPool,
     Started { server, security, sharing, collector }: Started,
     signals: &mut Signals,
 ) -> Result<()> {

@@ -1,8 +1,8 @@
 //! Admits connections by certificate, and closes them when access is revoked or expires.
 
 use super::authority::{self, Kind};
-use super::introduced::Introduced;
-use super::trust::Leavers;
+use super::introduced::HostUsers;
+use super::trust::RevocationList;
 use super::{Admitted, Audit, Peer, Porter, Security, machine, now, owner};
 use crate::storage::disk;
 use dfs_core::{Code, FsError, Result};
@@ -22,9 +22,9 @@ pub struct Known {
     /// The SHA-256 fingerprints of the file stores' certificates.
     pub stores: Vec<Vec<u8>>,
     /// The users that each host may act for, by their Kerberos tickets.
-    pub introduced: Introduced,
+    pub introduced: HostUsers,
     /// The members whose capabilities are revoked.
-    pub leavers: Leavers,
+    pub leavers: RevocationList,
 }
 
 impl Security {
@@ -86,14 +86,14 @@ impl Security {
             Ok(all) => {
                 let stores = all.iter().filter(|member| member.rights.store);
                 let stores = stores.flat_map(|store| store.certified(now())).collect();
-                let introduced = Introduced::of(&all, now());
+                let introduced = HostUsers::of(&all, now());
                 let mut known = self.known();
                 (known.stores, known.introduced) = (stores, introduced);
             }
             Err(error) => {
                 tracing::error!(%error, "cannot read the member list");
                 // Fail closed: otherwise users would outlast their tickets and `revoke`.
-                self.known().introduced = Introduced::default();
+                self.known().introduced = HostUsers::default();
             }
         }
         let peers = self.known().peers.clone();

@@ -38,11 +38,11 @@ pub fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey> {
 
 /// Verifies client certificates against a set of CAs.
 #[derive(Clone)]
-pub struct Vouchers(Arc<dyn ClientCertVerifier>);
+pub struct ClientCaVerifier(Arc<dyn ClientCertVerifier>);
 
-impl Vouchers {
+impl ClientCaVerifier {
     /// A verifier for these roots; `None` if there are none.
-    pub fn of(roots: Vec<CertificateDer<'static>>) -> Result<Option<Vouchers>> {
+    pub fn of(roots: Vec<CertificateDer<'static>>) -> Result<Option<ClientCaVerifier>> {
         if roots.is_empty() {
             return Ok(None);
         }
@@ -53,7 +53,7 @@ impl Vouchers {
             store.add(root).map_err(|error| wrong(&error))?;
         }
         let verifier = WebPkiClientVerifier::builder_with_provider(store.into(), provider());
-        Ok(Some(Vouchers(verifier.build().map_err(|error| wrong(&error))?)))
+        Ok(Some(ClientCaVerifier(verifier.build().map_err(|error| wrong(&error))?)))
     }
 
     /// Whether the chain's first certificate is valid and signed by one of the CAs.

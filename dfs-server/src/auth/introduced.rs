@@ -14,18 +14,18 @@ use std::time::Duration;
 
 /// The users of each host, by the host's member name.
 #[derive(Default)]
-pub struct Introduced(HashMap<String, Arc<[Credentials]>>);
+pub struct HostUsers(HashMap<String, Arc<[Credentials]>>);
 
-impl Introduced {
+impl HostUsers {
     /// Builds the map from member records, omitting users that no longer exist on the server.
-    pub fn of(members: &[Member], now: u64) -> Introduced {
+    pub fn of(members: &[Member], now: u64) -> HostUsers {
         let mut all: HashMap<String, Vec<Credentials>> = HashMap::new();
         for member in members {
             for machine in member.machines(now) {
                 all.entry(machine.clone()).or_default().extend(user_of(member));
             }
         }
-        Introduced(all.into_iter().map(|(machine, users)| (machine, users.into())).collect())
+        HostUsers(all.into_iter().map(|(machine, users)| (machine, users.into())).collect())
     }
 }
 

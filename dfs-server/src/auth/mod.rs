@@ -48,7 +48,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::backup::SECURED_MARKER;
 use dfs_proto::v1::Rights;
 use dfs_tls::{Invitation, Pin, Secret, Shown, digest};
-use given::Vouchers;
+use given::ClientCaVerifier;
 use resolver::Present;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -85,8 +85,8 @@ pub struct Security {
     /// The server's own certificate.
     own: Arc<Present>,
     /// Verifies certificates of the server's own CA.
-    ours: Option<Vouchers>,
-    vouchers: Option<Vouchers>,
+    ours: Option<ClientCaVerifier>,
+    vouchers: Option<ClientCaVerifier>,
     known: Mutex<Known>,
     /// Held while a member is changed or all members are checked.
     joining: Mutex<()>,
@@ -145,8 +145,8 @@ impl Security {
             audit,
             tls: Arc::new(tls),
             own,
-            ours: Vouchers::of(ours)?,
-            vouchers: Vouchers::of(vouching)?,
+            ours: ClientCaVerifier::of(ours)?,
+            vouchers: ClientCaVerifier::of(vouching)?,
             known: Mutex::default(),
             joining: Mutex::default(),
         });

@@ -12,9 +12,9 @@ const KEY_TERM: u64 = 3600;
 
 /// The revocation list: when each member's access ended or changed.
 #[derive(Default)]
-pub struct Leavers(HashMap<String, u64>);
+pub struct RevocationList(HashMap<String, u64>);
 
-impl Leavers {
+impl RevocationList {
     /// Revokes a member's capabilities as of `now`, and prunes entries that no valid capability
     /// predates.
     pub fn add(&mut self, name: &str, now: u64) {

@@ -30,7 +30,7 @@ pub(super) struct Delegations {
     /// The contents of the file.
     known: HashMap<Ino, SessionId>,
     /// The number of directories that triggers the next rewrite.
-    anew_at: usize,
+    rewrite_at: usize,
 }
 
 impl Delegations {
@@ -45,7 +45,7 @@ impl Delegations {
         if bytes.len() > records.len() * 16 {
             file.set_len(records.len() as u64 * 16)?;
         }
-        Ok(Delegations { path: path.to_owned(), file, known, anew_at: KNOWN_MAX })
+        Ok(Delegations { path: path.to_owned(), file, known, rewrite_at: KNOWN_MAX })
     }
 
     fn append(&mut self, present: &[(Ino, SessionId)]) -> io::Result<()> {
@@ -59,8 +59,8 @@ impl Delegations {
     }
 
     /// Atomically replaces the file with one that holds only `present`, and appends to that.
-    fn begin_anew(&mut self, present: HashMap<Ino, SessionId>) -> io::Result<()> {
-        self.anew_at = KNOWN_MAX.max(2 * present.len());
+    fn rewrite(&mut self, present: HashMap<Ino, SessionId>) -> io::Result<()> {
+        self.rewrite_at = KNOWN_MAX.max(2 * present.len());
         let records: Vec<u8> = present.iter().flat_map(|(dir, sid)| record(*sid, *dir)).collect();
         let temp = self.path.with_extension("new");
         std::fs::write(&temp, records)?;
@@ -98,7 +98,7 @@ impl NameServer {
                 machines.hub(self.clock.now(), hub::Event::WasDelegated { session, dirs });
             }
         }
-        delegations.begin_anew(present).map_err(failed)?;
+        delegations.rewrite(present).map_err(failed)?;
         let first = self.delegations.set(Mutex::new(delegations)).is_ok();
         debug_assert!(first, "the file is opened once");
         Ok(())
@@ -116,9 +116,9 @@ impl NameServer {
             dirs.iter().map(|dir| (*dir, holder(dir))).collect()
         };
         let mut noted = delegations.append(&present);
-        if delegations.known.len() > delegations.anew_at {
+        if delegations.known.len() > delegations.rewrite_at {
             let present = self.lock().hub.delegations().into_iter().collect();
-            noted = noted.and_then(|()| delegations.begin_anew(present));
+            noted = noted.and_then(|()| delegations.rewrite(present));
         }
         if let Err(error) = noted {
             tracing::warn!(%error, "cannot record delegations for crash recovery");
@@ -151,10 +151,10 @@ mod tests {
             assert_eq!(again.known, want, "{torn}");
             again.append(&[(Ino(7), SessionId(3))]).unwrap();
             assert_eq!(Delegations::open(&path).unwrap().known.len(), 3);
-            again.begin_anew(want.clone()).unwrap();
+            again.rewrite(want.clone()).unwrap();
             again.append(&[(Ino(5), NOBODY)]).unwrap();
             assert_eq!(Delegations::open(&path).unwrap().known, sessions([(5, 0), (6, 2)]));
-            again.begin_anew(want.clone()).unwrap();
+            again.rewrite(want.clone()).unwrap();
             file = again;
         }
     }
@@ -164,7 +164,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut file = Delegations::open(&dir.path().join("delegations")).unwrap();
         let many = 1..=KNOWN_MAX as u64 + 1;
-        file.begin_anew(many.map(|dir| (Ino(dir), SessionId(1))).collect()).unwrap();
-        assert!(file.known.len() * 2 <= file.anew_at);
+        file.rewrite(many.map(|dir| (Ino(dir), SessionId(1))).collect()).unwrap();
+        assert!(file.known.len() * 2 <= file.rewrite_at);
     }
 }

@@ -25,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Whether this client ID belongs to an ephemeral session.
-pub(super) fn is_guest(uuid: &[u8; 16]) -> bool {
+pub(super) fn is_ephemeral_client(uuid: &[u8; 16]) -> bool {
     uuid.starts_with(&GUEST)
 }
 

@@ -56,7 +56,7 @@ impl NameServer {
         let until = Instant::now() + wish.wait.min(limits::LEASE_WAIT_MAX);
         loop {
             let wait = until - Instant::now();
-            let grant = self.acquire_beside_locks(caller, Wish { wait, ..wish }).await?;
+            let grant = self.acquire_ignoring_locks(caller, Wish { wait, ..wish }).await?;
             // Taking a persistent lock requires the lease, so this check cannot race with one.
             let free = match wish.mode {
                 Mode::Read => Ok(()),
@@ -77,7 +77,7 @@ impl NameServer {
     }
 
     /// Like [`acquire`](NameServer::acquire), but ignores persistent locks.
-    pub(super) async fn acquire_beside_locks(
+    pub(super) async fn acquire_ignoring_locks(
         self: &Arc<Self>,
         caller: &Caller,
         wish: Wish,
@@ -135,7 +135,7 @@ impl NameServer {
             machines.request(now, event)
         };
         let cancel = |m: &mut Machines, now, req| m.grant(now, grant::Event::Cancel { req });
-        self.in_line(waiting, cancel).await
+        self.wait_in_queue(waiting, cancel).await
     }
 
     /// Takes a grant together with the content it is based on.

@@ -9,12 +9,12 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 impl NameServer {
     /// Waits for the result of a request. Dropping the future cancels the request.
-    pub(super) async fn in_line<T>(
+    pub(super) async fn wait_in_queue<T>(
         self: &Arc<Self>,
         (req, mut answer): (RequestId, oneshot::Receiver<Result<T>>),
         cancel: fn(&mut Machines, BootTime, RequestId),
     ) -> Result<T> {
-        let _leave = LeaveLine { server: self.clone(), req, cancel };
+        let _leave = CancelOnDrop { server: self.clone(), req, cancel };
         let ended = || FsError::new(Code::SessionExpired, "the session ended");
         match answer.try_recv() {
             Ok(immediate) => immediate,
@@ -28,13 +28,13 @@ impl NameServer {
 }
 
 /// Cancels a queued request on drop (K14). A no-op once the request has completed.
-struct LeaveLine {
+struct CancelOnDrop {
     server: Arc<NameServer>,
     req: RequestId,
     cancel: fn(&mut Machines, BootTime, RequestId),
 }
 
-impl Drop for LeaveLine {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         (self.cancel)(&mut self.server.lock(), self.server.clock.now(), self.req);
     }

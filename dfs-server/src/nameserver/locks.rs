@@ -66,7 +66,7 @@ impl NameServer {
             machines.request_lock(now, |req| lock::Event::Lock { req, ino, lock, wait })
         };
         let cancel = |m: &mut Machines, now, req| m.lock(now, lock::Event::Cancel { req });
-        self.in_line(waiting, cancel).await
+        self.wait_in_queue(waiting, cancel).await
     }
 
     /// Releases the owner's locks of this kind in a range.

@@ -81,7 +81,7 @@ impl Reserved {
 
 /// A range of preallocated inode numbers and fences.
 #[derive(Clone, Copy, Debug)]
-pub struct Drawn {
+pub struct PreallocatedRange {
     /// The first inode number.
     pub ino: Ino,
     /// The first fence.
@@ -92,7 +92,11 @@ pub struct Drawn {
 
 impl NameServer {
     /// Preallocates numbers for up to `count` files.
-    pub async fn reserve(self: &Arc<Self>, caller: &Caller, count: u32) -> Result<Drawn> {
+    pub async fn reserve(
+        self: &Arc<Self>,
+        caller: &Caller,
+        count: u32,
+    ) -> Result<PreallocatedRange> {
         let count = count.clamp(1, limits::RESERVED_AT_ONCE);
         self.lock().sessions.check(caller.sid, caller.epoch, self.clock.now())?;
         let ino = Ino(self.commit_work(Work::Inos(count)).await?.number);
@@ -103,7 +107,7 @@ impl NameServer {
         for n in 0..u64::from(count) {
             machines.reserved.add(caller.sid, Ino(ino.0 + n), Fence(fence.0 + n));
         }
-        Ok(Drawn { ino, fence, count })
+        Ok(PreallocatedRange { ino, fence, count })
     }
 
     /// Consumes a preallocated number for an inode that needs no grant. Fails with `Invalid` under

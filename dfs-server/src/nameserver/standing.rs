@@ -107,7 +107,7 @@ impl NameServer {
         };
         // With the lease held, earlier writers have committed and later ones will see the lock.
         let lease =
-            guest.ask(|caller| async move { self.acquire_beside_locks(&caller, wish).await });
+            guest.ask(|caller| async move { self.acquire_ignoring_locks(&caller, wish).await });
         let lease = lease.await?;
         let guard = Guard { ino, grant: lease.id, fence: lease.fence };
         let mutation = Mutation { guards: vec![guard], ..Mutation::new(stand) };

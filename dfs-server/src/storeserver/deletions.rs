@@ -13,7 +13,7 @@ CREATE TABLE IF NOT EXISTS deletion (
 ) WITHOUT ROWID;
 ";
 /// The soft limit on tombstones per message; a digest part is never split.
-const MANY: usize = 4096;
+const TOMBSTONES_PER_MESSAGE: usize = 4096;
 
 /// Converts a SQLite error.
 pub fn failed(error: rusqlite::Error) -> FsError {
@@ -116,7 +116,7 @@ pub fn of(table: &Connection, parts: &[usize]) -> Result<(Vec<usize>, Vec<v1::Co
         .map_err(failed)?;
     let (mut taken, mut found) = (Vec::new(), Vec::new());
     for part in parts {
-        if found.len() >= MANY {
+        if found.len() >= TOMBSTONES_PER_MESSAGE {
             break;
         }
         taken.push(*part);

@@ -16,7 +16,7 @@ const RATE: u64 = 8 << 20;
 /// The retry delay for a replica that could not be repaired.
 const AGAIN: Duration = Duration::from_secs(60);
 /// The number of such replicas that are tracked.
-const HURT_MAX: usize = 10_000;
+const CORRUPT_MAX: usize = 10_000;
 /// The key under which the scrub position is persisted.
 const PLACE: &str = "scrubbed";
 
@@ -79,7 +79,7 @@ impl Keeper {
         }
         if let Err(error) = self.mend(name).await {
             tracing::error!(%error, "cannot repair a corrupt replica: no intact replica is available");
-            if hurt.len() < HURT_MAX {
+            if hurt.len() < CORRUPT_MAX {
                 hurt.push(name);
             }
         }

@@ -1,8 +1,8 @@
 //! File I/O edge cases: offsets, sizes, holes, limits and access modes.
 
-use super::{Answers, Differs, Group};
+use super::{CallResults, Differs, Group};
 use dfs_tests::mapping::{Mapping, Sharing};
-use dfs_tests::person::Person;
+use dfs_tests::person::TestUser;
 use dfs_tests::{shell, sys, unwrapped};
 use nix::libc;
 use rustix::fs::{FallocateFlags, Mode, OFlags, SeekFrom};
@@ -41,7 +41,7 @@ fn write(path: &Path, bytes: &[u8]) -> File {
     sys::open(path, libc::O_RDWR).unwrap()
 }
 
-fn access(folder: &Path, answers: &mut Answers) {
+fn access(folder: &Path, answers: &mut CallResults) {
     let path = folder.join("f");
     write(&path, b"0123456789");
     let (reader, writer) = (File::open(&path).unwrap(), sys::open(&path, libc::O_WRONLY).unwrap());
@@ -68,7 +68,7 @@ fn access(folder: &Path, answers: &mut Answers) {
         answers.call(format!("write with {flags:#o}"), file.and_then(|f| f.write_at(b"abc", 0)));
     }
     std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o666)).unwrap();
-    let other = Person::new(1000, 1000, &[]);
+    let other = TestUser::new(1000, 1000, &[]);
     let at = File::open(folder).unwrap();
     for (what, flags) in [("read", OFlags::RDONLY), ("O_NOATIME", OFlags::NOATIME)] {
         let open = || rustix::fs::openat(&at, "f", flags, Mode::empty());
@@ -79,7 +79,7 @@ fn access(folder: &Path, answers: &mut Answers) {
     answers.note("size after it", std::fs::metadata(&path).unwrap().len());
 }
 
-fn offsets(folder: &Path, answers: &mut Answers) {
+fn offsets(folder: &Path, answers: &mut CallResults) {
     let mut file = write(&folder.join("f"), b"data");
     let end = i64::MAX as u64;
     answers.done("write over the largest offset", file.write_at(b"xx", end));
@@ -97,7 +97,7 @@ fn offsets(folder: &Path, answers: &mut Answers) {
     answers.done("read at the largest", file.read_at(&mut [0; 1], end));
 }
 
-fn sparse(folder: &Path, answers: &mut Answers) {
+fn sparse(folder: &Path, answers: &mut CallResults) {
     // The end of the largest file that ext4 can hold is at 16 TiB less a block.
     const LAST: u64 = (16 << 40) - 8192;
     const MIB: u64 = 1 << 20;
@@ -131,7 +131,7 @@ fn sparse(folder: &Path, answers: &mut Answers) {
     answers.done("fsync", file.sync_all());
 }
 
-fn allocation(folder: &Path, answers: &mut Answers) {
+fn allocation(folder: &Path, answers: &mut CallResults) {
     let file = write(&folder.join("f"), &[1; 200_000]);
     let (keep, punch) = (FallocateFlags::KEEP_SIZE, FallocateFlags::PUNCH_HOLE);
     let zero = FallocateFlags::ZERO_RANGE;
@@ -162,7 +162,7 @@ fn allocation(folder: &Path, answers: &mut Answers) {
     answers.done("of a directory", rustix::fs::fallocate(&reader, keep, 0, 10));
 }
 
-fn copies(folder: &Path, answers: &mut Answers) {
+fn copies(folder: &Path, answers: &mut CallResults) {
     let bytes: Vec<u8> = (0..100_000u32).map(|number| number as u8).collect();
     let (from, to) = (write(&folder.join("from"), &bytes), write(&folder.join("to"), b"old"));
     let copy = |from: &File, at: u64, to: &File, at_to: u64, length: usize| {
@@ -191,7 +191,7 @@ fn copies(folder: &Path, answers: &mut Answers) {
     answers.call("std::fs::copy", std::fs::copy(folder.join("from"), folder.join("third")));
 }
 
-fn vectors(folder: &Path, answers: &mut Answers) {
+fn vectors(folder: &Path, answers: &mut CallResults) {
     let file = write(&folder.join("f"), b"");
     let parts = [IoSlice::new(b"ab"), IoSlice::new(b""), IoSlice::new(b"cde")];
     for (what, at, flags) in [
@@ -212,7 +212,7 @@ fn vectors(folder: &Path, answers: &mut Answers) {
     answers.note("content", std::fs::read(folder.join("f")).unwrap());
 }
 
-fn pipes(folder: &Path, answers: &mut Answers) {
+fn pipes(folder: &Path, answers: &mut CallResults) {
     let bytes: Vec<u8> = (0..50_000u32).map(|number| (number % 251) as u8).collect();
     let (from, to) = (write(&folder.join("from"), &bytes), write(&folder.join("to"), b""));
     let (reader, writer) = std::io::pipe().unwrap();
@@ -231,7 +231,7 @@ fn pipes(folder: &Path, answers: &mut Answers) {
     answers.call("splice to one that appends", unwrapped::splice(&reader, &appending, 4));
 }
 
-fn append(folder: &Path, answers: &mut Answers) {
+fn append(folder: &Path, answers: &mut CallResults) {
     let path = folder.join("f");
     write(&path, b"first");
     let file = sys::open(&path, libc::O_RDWR | libc::O_APPEND).unwrap();
@@ -250,7 +250,7 @@ fn append(folder: &Path, answers: &mut Answers) {
     answers.call("read of one that appends", file.read_at(&mut [0; 100], 0));
 }
 
-fn direct(folder: &Path, answers: &mut Answers) {
+fn direct(folder: &Path, answers: &mut CallResults) {
     let path = folder.join("f");
     write(&path, &[5; 10_000]);
     // The memory must be aligned on a local disk; pages of a mapping are.
@@ -274,7 +274,7 @@ fn direct(folder: &Path, answers: &mut Answers) {
     answers.call("sees cached writes", memory.read_from(&file, 4096, 0).map(|_| memory.get(0, 11)));
 }
 
-fn maps(folder: &Path, answers: &mut Answers) {
+fn maps(folder: &Path, answers: &mut CallResults) {
     let path = folder.join("f");
     let file = write(&path, &[1; 10_000]);
     let reader = File::open(&path).unwrap();
@@ -303,7 +303,7 @@ fn maps(folder: &Path, answers: &mut Answers) {
 }
 
 /// Process resource limits cut writes short as setrlimit(2) specifies.
-fn limits(folder: &Path, answers: &mut Answers) {
+fn limits(folder: &Path, answers: &mut CallResults) {
     let script = "trap '' XFSZ
         prlimit --pid $$ --fsize=100000
         dd if=/dev/zero of=a bs=70000 count=2 status=none; echo $?; stat -c %s a
@@ -319,7 +319,7 @@ fn limits(folder: &Path, answers: &mut Answers) {
 }
 
 /// Programs and libraries on the mount.
-fn running(folder: &Path, answers: &mut Answers) {
+fn running(folder: &Path, answers: &mut CallResults) {
     let program = folder.join("sleep");
     std::fs::copy("/bin/sleep", &program).unwrap();
     let writer = sys::open(&program, libc::O_WRONLY).unwrap();

@@ -1,6 +1,6 @@
 //! Handles that outlive their paths, file system totals and stable inode numbers.
 
-use super::{Answers, Differs, Group};
+use super::{CallResults, Differs, Group};
 use dfs_tests::{sys, unwrapped, wait};
 use nix::libc;
 use std::fs::File;
@@ -14,7 +14,7 @@ pub const GROUPS: &[(&str, Group)] =
 
 pub const KNOWN: &[Differs] = &[];
 
-fn handles(folder: &Path, answers: &mut Answers) {
+fn handles(folder: &Path, answers: &mut CallResults) {
     let path = folder.join("f");
     std::fs::write(&path, b"content").unwrap();
     std::fs::create_dir_all(folder.join("d/e")).unwrap();
@@ -41,7 +41,7 @@ fn handles(folder: &Path, answers: &mut Answers) {
     answers.call("after an unlink", Err::<(), _>(gone));
 }
 
-fn unnamed(folder: &Path, answers: &mut Answers) {
+fn unnamed(folder: &Path, answers: &mut CallResults) {
     answers.done("O_TMPFILE", sys::open(folder, libc::O_RDWR | libc::O_TMPFILE));
     for (name, flags) in [("linked", 0), ("exclusive", libc::O_EXCL)] {
         let mut file = sys::open(folder, libc::O_WRONLY | libc::O_TMPFILE | flags).unwrap();
@@ -70,7 +70,7 @@ fn unnamed(folder: &Path, answers: &mut Answers) {
     answers.note("names", sys::names(folder).unwrap());
 }
 
-fn totals(folder: &Path, answers: &mut Answers) {
+fn totals(folder: &Path, answers: &mut CallResults) {
     let total = rustix::fs::statvfs(folder).unwrap();
     answers.note("free is part of all", total.f_bfree <= total.f_blocks);
     answers.note("available is part of free", total.f_bavail <= total.f_bfree);
@@ -85,7 +85,7 @@ fn totals(folder: &Path, answers: &mut Answers) {
 }
 
 /// Unlinking during a listing, as `rm -r` does, skips no entries.
-fn listing(folder: &Path, answers: &mut Answers) {
+fn listing(folder: &Path, answers: &mut CallResults) {
     // More than one listing page. Kept small because each entry costs two synced calls.
     const NAMES: usize = 1_100;
     for number in 0..NAMES {

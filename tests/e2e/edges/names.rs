@@ -1,6 +1,6 @@
 //! Names, paths, links, directories, times, extended attributes.
 
-use super::{Answers, Differs, Group};
+use super::{CallResults, Differs, Group};
 use dfs_tests::sys;
 use nix::libc;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags, Timespec, Timestamps};
@@ -27,7 +27,7 @@ pub const GROUPS: &[(&str, Group)] = &[
 pub const KNOWN: &[Differs] = &[];
 
 /// Every byte a name can hold.
-fn bytes(folder: &Path, answers: &mut Answers) {
+fn bytes(folder: &Path, answers: &mut CallResults) {
     for byte in (1..=255u8).filter(|byte| *byte != b'/') {
         let path = folder.join(OsStr::from_bytes(&[b'n', byte, b'n']));
         answers.done(format!("create with byte {byte}"), File::create_new(&path));
@@ -41,7 +41,7 @@ fn bytes(folder: &Path, answers: &mut Answers) {
     }
 }
 
-fn lengths(folder: &Path, answers: &mut Answers) {
+fn lengths(folder: &Path, answers: &mut CallResults) {
     for length in [254, 255, 256] {
         let path = folder.join("x".repeat(length));
         answers.done(format!("create, {length}"), File::create_new(&path));
@@ -68,7 +68,7 @@ fn lengths(folder: &Path, answers: &mut Answers) {
 }
 
 /// A tree whose deepest path is much longer than `PATH_MAX`.
-fn deep(folder: &Path, answers: &mut Answers) {
+fn deep(folder: &Path, answers: &mut CallResults) {
     const DEPTH: usize = 1_000;
     let open = |at: &File| {
         rustix::fs::openat(at, "directory", OFlags::DIRECTORY, Mode::empty()).map(File::from)
@@ -101,7 +101,7 @@ fn deep(folder: &Path, answers: &mut Answers) {
     answers.note("left", sys::names(folder).unwrap());
 }
 
-fn directories(folder: &Path, answers: &mut Answers) {
+fn directories(folder: &Path, answers: &mut CallResults) {
     let at = |name: &str| folder.join(name);
     std::fs::create_dir_all(at("d/inner")).unwrap();
     std::fs::write(at("f"), b"f").unwrap();
@@ -151,7 +151,7 @@ fn nix_rmdir(path: &Path) -> rustix::io::Result<()> {
     rustix::fs::rmdir(path)
 }
 
-fn symlinks(folder: &Path, answers: &mut Answers) {
+fn symlinks(folder: &Path, answers: &mut CallResults) {
     let at = |name: &str| folder.join(name);
     symlink("b", at("a")).unwrap();
     symlink("a", at("b")).unwrap();
@@ -180,7 +180,7 @@ fn symlinks(folder: &Path, answers: &mut Answers) {
     answers.done("readlink of a file", std::fs::read_link(at("end")));
 }
 
-fn links(folder: &Path, answers: &mut Answers) {
+fn links(folder: &Path, answers: &mut CallResults) {
     let at = |name: &str| folder.join(name);
     std::fs::write(at("f"), b"f").unwrap();
     std::fs::create_dir(at("d")).unwrap();
@@ -212,7 +212,7 @@ fn links(folder: &Path, answers: &mut Answers) {
     answers.done("rename to elsewhere", std::fs::rename(at("d"), "/proc/d"));
 }
 
-fn renames(folder: &Path, answers: &mut Answers) {
+fn renames(folder: &Path, answers: &mut CallResults) {
     let at = |name: &str| folder.join(name);
     let flags = |from: &str, to: &str, flags: RenameFlags| {
         rustix::fs::renameat_with(CWD, at(from), CWD, at(to), flags)
@@ -261,7 +261,7 @@ fn renames(folder: &Path, answers: &mut Answers) {
     answers.call("x is a file now", kind("x"));
 }
 
-fn kinds(folder: &Path, answers: &mut Answers) {
+fn kinds(folder: &Path, answers: &mut CallResults) {
     let at = |name: &str| folder.join(name);
     answers.done("fifo", sys::make_fifo(&at("fifo")));
     answers.done(
@@ -299,7 +299,7 @@ fn kinds(folder: &Path, answers: &mut Answers) {
 }
 
 /// Covers the range that both file systems support: ext4 timestamps end in 2446.
-fn times(folder: &Path, answers: &mut Answers) {
+fn times(folder: &Path, answers: &mut CallResults) {
     let path = folder.join("f");
     let file = File::create(&path).unwrap();
     for (seconds, nanos) in [
@@ -338,7 +338,7 @@ fn times(folder: &Path, answers: &mut Answers) {
 }
 
 /// Checks which calls update which timestamps of a file and its directory.
-fn change_times(folder: &Path, answers: &mut Answers) {
+fn change_times(folder: &Path, answers: &mut CallResults) {
     let at = |name: &str| folder.join(name);
     std::fs::write(at("f"), b"12345").unwrap();
     std::fs::create_dir(at("d")).unwrap();
@@ -383,7 +383,7 @@ fn change_times(folder: &Path, answers: &mut Answers) {
     }
 }
 
-fn attributes(folder: &Path, answers: &mut Answers) {
+fn attributes(folder: &Path, answers: &mut CallResults) {
     let path = folder.join("f");
     std::fs::write(&path, b"").unwrap();
     let get = |name: &str| sys::get_xattr(&path, name);

@@ -1,6 +1,6 @@
 //! `O_TMPFILE` and birth times, seen from two mounts.
 
-use dfs_tests::person::Person;
+use dfs_tests::person::TestUser;
 use dfs_tests::secured::administer;
 use dfs_tests::{shell, sys, tree, world};
 use nix::libc;
@@ -68,7 +68,7 @@ fn unnamed_file_is_written_and_linked_with_authentication_enabled() {
             ("scoped", "--as daemon --path /home", 0, ""),
         ];
         for (name, rights, uid, home) in clients {
-            let (client, caller) = (mount(name, rights), Person::new(uid, uid, &[]));
+            let (client, caller) = (mount(name, rights), TestUser::new(uid, uid, &[]));
             let create = |dir| sys::open(&client.at(dir), libc::O_RDWR | libc::O_TMPFILE);
             let mut file = caller.does(|| create(home)).unwrap();
             file.write_all(&content[..1000]).and_then(|()| file.sync_all()).unwrap();

@@ -19,7 +19,7 @@ const HISTORY: usize = 24;
 
 /// How the mounts hand the file to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Passing {
+pub enum Handover {
     /// One closes it before the next opens it.
     Close,
     /// All keep it open and take turns holding a record lock.
@@ -34,13 +34,13 @@ pub struct Shape {
     /// Maximum length of one operation's range.
     pub step: usize,
     /// How the file is handed over.
-    pub passing: Passing,
+    pub passing: Handover,
     /// Whether some opens use O_DIRECT.
     pub direct: bool,
 }
 
 /// Runs random operations on a file that one mount uses at a time.
-pub struct Player {
+pub struct Exerciser {
     folders: Vec<PathBuf>,
     shape: Shape,
     random: StdRng,
@@ -52,13 +52,13 @@ pub struct Player {
     history: VecDeque<String>,
 }
 
-impl Player {
+impl Exerciser {
     /// Starts with an empty file, held by the first of `folders`. All are views of one directory.
-    pub fn new(folders: &[&Path], shape: Shape, mut random: StdRng) -> Player {
+    pub fn new(folders: &[&Path], shape: Shape, mut random: StdRng) -> Exerciser {
         let partner = tree::random_bytes(&mut random, shape.limit / 2);
         std::fs::write(folders[0].join("partner"), &partner).unwrap();
         std::fs::write(folders[0].join("file"), b"").unwrap();
-        let mut player = Player {
+        let mut player = Exerciser {
             folders: folders.iter().map(|folder| folder.to_path_buf()).collect(),
             shape,
             random,
@@ -68,7 +68,7 @@ impl Player {
             partner,
             history: VecDeque::new(),
         };
-        if shape.passing == Passing::Lock {
+        if shape.passing == Handover::Lock {
             player.files = folders.iter().map(|f| Some(open_file(f, libc::O_RDWR))).collect();
             sys::wait_record_lock(player.file()).unwrap();
         } else {
@@ -98,7 +98,7 @@ impl Player {
     }
 
     fn operation(&mut self) -> Step {
-        let closes = self.shape.passing == Passing::Close;
+        let closes = self.shape.passing == Handover::Close;
         match self.random.random_range(0..100) {
             0..10 => self.pass_on(),
             10..30 => self.write(),
@@ -170,12 +170,12 @@ impl Player {
         let next = self.random.random_range(0..self.folders.len());
         self.note(format!("passes on to {next}"));
         match self.shape.passing {
-            Passing::Close => {
+            Handover::Close => {
                 self.close()?;
                 self.holder = next;
                 self.open(0);
             }
-            Passing::Lock => {
+            Handover::Lock => {
                 sys::record_unlock(self.file()).map_err(|e| format!("unlock: {e}"))?;
                 self.holder = next;
                 sys::wait_record_lock(self.file()).map_err(|e| format!("lock: {e}"))?;
@@ -412,7 +412,7 @@ impl Player {
         };
         saved.map_err(said("fsync"))?;
         // A close on the holder's mount would release its record locks.
-        if self.shape.passing == Passing::Lock && by == self.holder {
+        if self.shape.passing == Handover::Lock && by == self.holder {
             return Ok(());
         }
         let read = std::fs::read(self.path(by)).map_err(said("read elsewhere"))?;

@@ -23,7 +23,7 @@ type Byte = (usize, bool, i64);
 
 /// A lock or unlock request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wish {
+pub struct LockRequest {
     pub owner: Owner,
     pub file: usize,
     /// `None` means unlock.
@@ -32,22 +32,22 @@ pub struct Wish {
     last: i64,
 }
 
-impl Wish {
+impl LockRequest {
     /// Returns the request in a worker's order, or `None` for a close.
-    pub fn of(worker: usize, order: Order) -> Option<Wish> {
+    pub fn of(worker: usize, order: Order) -> Option<LockRequest> {
         match order {
             Order::Record { command, file, kind, start, len } => {
                 let open_file = [libc::F_OFD_SETLK, libc::F_OFD_SETLKW].contains(&command);
                 let owner = (worker, if open_file { Kind::OpenFile } else { Kind::Process });
                 let exclusive = (kind != libc::F_UNLCK).then_some(kind == libc::F_WRLCK);
                 let last = if len == 0 { BYTES } else { start + len - 1 };
-                Some(Wish { owner, file, exclusive, first: start, last })
+                Some(LockRequest { owner, file, exclusive, first: start, last })
             }
             Order::Flock { file, operation } => {
                 let kind = operation & !libc::LOCK_NB;
                 let exclusive = (kind != libc::LOCK_UN).then_some(kind == libc::LOCK_EX);
                 let owner = (worker, Kind::Flock);
-                Some(Wish { owner, file, exclusive, first: 0, last: BYTES })
+                Some(LockRequest { owner, file, exclusive, first: 0, last: BYTES })
             }
             Order::Close { .. } => None,
         }
@@ -62,12 +62,12 @@ impl Wish {
 #[derive(Debug, Default)]
 pub struct Model {
     held: BTreeMap<Byte, BTreeMap<Owner, bool>>,
-    pub waiting: BTreeMap<usize, Wish>,
+    pub waiting: BTreeMap<usize, LockRequest>,
 }
 
 impl Model {
     /// Returns the owners of conflicting locks.
-    pub fn against(&self, wish: Wish) -> BTreeSet<Owner> {
+    pub fn against(&self, wish: LockRequest) -> BTreeSet<Owner> {
         let Some(alone) = wish.exclusive else { return BTreeSet::new() };
         let holders = wish.bytes().filter_map(|byte| self.held.get(&byte)).flatten();
         let others = holders.filter(|(owner, held)| **owner != wish.owner && (alone || **held));
@@ -75,7 +75,7 @@ impl Model {
     }
 
     /// Grants or releases the lock.
-    pub fn give(&mut self, wish: Wish) {
+    pub fn give(&mut self, wish: LockRequest) {
         for byte in wish.bytes() {
             let holders = self.held.entry(byte).or_default();
             match wish.exclusive {
@@ -86,9 +86,9 @@ impl Model {
     }
 
     /// A flock whose conversion cannot succeed immediately is released.
-    pub fn stopped(&mut self, wish: Wish) {
+    pub fn stopped(&mut self, wish: LockRequest) {
         if wish.owner.1 == Kind::Flock && !self.against(wish).is_empty() {
-            self.give(Wish { exclusive: None, ..wish });
+            self.give(LockRequest { exclusive: None, ..wish });
         }
     }
 
@@ -118,7 +118,7 @@ impl Model {
 
     /// Returns whether waiting for this request would deadlock. Returns `None` if a waiter in the
     /// chain is blocked by several owners, because Linux follows only one of them.
-    pub fn circle(&self, wish: Wish) -> Option<bool> {
+    pub fn circle(&self, wish: LockRequest) -> Option<bool> {
         let mut steps = 0;
         let mut holder = self.only(wish)?;
         // Deadlock detection does not cover open file description locks: each description belongs
@@ -137,7 +137,7 @@ impl Model {
         Some(false)
     }
 
-    fn only(&self, wish: Wish) -> Option<Owner> {
+    fn only(&self, wish: LockRequest) -> Option<Owner> {
         let against = self.against(wish);
         against.first().copied().filter(|_| against.len() == 1)
     }

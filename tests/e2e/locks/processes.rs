@@ -1,7 +1,7 @@
 //! Random lock calls of several processes, on a local disk and on two mounts. On both, each call
 //! must block, proceed or fail as the model predicts.
 
-use super::model::{BYTES, Model, Wish};
+use super::model::{BYTES, LockRequest, Model};
 use super::random;
 use super::worker::{Order, Worker};
 use dfs_tests::{sys, wait};
@@ -104,17 +104,22 @@ pub struct Counts {
 }
 
 /// Runs the same calls on the local disk and on the mounts.
-pub struct Play {
+pub struct ProcessLockComparison {
     sides: [Side; 2],
     model: Model,
     random: StdRng,
     pub counts: Counts,
 }
 
-impl Play {
-    pub fn new(local: &Path, mounts: [&Path; 2], out: &Path, random: StdRng) -> Play {
+impl ProcessLockComparison {
+    pub fn new(
+        local: &Path,
+        mounts: [&Path; 2],
+        out: &Path,
+        random: StdRng,
+    ) -> ProcessLockComparison {
         let sides = [Side::new("local", [local, local], out), Side::new("mounts", mounts, out)];
-        Play { sides, model: Model::default(), random, counts: Counts::default() }
+        ProcessLockComparison { sides, model: Model::default(), random, counts: Counts::default() }
     }
 
     /// Performs one call, signal or kill, and checks its consequences.
@@ -163,7 +168,7 @@ impl Play {
 
     fn call(&mut self, worker: usize, number: usize) {
         let order = self.order();
-        let Some(wish) = Wish::of(worker, order) else {
+        let Some(wish) = LockRequest::of(worker, order) else {
             let Order::Close { file } = order else {
                 unreachable!("only a close has no lock request")
             };

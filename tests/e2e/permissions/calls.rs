@@ -2,7 +2,7 @@
 
 use super::{LIMIT, open_to_all};
 use dfs_core::access::{Acl, Entry, Tag};
-use dfs_tests::person::Person;
+use dfs_tests::person::TestUser;
 use dfs_tests::shell;
 use dfs_tests::sys::{self, errno};
 use dfs_tests::world::{self, World};
@@ -17,16 +17,16 @@ pub const ALICE: u32 = 4001;
 pub const BOB: u32 = 4002;
 pub const STAFF: u32 = 5001;
 
-pub fn alice() -> Person {
-    Person::new(ALICE, STAFF, &[])
+pub fn alice() -> TestUser {
+    TestUser::new(ALICE, STAFF, &[])
 }
 
-pub fn bob() -> Person {
-    Person::new(BOB, 5002, &[])
+pub fn bob() -> TestUser {
+    TestUser::new(BOB, 5002, &[])
 }
 
-pub fn root() -> Person {
-    Person::default()
+pub fn root() -> TestUser {
+    TestUser::default()
 }
 
 /// The directory in which calls are made, and the one in which their effect is checked.
@@ -177,7 +177,7 @@ fn permissions_follow_the_current_groups_of_the_caller() {
             std::fs::create_dir(&dir).unwrap();
             chown(&dir, Some(0), Some(6099)).unwrap();
             std::fs::set_permissions(&dir, Permissions::from_mode(0o2770)).unwrap();
-            let member = Person { groups: many.clone(), ..bob() };
+            let member = TestUser { groups: many.clone(), ..bob() };
             let make = |name: &str| File::create(dir.join(name)).map(drop);
             let mut notes = vec![
                 told("no member", bob().does(|| make("no"))),
@@ -221,7 +221,7 @@ fn permissions_of_special_files_are_as_on_ext4() {
                     let device = rustix::fs::makedev(1, 3);
                     let mode = Mode::from_raw_mode(0o6644);
                     let make = || Ok(rustix::fs::mknodat(CWD, &path, kind, mode, device)?);
-                    let person = Person { umask: 0o027, ..person.clone() };
+                    let person = TestUser { umask: 0o027, ..person.clone() };
                     notes.push(told(&name, person.does(make)));
                     let seen = std::fs::symlink_metadata(place.there.join(&name));
                     notes.push(told("seen", seen.map(|m| (m.mode(), m.uid(), m.gid(), m.rdev()))));

@@ -3,7 +3,7 @@
 use super::calls::{ALICE, BOB, Place, STAFF, same_as_local, told};
 use super::{LIMIT, open_to_all};
 use dfs_core::access::{Acl, Entry, Tag};
-use dfs_tests::person::Person;
+use dfs_tests::person::TestUser;
 use dfs_tests::{sys, world};
 use rustix::fs::{CWD, FileType, Mode};
 use std::fs::{File, OpenOptions, Permissions};
@@ -157,7 +157,7 @@ fn permissions_are_those_of_capabilities_not_of_the_user() {
                         let (here, there) = (place.here.join(&what), place.there.join(&what));
                         prepare(&here, uid);
                         let capabilities = Some(capabilities);
-                        let person = Person { capabilities, ..Person::new(uid, 5002, &[]) };
+                        let person = TestUser { capabilities, ..TestUser::new(uid, 5002, &[]) };
                         for (call, run) in calls() {
                             let result = person.does(|| run(&here));
                             notes.push(told(&format!("{what}: {call}"), result));
@@ -265,7 +265,7 @@ fn regression_modified_setuid_program_does_not_run_as_its_owner() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         open_to_all(&[w.dir(), a.path()]);
-        let writer = Person::new(BOB, BOB, &[]);
+        let writer = TestUser::new(BOB, BOB, &[]);
         let runs_as = |path: &Path| {
             let output = Command::new(path).arg("-u").uid(6003).gid(6003).output().unwrap();
             String::from_utf8(output.stdout).unwrap().trim().parse::<u32>().unwrap()

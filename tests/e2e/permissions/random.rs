@@ -3,7 +3,7 @@
 
 use super::acl_of;
 use dfs_core::access::Entry;
-use dfs_tests::person::Person;
+use dfs_tests::person::TestUser;
 use dfs_tests::sys::errno;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -59,7 +59,7 @@ pub enum Call {
 /// A caller, a path and a call.
 #[derive(Clone, Debug)]
 pub struct Step {
-    pub who: Person,
+    pub who: TestUser,
     pub path: PathBuf,
     pub call: Call,
 }
@@ -72,7 +72,7 @@ pub fn draw(random: &mut StdRng) -> Step {
     if random.random_range(0..6) == 0 {
         // Reopen directories regularly, or soon no user could access anything.
         let path = PathBuf::from(pick(random, DIRS));
-        return Step { who: Person::default(), path, call: Call::Chmod(0o777) };
+        return Step { who: TestUser::default(), path, call: Call::Chmod(0o777) };
     }
     let who = person(random);
     let path = path(random);
@@ -105,13 +105,13 @@ pub fn draw(random: &mut StdRng) -> Step {
     Step { who, path, call }
 }
 
-fn person(random: &mut StdRng) -> Person {
+fn person(random: &mut StdRng) -> TestUser {
     let capabilities = match random.random_range(0..5) {
         0 => Some(random.random::<u64>() & random.random::<u64>()),
         _ => None,
     };
     if random.random_range(0..6) == 0 {
-        return Person { capabilities, ..Person::new(0, 0, &[]) };
+        return TestUser { capabilities, ..TestUser::new(0, 0, &[]) };
     }
     let mut groups: Vec<u32> = GIDS.filter(|_| random.random_range(0..3) == 0).collect();
     // The relevant group may come after the first 16, which is the limit in NFS.
@@ -120,7 +120,7 @@ fn person(random: &mut StdRng) -> Person {
     }
     let umask = pick(random, &[0, 0o022, 0o077, 0o027]);
     let (uid, gid) = (random.random_range(UIDS), random.random_range(GIDS));
-    Person { uid, gid, groups, umask, capabilities }
+    TestUser { uid, gid, groups, umask, capabilities }
 }
 
 fn path(random: &mut StdRng) -> PathBuf {

@@ -2,7 +2,7 @@
 
 use super::calls::{ALICE, BOB, STAFF, alice, bob, mode_of, root};
 use super::{LIMIT, open_to_all};
-use dfs_tests::person::Person;
+use dfs_tests::person::TestUser;
 use dfs_tests::shell::Running;
 use dfs_tests::sys::{self, errno};
 use dfs_tests::{wait, world};
@@ -50,7 +50,7 @@ fn permissions_of_squashed_root_apply_to_cached_data() {
             assert_eq!(std::fs::read(&secret).unwrap(), b"text");
             assert_eq!(sys::names(&dir).unwrap(), ["secret"]);
         });
-        let privileged = Person { capabilities: Some(u64::MAX), ..bob() };
+        let privileged = TestUser { capabilities: Some(u64::MAX), ..bob() };
         for (who, person) in [("root", root()), ("capable", privileged)] {
             let writing = || OpenOptions::new().write(true).open(&secret).map(drop);
             let cutting = || OpenOptions::new().write(true).truncate(true).open(&open).map(drop);

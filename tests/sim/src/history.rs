@@ -82,7 +82,7 @@ pub struct Write {
 
 /// A consistency violation.
 #[derive(Debug)]
-pub struct Lie {
+pub struct Violation {
     /// The description.
     pub text: String,
     /// The relevant log lines.
@@ -289,18 +289,18 @@ impl History {
     }
 
     /// The first consistency violation, if any.
-    pub fn lie(&self) -> Option<Lie> {
+    pub fn lie(&self) -> Option<Violation> {
         let past = self.0.borrow();
         if let Some((wrong, about)) = &past.wrong {
             let lines = past.log.iter().filter(|line| line.contains(about)).cloned();
-            return Some(Lie { text: wrong.clone(), lines: lines.collect() });
+            return Some(Violation { text: wrong.clone(), lines: lines.collect() });
         }
         let races = past.races.iter().map(|(name, race)| (name, race.check()));
         let turns = past.turns.iter().map(|(file, turns)| (file, turns::check(turns)));
         for (name, checked) in races.chain(turns) {
             if let Err((wrong, lines)) = checked {
                 let lines = lines.iter().map(|line| past.log[*line].clone()).collect();
-                return Some(Lie { text: format!("{name}: {wrong}"), lines });
+                return Some(Violation { text: format!("{name}: {wrong}"), lines });
             }
         }
         let emptied = past.registers.get(&Register::SomeContent).map(|some| &some.writes);
@@ -319,7 +319,7 @@ impl History {
             lines.dedup();
             let at = lines.iter().position(|line| *line == read.line).unwrap_or_default();
             let shown = &lines[at.saturating_sub(12)..(at + 3).min(lines.len())];
-            return Some(Lie {
+            return Some(Violation {
                 text: format!("{register:?} was read as {:?}: {}", read.value, past.log[read.line]),
                 lines: shown.iter().map(|line| past.log[*line].clone()).collect(),
             });

@@ -5,7 +5,7 @@ mod history;
 mod update;
 
 use crate::client::Client;
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::mount;
 use crate::output::Output;
 use crate::text;
@@ -46,12 +46,12 @@ pub struct Restore {
 pub fn restore(args: &Restore) -> Result<()> {
     let args =
         ["--restore".as_ref(), args.backup.as_os_str(), "--data".as_ref(), args.dir.as_os_str()];
-    mount::become_it("dfs-server", &args.map(OsString::from))
+    mount::exec_program("dfs-server", &args.map(OsString::from))
 }
 
 /// Executes `dfs-server`, as [`restore`] does.
 pub fn verify(args: &Backup) -> Result<()> {
-    mount::become_it("dfs-server", &["--verify".into(), args.dir.clone().into()])
+    mount::exec_program("dfs-server", &["--verify".into(), args.dir.clone().into()])
 }
 
 /// Creates or updates a backup. Fails if anything was skipped or is corrupt.
@@ -60,7 +60,7 @@ pub async fn run(client: &Client, args: &Backup) -> Result<()> {
     // The runtime thread must keep the connection alive while the disk is busy.
     let update = tokio::task::spawn_blocking(move || update::run(&runtime, &client, &options));
     let summary = joined(update.await)?;
-    let mut complaints = Complaints::new();
+    let mut complaints = ErrorReporter::new();
     for problem in summary.problems {
         let hint = "`dfs scrub` names the affected files";
         complaints.add(Failure::new("damaged at the server", problem).hint(hint))?;

@@ -1,6 +1,6 @@
 //! Maintenance calls: consistency checks, garbage collection and backup snapshots.
 
-use super::{Client, patiently};
+use super::{Client, with_grace_retries};
 use crate::failure::{Failure, Result};
 use bytes::Bytes;
 use dfs_core::{Code, FsError};
@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 /// Maximum number of files requested in one message.
-const ASKED_AT_ONCE: usize = 1000;
+const FILES_PER_REQUEST: usize = 1000;
 
 /// A consistent snapshot of a server's data directory. The server keeps it until this is dropped.
 pub struct Snapshot {
@@ -60,7 +60,7 @@ impl Client {
 
     /// Removes unreferenced objects or, in a dry run, only reports them.
     pub async fn clean(&self, request: CleanReq) -> Result<CleanRep> {
-        let reply = patiently(|| async {
+        let reply = with_grace_retries(|| async {
             let request = CleanReq { user: Some(self.user.clone()), ..request.clone() };
             let reply = self.care.clone().clean(request).await;
             reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
@@ -82,7 +82,7 @@ impl Client {
 
     /// Takes a snapshot, retrying until the server's grace period has ended.
     pub async fn snapshot(&self) -> Result<Snapshot> {
-        let begun = patiently(|| async {
+        let begun = with_grace_retries(|| async {
             let (ask, asked) = mpsc::channel(1);
             let user = Some(self.user.clone());
             let first = BackupReq { user, keeps_damaged: true, ..BackupReq::default() };
@@ -116,7 +116,7 @@ impl Snapshot {
     pub fn request(&self, files: Vec<u64>) {
         let ask = self.ask.clone();
         tokio::spawn(async move {
-            for files in files.chunks(ASKED_AT_ONCE) {
+            for files in files.chunks(FILES_PER_REQUEST) {
                 let request = BackupReq { files: files.to_vec(), ..BackupReq::default() };
                 if ask.send(request).await.is_err() {
                     return;

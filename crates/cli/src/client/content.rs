@@ -1,6 +1,6 @@
 //! Streams file data to and from the server.
 
-use super::{Client, Entry, entry_of, patiently};
+use super::{Client, Entry, entry_of, with_grace_retries};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use dfs_core::time::Timestamp;
@@ -59,7 +59,7 @@ impl Client {
     pub async fn content(&self, path: &TreePath) -> dfs_core::Result<Content> {
         let (user, place) = (Some(self.user.clone()), Some(path.place()));
         let request = FetchReq { user, place, ..FetchReq::default() };
-        let begun = patiently(|| {
+        let begun = with_grace_retries(|| {
             let (mut paths, request) = (self.paths.clone(), request.clone());
             async move {
                 let reply = paths.fetch(request).await.map_err(|s| status::to_error(&s))?;

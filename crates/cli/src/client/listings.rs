@@ -1,6 +1,6 @@
 //! The lists of the `Admin` service, assembled from their pages.
 
-use super::{Client, admin_failure, patiently};
+use super::{Client, admin_failure, with_grace_retries};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use dfs_proto::call::Reply;
@@ -66,7 +66,7 @@ impl Client {
             reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
         };
         let pages = all_pages(|page| async move {
-            let reply = patiently(|| request(page)).await?;
+            let reply = with_grace_retries(|| request(page)).await?;
             let next = reply.next;
             Ok((vec![reply], next))
         });

@@ -1,7 +1,7 @@
 //! Lists locks of all types and breaks persistent locks.
 
 use super::listings::all_pages;
-use super::{Client, admin_failure, patiently};
+use super::{Client, admin_failure, with_grace_retries};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use dfs_core::Code;
@@ -44,7 +44,7 @@ impl Client {
 
     /// Removes all persistent locks of a file and returns them.
     pub async fn break_locks(&self, path: &TreePath) -> Result<Vec<LockHolder>> {
-        let reply = patiently(|| async {
+        let reply = with_grace_retries(|| async {
             let request =
                 BreakLocksReq { user: Some(self.user.clone()), place: Some(path.place()) };
             let reply = self.admin.clone().break_locks(request).await;

@@ -330,7 +330,7 @@ impl Client {
     where
         F: Future<Output = Result<tonic::Response<R>, tonic::Status>>,
     {
-        patiently(|| {
+        with_grace_retries(|| {
             let reply = call(self.paths.clone());
             async { reply.await.map_err(|s| status::to_error(&s))?.into_inner().into_result() }
         })
@@ -339,7 +339,7 @@ impl Client {
 }
 
 /// Runs `attempt`, retrying for up to `GRACE_MAX` while the server replies `Grace` or `Retry`.
-pub async fn patiently<R, F>(attempt: impl Fn() -> F) -> dfs_core::Result<R>
+pub async fn with_grace_retries<R, F>(attempt: impl Fn() -> F) -> dfs_core::Result<R>
 where
     F: Future<Output = dfs_core::Result<R>>,
 {

@@ -1,6 +1,6 @@
 //! Calls that only `dfs sync` makes.
 
-use super::{Client, patiently};
+use super::{Client, with_grace_retries};
 use crate::path::TreePath;
 use dfs_core::identity::Identity;
 use dfs_core::{Code, Result};
@@ -30,7 +30,7 @@ impl Client {
 
     /// As [`Client::status`], with the server's error.
     pub async fn raw_status(&self) -> Result<StatusRep> {
-        patiently(|| async {
+        with_grace_retries(|| async {
             let reply = self.admin.clone().status(StatusReq {}).await;
             reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
         })

@@ -1,7 +1,7 @@
 //! `dfs cat`
 
 use crate::client::{Client, Piece};
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::TreePath;
 use crate::progress::Progress;
 use crate::transfer::{PIECES_AHEAD, joined, receive};
@@ -20,7 +20,7 @@ pub struct Cat {
 
 /// Prints the files in order.
 pub async fn run(client: &Client, here: &[u8], args: &Cat) -> Result<()> {
-    let mut complaints = Complaints::new();
+    let mut complaints = ErrorReporter::new();
     for written in &args.paths {
         let printed = async { print(client, &client.resolve(here, written).await?).await };
         complaints.take(printed.await)?;

@@ -2,7 +2,7 @@
 
 use crate::client::{Client, Entry, Filter, Page};
 use crate::command::stat::{mode, to_json};
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local::Names;
 use crate::output::{Align, Output, Table};
 use crate::path::{self, TreePath};
@@ -88,7 +88,7 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
 /// Prints the matches below a directory, in the order in which the server finds them.
 pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
     let dir = client.resolve(here, &args.path).await?.without_dot();
-    let (mut out, mut complaints) = (Output::new(), Complaints::new());
+    let (mut out, mut complaints) = (Output::new(), ErrorReporter::new());
     let mut documents = Vec::new();
     let mut pages = client.pages(&dir, Filter { recursive: true, glob: &args.glob });
     while let Some(page) = pages.next().await? {
@@ -117,7 +117,7 @@ fn pattern(glob: &[u8]) -> Result<&str> {
 
 /// Reports the directories that could not be listed.
 fn closed(dir: &TreePath, page: &Page) -> Result<()> {
-    let mut complaints = Complaints::new();
+    let mut complaints = ErrorReporter::new();
     for path in &page.closed {
         complaints.add(Failure::of_server(dir.below(path), &Code::AccessDenied.into()))?;
     }

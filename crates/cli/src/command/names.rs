@@ -1,8 +1,8 @@
 //! `dfs mv`, `dfs rm` and `dfs mkdir`
 
 use crate::client::{Client, Entry};
-use crate::failure::{Complaints, Failure, Result};
-use crate::path::{self, Landing, TreePath};
+use crate::failure::{ErrorReporter, Failure, Result};
+use crate::path::{self, DestinationKind, TreePath};
 use crate::transfer::targets::Targets;
 use crate::{local, transfer};
 use clap::Args;
@@ -48,7 +48,7 @@ pub async fn mv(client: &Client, here: &[u8], args: &Mv) -> Result<()> {
     let there = client.find(&to).await?;
     let mut moving =
         Moving { client, to, there, sources: args.from.len(), targets: Targets::default() };
-    let mut complaints = Complaints::new();
+    let mut complaints = ErrorReporter::new();
     for written in &args.from {
         complaints.take(moving.one(here, written).await)?;
     }
@@ -71,10 +71,10 @@ impl Moving<'_> {
         let is_dir = source.attr.kind == Kind::Directory;
         let (to, there) =
             match transfer::landing(self.sources, is_dir, &self.to, self.there.as_ref())? {
-                Landing::Inside => {
+                DestinationKind::Inside => {
                     (self.to.below(name), self.client.find(&self.to.below(name)).await?)
                 }
-                Landing::There => (self.to.clone(), self.there.clone()),
+                DestinationKind::There => (self.to.clone(), self.there.clone()),
             };
         if let Some(there) = &there {
             transfer::same_file::refuse(self.client, (&from, &source), (&to, there)).await?;
@@ -100,7 +100,7 @@ fn own_name<'p>(path: &'p TreePath, verb: &str) -> Result<&'p [u8]> {
 
 /// Removes files and, with `-r`, directory trees.
 pub async fn rm(client: &Client, here: &[u8], args: &Rm) -> Result<()> {
-    let mut complaints = Complaints::new();
+    let mut complaints = ErrorReporter::new();
     for written in &args.paths {
         let removed = async {
             let path = client.resolve(here, written).await?;
@@ -114,7 +114,7 @@ pub async fn rm(client: &Client, here: &[u8], args: &Rm) -> Result<()> {
 
 /// Creates directories.
 pub async fn mkdir(client: &Client, here: &[u8], args: &Mkdir) -> Result<()> {
-    let mut complaints = Complaints::new();
+    let mut complaints = ErrorReporter::new();
     // As with mkdir(1), the owner can create entries in the directories on the way.
     let mode = Some(local::directory_mode() | if args.parents { 0o300 } else { 0 });
     for written in &args.paths {

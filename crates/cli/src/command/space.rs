@@ -1,7 +1,7 @@
 //! `dfs du` and `dfs df`
 
 use crate::client::{Client, Entry, Filter};
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::output::{Align, Output, Table};
 use crate::{row, text};
 use clap::Args;
@@ -66,7 +66,7 @@ impl Usage {
 /// Shows the disk usage of each entry in a directory.
 pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
     let path = client.resolve(here, &args.path).await?.without_dot();
-    let (mut usage, mut complaints) = (Usage::default(), Complaints::new());
+    let (mut usage, mut complaints) = (Usage::default(), ErrorReporter::new());
     let entry = client.stat(&path).await?;
     if entry.attr.kind == Kind::Directory {
         let mut pages = client.pages(&path, Filter { recursive: true, glob: "" });

@@ -1,7 +1,7 @@
 //! `dfs stat`, and the attribute formatting that other commands share.
 
 use crate::client::Client;
-use crate::failure::{Complaints, Result};
+use crate::failure::{ErrorReporter, Result};
 use crate::local::Names;
 use crate::output::{Align, Output, Table};
 use crate::path::TreePath;
@@ -26,7 +26,7 @@ pub struct Stat {
 /// Shows the attributes of each path.
 pub async fn run(client: &Client, here: &[u8], args: &Stat) -> Result<()> {
     let (mut out, mut names) = (Output::new(), Names::default());
-    let (mut complaints, mut documents) = (Complaints::new(), Vec::new());
+    let (mut complaints, mut documents) = (ErrorReporter::new(), Vec::new());
     for written in &args.paths {
         let found = async {
             let path = client.resolve(here, written).await?;

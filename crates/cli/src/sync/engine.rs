@@ -2,8 +2,8 @@
 
 mod changes;
 
-use super::eyes::{Below, Eyes};
-use super::judge::Judge;
+use super::eyes::{Below, LocalWatcher};
+use super::judge::DeletionGuard;
 use super::report::Report;
 use super::settle::{Settled, Turn, settle};
 use super::sides::Sides;
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// Maximum number of paths in flight.
-const AT_ONCE: usize = 8;
+const CONCURRENCY_MAX: usize = 8;
 /// Delay before retrying a rename whose source or destination has a step in flight.
 const SOON: Duration = Duration::from_millis(20);
 /// Deletions wait for paths that are due within this time, so that the old name of a renamed file
@@ -54,12 +54,12 @@ struct Attempts {
 pub struct Engine {
     /// Both sides.
     pub sides: Arc<Sides>,
-    eyes: Arc<Eyes>,
+    eyes: Arc<LocalWatcher>,
     queue: Queue,
     tasks: JoinSet<(Vec<u8>, std::result::Result<Settled, Trouble>)>,
     scans: JoinSet<(Vec<u8>, Below)>,
     /// The pending deletions.
-    pub judge: Judge,
+    pub judge: DeletionGuard,
     /// Renames in flight, from new path to old path.
     renaming: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Paths that wait until an ancestor is synchronized.
@@ -90,7 +90,12 @@ pub struct Engine {
 
 impl Engine {
     /// Creates the engine and starts a full local scan.
-    pub fn new(sides: Arc<Sides>, eyes: Arc<Eyes>, judge: Judge, confirmed: bool) -> Engine {
+    pub fn new(
+        sides: Arc<Sides>,
+        eyes: Arc<LocalWatcher>,
+        judge: DeletionGuard,
+        confirmed: bool,
+    ) -> Engine {
         let copies = sides.journal().copies().clone();
         let mut engine = Engine {
             sides,
@@ -200,7 +205,7 @@ impl Engine {
                 self.queue.add(&path, now, last);
             }
         }
-        while self.tasks.len() < AT_ONCE
+        while self.tasks.len() < CONCURRENCY_MAX
             && now >= self.paused_until
             && let Some((path, last)) = self.queue.begin(now)
         {
@@ -216,7 +221,7 @@ impl Engine {
 
     /// Waits until a step or a scan finishes, or a path becomes due.
     pub async fn next(&mut self) -> Result<(), Trouble> {
-        let due = self.queue.next_deadline().filter(|_| self.tasks.len() < AT_ONCE);
+        let due = self.queue.next_deadline().filter(|_| self.tasks.len() < CONCURRENCY_MAX);
         let due = due.map(|due| due.max(self.paused_until).since(self.now()));
         let retry = self.retries.first().map(|(due, _)| due.since(self.now()));
         let pause =

@@ -30,7 +30,7 @@ pub enum Seen {
 }
 
 /// The inotify watcher. Each directory is watched before it is read, so that no change is missed.
-pub struct Eyes {
+pub struct LocalWatcher {
     inotify: Inotify,
     dirs: Mutex<HashMap<WatchDescriptor, Vec<u8>>>,
     blind: AtomicBool,
@@ -45,15 +45,18 @@ pub struct Below {
     pub closed: Vec<(Vec<u8>, io::Error)>,
 }
 
-impl Eyes {
+impl LocalWatcher {
     /// Starts the watcher. Events arrive on the returned channel.
-    pub fn open(host: Arc<dyn Host>) -> Result<(Arc<Eyes>, mpsc::Receiver<Vec<Seen>>)> {
+    pub fn open(host: Arc<dyn Host>) -> Result<(Arc<LocalWatcher>, mpsc::Receiver<Vec<Seen>>)> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC).map_err(|error| {
             let failure = Failure::of_system("cannot create an inotify instance", &error.into());
             failure.hint("too many instances are in use: raise fs.inotify.max_user_instances")
         })?;
-        let eyes =
-            Arc::new(Eyes { inotify, dirs: Mutex::default(), blind: AtomicBool::new(false) });
+        let eyes = Arc::new(LocalWatcher {
+            inotify,
+            dirs: Mutex::default(),
+            blind: AtomicBool::new(false),
+        });
         let (send, seen) = mpsc::channel(QUEUE);
         let watching = eyes.clone();
         // The thread blocks in a read until the process exits.
@@ -128,7 +131,7 @@ impl Eyes {
 }
 
 /// Reads everything below a directory that is not ignored. With `eyes`, it also sets watches.
-pub fn scan(root: &Root, from: &[u8], ignore: &Ignore, eyes: Option<&Eyes>) -> Below {
+pub fn scan(root: &Root, from: &[u8], ignore: &Ignore, eyes: Option<&LocalWatcher>) -> Below {
     let mut below = Below::default();
     let mut left = vec![from.to_vec()];
     while let Some(path) = left.pop() {

@@ -18,7 +18,7 @@ const SOON: Duration = Duration::from_millis(250);
 const LATE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
-struct Doomed {
+struct PendingDeletion {
     /// Whether to delete locally or on the server; `None` if the entry is to be restored.
     here: Option<bool>,
     file: bool,
@@ -28,7 +28,7 @@ struct Doomed {
 }
 
 /// The pending deletions, and those that are allowed to proceed.
-pub struct Judge {
+pub struct DeletionGuard {
     folder: PathBuf,
     /// Whether the program exits once both sides are synchronized.
     pub once: bool,
@@ -36,7 +36,7 @@ pub struct Judge {
     pub rejects: bool,
     /// The reason why deletions are stopped.
     pub stopped: Option<String>,
-    doomed: BTreeMap<Vec<u8>, Doomed>,
+    doomed: BTreeMap<Vec<u8>, PendingDeletion>,
     allowed: BTreeSet<Vec<u8>>,
     bulks: [Bulk; 2],
     /// The file count when confirmation was requested, for local and for remote deletions; 0 if it
@@ -44,10 +44,10 @@ pub struct Judge {
     asked: [usize; 2],
 }
 
-impl Judge {
+impl DeletionGuard {
     /// Starts with no pending deletions.
-    pub fn new(folder: PathBuf, once: bool) -> Judge {
-        Judge {
+    pub fn new(folder: PathBuf, once: bool) -> DeletionGuard {
+        DeletionGuard {
             asked: report::asked(&folder),
             folder,
             once,
@@ -83,7 +83,7 @@ impl Judge {
         confirmed: bool,
         now: BootTime,
     ) {
-        self.doomed.insert(path, Doomed { here, file, confirmed, since: now });
+        self.doomed.insert(path, PendingDeletion { here, file, confirmed, since: now });
     }
 
     /// Drops a path that has been examined again.
@@ -140,7 +140,7 @@ impl Judge {
         let answer = answer.or(self.rejects.then_some(Answer::Reject));
         let files = sides.journal().files();
         self.stopped = None;
-        let is_free = |doomed: &Doomed| doomed.here.is_none() || doomed.confirmed;
+        let is_free = |doomed: &PendingDeletion| doomed.here.is_none() || doomed.confirmed;
         let free = self.doomed.iter().filter(|(_, doomed)| is_free(doomed));
         let mut free: Vec<_> = free.map(|(path, doomed)| (path.clone(), !doomed.file)).collect();
         let mut asked = self.asked;

@@ -4,7 +4,7 @@ use super::eyes;
 use super::reconcile::{RemoteTree, remote_tree};
 use super::sides::Sides;
 use super::trouble::{Trouble, Why};
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::output::Output;
 use crate::text;
 use dfs_core::BootTime;
@@ -22,7 +22,7 @@ enum Plan {
 
 /// Prints what a run would do. `sides` has a copy of the journal.
 pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
-    let mut complaints = Complaints::new();
+    let mut complaints = ErrorReporter::new();
     if let Some(failure) = &sides.ignore.error {
         return Err(failure.clone());
     }
@@ -68,7 +68,7 @@ pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
 }
 
 /// The paths of both sides that are not ignored.
-async fn paths(sides: &Sides, complaints: &mut Complaints) -> Result<BTreeSet<Vec<u8>>> {
+async fn paths(sides: &Sides, complaints: &mut ErrorReporter) -> Result<BTreeSet<Vec<u8>>> {
     let there = match sides.remote_ino {
         0 => Ok(RemoteTree::new()),
         _ => remote_tree(&sides.client, &sides.remote).await,

@@ -4,7 +4,7 @@ use super::access::OWNER_WRITE;
 use super::place::{FOLDER, Root, Spot, rename_new, with_suffix};
 use super::retention::{KeptFile, Retention};
 use super::workdir::{self, TEMPORARY};
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::output::{Align, Output};
 use crate::text;
 use dfs_core::sync::{above, is_below};
@@ -72,7 +72,7 @@ pub fn restore(dir: &Path, wanted: &OsStr) -> Result<()> {
         let failure = Failure::new(text::safe(wanted.as_bytes()), "no kept file matches");
         return Err(failure.hint("`dfs sync DIR --kept` lists the files"));
     }
-    let (mut output, mut complaints) = (Output::new(), Complaints::new());
+    let (mut output, mut complaints) = (Output::new(), ErrorReporter::new());
     for id in chosen {
         let path = &area.files[&id].path;
         match copy_back(&root, &area.at(id), path, id) {

@@ -2,9 +2,9 @@
 //! mount points, the work directory or the server process have changed.
 
 use super::engine::Engine;
-use super::eyes::{Eyes, Seen};
+use super::eyes::{LocalWatcher, Seen};
 use super::home::Home;
-use super::judge::Judge;
+use super::judge::DeletionGuard;
 use super::report::Report;
 use super::retention::Limits;
 use super::sides::{QUIET, Sides};
@@ -12,7 +12,7 @@ use super::start::Start;
 use super::table;
 use super::trouble::{Cause, Trouble};
 use crate::client::Told;
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::source::Source;
 use crate::sync::Sync;
 use crate::transfer::joined;
@@ -55,7 +55,7 @@ pub async fn synchronize(home: &Home, source: &Source, args: &Sync) -> Result<()
 }
 
 async fn repeat_runs(start: &mut Start<'_>, home: &Home, args: &Sync) -> Result<()> {
-    let (eyes, mut seen) = Eyes::open(home.host.clone())?;
+    let (eyes, mut seen) = LocalWatcher::open(home.host.clone())?;
     for number in 0..if args.once { RUNS_MAX } else { usize::MAX } {
         let had_work_directory = start.has_work_directory();
         let sides = match Box::pin(start.sides(args.confirm && number == 0)).await {
@@ -68,7 +68,7 @@ async fn repeat_runs(start: &mut Start<'_>, home: &Home, args: &Sync) -> Result<
             Err(failure) => return Err(failure),
         };
         let told = table::listen(sides.client.clone(), sides.remote.clone());
-        let mut judge = Judge::new(home.folder.clone(), args.once);
+        let mut judge = DeletionGuard::new(home.folder.clone(), args.once);
         judge.rejects = args.reject && (args.once || number == 0);
         let confirmed = args.confirm && (args.once || number == 0);
         let mut run = Run {
@@ -114,7 +114,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    async fn run(&mut self, eyes: &Eyes, seen: &mut Events) -> Result<(), Trouble> {
+    async fn run(&mut self, eyes: &LocalWatcher, seen: &mut Events) -> Result<(), Trouble> {
         let (once, sides) = (self.engine.judge.once, self.engine.sides.clone());
         loop {
             self.engine.begin()?;
@@ -204,7 +204,7 @@ impl Run<'_> {
 
     /// Names everything that `--once` could not synchronize.
     fn end(&self) -> Result<()> {
-        let mut complaints = Complaints::new();
+        let mut complaints = ErrorReporter::new();
         for problem in self.engine.problems().chain(self.engine.blocked()) {
             // An error that would end other commands, such as a full disk, is one of many here.
             if let Err(failure) = complaints.add(problem) {

@@ -2,10 +2,10 @@
 
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
-use super::{Crew, is_directory, landing, same_file};
+use super::{CopyPool, is_directory, landing, same_file};
 use crate::client::{Client, Entry, Filter};
-use crate::failure::{Complaints, Failure, Result};
-use crate::path::{self, Landing, TreePath};
+use crate::failure::{ErrorReporter, Failure, Result};
+use crate::path::{self, DestinationKind, TreePath};
 use clap::Args;
 use dfs_core::attr::{Attr, Kind};
 use std::collections::HashMap;
@@ -32,7 +32,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Cp) -> Result<()> {
     let to = client.resolve(here, &args.to).await?;
     let there = client.find(&to).await?;
     let mut copying =
-        Copying { client, crew: Crew::new(Complaints::new()), targets: Targets::default() };
+        Copying { client, crew: CopyPool::new(ErrorReporter::new()), targets: Targets::default() };
     for written in &args.from {
         let copied = copying.add((here, written), (&to, there.as_ref()), args).await;
         copying.crew.complaints.take(copied)?;
@@ -42,7 +42,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Cp) -> Result<()> {
 
 struct Copying<'c> {
     client: &'c Client,
-    crew: Crew,
+    crew: CopyPool,
     targets: Targets,
 }
 
@@ -64,7 +64,7 @@ impl Copying<'_> {
         let sources = args.from.len();
         let landing = landing(sources, is_dir, to, there)?;
         let name = path::name_inside(&to.written, &from.written, is_dir && sources == 1);
-        let name = name.filter(|_| landing == Landing::Inside);
+        let name = name.filter(|_| landing == DestinationKind::Inside);
         let file = (!is_dir).then_some((0, source.attr.ino.0));
         match self.targets.check(from, name, file)? {
             Overlap::Duplicate => return Ok(()),

@@ -4,11 +4,11 @@ use super::arriving::{self, keep};
 use super::attributes::{Attributes, owner};
 use super::replace::{PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
-use super::{Crew, PIECES_AHEAD, joined, mtime, reading, receive};
+use super::{CopyPool, PIECES_AHEAD, joined, mtime, reading, receive};
 use crate::client::{Client, Entry, Filter};
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local;
-use crate::path::{self, Landing, TreePath};
+use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
 use crate::text;
 use clap::Args;
@@ -44,7 +44,7 @@ struct Plan {
     known: Vec<Original>,
     dirs: Vec<Original>,
     links: Vec<Original>,
-    complaints: Complaints,
+    complaints: ErrorReporter,
     targets: Targets,
 }
 
@@ -71,7 +71,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Get) -> Result<()> {
 
 async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
     let (files, streams, known, dirs, links, targets) = Default::default();
-    let complaints = Complaints::new();
+    let complaints = ErrorReporter::new();
     let mut plan = Plan { files, streams, bytes: 0, known, dirs, links, complaints, targets };
     for written in &args.remote {
         let planned = async { plan.add(client, client.resolve(here, written).await?, args).await };
@@ -91,7 +91,7 @@ impl Plan {
     async fn execute(&mut self, client: &Client) -> Result<()> {
         let progress = Progress::over(std::mem::take(&mut self.bytes));
         self.complaints.beside(progress.clone());
-        let mut crew = Crew::new(std::mem::replace(&mut self.complaints, Complaints::new()));
+        let mut crew = CopyPool::new(std::mem::replace(&mut self.complaints, ErrorReporter::new()));
         for (from, to) in self.files.drain(..) {
             crew.begin(file(client.clone(), from, to, progress.clone())).await?;
         }
@@ -124,7 +124,7 @@ impl Plan {
                 .hint("create it first")
         })?;
         let name = path::name_inside(to, &from.written, is_dir && args.remote.len() == 1);
-        let name = name.filter(|_| landing == Landing::Inside);
+        let name = name.filter(|_| landing == DestinationKind::Inside);
         let file = (!is_dir).then_some((0, entry.attr.ino.0));
         match self.targets.check(&from, name, file)? {
             Overlap::Duplicate => return Ok(()),

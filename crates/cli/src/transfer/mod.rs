@@ -16,8 +16,8 @@ pub mod targets;
 pub use crate::failure::joined;
 
 use crate::client::{Content, Entry, Piece};
-use crate::failure::{Complaints, Failure, Result};
-use crate::path::{self, Landing, TreePath};
+use crate::failure::{ErrorReporter, Failure, Result};
+use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
 use dfs_core::attr::Kind;
 use dfs_core::time::Timestamp;
@@ -28,21 +28,21 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// Maximum number of concurrent file copies.
-const FILES_AT_ONCE: usize = 8;
+const CONCURRENT_FILES_MAX: usize = 8;
 /// Most symbolic links on one path (Linux `MAXSYMLINKS`).
 const LINKS_MAX: usize = 40;
 /// Maximum number of pieces of one file buffered between network and disk.
 pub const PIECES_AHEAD: usize = 4;
 
 /// A pool of copies in flight.
-struct Crew {
+struct CopyPool {
     copies: JoinSet<Result<()>>,
-    complaints: Complaints,
+    complaints: ErrorReporter,
 }
 
-impl Crew {
-    fn new(complaints: Complaints) -> Crew {
-        Crew { copies: JoinSet::new(), complaints }
+impl CopyPool {
+    fn new(complaints: ErrorReporter) -> CopyPool {
+        CopyPool { copies: JoinSet::new(), complaints }
     }
 
     /// Starts a copy once a slot is free. Fails after a fatal error.
@@ -50,7 +50,7 @@ impl Crew {
         &mut self,
         copy: impl Future<Output = Result<()>> + Send + 'static,
     ) -> Result<()> {
-        while self.copies.len() >= FILES_AT_ONCE {
+        while self.copies.len() >= CONCURRENT_FILES_MAX {
             self.end_one().await?;
         }
         self.copies.spawn(copy);
@@ -66,7 +66,7 @@ impl Crew {
     }
 
     /// Waits for all, and returns their failures.
-    async fn end(mut self) -> Result<Complaints> {
+    async fn end(mut self) -> Result<ErrorReporter> {
         self.wait().await?;
         Ok(self.complaints)
     }
@@ -86,7 +86,7 @@ pub fn landing(
     from_directory: bool,
     to: &TreePath,
     there: Option<&Entry>,
-) -> Result<Landing> {
+) -> Result<DestinationKind> {
     let landing = path::landing(sources, from_directory, &to.written, is_directory(there));
     landing.ok_or_else(|| match there {
         Some(_) => Failure::new(to, "not a directory").final_for_all(),

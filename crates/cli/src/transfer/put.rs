@@ -6,10 +6,10 @@ pub use super::reading::Pieces;
 use super::reading::Version;
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
-use super::{Crew, PIECES_AHEAD, joined, landing, length, mtime, reading};
-use crate::client::{Client, Entry, Filter, Header, MAKE_PARENTS, patiently};
-use crate::failure::{Complaints, Failure, Result};
-use crate::path::{self, Landing, TreePath};
+use super::{CopyPool, PIECES_AHEAD, joined, landing, length, mtime, reading};
+use crate::client::{Client, Entry, Filter, Header, MAKE_PARENTS, with_grace_retries};
+use crate::failure::{ErrorReporter, Failure, Result};
+use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
 use crate::{mounts, text};
 use clap::Args;
@@ -42,9 +42,9 @@ const READ_ATTEMPTS: usize = 3;
 /// The pending copies. Their directories already exist.
 struct Plan<'c> {
     client: &'c Client,
-    files: Vec<Offer>,
+    files: Vec<PendingUpload>,
     bytes: u64,
-    complaints: Complaints,
+    complaints: ErrorReporter,
     targets: Targets,
 }
 
@@ -65,7 +65,7 @@ impl Dir {
 }
 
 /// A local file and its destination.
-struct Offer {
+struct PendingUpload {
     from: PathBuf,
     to: TreePath,
     local: Metadata,
@@ -77,7 +77,7 @@ struct Offer {
 pub async fn run(client: &Client, here: &[u8], args: &Put) -> Result<()> {
     let to = client.resolve(here, &args.remote).await?;
     let there = client.find(&to).await?;
-    let (complaints, targets) = (Complaints::new(), Targets::default());
+    let (complaints, targets) = (ErrorReporter::new(), Targets::default());
     let mut plan = Plan { client, files: vec![], bytes: 0, complaints, targets };
     for from in &args.local {
         let planned = Box::pin(plan.add(from, &to, there.as_ref(), args.local.len())).await;
@@ -92,7 +92,7 @@ impl Plan<'_> {
     async fn execute(&mut self) -> Result<()> {
         let progress = Progress::over(std::mem::take(&mut self.bytes));
         self.complaints.beside(progress.clone());
-        let mut crew = Crew::new(std::mem::replace(&mut self.complaints, Complaints::new()));
+        let mut crew = CopyPool::new(std::mem::replace(&mut self.complaints, ErrorReporter::new()));
         for offer in self.files.drain(..) {
             crew.begin(Box::pin(file(self.client.clone(), offer, progress.clone()))).await?;
         }
@@ -113,7 +113,7 @@ impl Plan<'_> {
         let landing = landing(sources, local.is_dir(), to, there)?;
         let written = from.as_os_str().as_bytes();
         let name = path::name_inside(&to.written, written, local.is_dir() && sources == 1);
-        let name = name.filter(|_| landing == Landing::Inside);
+        let name = name.filter(|_| landing == DestinationKind::Inside);
         let file = (!local.is_dir()).then(|| (local.dev(), local.ino()));
         match self.targets.check(text::shown(from), name, file)? {
             Overlap::Duplicate => return Ok(()),
@@ -235,7 +235,7 @@ impl Plan<'_> {
             Some(_) => {}
             None => self.bytes += local.len(),
         }
-        self.files.push(Offer { from, to, local, old });
+        self.files.push(PendingUpload { from, to, local, old });
         Ok(())
     }
 
@@ -268,8 +268,8 @@ async fn attributes(
     Attributes::here(from, local)?.store(client, to, there).await
 }
 
-async fn file(client: Client, offer: Offer, progress: Progress) -> Result<()> {
-    let Offer { from, to, local, mut old } = offer;
+async fn file(client: Client, offer: PendingUpload, progress: Progress) -> Result<()> {
+    let PendingUpload { from, to, local, mut old } = offer;
     let unreadable = |error| Failure::of_local(&from, &error);
     let there = match old.take_if(|old| has_content(old, &local)) {
         Some(mut same) => {
@@ -306,7 +306,7 @@ async fn content(
     progress: &Progress,
 ) -> Result<Attr> {
     for _ in 0..READ_ATTEMPTS {
-        match patiently(|| upload(client, file.clone(), to, progress.clone())).await {
+        match with_grace_retries(|| upload(client, file.clone(), to, progress.clone())).await {
             Ok(Ok(Some(stored))) => return Ok(stored),
             Ok(Ok(None)) => {}
             Ok(Err(error)) => return Err(Failure::of_local(from, &error)),

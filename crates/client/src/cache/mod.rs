@@ -42,7 +42,7 @@ pub use working::{ReadOutcome, Sent, Snapshot, WorkingFile};
 pub(crate) use disk::{allocated, io_error, remove as remove_file, replace};
 pub(crate) use folder::make_dir;
 pub(crate) use unusable::Unusable;
-pub(crate) use working::PutAside;
+pub(crate) use working::PreservedWork;
 
 use dfs_core::cache::pins::Pins;
 use dfs_core::planted::{Fault, planted};
@@ -52,13 +52,13 @@ use index::Index;
 use journal::Found;
 use lru::LruCache;
 use map::FileMap;
-use persist::Warmth;
+use persist::OpenFileLimits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use working::{Shared, Start};
-use write_buffer::{Answered, Slots};
+use write_buffer::{RecoveredWrite, Slots};
 
 /// The cache of one mount.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ pub struct Cache {
     shared: Arc<Shared>,
     limit: u64,
     /// Limits on the number of open working files.
-    warmth: Warmth,
+    warmth: OpenFileLimits,
     /// Measured free space that has not been requested since.
     seen: AtomicU64,
     files: Mutex<Files>,
@@ -158,7 +158,7 @@ impl Cache {
             used = used.saturating_add(file.disk);
             clock = file.used;
         }
-        let warmth = Warmth::of_this_process();
+        let warmth = OpenFileLimits::of_this_process();
         let files = Files {
             entries,
             warm: BTreeMap::new(),
@@ -371,7 +371,7 @@ impl Cache {
     }
 
     /// Passes the previous daemon's acknowledged writes to the files with unsaved work.
-    fn take_answered(&self, answered: Vec<Answered>) {
+    fn take_answered(&self, answered: Vec<RecoveredWrite>) {
         let files = self.lock();
         for write in answered {
             let ino = write.ino;

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 /// Limits on the number of open working files.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Warmth {
+pub(super) struct OpenFileLimits {
     /// Maximum number of idle files.
     idle: usize,
     /// At this count an early index write is requested, which closes idle files.
@@ -24,16 +24,21 @@ pub(super) struct Warmth {
     step: usize,
 }
 
-impl Warmth {
+impl OpenFileLimits {
     /// The limits for a descriptor limit of `allowed`.
-    fn of(allowed: usize) -> Warmth {
+    fn of(allowed: usize) -> OpenFileLimits {
         let most = (allowed / 4).min(4096);
-        Warmth { idle: 256.min(most / 2), many: 1024.min(most), most, step: 256.min(most / 2) }
+        OpenFileLimits {
+            idle: 256.min(most / 2),
+            many: 1024.min(most),
+            most,
+            step: 256.min(most / 2),
+        }
     }
 
     /// For this process.
-    pub(super) fn of_this_process() -> Warmth {
-        Warmth::of(descriptors::limit())
+    pub(super) fn of_this_process() -> OpenFileLimits {
+        OpenFileLimits::of(descriptors::limit())
     }
 }
 
@@ -134,7 +139,7 @@ struct Warm {
 
 impl Files {
     /// Sets the threshold for the next scan for idle files. `open` is the number of open files.
-    fn rest(&mut self, open: usize, warmth: &Warmth) {
+    fn rest(&mut self, open: usize, warmth: &OpenFileLimits) {
         self.crowd = warmth.many.max(open + warmth.step);
     }
 

@@ -61,7 +61,7 @@ impl Slot {
 
 /// A write that an earlier daemon acknowledged but did not apply.
 #[derive(Debug)]
-pub struct Answered {
+pub struct RecoveredWrite {
     pub slot: Slot,
     pub ino: Ino,
     /// Version that the file's unsaved work is based on.
@@ -73,7 +73,7 @@ impl Slots {
     /// Opens the file and returns the writes still to be applied, in order.
     ///
     /// Errors: those of the cache's file system.
-    pub fn open(folder: &Folder) -> Result<(Slots, Vec<Answered>)> {
+    pub fn open(folder: &Folder) -> Result<(Slots, Vec<RecoveredWrite>)> {
         let path = folder.slots();
         let err = |what: &str, e: io::Error| io_error(what, &path, &e);
         let mut options = OpenOptions::new();
@@ -166,7 +166,7 @@ fn fits(off: u64, len: usize) -> bool {
 }
 
 /// Decodes a slot. `all` must contain at least the header.
-fn decode(place: u16, mut all: Vec<u8>, boot: &[u8; 16]) -> Option<Answered> {
+fn decode(place: u16, mut all: Vec<u8>, boot: &[u8; 16]) -> Option<RecoveredWrite> {
     let (header, data) = all.split_at_checked(HEADER)?;
     let mut input = Input(header);
     let magic = input.take::<8>()?;
@@ -179,7 +179,7 @@ fn decode(place: u16, mut all: Vec<u8>, boot: &[u8; 16]) -> Option<Answered> {
         return None;
     }
     all.truncate(HEADER + len);
-    Some(Answered { slot: Slot { place, off, all }, ino, base_ver, number })
+    Some(RecoveredWrite { slot: Slot { place, off, all }, ino, base_ver, number })
 }
 
 #[cfg(test)]
@@ -188,7 +188,7 @@ mod tests {
 
     fn found(folder: &Folder) -> Vec<(u64, u64, u64, Vec<u8>)> {
         let (_, found) = Slots::open(folder).unwrap();
-        let fields = |a: Answered| (a.ino.0, a.base_ver, a.slot.off, a.slot.data().to_vec());
+        let fields = |a: RecoveredWrite| (a.ino.0, a.base_ver, a.slot.off, a.slot.data().to_vec());
         found.into_iter().map(fields).collect()
     }
 

@@ -46,10 +46,10 @@ pub(crate) async fn run<Q: Call>(
     let work = async move {
         let client = &running.client;
         if !Q::VERB.tells_itself() {
-            client.tell_all().await;
+            client.send_pending_changes().await;
         }
         if Q::VERB.removes() {
-            client.pending.creates.forget_told();
+            client.pending.creates.prune_journal();
         }
         let outcome = client.rpc.call_early(&who, request, order).await;
         let outcome = outcome.and_then(|reply| apply(client, &reply).map(|()| reply));

@@ -50,7 +50,7 @@ impl Client {
     ///
     /// `known_here` applies the change with the given time, if possible, and returns the request.
     /// Errors: those of waiting for an unreachable server.
-    pub(crate) async fn answer_early<Q: Call, A: EarlyChange<Q::Reply>>(
+    pub(crate) async fn acknowledge_early<Q: Call, A: EarlyChange<Q::Reply>>(
         self: &Arc<Self>,
         who: &Credentials,
         About { dirs, of, follows, follows_within }: About,

@@ -152,7 +152,7 @@ impl Client {
     /// retry handling. Errors: PROTOCOL appendix A.
     pub async fn call<Q: Call>(&self, who: &Credentials, request: Q) -> Result<Q::Reply> {
         if !Q::VERB.tells_itself() {
-            interrupt::wait(self.tell_all()).await?;
+            interrupt::wait(self.send_pending_changes()).await?;
         }
         self.rpc.call(who, request).await
     }
@@ -171,7 +171,7 @@ impl Client {
     }
 
     /// Completes all deferred creates and removals, so that the next reply reflects them.
-    pub(crate) async fn tell_all(&self) {
+    pub(crate) async fn send_pending_changes(&self) {
         self.tell_of(|| self.pending.creates.all()).await;
     }
 
@@ -246,7 +246,7 @@ impl Client {
             return Ok(attr);
         }
         self.metrics.misses.inc();
-        interrupt::wait(self.tell_all()).await?;
+        interrupt::wait(self.send_pending_changes()).await?;
         let asked = self.metadata.asked();
         let request = v1::GetAttrReq { ino: ino.0, ..Default::default() };
         let reply = self.rpc.call(&Credentials::root(), request).await?;
@@ -258,7 +258,7 @@ impl Client {
     /// immediate unless the server runs `--durability relaxed` or acknowledged a change before
     /// flushing it. Errors: `Io` if the server cannot confirm it.
     pub async fn flush(&self) -> Result<()> {
-        interrupt::wait(self.tell_all()).await?;
+        interrupt::wait(self.send_pending_changes()).await?;
         let answered = self.pending.unflushed.answered();
         // The server that acknowledged these changes had already announced its durability mode.
         if !self.session.relaxed() && self.pending.unflushed.is_flushed() {

@@ -91,7 +91,7 @@ impl Content {
         *content.left_over.try_lock().expect("not shared yet") = left;
         let (creates, list) = (Arc::clone(&client.pending.creates), content.cache.deferred_file());
         content.cache.on_recreated(move || match creates.keep_in(&list) {
-            Ok(_) => creates.note_anew(),
+            Ok(_) => creates.rewrite_journal(),
             Err(error) => tracing::warn!(%error, "cannot recreate the list of new files"),
         });
         content.recover()?;
@@ -172,7 +172,7 @@ impl Content {
 
     /// Commits all work and releases all leases, several files at a time.
     pub(crate) async fn stop(&self) {
-        self.client.tell_all().await;
+        self.client.send_pending_changes().await;
         let files: Vec<Arc<File>> = self.files().known.values().cloned().collect();
         let mut running = JoinSet::new();
         for file in files {
@@ -183,7 +183,7 @@ impl Content {
             running.spawn_on(async move { content.stop_file(&file).await }, &self.client.runtime);
         }
         while running.join_next().await.is_some() {}
-        self.client.pending.creates.note_anew();
+        self.client.pending.creates.rewrite_journal();
         self.persist().await;
         self.cache.clear_spares();
     }

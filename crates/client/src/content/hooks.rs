@@ -145,7 +145,7 @@ impl ContentHooks for Content {
     }
 
     fn tell(&self, ino: Ino) -> JoinHandle<Result<()>> {
-        self.begin_telling(ino)
+        self.spawn_deferred_create(ino)
     }
 
     fn restate(&self) -> Restated {

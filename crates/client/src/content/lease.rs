@@ -112,7 +112,7 @@ impl Content {
 
     /// Tells the server whether a held lease is used for appending, so that an open on another
     /// client has the appends published first. Not needed while the file's create is deferred.
-    pub(crate) async fn tell_whether_it_appends(&self, file: &Arc<File>, ask: &Ask) -> Result<()> {
+    pub(crate) async fn update_append_flag(&self, file: &Arc<File>, ask: &Ask) -> Result<()> {
         let is_known = {
             let state = file.lock();
             let fence = state.machine.writable().map(|held| held.fence);
@@ -140,12 +140,12 @@ impl Content {
     }
 
     /// Clears the append flag after the last appending handle is closed while others still write.
-    pub(crate) fn tell_that_it_stops(&self, file: &Arc<File>) {
+    pub(crate) fn clear_append_flag(&self, file: &Arc<File>) {
         let (content, file) = (self.arc(), Arc::clone(file));
         let (who, append) = (system(), false);
         let ask = Ask { who, nonblock: false, append, opened: true, with_data: false };
         self.client.runtime.spawn(async move {
-            if let Err(error) = content.tell_whether_it_appends(&file, &ask).await {
+            if let Err(error) = content.update_append_flag(&file, &ask).await {
                 tracing::debug!(ino = %file.ino, %error, "cannot clear the lease's append flag");
             }
         });

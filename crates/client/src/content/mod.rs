@@ -216,7 +216,7 @@ impl Content {
                 Effect::Disown(grant, fence) => content.disown(file.ino, grant, fence).await,
                 Effect::Keep(grant) => content.client.progress(grant.0, STILL_OPEN),
                 Effect::Commit => content.commit_in_background(&file).await,
-                Effect::SaveAside => content.save_aside(&file).await,
+                Effect::SaveAside => content.move_to_recovery_area(&file).await,
                 Effect::Rescue(fence) => content.rescue(&file, fence).await,
                 Effect::Advance => content.follow(&file).await,
             }

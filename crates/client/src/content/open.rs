@@ -1,7 +1,7 @@
 //! Opening and closing files (PROTOCOL 4.1, 4.3).
 
 use super::Content;
-use super::commit::Aim;
+use super::commit::CommitPurpose;
 use crate::config::{RdwrLease, Reads};
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
@@ -162,7 +162,7 @@ impl Content {
         let append = flags.append && !file.lock().machine.is_locked();
         let ask = Ask { append, ..ask(who, flags) };
         if !ask.append {
-            self.tell_whether_it_appends(file, &ask).await?;
+            self.update_append_flag(file, &ask).await?;
         }
         let lazy = flags.read && !flags.truncate && !flags.append;
         let lazy = lazy && self.client.config.rdwr_lease == RdwrLease::Try;
@@ -267,7 +267,7 @@ impl Content {
     /// [`flush`](Content::flush), and `Io` if the servers cannot confirm it.
     pub async fn fsync(&self, fh: u64) -> Result<()> {
         // A commit also flushes all earlier changes.
-        if !self.settle(fh, Aim::Sync).await? {
+        if !self.settle(fh, CommitPurpose::Sync).await? {
             self.client.flush().await?;
         }
         let ino = self.handles.get(fh)?.file.ino;
@@ -285,7 +285,7 @@ impl Content {
     }
 
     /// Commits for a close or fsync. Returns whether a commit was needed.
-    async fn settle(&self, fh: u64, aim: Aim) -> Result<bool> {
+    async fn settle(&self, fh: u64, aim: CommitPurpose) -> Result<bool> {
         let handle = self.handles.get(fh)?;
         if !handle.flags.write && !handle.file.lock().has_work() {
             return Ok(false);
@@ -323,7 +323,7 @@ impl Content {
         self.closed_one(&file, fh);
         self.uncount(&file, flags);
         if !file.lock().closing {
-            self.look_after_closed(&file);
+            self.clean_up_closed(&file);
         }
         Ok(())
     }
@@ -358,7 +358,7 @@ impl Content {
         let stops_appending = flags.append && state.appenders == 0 && state.machine.writers() > 0;
         drop(state);
         if stops_appending {
-            self.tell_that_it_stops(file);
+            self.clear_append_flag(file);
         }
         if flags.read && self.client.config.rwlock {
             self.step_reader(file, Event::WriterClosed);

@@ -196,7 +196,7 @@ impl Client {
     ) -> Option<v1::Ack> {
         let told = files.is_empty() && !self.pending.in_flight.touch(&dirs);
         if told || planted(Fault::DelegationLeftEarly) {
-            self.pending.creates.forget_told();
+            self.pending.creates.prune_journal();
             return Some(ack);
         }
         self.rpc.hurry();
@@ -206,7 +206,7 @@ impl Client {
         self.runtime.spawn(async move {
             told.await;
             removals.over(&dirs).await;
-            creates.forget_told();
+            creates.prune_journal();
             metrics.acks.inc();
             session.outbox.ack(ack);
         });

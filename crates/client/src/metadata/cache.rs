@@ -2,7 +2,7 @@
 
 use super::listing::{Edit, LISTING_MAX, Listing};
 use super::recent::Recent;
-use super::untold::{Delegation, Untold};
+use super::untold::{Delegation, UnconfirmedChanges};
 use super::{Asked, Key, Promised, Stale, Target, Xattrs};
 use dfs_core::attr::Attr;
 use dfs_core::name::Name;
@@ -66,7 +66,7 @@ pub(super) struct Cache {
     /// Keys touched by running local changes.
     changing: HashMap<Key, usize>,
     /// Local changes that the server has not seen yet.
-    pub(super) untold: Untold,
+    pub(super) untold: UnconfirmedChanges,
     /// Released promises, until the server confirms the release. A reply that crosses it on the
     /// wire carries a promise that the server is about to drop.
     pub(super) leaving: HashSet<Key>,
@@ -82,7 +82,7 @@ impl Cache {
             recent: Recent::default(),
             era: 0,
             changing: HashMap::new(),
-            untold: Untold::default(),
+            untold: UnconfirmedChanges::default(),
             leaving: HashSet::new(),
         }
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The unconfirmed creates and removals.
 #[derive(Default)]
-pub(super) struct Untold {
+pub(super) struct UnconfirmedChanges {
     /// The number of unconfirmed changes per directory.
     pub(super) dirs: HashMap<Ino, usize>,
     /// The attributes of the files whose create is deferred.
@@ -22,7 +22,7 @@ pub(super) struct Untold {
     delegations: u64,
 }
 
-impl Untold {
+impl UnconfirmedChanges {
     /// A new delegation ID.
     pub(super) fn delegation(&mut self) -> Delegation {
         self.delegations += 1;

@@ -32,7 +32,7 @@ const STOCK_LOW: usize = 32;
 
 /// A preallocated inode number and write grant.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Drawn {
+pub(crate) struct ReservedInode {
     pub(crate) ino: Ino,
     /// The fence of the write grant, which is also the grant's ID.
     pub(crate) fence: Fence,
@@ -41,7 +41,7 @@ pub(crate) struct Drawn {
 /// One deferred create.
 #[derive(Debug)]
 pub(crate) struct PendingCreate {
-    pub(crate) drawn: Drawn,
+    pub(crate) drawn: ReservedInode,
     pub(crate) dir: Ino,
     pub(crate) name: Name,
     pub(crate) who: Credentials,
@@ -57,7 +57,7 @@ pub(crate) struct PendingCreate {
 
 impl PendingCreate {
     pub(crate) fn new(
-        drawn: Drawn,
+        drawn: ReservedInode,
         (dir, name): (Ino, Name),
         who: Credentials,
         mode: NewMode,
@@ -106,7 +106,7 @@ impl PendingCreate {
 }
 
 /// The exclusive right to send a deferred create.
-pub(crate) struct Telling {
+pub(crate) struct CreateSendGuard {
     pub(crate) file: Arc<PendingCreate>,
     over: OwnedMutexGuard<bool>,
 }
@@ -130,7 +130,7 @@ pub(crate) struct Creates {
 
 #[derive(Debug, Default)]
 struct Stock {
-    numbers: VecDeque<Drawn>,
+    numbers: VecDeque<ReservedInode>,
     /// A reservation request is in flight.
     asked: bool,
     /// No numbers are handed out before this time.
@@ -161,13 +161,13 @@ impl Creates {
     }
 
     /// Takes a preallocated number; `None` if there is none or deferral is paused.
-    pub(crate) fn draw(&self, now: BootTime) -> Option<Drawn> {
+    pub(crate) fn draw(&self, now: BootTime) -> Option<ReservedInode> {
         let mut stock = self.stock();
         if now < stock.paused_until { None } else { stock.numbers.pop_front() }
     }
 
     /// Returns an unused number.
-    pub(crate) fn put_back(&self, drawn: Drawn) {
+    pub(crate) fn put_back(&self, drawn: ReservedInode) {
         self.stock().numbers.push_front(drawn);
     }
 
@@ -181,7 +181,7 @@ impl Creates {
     }
 
     /// Ends a reservation request and adds its numbers, if any.
-    pub(crate) fn fill(&self, age: u64, numbers: impl IntoIterator<Item = Drawn>) {
+    pub(crate) fn fill(&self, age: u64, numbers: impl IntoIterator<Item = ReservedInode>) {
         let mut stock = self.stock();
         stock.asked = false;
         if stock.age == age {
@@ -263,14 +263,14 @@ impl Creates {
 
     /// Drops confirmed creates from the journal before names are removed or other clients see them.
     /// The next daemon would otherwise create those files again.
-    pub(crate) fn forget_told(&self) {
+    pub(crate) fn prune_journal(&self) {
         if self.stale.load(Ordering::Acquire) {
-            self.note_anew();
+            self.rewrite_journal();
         }
     }
 
     /// Rewrites the journal with exactly the unconfirmed creates.
-    pub(crate) fn note_anew(&self) {
+    pub(crate) fn rewrite_journal(&self) {
         self.stale.store(false, Ordering::Release);
         let files = self.files();
         if let Some(Err(error)) = self.journal().as_mut().map(|journal| journal.set(files.values()))
@@ -324,17 +324,17 @@ impl Creates {
     }
 
     /// Waits for the right to send a create; `None` if it is already confirmed.
-    pub(crate) async fn begin(&self, ino: Ino) -> Option<Telling> {
+    pub(crate) async fn begin(&self, ino: Ino) -> Option<CreateSendGuard> {
         if self.is_empty() {
             return None;
         }
         let file = self.get(ino)?;
         let over = Arc::clone(&file.over).lock_owned().await;
-        (!*over).then_some(Telling { file, over })
+        (!*over).then_some(CreateSendGuard { file, over })
     }
 
     /// Ends a create that is confirmed or abandoned.
-    pub(crate) fn end(&self, mut telling: Telling) {
+    pub(crate) fn end(&self, mut telling: CreateSendGuard) {
         *telling.over = true;
         self.remove(telling.file.drawn.ino);
         self.stale.store(true, Ordering::Release);
@@ -361,8 +361,8 @@ pub(crate) fn is_final(error: &FsError) -> bool {
 pub(in crate::pending) mod tests {
     use super::*;
 
-    fn drawn(n: u64) -> Drawn {
-        Drawn { ino: Ino(n), fence: Fence(n) }
+    fn drawn(n: u64) -> ReservedInode {
+        ReservedInode { ino: Ino(n), fence: Fence(n) }
     }
 
     pub(in crate::pending) fn file(n: u64, dir: u64) -> Arc<PendingCreate> {
@@ -442,10 +442,10 @@ pub(in crate::pending) mod tests {
         [2, 3].iter().for_each(|n| all.note(&file(*n, 10)));
         assert_eq!(left(), [2, 3]);
         all.remove(Ino(2));
-        all.note_anew();
+        all.rewrite_journal();
         assert_eq!(left(), [3]);
         all.remove(Ino(3));
-        all.note_anew();
+        all.rewrite_journal();
         assert!(left().is_empty());
     }
 
@@ -482,11 +482,11 @@ pub(in crate::pending) mod tests {
             all.note(&file(n, 10));
         }
         let telling = all.begin(Ino(1)).await.unwrap();
-        all.forget_told();
+        all.prune_journal();
         assert_eq!(left(), 2);
         all.end(telling);
         assert_eq!(left(), 2, "confirming does not write");
-        all.forget_told();
+        all.prune_journal();
         assert_eq!(left(), 1);
     }
 }

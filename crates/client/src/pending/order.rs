@@ -23,7 +23,7 @@ pub(crate) type End = watch::Sender<()>;
 
 /// Registers the last change of a file until it is dropped.
 #[derive(Debug)]
-pub(crate) struct UnderWay {
+pub(crate) struct LastChangeGuard {
     all: Arc<InodeOrder>,
     of: Ino,
     over: End,
@@ -35,15 +35,15 @@ impl InodeOrder {
     }
 
     /// Starts a change of a file. `sent` is set once it is sent.
-    pub(crate) fn begin(self: &Arc<Self>, of: Ino, sent: Sent) -> UnderWay {
+    pub(crate) fn begin(self: &Arc<Self>, of: Ino, sent: Sent) -> LastChangeGuard {
         let (step, end) = Step::begin(sent);
         self.follow(of, step, end)
     }
 
     /// Registers a started step as the last change of a file.
-    pub(crate) fn follow(self: &Arc<Self>, of: Ino, step: Step, end: End) -> UnderWay {
+    pub(crate) fn follow(self: &Arc<Self>, of: Ino, step: Step, end: End) -> LastChangeGuard {
         self.last_of().insert(of, step);
-        UnderWay { all: Arc::clone(self), of, over: end }
+        LastChangeGuard { all: Arc::clone(self), of, over: end }
     }
 
     /// The last change in flight of a file.
@@ -76,7 +76,7 @@ impl Step {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for LastChangeGuard {
     fn drop(&mut self) {
         let mut last = self.all.last_of();
         if last.get(&self.of).is_some_and(|step| step.over.same_channel(&self.over.subscribe())) {

@@ -4,7 +4,7 @@
 mod line;
 
 use super::channel::direct_calls;
-use super::stream::{Answering, CallStream, Place};
+use super::stream::{CallStream, PendingReply, Place};
 use crate::config::Address;
 use crate::sending;
 use dfs_core::limits::AHEAD_CALLS;
@@ -71,7 +71,7 @@ impl Direct {
         request: impl FnOnce() -> Option<one_call::Request>,
         sent: &Sent,
         after: &[&Sent],
-    ) -> Option<Result<Answering, Status>> {
+    ) -> Option<Result<PendingReply, Status>> {
         if !sending::may() {
             return None;
         }

@@ -82,7 +82,7 @@ impl CallStream {
         &self,
         request: one_call::Request,
         after: &[&Place],
-    ) -> Result<Option<Answering>, Status> {
+    ) -> Result<Option<PendingReply>, Status> {
         let line = self.line();
         if after.iter().any(|place| !std::ptr::eq(place.line.as_ptr(), Arc::as_ptr(&line))) {
             return Ok(None);
@@ -168,11 +168,15 @@ impl Line {
     }
 
     /// Makes a call; `after` as in [`OneCall`].
-    fn call(self: Arc<Self>, request: one_call::Request, after: u64) -> Result<Answering, Status> {
+    fn call(
+        self: Arc<Self>,
+        request: one_call::Request,
+        after: u64,
+    ) -> Result<PendingReply, Status> {
         let (id, answer) = self.begin()?;
         // If the stream has just ended, the reply reports why.
         let _ = self.calls.send(OneCall { id, after, request: Some(request) });
-        Ok(Answering { line: self, id, answer })
+        Ok(PendingReply { line: self, id, answer })
     }
 
     fn begin(&self) -> Result<(u64, oneshot::Receiver<Answer>), Status> {
@@ -220,7 +224,7 @@ impl Line {
 /// A call that awaits its reply until this is dropped. Errors: the server's for this call; why the
 /// stream ended.
 #[derive(Debug)]
-pub struct Answering {
+pub struct PendingReply {
     line: Arc<Line>,
     id: u64,
     answer: oneshot::Receiver<Answer>,
@@ -233,14 +237,14 @@ pub struct Place {
     id: u64,
 }
 
-impl Answering {
+impl PendingReply {
     /// The position of this call.
     pub fn place(&self) -> Place {
         Place { line: Arc::downgrade(&self.line), id: self.id }
     }
 }
 
-impl Future for Answering {
+impl Future for PendingReply {
     type Output = Answer;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -249,7 +253,7 @@ impl Future for Answering {
     }
 }
 
-impl Drop for Answering {
+impl Drop for PendingReply {
     fn drop(&mut self) {
         drop(self.line.take(self.id));
     }

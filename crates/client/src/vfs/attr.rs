@@ -162,7 +162,7 @@ impl Vfs {
             Some((request, Changed { ino, number }))
         };
         let about = About { dirs: vec![ino], of: ino, follows: ino, follows_within: true };
-        client.answer_early(who, about, known_here).await
+        client.acknowledge_early(who, about, known_here).await
     }
 
     pub(super) async fn set_at_server(

@@ -75,7 +75,7 @@ impl Vfs {
         };
         // The parent's mkdir may still be in flight.
         let about = About { dirs: vec![dir], of: drawn.ino, follows: dir, follows_within: false };
-        match self.client.answer_early(who, about, known_here).await {
+        match self.client.acknowledge_early(who, about, known_here).await {
             // The session for which the inode number was reserved has ended.
             Err(error) if error.code == Code::Fenced => Ok(false),
             other => other,

@@ -52,7 +52,7 @@ impl Vfs {
         };
         let (dirs, ino) = (vec![naming.dir], naming.ino);
         let about = About { dirs, of: ino, follows: ino, follows_within: false };
-        self.client.answer_early(who, about, known_here).await
+        self.client.acknowledge_early(who, about, known_here).await
     }
 }
 

@@ -90,7 +90,7 @@ impl Vfs {
         let name = Name::new(name).ok()?;
         self.client.session.lease_left()?;
         let mode = NewMode { mode: mode.mode & MODE_MASK, ..mode };
-        let made = self.content.make_here(who, dir, &name, mode, flags)?;
+        let made = self.content.create_deferred(who, dir, &name, mode, flags)?;
         Some(made.map(|(attr, opened)| (self.entry(dir, &name, attr), opened)))
     }
 

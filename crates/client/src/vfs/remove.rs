@@ -119,11 +119,11 @@ impl Vfs {
         };
         let known_here = |at| {
             let number = client.metadata.remove_early((dir, name), victim, (at, open), may)?;
-            client.pending.creates.forget_told();
+            client.pending.creates.prune_journal();
             Some((request(at), Removal { dir, name: name.clone(), victim, number }))
         };
         let about = About { dirs, of: victim, follows: victim, follows_within: directory };
-        self.client.answer_early(who, about, known_here).await
+        self.client.acknowledge_early(who, about, known_here).await
     }
 
     /// The inode that a name leads to, if any. Needed to tell the server whether it is open here.

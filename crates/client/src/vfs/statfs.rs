@@ -38,7 +38,7 @@ impl Vfs {
         let now = self.client.clock.now();
         if !self.client.is_away() {
             // Returning cached totals would not send the pending changes.
-            let _ = timeout(PATIENT, self.client.tell_all()).await;
+            let _ = timeout(PATIENT, self.client.send_pending_changes()).await;
         }
         let Some((at, old)) = self.totals.last() else { return self.ask_totals().await };
         if now.since(at) < FRESH || self.client.session.lease_left().is_none() {

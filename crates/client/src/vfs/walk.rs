@@ -114,7 +114,7 @@ impl Walk {
     async fn next_page(&mut self, client: &Client, dir: Ino) -> Result<bool> {
         loop {
             let Some(pages) = &mut self.pages else { return Ok(false) };
-            interrupt::wait(client.tell_all()).await?;
+            interrupt::wait(client.send_pending_changes()).await?;
             let asked = client.metadata.asked();
             let Some(page) = pages.next().await? else { return Ok(false) };
             let end = page.end;

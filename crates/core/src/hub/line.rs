@@ -24,7 +24,7 @@ pub(super) struct Trimming {
 
 /// The push queue and activation state of one session.
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(super) struct PushQueue {
     /// May be given promises: between `Activate` and `Void`.
     pub active: bool,
     pub last_number: u64,
@@ -38,10 +38,10 @@ pub(super) struct Line {
     pub trim_wanted: bool,
 }
 
-impl Line {
+impl PushQueue {
     /// A queue whose push numbers start above `number`.
-    pub fn above(number: u64) -> Line {
-        Line { last_number: number, ..Line::default() }
+    pub fn above(number: u64) -> PushQueue {
+        PushQueue { last_number: number, ..PushQueue::default() }
     }
 
     /// The number of the next push.

@@ -41,7 +41,7 @@ use crate::{BootTime, Ino, SessionId, name::Name};
 use heat::HeatMap;
 use hold::{Claims, Holds};
 use intent::Intents;
-use line::Line;
+use line::PushQueue;
 use mutation::Mutation;
 use promise::Promises;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +54,7 @@ pub struct Hub {
     intents: Intents,
     mutations: BTreeMap<MutationId, Mutation>,
     promises: Promises,
-    lines: BTreeMap<SessionId, Line>,
+    lines: BTreeMap<SessionId, PushQueue>,
     holds: Holds,
     pins: Claims<(Ino, u64)>,
     heat: HeatMap,
@@ -189,7 +189,7 @@ impl Hub {
 
     /// Records a promise if the session, the quotas and the key allow it.
     fn give(&mut self, now: BootTime, session: SessionId, key: Key) -> bool {
-        let live = |line: &Line| line.active && line.drop_all.is_none();
+        let live = |line: &PushQueue| line.active && line.drop_all.is_none();
         if !self.lines.get(&session).is_some_and(live) || self.heat.is_hot(now, key) {
             return false; // H2
         }

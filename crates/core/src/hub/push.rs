@@ -1,6 +1,6 @@
 //! Pushes and their acks, and the sessions they go to.
 
-use super::line::{Line, Unacked};
+use super::line::{PushQueue, Unacked};
 use super::timer::Timer;
 use super::{Effect, Hub, Item, Key, MutationId, Push};
 use crate::{BootTime, Ino, Seq, SessionId};
@@ -76,9 +76,9 @@ impl Hub {
     }
 
     /// The push queue of a session, created on demand.
-    pub(super) fn line(&mut self, session: SessionId) -> &mut Line {
+    pub(super) fn line(&mut self, session: SessionId) -> &mut PushQueue {
         let above = self.pushes_above;
-        self.lines.entry(session).or_insert_with(|| Line::above(above))
+        self.lines.entry(session).or_insert_with(|| PushQueue::above(above))
     }
 
     /// Allows a session to receive promises. If it was voided, its weak holds last for one more

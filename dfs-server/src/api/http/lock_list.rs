@@ -3,8 +3,8 @@
 use super::Http;
 use super::answer::{Answer, json_text};
 use super::url::Query;
-use crate::nameserver::lock_list::LockTypes;
 use crate::api::grpc::log_refusal;
+use crate::nameserver::lock_list::LockTypes;
 use axum::body::Body;
 use axum::extract::State;
 use dfs_core::page::{Key, PageRequest};

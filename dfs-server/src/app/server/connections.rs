@@ -48,17 +48,17 @@ pub fn grpc() -> Server {
 }
 
 /// The pool of worker threads that serve connections.
-pub struct Crew {
+pub struct WorkerPool {
     runtimes: Vec<Handle>,
     threads: Vec<Service>,
     over: watch::Sender<()>,
 }
 
-impl Crew {
+impl WorkerPool {
     /// Starts `count` workers. With 1, no thread is started and the runtime `own` serves.
-    pub fn start(own: &Handle, count: usize) -> Result<Crew> {
+    pub fn start(own: &Handle, count: usize) -> Result<WorkerPool> {
         let (over, _) = watch::channel(());
-        let mut crew = Crew { runtimes: Vec::new(), threads: Vec::new(), over };
+        let mut crew = WorkerPool { runtimes: Vec::new(), threads: Vec::new(), over };
         if count == 1 {
             crew.runtimes.push(own.clone());
             return Ok(crew);

@@ -1,6 +1,6 @@
 //! The process roles of a cluster: file store, standby name server and leader.
 
-use super::connections::{Crew, bind};
+use super::connections::{WorkerPool, bind};
 use super::{Signals, Standby, address, advertise, announce, ballast, drain, until_stopped};
 use crate::api::grpc::{Sharing, StoreService};
 use crate::api::http;
@@ -72,7 +72,7 @@ fn keeper(
 /// Runs a dedicated file store until a stop signal arrives.
 pub async fn store(
     options: &Options,
-    crew: &Crew,
+    crew: &WorkerPool,
     data: &DataDir,
     objects: ObjectStore,
     signals: &mut Signals,
@@ -147,15 +147,15 @@ pub async fn zookeeper(cluster: &str) -> ZooKeeper {
 }
 
 /// The leader's coordination service and leadership lease.
-pub struct Leading {
+pub struct Leadership {
     oracle: Oracle,
     lead: Option<Arc<Lead>>,
 }
 
 /// Waits until this name server is the leader. Returns immediately without `--oracle`.
-pub async fn lead(options: &Options, data: &DataDir, standby: &Standby) -> Result<Leading> {
+pub async fn lead(options: &Options, data: &DataDir, standby: &Standby) -> Result<Leadership> {
     let Some(cluster) = &options.cluster.oracle else {
-        return Ok(Leading { oracle: Oracle::Alone(data.path().into()), lead: None });
+        return Ok(Leadership { oracle: Oracle::Alone(data.path().into()), lead: None });
     };
     let (service, clock) = (address(options), Arc::new(SystemClock));
     anyhow::ensure!(!service.is_empty(), "a name server must listen on HOST:PORT");
@@ -182,7 +182,7 @@ pub async fn lead(options: &Options, data: &DataDir, standby: &Standby) -> Resul
                     watched.lost().await;
                     step_down();
                 });
-                return Ok(Leading { oracle: Oracle::Shared(zookeeper), lead: Some(lead) });
+                return Ok(Leadership { oracle: Oracle::Shared(zookeeper), lead: Some(lead) });
             }
             Ok(()) => {}
             Err(error) => tracing::warn!(%error, "restarting the election with a new session"),
@@ -233,7 +233,7 @@ pub fn restart_after_outage(options: &Options, error: &anyhow::Error) {
 }
 
 /// The replica map that a leader starts with.
-pub async fn replicas(options: &Options, leading: &Leading) -> Result<Arc<Replicas>> {
+pub async fn replicas(options: &Options, leading: &Leadership) -> Result<Arc<Replicas>> {
     let (plan, has_own_store) = (options.cluster.plan, options.cluster.role == Role::All);
     Ok(Replicas::open(plan, has_own_store, leading.oracle.clone(), Arc::new(SystemClock)).await?)
 }
@@ -244,7 +244,7 @@ pub async fn sharing(
     server: &Arc<NameServer>,
     data: &DataDir,
     security: Option<&Security>,
-    Leading { lead, .. }: Leading,
+    Leadership { lead, .. }: Leadership,
     replicas: Arc<Replicas>,
 ) -> Result<Option<Sharing>> {
     let address = address(options);

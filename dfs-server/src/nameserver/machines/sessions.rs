@@ -79,7 +79,7 @@ impl Machines {
         let sid = session.sid;
         self.replay.opened(sid);
         // Ephemeral sessions get no promises, so they need no invalidations.
-        if !guests::is_guest(&session.uuid) {
+        if !guests::is_ephemeral_client(&session.uuid) {
             self.reserved.inherit(sid, session.uuid);
             self.rows.insert(sid, session.clone());
             self.record(Fact::Open(session), Then::Nothing);

@@ -2,8 +2,8 @@
 
 use super::intents::Intents;
 use super::{Context, Flush, Op, Outcome, Txn, Verdict, holders};
-use crate::storage::metadata::Read;
 use crate::nameserver::resolve::STANDING;
+use crate::storage::metadata::Read;
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::{Code, FsError, Ino, Result};
 

@@ -3,7 +3,7 @@
 mod chosen;
 mod unused;
 
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::mounts::{self, Mount, ask};
 use crate::output::{Align, Output, Table};
 use crate::{row, text};
@@ -74,7 +74,7 @@ pub async fn run(args: &Cache, named: Option<&str>) -> Result<()> {
 
 /// Runs `work` on each path, continuing after failures.
 async fn each(paths: &Paths, work: impl AsyncFn(Chosen) -> Result<()>) -> Result<()> {
-    let mut complaints = Complaints::new();
+    let mut complaints = ErrorReporter::new();
     for path in &paths.paths {
         let done = match Chosen::find(path) {
             Ok(chosen) => work(chosen).await,
@@ -163,7 +163,7 @@ async fn ls(path: Option<&std::path::Path>, table: Table, named: Option<&str>) -
         Some(chosen) => vec![chosen.mount.clone()],
         None => mounts::meant(None, named),
     };
-    let mut complaints = Complaints::new();
+    let mut complaints = ErrorReporter::new();
     let mut found: Vec<(Mount, CachedFile)> = Vec::new();
     for mount in mounts {
         let listed = match &chosen {

@@ -5,7 +5,7 @@ mod compare;
 mod put_back;
 mod whole;
 
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::output::{Align, Output, Table};
 use crate::{row, text};
 use areas::Found;
@@ -72,7 +72,7 @@ pub async fn run(here: &[u8], args: &Recovered, named: Option<&str>) -> Result<(
         Action::Diff { entry } => compare::run(areas::one(&found, entry)?).await,
         Action::Apply(apply) => put_back::run(areas::one(&found, &apply.entry)?, here, apply).await,
         Action::Drop { entries } => {
-            let mut complaints = Complaints::new();
+            let mut complaints = ErrorReporter::new();
             for entry in entries {
                 complaints.take(areas::one(&found, entry).and_then(Found::remove))?;
             }

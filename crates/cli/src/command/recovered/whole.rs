@@ -47,7 +47,7 @@ async fn base(found: &Found) -> Result<Content> {
 pub async fn send(found: &Found, theirs: Option<Content>, to: mpsc::Sender<Piece>) -> Result<()> {
     let path = found.data();
     let data = File::open(&path).map_err(|error| Failure::of_local(&path, &error))?;
-    let mut theirs = theirs.map(Theirs::new);
+    let mut theirs = theirs.map(BaseReader::new);
     let mut at = 0;
     for gap in found.missing().into_iter().chain([Range::new(found.entry.size, u64::MAX)]) {
         while at < gap.start {
@@ -89,16 +89,16 @@ fn piece(data: &File, part: Range) -> io::Result<Piece> {
 }
 
 /// A download from which selected ranges are read in ascending order.
-struct Theirs {
+struct BaseReader {
     content: Content,
     /// The current piece and its offset.
     piece: Piece,
     at: u64,
 }
 
-impl Theirs {
-    fn new(content: Content) -> Theirs {
-        Theirs { content, piece: Piece::Hole(0), at: 0 }
+impl BaseReader {
+    fn new(content: Content) -> BaseReader {
+        BaseReader { content, piece: Piece::Hole(0), at: 0 }
     }
 
     /// Returns the first piece of `part`, which must follow all earlier ranges.

@@ -4,7 +4,7 @@ mod judge;
 mod process;
 
 use crate::client::Client;
-use crate::failure::{Complaints, Failure, Result};
+use crate::failure::{ErrorReporter, Failure, Result};
 use crate::mounts::{self, Mount};
 use crate::output::{Output, Table};
 use crate::text;
@@ -65,7 +65,7 @@ pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
     if let (About::Path(_, path), []) = (&about, &mounts[..]) {
         return Err(Failure::new(text::shown(path), "not in a dfs mount"));
     }
-    let mut complaints = Complaints::new();
+    let mut complaints = ErrorReporter::new();
     let mut blocked = Vec::new();
     for (mount, answer) in mounts::ask_all(mounts, WaitingReq {}).await {
         match answer {

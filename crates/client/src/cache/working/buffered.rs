@@ -8,7 +8,7 @@
 //! Lock order: the state, then the queue.
 
 use super::{State, WorkingFile};
-use crate::cache::write_buffer::{Answered, Slot};
+use crate::cache::write_buffer::{RecoveredWrite, Slot};
 use dfs_core::range::Range;
 use dfs_core::{FsError, Result};
 use std::collections::VecDeque;
@@ -186,7 +186,10 @@ impl WorkingFile {
     }
 
     /// Queues a write of an earlier daemon. Returns it if it does not belong to the current work.
-    pub(in crate::cache) fn take_answered(&self, answered: Answered) -> Option<Answered> {
+    pub(in crate::cache) fn take_answered(
+        &self,
+        answered: RecoveredWrite,
+    ) -> Option<RecoveredWrite> {
         let state = self.look();
         if !state.map.has_work() || state.map.base_ver != answered.base_ver {
             return Some(answered);

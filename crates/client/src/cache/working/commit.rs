@@ -42,7 +42,7 @@ pub struct Sent {
 
 /// Describes the data that [`WorkingFile::link_out`] preserved.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PutAside {
+pub(crate) struct PreservedWork {
     /// Version that the changes are based on.
     pub base_ver: u64,
     /// File size including the changes.
@@ -53,9 +53,9 @@ pub(crate) struct PutAside {
     pub local: Vec<Range>,
 }
 
-impl PutAside {
-    fn of(map: &FileMap) -> PutAside {
-        PutAside {
+impl PreservedWork {
+    fn of(map: &FileMap) -> PreservedWork {
+        PreservedWork {
             base_ver: map.base_ver,
             size: map.size,
             dirty: map.dirty.iter().collect(),
@@ -214,7 +214,7 @@ impl WorkingFile {
 
     /// Hard-links the file for the recovery area, with zeros in uncached ranges. Both names share
     /// their data until [`abandon`](WorkingFile::abandon). A passthrough file is copied instead.
-    pub(crate) fn link_out(&self, to: &Path) -> Result<PutAside> {
+    pub(crate) fn link_out(&self, to: &Path) -> Result<PreservedWork> {
         let mut state = self.settled()?;
         if state.gone {
             return Err(crate::cache::journal::gone(self.ino));
@@ -222,7 +222,7 @@ impl WorkingFile {
         self.to_disk(&mut state)?;
         if state.lent.is_out() {
             state.copy_out(to)?;
-            return Ok(PutAside::of(&state.map));
+            return Ok(PreservedWork::of(&state.map));
         }
         let state = &mut *state;
         let map = &state.map;
@@ -231,7 +231,7 @@ impl WorkingFile {
         }
         state.file.set_len(map.size).map_err(|e| state.err("set the size of", &e))?;
         std::fs::hard_link(&state.path, to).map_err(|e| io_error("link to", to, &e))?;
-        Ok(PutAside::of(map))
+        Ok(PreservedWork::of(map))
     }
 
     /// The evictable ranges, and the offset at which the last read ended.

@@ -40,7 +40,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use store::Store;
 
-pub(crate) use commit::PutAside;
+pub(crate) use commit::PreservedWork;
 pub use commit::{Sent, Snapshot};
 pub use content::ReadOutcome;
 pub(super) use open::Start;

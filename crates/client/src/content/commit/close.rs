@@ -3,7 +3,7 @@
 
 use crate::config::Patience;
 use crate::content::Content;
-use crate::content::commit::Aim;
+use crate::content::commit::CommitPurpose;
 use crate::content::file::File;
 use crate::sending;
 use crate::transport::Sent;
@@ -12,12 +12,12 @@ use dfs_core::{Code, FsError, Ino, Result};
 use std::pin::Pin;
 use std::sync::Arc;
 
-impl Aim {
+impl CommitPurpose {
     /// The signal that a close waits for, if it need not wait for the reply.
     pub(crate) fn sent(&self) -> Option<Sent> {
         match self {
-            Aim::Close(sent) => Some(sent.clone()),
-            Aim::Show | Aim::Return | Aim::Sync => None,
+            CommitPurpose::Close(sent) => Some(sent.clone()),
+            CommitPurpose::Show | CommitPurpose::Return | CommitPurpose::Sync => None,
         }
     }
 }
@@ -25,7 +25,7 @@ impl Aim {
 impl Content {
     /// What close(2) must wait for. For a deferred create, sending is enough because no other
     /// client can look the file up earlier, unless the server might refuse it.
-    pub(crate) fn aim_of_close(&self, fh: u64) -> Aim {
+    pub(crate) fn aim_of_close(&self, fh: u64) -> CommitPurpose {
         let client = &self.client;
         let untold = |ino| client.pending.creates.has(ino);
         let enough = sending::may()
@@ -34,7 +34,7 @@ impl Content {
             && client.config.patience == Patience::Hard
             && client.session.lease_left().is_some()
             && client.pending.creates.has_room(self.now());
-        if enough { Aim::Close(Sent::default()) } else { Aim::Show }
+        if enough { CommitPurpose::Close(Sent::default()) } else { CommitPurpose::Show }
     }
 
     /// The ctime of a file as local programs see it.
@@ -64,7 +64,7 @@ impl Content {
                 if let Err(error) = &result {
                     tracing::warn!(path = content.client.metadata.named(file.ino), %error, "cannot commit a closed file yet");
                 }
-                content.look_after_closed(&file);
+                content.clean_up_closed(&file);
             }
             result
         });

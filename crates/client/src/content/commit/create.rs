@@ -5,7 +5,7 @@ use crate::content::Content;
 use crate::content::file::File;
 use crate::content::remote::system;
 use crate::metadata::Key;
-use crate::pending::creates::{Drawn, PendingCreate, TELL_WITHIN, is_final};
+use crate::pending::creates::{PendingCreate, ReservedInode, TELL_WITHIN, is_final};
 use crate::transport::Sent;
 use crate::types::{OpenFlags, Opened};
 use dfs_core::access::Credentials;
@@ -27,7 +27,7 @@ const RETRY: Duration = Duration::from_secs(1);
 impl Content {
     /// Creates a file and opens it for writing, if that needs no request; otherwise `None`. The
     /// caller has checked the session lease.
-    pub(crate) fn make_here(
+    pub(crate) fn create_deferred(
         &self,
         who: &Credentials,
         dir: Ino,
@@ -71,7 +71,7 @@ impl Content {
             let reply = reply.inspect_err(|error| tracing::debug!(%error, "cannot reserve inodes"));
             let v1::ReserveRep { count, first_ino, first_grant, .. } = reply.unwrap_or_default();
             let numbers = (0..u64::from(count))
-                .map(|n| Drawn { ino: Ino(first_ino + n), fence: Fence(first_grant + n) });
+                .map(|n| ReservedInode { ino: Ino(first_ino + n), fence: Fence(first_grant + n) });
             client.pending.creates.fill(age, numbers);
         });
     }
@@ -109,11 +109,11 @@ impl Content {
         }
         self.client.rpc.hurry();
         let cut = |e| Err(FsError::new(Code::Io, format!("deferred create task failed: {e}")));
-        crate::interrupt::wait(self.begin_telling(ino)).await?.unwrap_or_else(cut)
+        crate::interrupt::wait(self.spawn_deferred_create(ino)).await?.unwrap_or_else(cut)
     }
 
     /// Sends a deferred create in a task that continues if the caller stops waiting.
-    pub(crate) fn begin_telling(&self, ino: Ino) -> JoinHandle<Result<()>> {
+    pub(crate) fn spawn_deferred_create(&self, ino: Ino) -> JoinHandle<Result<()>> {
         let content = self.arc();
         self.client.runtime.spawn(async move { content.tell_alone(ino, None).await })
     }
@@ -142,7 +142,7 @@ impl Content {
 
     /// Sends the deferred creates left by an earlier daemon. The server refuses those whose inode
     /// numbers were already used.
-    pub(crate) async fn tell_left_over(&self) {
+    pub(crate) async fn send_recovered_creates(&self) {
         let mut left = self.left_over.lock().await;
         while let Some(request) = left.last().cloned() {
             let mut request = v1::CommitReq { release: true, ..request };
@@ -184,7 +184,7 @@ impl Content {
         self.client.metadata.unmade(*dir, name, drawn.ino);
         self.client.tell_kernel(&Key::touched_by(*dir, name));
         self.client.pending.creates.remove(drawn.ino);
-        self.client.pending.creates.note_anew();
+        self.client.pending.creates.rewrite_journal();
         if let Some(file) = file {
             self.step(file, Event::Revoked(drawn.fence));
         }

@@ -19,7 +19,7 @@ use crate::content::file::batch::Taken;
 use crate::content::file::view::View;
 use crate::content::file::{File, State};
 use crate::metadata::Key;
-use crate::pending::creates::{Telling, is_final};
+use crate::pending::creates::{CreateSendGuard, is_final};
 use crate::rpc::Order;
 use crate::sending;
 use crate::transport::Sent;
@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 /// The purpose of a commit, which determines what it waits for.
 #[derive(Clone, Debug)]
-pub(crate) enum Aim {
+pub(crate) enum CommitPurpose {
     /// Visibility to other clients, with the server's configured durability.
     Show,
     /// Like `Show`, but sending is enough (`docs/internals/design/delegated-directories.md`).
@@ -74,19 +74,19 @@ impl Content {
     ///
     /// Errors: the cause of the failure, or `Io` if the data was moved to the recovery area.
     pub(crate) async fn commit(&self, file: &Arc<File>) -> Result<()> {
-        self.commit_for(file, Aim::Show).await.map(drop)
+        self.commit_for(file, CommitPurpose::Show).await.map(drop)
     }
 
     /// As [`commit`](Content::commit), and returns when it survives a power loss of the servers.
     pub(crate) async fn sync(&self, file: &Arc<File>) -> Result<()> {
-        match self.commit_for(file, Aim::Sync).await? {
+        match self.commit_for(file, CommitPurpose::Sync).await? {
             true => Ok(()),
             false => self.client.flush().await,
         }
     }
 
     /// As [`commit`](Content::commit). False: an earlier commit, if any, left nothing to do.
-    pub(crate) async fn commit_for(&self, file: &Arc<File>, aim: Aim) -> Result<bool> {
+    pub(crate) async fn commit_for(&self, file: &Arc<File>, aim: CommitPurpose) -> Result<bool> {
         self.collect_stores(file).await?;
         if !file.lock().has_work() {
             return Ok(false);
@@ -97,7 +97,7 @@ impl Content {
     /// Commits and releases the lease in one request. Returns false if there was nothing left to
     /// commit, in which case the lease is still held.
     pub(crate) async fn commit_for_return(&self, file: &Arc<File>) -> Result<bool> {
-        self.commit_task(file, Aim::Return).await
+        self.commit_task(file, CommitPurpose::Return).await
     }
 
     /// Commits without a waiting caller. The next fsync or close reports a failure, unless the file
@@ -112,7 +112,7 @@ impl Content {
         }
     }
 
-    async fn commit_task(&self, file: &Arc<File>, aim: Aim) -> Result<bool> {
+    async fn commit_task(&self, file: &Arc<File>, aim: CommitPurpose) -> Result<bool> {
         let sent = aim.sent();
         let (content, its) = (self.arc(), Arc::clone(file));
         let work = Box::pin(async move {
@@ -145,7 +145,7 @@ impl Content {
     /// Commits what is unsaved: in several parts if it does not fit into one message, and again
     /// after the lease was lost and recovered. Returns whether there was something to commit: an
     /// earlier commit may have taken it.
-    async fn commit_until_clean(&self, file: &Arc<File>, aim: &Aim) -> Result<bool> {
+    async fn commit_until_clean(&self, file: &Arc<File>, aim: &CommitPurpose) -> Result<bool> {
         let losses = file.lock().losses;
         let mut from = 0;
         loop {
@@ -159,8 +159,8 @@ impl Content {
                 };
             };
             // Only the last part releases the lease, or needs to be durable.
-            let aim = if job.rest.is_some() { &Aim::Show } else { aim };
-            file.lock().leaving = matches!(aim, Aim::Return);
+            let aim = if job.rest.is_some() { &CommitPurpose::Show } else { aim };
+            file.lock().leaving = matches!(aim, CommitPurpose::Return);
             let sent = self.send(file, &job, aim).await;
             if let Ok((attr, extents)) = &sent {
                 self.committed(file, &job, attr, extents).await;
@@ -243,7 +243,12 @@ impl Content {
     }
 
     /// Uploads, then commits. Returns the new attributes and the changed extents.
-    async fn send(&self, file: &Arc<File>, job: &Job, aim: &Aim) -> Result<(Attr, Vec<Extent>)> {
+    async fn send(
+        &self,
+        file: &Arc<File>,
+        job: &Job,
+        aim: &CommitPurpose,
+    ) -> Result<(Attr, Vec<Extent>)> {
         let uploads = job.pieces.iter().any(|piece| matches!(piece, Piece::Object(_)));
         let ver = match &job.ahead {
             Some(ahead) => ahead.ver,
@@ -260,7 +265,7 @@ impl Content {
         file: &Arc<File>,
         job: &Job,
         upload_ver: u64,
-        aim: &Aim,
+        aim: &CommitPurpose,
     ) -> Result<(Attr, Vec<Extent>)> {
         let mut extents = [job.inline.as_slice(), &job.uploaded].concat();
         extents.extend(self.upload(file, job, upload_ver).await?);
@@ -277,8 +282,8 @@ impl Content {
             extents: extents.iter().map(convert::extent_to).collect(),
             set: Some(convert::set_attr_to(&job.set())),
             attrs_only: !job.content,
-            release: matches!(aim, Aim::Return),
-            later: !matches!(aim, Aim::Sync),
+            release: matches!(aim, CommitPurpose::Return),
+            later: !matches!(aim, CommitPurpose::Sync),
             create: None,
             // The RPC layer replaces the value at each attempt.
             sent_at: job.written_at.filter(|_| job.staged.mtime.is_none()).map(convert::time_to),
@@ -299,7 +304,7 @@ impl Content {
         &self,
         file: &Arc<File>,
         request: v1::CommitReq,
-        aim: &Aim,
+        aim: &CommitPurpose,
     ) -> Result<v1::CommitRep> {
         let telling = self.client.pending.creates.begin(file.ino).await;
         self.send_telling(file.ino, Some(file), telling, (request, aim.sent())).await
@@ -310,7 +315,7 @@ impl Content {
         &self,
         ino: Ino,
         file: Option<&Arc<File>>,
-        telling: Option<Telling>,
+        telling: Option<CreateSendGuard>,
         (mut request, sent): (v1::CommitReq, Option<Sent>),
     ) -> Result<v1::CommitRep> {
         let made = telling.as_ref().map(|telling| Arc::clone(&telling.file));

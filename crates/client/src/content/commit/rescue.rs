@@ -38,7 +38,7 @@ impl Content {
 
     async fn recover_one(&self, file: &Arc<File>, work: &Unsaved) {
         // The file itself may not be known to the server.
-        self.tell_left_over().await;
+        self.send_recovered_creates().await;
         if work.size == 0 && self.client.config.rdwr_lease == RdwrLease::UntilClose {
             // Nothing but a truncation that was never flushed: the old content is worth more.
             file.lock().loss_reason = "the program ended before it wrote the new content";
@@ -109,7 +109,7 @@ impl Content {
 
     /// Moves the unsaved bytes to the recovery area and switches to the newest version. While the
     /// area is full they stay in the cache, but their handles still fail.
-    pub(crate) async fn save_aside(&self, file: &Arc<File>) {
+    pub(crate) async fn move_to_recovery_area(&self, file: &Arc<File>) {
         loop {
             let saved = self.try_save_aside(file).await;
             file.lock().saving_aside = false;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 impl Content {
     /// Starts the background cleanup of a closed file.
-    pub(crate) fn look_after_closed(&self, file: &Arc<File>) {
+    pub(crate) fn clean_up_closed(&self, file: &Arc<File>) {
         let (idle, unsaved) = {
             let state = file.lock();
             (state.open == 0, state.has_work())

@@ -226,7 +226,7 @@ impl Content {
                 continue;
             };
             if self.try_end_stores(&file) {
-                self.look_after_closed(&file);
+                self.clean_up_closed(&file);
             } else if file.commit_queue.try_lock().is_ok() {
                 // Otherwise the previous commit is still running.
                 self.carry_out(&file, Effect::Commit);

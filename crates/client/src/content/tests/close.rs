@@ -98,7 +98,7 @@ fn close_of_a_new_file_returns_when_its_commit_is_sent() {
         );
         let shown = rig.content.changed_at(ino).expect("the attributes stay cached");
         let client = Arc::clone(&rig.client);
-        let question = tokio::spawn(async move { client.tell_all().await });
+        let question = tokio::spawn(async move { client.send_pending_changes().await });
         rig.until("it has arrived", |rig| commits(rig) == 3).await;
         for _ in 0..100 {
             tokio::task::yield_now().await;
@@ -257,6 +257,6 @@ fn regression_rename_is_not_ordered_after_an_unsent_close() {
         let _closing = rig.client.pending.order.begin(ino, Sent::default());
         let about = About { dirs: vec![DIR], of: ino, follows: ino, follows_within: false };
         let known_here = |_| -> Option<(v1::RenameReq, Change)> { panic!("it has to wait") };
-        assert!(!rig.client.answer_early(&root(), about, known_here).await.unwrap());
+        assert!(!rig.client.acknowledge_early(&root(), about, known_here).await.unwrap());
     });
 }

@@ -59,7 +59,7 @@ pub(super) async fn alone_at(clock: Arc<ManualClock>, change: impl FnOnce(&mut C
 }
 
 pub(super) fn make(rig: &Rig, text: &str) -> Option<(Ino, u64)> {
-    let made = rig.content.make_here(&root(), DIR, &name(text), 0o666.into(), flags("w"))?;
+    let made = rig.content.create_deferred(&root(), DIR, &name(text), 0o666.into(), flags("w"))?;
     let (attr, opened) = made.unwrap();
     Some((attr.ino, opened.fh))
 }
@@ -104,7 +104,7 @@ fn deferred_create_carries_later_mode_and_owner_changes() {
         assert!(!rig.client.pending.creates.change(with_content, &new), "the server knows it");
         let (alone, _) = make(&rig, "b").unwrap();
         assert!(rig.client.pending.creates.change(alone, &new));
-        rig.client.tell_all().await;
+        rig.client.send_pending_changes().await;
         assert_eq!(told(&rig, 1), (Some(0o600), None, Some(7)), "sent with the create");
     });
 }

@@ -61,7 +61,7 @@ fn regression_reply_to_append_flag_update_is_not_the_awaited_lease() {
         let Held { grant, fence, .. } = file.lock().machine.writable().unwrap();
         let (who, append) = (root(), true);
         let ask = Ask { who, nonblock: false, append, opened: true, with_data: false };
-        let mut question = std::pin::pin!(rig.content.tell_whether_it_appends(&file, &ask));
+        let mut question = std::pin::pin!(rig.content.update_append_flag(&file, &ask));
         tokio::select! {
             biased;
             _ = &mut question => panic!("returned before the reply"),

@@ -195,7 +195,7 @@ impl Content {
         loop {
             self.lease(file, &ask).await?;
             if ask.append {
-                self.tell_whether_it_appends(file, &ask).await?;
+                self.update_append_flag(file, &ask).await?;
             }
             handle.usable(true)?;
             let staged = match at {

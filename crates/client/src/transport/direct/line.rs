@@ -9,7 +9,7 @@
 use super::no_answer;
 use crate::config::Address;
 use crate::transport::channel::{call_stream, connect_direct};
-use crate::transport::stream::{Answering, CallStream, Place};
+use crate::transport::stream::{CallStream, PendingReply, Place};
 use crate::transport::written::Written;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::one_call;
@@ -138,7 +138,7 @@ impl Turn<'_> {
         &mut self,
         request: one_call::Request,
         after: &[&Place],
-    ) -> Result<Option<(Answering, bool)>, Status> {
+    ) -> Result<Option<(PendingReply, bool)>, Status> {
         // A call that has its reply is completely written.
         let before = if self.calls().under_way() == 0 { 0 } else { self.state.due };
         let due = before.max(self.state.written.count()) + request.encoded_len() as u64 + HEADS;

@@ -27,7 +27,7 @@ fn get_attr() -> Option<one_call::Request> {
 }
 
 /// Sends a call on a thread that may send. Also returns whether it was written.
-async fn send(direct: &Arc<Direct>, request: one_call::Request) -> Option<(Answering, bool)> {
+async fn send(direct: &Arc<Direct>, request: one_call::Request) -> Option<(PendingReply, bool)> {
     let direct = Arc::clone(direct);
     let sent = spawn_blocking(move || {
         let sent = Sent::default();
@@ -106,7 +106,7 @@ fn direct_call_that_the_server_does_not_read_does_not_count_as_sent() {
 #[test]
 fn direct_call_is_ordered_only_after_calls_of_the_same_stream() {
     /// Sends a call ordered after another one.
-    async fn follow(direct: &Arc<Direct>, after: Option<&Sent>) -> (Option<Answering>, Sent) {
+    async fn follow(direct: &Arc<Direct>, after: Option<&Sent>) -> (Option<PendingReply>, Sent) {
         let (direct, after) = (Arc::clone(direct), after.cloned());
         let sent = spawn_blocking(move || {
             let sent = Sent::default();

@@ -1,7 +1,7 @@
 //! The combined intents and invalidations of a transaction.
 
 use super::super::intents::Intents;
-use super::REHEARSED;
+use super::DRY_RUN_BASE;
 use crate::nameserver::resolve::{self, Context, Place};
 use crate::storage::metadata::Read;
 use dfs_core::Ino;
@@ -27,7 +27,7 @@ pub(super) struct Known {
 }
 
 fn is_new(ino: Ino) -> bool {
-    ino.0 >= REHEARSED
+    ino.0 >= DRY_RUN_BASE
 }
 
 impl Known {

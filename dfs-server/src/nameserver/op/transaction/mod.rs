@@ -57,7 +57,7 @@ impl Transaction {
 
     fn rehearse(&self, cx: &Context<'_>, view: &dyn Read) -> (Known, Result<()>) {
         let (mut batch, mut numbers, mut known) =
-            (Batch::default(), Rehearsed::default(), Known::default());
+            (Batch::default(), DryRunNumbers::default(), Known::default());
         for condition in &*self.conditions {
             known.relies_on(cx, view, &condition.place);
         }
@@ -179,18 +179,18 @@ impl Op for Transaction {
 
 /// Allocates placeholder numbers for a dry run, which no stored inode or version has.
 #[derive(Default)]
-struct Rehearsed(u64);
+struct DryRunNumbers(u64);
 
 /// The base of the placeholder numbers.
-const REHEARSED: u64 = 1 << 62;
+const DRY_RUN_BASE: u64 = 1 << 62;
 
-impl Allocate for Rehearsed {
+impl Allocate for DryRunNumbers {
     fn new_ino(&mut self, _: &mut Batch) -> Ino {
         Ino(self.new_ver(&mut Batch::default()))
     }
 
     fn new_ver(&mut self, _: &mut Batch) -> u64 {
         self.0 += 1;
-        REHEARSED + self.0
+        DRY_RUN_BASE + self.0
     }
 }
