@@ -81,7 +81,7 @@ fn options_every_word_sets_its_field() {
 #[test]
 fn options_mistakes_are_named_in_one_line() {
     const SIZE: &str = "is not a size: write a number with k, m, g or t, as in 10g";
-    const LOG: &str = "is not a log level or filter: write error, warn, info, debug, trace or off";
+    const LOG: &str = "is not a log level or filter: use error, warn, info, debug, trace or off";
     const TIME: &str = "is not a time from 1 s to 24 h: write seconds, or as in 5m";
     for (word, why) in [
         ("cache=c", "is not an absolute path"),

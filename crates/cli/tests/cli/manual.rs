@@ -23,7 +23,7 @@ fn pages_are_valid_and_bash_completes_commands_and_options() {
     let text = shown.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
     for part in [
         "dfs-who-has - List the clients",
-        "--durability MODE",
+        "--durability <MODE>",
         "mount -t dfs SOURCE",
         "soft[=TIME]",
     ] {

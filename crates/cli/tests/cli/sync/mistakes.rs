@@ -52,8 +52,9 @@ fn daemon_is_found_however_the_server_is_spelled() {
         assert!(said.code == 1 && said.stderr.contains("--server unix:"), "{said:?}");
     }
     a.start();
-    a.until_says("stopped");
-    assert!(a.sync(&format!("{alias} --status")).stdout.starts_with("stopped: 20 of 21"));
+    until("the status is that of the daemon", || {
+        a.sync(&format!("{alias} --status")).stdout.starts_with("stopped: 20 of 21")
+    });
     assert_eq!(a.sync(&format!("{alias} --confirm")).code, 0);
     until("the files are deleted", || world.ok("ls /w") == "diary\n");
 }
