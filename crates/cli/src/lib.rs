@@ -34,7 +34,7 @@ use command::{
     stores, top, watch, who_has, why,
 };
 use failure::{Failure, Result};
-use source::{Hints, Source};
+use source::{Hints, Named, Source};
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::process::ExitCode;
@@ -110,15 +110,6 @@ fn parse(definition: clap::Command, args: &[OsString]) -> clap::error::Result<(C
     Ok((Cli::from_arg_matches(&said)?, name))
 }
 
-/// What the user has named with `--server` or `DFS_SERVER`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Named {
-    Nothing,
-    Server,
-    /// The server, and a directory on it.
-    Directory,
-}
-
 /// Selects the server, and returns how the user specified it.
 async fn source(cli: &Cli) -> Result<(Source, Named)> {
     let variable = std::env::var("DFS_SERVER").ok();
@@ -158,7 +149,7 @@ async fn carry_out(cli: &Cli, name: &str, source: &Source, named: Named) -> Resu
         Command::Get(args) => get::run(&client().await?, here, args).await,
         Command::Put(args) => put::run(&client().await?, here, args).await,
         Command::Ls(args) => ls::ls(&client().await?, here, args).await,
-        Command::Sync(args) => Box::pin(sync::run(source, args, named == Named::Directory)).await,
+        Command::Sync(args) => Box::pin(sync::run(source, args, named)).await,
         Command::Cat(args) => cat::run(&client().await?, here, args).await,
         Command::Stat(args) => stat::run(&client().await?, here, args).await,
         Command::Cp(args) => cp::run(&client().await?, here, args).await,

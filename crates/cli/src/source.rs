@@ -14,6 +14,17 @@ pub struct Source {
     pub here: Vec<u8>,
 }
 
+/// What the user has named with `--server` or `DFS_SERVER`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Named {
+    /// The server is a default, or that of a mount.
+    Nothing,
+    /// Only the server.
+    Server,
+    /// The server, and a directory on it.
+    Directory,
+}
+
 /// Parses a mount source, or the value of `--server` or `DFS_SERVER`.
 pub fn parse(text: &str) -> Result<Source, String> {
     let source = dfs_core::source::parse(text)?;

@@ -40,7 +40,8 @@ mod trouble;
 mod workdir;
 
 use crate::failure::{Failure, Result};
-use crate::source::Source;
+use crate::path::TreePath;
+use crate::source::{Named, Source};
 use clap::Args;
 pub use daemon::Daemon;
 use home::Home;
@@ -100,10 +101,10 @@ impl Sync {
     }
 }
 
-/// Synchronizes a directory, or executes one of the other modes. `names_directory`: the user has
-/// named the server together with a directory, which then takes the place of `--remote`.
-pub async fn run(source: &Source, args: &Sync, names_directory: bool) -> Result<()> {
-    let remote = args.remote.clone().or(names_directory.then(|| ".".into()));
+/// Synchronizes a directory, or executes one of the other modes. A directory that is named together
+/// with the server takes the place of `--remote`.
+pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
+    let remote = args.remote.clone().or((named == Named::Directory).then(|| ".".into()));
     let args = &Sync { remote, ..args.clone() };
     if args.remote.as_ref().is_some_and(|remote| remote.is_empty()) {
         return Err(Failure::usage("--remote is empty").hint("write / for the root directory"));
@@ -120,6 +121,7 @@ pub async fn run(source: &Source, args: &Sync, names_directory: bool) -> Result<
     }
     let is_daemon = !args.once && !args.dry_run;
     if is_daemon && let Some((answer, daemon)) = args.answer().zip(home.running()) {
+        check_is_meant(&home, &daemon, source, args, named)?;
         return daemon.answer(answer);
     }
     if let Some(server) = home.other_server() {
@@ -144,6 +146,33 @@ pub async fn run(source: &Source, args: &Sync, names_directory: bool) -> Result<
         result = work => result,
         _ = interrupt.recv() => interrupted,
         _ = terminate.recv() => interrupted,
+    }
+}
+
+/// Refuses to answer a daemon whose server or remote directory is not the one that the user names.
+fn check_is_meant(
+    home: &Home,
+    daemon: &Home,
+    source: &Source,
+    args: &Sync,
+    named: Named,
+) -> Result<()> {
+    let refuse = |what: String| {
+        let text = format!("the running sync uses {what}; it was not answered");
+        Err(Failure::new(crate::text::shown(&home.dir), text))
+    };
+    let other = home.others().into_iter().find(|(other, _)| other.folder == daemon.folder);
+    if let Some((_, server)) = other.filter(|_| named != Named::Nothing) {
+        return refuse(format!("--server {server}"));
+    }
+    let recorded = place::Root::open(&home.dir).ok().and_then(|root| workdir::remote(&root));
+    let wanted =
+        args.remote.as_ref().map(|path| TreePath::new(&source.here, path.as_encoded_bytes()));
+    match recorded.zip(wanted) {
+        Some((recorded, wanted)) if recorded.absolute() != wanted.absolute() => {
+            refuse(format!("--remote {recorded}"))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -88,7 +88,7 @@ impl<'a> Start<'a> {
         root.check_is_there()?;
         let mut journal = Journal::open(&self.folder)?;
         if self.args.remote.is_none()
-            && let Some(recorded) = recorded_remote(&journal)?
+            && let Some(recorded) = recorded_remote(&journal)?.or_else(|| workdir::remote(&root))
         {
             self.remote = recorded;
         }
@@ -129,6 +129,8 @@ impl<'a> Start<'a> {
             log,
         );
         if !self.args.dry_run {
+            let recorded = workdir::write_remote(&self.root, &self.remote);
+            recorded.map_err(|error| workdir::failure(&self.root, &error))?;
             sides.clean().map_err(|trouble| trouble.into_failure(FOLDER))?;
             sides.bring_back().await.map_err(|trouble| trouble.into_failure(&self.remote))?;
             // If the server is unreachable again, a later checkpoint restores the modes.

@@ -5,6 +5,7 @@
 
 use super::place::{Root, exchange, set_mtime};
 use crate::failure::{Failure, Result};
+use crate::path::TreePath;
 use dfs_core::time::Timestamp;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -14,6 +15,8 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 pub const MARK: &str = "mark";
 /// The file with the generation, and its key in the journal.
 pub const GENERATION: &str = "generation";
+/// The file with the remote directory of the last run.
+const REMOTE: &str = "remote";
 /// The subdirectory with deleted and replaced files.
 pub const KEPT: &str = "kept";
 /// The prefix of temporary files, which the next start removes.
@@ -52,6 +55,20 @@ pub fn write_generation(root: &Root, generation: u64) -> io::Result<()> {
     // Backup tools skip a file with the same size and the same second, so the size varies.
     let width = 20 + (generation % 1000) as usize;
     overwrite(root, GENERATION, format!("{generation:<width$}\n").as_bytes())
+}
+
+/// The remote directory of the last run. Unlike the journal, this record moves with the directory.
+pub fn remote(root: &Root) -> Option<TreePath> {
+    let path = std::fs::read(root.own(REMOTE)).ok().filter(|path| path.starts_with(b"/"))?;
+    Some(TreePath::new(b"", &path))
+}
+
+/// Records the remote directory durably.
+pub fn write_remote(root: &Root, path: &TreePath) -> io::Result<()> {
+    match remote(root) {
+        Some(recorded) if recorded.absolute() == path.absolute() => Ok(()),
+        _ => overwrite(root, REMOTE, &path.absolute()),
+    }
 }
 
 /// Writes in place, which needs no free space once the file exists.

@@ -1,7 +1,7 @@
 //! Omitted options, renamed directories and changes of mind.
 
 use super::local::Dir;
-use crate::world::{World, until};
+use crate::world::{World, run, until};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
@@ -55,7 +55,12 @@ fn daemon_is_found_however_the_server_is_spelled() {
     until("the status is that of the daemon", || {
         a.sync(&format!("{alias} --status")).stdout.starts_with("stopped: 20 of 21")
     });
-    assert_eq!(a.sync(&format!("{alias} --confirm")).code, 0);
+    for wrong in [alias.as_str(), "--remote /typo"] {
+        let said = a.sync(&format!("{wrong} --confirm"));
+        assert!(said.code == 1 && said.stderr.contains("the running sync uses"), "{said:?}");
+    }
+    let without_server = r#"DFS_SERVER= XDG_STATE_HOME="$PWD/state" "$0" sync a --confirm"#;
+    assert_eq!(run(&mut world.shell(without_server)).code, 0);
     until("the files are deleted", || world.ok("ls /w") == "diary\n");
 }
 
@@ -113,4 +118,16 @@ fn kept_files_of_a_subdirectory_are_not_reported_as_none() {
     a.write("d/f", "x");
     a.once();
     assert!(world.fails("sync a/d --kept").contains("name the top directory"));
+}
+
+#[test]
+fn renamed_directory_keeps_its_remote_directory() {
+    let world = World::new();
+    let (a, b) = (Dir::new(&world, "a"), Dir::new(&world, "b"));
+    a.write("diary", "private");
+    assert_eq!(a.sync("--once --remote /w").code, 0);
+    fs::rename(a.at(""), b.at("")).unwrap();
+    b.write("new", "work");
+    b.once();
+    assert_eq!((world.ok("ls /"), world.ok("ls /w")), ("w\n".into(), "diary\nnew\n".into()));
 }
