@@ -109,13 +109,17 @@ impl Command {
     /// The security directory. Fails if authentication is not enabled.
     fn folder(&self) -> Result<PathBuf> {
         let (folder, data) = (self.data.join(datadir::SECURITY), self.data.display());
-        let text = || match self.data.is_dir() {
-            true => format!(
+        let text = match fs::metadata(&folder) {
+            Ok(_) => return Ok(folder),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(disk::failed(format_args!("read {}", folder.display()), &error));
+            }
+            Err(_) if self.data.is_dir() => format!(
                 "{data} is not secured: `dfs-server secure --data {data}` enables authentication"
             ),
-            false => format!("the data directory {data} does not exist"),
+            Err(_) => format!("the data directory {data} does not exist"),
         };
-        folder.is_dir().then_some(folder).ok_or_else(|| FsError::new(Code::Invalid, text()))
+        Err(FsError::new(Code::Invalid, text))
     }
 }
 

@@ -244,3 +244,21 @@ fn health_of_a_single_server_names_files_with_lost_data() {
     world.ok("rm /missing /flipped");
     world.ok("health");
 }
+
+#[test]
+fn salvage_that_finds_no_inode_fails_and_changes_nothing() {
+    let mut world = World::new();
+    world.put_large("/file", b'a');
+    assert_eq!(run(&mut world.shell(&format!("kill {}", world.server.id()))).code, 0);
+    world.server.wait().unwrap();
+    let script = r#"set -e
+        page=$(sqlite3 data/meta.db "SELECT rootpage - 1 FROM sqlite_master WHERE name = 'inode'")
+        size=$(sqlite3 data/meta.db 'PRAGMA page_size')
+        dd if=/dev/zero of=data/meta.db bs="$size" seek="$page" count=1 conv=notrunc"#;
+    assert_eq!(run(&mut world.shell(script)).code, 0);
+    let data = world.folder.join("data");
+    let before = fs::read(data.join("meta.db")).unwrap();
+    let said = run(server().arg("salvage").arg("--data").arg(&data));
+    assert!(said.code == 1 && said.stderr.contains("no inode in"), "{said:?}");
+    assert!(fs::read(data.join("meta.db")).unwrap() == before);
+}

@@ -4,7 +4,7 @@
 
 use super::files::{directory_of, with_suffix};
 use super::sqlite::salvage::{check, copy_intact};
-use super::{Batch, Durability, MetaStore, SqliteStore, logged};
+use super::{Batch, Durability, MetaStore, Row, SqliteStore, logged};
 use crate::storage::disk;
 use dfs_core::{Code, FsError, Result, Seq};
 use std::fs;
@@ -32,6 +32,16 @@ pub fn salvage(path: &Path, numbers: &[(&'static str, u64)]) -> Result<String> {
         let store = SqliteStore::open(&new)?;
         if let Some(loss) = logged::salvage(&store, path)? {
             report += &format!("the latest commits may be lost: {loss}\n");
+        }
+        let mut has_inodes = false;
+        store.each_row(&mut |row| has_inodes |= matches!(row, Ok(Row::Inode(_))))?;
+        if !has_inodes {
+            let text = format!(
+                "no inode in {} can be read, so it was not changed: restore a backup, or rebuild \
+                 the metadata from the file stores",
+                path.display()
+            );
+            return Err(FsError::new(Code::Io, text));
         }
         // An epoch that maintained no reference counts makes the next start recompute them.
         let epoch = store.raise_epoch()?;
