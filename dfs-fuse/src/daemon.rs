@@ -114,16 +114,21 @@ fn serve(
     if let Err(error) = &listening {
         tracing::warn!(%error, "cannot open the control socket");
     }
-    reporter.ready();
-    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::debug!(%error, "cannot notify the service manager");
-    }
+    report_ready(reporter);
 
     ending.serves(own);
     // The process exits in `Ending::end`, unless the session fails to start.
     let ended = session.run();
     ending.finish();
     ended.map_err(|e| Failure::system(format!("the kernel connection failed: {e}")))
+}
+
+/// Tells the caller and the service manager that the mount is usable.
+fn report_ready(reporter: &mut Reporter) {
+    reporter.ready();
+    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        tracing::debug!(%error, "cannot notify the service manager");
+    }
 }
 
 /// Sets one process name, because mount(8) starts this program under other names.

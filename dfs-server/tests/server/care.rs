@@ -117,13 +117,13 @@ fn check_reports_corruption_and_repairs_what_it_can() {
         hurt(&data, &inos);
         let (_process, server) = Process::start(&data);
         let nowhere =
-            format!("the name nowhere leads to inode {}, which does not exist", inos["nowhere"]);
+            format!("entry nowhere refers to inode {}, which does not exist", inos["nowhere"]);
         let unnamed = format!("inode {}", inos["unnamed"]);
         let now = format!("it is /lost+found/#{} now", inos["unnamed"]);
         let of_names = [
-            ["", "says 7 names and has 6", "corrected"],
+            ["", "entry count is 7, expected 6", "corrected"],
             [&unnamed, "no directory entry refers to it", &now],
-            ["links", "says 5 links and has 1", "corrected"],
+            ["links", "link count is 5, expected 1", "corrected"],
             ["nowhere", &nowhere, "the name was removed"],
         ];
         let plain = of_names.map(|[who, what, _]| [who, what, ""]);

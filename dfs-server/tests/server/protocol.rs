@@ -393,9 +393,8 @@ fn call_that_follows_another_begins_when_that_one_is_answered() {
     });
 }
 
-/// A client may already have reported success for what it sent
-/// (`docs/internals/design/delegated-directories.md`). Here the server sees the calls and the end of the
-/// connection at the same time.
+/// The server sees the calls and the end of the connection at the same time. It must execute them,
+/// because the client may already have reported success.
 #[test]
 fn calls_sent_before_a_client_died_are_executed() {
     const CALLS: usize = 30;
@@ -446,8 +445,7 @@ fn calls_sent_before_a_client_died_are_executed() {
     });
 }
 
-/// A directory that a client creates locally first has a preallocated inode number (0041). A
-/// repeated call creates it once, and each number is used once.
+/// A repeated call creates a preallocated directory once, and each inode number is used once.
 #[test]
 fn directory_is_created_once_with_its_preallocated_number() {
     run(async {

@@ -82,7 +82,7 @@ pub async fn locks(client: &Client, here: &[u8], args: &Held, leases: bool) -> R
     let mut rows = vec![row!["STATE", "ACCESS", "KIND", "BYTES", "PID", "CLIENT", "FILE"]];
     for info in &locks {
         let lock = info.as_record_lock();
-        let client = info.persistent.as_ref().map_or(info.client.clone(), super::locks::owner);
+        let client = info.persistent.as_ref().map_or(info.client.clone(), owner);
         let state = match info.waiting_ms {
             Some(ms) => format!("waits {}", text::millis(ms)),
             None => "held".to_owned(),
@@ -139,6 +139,11 @@ impl Wanted {
             }
         }
     }
+}
+
+/// The client name and user that own a persistent lock.
+pub(super) fn owner(holder: &dfs_proto::v1::LockHolder) -> String {
+    format!("{} (user {})", holder.client, holder.uid)
 }
 
 /// The paths of inodes that are visible to this user.

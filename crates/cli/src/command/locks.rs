@@ -1,6 +1,6 @@
 //! `dfs locks`, and the descriptions of persistent locks that other commands print.
 
-use super::holders::{self, Held, Paths};
+use super::holders::{self, Held, Paths, owner};
 use crate::client::Client;
 use crate::failure::Result;
 use crate::output::Output;
@@ -49,11 +49,6 @@ pub async fn run(client: &Client, here: &[u8], args: &Locks) -> Result<()> {
         out.name_line(&line)?;
     }
     out.flush()
-}
-
-/// The client name and user that own a persistent lock.
-pub fn owner(holder: &LockHolder) -> String {
-    format!("{} (user {})", holder.client, holder.uid)
 }
 
 /// The mode and owner of a persistent lock.

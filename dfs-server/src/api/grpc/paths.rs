@@ -407,7 +407,7 @@ impl Paths for Services {
             let req = req.into_inner();
             let (user, from, to) =
                 (self.user(req.user), place_from(req.from)?, place_from(req.to)?);
-            Ok(node_rep(&to, self.paths.rename(&user, &from, &to, req.noreplace).await?))
+            Ok(node_rep(&to, Box::pin(self.paths.rename(&user, &from, &to, req.noreplace)).await?))
         })
         .await
     }

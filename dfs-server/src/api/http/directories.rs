@@ -124,7 +124,7 @@ struct Move {
 
 /// Renames a file or directory.
 pub async fn rename(State(http): State<Http>, query: Query, body: Body) -> Answer {
-    let user = super::sessions::client(&http, &query.only(&["client"])?)?;
+    let user = super::client_name::user(&http, &query.only(&["client"])?)?;
     let Move { from, to, noreplace } = document(body, DOCUMENT_MAX).await?;
     let (from, to) = (url::place(&from)?, url::place(&to)?);
     let moved = Box::pin(http.paths.rename(&user, &from, &to, noreplace)).await?;

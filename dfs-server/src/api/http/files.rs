@@ -207,7 +207,7 @@ async fn store(
     headers: &HeaderMap,
     source: &mut Incoming,
 ) -> Answer {
-    let user = sessions::client(http, &query.only(&["client"])?)?;
+    let user = super::client_name::user(http, &query.only(&["client"])?)?;
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(Refusal::invalid("Content-Range is not supported: send the whole file"));
     }

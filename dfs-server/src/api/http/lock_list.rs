@@ -3,7 +3,7 @@
 use super::Http;
 use super::answer::{Answer, json_text};
 use super::url::Query;
-use crate::api::grpc::log_refusal;
+use crate::api::log_refusal;
 use crate::nameserver::lock_list::LockTypes;
 use axum::body::Body;
 use axum::extract::State;

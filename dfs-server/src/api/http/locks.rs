@@ -3,8 +3,8 @@
 
 use super::Http;
 use super::answer::{Answer, Refusal, json_of};
+use super::client_name;
 use super::guard::is_asked_here;
-use super::sessions;
 use super::url::Query;
 use crate::paths::{Fetched, Kept, Place, User};
 use axum::extract::State;
@@ -63,7 +63,7 @@ pub async fn fetch(
 pub async fn unlock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
     let query = query.only(&["client"])?;
     match number(&uri) {
-        Ok(ino) => http.paths.unstand(&sessions::client(&http, &query)?, ino).await?,
+        Ok(ino) => http.paths.unstand(&client_name::user(&http, &query)?, ino).await?,
         Err(_) => http.paths.unlock(&http.user, last(&uri).parse()?)?,
     }
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -81,7 +81,7 @@ pub async fn lock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
         "" => LEASE_WAIT_MAX,
         _ => Duration::from_secs(query.number("wait")? as u64),
     };
-    let user = sessions::client(&http, &query)?;
+    let user = client_name::user(&http, &query)?;
     Box::pin(http.paths.stand(&user, number(&uri)?, write, wait)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

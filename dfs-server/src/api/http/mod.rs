@@ -7,6 +7,7 @@
 
 mod answer;
 mod auth;
+mod client_name;
 mod conditions;
 mod directories;
 mod document;

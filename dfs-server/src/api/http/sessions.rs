@@ -3,6 +3,7 @@
 use super::Http;
 use super::answer::{Answer, Refusal};
 use super::auth;
+use super::client_name::{self, named};
 use super::conditions::etag;
 use super::directories::{below, node};
 use super::serving::over;
@@ -24,8 +25,6 @@ use tokio::time::timeout;
 
 /// The number of named clients that are tracked; the least recently used is evicted.
 const CLIENTS: NonZeroUsize = NonZeroUsize::new(256).expect("not 0");
-/// Longest name of a client in bytes.
-const NAME_MAX: usize = 100;
 /// The limit on concurrent event streams. Each occupies a connection.
 const STREAMS: usize = 128;
 /// The keep-alive interval, which also detects disconnected clients.
@@ -55,28 +54,12 @@ impl Sessions {
     }
 }
 
-/// The name that a request gives its client.
-fn named(query: &Query) -> Answer<Option<&str>> {
-    match query.text("client")? {
-        "" => Ok(None),
-        name if name.len() <= NAME_MAX => Ok(Some(name)),
-        _ => Err(Refusal::invalid(format!("client is longer than {NAME_MAX} bytes"))),
-    }
-}
-
-/// The request's user, with the client name from the query.
-pub fn client(http: &Http, query: &Query) -> Answer<User> {
-    let named = named(query)?.map(|client| format!("HTTP {client}"));
-    let user = http.user.clone();
-    Ok(User { client: named.unwrap_or(user.client), ..user })
-}
-
 /// The user for a fetch. A named client is also subscribed to changes of the file.
 pub async fn user(http: &Http, place: &Place, query: &Query) -> Answer<User> {
     let Some(client) = named(query)? else { return Ok(http.user.clone()) };
     // Subscribe before reading, so that a concurrent change is at worst reported needlessly.
     http.sessions.of(http, client).note(&http.paths.stat(&http.user, place).await?);
-    self::client(http, query)
+    client_name::user(http, query)
 }
 
 /// Streams changes below a directory, or of the files that a named client has fetched.
@@ -91,7 +74,7 @@ pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> A
     if place != Place::Path(Vec::new()) {
         return Err(Refusal::invalid("the parameter 'client' cannot be combined with a path"));
     }
-    let user = self::client(&http, &query)?;
+    let user = client_name::user(&http, &query)?;
     let (told, mut begun) =
         (http.paths.watch_known(&user, http.sessions.of(&http, client))?, false);
     events(&http, told, move |told: Vec<Callback>| {

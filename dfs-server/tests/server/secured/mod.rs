@@ -208,7 +208,10 @@ fn page_opens_with_the_token_only() {
         assert!(ask("GET /v1/auth/members", &bearer, "").await.contains(r#""name":"eve""#));
         assert!(ask("DELETE /v1/auth/members/eve", &bearer, "").await.starts_with("HTTP/1.1 204"));
         let wrong = ask("POST /v1/auth/members", &bearer, r#"{"nam":"eve"}"#).await;
-        assert!(wrong.starts_with("HTTP/1.1 400") && wrong.contains("no 'nam' here"), "{wrong}");
+        assert!(
+            wrong.starts_with("HTTP/1.1 400") && wrong.contains("unknown field 'nam'"),
+            "{wrong}"
+        );
     });
 }
 
