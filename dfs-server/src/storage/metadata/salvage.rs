@@ -35,7 +35,7 @@ pub fn salvage(path: &Path, numbers: &[(&'static str, u64)]) -> Result<String> {
         }
         let mut has_inodes = false;
         store.each_row(&mut |row| has_inodes |= matches!(row, Ok(Row::Inode(_))))?;
-        if !has_inodes {
+        if !has_inodes && !report.is_empty() {
             let text = format!(
                 "no inode in {} can be read, so it was not changed: restore a backup, or rebuild \
                  the metadata from the file stores",
