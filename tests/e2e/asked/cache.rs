@@ -34,7 +34,7 @@ fn asked_mount_keeps_pinned_files_and_detects_corruption() {
         std::fs::write(a.at("large"), vec![7; 48 * MIB]).unwrap();
         let refused = dfs(&[&"cache", &"pin", &b.at("large")]);
         let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert!(!refused.status.success() && said.contains("48 MiB of this cache"), "{said}");
+        assert!(!refused.status.success() && said.contains("this cache is 48 MiB"), "{said}");
 
         // Pins survive a remount, and only unpinned clean data is dropped.
         b.unmount();
@@ -44,7 +44,7 @@ fn asked_mount_keeps_pinned_files_and_detects_corruption() {
         let (path, want) = (b.at("kept/deep/f"), tree::version_bytes(1, 8 * MIB));
         let (read, calls) = budget::of(&server, || std::fs::read(&path).unwrap());
         assert!(read == want);
-        assert_eq!(calls.get("read_object"), None, "expected a cache hit: {calls:?}");
+        assert_eq!(calls.get("object_read"), None, "expected a cache hit: {calls:?}");
 
         // Corrupt one byte on disk.
         let data = wait::until(LIMIT, "the working file", || {
