@@ -359,7 +359,7 @@ impl Engine {
             self.judge.forget_tree(&from);
             self.unblock(&from);
             self.queue_records(path);
-            self.look_at(&from, self.now());
+            self.queue_former_paths(&from, path);
             // Entries that were new under the old name are reported under the new one.
             if self.initial.contains(path) && self.follow_until.is_some() {
                 self.follow_until = Some(self.now() + FOLLOWED);
@@ -397,6 +397,16 @@ impl Engine {
                 self.initial.insert(path.to_vec());
             }
         }
+    }
+
+    /// Examines the old paths of a renamed tree. The server may have a new directory at `from`, whose
+    /// entries were downloaded into the old one and have just moved away with it.
+    fn queue_former_paths(&mut self, from: &[u8], to: &[u8]) {
+        let former = |(path, _): (&Vec<u8>, _)| [from, &path[to.len()..]].concat();
+        let below: Vec<Vec<u8>> = self.sides.journal().below(to).map(former).collect();
+        let now = self.now();
+        self.look_at(from, now);
+        below.iter().for_each(|path| self.look_at(path, now));
     }
 
     fn queue_records(&mut self, above: &[u8]) {
