@@ -152,15 +152,13 @@ impl DeletionGuard {
             let left = if *asked > 0 { files.min(*asked) } else { files }.saturating_sub(more);
             // If nothing would remain, a disk or server was more likely replaced.
             let emptied = more > 0 && left == 0;
-            let is_allowed =
-                answer == Some(Answer::Confirm) || (!emptied && bulk.allows(now, more, left));
-            let is_rejected = !is_allowed && answer == Some(Answer::Reject);
+            let is_rejected = answer == Some(Answer::Reject);
             if is_rejected {
                 // Without its record, a file that only one side has is copied to the other.
                 let paths: Vec<_> = all.clone().map(|(path, _)| path.clone()).collect();
                 sides.journal().forget_paths(&paths)?;
             }
-            if is_allowed || is_rejected {
+            if answer.is_some() || (!emptied && bulk.allows(now, more, left)) {
                 free.extend(all.map(|(path, doomed)| (path.clone(), !doomed.file)));
                 // More deletions may follow.
                 *asked = if calm { 0 } else { *asked };

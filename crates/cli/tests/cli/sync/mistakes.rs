@@ -131,3 +131,14 @@ fn renamed_directory_keeps_its_remote_directory() {
     b.once();
     assert_eq!((world.ok("ls /"), world.ok("ls /w")), ("w\n".into(), "diary\nnew\n".into()));
 }
+
+#[test]
+fn rejection_also_covers_deletions_that_need_no_confirmation() {
+    let world = World::new();
+    let a = Dir::new(&world, "a");
+    (0..5).for_each(|number| a.write(&number.to_string(), "x"));
+    a.once();
+    fs::remove_file(a.at("0")).unwrap();
+    assert_eq!(a.sync("--once --reject").code, 0);
+    assert_eq!((a.read("0"), world.ok("cat /0")), ("x".into(), "x".into()));
+}
