@@ -4,11 +4,10 @@ use super::Content;
 use crate::cache::Cache;
 use crate::client::Client;
 use crate::content::file::File;
+use crate::content::file::table::Wakes;
 use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
-use dfs_core::inode_state::{Effect, Event};
+use dfs_core::Result;
 use dfs_core::limits::COMMIT_EVERY;
-use dfs_core::{Ino, Result};
-use dfs_threads::Rest;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -30,15 +29,6 @@ enum Due {
     Deadlines,
     Index,
     Mapped,
-}
-
-/// Wake-up signals for the idle background task.
-#[derive(Debug, Default)]
-pub(super) struct Wakes {
-    /// A deadline was set.
-    pub(super) deadlines: Rest,
-    /// A file was opened.
-    pub(super) opened: Rest,
 }
 
 /// The background task, which runs as long as the content layer exists.
@@ -63,11 +53,12 @@ async fn look_after(content: Weak<Content>, full: Arc<Notify>, wakes: Arc<Wakes>
             Due::Deadlines => watching = content.tick(),
             Due::Index => {
                 wakes.opened.begin();
-                let wrote = content.persist().await;
-                in_use = wrote || content.handles.any() || content.expects_stores();
+                let wrote = content.files.persist().await;
+                in_use =
+                    wrote || content.files.handles.any() || content.passthrough.expects_stores();
                 persist = Instant::now() + if wrote { PERSIST_EVERY } else { PERSIST_IDLE };
             }
-            Due::Mapped => content.commit_mapped(),
+            Due::Mapped => content.committer.commit_mapped(),
         }
     }
 }
@@ -84,22 +75,21 @@ impl Content {
         }
         let known = area.list()?;
         let content = Content::new(Arc::clone(client), cache, Arc::new(area));
-        let known = known.into_iter().map(|entry| (entry.ino, entry.name));
-        content.files().conflicts.extend(known);
+        content.rescuer.add_conflicts(known.into_iter().map(|entry| (entry.ino, entry.name)));
         client.set_hooks(Arc::<Content>::clone(&content));
         let left = client.pending.creates.keep_in(&content.cache.deferred_file())?;
-        *content.left_over.try_lock().expect("not shared yet") = left;
+        content.sender.set_recovered_creates(left);
         let (creates, list) = (Arc::clone(&client.pending.creates), content.cache.deferred_file());
         content.cache.on_recreated(move || match creates.keep_in(&list) {
             Ok(_) => creates.rewrite_journal(),
             Err(error) => tracing::warn!(%error, "cannot recreate the list of new files"),
         });
-        content.recover()?;
-        content.recover_mapped()?;
+        content.rescuer.recover()?;
+        content.passthrough.recover_mapped()?;
         client.runtime.spawn(look_after(
             content.me.clone(),
             content.cache.full(),
-            content.wakes.clone(),
+            Arc::clone(&content.files.wakes),
         ));
         content.sweep();
         Ok(content)
@@ -119,61 +109,26 @@ impl Content {
     /// Runs the commits, lease releases and cleanups that are due. Returns false if nothing will be
     /// due before the next wake-up.
     pub(crate) fn tick(&self) -> bool {
-        let removed = std::mem::take(&mut self.files().removed);
+        let removed = self.files.take_unlinked();
         if !removed.is_empty() {
             let content = self.arc();
-            self.client.runtime.spawn(async move { content.let_go(removed).await });
+            self.client.runtime.spawn(async move { content.orphans.let_go(removed).await });
         }
-        let active: Vec<Ino> = self.files().active.iter().copied().collect();
-        for ino in active {
-            let Some(file) = self.find(ino) else {
-                self.files().active.remove(&ino);
+        for ino in self.files.watched() {
+            let Some(file) = self.files.find(ino) else {
+                self.files.unwatch(ino);
                 continue;
             };
-            self.tick_file(&file);
+            self.dispatcher.tick_file(&file);
         }
-        self.wakes.deadlines.begin();
-        let files = self.files();
-        !files.active.is_empty() || !files.removed.is_empty()
-    }
-
-    pub(super) fn tick_file(&self, file: &Arc<File>) {
-        self.step_reader(file, Event::Tick);
-        let mut state = file.lock();
-        let effect = state.machine.step(self.now(), Event::Tick);
-        let watched = state.machine.next_deadline().is_some()
-            || state.machine.is_dirty()
-            || state.readers.next_deadline().is_some();
-        drop(state);
-        if !watched {
-            self.files().active.remove(&file.ino);
-        }
-        match effect {
-            // A running commit also picks up the current dirty data.
-            Some(Effect::Commit) if file.commit_queue.try_lock().is_err() => {}
-            Some(effect) => self.carry_out(file, effect),
-            None => {}
-        }
-    }
-
-    /// Writes the cache index. Returns whether there was anything to write.
-    pub(super) async fn persist(&self) -> bool {
-        let cache = Arc::clone(&self.cache);
-        let written = self.client.beside(async move { cache.persist() }).await;
-        match written {
-            Ok(Ok(wrote)) => return wrote,
-            // The failure of the whole cache was logged once.
-            Ok(Err(_)) if self.cache.health().failure.is_some() => {}
-            Ok(Err(error)) => tracing::warn!(%error, "cannot write the cache index"),
-            Err(error) => tracing::error!(%error, "writing the cache index failed"),
-        }
-        true
+        self.files.wakes.deadlines.begin();
+        self.files.has_deadlines()
     }
 
     /// Commits all work and releases all leases, several files at a time.
     pub(crate) async fn stop(&self) {
         self.client.send_pending_changes().await;
-        let files: Vec<Arc<File>> = self.files().known.values().cloned().collect();
+        let files = self.files.all();
         let mut running = JoinSet::new();
         for file in files {
             if running.len() >= STOP_AT_ONCE {
@@ -184,12 +139,12 @@ impl Content {
         }
         while running.join_next().await.is_some() {}
         self.client.pending.creates.rewrite_journal();
-        self.persist().await;
+        self.files.persist().await;
         self.cache.clear_spares();
     }
 
     async fn stop_file(&self, file: &Arc<File>) {
-        if let Err(error) = self.commit(file).await {
+        if let Err(error) = self.committer.commit(file).await {
             tracing::error!(path = self.client.metadata.named(file.ino), %error, "unsaved work stays in the cache");
             return;
         }
@@ -204,7 +159,7 @@ impl Content {
             if self.client.is_away() {
                 return;
             }
-            let _ = timeout(GIVE_BACK, self.disown(file.ino, held.grant, held.fence)).await;
+            let _ = timeout(GIVE_BACK, self.remote.disown(file.ino, held.grant, held.fence)).await;
         }
     }
 }

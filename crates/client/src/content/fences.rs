@@ -2,8 +2,8 @@
 //! lock is released, and a new lock holder reads the newest version (PROTOCOL 4.6).
 
 use super::Content;
-use super::file::pages::Pages;
-use super::remote::system;
+use crate::content::file::pages::Pages;
+use crate::content::remote::system;
 use crate::interrupt;
 use dfs_core::attr::{Attr, SetAttr};
 use dfs_core::inode_state::Event;
@@ -13,22 +13,17 @@ impl Content {
     /// Commits unsaved work before a record lock is released, or before an attribute change that is
     /// not staged for the next commit.
     pub(crate) async fn save(&self, ino: Ino) -> Result<()> {
-        match self.find(ino) {
-            Some(file) => self.commit(&file).await,
+        match self.files.find(ino) {
+            Some(file) => self.committer.commit(&file).await,
             None => Ok(()),
         }
-    }
-
-    /// How often the record locks of an open file were lost.
-    pub(crate) fn lock_losses(&self, ino: Ino) -> u64 {
-        self.find(ino).map_or(0, |file| file.lock().lock_losses)
     }
 
     /// Commits all unsaved work. Tries every file, and returns the first error.
     pub(crate) async fn save_all(&self) -> Result<()> {
         let mut saved = Ok(());
-        for file in self.all() {
-            saved = saved.and(self.commit(&file).await);
+        for file in self.files.all() {
+            saved = saved.and(self.committer.commit(&file).await);
         }
         saved
     }
@@ -38,26 +33,26 @@ impl Content {
     ///
     /// The caller must not be serving a truncation, during which the kernel writes no page back.
     pub(crate) async fn collect_mapped_pages(&self, ino: Ino) -> Result<()> {
-        let Some(file) = self.find(ino) else { return Ok(()) };
+        let Some(file) = self.files.find(ino) else { return Ok(()) };
         if file.lock().read_writers > 0 {
             // The kernel writes dirty pages back before it drops them.
-            self.tell_kernel(&file, 0);
-            interrupt::wait(self.told(&file)).await?;
+            self.page_cache.tell_kernel(&file, 0);
+            interrupt::wait(file.told()).await?;
         }
-        self.collect_stores(&file).await
+        self.committer.collect_stores(&file).await
     }
 
     /// Signals that a record lock was released, so the writes under it are finished.
     pub(crate) fn rest(&self, ino: Ino) {
-        if let Some(file) = self.find(ino) {
-            self.step(&file, Event::Rested);
+        if let Some(file) = self.files.find(ino) {
+            self.dispatcher.step(&file, Event::Rested);
         }
     }
 
     /// After a record lock is granted, moves clean handles to this version. On return the kernel
     /// has no older pages.
     pub(crate) async fn advance(&self, attr: &Attr) {
-        let Some(file) = self.find(attr.ino) else { return };
+        let Some(file) = self.files.find(attr.ino) else { return };
         {
             let mut state = file.lock();
             if state.view.working.version() < attr.content_ver {
@@ -65,7 +60,7 @@ impl Content {
                 // No other client can commit under our lease, so the reply to our own commit is
                 // due.
                 if state.machine.writable().is_none() {
-                    self.announce(&file, &mut state);
+                    self.dispatcher.announce(&file, &mut state);
                 }
             } else if state.telling == 0
                 && (state.pages.show(attr.content_ver) || state.shows(attr.content_ver))
@@ -80,26 +75,26 @@ impl Content {
             state.pages = Pages::Mixed;
         }
         // A reader retries and gets the error itself.
-        if let Err(error) = self.catch_up(&file).await {
+        if let Err(error) = self.revalidator.catch_up(&file).await {
             tracing::debug!(ino = %file.ino, %error, "cannot catch up with a record lock");
         }
-        self.tell_kernel(&file, 0);
-        self.told(&file).await;
+        self.page_cache.tell_kernel(&file, 0);
+        file.told().await;
     }
 
     /// Like [`advance`](Self::advance) for every open file, after a lock that also guards other
     /// files. Fails if any file cannot be advanced.
     pub(crate) async fn advance_all(&self) -> Result<()> {
-        for file in self.all() {
+        for file in self.files.all() {
             if file.lock().open == 0 {
                 continue;
             }
-            match self.current(&system(), file.ino, true, 0).await {
+            match self.revalidator.current(&system(), file.ino, true, 0).await {
                 // A deleted file gets no new versions.
                 Err(error) if !matches!(error.code, Code::NotFound | Code::Stale) => {
                     return Err(error);
                 }
-                _ => self.told(&file).await,
+                _ => file.told().await,
             }
         }
         Ok(())
@@ -108,13 +103,13 @@ impl Content {
     /// Stages an attribute change for the next commit, if the inode is open for writing under a
     /// grant. Returns whether it did. `size` is never passed.
     pub(crate) fn stage_attrs(&self, ino: Ino, set: &SetAttr) -> bool {
-        let Some(file) = self.find(ino) else { return false };
+        let Some(file) = self.files.find(ino) else { return false };
         let mut state = file.lock();
         if state.machine.writable().is_none() || state.machine.writers() == 0 {
             return false;
         }
-        state.stage(set, self.server_time());
-        self.step_locked(&file, &mut state, Event::Wrote);
+        state.stage(set, self.client.session.server_time());
+        self.dispatcher.step_locked(&file, &mut state, Event::Wrote);
         true
     }
 }

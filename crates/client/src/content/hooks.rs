@@ -2,38 +2,25 @@
 
 use super::Content;
 use crate::client::{ContentHooks, Later, Restated};
-use crate::content::file::File;
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event, InodeState};
 use dfs_core::limits::LEASE_HOLD_MIN_APPEND;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Fence, GrantId, Ino, Result};
 use dfs_proto::v1;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-impl Content {
-    /// Whether a handle reads the file through the cache.
-    pub(crate) fn is_read_here(&self, ino: Ino) -> bool {
-        let reads = |file: Arc<File>| {
-            let state = file.lock();
-            state.open > state.strict
-        };
-        self.find(ino).is_some_and(reads)
-    }
-}
-
 impl ContentHooks for Content {
     fn is_open(&self, ino: Ino) -> bool {
-        self.find(ino).is_some_and(|file| file.lock().open > 0)
+        self.files.find(ino).is_some_and(|file| file.lock().open > 0)
     }
 
     fn data_changed(&self, ino: Ino, old_ver: u64, _unchanged_below: Option<u64>) -> Option<u64> {
         // Unchanged ranges are found by comparing extents, which also works across versions.
-        let file = self.find(ino)?;
+        let file = self.files.find(ino)?;
         let mut state = file.lock();
-        self.announce(&file, &mut state);
+        self.dispatcher.announce(&file, &mut state);
         let keep = state.snapshots > 0 && state.view.working.version() == old_ver;
         if keep {
             let handles = state.snapshots;
@@ -44,34 +31,26 @@ impl ContentHooks for Content {
 
     fn attr_changed(&self, ino: Ino) {
         // An open handle needs a promise on its inode, or a hold.
-        let Some(file) = self.find(ino).filter(|file| file.lock().open > 0) else { return };
-        match self.is_read_here(ino) {
-            true => self.carry_out(&file, Effect::Advance),
+        let Some(file) = self.files.find(ino).filter(|file| file.lock().open > 0) else { return };
+        match self.files.is_read_here(ino) {
+            true => self.dispatcher.carry_out(&file, Effect::Advance),
             false => self.client.open_hold(ino),
         }
     }
 
     fn overlay(&self, attr: &mut Attr) -> bool {
-        let Some(file) = self.find(attr.ino) else { return false };
+        let Some(file) = self.files.find(attr.ino) else { return false };
         file.lock().overlay(attr, self.client.session.first_version())
     }
 
     fn recall(&self, recall: v1::Recall) {
         let (grant, fence) = (GrantId(recall.grant), Fence(recall.fence));
         let hold = Duration::from_millis(recall.hold_ms.into());
-        let known = {
-            let mut files = self.files();
-            let known = files.known.get(&Ino(recall.ino)).cloned();
-            if known.is_none() {
-                files.disowns(fence);
-            }
-            known
-        };
-        let Some(file) = known else {
+        let Some(file) = self.files.find_or_mark_released(Ino(recall.ino), fence) else {
             let content = self.arc();
             self.client
                 .runtime
-                .spawn(async move { content.disown(Ino(recall.ino), grant, fence).await });
+                .spawn(async move { content.remote.disown(Ino(recall.ino), grant, fence).await });
             return;
         };
         let event = Event::Recall { grant, fence, hold };
@@ -86,18 +65,18 @@ impl ContentHooks for Content {
         match (is_written && !planted(Fault::SharedLeaseKept), is_read) {
             // A reader that joined a write lease shares its grant, which is released only once.
             (true, _) => {
-                self.step_reader(&file, Event::Revoked(fence));
-                self.step(&file, event);
+                self.dispatcher.step_reader(&file, Event::Revoked(fence));
+                self.dispatcher.step(&file, event);
             }
-            (false, true) => self.step_reader(&file, event),
-            (false, false) => self.step(&file, event),
+            (false, true) => self.dispatcher.step_reader(&file, event),
+            (false, false) => self.dispatcher.step(&file, event),
         }
         if file.lock().appenders > 0 {
             // The next periodic deadline check would be too late.
             let content = self.arc();
             self.client.runtime.spawn(async move {
                 tokio::time::sleep(LEASE_HOLD_MIN_APPEND).await;
-                content.tick_file(&file);
+                content.dispatcher.tick_file(&file);
             });
         }
     }
@@ -110,7 +89,7 @@ impl ContentHooks for Content {
         match lost.what {
             Some(v1::lost::What::Fence(fence)) => self.taken(Ino(lost.ino), Fence(fence)),
             Some(v1::lost::What::Locks(true)) => {
-                if let Some(file) = self.find(Ino(lost.ino)) {
+                if let Some(file) = self.files.find(Ino(lost.ino)) {
                     file.lock().lock_losses += 1;
                 }
             }
@@ -119,9 +98,9 @@ impl ContentHooks for Content {
     }
 
     fn session_replaced(&self) {
-        for file in self.all() {
-            self.step(&file, Event::SessionGone);
-            self.step_reader(&file, Event::SessionGone);
+        for file in self.files.all() {
+            self.dispatcher.step(&file, Event::SessionGone);
+            self.dispatcher.step_reader(&file, Event::SessionGone);
             let mut state = file.lock();
             // The new session has no pins, so further snapshot reads need cached data.
             state.pins.clear();
@@ -137,24 +116,23 @@ impl ContentHooks for Content {
 
     fn resumed(&self) {
         // Callback promises are gone, so open files must be revalidated.
-        for file in self.all() {
+        for file in self.files.all() {
             if file.lock().open > 0 {
-                self.carry_out(&file, Effect::Advance);
+                self.dispatcher.carry_out(&file, Effect::Advance);
             }
         }
     }
 
     fn tell(&self, ino: Ino) -> JoinHandle<Result<()>> {
-        self.spawn_deferred_create(ino)
+        self.sender.spawn_deferred_create(ino)
     }
 
     fn restate(&self) -> Restated {
-        self.restated()
+        self.files.restated()
     }
 
     fn removed(&self, ino: Ino) {
-        self.files().removed.push(ino);
-        self.wakes.deadlines.end();
+        self.files.add_unlinked(ino);
     }
 
     fn shutdown(&self) -> Later<'_, ()> {
@@ -163,15 +141,11 @@ impl ContentHooks for Content {
 }
 
 impl Content {
-    pub(super) fn all(&self) -> Vec<Arc<File>> {
-        self.files().known.values().cloned().collect()
-    }
-
     /// A grant is gone.
     fn taken(&self, ino: Ino, fence: Fence) {
-        if let Some(file) = self.find(ino) {
-            self.step(&file, Event::Revoked(fence));
-            self.step_reader(&file, Event::Revoked(fence));
+        if let Some(file) = self.files.find(ino) {
+            self.dispatcher.step(&file, Event::Revoked(fence));
+            self.dispatcher.step_reader(&file, Event::Revoked(fence));
         }
     }
 }

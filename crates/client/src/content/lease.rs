@@ -1,23 +1,24 @@
-//! Acquiring, holding and releasing leases (PROTOCOL 4.1).
+//! Acquiring and holding leases (PROTOCOL 4.1).
+//!
+//! [`LeaseManager`] sends one request per file at a time, under the file's lease queue. The version in
+//! the reply is adopted before the grant is reported to the state machine, so a writer never builds
+//! on older data. The release of a write lease needs a commit and is in `commit::recall`.
 
-use super::file::handle::Handle;
 use crate::cache::Owner;
-use crate::content::Content;
+use crate::client::Client;
+use crate::content::dispatcher::Dispatcher;
+use crate::content::file::handle::Handle;
 use crate::content::file::{File, State};
-use crate::content::read::advance::have_ver;
-use crate::content::remote::system;
+use crate::content::remote::{Remote, system};
+use crate::content::version::{VersionTracker, have_ver};
 use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::inode_state::{Effect, Event, Held};
 use dfs_core::limits::REPLY_DATA_MAX;
-use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Delay before a failed commit is retried during a recall.
-const RETURN_RETRY: Duration = Duration::from_secs(1);
 
 /// The options of a lease request.
 #[derive(Clone, Debug)]
@@ -47,7 +48,29 @@ impl Ask {
     }
 }
 
-impl Content {
+/// Acquires write leases, and read leases under `rwlock`.
+pub(crate) struct LeaseManager {
+    client: Arc<Client>,
+    remote: Arc<Remote>,
+    dispatcher: Arc<Dispatcher>,
+    versions: Arc<VersionTracker>,
+}
+
+impl LeaseManager {
+    pub(crate) fn new(
+        client: &Arc<Client>,
+        remote: &Arc<Remote>,
+        dispatcher: &Arc<Dispatcher>,
+        versions: &Arc<VersionTracker>,
+    ) -> Arc<LeaseManager> {
+        Arc::new(LeaseManager {
+            client: Arc::clone(client),
+            remote: Arc::clone(remote),
+            dispatcher: Arc::clone(dispatcher),
+            versions: Arc::clone(versions),
+        })
+    }
+
     /// Returns when a write lease is held. It may already be in release by then, so writers check
     /// again under the gate.
     ///
@@ -74,12 +97,13 @@ impl Content {
 
     /// One request to the server, by the holder of the lease queue.
     async fn request(&self, file: &Arc<File>, ask: &Ask) -> Result<()> {
-        if file.lock().machine.step(self.now(), Event::Wanted) != Some(Effect::Request) {
+        if file.lock().machine.step(self.client.clock.now(), Event::Wanted) != Some(Effect::Request)
+        {
             return Ok(());
         }
         // A request that is abandoned, even by a drop, leaves no state behind (row I3).
-        let mut waiting = Waiting { content: self, file, over: false };
-        let acquire = self.acquire(&ask.who, self.acquire_req(file, ask, true));
+        let mut waiting = Waiting { dispatcher: &self.dispatcher, file, over: false };
+        let acquire = self.remote.acquire(&ask.who, self.acquire_req(file, ask, true));
         let (held, update) = interrupt::wait(acquire).await??;
         if file.lock().machine.committable().is_some_and(|own| own.fence == held.fence) {
             // The reply to a concurrent create has brought this lease. Unsaved bytes belong to it.
@@ -89,24 +113,24 @@ impl Content {
         }
         if file.view().working.has_work() {
             // The recovery area is full: the bytes must not be mixed with newer ones.
-            self.disown(file.ino, held.grant, held.fence).await;
+            self.remote.disown(file.ino, held.grant, held.fence).await;
             let text = format!("unsaved bytes of inode {} wait for the recovery area", file.ino);
             return Err(FsError::new(Code::Io, text));
         }
         let version = update.attr.content_ver;
-        self.adopt(file, update).await?;
+        self.versions.adopt(file, update).await?;
         {
             let mut state = file.lock();
             let is_broken = state.lock_lost_at.take().is_some_and(|lost_at| lost_at != version);
             state.lock_breaks += u64::from(is_broken);
         }
         if file.lock().lags() {
-            self.carry_out(file, Effect::Advance);
+            self.dispatcher.carry_out(file, Effect::Advance);
         }
         self.own(file, &ask.who, held)?;
         waiting.over = true;
         file.lock().appends_under = ask.append.then_some(held.fence);
-        self.step(file, Event::Granted(held));
+        self.dispatcher.step(file, Event::Granted(held));
         Ok(())
     }
 
@@ -123,7 +147,7 @@ impl Content {
         if is_known || self.client.pending.creates.get(file.ino).is_some() {
             return Ok(());
         }
-        let acquire = self.acquire(&ask.who, self.acquire_req(file, ask, true));
+        let acquire = self.remote.acquire(&ask.who, self.acquire_req(file, ask, true));
         let (held, _) = interrupt::wait(acquire).await??;
         {
             let mut state = file.lock();
@@ -135,17 +159,17 @@ impl Content {
             state.appends_under = ask.append.then_some(held.fence);
         }
         // The same lease, unless it was just revoked.
-        self.step(file, Event::Granted(held));
+        self.dispatcher.step(file, Event::Granted(held));
         Ok(())
     }
 
     /// Clears the append flag after the last appending handle is closed while others still write.
-    pub(crate) fn clear_append_flag(&self, file: &Arc<File>) {
-        let (content, file) = (self.arc(), Arc::clone(file));
+    pub(crate) fn clear_append_flag(self: &Arc<Self>, file: &Arc<File>) {
+        let (leases, file) = (self.dispatcher.retain(self), Arc::clone(file));
         let (who, append) = (system(), false);
         let ask = Ask { who, nonblock: false, append, opened: true, with_data: false };
         self.client.runtime.spawn(async move {
-            if let Err(error) = content.update_append_flag(&file, &ask).await {
+            if let Err(error) = leases.update_append_flag(&file, &ask).await {
                 tracing::debug!(ino = %file.ino, %error, "cannot clear the lease's append flag");
             }
         });
@@ -182,15 +206,17 @@ impl Content {
             self.end_idle_lease(file);
             let in_transit = |s: &State| s.readers.in_transit() || s.machine.in_transit();
             interrupt::wait(file.wait_until(|state| !in_transit(state))).await?;
-            if file.lock().readers.step(self.now(), Event::Wanted) != Some(Effect::Request) {
+            if file.lock().readers.step(self.client.clock.now(), Event::Wanted)
+                != Some(Effect::Request)
+            {
                 continue;
             }
-            let mut waiting = WaitingReader { content: self, file, over: false };
-            let acquire = self.acquire(&ask.who, self.acquire_req(file, ask, false));
+            let mut waiting = WaitingReader { dispatcher: &self.dispatcher, file, over: false };
+            let acquire = self.remote.acquire(&ask.who, self.acquire_req(file, ask, false));
             let (held, update) = interrupt::wait(acquire).await??;
-            self.adopt(file, update).await?;
+            self.versions.adopt(file, update).await?;
             waiting.over = true;
-            self.step_reader(file, Event::Granted(held));
+            self.dispatcher.step_reader(file, Event::Granted(held));
         }
     }
 
@@ -202,64 +228,7 @@ impl Content {
             state.machine.writable().filter(|_| state.machine.writers() == 0)
         };
         if let Some(Held { grant, fence, .. }) = idle {
-            self.step(file, Event::Recall { grant, fence, hold: Duration::ZERO });
-        }
-    }
-
-    /// Steps the state machine of the read lease.
-    pub(crate) fn step_reader(&self, file: &Arc<File>, event: Event) {
-        let effect = file.lock().readers.step(self.now(), event);
-        if file.lock().readers.next_deadline().is_some() {
-            self.watch(file.ino);
-        }
-        file.changed.notify_waiters();
-        let (content, file) = (self.arc(), Arc::clone(file));
-        match effect {
-            Some(Effect::Return) => {
-                self.client.runtime.spawn(async move {
-                    let held = file.lock().readers.committable();
-                    if let Some(held) = held {
-                        content.disown(file.ino, held.grant, held.fence).await;
-                    }
-                    content.step_reader(&file, Event::Returned);
-                });
-            }
-            Some(Effect::Disown(grant, fence)) => {
-                self.client
-                    .runtime
-                    .spawn(async move { content.disown(file.ino, grant, fence).await });
-            }
-            // Nothing is ever unsaved under a read lease.
-            _ => {}
-        }
-    }
-
-    /// Rows I6 and I7: waits for writes in progress, commits, and releases the write lease.
-    pub(crate) async fn return_lease(&self, file: &Arc<File>) {
-        drop(file.gate.write().await);
-        loop {
-            let Some(held) = file.lock().machine.committable() else { return };
-            if let Err(error) = self.collect_stores(file).await {
-                tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot collect mapped stores; will commit them later");
-            }
-            let dirty = file.lock().has_work();
-            if !dirty || planted(Fault::LeaseLeftDirty) {
-                self.disown(file.ino, held.grant, held.fence).await;
-                break;
-            }
-            match self.commit_for_return(file).await {
-                Ok(true) => break,
-                Ok(false) => {}
-                Err(error) => {
-                    // Retries until it succeeds or the server revokes the lease.
-                    tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot commit under a recall");
-                    tokio::time::sleep(RETURN_RETRY).await;
-                }
-            }
-        }
-        self.step(file, Event::Returned);
-        if file.lock().open > 0 {
-            self.keep_promise(file);
+            self.dispatcher.step(file, Event::Recall { grant, fence, hold: Duration::ZERO });
         }
     }
 }
@@ -270,7 +239,7 @@ fn would_block(file: &File) -> FsError {
 
 /// A request for the write lease, withdrawn if dropped before it completes.
 struct Waiting<'a> {
-    content: &'a Content,
+    dispatcher: &'a Dispatcher,
     file: &'a Arc<File>,
     over: bool,
 }
@@ -278,14 +247,14 @@ struct Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if !self.over {
-            self.content.step(self.file, Event::Refused);
+            self.dispatcher.step(self.file, Event::Refused);
         }
     }
 }
 
 /// The same for the read lease.
 struct WaitingReader<'a> {
-    content: &'a Content,
+    dispatcher: &'a Arc<Dispatcher>,
     file: &'a Arc<File>,
     over: bool,
 }
@@ -293,7 +262,7 @@ struct WaitingReader<'a> {
 impl Drop for WaitingReader<'_> {
     fn drop(&mut self) {
         if !self.over {
-            self.content.step_reader(self.file, Event::Refused);
+            self.dispatcher.step_reader(self.file, Event::Refused);
         }
     }
 }

@@ -1,6 +1,8 @@
-//! The content layer's requests to the name server, in `dfs_core` types.
+//! The content layer's requests for file data and leases, in `dfs_core` types.
+//!
+//! The attributes in every reply enter the metadata cache. No state of a file changes here.
 
-use super::Content;
+use crate::client::Client;
 use crate::content::file::manifest::Manifest;
 use crate::metadata::Asked;
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::{convert, v1};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The server's atomic description of a file's data.
@@ -122,7 +125,16 @@ pub(crate) fn system() -> Credentials {
     Credentials::root()
 }
 
-impl Content {
+/// Sends requests and decodes their replies.
+pub(crate) struct Remote {
+    client: Arc<Client>,
+}
+
+impl Remote {
+    pub(crate) fn new(client: &Arc<Client>) -> Arc<Remote> {
+        Arc::new(Remote { client: Arc::clone(client) })
+    }
+
     /// Requests the current content.
     pub(crate) async fn get_content(
         &self,
@@ -145,7 +157,7 @@ impl Content {
 
     /// Requests the current content of several small files in one call. The results are in order;
     /// the server may reply for only a prefix.
-    pub(super) async fn get_contents(&self, inos: &[Ino]) -> Result<Vec<Result<Update>>> {
+    pub(crate) async fn get_contents(&self, inos: &[Ino]) -> Result<Vec<Result<Update>>> {
         let asked = self.asking();
         let numbers = inos.iter().map(|ino| ino.0).collect();
         let request = v1::GetContentsReq { caller: None, inos: numbers };
@@ -206,6 +218,23 @@ impl Content {
             // The server eventually revokes it.
             Err(error) => tracing::warn!(%ino, %grant, %error, "cannot release a grant"),
         }
+    }
+
+    /// The bytes of adjacent extents, read without the cache.
+    pub(crate) async fn read_extents(&self, ino: Ino, extents: Vec<Extent>) -> Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        for extent in extents {
+            match extent.source {
+                Source::Hole => bytes.resize(bytes.len() + extent.range.len() as usize, 0),
+                Source::Inline(part) => bytes.extend(part),
+                Source::Object(name, off) => {
+                    let len = extent.range.len();
+                    let (rpc, object) = (&self.client.rpc, (ino, name));
+                    bytes.extend(rpc.read_object(&system(), object, off, len).await?);
+                }
+            }
+        }
+        Ok(bytes)
     }
 }
 

@@ -23,10 +23,10 @@ impl Vfs {
     pub async fn getattr(&self, ino: Ino, _fh: Option<u64>) -> Result<Entry> {
         let mut attr = self.client.attr(ino).await?;
         for _ in 0..FOLLOWED {
-            if !self.content.is_behind(&attr) {
+            if !self.content.files.is_behind(&attr) {
                 break;
             }
-            match self.content.follow_up(&attr).await {
+            match self.content.revalidator.follow_up(&attr).await {
                 Err(error) if error.code == Code::Interrupted => return Err(error),
                 // On failure its readers continue with the cached version.
                 Err(_) => break,
@@ -40,7 +40,7 @@ impl Vfs {
     pub fn getattr_now(&self, ino: Ino) -> Option<Result<Entry>> {
         self.client.session.lease_left()?;
         let attr = self.client.metadata.attr(ino)?;
-        if self.content.is_behind(&attr) {
+        if self.content.files.is_behind(&attr) {
             return None;
         }
         self.client.metrics.hits.inc();
@@ -70,7 +70,7 @@ impl Vfs {
         if let Some(size) = set.size {
             let attr = match fh.filter(|fh| self.strict.has(*fh)) {
                 Some(fh) => self.cut_strict(who, ino, fh, size).await?,
-                None => self.content.set_size(who, ino, fh, size).await?,
+                None => self.content.writer.set_size(who, ino, fh, size).await?,
             };
             set.size = None;
             if set.is_empty() {
@@ -126,7 +126,7 @@ impl Vfs {
         }
         let changed = self.client.pending.creates.change(attr.ino, &new);
         if changed {
-            let now = self.content.server_time();
+            let now = self.client.session.server_time();
             self.client.metadata.change_deferred(attr.ino, |attr| {
                 attr.mode = new.mode.unwrap_or(attr.mode);
                 attr.uid = new.uid.unwrap_or(attr.uid);

@@ -57,7 +57,7 @@ impl Vfs {
             return Err(away());
         }
         tokio::select! {
-            next = self.content.warm(Ino(part.ino), part.from) => Ok(CacheFetchRep { next: next? }),
+            next = self.content.reader.warm(Ino(part.ino), part.from) => Ok(CacheFetchRep { next: next? }),
             () = self.client.rpc.silence() => Err(away()),
         }
     }

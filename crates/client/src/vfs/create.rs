@@ -91,7 +91,7 @@ impl Vfs {
             ino: ino.0,
             dir: dir.0,
             name: name.to_vec().into(),
-            unnamed: self.content.is_linkable(ino),
+            unnamed: self.content.files.is_linkable(ino),
             ..Default::default()
         };
         self.writable()?;
@@ -99,7 +99,7 @@ impl Vfs {
             // Programs use O_TMPFILE so that the name appears only with the complete content.
             self.content.save(ino).await?;
             let entry = self.make(who, dir, name, vec![Key::Attr(ino)], request).await?;
-            self.content.set_linkable(ino, false);
+            self.content.files.set_linkable(ino, false);
             return Ok(entry.for_once());
         }
         // No early acknowledgement if the server might be full.

@@ -89,7 +89,7 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        let (asked, losses) = (self.client.metadata.asked(), self.content.lock_losses(ino));
+        let (asked, losses) = (self.client.metadata.asked(), self.content.files.lock_losses(ino));
         let reply = match self.client.call(who, request).await {
             Ok(reply) => reply,
             Err(e) => {
@@ -110,7 +110,7 @@ impl Vfs {
             self.take_over(who, ino, lock).await?;
         }
         // The reply, and fetching the newest version, can take longer than the session lease.
-        match self.content.lock_losses(ino) == losses {
+        match self.content.files.lock_losses(ino) == losses {
             true => Ok(()),
             false => Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost"))),
         }

@@ -59,7 +59,7 @@ impl Vfs {
         if !possible {
             return Ok(false);
         }
-        self.content.draw_more();
+        self.content.sender.draw_more();
         let Some(drawn) = client.pending.creates.draw(now) else { return Ok(false) };
         let mode = NewMode { mode: mode.mode & MKDIR_MODE, ..mode };
         let known_here = |at| {

@@ -87,7 +87,7 @@ impl Vfs {
     pub(crate) async fn over(client: Arc<Client>, content: Arc<Content>) -> Result<Vfs> {
         let lease = timeout(FIRST_LEASE, client.session.gate_until(None)).await;
         lease.map_err(|_| FsError::new(Code::Unavailable, "the server granted no lease"))??;
-        let told = timeout(FIRST_LEASE, content.send_recovered_creates()).await;
+        let told = timeout(FIRST_LEASE, content.sender.send_recovered_creates()).await;
         told.map_err(|_| FsError::new(Code::Unavailable, "the server does not answer"))?;
         let root = subtree(&client).await?;
         client.metadata.paths_begin_at(root);
@@ -113,7 +113,7 @@ impl Vfs {
     /// Saves everything and ends the session.
     pub async fn shutdown(&self) {
         self.client.shutdown().await;
-        if !self.is_away() && self.content.unsaved().is_empty() {
+        if !self.is_away() && self.content.files.unsaved().is_empty() {
             self.content.cache.retire_uuid();
         }
     }

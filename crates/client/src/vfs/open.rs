@@ -61,7 +61,7 @@ impl Vfs {
             }
             true => {
                 let grant = reply.grant.as_ref().map(held);
-                self.content.open_created(who, &attr, grant, flags).await?
+                self.content.opener.open_created(who, &attr, grant, flags).await?
             }
             false => {
                 check_kind(attr.ino, attr.kind)?;
@@ -90,7 +90,7 @@ impl Vfs {
         let name = Name::new(name).ok()?;
         self.client.session.lease_left()?;
         let mode = NewMode { mode: mode.mode & MODE_MASK, ..mode };
-        let made = self.content.create_deferred(who, dir, &name, mode, flags)?;
+        let made = self.content.opener.create_deferred(who, dir, &name, mode, flags)?;
         Some(made.map(|(attr, opened)| (self.entry(dir, &name, attr), opened)))
     }
 
@@ -118,12 +118,12 @@ impl Vfs {
     /// Reopens a handle whose backing file the kernel refused, and disables passthrough. Call it
     /// before the handle is given to the kernel. Errors: `BadHandle`.
     pub fn open_without_passthrough(&self, fh: u64) -> Result<Opened> {
-        self.content.open_without_passthrough(fh)
+        self.content.passthrough.open_without_passthrough(fh)
     }
 
     /// Disables passthrough. Call it before the first open.
     pub fn stop_passthrough(&self) {
-        self.content.stop_passthrough();
+        self.content.passthrough.stop_passthrough();
     }
 
     /// The last reference to an open file is gone. Errors: `BadHandle`.

@@ -45,7 +45,7 @@ impl Vfs {
             if follows && self.remove_early(who, (dir, &name), file, request_at).await? {
                 return Ok(());
             }
-            if self.content.remove_untold(ino).await?
+            if self.content.sender.remove_untold(ino).await?
                 || self.remove_early(who, (dir, &name), file, request_at).await?
             {
                 return Ok(());

@@ -61,7 +61,7 @@ impl Vfs {
         touched.extend(Key::touched_by(dir2, &name2));
         touched.extend(victim.map(Key::Attr));
         if let Some(ino) = moved {
-            self.content.tell(ino).await?;
+            self.content.sender.tell(ino).await?;
             touched.push(Key::Attr(ino));
         }
         if dir != dir2 {

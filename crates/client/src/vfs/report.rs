@@ -24,8 +24,8 @@ impl Vfs {
             used_bytes: cache.used_bytes,
             limit_bytes: cache.limit_bytes,
             without_passthrough: without_passthrough.to_owned(),
-            unsaved: self.content.unsaved(),
-            recovered: self.content.recovered.count(),
+            unsaved: self.content.files.unsaved(),
+            recovered: self.content.rescuer.recovered.count(),
             cache_failure: health.failure.map(|error| error.message).unwrap_or_default(),
             cache_recreated_ms: health.recreated.map(|at| at.elapsed().as_millis() as u64),
             ..MountStatusRep::default()
@@ -48,7 +48,7 @@ impl Vfs {
 
     /// A file that violates invariant I9 of the protocol: nothing would save its unsaved bytes.
     pub fn stranded(&self) -> Option<Ino> {
-        self.content.stranded()
+        self.content.files.stranded()
     }
 
     /// One line per file with unsaved work, with the reason if known.
@@ -57,6 +57,6 @@ impl Vfs {
             let path = self.client.metadata.named(Ino(file.ino));
             if file.why.is_empty() { path } else { format!("{path} ({})", file.why) }
         };
-        self.content.unsaved().into_iter().map(line).collect()
+        self.content.files.unsaved().into_iter().map(line).collect()
     }
 }

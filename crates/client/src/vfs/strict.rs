@@ -120,7 +120,7 @@ impl Vfs {
             off: (mapped || !flags.append).then_some(off),
             crc: crc32c::crc32c(data),
             data: data.to_vec().into(),
-            tell: self.content.is_read_here(ino),
+            tell: self.content.files.is_read_here(ino),
         };
         let write = async {
             let apply = move |client: &Client, _: &v1::CommitRep| {

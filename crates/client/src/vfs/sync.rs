@@ -51,7 +51,7 @@ impl Vfs {
         // The flush has tried each of them, and ignores those that the server postponed.
         for ino in created.iter().map(|file| file.drawn.ino) {
             if self.client.pending.creates.has(ino) {
-                self.content.tell(ino).await?;
+                self.content.sender.tell(ino).await?;
                 self.client.flush().await?;
             }
         }

@@ -47,10 +47,10 @@ impl Vfs {
         let grant = reply.grant.as_ref().map(held);
         let opened = match strict {
             true => self.open_strict(who, attr.ino, OpenFlags { truncate: false, ..flags }).await,
-            false => self.content.open_created(who, &attr, grant, flags).await,
+            false => self.content.opener.open_created(who, &attr, grant, flags).await,
         };
         let opened = opened.inspect_err(|_| self.client.orphan_done(attr.ino))?;
-        self.content.set_linkable(attr.ino, !flags.exclusive);
+        self.content.files.set_linkable(attr.ino, !flags.exclusive);
         Ok((self.client.entry(attr), opened))
     }
 }

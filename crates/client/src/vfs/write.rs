@@ -49,8 +49,8 @@ impl Vfs {
         unprivileged: Option<impl FnOnce() -> Credentials>,
     ) -> Result<bool> {
         let Some(who) = unprivileged else { return Ok(false) };
-        let ino = self.content.writer(fh)?.file.ino;
-        self.content.leave_group(ino, who).await?;
+        let ino = self.content.files.writable_handle(fh)?.file.ino;
+        self.content.writer.leave_group(ino, who).await?;
         Ok(true)
     }
 
@@ -63,7 +63,7 @@ impl Vfs {
         data: &[u8],
         unprivileged: bool,
     ) -> Option<Result<usize>> {
-        if self.strict.has(fh) || unprivileged && self.content.may_leave_group(fh) {
+        if self.strict.has(fh) || unprivileged && self.content.writer.may_leave_group(fh) {
             return None;
         }
         self.content.write_now(fh, off, data, unprivileged)

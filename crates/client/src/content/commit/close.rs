@@ -1,14 +1,12 @@
-//! Returns from the close of a new file once its commit is sent
+//! Commits at and after a close. The close of a new file returns once its commit is sent
 //! (`docs/internals/design/delegated-directories.md`).
 
+use super::{CommitPurpose, Committer};
 use crate::config::Patience;
-use crate::content::Content;
-use crate::content::commit::CommitPurpose;
 use crate::content::file::File;
 use crate::sending;
 use crate::transport::Sent;
-use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Code, FsError, Result};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -22,38 +20,30 @@ impl CommitPurpose {
     }
 }
 
-impl Content {
+impl Committer {
     /// What close(2) must wait for. For a deferred create, sending is enough because no other
     /// client can look the file up earlier, unless the server might refuse it.
     pub(crate) fn aim_of_close(&self, fh: u64) -> CommitPurpose {
         let client = &self.client;
         let untold = |ino| client.pending.creates.has(ino);
         let enough = sending::may()
-            && self.handles.get(fh).is_ok_and(|handle| untold(handle.file.ino))
+            && self.files.handles.get(fh).is_ok_and(|handle| untold(handle.file.ino))
             // A soft mount can time out.
             && client.config.patience == Patience::Hard
             && client.session.lease_left().is_some()
-            && client.pending.creates.has_room(self.now());
+            && client.pending.creates.has_room(self.client.clock.now());
         if enough { CommitPurpose::Close(Sent::default()) } else { CommitPurpose::Show }
-    }
-
-    /// The ctime of a file as local programs see it.
-    pub(crate) fn changed_at(&self, ino: Ino) -> Option<Timestamp> {
-        let mut attr = self.client.metadata.attr(ino)?;
-        let file = self.find(ino)?;
-        file.lock().overlay(&mut attr, self.client.session.first_version());
-        Some(attr.ctime)
     }
 
     /// Starts `work` for a close. Returns `None` if it is `sent` immediately and continues in the
     /// background; otherwise waits for its result.
-    pub(crate) async fn begin_to_close<T: Send + 'static>(
-        &self,
+    pub(super) async fn begin_to_close<T: Send + 'static>(
+        self: &Arc<Self>,
         file: &Arc<File>,
         sent: &Sent,
         work: Pin<Box<impl Future<Output = Result<T>> + Send + 'static>>,
     ) -> Result<Option<T>> {
-        let (content, file, its) = (self.arc(), Arc::clone(file), sent.clone());
+        let (committer, file, its) = (self.dispatcher.retain(self), Arc::clone(file), sent.clone());
         file.lock().closing = true;
         let under_way = self.client.pending.order.begin(file.ino, sent.clone());
         let task = sending::begin(&self.client.runtime, async move {
@@ -62,9 +52,9 @@ impl Content {
             file.lock().closing = false;
             if its.is_set() {
                 if let Err(error) = &result {
-                    tracing::warn!(path = content.client.metadata.named(file.ino), %error, "cannot commit a closed file yet");
+                    tracing::warn!(path = committer.client.metadata.named(file.ino), %error, "cannot commit a closed file yet");
                 }
-                content.clean_up_closed(&file);
+                committer.clean_up_closed(&file);
             }
             result
         });
@@ -76,13 +66,41 @@ impl Content {
     }
 
     /// Returns when a deferred create is confirmed or, with `sent`, when it is sent.
-    pub(crate) async fn tell_to_close(&self, file: &Arc<File>, sent: Option<Sent>) -> Result<()> {
+    pub(crate) async fn tell_to_close(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        sent: Option<Sent>,
+    ) -> Result<()> {
         let ino = file.ino;
         let Some(sent) = sent.filter(|_| self.client.pending.creates.has(ino)) else {
-            return self.tell(ino).await;
+            return self.sender.tell(ino).await;
         };
-        let (content, its) = (self.arc(), sent.clone());
-        let work = Box::pin(async move { content.tell_alone(ino, Some(its)).await });
+        let (committer, its) = (self.dispatcher.retain(self), sent.clone());
+        let work = Box::pin(async move { committer.sender.tell_alone(ino, Some(its)).await });
         self.begin_to_close(file, &sent, work).await.map(drop)
+    }
+
+    /// Starts the background cleanup of a closed file.
+    pub(crate) fn clean_up_closed(self: &Arc<Self>, file: &Arc<File>) {
+        let (idle, unsaved) = {
+            let state = file.lock();
+            (state.open == 0, state.has_work())
+        };
+        if unsaved || idle && !self.orphans.has_names(file.ino) {
+            let (committer, file) = (self.dispatcher.retain(self), Arc::clone(file));
+            self.client.runtime.spawn(async move { committer.closed(&file, unsaved).await });
+        }
+    }
+
+    /// After a close: commits the remaining work, or drops an unlinked inode.
+    async fn closed(self: &Arc<Self>, file: &Arc<File>, unsaved: bool) {
+        if self.orphans.buried(file).await {
+            return;
+        }
+        // A writer that opened the file since may be halfway through; its data must not be
+        // published.
+        if unsaved && file.lock().machine.writers() == 0 {
+            self.commit_in_background(file).await;
+        }
     }
 }

@@ -2,36 +2,68 @@
 //!
 //! A commit takes a snapshot under the write lease, uploads large ranges as objects, and sends the
 //! extents with small ranges inline. Commits of one file run one at a time.
+//!
+//! [`Committer`] runs these steps, with [`upload::Uploader`] for the objects and
+//! [`sender::CommitSender`] for the request. A commit holds the file's commit queue throughout. It
+//! holds the gate only to take the snapshot and to adopt the new version, so writes continue during
+//! the upload. Bytes stay dirty until the server has acknowledged them. If the lease is lost,
+//! [`rescue::Rescuer`] takes over.
 
-pub(super) mod close;
-pub(super) mod create;
-pub(super) mod plan;
+mod close;
+mod mapped;
+mod overwritten;
+mod plan;
+mod recall;
 pub(super) mod rescue;
+pub(super) mod sender;
 pub(super) mod upload;
 
-use super::Content;
-use super::remote::{Wanted, system};
-use crate::cache::Snapshot;
+use crate::cache::{Cache, Snapshot};
 use crate::client::Client;
-use crate::client::change;
 use crate::content::commit::plan::{Piece, data_of, plan, restrict};
+use crate::content::commit::sender::CommitSender;
+use crate::content::commit::upload::Uploader;
+use crate::content::dispatcher::Dispatcher;
 use crate::content::file::batch::Taken;
+use crate::content::file::manifest::Manifest;
+use crate::content::file::table::FileTable;
 use crate::content::file::view::View;
 use crate::content::file::{File, State};
-use crate::metadata::Key;
-use crate::pending::creates::{CreateSendGuard, is_final};
-use crate::rpc::Order;
-use crate::sending;
+use crate::content::kernel::PageCache;
+use crate::content::kernel::passthrough::Passthrough;
+use crate::content::lease::LeaseManager;
+use crate::content::orphans::OrphanReaper;
+use crate::content::remote::{Remote, Wanted, system};
+use crate::content::services::Services;
+use crate::content::version::VersionTracker;
 use crate::transport::Sent;
-use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::extent::{Extent, Source};
 use dfs_core::inode_state::{Event, Held};
-use dfs_core::limits::{INLINE_MAX, MESSAGE_MAX, STRIPE_UNIT};
+use dfs_core::limits::{INLINE_MAX, MESSAGE_MAX};
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
+
+/// The reason recorded in the recovery area for corrupt unsaved bytes.
+const CORRUPT: &str = "unsaved bytes in the cache do not match their checksum";
+
+/// Turns unsaved work into new versions.
+pub(crate) struct Committer {
+    client: Arc<Client>,
+    cache: Arc<Cache>,
+    files: Arc<FileTable>,
+    remote: Arc<Remote>,
+    dispatcher: Arc<Dispatcher>,
+    page_cache: Arc<PageCache>,
+    passthrough: Arc<Passthrough>,
+    versions: Arc<VersionTracker>,
+    leases: Arc<LeaseManager>,
+    orphans: Arc<OrphanReaper>,
+    sender: Arc<CommitSender>,
+    uploader: Arc<Uploader>,
+}
 
 /// The purpose of a commit, which determines what it waits for.
 #[derive(Clone, Debug)]
@@ -68,25 +100,51 @@ pub(crate) struct Job {
     rest: Option<u64>,
 }
 
-impl Content {
+impl Committer {
+    pub(crate) fn new(
+        services: &Services,
+        orphans: &Arc<OrphanReaper>,
+        sender: &Arc<CommitSender>,
+        uploader: &Arc<Uploader>,
+    ) -> Arc<Committer> {
+        Arc::new(Committer {
+            client: Arc::clone(&services.client),
+            cache: Arc::clone(&services.cache),
+            files: Arc::clone(&services.files),
+            remote: Arc::clone(&services.remote),
+            dispatcher: Arc::clone(&services.dispatcher),
+            page_cache: Arc::clone(&services.page_cache),
+            passthrough: Arc::clone(&services.passthrough),
+            versions: Arc::clone(&services.versions),
+            leases: Arc::clone(&services.leases),
+            orphans: Arc::clone(orphans),
+            sender: Arc::clone(sender),
+            uploader: Arc::clone(uploader),
+        })
+    }
+
     /// Commits the unsaved work, if any, and returns when it is visible to all clients. Concurrent
     /// calls share a commit. If the server is unreachable, an interrupted caller leaves it running.
     ///
     /// Errors: the cause of the failure, or `Io` if the data was moved to the recovery area.
-    pub(crate) async fn commit(&self, file: &Arc<File>) -> Result<()> {
+    pub(crate) async fn commit(self: &Arc<Self>, file: &Arc<File>) -> Result<()> {
         self.commit_for(file, CommitPurpose::Show).await.map(drop)
     }
 
-    /// As [`commit`](Content::commit), and returns when it survives a power loss of the servers.
-    pub(crate) async fn sync(&self, file: &Arc<File>) -> Result<()> {
+    /// As [`commit`](Self::commit), and returns when it survives a power loss of the servers.
+    pub(crate) async fn sync(self: &Arc<Self>, file: &Arc<File>) -> Result<()> {
         match self.commit_for(file, CommitPurpose::Sync).await? {
             true => Ok(()),
             false => self.client.flush().await,
         }
     }
 
-    /// As [`commit`](Content::commit). False: an earlier commit, if any, left nothing to do.
-    pub(crate) async fn commit_for(&self, file: &Arc<File>, aim: CommitPurpose) -> Result<bool> {
+    /// As [`commit`](Self::commit). False: an earlier commit, if any, left nothing to do.
+    pub(crate) async fn commit_for(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        aim: CommitPurpose,
+    ) -> Result<bool> {
         self.collect_stores(file).await?;
         if !file.lock().has_work() {
             return Ok(false);
@@ -94,17 +152,11 @@ impl Content {
         self.commit_task(file, aim).await
     }
 
-    /// Commits and releases the lease in one request. Returns false if there was nothing left to
-    /// commit, in which case the lease is still held.
-    pub(crate) async fn commit_for_return(&self, file: &Arc<File>) -> Result<bool> {
-        self.commit_task(file, CommitPurpose::Return).await
-    }
-
     /// Commits without a waiting caller. The next fsync or close reports a failure, unless the file
     /// was removed.
-    pub(crate) async fn commit_in_background(&self, file: &Arc<File>) {
+    pub(crate) async fn commit_in_background(self: &Arc<Self>, file: &Arc<File>) {
         if let Err(error) = self.commit(file).await
-            && !self.buried(file).await
+            && !self.orphans.buried(file).await
             && !(lacks_room(&error) && std::mem::replace(&mut file.lock().told_full, true))
         {
             let path = self.client.metadata.named(file.ino);
@@ -112,21 +164,21 @@ impl Content {
         }
     }
 
-    async fn commit_task(&self, file: &Arc<File>, aim: CommitPurpose) -> Result<bool> {
+    async fn commit_task(self: &Arc<Self>, file: &Arc<File>, aim: CommitPurpose) -> Result<bool> {
         let sent = aim.sent();
-        let (content, its) = (self.arc(), Arc::clone(file));
+        let (committer, its) = (self.dispatcher.retain(self), Arc::clone(file));
         let work = Box::pin(async move {
-            content.keep_overwritten(&its).await;
+            committer.keep_overwritten(&its).await;
             let _turn = match its.commit_queue.try_lock() {
                 Ok(turn) => turn,
                 Err(_) => {
-                    content.client.rpc.hurry();
+                    committer.client.rpc.hurry();
                     its.commit_queue.lock().await
                 }
             };
-            let result = content.commit_until_clean(&its, &aim).await;
+            let result = committer.commit_until_clean(&its, &aim).await;
             if let Err(e) = &result {
-                content.quarantine_if_corrupt(&its).await;
+                committer.quarantine_if_corrupt(&its).await;
                 let mut state = its.lock();
                 state.failures += 1;
                 state.failure = Some(e.clone());
@@ -151,7 +203,7 @@ impl Content {
         loop {
             // Unsaved bytes without a lease are being rescued.
             file.wait_until(|s| s.machine.committable().is_some() || !s.machine.is_dirty()).await;
-            let ahead = self.end_uploads(file).await;
+            let ahead = self.uploader.end_uploads(file).await;
             let Some(job) = self.prepare(file, ahead, from).await? else {
                 return match file.lock().losses == losses {
                     true => Ok(false),
@@ -172,11 +224,11 @@ impl Content {
                     None => return Ok(true),
                 },
                 Err(e) if e.code == Code::Fenced => {
-                    self.step(file, Event::Revoked(job.held.fence));
+                    self.dispatcher.step(file, Event::Revoked(job.held.fence));
                 }
                 Err(e) => {
                     match lacks_room(&e) {
-                        true => self.step(file, Event::NoRoom),
+                        true => self.dispatcher.step(file, Event::NoRoom),
                         false => file.lock().unsure = true,
                     }
                     return Err(e);
@@ -192,7 +244,7 @@ impl Content {
         ahead: Option<Taken>,
         from: u64,
     ) -> Result<Option<Job>> {
-        let unit = self.stripe_unit();
+        let unit = self.uploader.stripe_unit();
         let _gate = file.gate.write().await;
         let mut state = file.lock();
         let Some(held) = state.machine.committable().filter(|_| state.has_work()) else {
@@ -252,7 +304,7 @@ impl Content {
         let uploads = job.pieces.iter().any(|piece| matches!(piece, Piece::Object(_)));
         let ver = match &job.ahead {
             Some(ahead) => ahead.ver,
-            None if uploads => self.new_upload(file, job).await?,
+            None if uploads => self.uploader.new_upload(file, job).await?,
             None => 0,
         };
         let sent = self.send_under(file, job, ver, aim).await;
@@ -268,7 +320,7 @@ impl Content {
         aim: &CommitPurpose,
     ) -> Result<(Attr, Vec<Extent>)> {
         let mut extents = [job.inline.as_slice(), &job.uploaded].concat();
-        extents.extend(self.upload(file, job, upload_ver).await?);
+        extents.extend(self.uploader.upload(file, job, upload_ver).await?);
         extents.sort_by_key(|extent| extent.range.start);
         let mut request = v1::CommitReq {
             caller: None,
@@ -288,87 +340,15 @@ impl Content {
             // The RPC layer replaces the value at each attempt.
             sent_at: job.written_at.filter(|_| job.staged.mtime.is_none()).map(convert::time_to),
         };
-        let first = self.send_commit(file, request.clone(), aim).await;
+        let first = self.sender.send_commit(file, request.clone(), aim).await;
         let reply = match first {
             Err(e) if e.code == Code::StaleVersion => {
                 request.base_ver = self.own_newer_base(file, job, e).await?;
-                self.send_commit(file, request, aim).await?
+                self.sender.send_commit(file, request, aim).await?
             }
             other => other?,
         };
         Ok((convert::need_attr(reply.attr)?, extents))
-    }
-
-    /// Sends a commit, including the file's create if that is still deferred.
-    async fn send_commit(
-        &self,
-        file: &Arc<File>,
-        request: v1::CommitReq,
-        aim: &CommitPurpose,
-    ) -> Result<v1::CommitRep> {
-        let telling = self.client.pending.creates.begin(file.ino).await;
-        self.send_telling(file.ino, Some(file), telling, (request, aim.sent())).await
-    }
-
-    /// Sends a commit, with the deferred create `telling` if there is one.
-    pub(super) async fn send_telling(
-        &self,
-        ino: Ino,
-        file: Option<&Arc<File>>,
-        telling: Option<CreateSendGuard>,
-        (mut request, sent): (v1::CommitReq, Option<Sent>),
-    ) -> Result<v1::CommitRep> {
-        let made = telling.as_ref().map(|telling| Arc::clone(&telling.file));
-        if let Some(made) = &made {
-            made.go_along(&mut request, self.changed_at(ino));
-        }
-        let sent = sent.filter(|_| made.is_some() && sending::may());
-        // The creation of its directory may still be in flight.
-        let after = made.as_ref().and_then(|made| self.client.pending.order.last(made.dir));
-        // No other client knows the file, so the cached attributes stay valid.
-        let touched = if sent.is_some() { Vec::new() } else { vec![Key::Attr(ino)] };
-        let order = Order { sent, after: Vec::from_iter(after) };
-        let now = self.now();
-        let (asked, late) =
-            (self.client.metadata.asked(), self.client.pending.unflushed.answered());
-        let early =
-            request.attrs_only && made.is_some() || request.later && self.client.session.relaxed();
-        let apply = move |client: &Client, reply: &v1::CommitRep| {
-            match early {
-                true => client.pending.unflushed.add(),
-                false => client.pending.unflushed.flushed(late),
-            }
-            let (attr, mark) = (convert::need_attr(reply.attr.clone())?, reply.mark);
-            let mark = mark.unwrap_or_default();
-            match made {
-                None => client.metadata.own_attr(asked, &mark, attr),
-                Some(made) => {
-                    client.pending.creates.found(reply.roomy, now);
-                    let dir = convert::need_attr(reply.dir.clone())?;
-                    client.metadata.told(asked, &mark, dir, &made.name, attr);
-                }
-            }
-            Ok(())
-        };
-        let who = self.committer(ino).await?;
-        let change = change::run(&self.client, &who, touched, (request, order), apply);
-        let answer = Box::pin(change).await;
-        let Some(telling) = telling else { return answer };
-        let answer = answer.map_err(|error| self.not_made(&telling.file, file, error));
-        if answer.as_ref().err().is_none_or(is_final) {
-            self.client.pending.creates.end(telling);
-        }
-        answer
-    }
-
-    /// The credentials for a commit. The lease authorizes the data, but only the owner may set the
-    /// timestamps sent with it, so with root squashing the owner's IDs are used.
-    async fn committer(&self, ino: Ino) -> Result<Credentials> {
-        if !self.client.session.root_squash() {
-            return Ok(system());
-        }
-        let attr = self.client.attr(ino).await?;
-        Ok(Credentials::new(attr.uid, attr.gid, Vec::new()))
     }
 
     /// Handles a base version that changed under our lease. If an earlier commit had an unknown
@@ -381,7 +361,7 @@ impl Content {
             return Err(FsError::new(Code::Fenced, text));
         }
         let wanted = Wanted { have_ver: job.snapshot.base_ver, data_max: 0, from: 0, opened: true };
-        Ok(self.get_content(&system(), file.ino, wanted).await?.attr.content_ver)
+        Ok(self.remote.get_content(&system(), file.ino, wanted).await?.attr.content_ver)
     }
 
     /// Adopts the new version.
@@ -394,7 +374,7 @@ impl Content {
             }
             let mut manifest = view.manifest();
             if manifest.ver() != job.snapshot.base_ver {
-                *manifest = crate::content::file::manifest::Manifest::new(ver, 0);
+                *manifest = Manifest::new(ver, 0);
             }
             manifest.commit(ver, job.snapshot.min_size, job.snapshot.size, extents);
         }
@@ -409,7 +389,24 @@ impl Content {
         }
         let clean =
             !state.view.working.has_work() && state.staged.is_empty() && state.written_at.is_none();
-        self.step_locked(file, &mut state, Event::Committed { clean });
+        self.dispatcher.step_locked(file, &mut state, Event::Committed { clean });
+    }
+
+    /// After a failed commit: moves corrupt work to the recovery area and releases the lease.
+    async fn quarantine_if_corrupt(&self, file: &Arc<File>) {
+        if !file.view().working.is_corrupt() {
+            return;
+        }
+        let held = {
+            let mut state = file.lock();
+            let Some(held) = state.machine.committable() else { return };
+            state.loss_reason = CORRUPT;
+            // The rescue that this asks for is skipped.
+            state.machine.step(self.client.clock.now(), Event::Revoked(held.fence));
+            self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
+            held
+        };
+        self.remote.disown(file.ino, held.grant, held.fence).await;
     }
 }
 
@@ -437,13 +434,6 @@ impl State {
         unless_newer(&mut self.written_at, job.written_at);
         // A later write needs the flag again in its own commit.
         now.drop_suid &= self.written_at.is_some();
-    }
-}
-
-impl Content {
-    /// No object crosses a multiple of this many bytes.
-    pub(crate) fn stripe_unit(&self) -> u64 {
-        or(self.client.session.limits().stripe_unit_bytes, STRIPE_UNIT)
     }
 }
 

@@ -1,77 +1,106 @@
 //! Rescues unsaved bytes whose lease was lost: reacquires the lease, or else moves them to the
 //! recovery area (PROTOCOL 2.3, 2.4).
+//!
+//! Unsaved bytes leave the cache only after the server or the recovery area has them.
 
-use crate::cache::Unsaved;
+use super::{CORRUPT, Committer};
+use crate::cache::{Cache, Unsaved};
+use crate::client::Client;
 use crate::config::RdwrLease;
-use crate::content::Content;
+use crate::content::commit::sender::CommitSender;
+use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
-use crate::content::read::advance::Target;
-use crate::content::remote::{Wanted, system};
-use crate::recovered::Meta;
+use crate::content::file::manifest::Manifest;
+use crate::content::file::table::FileTable;
+use crate::content::kernel::PageCache;
+use crate::content::lease::LeaseManager;
+use crate::content::remote::{Remote, Wanted, system};
+use crate::content::services::Services;
+use crate::recovered::{Meta, RecoveryArea};
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event};
 use dfs_core::limits::REPLY_DATA_MAX;
 use dfs_core::range::Range;
-use dfs_core::{Code, Fence, FsError, Result};
-use std::sync::Arc;
+use dfs_core::{Code, Fence, FsError, Ino, Result};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Delay before a request to the server or a move to the recovery area is retried.
 const RETRY: Duration = Duration::from_secs(5);
 
-const CORRUPT: &str = "unsaved bytes in the cache do not match their checksum";
+/// Saves unsaved work that has no lease.
+pub(crate) struct Rescuer {
+    client: Arc<Client>,
+    cache: Arc<Cache>,
+    files: Arc<FileTable>,
+    remote: Arc<Remote>,
+    dispatcher: Arc<Dispatcher>,
+    page_cache: Arc<PageCache>,
+    leases: Arc<LeaseManager>,
+    sender: Arc<CommitSender>,
+    committer: Arc<Committer>,
+    /// The destination of unsaved bytes that cannot be committed.
+    pub(crate) recovered: Arc<RecoveryArea>,
+    /// Files whose unsaved bytes are in the recovery area, with the names of the entries there.
+    conflicts: Mutex<HashMap<Ino, String>>,
+}
 
-impl Content {
+impl Rescuer {
+    pub(crate) fn new(
+        services: &Services,
+        sender: &Arc<CommitSender>,
+        committer: &Arc<Committer>,
+        recovered: Arc<RecoveryArea>,
+    ) -> Arc<Rescuer> {
+        Arc::new(Rescuer {
+            client: Arc::clone(&services.client),
+            cache: Arc::clone(&services.cache),
+            files: Arc::clone(&services.files),
+            remote: Arc::clone(&services.remote),
+            dispatcher: Arc::clone(&services.dispatcher),
+            page_cache: Arc::clone(&services.page_cache),
+            leases: Arc::clone(&services.leases),
+            sender: Arc::clone(sender),
+            committer: Arc::clone(committer),
+            recovered,
+            conflicts: Mutex::default(),
+        })
+    }
+
     /// Recovers the unsaved work of an earlier daemon, before any file is opened. In the
     /// background, each file is committed if its base is still current, and otherwise moved to the
     /// recovery area. Writers of such a file wait for that.
-    pub(crate) fn recover(&self) -> Result<()> {
+    pub(crate) fn recover(self: &Arc<Self>) -> Result<()> {
         for work in self.cache.unsaved()? {
             let Some(working) = self.cache.get(work.header.ino)? else { continue };
             let file = Arc::new(File::new(working, Some(work.header.owner.fence)));
-            self.files().known.insert(file.ino, Arc::clone(&file));
-            let content = self.arc();
-            self.client.runtime.spawn(async move { content.recover_one(&file, &work).await });
+            self.files.insert(Arc::clone(&file));
+            let rescuer = self.dispatcher.retain(self);
+            self.client.runtime.spawn(async move { rescuer.recover_one(&file, &work).await });
         }
         Ok(())
     }
 
     async fn recover_one(&self, file: &Arc<File>, work: &Unsaved) {
         // The file itself may not be known to the server.
-        self.send_recovered_creates().await;
+        self.sender.send_recovered_creates().await;
         if work.size == 0 && self.client.config.rdwr_lease == RdwrLease::UntilClose {
             // Nothing but a truncation that was never flushed: the old content is worth more.
             file.lock().loss_reason = "the program ended before it wrote the new content";
-            return self.step(file, Event::RescueRefused);
+            return self.dispatcher.step(file, Event::RescueRefused);
         }
         let is_corrupt = file.view().working.is_corrupt();
         if work.same_boot && !is_corrupt {
             self.rescue(file, work.header.owner.fence).await;
-            return self.commit_in_background(file).await;
+            return self.committer.commit_in_background(file).await;
         }
         // Unflushed bytes may read as zero now, so the user must inspect the file.
         file.lock().loss_reason = match work.same_boot {
             true => CORRUPT,
             false => "the machine stopped before the work was committed",
         };
-        self.step(file, Event::RescueRefused);
-    }
-
-    /// After a failed commit: moves corrupt work to the recovery area and releases the lease.
-    pub(super) async fn quarantine_if_corrupt(&self, file: &Arc<File>) {
-        if !file.view().working.is_corrupt() {
-            return;
-        }
-        let held = {
-            let mut state = file.lock();
-            let Some(held) = state.machine.committable() else { return };
-            state.loss_reason = CORRUPT;
-            // The rescue that this asks for is skipped.
-            state.machine.step(self.now(), Event::Revoked(held.fence));
-            self.step_locked(file, &mut state, Event::RescueRefused);
-            held
-        };
-        self.disown(file.ino, held.grant, held.fence).await;
+        self.dispatcher.step(file, Event::RescueRefused);
     }
 
     /// Requests the lost lease on the same base (rows I9, I10), retrying until the server replies.
@@ -82,21 +111,21 @@ impl Content {
                 return;
             }
             let base_ver = file.view().working.version();
-            match self.ask_rescue(file.ino, base_ver, fence).await {
+            match self.remote.ask_rescue(file.ino, base_ver, fence).await {
                 Ok((held, _)) => {
-                    if let Err(error) = self.own(file, &system(), held) {
+                    if let Err(error) = self.leases.own(file, &system(), held) {
                         tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot record the new lease");
                     }
                     tracing::info!(
                         path = self.client.metadata.named(file.ino),
                         "unsaved work is rescued"
                     );
-                    self.step(file, Event::Rescued(held));
+                    self.dispatcher.step(file, Event::Rescued(held));
                     return;
                 }
                 Err(error) if is_refusal(&error) => {
                     tracing::warn!(path = self.client.metadata.named(file.ino), %error, "unsaved work cannot be committed");
-                    self.step(file, Event::RescueRefused);
+                    self.dispatcher.step(file, Event::RescueRefused);
                     return;
                 }
                 Err(error) => {
@@ -122,9 +151,9 @@ impl Content {
                 }
             }
         }
-        self.tell_kernel(file, 0);
+        self.page_cache.tell_kernel(file, 0);
         // Open readers see the newest version as soon as it is here.
-        self.carry_out(file, Effect::Advance);
+        self.dispatcher.carry_out(file, Effect::Advance);
     }
 
     async fn try_save_aside(&self, file: &Arc<File>) -> Result<()> {
@@ -139,7 +168,7 @@ impl Content {
                 ver,
                 "unsaved work was already committed; the reply was lost"
             );
-            *view.manifest() = crate::content::file::manifest::Manifest::new(ver, size);
+            *view.manifest() = Manifest::new(ver, size);
             return view.working.abandon(ver, size);
         }
         let Some(work) = view.working.unsaved() else { return Ok(()) };
@@ -152,8 +181,8 @@ impl Content {
             time: self.client.clock.wall(),
         };
         let entry = self.recovered.save(&view.working, meta, target.ver, target.size)?;
-        *view.manifest() = crate::content::file::manifest::Manifest::new(target.ver, target.size);
-        self.files().conflicts.insert(file.ino, entry.name);
+        *view.manifest() = Manifest::new(target.ver, target.size);
+        self.conflicts().insert(file.ino, entry.name);
         Ok(())
     }
 
@@ -166,7 +195,7 @@ impl Content {
             return None;
         }
         let wanted = Wanted { have_ver: 0, data_max: REPLY_DATA_MAX, from: 0, opened: true };
-        let newest = self.get_content(&system(), file.ino, wanted).await.ok()?;
+        let newest = self.remote.get_content(&system(), file.ino, wanted).await.ok()?;
         let data = newest.data.unwrap_or_default();
         let same = |range: &Range| {
             let there = data.get(range.start as usize..range.end as usize);
@@ -185,6 +214,22 @@ impl Content {
             }
         }
     }
+
+    /// Implements [`Content::conflict_of`](crate::content::Content::conflict_of).
+    pub(crate) fn conflict_of(&self, ino: Ino) -> Option<String> {
+        let entry = self.conflicts().get(&ino).cloned()?;
+        // The user may have restored or discarded it.
+        self.recovered.has(&entry).then_some(entry)
+    }
+
+    /// Records the entries that the recovery area has at startup.
+    pub(crate) fn add_conflicts(&self, entries: impl Iterator<Item = (Ino, String)>) {
+        self.conflicts().extend(entries);
+    }
+
+    fn conflicts(&self) -> MutexGuard<'_, HashMap<Ino, String>> {
+        self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Whether the error is a definitive refusal by the server.
@@ -200,4 +245,13 @@ fn is_refusal(error: &FsError) -> bool {
             | Code::Invalid
             | Code::IsDirectory
     )
+}
+
+/// A version to switch to.
+#[derive(Clone, Copy, Debug)]
+struct Target {
+    /// Its number; 0: any other one is newer.
+    ver: u64,
+    /// Its size in bytes.
+    size: u64,
 }

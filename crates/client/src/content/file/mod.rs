@@ -1,10 +1,10 @@
 //! The local state of one inode's data: its view, its lease and its unsaved work.
 
 pub(super) mod batch;
-pub(super) mod closed;
 pub(super) mod handle;
 pub(super) mod manifest;
 pub(super) mod pages;
+pub(super) mod table;
 pub(super) mod view;
 
 use crate::cache::WorkingFile;
@@ -203,6 +203,18 @@ impl File {
     /// The current view.
     pub(crate) fn view(&self) -> Arc<View> {
         Arc::clone(&self.lock().view)
+    }
+
+    /// Whether the file is on the version of `attr` or under our lease. A lease being released does
+    /// not count, since another client may already hold it.
+    pub(crate) fn is_current(&self, attr: &Attr) -> bool {
+        let state = self.lock();
+        state.machine.writable().is_some() || state.view.working.version() == attr.content_ver
+    }
+
+    /// Returns when all kernel invalidations so far are complete. May wait for reads of this file.
+    pub(crate) async fn told(&self) {
+        self.wait_until(|state| state.telling == 0).await;
     }
 
     /// Waits for the next change of the lease, unless `done` says there is no need.

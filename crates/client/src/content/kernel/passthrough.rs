@@ -1,30 +1,35 @@
 //! Passthrough handles, which the kernel serves directly from the working file
 //! (`docs/internals/design/kernel.md`).
 //!
-//! `dfs_core::open_mode` picks the mode under the file's state lock. This module supplies its
-//! inputs and keeps such files complete by overwriting them in place with newer versions.
+//! `dfs_core::open_mode` picks the mode under the file's state lock. [`Passthrough`] supplies its
+//! inputs, limits the total size of such files, and tracks those that may have a writable mapping.
+//! Newer versions overwrite such a file in place, so that it stays complete.
 
-use crate::config::{Config, Reads};
-use crate::content::Content;
+use super::PageCache;
+use crate::cache::Cache;
+use crate::client::Client;
+use crate::config::Reads;
 use crate::content::file::handle::Handle;
 use crate::content::file::pages::Pages;
+use crate::content::file::table::FileTable;
 use crate::content::file::{File, State};
-use crate::content::lease::Ask;
 use crate::content::remote::system;
 use crate::types::{OpenFlags, Opened};
-use dfs_core::inode_state::Effect;
 use dfs_core::limits::{PASSTHROUGH_MIN, PASSTHROUGH_PART, PASSTHROUGH_WAIT};
 use dfs_core::open_mode::{Env, Mode, OpenAs, OpenKind};
 use dfs_core::range::Range;
-use dfs_core::{Code, Ino, Result};
+use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The passthrough state of the whole mount.
-#[derive(Debug)]
 pub(crate) struct Passthrough {
-    /// Whether passthrough is enabled.
+    client: Arc<Client>,
+    cache: Arc<Cache>,
+    files: Arc<FileTable>,
+    page_cache: Arc<PageCache>,
+    /// Whether passthrough is enabled. Snapshot reads and read leases rule it out.
     on: AtomicBool,
     /// Maximum total size of files in passthrough mode.
     most: u64,
@@ -35,39 +40,27 @@ pub(crate) struct Passthrough {
 }
 
 impl Passthrough {
-    /// Follows the mount options. Snapshot reads and read leases rule out passthrough.
-    pub(crate) fn new(config: &Config) -> Passthrough {
-        let on = config.passthrough && config.reads == Reads::Follow && !config.rwlock;
-        Passthrough {
-            on: AtomicBool::new(on),
+    pub(crate) fn new(
+        client: &Arc<Client>,
+        cache: &Arc<Cache>,
+        files: &Arc<FileTable>,
+        page_cache: &Arc<PageCache>,
+    ) -> Arc<Passthrough> {
+        let config = &client.config;
+        Arc::new(Passthrough {
+            client: Arc::clone(client),
+            cache: Arc::clone(cache),
+            files: Arc::clone(files),
+            page_cache: Arc::clone(page_cache),
+            on: AtomicBool::new(
+                config.passthrough && config.reads == Reads::Follow && !config.rwlock,
+            ),
             most: config.cache_bytes / PASSTHROUGH_PART,
             lent: AtomicU64::new(0),
             mapped: Mutex::default(),
-        }
+        })
     }
 
-    fn mapped(&self) -> MutexGuard<'_, BTreeSet<Ino>> {
-        self.mapped.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Reserves `bytes` of the passthrough limit, if available.
-    fn take(&self, bytes: u64) -> bool {
-        let more = |lent: u64| lent.checked_add(bytes).filter(|sum| *sum <= self.most);
-        self.lent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
-    }
-
-    /// Whether `bytes` of the passthrough limit are available.
-    fn has_room(&self, bytes: u64) -> bool {
-        let sum = self.lent.load(Ordering::Relaxed).checked_add(bytes);
-        self.on.load(Ordering::Relaxed) && sum.is_some_and(|sum| sum <= self.most)
-    }
-
-    fn give_back(&self, bytes: u64) {
-        self.lent.fetch_sub(bytes, Ordering::Relaxed);
-    }
-}
-
-impl Content {
     /// Decides how the kernel opens a handle, and counts it.
     pub(crate) fn decide(&self, (fh, handle): (u64, Arc<Handle>)) -> Opened {
         let (kind, flags) = (handle.kind(), handle.flags);
@@ -77,18 +70,18 @@ impl Content {
         let (mode, size) = (state.mode.mode(), state.view.working.size());
         let available = mode == Mode::Idle
             && kind == OpenKind::Read
-            && self.passthrough.on.load(Ordering::Relaxed)
+            && self.on.load(Ordering::Relaxed)
             && size >= PASSTHROUGH_MIN
-            && self.passthrough.take(size);
+            && self.take(size);
         let asked = available || mode == Mode::Passthrough && kind == OpenKind::Read;
         let whole = asked && lend(state);
         let opened_as = state.mode.open(kind, Env { available, whole });
         match (available, state.mode.mode()) {
             // A file that may still be mapped is counted already.
             (true, Mode::Passthrough) => {
-                self.passthrough.give_back(std::mem::replace(&mut state.lent, size));
+                self.give_back(std::mem::replace(&mut state.lent, size));
             }
-            (true, _) => self.passthrough.give_back(size),
+            (true, _) => self.give_back(size),
             (false, _) => {}
         }
         if opened_as == OpenAs::PassthroughDirect && flags.read && flags.write {
@@ -96,7 +89,7 @@ impl Content {
                 tracing::warn!(%error, "stores of a mapping may be lost if this daemon is killed");
             }
             state.mapped_by = Some(handle.who.clone());
-            self.passthrough.mapped().insert(handle.file.ino);
+            self.mapped().insert(handle.file.ino);
         }
         if opened_as == OpenAs::Cached && flags.write {
             // Writes are not buffered in passthrough mode.
@@ -105,7 +98,7 @@ impl Content {
         let opened = self.answer(state, (fh, flags), opened_as);
         // Anything that changes the bytes holds the gate exclusively.
         if is_first && gate.is_ok() && kind == OpenKind::Read && opened.keep_cache {
-            self.give(&handle.file, state);
+            self.page_cache.give(&handle.file, state);
         }
         opened
     }
@@ -115,7 +108,7 @@ impl Content {
     pub(crate) async fn outlast_closing(&self, file: &File) {
         let waits = |state: &State| {
             let size = || state.view.working.size();
-            state.mode.ends_soon() && size() >= PASSTHROUGH_MIN && self.passthrough.has_room(size())
+            state.mode.ends_soon() && size() >= PASSTHROUGH_MIN && self.has_room(size())
         };
         if !waits(&file.lock()) {
             return;
@@ -136,7 +129,7 @@ impl Content {
         let comes = {
             let state = handle.file.lock();
             let alone = state.mode.mode() == Mode::Cached && state.mode.handles() == 1;
-            alone && self.passthrough.has_room(state.view.working.size())
+            alone && self.has_room(state.view.working.size())
         };
         if comes {
             self.client.kernel.forget_pages(handle.file.ino, range, Box::new(|| {}));
@@ -182,16 +175,16 @@ impl Content {
     /// Reopens a handle without passthrough after the kernel refused its backing file.
     pub(crate) fn open_without_passthrough(&self, fh: u64) -> Result<Opened> {
         self.stop_passthrough();
-        let handle = self.handles.get(fh)?;
+        let handle = self.files.handles.get(fh)?;
         let mut state = handle.file.lock();
         let opened_as = state.mode.fall_back(handle.kind());
-        self.passthrough.give_back(std::mem::take(&mut state.lent));
+        self.give_back(std::mem::take(&mut state.lent));
         Ok(self.answer(&mut state, (fh, handle.flags), opened_as))
     }
 
     /// Disables passthrough, except for inodes that already have such handles.
     pub(crate) fn stop_passthrough(&self) {
-        self.passthrough.on.store(false, Ordering::Relaxed);
+        self.on.store(false, Ordering::Relaxed);
     }
 
     /// Records that the counted handle `fh` is closed.
@@ -200,7 +193,7 @@ impl Content {
         state.mode.close(fh);
         // A file that may have a writable mapping stays in the cache.
         if state.mode.mode() == Mode::Idle && state.mapped_by.is_none() {
-            self.passthrough.give_back(std::mem::take(&mut state.lent));
+            self.give_back(std::mem::take(&mut state.lent));
         }
         file.changed.notify_waiters();
     }
@@ -210,32 +203,15 @@ impl Content {
     pub(crate) fn recover_mapped(&self) -> Result<()> {
         for working in self.cache.mapped_before()? {
             let (ver, size) = (working.version(), working.size());
-            let file = self.file(working.ino(), ver, size)?;
+            let file = self.files.file(working.ino(), ver, size)?;
             file.lock().mapped_by = Some(system());
-            self.passthrough.mapped().insert(file.ino);
+            self.mapped().insert(file.ino);
         }
         Ok(())
     }
 
-    /// Commits what was stored into mapped files, in the background.
-    pub(crate) fn commit_mapped(&self) {
-        let mapped: Vec<Ino> = self.passthrough.mapped().iter().copied().collect();
-        for ino in mapped {
-            let Some(file) = self.find(ino) else {
-                self.passthrough.mapped().remove(&ino);
-                continue;
-            };
-            if self.try_end_stores(&file) {
-                self.clean_up_closed(&file);
-            } else if file.commit_queue.try_lock().is_ok() {
-                // Otherwise the previous commit is still running.
-                self.carry_out(&file, Effect::Commit);
-            }
-        }
-    }
-
     /// Stops looking for stores into a file whose last mapping is gone. Returns whether it did.
-    fn try_end_stores(&self, file: &File) -> bool {
+    pub(crate) fn try_end_stores(&self, file: &File) -> bool {
         let state = &mut *file.lock();
         // The kernel opens the working file only after the reply to an open.
         if state.is_passed() {
@@ -247,62 +223,45 @@ impl Content {
         });
         if has_ended {
             state.mapped_by = None;
-            self.passthrough.give_back(std::mem::take(&mut state.lent));
-            self.passthrough.mapped().remove(&file.ino);
+            self.give_back(std::mem::take(&mut state.lent));
+            self.mapped().remove(&file.ino);
         }
         has_ended
     }
 
     /// Whether a program may store into any file through a mapping, which outlives its handle.
     pub(crate) fn expects_stores(&self) -> bool {
-        !self.passthrough.mapped().is_empty()
+        !self.mapped().is_empty()
     }
 
-    /// Turns the stores into a mapped file into unsaved work, under the lease like a write. Also
-    /// works while the lease is being released.
-    ///
-    /// Errors: those of waiting for the lease, and of the cache's file system.
-    pub(crate) async fn collect_stores(&self, file: &Arc<File>) -> Result<()> {
-        let Some(who) = file.lock().mapped_by.clone() else { return Ok(()) };
-        let view = file.view();
-        let found = self.off_thread(move || view.working.find_stores()).await?;
-        if file.lock().lags() {
-            // Corrupt bytes were dropped, and passthrough readers see them until they are replaced.
-            self.carry_out(file, Effect::Advance);
-        }
-        let Some(first) = found.first() else { return Ok(()) };
-        let ask = Ask { who, nonblock: false, append: false, opened: true, with_data: false };
-        loop {
-            {
-                let _gate = file.gate.write().await;
-                if self.begin_found(file) {
-                    file.view().working.take_stores(&found)?;
-                    break;
-                }
-            }
-            self.lease(file, &ask).await?;
-        }
-        // The page cache does not have these stores.
-        self.tell_kernel(file, first.start);
-        Ok(())
+    /// The files that a program may modify through a mapping.
+    pub(crate) fn mapped_files(&self) -> Vec<Ino> {
+        self.mapped().iter().copied().collect()
     }
 
-    /// Fetches the ranges that a newer version changed in a passthrough file. If there is no space,
-    /// its readers keep the old data and later ones are served by the daemon.
-    ///
-    /// Errors: those of fetching.
-    pub(crate) async fn refill(&self, file: &Arc<File>) -> Result<()> {
-        if !file.lock().is_passed() {
-            return Ok(());
-        }
-        let view = file.view();
-        match self.ensure(file, &view, Range::ALL).await {
-            Err(error) if error.code == Code::NoSpace => {
-                tracing::debug!(ino = %file.ino, %error, "open readers stay on an older version");
-                Ok(())
-            }
-            filled => filled,
-        }
+    /// Stops tracking a mapped file that is no longer known.
+    pub(crate) fn forget_mapped(&self, ino: Ino) {
+        self.mapped().remove(&ino);
+    }
+
+    fn mapped(&self) -> MutexGuard<'_, BTreeSet<Ino>> {
+        self.mapped.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reserves `bytes` of the passthrough limit, if available.
+    fn take(&self, bytes: u64) -> bool {
+        let more = |lent: u64| lent.checked_add(bytes).filter(|sum| *sum <= self.most);
+        self.lent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+    }
+
+    /// Whether `bytes` of the passthrough limit are available.
+    fn has_room(&self, bytes: u64) -> bool {
+        let sum = self.lent.load(Ordering::Relaxed).checked_add(bytes);
+        self.on.load(Ordering::Relaxed) && sum.is_some_and(|sum| sum <= self.most)
+    }
+
+    fn give_back(&self, bytes: u64) {
+        self.lent.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 

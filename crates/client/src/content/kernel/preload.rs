@@ -1,34 +1,14 @@
 //! Preloads small files into the page cache before replying to an open (`docs/internals/design/kernel.md`).
 
+use super::PageCache;
 use crate::cache::ReadOutcome;
-use crate::content::Content;
 use crate::content::file::pages::Pages;
 use crate::content::file::{File, State};
 use dfs_core::limits::PAGES_GIVEN_MAX;
 use dfs_core::range::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
-/// How small files were most recently accessed.
-#[derive(Debug, Default)]
-pub(crate) struct Preload {
-    copies: AtomicBool,
-}
-
-impl Preload {
-    /// A small file was copied with copy_file_range, without its pages; the next probably will be.
-    pub(crate) fn copied(&self) {
-        self.copies.store(true, Ordering::Relaxed);
-    }
-
-    /// The kernel requested pages.
-    pub(crate) fn read(&self) {
-        if self.copies.load(Ordering::Relaxed) {
-            self.copies.store(false, Ordering::Relaxed);
-        }
-    }
-}
-
-impl Content {
+impl PageCache {
     /// Stores a small cached file in the page cache before replying to its first open. No read is
     /// in flight then, so none of its pages is locked. Called with the gate held.
     pub(crate) fn give(&self, file: &File, state: &mut State) {
@@ -37,7 +17,7 @@ impl Content {
         if state.pages != Pages::Of(ver) || !small.contains(&size) || state.telling > 0 {
             return;
         }
-        if self.preload.copies.load(Ordering::Relaxed) {
+        if self.copies.load(Ordering::Relaxed) {
             return;
         }
         let mut bytes = Vec::with_capacity(size as usize);
@@ -49,6 +29,18 @@ impl Content {
         if self.client.kernel.give_pages(file.ino, &bytes) {
             file.gave_pages.store(true, Ordering::SeqCst);
             state.pages = Pages::All(ver);
+        }
+    }
+
+    /// A small file was copied with copy_file_range, without its pages; the next probably will be.
+    pub(crate) fn copied(&self) {
+        self.copies.store(true, Ordering::Relaxed);
+    }
+
+    /// The kernel requested pages.
+    pub(crate) fn pages_requested(&self) {
+        if self.copies.load(Ordering::Relaxed) {
+            self.copies.store(false, Ordering::Relaxed);
         }
     }
 }

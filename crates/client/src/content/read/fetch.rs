@@ -1,15 +1,19 @@
 //! Fetches file data: first the extents, then the objects they reference. Each byte is fetched
 //! once, however many readers need it.
 
-use crate::content::Content;
+use crate::client::Client;
+use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
-use crate::content::file::manifest::Manifest;
-use crate::content::file::view::{Claim, View, base_size};
-use crate::content::remote::{Wanted, system};
+use crate::content::file::view::{Claim, View};
+use crate::content::remote::system;
+use crate::content::services::Services;
+use crate::content::space::CacheSpace;
+use crate::content::task::joined;
+use crate::content::version::VersionTracker;
 use crate::interrupt;
 use bytes::Bytes;
 use dfs_core::extent::{Extent, ObjectName, Source};
-use dfs_core::limits::{CHECKSUM_BLOCK, REPLY_DATA_MAX};
+use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::BTreeMap;
@@ -23,15 +27,30 @@ const AT_ONCE: usize = 4;
 /// Maximum attempts per fetch. A retry means that the version changed or that the bytes were
 /// evicted before they were read.
 pub(crate) const ROUNDS: usize = 16;
-/// Maximum number of extent pages per manifest, as a guard against a faulty server.
-const PAGES_MAX: usize = 100_000;
 /// Maximum reloads of the extents after a missing object, which compaction may have replaced.
 const REFETCHES: usize = 3;
 
-impl Content {
+/// Fills the cache with missing ranges.
+pub(crate) struct Fetcher {
+    client: Arc<Client>,
+    dispatcher: Arc<Dispatcher>,
+    versions: Arc<VersionTracker>,
+    space: Arc<CacheSpace>,
+}
+
+impl Fetcher {
+    pub(crate) fn new(services: &Services, space: &Arc<CacheSpace>) -> Arc<Fetcher> {
+        Arc::new(Fetcher {
+            client: Arc::clone(&services.client),
+            dispatcher: Arc::clone(&services.dispatcher),
+            versions: Arc::clone(&services.versions),
+            space: Arc::clone(space),
+        })
+    }
+
     /// Caches `range` of `view`. It may be outdated or evicted on return, so readers must recheck.
     pub(crate) async fn ensure(
-        &self,
+        self: &Arc<Self>,
         file: &Arc<File>,
         view: &Arc<View>,
         range: Range,
@@ -58,7 +77,7 @@ impl Content {
                         && matches!(e.code, Code::NotFound | Code::BadChecksum) =>
                 {
                     refetches += 1;
-                    self.refetch_extents(file, view).await?;
+                    self.versions.refetch_extents(file, view).await?;
                 }
                 Err(e) if matches!(e.code, Code::NotFound | Code::BadChecksum) => {
                     return Err(FsError::new(Code::Io, e.message));
@@ -80,7 +99,7 @@ impl Content {
 
     /// Fetches the claimed ranges into the cache.
     pub(crate) async fn fetch(
-        &self,
+        self: &Arc<Self>,
         file: &Arc<File>,
         view: &Arc<View>,
         claim: &Claim,
@@ -88,7 +107,7 @@ impl Content {
         let mut pieces = Vec::new();
         for range in claim.ranges() {
             let ver = view.working.version();
-            self.know_extents(file, view, *range).await?;
+            self.versions.know_extents(file, view, *range).await?;
             let manifest = view.manifest();
             // The version changed, or the data arrived with the extents.
             if manifest.ver() != ver || view.working.version() != ver {
@@ -101,18 +120,18 @@ impl Content {
         if file.lock().is_passed() {
             // Most of it overwrites older bytes.
             let grown = view.working.size().saturating_sub(view.working.disk_bytes());
-            self.make_room_to_fetch(grown).await?;
+            self.space.make_room_to_fetch(grown).await?;
             return self.fill_in_order(view, pieces).await;
         }
         let bytes =
             pieces.iter().filter(|(_, e)| e.source != Source::Hole).map(|(_, e)| e.range.len());
-        self.make_room_to_fetch(bytes.sum()).await?;
+        self.space.make_room_to_fetch(bytes.sum()).await?;
         self.fill_all(view, claim, pieces).await
     }
 
     /// Fills holes and inline data immediately, and the rest with concurrent requests.
     async fn fill_all(
-        &self,
+        self: &Arc<Self>,
         view: &Arc<View>,
         claim: &Claim,
         pieces: Vec<(u64, Extent)>,
@@ -136,8 +155,8 @@ impl Content {
             if running.len() >= AT_ONCE {
                 done(claim, running.join_next().await)?;
             }
-            let (content, view) = (self.arc(), Arc::clone(view));
-            let task = async move { content.fetch_parts(&view, &parts).await.map(|()| parts) };
+            let (fetcher, view) = (self.dispatcher.retain(self), Arc::clone(view));
+            let task = async move { fetcher.fetch_parts(&view, &parts).await.map(|()| parts) };
             running.spawn_on(task, &self.client.runtime);
         }
         while let Some(ended) = running.join_next().await {
@@ -172,9 +191,13 @@ impl Content {
         rpc.read_object_in_pieces(&system(), (file, name), off, range.len()).await
     }
 
-    /// Like [`fill_all`](Content::fill_all), but in order, so that no reader sees a gap in a
+    /// Like [`fill_all`](Self::fill_all), but in order, so that no reader sees a gap in a
     /// growing file.
-    async fn fill_in_order(&self, view: &Arc<View>, pieces: Vec<(u64, Extent)>) -> Result<()> {
+    async fn fill_in_order(
+        self: &Arc<Self>,
+        view: &Arc<View>,
+        pieces: Vec<(u64, Extent)>,
+    ) -> Result<()> {
         let mut parts = Vec::new();
         for (ver, extent) in pieces {
             if !matches!(extent.source, Source::Object(..)) {
@@ -191,11 +214,11 @@ impl Content {
     }
 
     /// Fetches parts concurrently and fills them in order.
-    async fn fill_parts(&self, view: &Arc<View>, parts: &mut Vec<Part>) -> Result<()> {
+    async fn fill_parts(self: &Arc<Self>, view: &Arc<View>, parts: &mut Vec<Part>) -> Result<()> {
         let mut running = Vec::new();
         for part in parts.drain(..) {
-            let content = self.arc();
-            let fetch = async move { Ok((part, content.read_part(part).await?)) };
+            let fetcher = self.dispatcher.retain(self);
+            let fetch = async move { Ok((part, fetcher.read_part(part).await?)) };
             running.push(self.client.runtime.spawn(fetch));
         }
         for fetched in running {
@@ -204,70 +227,6 @@ impl Content {
             }
         }
         Ok(())
-    }
-
-    /// Fetches the unknown extents of `range`. The file may move to the version in the reply.
-    pub(crate) async fn know_extents(
-        &self,
-        file: &Arc<File>,
-        view: &Arc<View>,
-        range: Range,
-    ) -> Result<()> {
-        let mut outlasted = None;
-        for _ in 0..PAGES_MAX {
-            let ver = view.working.version();
-            let (unknown, size) = {
-                let mut manifest = view.manifest();
-                if manifest.ver() != ver {
-                    *manifest = Manifest::new(ver, base_size(&view.working));
-                }
-                (manifest.unknown(range), manifest.size())
-            };
-            let Some(unknown) = unknown else { return Ok(()) };
-            // Small files are fetched whole, unless a part is already cached.
-            let whole = size <= u64::from(REPLY_DATA_MAX) && view.working.present().is_empty();
-            let wanted = Wanted {
-                have_ver: 0,
-                data_max: if whole { REPLY_DATA_MAX } else { 0 },
-                from: if whole { 0 } else { unknown.start },
-                opened: true,
-            };
-            let update = self.get_content(&system(), file.ino, wanted).await?;
-            let there = update.attr.content_ver;
-            let gone = || {
-                let text = format!("version {ver} of inode {} is gone", file.ino);
-                Err(FsError::new(Code::Stale, text))
-            };
-            if there != ver && !Arc::ptr_eq(view, &file.view()) {
-                return gone();
-            }
-            self.adopt(file, update).await?;
-            if !Arc::ptr_eq(view, &file.view()) {
-                return Ok(());
-            }
-            if there != ver && view.working.version() == ver {
-                if outlasted == Some(ver) {
-                    return gone();
-                }
-                self.outlast_work(file).await?;
-                outlasted = Some(ver);
-            }
-        }
-        Err(FsError::new(Code::Io, format!("inode {} has too many extent pages", file.ino)))
-    }
-
-    /// Waits out a version mismatch. The server's version is either from our own commit, whose
-    /// reply is outstanding, or from the next holder of a lease that is being released or is lost.
-    async fn outlast_work(&self, file: &File) -> Result<()> {
-        drop(interrupt::wait(file.commit_queue.lock()).await?);
-        interrupt::wait(file.wait_until(|state| !state.machine.in_transit())).await
-    }
-
-    /// Discards the extents and fetches them again.
-    pub(crate) async fn refetch_extents(&self, file: &Arc<File>, view: &Arc<View>) -> Result<()> {
-        let ver = view.working.version();
-        *view.manifest() = Manifest::new(ver, base_size(&view.working));
-        self.know_extents(file, view, Range::ALL).await
     }
 }
 
@@ -331,15 +290,4 @@ fn fill_given(view: &View, ver: u64, extent: Extent) -> Result<Vec<Part>> {
 
 fn slices(pieces: &[Bytes]) -> Vec<&[u8]> {
     pieces.iter().map(AsRef::as_ref).collect()
-}
-
-/// The result of a task. A join error is a bug, which the task's panic has already reported.
-pub(crate) fn joined<T>(
-    result: Option<std::result::Result<Result<T>, tokio::task::JoinError>>,
-) -> Result<Option<T>> {
-    match result {
-        None => Ok(None),
-        Some(Ok(result)) => result.map(Some),
-        Some(Err(e)) => Err(FsError::new(Code::Io, format!("a task failed: {e}"))),
-    }
 }

@@ -1,49 +1,94 @@
 //! Reading an open file (PROTOCOL 4.3).
+//!
+//! [`Reader`] serves a read from the working file under the shared gate, so all its bytes are of one
+//! version. On a miss, [`fetch::Fetcher`] fills the cache and the read is repeated. If the cache is
+//! full or has failed, the read bypasses it.
 
-pub(super) mod advance;
 pub(super) mod fetch;
 pub(super) mod prefetch;
-pub(super) mod seek;
+pub(super) mod revalidate;
+mod seek;
 mod warm;
 
-use super::Content;
-use super::remote::system;
-use crate::cache::ReadOutcome;
+use crate::cache::{Cache, ReadOutcome};
+use crate::client::Client;
+use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
+use crate::content::file::table::FileTable;
 use crate::content::file::view::View;
-use crate::content::read::fetch::{PIECE, ROUNDS};
-use dfs_core::extent::{Extent, Source};
+use crate::content::kernel::PageCache;
+use crate::content::kernel::passthrough::Passthrough;
+use crate::content::read::fetch::{Fetcher, PIECE, ROUNDS};
+use crate::content::read::revalidate::Revalidator;
+use crate::content::remote::Remote;
+use crate::content::services::Services;
+use crate::content::version::VersionTracker;
 use dfs_core::limits::{CHUNK, REPLY_DATA_MAX};
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 
 /// One reader's read-ahead takes at most 1/`AHEAD_PART` of the cache.
 const AHEAD_PART: u64 = 8;
 
-impl Content {
-    /// Reads up to `len` bytes at `off`; fewer only at the end of the file. All bytes are of one
-    /// version (G4).
-    ///
-    /// Errors: `BadHandle` if the file is not open for reading; `Io` if bytes cannot be fetched.
-    pub async fn read(&self, fh: u64, off: u64, len: u32) -> Result<Vec<u8>> {
-        let handle = self.handles.get(fh)?;
-        self.preload.read();
+/// Serves reads.
+pub(crate) struct Reader {
+    client: Arc<Client>,
+    cache: Arc<Cache>,
+    files: Arc<FileTable>,
+    remote: Arc<Remote>,
+    dispatcher: Arc<Dispatcher>,
+    page_cache: Arc<PageCache>,
+    passthrough: Arc<Passthrough>,
+    versions: Arc<VersionTracker>,
+    fetcher: Arc<Fetcher>,
+    revalidator: Arc<Revalidator>,
+}
+
+impl Reader {
+    pub(crate) fn new(
+        services: &Services,
+        fetcher: &Arc<Fetcher>,
+        revalidator: &Arc<Revalidator>,
+    ) -> Arc<Reader> {
+        Arc::new(Reader {
+            client: Arc::clone(&services.client),
+            cache: Arc::clone(&services.cache),
+            files: Arc::clone(&services.files),
+            remote: Arc::clone(&services.remote),
+            dispatcher: Arc::clone(&services.dispatcher),
+            page_cache: Arc::clone(&services.page_cache),
+            passthrough: Arc::clone(&services.passthrough),
+            versions: Arc::clone(&services.versions),
+            fetcher: Arc::clone(fetcher),
+            revalidator: Arc::clone(revalidator),
+        })
+    }
+
+    /// Implements [`Content::read`](crate::content::Content::read).
+    pub(crate) async fn read(self: &Arc<Self>, fh: u64, off: u64, len: u32) -> Result<Vec<u8>> {
+        let handle = self.files.handles.get(fh)?;
+        self.page_cache.pages_requested();
         self.read_through(&handle, off, len).await
     }
 
-    /// As [`read`](Content::read), for pages that the kernel keeps for all handles of the file.
-    pub async fn read_pages(&self, fh: u64, off: u64, len: u32) -> Result<Vec<u8>> {
-        let handle = self.handles.get(fh)?;
-        self.preload.read();
+    /// Implements [`Content::read_pages`](crate::content::Content::read_pages).
+    pub(crate) async fn read_pages(
+        self: &Arc<Self>,
+        fh: u64,
+        off: u64,
+        len: u32,
+    ) -> Result<Vec<u8>> {
+        let handle = self.files.handles.get(fh)?;
+        self.page_cache.pages_requested();
         handle.file.asked_for_pages();
         self.read_for(&handle, off, len, true).await
     }
 
-    /// Like [`read`](Content::read), for callers other than the kernel.
-    pub(super) async fn read_through(
-        &self,
+    /// Like [`read`](Self::read), for callers other than the kernel.
+    pub(crate) async fn read_through(
+        self: &Arc<Self>,
         handle: &Handle,
         off: u64,
         len: u32,
@@ -52,7 +97,7 @@ impl Content {
     }
 
     async fn read_for(
-        &self,
+        self: &Arc<Self>,
         handle: &Handle,
         off: u64,
         len: u32,
@@ -63,7 +108,7 @@ impl Content {
         }
         handle.usable(false)?;
         if handle.snapshot.is_none() {
-            self.catch_up(&handle.file).await?;
+            self.revalidator.catch_up(&handle.file).await?;
         }
         let range = Range::of_len(off, len.into());
         let mut bytes = Vec::new();
@@ -73,12 +118,12 @@ impl Content {
                 let view = if for_pages { handle.view_of_pages() } else { handle.view() };
                 if let ReadOutcome::Bytes(_) = view.working.read(range, &mut bytes)? {
                     self.read_ahead(handle, &view, off, off + bytes.len() as u64);
-                    self.drop_behind(handle, off, off + bytes.len() as u64);
+                    self.passthrough.drop_behind(handle, off, off + bytes.len() as u64);
                     return Ok(bytes);
                 }
                 view
             };
-            match self.ensure(&handle.file, &view, whole_pieces(&view, range)).await {
+            match self.fetcher.ensure(&handle.file, &view, whole_pieces(&view, range)).await {
                 Err(e) if e.code == Code::NoSpace => {
                     tracing::debug!(ino = %handle.file.ino, error = %e, "bypassing the cache");
                     if let Some(bytes) = self.past_the_cache(&handle.file, &view, range).await? {
@@ -93,7 +138,7 @@ impl Content {
     }
 
     /// Fetches in the background what a sequential reader will want next.
-    fn read_ahead(&self, handle: &Handle, view: &Arc<View>, off: u64, end: u64) {
+    fn read_ahead(self: &Arc<Self>, handle: &Handle, view: &Arc<View>, off: u64, end: u64) {
         let window = handle.ahead(off, end).min(self.cache.limit() / AHEAD_PART);
         if window == 0 {
             return;
@@ -105,9 +150,10 @@ impl Content {
         if first.start > end + window / 2 {
             return;
         }
-        let (content, file, view) = (self.arc(), Arc::clone(&handle.file), Arc::clone(view));
+        let (reader, file, view) =
+            (self.dispatcher.retain(self), Arc::clone(&handle.file), Arc::clone(view));
         self.client.runtime.spawn(async move {
-            if let Err(error) = content.ensure(&file, &view, next).await {
+            if let Err(error) = reader.fetcher.ensure(&file, &view, next).await {
                 // The reader retries and gets the error itself.
                 tracing::debug!(ino = %file.ino, %error, "cannot read ahead");
             }
@@ -125,7 +171,7 @@ impl Content {
         match self.read_uncached(file, view, range).await {
             // The objects may have been replaced or collected, so reload the extents.
             Err(e) if matches!(e.code, Code::NotFound | Code::BadChecksum) => {
-                self.refetch_extents(file, view).await?;
+                self.versions.refetch_extents(file, view).await?;
                 self.read_uncached(file, view, range).await
             }
             read => read,
@@ -139,7 +185,7 @@ impl Content {
         range: Range,
     ) -> Result<Option<Vec<u8>>> {
         let range = range.intersect(Range::new(0, view.working.size()));
-        self.know_extents(file, view, range).await?;
+        self.versions.know_extents(file, view, range).await?;
         let (ver, sources) = {
             let manifest = view.manifest();
             if manifest.unknown(range).is_some() {
@@ -147,26 +193,9 @@ impl Content {
             }
             (manifest.ver(), manifest.sources(range.intersect(Range::new(0, manifest.size()))))
         };
-        let mut bytes = self.read_extents(file.ino, sources).await?;
+        let mut bytes = self.remote.read_extents(file.ino, sources).await?;
         let _gate = file.gate.read().await;
         Ok(view.working.overlay(ver, range, &mut bytes)?.then_some(bytes))
-    }
-
-    /// The bytes of adjacent extents, read without the cache.
-    pub(crate) async fn read_extents(&self, ino: Ino, extents: Vec<Extent>) -> Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        for extent in extents {
-            match extent.source {
-                Source::Hole => bytes.resize(bytes.len() + extent.range.len() as usize, 0),
-                Source::Inline(part) => bytes.extend(part),
-                Source::Object(name, off) => {
-                    let len = extent.range.len();
-                    let (rpc, object) = (&self.client.rpc, (ino, name));
-                    bytes.extend(rpc.read_object(&system(), object, off, len).await?);
-                }
-            }
-        }
-        Ok(bytes)
     }
 }
 

@@ -1,10 +1,16 @@
 //! Prefetches small files. A program that reads some files of a directory usually reads the others
 //! too, so up to twice as many as were read are fetched in the background.
 
-use crate::content::Content;
+use crate::cache::Cache;
+use crate::client::Client;
+use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
+use crate::content::file::table::FileTable;
 use crate::content::file::view::{Claim, View};
-use crate::content::remote::Update;
+use crate::content::read::fetch::Fetcher;
+use crate::content::remote::{Remote, Update};
+use crate::content::services::Services;
+use crate::content::version::VersionTracker;
 use crate::metadata::Item;
 use dfs_core::attr::Kind;
 use dfs_core::limits::{CHECKSUM_BLOCK, CONTENTS_MAX};
@@ -13,7 +19,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 use lru::LruCache;
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Files read in a directory before others are fetched.
 const READ_MIN: usize = 3;
@@ -34,8 +40,8 @@ const CACHE_MIN: u64 = 64 * 1024 * 1024;
 
 /// Recent reads per directory. Does no I/O.
 #[derive(Debug)]
-pub(crate) struct Prefetch {
-    dirs: LruCache<Ino, Reader>,
+struct Prefetch {
+    dirs: LruCache<Ino, DirReads>,
     /// Fetched and not read yet, with the directory.
     ahead: LruCache<Ino, Ino>,
     /// Credit: prefetch hits minus the files prefetched since. It lets a program that reads
@@ -44,7 +50,7 @@ pub(crate) struct Prefetch {
 }
 
 #[derive(Debug, Default)]
-struct Reader {
+struct DirReads {
     /// Reads of files that were fetched on demand or prefetched.
     read: usize,
     /// Prefetched files, and those of them not read yet.
@@ -56,7 +62,7 @@ struct Reader {
 }
 
 impl Prefetch {
-    pub(crate) fn new() -> Prefetch {
+    fn new() -> Prefetch {
         let lru = |max| NonZeroUsize::new(max).map_or_else(LruCache::unbounded, LruCache::new);
         Prefetch {
             dirs: lru(DIRS_MAX),
@@ -77,7 +83,7 @@ impl Prefetch {
 
     /// Records a read of a fetched or prefetched file of `dir`. Returns how many to prefetch now.
     fn read(&mut self, dir: Ino) -> usize {
-        let reader = self.dirs.get_or_insert_mut(dir, Reader::default);
+        let reader = self.dirs.get_or_insert_mut(dir, DirReads::default);
         reader.read += 1;
         let here = if reader.read < READ_MIN { 0 } else { PER_READ * reader.read };
         let allowed = here.saturating_sub(reader.fetched).max(self.earned);
@@ -98,7 +104,7 @@ impl Prefetch {
     ) -> Vec<Ino> {
         let Some(reader) = self.dirs.get_mut(&dir) else { return Vec::new() };
         if reader.seen >= items.len() {
-            *reader = Reader { read: 1, ..Reader::default() };
+            *reader = DirReads { read: 1, ..DirReads::default() };
             return Vec::new();
         }
         if reader.seen == 0 {
@@ -124,10 +130,36 @@ impl Prefetch {
     }
 }
 
-impl Content {
+/// Fetches small files before they are read.
+pub(crate) struct Prefetcher {
+    client: Arc<Client>,
+    cache: Arc<Cache>,
+    files: Arc<FileTable>,
+    remote: Arc<Remote>,
+    dispatcher: Arc<Dispatcher>,
+    versions: Arc<VersionTracker>,
+    fetcher: Arc<Fetcher>,
+    /// Taken before any other lock, and only briefly.
+    prefetch: Mutex<Prefetch>,
+}
+
+impl Prefetcher {
+    pub(crate) fn new(services: &Services, fetcher: &Arc<Fetcher>) -> Arc<Prefetcher> {
+        Arc::new(Prefetcher {
+            client: Arc::clone(&services.client),
+            cache: Arc::clone(&services.cache),
+            files: Arc::clone(&services.files),
+            remote: Arc::clone(&services.remote),
+            dispatcher: Arc::clone(&services.dispatcher),
+            versions: Arc::clone(&services.versions),
+            fetcher: Arc::clone(fetcher),
+            prefetch: Mutex::new(Prefetch::new()),
+        })
+    }
+
     /// At an open for reading, fetches the file if it is small and uncached, and prefetches others
     /// of its directory.
-    pub(crate) fn fetch_early(&self, file: &Arc<File>) {
+    pub(crate) fn fetch_early(self: &Arc<Self>, file: &Arc<File>) {
         let view = file.view();
         let whole = Range::new(0, view.working.size());
         if whole.end > CHECKSUM_BLOCK {
@@ -135,9 +167,9 @@ impl Content {
         }
         let missing = !view.working.is_in_index() && !view.working.missing(whole).is_empty();
         if missing {
-            let (content, file) = (self.arc(), Arc::clone(file));
+            let (prefetcher, file) = (self.dispatcher.retain(self), Arc::clone(file));
             self.client.runtime.spawn(async move {
-                if let Err(error) = content.ensure(&file, &view, whole).await {
+                if let Err(error) = prefetcher.fetcher.ensure(&file, &view, whole).await {
                     // The reader retries and gets the error itself.
                     tracing::debug!(ino = %file.ino, %error, "cannot fetch an opened file");
                 }
@@ -149,7 +181,7 @@ impl Content {
         }
     }
 
-    fn fetch_beside(&self, ino: Ino, dir: Option<Ino>) {
+    fn fetch_beside(self: &Arc<Self>, ino: Ino, dir: Option<Ino>) {
         let metadata = &self.client.metadata;
         let Some(dir) = dir.or_else(|| metadata.last_dir(ino)) else { return };
         if self.cache.limit() < CACHE_MIN {
@@ -165,10 +197,10 @@ impl Content {
         let wanted = |ino| small(ino) && !self.cache.knows(ino);
         let chosen = self.prefetch().choose(dir, ino, &listing.items, count, wanted);
         if !chosen.is_empty() {
-            let content = self.arc();
+            let prefetcher = self.dispatcher.retain(self);
             self.client.runtime.spawn(async move {
                 // A reader of one of them fetches it again.
-                if let Err(error) = content.fetch_all(chosen).await {
+                if let Err(error) = prefetcher.fetch_all(chosen).await {
                     tracing::debug!(%dir, %error, "cannot prefetch files");
                 }
             });
@@ -184,7 +216,7 @@ impl Content {
                 return Ok(());
             }
             let inos: Vec<Ino> = batch.iter().map(|one| one.file.ino).collect();
-            let updates = self.get_contents(&inos).await?;
+            let updates = self.remote.get_contents(&inos).await?;
             if updates.is_empty() {
                 return Err(FsError::new(Code::Invalid, "reply without contents"));
             }
@@ -216,7 +248,7 @@ impl Content {
     /// Claims a file. `None` if it is fully cached or another task is fetching it.
     fn begin_to_fetch(&self, ino: Ino) -> Option<Fetching> {
         let attr = self.client.metadata.attr(ino)?;
-        let file = self.file(ino, attr.content_ver, attr.size).ok()?;
+        let file = self.files.file(ino, attr.content_ver, attr.size).ok()?;
         let view = file.view();
         let claim = view.claim(&view.working.missing(Range::ALL))?;
         Some(Fetching { file, view, claim })
@@ -224,8 +256,12 @@ impl Content {
 
     async fn take_in(&self, one: Fetching, update: Result<Update>) -> Result<()> {
         let Fetching { file, view, claim } = one;
-        self.adopt(&file, update?).await?;
-        self.fetch(&file, &view, &claim).await
+        self.versions.adopt(&file, update?).await?;
+        self.fetcher.fetch(&file, &view, &claim).await
+    }
+
+    fn prefetch(&self) -> MutexGuard<'_, Prefetch> {
+        self.prefetch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,17 +1,15 @@
 //! lseek(2) with SEEK_DATA and SEEK_HOLE: answered from extents and what is unsaved.
 
-use crate::content::Content;
+use super::Reader;
 use crate::types::Seek;
 use dfs_core::extent::Source;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Result};
 
-impl Content {
-    /// The next byte from `off` on that is in data, or in a hole.
-    ///
-    /// Errors: `NoDevice` (ENXIO) past the end, or if no data follows.
-    pub async fn lseek(&self, fh: u64, off: u64, seek: Seek) -> Result<u64> {
-        let handle = self.handles.get(fh)?;
+impl Reader {
+    /// Implements [`Content::lseek`](crate::content::Content::lseek).
+    pub(crate) async fn lseek(&self, fh: u64, off: u64, seek: Seek) -> Result<u64> {
+        let handle = self.files.handles.get(fh)?;
         handle.usable(false)?;
         let view = handle.view();
         let size = view.working.size();
@@ -19,7 +17,7 @@ impl Content {
         if off >= size {
             return Err(FsError::new(Code::NoDevice, format!("offset {off} is past the end")));
         }
-        self.know_extents(&handle.file, &view, rest).await?;
+        self.versions.know_extents(&handle.file, &view, rest).await?;
         let _gate = handle.file.gate.read().await;
         let view = handle.view();
         let rest = Range::new(off, view.working.size());

@@ -41,7 +41,7 @@ async fn carry_out(rig: &Rig, fh: u64, model: &mut Vec<u8>, step: Step) {
             model[at as usize..end].fill(b);
         }
         Step::Truncate(size) => {
-            content.set_size(&root(), Ino(7), Some(fh), size).await.unwrap();
+            content.writer.set_size(&root(), Ino(7), Some(fh), size).await.unwrap();
             model.resize(size as usize, 0);
         }
         Step::Zero(at, len, keep_size) => {
@@ -82,7 +82,7 @@ async fn give_back(rig: &Rig) {
         let recall = dfs_proto::v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0 };
         crate::client::ContentHooks::recall(&*rig.content, recall);
         rig.until("the lease is released", |rig| rig.fake.lock().files[&7].held.is_none()).await;
-        let file = rig.content.find(Ino(7)).unwrap();
+        let file = rig.content.files.find(Ino(7)).unwrap();
         file.wait_until(|state| !state.machine.in_transit()).await;
     }
 }

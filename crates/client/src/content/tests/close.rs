@@ -91,12 +91,12 @@ fn close_of_a_new_file_returns_when_its_commit_is_sent() {
         rig.fake.lock().slow_commits = true;
         close(&rig, fh).await.unwrap().unwrap();
         rig.content.release(fh).unwrap();
-        let file = rig.content.find(ino).unwrap();
+        let file = rig.content.files.find(ino).unwrap();
         assert!(
             rig.client.pending.creates.has(ino) && file.lock().has_work(),
             "the reply is outstanding"
         );
-        let shown = rig.content.changed_at(ino).expect("the attributes stay cached");
+        let shown = rig.content.files.changed_at(ino).expect("the attributes stay cached");
         let client = Arc::clone(&rig.client);
         let question = tokio::spawn(async move { client.send_pending_changes().await });
         rig.until("it has arrived", |rig| commits(rig) == 3).await;
@@ -119,7 +119,7 @@ fn file_reopened_during_its_commit_keeps_its_bytes() {
     run(async {
         let rig = sending().await;
         let (ino, fh) = written(&rig, "a", b"content").await;
-        let view = rig.content.find(ino).unwrap().view();
+        let view = rig.content.files.find(ino).unwrap().view();
         let (ver, size) = (view.working.version(), view.working.size());
         close_early(&rig, fh).await;
         rig.content.release(fh).unwrap();
@@ -207,7 +207,7 @@ fn closed_file_that_is_refused_is_not_lost() {
         let (_, other) = written(&rig, "b", b"other").await;
         rig.fake.lock().refuse = Some(Code::NoSpace);
         close(&rig, fh).await.unwrap().unwrap();
-        let file = rig.content.find(ino).unwrap();
+        let file = rig.content.files.find(ino).unwrap();
         rig.until("the commit ends", |_| !file.lock().closing).await;
         assert!(rig.client.pending.creates.has(ino) && file.lock().has_work());
         let next = close(&rig, other).await.unwrap();

@@ -59,7 +59,8 @@ pub(super) async fn alone_at(clock: Arc<ManualClock>, change: impl FnOnce(&mut C
 }
 
 pub(super) fn make(rig: &Rig, text: &str) -> Option<(Ino, u64)> {
-    let made = rig.content.create_deferred(&root(), DIR, &name(text), 0o666.into(), flags("w"))?;
+    let made =
+        rig.content.opener.create_deferred(&root(), DIR, &name(text), 0o666.into(), flags("w"))?;
     let (attr, opened) = made.unwrap();
     Some((attr.ino, opened.fh))
 }
@@ -203,10 +204,10 @@ fn deferred_file_refused_with_no_space_can_be_removed() {
         let rig = alone().await;
         let (ino, _) = make(&rig, "a").unwrap();
         rig.fake.lock().refuse = Some(Code::NoSpace);
-        assert_eq!(rig.content.remove_untold(ino).await, Ok(true));
+        assert_eq!(rig.content.sender.remove_untold(ino).await, Ok(true));
         rig.fake.lock().refuse = None;
         assert!(rig.client.pending.creates.is_empty() && rig.client.metadata.attr(ino).is_none());
-        assert_eq!(rig.content.remove_untold(ino).await, Ok(false), "the server removes it");
+        assert_eq!(rig.content.sender.remove_untold(ino).await, Ok(false), "the server removes it");
         assert!(rig.fake.lock().names.is_empty());
     });
 }
@@ -257,7 +258,8 @@ fn regression_open_that_races_with_the_create_shares_its_lease() {
         // The server gives a client the grant that it has already.
         let grant = v1::Grant { id: fence, fence, min_hold_ms: 5000, range: None, write: true };
         let (attr, held) = (rig.fake.lock().attr(7), crate::content::held(&grant));
-        let first = rig.content.open_created(&root(), &attr, Some(held), flags("a")).await.unwrap();
+        let first =
+            rig.content.opener.open_created(&root(), &attr, Some(held), flags("a")).await.unwrap();
         rig.content.write(first.fh, 0, b"one ", false).await.unwrap();
         let second = second.await;
         rig.content.write(second, 0, b"two", false).await.unwrap();

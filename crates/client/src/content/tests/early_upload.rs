@@ -33,8 +33,10 @@ async fn write(rig: &Rig, fh: u64, from: u64, bytes: &[u8]) {
 
 async fn until_stored(rig: &Rig, objects: usize) {
     rig.until("objects are stored", |rig| rig.fake.lock().objects.len() >= objects).await;
-    let idle =
-        |rig: &Rig| rig.content.ahead_slots.available_permits() == dfs_core::limits::AHEAD_OF_ALL;
+    let idle = |rig: &Rig| {
+        rig.content.internals.uploader.ahead_slots().available_permits()
+            == dfs_core::limits::AHEAD_OF_ALL
+    };
     rig.until("uploads end", idle).await;
 }
 
@@ -64,7 +66,7 @@ fn early_upload_stores_whole_stripes_and_the_commit_sends_the_rest() {
         let read = rig.open(7, "r").await;
         let now = rig.content.read(read, 0, want.len() as u32).await.unwrap();
         assert!(now == want && rig.calls() == calls);
-        assert!(rig.content.find(Ino(7)).unwrap().lock().uploading.is_empty());
+        assert!(rig.content.files.find(Ino(7)).unwrap().lock().uploading.is_empty());
     });
 }
 
@@ -92,7 +94,7 @@ fn truncation_discards_early_uploads() {
         write(&rig, fh, 0, &want).await;
         until_stored(&rig, 6).await;
         for size in [2 * UNIT + 7, 5 * UNIT] {
-            rig.content.set_size(&root(), Ino(7), Some(fh), size).await.unwrap();
+            rig.content.writer.set_size(&root(), Ino(7), Some(fh), size).await.unwrap();
             want.resize(size as usize, 0);
         }
         rig.content.fsync(fh).await.unwrap();
@@ -114,7 +116,7 @@ fn early_uploads_of_a_lost_lease_are_not_committed() {
         ContentHooks::revoked(&*rig.content, v1::Revoked { grant: fence, fence, ino: 7 });
         rig.content.fsync(fh).await.unwrap();
         assert!(rig.fake.lock().bytes(7) == want);
-        assert!(rig.content.find(Ino(7)).unwrap().lock().uploading.is_empty());
+        assert!(rig.content.files.find(Ino(7)).unwrap().lock().uploading.is_empty());
     });
 }
 

@@ -23,6 +23,7 @@ use dfs_core::attr::{SetAttr, SetTime};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, Fence, Ino};
 use dfs_proto::v1;
+pub(super) use rig::Internals;
 use rig::{Rig, flags, root, run};
 use std::path::Path;
 use std::sync::Arc;
@@ -79,9 +80,10 @@ fn open_handle_follows_a_newer_version() {
         assert_eq!(rig.content.read(fh, 0, 100).await.unwrap(), b"old content");
         rig.publish(3, b"new");
         let ver = rig.fake.lock().attr(3).content_ver;
-        let current = |rig: &Rig| rig.content.find(Ino(3)).unwrap().view().working.version() == ver;
+        let current =
+            |rig: &Rig| rig.content.files.find(Ino(3)).unwrap().view().working.version() == ver;
         // The version was published after the invalidation, so an early reply may be stale.
-        rig.content.find(Ino(3)).unwrap().lock().must_reach = ver;
+        rig.content.files.find(Ino(3)).unwrap().lock().must_reach = ver;
         assert_eq!(rig.content.read(fh, 0, 100).await.unwrap(), b"new");
         rig.until("the file follows", current).await;
     });
@@ -146,7 +148,7 @@ fn fenced_bytes_go_to_the_recovery_area_and_fail_their_handle() {
         }
         rig.until("it is saved", |rig| rig.content.conflict_of(Ino(7)).is_some()).await;
         let name = rig.content.conflict_of(Ino(7)).unwrap();
-        let saved = std::fs::read(rig.content.recovered.data_path(&name)).unwrap();
+        let saved = std::fs::read(rig.content.rescuer.recovered.data_path(&name)).unwrap();
         assert_eq!(saved, b"unsaved");
         let fresh = rig.open(7, "r").await;
         assert_eq!(rig.content.read(fresh, 0, 100).await.unwrap(), b"taken over");
@@ -229,7 +231,7 @@ fn recovered_work_goes_to_the_recovery_area_if_the_base_changed() {
 fn recovered_work_that_was_already_committed_is_not_a_conflict() {
     run(async {
         let rig = after_work(Some(b"012work789")).await;
-        let file = rig.content.find(Ino(7)).unwrap();
+        let file = rig.content.files.find(Ino(7)).unwrap();
         rig.until("it is settled", |_| !file.lock().has_work()).await;
         let ver = rig.fake.lock().attr(7).content_ver;
         rig.until("the file is on the new version", |_| file.view().working.version() == ver).await;
@@ -272,7 +274,7 @@ fn staged_attributes_are_sent_with_the_commit() {
         rig.content.write(fh, 0, b"x", false).await.unwrap();
         let at = Timestamp { seconds: 1000, nanos: 5 };
         let set = SetAttr { mode: Some(0o600), mtime: Some(SetTime::To(at)), ..SetAttr::default() };
-        let now = rig.content.server_time();
+        let now = rig.client.session.server_time();
         assert!(rig.content.stage_attrs(Ino(7), &set));
         let mut attr = rig.client.attr(Ino(7)).await.unwrap();
         ContentHooks::overlay(&*rig.content, &mut attr);
@@ -297,13 +299,13 @@ fn regression_removed_files_leave_the_cache() {
             rig.content.flush(fh).await.unwrap();
             rig.content.release(fh).unwrap();
             if !is_known {
-                rig.content.files().known.remove(&Ino(ino));
+                rig.content.files.forget(Ino(ino));
             }
             ContentHooks::removed(&*rig.content, Ino(ino));
             rig.content.tick();
             let is_gone = |rig: &Rig| rig.content.cache.get(Ino(ino)).unwrap().is_none();
             rig.until("the file is dropped", is_gone).await;
-            assert!(rig.content.find(Ino(ino)).is_none());
+            assert!(rig.content.files.find(Ino(ino)).is_none());
         }
     });
 }
@@ -321,7 +323,7 @@ fn regression_pages_of_a_file_that_was_to_be_removed_are_remembered() {
         }
         ContentHooks::removed(&*rig.content, Ino(7));
         rig.content.tick();
-        rig.until("the file is dropped", |rig| rig.content.find(Ino(7)).is_none()).await;
+        rig.until("the file is dropped", |rig| rig.content.files.find(Ino(7)).is_none()).await;
         rig.publish(7, b"two");
         assert!(!rig.opened(7, "r").await.keep_cache, "the kernel's pages are stale");
     });
@@ -438,8 +440,8 @@ fn append_truncate_holes_seek_and_copy() {
         rig.content.fallocate(fh, 8192, 4096, hole).await.unwrap();
         assert_eq!(rig.content.lseek(fh, 0, Seek::Hole).await.unwrap(), 8192);
         assert_eq!(rig.content.lseek(fh, 8192, Seek::Data).await.unwrap(), 12_288);
-        rig.content.set_size(&root(), Ino(3), Some(fh), 20_000).await.unwrap();
-        rig.content.set_size(&root(), Ino(3), Some(fh), 30_000).await.unwrap();
+        rig.content.writer.set_size(&root(), Ino(3), Some(fh), 20_000).await.unwrap();
+        rig.content.writer.set_size(&root(), Ino(3), Some(fh), 30_000).await.unwrap();
         assert_eq!(rig.content.lseek(fh, 12_288, Seek::Hole).await.unwrap(), 20_000);
         rig.content.fsync(fh).await.unwrap();
         let mut want = vec![b'a'; 20_000];

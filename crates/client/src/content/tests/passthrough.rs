@@ -53,7 +53,7 @@ fn handles_that_only_read_a_small_file_need_no_flush() {
         rig.fake.lock().put(8, b"small");
         let made = rig.fake.lock().attr(8);
         rig.promise(8);
-        let made = rig.content.open_created(&root(), &made, None, flags("r")).await.unwrap();
+        let made = rig.content.opener.open_created(&root(), &made, None, flags("r")).await.unwrap();
         assert!(made.flush, "the close may have to send the create");
         rig.content.release(made.fh).unwrap();
         assert!(!rig.opened(8, "r").await.flush);
@@ -76,7 +76,8 @@ fn handles_that_only_write_from_the_beginning_are_direct() {
         }
         for (how, direct) in [("w", true), ("rw", false)] {
             let made = rig.fake.lock().attr(8);
-            let opened = rig.content.open_created(&root(), &made, None, flags(how)).await.unwrap();
+            let opened =
+                rig.content.opener.open_created(&root(), &made, None, flags(how)).await.unwrap();
             assert_eq!(opened.direct_io, direct, "new, {how}");
             rig.content.release(opened.fh).unwrap();
         }

@@ -24,7 +24,12 @@ fn files_fetched_together_cost_few_calls_and_reading_them_none() {
         rig.fake.lock().fit = 4;
         rig.fake.lock().files.remove(&103);
         let begun = rig.calls();
-        rig.content.fetch_all(all.iter().copied().map(Ino).collect()).await.unwrap();
+        rig.content
+            .internals
+            .prefetcher
+            .fetch_all(all.iter().copied().map(Ino).collect())
+            .await
+            .unwrap();
         let asked = rig.fake.lock().asked_together.clone();
         assert_eq!(asked, [&all[..], &all[4..], &all[8..]], "the rest is requested again");
         assert_eq!(rig.calls() - begun, 3, "{:?}", rig.client.rpc.counts());
@@ -42,7 +47,7 @@ fn file_that_is_opened_while_it_is_fetched_is_fetched_once() {
         let rig = with_files(&[100, 101]).await;
         rig.fake.lock().fit = 2;
         let begun = rig.calls();
-        let fetch = rig.content.fetch_all(vec![Ino(100), Ino(101)]);
+        let fetch = rig.content.internals.prefetcher.fetch_all(vec![Ino(100), Ino(101)]);
         let read = async {
             let fh = rig.open(101, "r").await;
             rig.content.read(fh, 0, 10).await.unwrap()
@@ -57,7 +62,7 @@ fn file_that_is_opened_while_it_is_fetched_is_fetched_once() {
 fn empty_reply_ends_the_prefetch() {
     run(async {
         let rig = with_files(&[100]).await;
-        assert!(rig.content.fetch_all(vec![Ino(100)]).await.is_err());
+        assert!(rig.content.internals.prefetcher.fetch_all(vec![Ino(100)]).await.is_err());
         let fh = rig.open(100, "r").await;
         assert_eq!(rig.content.read(fh, 0, 10).await.unwrap(), b"100", "the claim is released");
     });

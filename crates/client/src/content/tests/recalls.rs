@@ -25,9 +25,9 @@ fn regression_lease_recalled_before_its_grant_arrives_is_not_held() {
         rig.promise(7);
         let attr = rig.fake.lock().attr(7);
         let (who, lease) = (root(), held(&grant));
-        let opened = rig.content.open_created(&who, &attr, Some(lease), flags("w"));
+        let opened = rig.content.opener.open_created(&who, &attr, Some(lease), flags("w"));
         let fh = opened.await.unwrap().fh;
-        assert_eq!(rig.content.find(Ino(7)).unwrap().lock().machine.writable(), None);
+        assert_eq!(rig.content.files.find(Ino(7)).unwrap().lock().machine.writable(), None);
         rig.content.write(fh, 0, b"bytes", false).await.unwrap();
         rig.content.flush(fh).await.unwrap();
         assert_eq!(rig.fake.lock().bytes(7), b"bytes");
@@ -41,9 +41,9 @@ fn regression_write_lease_is_recalled_while_a_reader_waits() {
         let rig = Rig::new().await;
         let fh = rig.create(7).await;
         rig.content.release(fh).unwrap();
-        let file = rig.content.find(Ino(7)).unwrap();
+        let file = rig.content.files.find(Ino(7)).unwrap();
         let held = file.lock().machine.writable().unwrap();
-        file.lock().readers.step(rig.content.now(), Event::Wanted);
+        file.lock().readers.step(rig.client.clock.now(), Event::Wanted);
         let (grant, fence) = (held.grant.0, held.fence.0);
         let recall = v1::Recall { ino: 7, grant, fence, ..v1::Recall::default() };
         ContentHooks::recall(&*rig.content, recall);
@@ -57,11 +57,12 @@ fn regression_reply_to_append_flag_update_is_not_the_awaited_lease() {
     run(async {
         let rig = Rig::new().await;
         let _fh = rig.create(7).await;
-        let file = rig.content.find(Ino(7)).unwrap();
+        let file = rig.content.files.find(Ino(7)).unwrap();
         let Held { grant, fence, .. } = file.lock().machine.writable().unwrap();
         let (who, append) = (root(), true);
         let ask = Ask { who, nonblock: false, append, opened: true, with_data: false };
-        let mut question = std::pin::pin!(rig.content.update_append_flag(&file, &ask));
+        let mut question =
+            std::pin::pin!(rig.content.internals.leases.update_append_flag(&file, &ask));
         tokio::select! {
             biased;
             _ = &mut question => panic!("returned before the reply"),
@@ -69,7 +70,7 @@ fn regression_reply_to_append_flag_update_is_not_the_awaited_lease() {
         }
         let recall = Event::Recall { grant, fence, hold: Duration::ZERO };
         for event in [recall, Event::Returned, Event::Wanted] {
-            file.lock().machine.step(rig.content.now(), event);
+            file.lock().machine.step(rig.client.clock.now(), event);
         }
         question.await.unwrap();
         assert!(file.lock().machine.is_waiting(), "the content comes with the other reply");

@@ -87,8 +87,8 @@ fn reads_bypass_a_full_cache_with_unsaved_work_overlaid() {
         want[70_000..70_007].copy_from_slice(b"unsaved");
         assert!(read(65_000, 128 << 10).await.unwrap() == want[65_000..65_000 + (128 << 10)]);
         // After truncating and extending, the tail no longer comes from the base.
-        rig.content.set_size(&root(), Ino(3), Some(fh), 100_000).await.unwrap();
-        rig.content.set_size(&root(), Ino(3), Some(fh), 150_000).await.unwrap();
+        rig.content.writer.set_size(&root(), Ino(3), Some(fh), 100_000).await.unwrap();
+        rig.content.writer.set_size(&root(), Ino(3), Some(fh), 150_000).await.unwrap();
         want.truncate(100_000);
         want.resize(150_000, 0);
         assert!(read(0, 1 << 20).await.unwrap() == want);

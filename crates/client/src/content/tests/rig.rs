@@ -6,6 +6,11 @@ use crate::client::{Client, ContentHooks};
 use crate::clock::{Clock, ManualClock, SystemClock};
 use crate::config::{Address, Config, Patience, RdwrLease, Reads};
 use crate::content::Content;
+use crate::content::commit::upload::Uploader;
+use crate::content::lease::LeaseManager;
+use crate::content::read::fetch::Fetcher;
+use crate::content::read::prefetch::Prefetcher;
+use crate::content::version::VersionTracker;
 use crate::kernel::{KernelCache, NoKernel, StaleEntry};
 use crate::locks::HeldLocks;
 use crate::metadata::Metadata;
@@ -39,6 +44,15 @@ pub(super) struct Rig {
     pub(super) content: Arc<Content>,
     pub(super) client: Arc<Client>,
     _dir: TempDir,
+}
+
+/// The components that only tests access directly.
+pub(in crate::content) struct Internals {
+    pub(in crate::content) versions: Arc<VersionTracker>,
+    pub(in crate::content) leases: Arc<LeaseManager>,
+    pub(in crate::content) uploader: Arc<Uploader>,
+    pub(in crate::content) fetcher: Arc<Fetcher>,
+    pub(in crate::content) prefetcher: Arc<Prefetcher>,
 }
 
 /// A fake kernel that records page invalidations and preloads.
@@ -185,7 +199,7 @@ impl Rig {
         client.session.run(events as Weak<dyn Events>).unwrap();
         client.session.gate().await.unwrap();
         client.pending.creates.keep_in(&dir.path().join("deferred")).unwrap();
-        content.recover().unwrap();
+        content.rescuer.recover().unwrap();
         Rig { fake, content, client, _dir: dir }
     }
 
@@ -217,7 +231,7 @@ impl Rig {
         };
         self.promise(ino);
         let held = crate::content::held(&grant);
-        self.content.open_created(&root(), &attr, Some(held), flags("w")).await.unwrap().fh
+        self.content.opener.open_created(&root(), &attr, Some(held), flags("w")).await.unwrap().fh
     }
 
     pub(super) async fn open(&self, ino: u64, how: &str) -> u64 {

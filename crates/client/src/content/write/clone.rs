@@ -1,10 +1,11 @@
 //! copy_file_range(2). The target shares the source's objects, so no data is transferred. A range
 //! too small to become an object is copied locally and committed like a write.
 
+use super::Writer;
 use crate::client::Client;
-use crate::content::Content;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
+use crate::content::file::manifest::Manifest;
 use crate::content::lease::Ask;
 use crate::content::remote::{Wanted, system};
 use crate::interrupt;
@@ -12,6 +13,7 @@ use crate::metadata::Key;
 use dfs_core::access::Privilege;
 use dfs_core::inode_state::Held;
 use dfs_core::limits::{FILE_SIZE_MAX, INLINE_MAX};
+use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
@@ -24,12 +26,9 @@ struct Copy {
     len: u64,
 }
 
-impl Content {
-    /// Copies up to `len` bytes between open files; fewer at the end of the source.
-    ///
-    /// Errors: `BadHandle` for wrong open modes, also a target that appends; `Invalid` if source and
-    /// target overlap; those of a commit and of waiting for the lease.
-    pub async fn copy_file_range(
+impl Writer {
+    /// Implements [`Content::copy_file_range`](crate::content::Content::copy_file_range).
+    pub(crate) async fn copy_file_range(
         &self,
         src: u64,
         src_off: u64,
@@ -37,13 +36,13 @@ impl Content {
         dst_off: u64,
         len: u64,
     ) -> Result<u64> {
-        let (from, to) = (self.handles.get(src)?, self.writer(dst)?);
+        let (from, to) = (self.files.handles.get(src)?, self.files.writable_handle(dst)?);
         if !from.flags.read || to.flags.append {
             return Err(FsError::new(Code::BadHandle, "not open for this copy"));
         }
         from.usable(false)?;
         if !Arc::ptr_eq(&from.file, &to.file) {
-            self.current(&system(), from.file.ino, true, 0).await?;
+            self.revalidator.current(&system(), from.file.ino, true, 0).await?;
         }
         let len = len.min(from.file.view().working.size().saturating_sub(src_off));
         let copy = Copy { src_off, dst_off, len };
@@ -58,16 +57,16 @@ impl Content {
             return Err(FsError::new(Code::Invalid, "source and target overlap"));
         }
         if len <= INLINE_MAX {
-            let bytes = self.read_through(&from, src_off, len as u32).await?;
-            self.preload.copied();
+            let bytes = self.reader.read_through(&from, src_off, len as u32).await?;
+            self.page_cache.copied();
             let kill_suid = !to.who.may(Privilege::SetId);
             return Ok(self.write(dst, dst_off, &bytes, kill_suid).await? as u64);
         }
-        self.commit(&from.file).await?;
+        self.committer.commit(&from.file).await?;
         let ask = Ask::by(&to);
         loop {
-            self.lease(&to.file, &ask).await?;
-            self.commit(&to.file).await?;
+            self.leases.lease(&to.file, &ask).await?;
+            self.committer.commit(&to.file).await?;
             let _turn = interrupt::wait(to.file.commit_queue.lock()).await?;
             let _gate = to.file.gate.write().await;
             let held = to.file.lock().machine.writable();
@@ -109,12 +108,12 @@ impl Content {
         let wanted =
             Wanted { have_ver: to.view().working.version(), data_max: 0, from: 0, opened: true };
         let view = to.view();
-        let known = view.manifest().unknown(dfs_core::range::Range::ALL).is_none();
+        let known = view.manifest().unknown(Range::ALL).is_none();
         let manifest = match known {
             // The new extents show exactly which ranges are unchanged.
-            true => self.get_content(&system(), to.ino, wanted).await?.manifest(),
-            false => crate::content::file::manifest::Manifest::new(attr.content_ver, attr.size),
+            true => self.remote.get_content(&system(), to.ino, wanted).await?.manifest(),
+            false => Manifest::new(attr.content_ver, attr.size),
         };
-        self.move_to(to, &view, manifest)
+        self.versions.move_to(to, &view, manifest)
     }
 }

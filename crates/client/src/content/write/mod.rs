@@ -1,21 +1,32 @@
 //! Writing an open file: bytes are staged in the working file under the write lease.
+//!
+//! [`Writer`] frees cache space, acquires the lease, and checks the lease again under the gate. A file
+//! is marked as dirty before its bytes change, so the lease is never released over unsaved data.
+//! Written stripes are uploaded early, and a later commit publishes them.
 
-pub(super) mod clone;
-pub(super) mod early_upload;
-pub(super) mod reclaim;
-pub(super) mod truncate;
+mod clone;
+mod truncate;
 
-use super::Content;
-use crate::cache::WorkingFile;
+use crate::cache::{Cache, WorkingFile};
+use crate::client::Client;
+use crate::content::commit::Committer;
+use crate::content::commit::upload::Uploader;
+use crate::content::dispatcher::Dispatcher;
+use crate::content::file::File;
 use crate::content::file::handle::Handle;
-use crate::content::file::{File, State};
-use crate::content::lease::Ask;
-use crate::content::write::reclaim::JOURNAL_ROOM;
-use dfs_core::inode_state::{Effect, Event};
+use crate::content::file::table::FileTable;
+use crate::content::kernel::PageCache;
+use crate::content::lease::{Ask, LeaseManager};
+use crate::content::read::Reader;
+use crate::content::read::revalidate::Revalidator;
+use crate::content::remote::Remote;
+use crate::content::services::Services;
+use crate::content::space::{CacheSpace, JOURNAL_ROOM};
+use crate::content::version::VersionTracker;
+use dfs_core::inode_state::Effect;
 use dfs_core::limits::{CHECKSUM_BLOCK, FILE_SIZE_MAX};
 use dfs_core::open_mode::OpenKind;
 use dfs_core::range::Range;
-use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -49,33 +60,75 @@ impl At {
     }
 }
 
-impl Content {
-    /// Writes `data` at `off`, or at the end of the file for an appending handle. Returns the bytes
-    /// written, which is short only if the cache is full. `kill_suid`: the writer is unprivileged,
-    /// so set-user-ID and set-group-ID are cleared.
-    ///
-    /// Errors: `BadHandle` if the file is not open for writing; `FileTooBig`; `NoSpace` if the
-    /// cache is full of data that cannot be committed; `Io` after unsaved bytes were lost; those of
-    /// waiting for the lease.
-    pub async fn write(&self, fh: u64, off: u64, data: &[u8], kill_suid: bool) -> Result<usize> {
-        let handle = self.writer(fh)?;
-        let at = if handle.flags.append { At::End } else { At::Offset(off) };
-        self.write_at(&handle, at, data, kill_suid).await
+/// Stages writes and size changes.
+pub(crate) struct Writer {
+    client: Arc<Client>,
+    cache: Arc<Cache>,
+    files: Arc<FileTable>,
+    remote: Arc<Remote>,
+    dispatcher: Arc<Dispatcher>,
+    page_cache: Arc<PageCache>,
+    versions: Arc<VersionTracker>,
+    leases: Arc<LeaseManager>,
+    uploader: Arc<Uploader>,
+    committer: Arc<Committer>,
+    space: Arc<CacheSpace>,
+    revalidator: Arc<Revalidator>,
+    reader: Arc<Reader>,
+}
+
+impl Writer {
+    pub(crate) fn new(
+        services: &Services,
+        uploader: &Arc<Uploader>,
+        committer: &Arc<Committer>,
+        space: &Arc<CacheSpace>,
+        revalidator: &Arc<Revalidator>,
+        reader: &Arc<Reader>,
+    ) -> Arc<Writer> {
+        Arc::new(Writer {
+            client: Arc::clone(&services.client),
+            cache: Arc::clone(&services.cache),
+            files: Arc::clone(&services.files),
+            remote: Arc::clone(&services.remote),
+            dispatcher: Arc::clone(&services.dispatcher),
+            page_cache: Arc::clone(&services.page_cache),
+            versions: Arc::clone(&services.versions),
+            leases: Arc::clone(&services.leases),
+            uploader: Arc::clone(uploader),
+            committer: Arc::clone(committer),
+            space: Arc::clone(space),
+            revalidator: Arc::clone(revalidator),
+            reader: Arc::clone(reader),
+        })
     }
 
-    /// See [`Vfs::write_pages`](crate::vfs::Vfs::write_pages).
-    pub async fn write_pages(
+    /// Implements [`Content::write`](crate::content::Content::write).
+    pub(crate) async fn write(
         &self,
         fh: u64,
         off: u64,
         data: &[u8],
         kill_suid: bool,
     ) -> Result<usize> {
-        let handle = self.writer(fh)?;
+        let handle = self.files.writable_handle(fh)?;
+        let at = if handle.flags.append { At::End } else { At::Offset(off) };
+        self.write_at(&handle, at, data, kill_suid).await
+    }
+
+    /// Implements [`Content::write_pages`](crate::content::Content::write_pages).
+    pub(crate) async fn write_pages(
+        &self,
+        fh: u64,
+        off: u64,
+        data: &[u8],
+        kill_suid: bool,
+    ) -> Result<usize> {
+        let handle = self.files.writable_handle(fh)?;
         let written = self.write_at(&handle, At::Pages(off), data, kill_suid).await?;
         let closed = handle.file.lock().closed;
         if closed {
-            self.commit(&handle.file).await?;
+            self.committer.commit(&handle.file).await?;
         }
         Ok(written)
     }
@@ -93,23 +146,22 @@ impl Content {
         }
         let written = self.write_parts(handle, at, data, kill_suid).await?;
         if handle.flags.sync {
-            let synced = self.sync(file).await;
+            let synced = self.committer.sync(file).await;
             handle.reported();
             synced?;
         }
         Ok(written)
     }
 
-    /// The non-blocking path of [`write`](Content::write); `None` if the write would have to wait.
-    /// It may only be buffered, so call [`wrote`](Content::wrote) after replying.
-    pub fn write_now(
+    /// Implements [`Content::write_now`](crate::content::Content::write_now).
+    pub(crate) fn write_now(
         &self,
         fh: u64,
         off: u64,
         data: &[u8],
         kill_suid: bool,
     ) -> Option<Result<usize>> {
-        let handle = self.writer(fh).ok()?;
+        let handle = self.files.writable_handle(fh).ok()?;
         let (file, flags) = (&handle.file, handle.flags);
         if data.is_empty() || flags.sync || flags.append {
             return None;
@@ -137,19 +189,19 @@ impl Content {
         }
     }
 
-    /// Applies the writes that [`write_now`](Content::write_now) buffered.
-    pub fn wrote(&self, fh: u64) {
-        let Ok(handle) = self.handles.get(fh) else { return };
+    /// Implements [`Content::wrote`](crate::content::Content::wrote).
+    pub(crate) fn wrote(self: &Arc<Self>, fh: u64) {
+        let Ok(handle) = self.files.handles.get(fh) else { return };
         let working = Arc::clone(&handle.file.view().working);
         let Err(error) = working.settle_soon() else { return };
         // The next access retries; reads and commits report the error.
         tracing::warn!(path = self.client.metadata.named(handle.file.ino), %error, "cannot apply a buffered write yet");
         if error.code == Code::NoSpace {
-            let content = self.arc();
+            let writer = self.dispatcher.retain(self);
             self.client.runtime.spawn(async move {
-                let room = content.squeeze(JOURNAL_ROOM).await;
+                let room = writer.space.squeeze(JOURNAL_ROOM).await;
                 if let Err(error) = room.and_then(|()| working.settle_soon()) {
-                    tracing::warn!(path = content.client.metadata.named(working.ino()), %error, "cannot apply a buffered write");
+                    tracing::warn!(path = writer.client.metadata.named(working.ino()), %error, "cannot apply a buffered write");
                 }
             });
         }
@@ -189,13 +241,13 @@ impl Content {
     ) -> Result<()> {
         let file = &handle.file;
         self.throttle(file).await?;
-        self.make_room(data.len() as u64).await?;
+        self.space.make_room(data.len() as u64).await?;
         let ask = Ask::by(handle);
         let mut squeezed = false;
         loop {
-            self.lease(file, &ask).await?;
+            self.leases.lease(file, &ask).await?;
             if ask.append {
-                self.update_append_flag(file, &ask).await?;
+                self.leases.update_append_flag(file, &ask).await?;
             }
             handle.usable(true)?;
             let staged = match at {
@@ -219,21 +271,11 @@ impl Content {
                 Ok(None) => {}
                 Err(e) if e.code == Code::NoSpace && !squeezed => {
                     squeezed = true;
-                    self.squeeze(data.len() as u64 + JOURNAL_ROOM).await?;
+                    self.space.squeeze(data.len() as u64 + JOURNAL_ROOM).await?;
                 }
                 Err(e) => return Err(e),
             }
         }
-    }
-
-    /// The handle, if it may write.
-    pub(crate) fn writer(&self, fh: u64) -> Result<Arc<Handle>> {
-        let handle = self.handles.get(fh)?;
-        if !handle.flags.write {
-            return Err(FsError::new(Code::BadHandle, "not open for writing"));
-        }
-        handle.usable(true)?;
-        Ok(handle)
     }
 
     /// Stages bytes under the gate and returns their offset; `None` if the lease was lost.
@@ -251,19 +293,19 @@ impl Content {
             return Ok(None);
         }
         write(&file.view().working, at, data)?;
-        self.upload_ahead(file, Range::of_len(at, data.len() as u64));
+        self.uploader.upload_ahead(file, Range::of_len(at, data.len() as u64));
         Ok(Some(at))
     }
 
     /// Marks the file as dirty before its data changes. Returns false if the lease was lost.
-    pub(crate) fn begin_change(&self, file: &Arc<File>, kill_suid: bool) -> bool {
+    fn begin_change(&self, file: &Arc<File>, kill_suid: bool) -> bool {
         let mut state = file.lock();
         if state.machine.writable().is_none() {
             return false;
         }
         let is_first = kill_suid && !state.staged.drop_suid;
         state.staged.drop_suid |= kill_suid;
-        self.changes_now(file, &mut state);
+        self.dispatcher.changes_now(file, &mut state);
         drop(state);
         if is_first {
             // The kernel leaves clearing the bits to us, but uses its cached mode at exec.
@@ -272,37 +314,14 @@ impl Content {
         true
     }
 
-    /// Like [`begin_change`](Content::begin_change) for stores through a mapping. Also works while
-    /// the lease is being released.
-    pub(crate) fn begin_found(&self, file: &Arc<File>) -> bool {
-        let mut state = file.lock();
-        if state.machine.committable().is_none() {
-            return false;
-        }
-        self.changes_now(file, &mut state);
-        true
-    }
-
-    fn changes_now(&self, file: &Arc<File>, state: &mut State) {
-        state.written_at = Some(self.server_time());
-        // The time of this change is later than one set before.
-        state.staged.mtime = None;
-        self.step_locked(file, state, Event::Wrote);
-    }
-
-    /// The server's wall clock, estimated from renewals (PROTOCOL 4.6, "file times").
-    pub(crate) fn server_time(&self) -> Timestamp {
-        self.client.session.server_time()
-    }
-
     /// The kernel drops the affected pages before a direct write, but a reader may refill them
     /// before the write is applied. No page is locked during such a write, so it is safe to wait
     /// for another invalidation.
     async fn forget_wrong_pages(&self, handle: &Handle, at: u64) {
         let direct = handle.kind() == OpenKind::Direct;
         if direct && handle.file.gave_pages.swap(false, Ordering::SeqCst) {
-            self.tell_kernel(&handle.file, at);
-            self.told(&handle.file).await;
+            self.page_cache.tell_kernel(&handle.file, at);
+            handle.file.told().await;
         }
     }
 
@@ -320,10 +339,10 @@ impl Content {
         let dirty = file.view().working.dirty_bytes();
         let bound = self.dirty_bound();
         if dirty > 2 * bound {
-            return self.commit(file).await;
+            return self.committer.commit(file).await;
         }
         if dirty > bound && file.commit_queue.try_lock().is_ok() {
-            self.carry_out(file, Effect::Commit);
+            self.dispatcher.carry_out(file, Effect::Commit);
         }
         Ok(())
     }

@@ -1,11 +1,12 @@
 //! Truncation and fallocate, which are staged like writes.
 
+use super::Writer;
 use crate::cache::WorkingFile;
-use crate::content::Content;
+use crate::client::Client;
 use crate::content::file::File;
 use crate::content::lease::Ask;
 use crate::content::remote::system;
-use crate::content::write::reclaim::JOURNAL_ROOM;
+use crate::content::space::JOURNAL_ROOM;
 use crate::interrupt;
 use crate::metadata::Key;
 use crate::types::Fallocate;
@@ -17,7 +18,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
-impl Content {
+impl Writer {
     /// Changes the size or holes of a file under its lease. Waits for a running commit, which reads
     /// the file while it uploads.
     pub(crate) async fn reshape(
@@ -29,7 +30,7 @@ impl Content {
     ) -> Result<()> {
         let mut squeezed = false;
         loop {
-            self.lease(file, ask).await?;
+            self.leases.lease(file, ask).await?;
             let changed = {
                 let _turn = interrupt::wait(file.commit_queue.lock()).await?;
                 let _gate = file.gate.write().await;
@@ -42,7 +43,7 @@ impl Content {
                 // The disk had no room for the journal.
                 Err(e) if e.code == Code::NoSpace && !squeezed => {
                     squeezed = true;
-                    self.squeeze(JOURNAL_ROOM).await?;
+                    self.space.squeeze(JOURNAL_ROOM).await?;
                 }
                 changed => return changed,
             }
@@ -63,17 +64,17 @@ impl Content {
         }
         let kill_suid = !who.may(Privilege::SetId);
         if let Some(fh) = fh {
-            let handle = self.writer(fh)?;
+            let handle = self.files.writable_handle(fh)?;
             self.leave_group(ino, || who.clone()).await?;
             let ask = Ask::by(&handle);
             // Taking the lease again may show that the handle's lock was broken.
-            self.lease(&handle.file, &ask).await?;
+            self.leases.lease(&handle.file, &ask).await?;
             handle.usable(true)?;
             self.reshape(&handle.file, &ask, kill_suid, |working| working.truncate(size)).await?;
             return self.client.attr(ino).await;
         }
         // No lease is possible for an inode that is not a known file or cannot be cached.
-        let Some(file) = self.known(ino).ok().flatten() else {
+        let Some(file) = self.files.known(ino).ok().flatten() else {
             return self.set_size_remotely(who, ino, size, kill_suid).await;
         };
         {
@@ -87,7 +88,7 @@ impl Content {
         self.leave_group(ino, || who.clone()).await?;
         let ask = Ask { who, nonblock: false, append: false, opened: false, with_data: false };
         self.reshape(&file, &ask, kill_suid, |working| working.truncate(size)).await?;
-        self.commit(&file).await?;
+        self.committer.commit(&file).await?;
         self.client.attr(ino).await
     }
 
@@ -101,23 +102,24 @@ impl Content {
         let asked = self.client.metadata.asked();
         let set = v1::SetAttr { size: Some(size), drop_suid, ..Default::default() };
         let request = v1::SetAttrReq { ino: ino.0, set: Some(set), ..Default::default() };
-        let apply = move |client: &crate::client::Client, reply: &v1::AttrRep| {
+        let apply = move |client: &Client, reply: &v1::AttrRep| {
             let attr = convert::need_attr(reply.attr.clone())?;
             client.metadata.own_attr(asked, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
         let reply = self.client.change(who, vec![Key::Attr(ino)], request, apply).await?;
         let attr = convert::need_attr(reply.attr)?;
-        if let Some(file) = self.find(ino).filter(|file| file.lock().open > 0) {
+        if let Some(file) = self.files.find(ino).filter(|file| file.lock().open > 0) {
             // Open handles advance immediately, since the caller may read through them.
-            self.current(&system(), file.ino, true, 0).await?;
+            self.revalidator.current(&system(), file.ino, true, 0).await?;
         }
         Ok(attr)
     }
 
-    /// Whether [`leave_group`](Content::leave_group) may have something to do for a handle.
+    /// Whether [`leave_group`](Self::leave_group) may have something to do for a handle.
     pub(crate) fn may_leave_group(&self, fh: u64) -> bool {
-        let attr = self.handles.get(fh).ok().and_then(|h| self.client.metadata.attr(h.file.ino));
+        let attr =
+            self.files.handles.get(fh).ok().and_then(|h| self.client.metadata.attr(h.file.ino));
         attr.is_some_and(|attr| attr.mode & (S_ISGID | S_IXGRP) == S_ISGID)
     }
 
@@ -141,7 +143,7 @@ impl Content {
         let set = v1::SetAttr { drop_suid: true, ..Default::default() };
         let request =
             v1::SetAttrReq { ino: ino.0, set: Some(set), opened: true, ..Default::default() };
-        let apply = move |client: &crate::client::Client, reply: &v1::AttrRep| {
+        let apply = move |client: &Client, reply: &v1::AttrRep| {
             let attr = convert::need_attr(reply.attr.clone())?;
             client.metadata.own_attr(asked, &reply.mark.unwrap_or_default(), attr);
             Ok(())
@@ -151,12 +153,15 @@ impl Content {
         Ok(())
     }
 
-    /// fallocate(2). Fails if the servers lack the space, but reserves none. Punched and zeroed
-    /// ranges are staged as holes.
-    ///
-    /// Errors: `NotSupported` for modes Linux does not have; `NoSpace`; those of a write.
-    pub async fn fallocate(&self, fh: u64, off: u64, len: u64, how: Fallocate) -> Result<()> {
-        let handle = self.writer(fh)?;
+    /// Implements [`Content::fallocate`](crate::content::Content::fallocate).
+    pub(crate) async fn fallocate(
+        &self,
+        fh: u64,
+        off: u64,
+        len: u64,
+        how: Fallocate,
+    ) -> Result<()> {
+        let handle = self.files.writable_handle(fh)?;
         if len == 0 {
             return Err(FsError::new(Code::Invalid, "cannot allocate a range of length 0"));
         }

@@ -1,50 +1,37 @@
-//! Cleanup of files that are no longer open.
+//! Drops files that have no name and no open handle.
+//!
+//! The file leaves the table and the cache first. Then its lease is released, and the server is
+//! notified that it may free the inode.
 
-use crate::content::Content;
+use crate::cache::Cache;
+use crate::client::Client;
 use crate::content::file::File;
-use dfs_core::planted::{Fault, planted};
+use crate::content::file::table::FileTable;
+use crate::content::remote::Remote;
+use crate::content::services::Services;
 use dfs_core::{Code, Ino};
 use std::sync::Arc;
 
-impl Content {
-    /// Starts the background cleanup of a closed file.
-    pub(crate) fn clean_up_closed(&self, file: &Arc<File>) {
-        let (idle, unsaved) = {
-            let state = file.lock();
-            (state.open == 0, state.has_work())
-        };
-        if unsaved || idle && !self.has_names(file.ino) {
-            let (content, file) = (self.arc(), Arc::clone(file));
-            self.client.runtime.spawn(async move { content.closed(&file, unsaved).await });
-        }
-    }
+/// Drops the local state of unlinked files.
+pub(crate) struct OrphanReaper {
+    client: Arc<Client>,
+    cache: Arc<Cache>,
+    files: Arc<FileTable>,
+    remote: Arc<Remote>,
+}
 
-    /// After a close: commits the remaining work, or drops an unlinked inode.
-    async fn closed(&self, file: &Arc<File>, unsaved: bool) {
-        if self.buried(file).await {
-            return;
-        }
-        // A writer that opened the file since may be halfway through; its data must not be
-        // published.
-        if unsaved && file.lock().machine.writers() == 0 {
-            self.commit_in_background(file).await;
-        }
-    }
-
-    /// Whether an open file without a name may get one.
-    pub(crate) fn is_linkable(&self, ino: Ino) -> bool {
-        self.find(ino).is_some_and(|file| file.lock().linkable)
-    }
-
-    /// Sets what [`is_linkable`](Content::is_linkable) returns.
-    pub(crate) fn set_linkable(&self, ino: Ino, linkable: bool) {
-        if let Some(file) = self.find(ino) {
-            file.lock().linkable = linkable;
-        }
+impl OrphanReaper {
+    pub(crate) fn new(services: &Services) -> Arc<OrphanReaper> {
+        Arc::new(OrphanReaper {
+            client: Arc::clone(&services.client),
+            cache: Arc::clone(&services.cache),
+            files: Arc::clone(&services.files),
+            remote: Arc::clone(&services.remote),
+        })
     }
 
     /// Whether the cache shows that the inode is linked, which is nearly always the case.
-    fn has_names(&self, ino: Ino) -> bool {
+    pub(crate) fn has_names(&self, ino: Ino) -> bool {
         let attr = self.client.metadata.attr(ino);
         !self.client.ttl().is_zero() && attr.is_some_and(|attr| attr.nlink > 0)
     }
@@ -70,7 +57,7 @@ impl Content {
     /// commit. A file that turns out to be linked is fetched again.
     pub(crate) async fn let_go(&self, removed: Vec<Ino>) {
         for ino in removed {
-            match self.find(ino) {
+            match self.files.find(ino) {
                 Some(file) => {
                     let in_use = {
                         let state = file.lock();
@@ -95,19 +82,12 @@ impl Content {
             let state = file.lock();
             (state.machine.committable(), state.pages)
         };
-        {
-            let mut files = self.files();
-            files.known.remove(&file.ino);
-            // A server that crashes between the invalidation and the removal still has the file.
-            if !planted(Fault::PagesOfRemovedKept) {
-                files.pages.put(file.ino, pages);
-            }
-        }
+        self.files.remove(file.ino, pages);
         if let Err(error) = self.cache.remove(file.ino) {
             tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot remove a deleted file from the cache");
         }
         if let Some(held) = held {
-            self.disown(file.ino, held.grant, held.fence).await;
+            self.remote.disown(file.ino, held.grant, held.fence).await;
         }
         self.client.orphan_done(file.ino);
     }

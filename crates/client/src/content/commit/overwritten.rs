@@ -1,8 +1,9 @@
 //! Saves the server's bytes before a commit that may contain corruption of the cache
 //! (`docs/internals/design/kernel.md`). A failure here never fails the commit.
 
-use crate::content::Content;
+use super::Committer;
 use crate::content::file::File;
+use crate::content::task::off_thread;
 use dfs_core::limits::{CHECKSUM_BLOCK, OVERWRITTEN_PER_COMMIT};
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Result};
@@ -16,10 +17,10 @@ const RECALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most bytes in one saved part.
 const PART_MAX: u64 = 1024 * 1024;
 
-impl Content {
+impl Committer {
     /// Saves what the next commit of a file overwrites, if a program may have the file mapped in
     /// passthrough mode. The caller must not hold the file's gate or commit queue.
-    pub(crate) async fn keep_overwritten(&self, file: &Arc<File>) {
+    pub(super) async fn keep_overwritten(&self, file: &Arc<File>) {
         if file.lock().mapped_by.is_none() {
             return;
         }
@@ -30,8 +31,9 @@ impl Content {
         let mut kept = fetched.unwrap_or_else(|_| Err(FsError::new(Code::Io, "timed out")));
         if !parts.is_empty() {
             let cache = Arc::clone(&self.cache);
-            kept =
-                self.off_thread(move || cache.keep_overwritten(ino, ver, &parts)).await.and(kept);
+            kept = off_thread(&self.client, move || cache.keep_overwritten(ino, ver, &parts))
+                .await
+                .and(kept);
         }
         if let Err(error) = kept {
             let path = self.client.metadata.named(ino);
@@ -52,7 +54,7 @@ impl Content {
         let blocks: RangeSet = blocks.collect();
         // This call can wait for the end of a recall, and a recall waits for this function.
         if !file.lock().machine.in_transit() {
-            self.know_extents(file, &view, Range::ALL).await?;
+            self.versions.know_extents(file, &view, Range::ALL).await?;
         }
         let base = Range::new(0, view.manifest().size());
         let ranges: Vec<Range> = blocks.within(base).collect();
@@ -70,7 +72,7 @@ impl Content {
                 }
                 manifest.sources(range)
             };
-            parts.push((range.start, self.read_extents(file.ino, sources).await?));
+            parts.push((range.start, self.remote.read_extents(file.ino, sources).await?));
         }
         Ok(())
     }

@@ -1,23 +1,22 @@
 //! Reports the work that exists only on this machine.
 
-use super::Content;
-use super::file::State;
+use super::FileTable;
+use crate::content::file::State;
 use dfs_core::time::Timestamp;
 use dfs_core::{FsError, Ino};
 use dfs_proto::v1::UnsavedFile;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-impl Content {
+impl FileTable {
     /// Files with work that the server does not have, the oldest first.
     pub(crate) fn unsaved(&self) -> Vec<UnsavedFile> {
         let mut unsaved: BTreeMap<Ino, UnsavedFile> = BTreeMap::new();
         for made in self.client.pending.creates.all() {
-            let since = self.now().since(made.made);
+            let since = self.client.clock.now().since(made.made);
             unsaved.insert(made.drawn.ino, self.about(made.drawn.ino, since));
         }
-        let files: Vec<_> = self.files().known.values().cloned().collect();
-        for file in files {
+        for file in self.all() {
             let state = file.lock();
             if !state.has_work() {
                 continue;

@@ -1,18 +1,17 @@
 //! The state to reclaim after a name server restart (PROTOCOL 2.5).
 
-use super::Content;
+use super::FileTable;
 use crate::client::Restated;
 use crate::content::file::File;
 use dfs_core::extent::compaction;
 use dfs_core::inode_state::Held;
 use dfs_core::range::Range;
 use dfs_proto::{convert, v1};
-use std::sync::Arc;
 
-impl Content {
+impl FileTable {
     /// Held grants, open inodes, pinned versions and uploads in flight.
     pub(crate) fn restated(&self) -> Restated {
-        let files: Vec<Arc<File>> = self.files().known.values().cloned().collect();
+        let files = self.all();
         let mut all = Restated::default();
         for file in files {
             let mut state = file.lock();

@@ -1,20 +1,31 @@
 //! Uploads changed bytes as new objects, several at a time.
+//!
+//! Objects are named by a version number that the server reserves under the write lease. The number
+//! stays in the file's `uploading` set until its commit ends, so that it is reclaimed after a
+//! restart of the name server.
 
-use super::plan::Piece;
-use crate::content::Content;
-use crate::content::commit::Job;
+mod early;
+
+use super::{Job, or};
+use crate::client::Client;
+use crate::content::commit::plan::Piece;
+use crate::content::commit::sender::CommitSender;
+use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
 use crate::content::file::view::View;
-use crate::content::read::fetch::joined;
 use crate::content::remote::system;
+use crate::content::services::Services;
+use crate::content::task::{joined, off_thread};
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::inode_state::Held;
+use dfs_core::limits::{AHEAD_OF_ALL, STRIPE_UNIT};
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, GrantId, Ino, Result};
+use dfs_core::{GrantId, Ino, Result};
 use dfs_proto::v1;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 /// Number of concurrent object uploads. Each object is held entirely in memory.
@@ -22,7 +33,25 @@ const AT_ONCE: usize = 4;
 /// Interval between progress reports during a recall.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
-impl Content {
+/// Uploads the objects of commits.
+pub(crate) struct Uploader {
+    client: Arc<Client>,
+    dispatcher: Arc<Dispatcher>,
+    sender: Arc<CommitSender>,
+    /// Limits the concurrent uploads ahead of commits.
+    ahead_slots: Arc<Semaphore>,
+}
+
+impl Uploader {
+    pub(crate) fn new(services: &Services, sender: &Arc<CommitSender>) -> Arc<Uploader> {
+        Arc::new(Uploader {
+            client: Arc::clone(&services.client),
+            dispatcher: Arc::clone(&services.dispatcher),
+            sender: Arc::clone(sender),
+            ahead_slots: Arc::new(Semaphore::new(AHEAD_OF_ALL)),
+        })
+    }
+
     /// A version number for the objects of a commit.
     pub(crate) async fn new_upload(&self, file: &Arc<File>, job: &Job) -> Result<u64> {
         let bytes = job.pieces.iter().map(Piece::bytes).sum();
@@ -30,14 +59,9 @@ impl Content {
     }
 
     /// Reserves a version number for objects totalling `bytes`.
-    pub(crate) async fn reserve_number(
-        &self,
-        file: &Arc<File>,
-        held: Held,
-        bytes: u64,
-    ) -> Result<u64> {
+    async fn reserve_number(&self, file: &Arc<File>, held: Held, bytes: u64) -> Result<u64> {
         // The server grants nothing for a file whose create is still deferred.
-        self.tell(file.ino).await?;
+        self.sender.tell(file.ino).await?;
         let request = v1::NewUploadReq {
             caller: None,
             ino: file.ino.0,
@@ -55,7 +79,7 @@ impl Content {
 
     /// Uploads the objects of a commit under version number `ver`. Returns their extents.
     pub(crate) async fn upload(
-        &self,
+        self: &Arc<Self>,
         file: &Arc<File>,
         job: &Job,
         ver: u64,
@@ -71,7 +95,7 @@ impl Content {
     }
 
     async fn upload_all(
-        &self,
+        self: &Arc<Self>,
         file: &Arc<File>,
         job: &Job,
         ver: u64,
@@ -89,9 +113,10 @@ impl Content {
             let name = self.object_name(file.ino, ver, n, off).await;
             n += 1;
             extents.extend(packed(name, ranges));
-            let (content, view, sent) = (self.arc(), Arc::clone(&job.view), Arc::clone(sent));
+            let (uploader, view, sent) =
+                (self.dispatcher.retain(self), Arc::clone(&job.view), Arc::clone(sent));
             let ranges = ranges.clone();
-            let task = async move { content.upload_one(&view, name, ranges, &sent).await };
+            let task = async move { uploader.upload_one(&view, name, ranges, &sent).await };
             running.spawn_on(task, &self.client.runtime);
         }
         while let Some(result) = running.join_next().await {
@@ -101,13 +126,7 @@ impl Content {
     }
 
     /// The name of object `count` of a version, whose bytes begin at `off` of the file.
-    pub(crate) async fn object_name(
-        &self,
-        ino: Ino,
-        born: u64,
-        count: u32,
-        off: u64,
-    ) -> ObjectName {
+    async fn object_name(&self, ino: Ino, born: u64, count: u32, off: u64) -> ObjectName {
         let n = match self.client.rpc.stripes().await {
             None => count,
             Some(stripes) => {
@@ -127,30 +146,15 @@ impl Content {
         sent: &AtomicU64,
     ) -> Result<()> {
         let view = Arc::clone(view);
-        let bytes = self.off_thread(move || view.working.read_dirty(&ranges)).await?;
+        let bytes = off_thread(&self.client, move || view.working.read_dirty(&ranges)).await?;
         let len = bytes.len() as u64;
         self.client.rpc.create_object(&system(), name, bytes.into()).await?;
         sent.fetch_add(len, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Runs bulk work on a background thread, so that it delays no request.
-    pub(crate) async fn off_thread<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        match self.client.beside(async move { work() }).await {
-            Ok(result) => result,
-            Err(e) => Err(FsError::new(Code::Io, format!("a task failed: {e}"))),
-        }
-    }
-
     /// Reports the bytes sent every second. The server uses the reports only during a recall.
-    pub(crate) fn report_progress(
-        &self,
-        grant: GrantId,
-        sent: Arc<AtomicU64>,
-    ) -> tokio::task::AbortHandle {
+    fn report_progress(&self, grant: GrantId, sent: Arc<AtomicU64>) -> tokio::task::AbortHandle {
         let client = Arc::clone(&self.client);
         let report = async move {
             let mut tick = tokio::time::interval(PROGRESS_EVERY);
@@ -163,6 +167,17 @@ impl Content {
             }
         };
         self.client.runtime.spawn(report).abort_handle()
+    }
+
+    /// No object crosses a multiple of this many bytes.
+    pub(crate) fn stripe_unit(&self) -> u64 {
+        or(self.client.session.limits().stripe_unit_bytes, STRIPE_UNIT)
+    }
+
+    /// The free slots for uploads ahead of commits.
+    #[cfg(test)]
+    pub(crate) fn ahead_slots(&self) -> &Arc<Semaphore> {
+        &self.ahead_slots
     }
 }
 

@@ -4,27 +4,28 @@
 //! This is only an optimization. The commit uploads whatever was skipped, failed or changed since,
 //! and the server collects unreferenced objects when their grant or session ends.
 
+use super::Uploader;
 use crate::cache::Sent;
-use crate::content::Content;
 use crate::content::file::batch::{Batch, Taken, Uploaded};
 use crate::content::file::{File, State};
 use crate::content::remote::system;
+use crate::content::task::off_thread;
 use dfs_core::range::Range;
 use dfs_core::{Code, Result};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::OwnedSemaphorePermit;
 
-impl Content {
+impl Uploader {
     /// After a write, uploads the stripes that are unlikely to change again.
-    pub(crate) fn upload_ahead(&self, file: &Arc<File>, written: Range) {
+    pub(crate) fn upload_ahead(self: &Arc<Self>, file: &Arc<File>, written: Range) {
         let unit = self.stripe_unit();
         let mut state = file.lock();
         state.ahead.wrote(written, unit);
         self.begin_uploads(file, &mut state, unit);
     }
 
-    fn begin_uploads(&self, file: &Arc<File>, state: &mut State, unit: u64) {
+    fn begin_uploads(self: &Arc<Self>, file: &Arc<File>, state: &mut State, unit: u64) {
         let Some(held) = state.machine.writable().filter(|_| !state.committing) else { return };
         while let Some(stripe) = state.ahead.take(unit) {
             // The slots bound the upload memory across all files.
@@ -42,15 +43,15 @@ impl Content {
             });
             state.batch = Some(Arc::clone(&batch));
             batch.progress().running += 1;
-            let (content, file) = (self.arc(), Arc::clone(file));
+            let (uploader, file) = (self.dispatcher.retain(self), Arc::clone(file));
             self.client.runtime.spawn(async move {
-                content.upload_stripe(&file, &batch, stripe, slot).await;
+                uploader.upload_stripe(&file, &batch, stripe, slot).await;
             });
         }
     }
 
     async fn upload_stripe(
-        &self,
+        self: &Arc<Self>,
         file: &Arc<File>,
         batch: &Arc<Batch>,
         stripe: Range,
@@ -85,7 +86,7 @@ impl Content {
             .get_or_try_init(|| self.reserve_number(file, batch.held, stripe.len()))
             .await?;
         let view = Arc::clone(&batch.view);
-        let read = self.off_thread(move || view.working.read_ahead(stripe)).await?;
+        let read = off_thread(&self.client, move || view.working.read_ahead(stripe)).await?;
         let Some((id, bytes)) = read else { return Ok(()) };
         let n = {
             let mut progress = batch.progress();

@@ -1,0 +1,49 @@
+//! Releases the write lease after a recall or an idle period, with a final commit (PROTOCOL 4.1).
+
+use super::{CommitPurpose, Committer};
+use crate::content::file::File;
+use dfs_core::Result;
+use dfs_core::inode_state::Event;
+use dfs_core::planted::{Fault, planted};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Delay before a failed commit is retried during a recall.
+const RETURN_RETRY: Duration = Duration::from_secs(1);
+
+impl Committer {
+    /// Rows I6 and I7: waits for writes in progress, commits, and releases the write lease.
+    pub(crate) async fn return_lease(self: &Arc<Self>, file: &Arc<File>) {
+        drop(file.gate.write().await);
+        loop {
+            let Some(held) = file.lock().machine.committable() else { return };
+            if let Err(error) = self.collect_stores(file).await {
+                tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot collect mapped stores; will commit them later");
+            }
+            let dirty = file.lock().has_work();
+            if !dirty || planted(Fault::LeaseLeftDirty) {
+                self.remote.disown(file.ino, held.grant, held.fence).await;
+                break;
+            }
+            match self.commit_for_return(file).await {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(error) => {
+                    // Retries until it succeeds or the server revokes the lease.
+                    tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot commit under a recall");
+                    tokio::time::sleep(RETURN_RETRY).await;
+                }
+            }
+        }
+        self.dispatcher.step(file, Event::Returned);
+        if file.lock().open > 0 {
+            self.dispatcher.keep_promise(file);
+        }
+    }
+
+    /// Commits and releases the lease in one request. Returns false if there was nothing left to
+    /// commit, in which case the lease is still held.
+    async fn commit_for_return(self: &Arc<Self>, file: &Arc<File>) -> Result<bool> {
+        self.commit_task(file, CommitPurpose::Return).await
+    }
+}

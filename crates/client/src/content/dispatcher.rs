@@ -1,0 +1,179 @@
+//! Steps the state machines of a file and dispatches their effects (PROTOCOL 9.4).
+//!
+//! Every component reports events, and an effect such as a commit needs the components above it.
+//! [`EffectHandler`] breaks this cycle. It is the only reference from a component back to the whole
+//! content layer. An effect always runs in a task of its own, so dispatching one never waits.
+
+use crate::client::Client;
+use crate::content::file::table::FileTable;
+use crate::content::file::{File, State};
+use crate::content::remote::Remote;
+use dfs_core::inode_state::{Effect, Event};
+use std::ops::Deref;
+use std::sync::{Arc, Weak};
+
+/// Delivers events to the state machines of files.
+pub(crate) struct Dispatcher {
+    client: Arc<Client>,
+    files: Arc<FileTable>,
+    remote: Arc<Remote>,
+    /// Weak, because the handler owns the dispatcher.
+    handler: Weak<dyn EffectHandler>,
+}
+
+/// Executes the effects of the write lease's state machine.
+pub(crate) trait EffectHandler: Send + Sync {
+    /// Starts a task that executes `effect`.
+    fn spawn(self: Arc<Self>, file: Arc<File>, effect: Effect);
+}
+
+/// A component that a task uses. It keeps the whole content layer alive, so that the task's effects
+/// are executed and the client's hooks stay attached.
+pub(crate) struct Retained<T> {
+    component: Arc<T>,
+    _layer: Arc<dyn EffectHandler>,
+}
+
+impl<T> Deref for Retained<T> {
+    type Target = Arc<T>;
+
+    fn deref(&self) -> &Arc<T> {
+        &self.component
+    }
+}
+
+impl Dispatcher {
+    pub(crate) fn new(
+        client: &Arc<Client>,
+        files: &Arc<FileTable>,
+        remote: &Arc<Remote>,
+        handler: Weak<dyn EffectHandler>,
+    ) -> Arc<Dispatcher> {
+        Arc::new(Dispatcher {
+            client: Arc::clone(client),
+            files: Arc::clone(files),
+            remote: Arc::clone(remote),
+            handler,
+        })
+    }
+
+    /// A reference to `component` that a task can keep.
+    pub(crate) fn retain<T>(&self, component: &Arc<T>) -> Retained<T> {
+        Retained { component: Arc::clone(component), _layer: self.handler() }
+    }
+
+    fn handler(&self) -> Arc<dyn EffectHandler> {
+        self.handler.upgrade().expect("every caller keeps the content layer alive")
+    }
+
+    /// Steps the state machine of a file's write lease and executes its effect.
+    pub(crate) fn step(&self, file: &Arc<File>, event: Event) {
+        self.step_locked(file, &mut file.lock(), event);
+    }
+
+    /// Like [`step`](Self::step), for a caller that holds the state lock.
+    pub(crate) fn step_locked(&self, file: &Arc<File>, state: &mut State, event: Event) {
+        let was_dirty = state.machine.is_dirty();
+        let had_lock = state.machine.is_locked() && state.machine.writable().is_some();
+        let effect = state.machine.step(self.client.clock.now(), event);
+        if had_lock && state.machine.is_locked() && state.machine.writable().is_none() {
+            // The rescue checks the base version of unsaved bytes.
+            state.lock_lost_at = (!was_dirty).then(|| state.view.working.version());
+        }
+        if effect == Some(Effect::SaveAside) {
+            state.lose();
+        }
+        if event == Event::Wrote && was_dirty {
+            return;
+        }
+        if state.machine.next_deadline().is_some() || state.machine.is_dirty() {
+            self.files.watch(file.ino);
+        }
+        file.changed.notify_waiters();
+        if let Some(effect) = effect {
+            self.carry_out(file, effect);
+        }
+    }
+
+    /// Executes an effect in the background. The caller handles `Request` itself.
+    pub(crate) fn carry_out(&self, file: &Arc<File>, effect: Effect) {
+        if let Effect::Disown(_, fence) = effect {
+            self.files.mark_released(fence);
+        }
+        self.handler().spawn(Arc::clone(file), effect);
+    }
+
+    /// Steps the state machine of the read lease.
+    pub(crate) fn step_reader(self: &Arc<Self>, file: &Arc<File>, event: Event) {
+        let effect = file.lock().readers.step(self.client.clock.now(), event);
+        if file.lock().readers.next_deadline().is_some() {
+            self.files.watch(file.ino);
+        }
+        file.changed.notify_waiters();
+        let (dispatcher, file) = (self.retain(self), Arc::clone(file));
+        match effect {
+            Some(Effect::Return) => {
+                self.client.runtime.spawn(async move {
+                    let held = file.lock().readers.committable();
+                    if let Some(held) = held {
+                        dispatcher.remote.disown(file.ino, held.grant, held.fence).await;
+                    }
+                    dispatcher.step_reader(&file, Event::Returned);
+                });
+            }
+            Some(Effect::Disown(grant, fence)) => {
+                self.client
+                    .runtime
+                    .spawn(async move { dispatcher.remote.disown(file.ino, grant, fence).await });
+            }
+            // Nothing is ever unsaved under a read lease.
+            _ => {}
+        }
+    }
+
+    /// Runs the commits and lease releases of one file that are due.
+    pub(crate) fn tick_file(self: &Arc<Self>, file: &Arc<File>) {
+        self.step_reader(file, Event::Tick);
+        let mut state = file.lock();
+        let effect = state.machine.step(self.client.clock.now(), Event::Tick);
+        let watched = state.machine.next_deadline().is_some()
+            || state.machine.is_dirty()
+            || state.readers.next_deadline().is_some();
+        drop(state);
+        if !watched {
+            self.files.unwatch(file.ino);
+        }
+        match effect {
+            // A running commit also picks up the current dirty data.
+            Some(Effect::Commit) if file.commit_queue.try_lock().is_err() => {}
+            Some(effect) => self.carry_out(file, effect),
+            None => {}
+        }
+    }
+
+    /// A newer version was announced (row I11, I12).
+    pub(crate) fn announce(&self, file: &Arc<File>, state: &mut State) {
+        self.step_locked(file, state, Event::Moved);
+    }
+
+    /// Records a change of the data. Called under a lease.
+    pub(crate) fn changes_now(&self, file: &Arc<File>, state: &mut State) {
+        state.written_at = Some(self.client.session.server_time());
+        // The time of this change is later than one set before.
+        state.staged.mtime = None;
+        self.step_locked(file, state, Event::Wrote);
+    }
+
+    /// An open handle needs a callback promise or a hold (PROTOCOL 3.6), so both are requested if
+    /// there is no promise. A file that its lease kept on an old version advances now.
+    pub(crate) fn keep_promise(&self, file: &Arc<File>) {
+        match self.client.metadata.attr(file.ino) {
+            Some(attr) if file.is_current(&attr) => {}
+            Some(_) => self.carry_out(file, Effect::Advance),
+            None => {
+                self.client.open_hold(file.ino);
+                self.carry_out(file, Effect::Advance);
+            }
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! The table of known files and open handles.
+//!
+//! An inode has at most one [`File`] in the table. A file is dropped for lack of space only if it is
+//! idle and no task refers to it; its page cache state is remembered.
+//!
+//! The table's lock is held only briefly. It may be taken under a file's state lock. Under the
+//! table's lock, only the state of a file that no task refers to is locked.
+
+mod reclaim;
+mod unsaved;
+
+use crate::cache::Cache;
+use crate::client::Client;
+use crate::content::file::File;
+use crate::content::file::handle::{Handle, Table};
+use crate::content::file::pages::{Pages, Remembered};
+use crate::content::file::view::View;
+use dfs_core::attr::{Attr, Kind};
+use dfs_core::planted::{Fault, planted};
+use dfs_core::time::Timestamp;
+use dfs_core::{Code, Fence, FsError, Ino, Result};
+use dfs_threads::Rest;
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Number of closed files that are remembered with their extents.
+const IDLE_FILES_MAX: usize = 1024;
+/// Number of remembered leases that were released before their grant arrived.
+const DISOWNED_MAX: usize = 256;
+
+/// The files and open handles of one client.
+pub(crate) struct FileTable {
+    client: Arc<Client>,
+    cache: Arc<Cache>,
+    files: Mutex<Files>,
+    /// The open handles.
+    pub(crate) handles: Table,
+    /// Wakes the background task.
+    pub(crate) wakes: Arc<Wakes>,
+}
+
+#[derive(Debug)]
+struct Files {
+    known: HashMap<Ino, Arc<File>>,
+    /// Files that receive `Tick`, because they have a lease, unsaved bytes or a promise to renew.
+    active: BTreeSet<Ino>,
+    /// Unlinked files that the next `Tick` drops.
+    removed: Vec<Ino>,
+    /// Recently released leases that were unknown here; their grant may still arrive.
+    disowned: VecDeque<Fence>,
+    /// The page cache state of files that are not `known`.
+    pages: Remembered,
+    /// Number of known files at which idle ones are dropped.
+    sweep_at: usize,
+}
+
+/// Wake-up signals for the idle background task.
+#[derive(Debug, Default)]
+pub(crate) struct Wakes {
+    /// A deadline was set.
+    pub(crate) deadlines: Rest,
+    /// A file was opened.
+    pub(crate) opened: Rest,
+}
+
+impl FileTable {
+    pub(crate) fn new(client: &Arc<Client>, cache: &Arc<Cache>) -> Arc<FileTable> {
+        Arc::new(FileTable {
+            client: Arc::clone(client),
+            cache: Arc::clone(cache),
+            files: Mutex::new(Files {
+                known: HashMap::new(),
+                active: BTreeSet::new(),
+                removed: Vec::new(),
+                disowned: VecDeque::new(),
+                pages: Remembered::new(),
+                sweep_at: IDLE_FILES_MAX,
+            }),
+            handles: Table::default(),
+            wakes: Arc::default(),
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Files> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The file, if it is known here.
+    pub(crate) fn find(&self, ino: Ino) -> Option<Arc<File>> {
+        self.lock().known.get(&ino).cloned()
+    }
+
+    /// All known files.
+    pub(crate) fn all(&self) -> Vec<Arc<File>> {
+        self.lock().known.values().cloned().collect()
+    }
+
+    /// The file; one that is not known starts with version `ver` of `size` bytes, or with unsaved work.
+    pub(crate) fn file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<File>> {
+        if let Some(file) = self.find(ino) {
+            return Ok(file);
+        }
+        // The file is opened without the lock; of two that race here the first one wins.
+        let working = self.cache.open_file(ino, ver, size)?;
+        let mut files = self.lock();
+        if let Some(file) = files.known.get(&ino) {
+            return Ok(Arc::clone(file));
+        }
+        // The cached data of an unknown file is unused while this lock is held.
+        working.begin_with(ver, size)?;
+        let file = Arc::new(File::new(working, None));
+        file.lock().pages = files.pages.take(ino, ver);
+        files.known.insert(ino, Arc::clone(&file));
+        files.limit();
+        Ok(file)
+    }
+
+    /// The file, if it or its attributes are cached, so that no request must precede the lease.
+    pub(crate) fn known(&self, ino: Ino) -> Result<Option<Arc<File>>> {
+        if let Some(attr) = self.client.metadata.attr(ino) {
+            if attr.kind != Kind::File {
+                let code =
+                    if attr.kind == Kind::Directory { Code::IsDirectory } else { Code::NoDevice };
+                return Err(FsError::new(code, format!("inode {ino} is not a file")));
+            }
+            return self.file(ino, attr.content_ver, attr.size).map(Some);
+        }
+        Ok(self.find(ino))
+    }
+
+    /// The cache may have evicted a closed file; in that case continues with an empty one.
+    pub(crate) fn reattach(&self, file: &Arc<File>) -> Result<()> {
+        let view = file.view();
+        let (ver, size) = (view.working.version(), view.working.size());
+        let working = self.cache.open_file(file.ino, ver, size)?;
+        self.cache.set_open(file.ino, true);
+        let mut state = file.lock();
+        if Arc::ptr_eq(&state.view, &view) && !Arc::ptr_eq(&view.working, &working) {
+            let manifest = view.manifest().clone();
+            state.view = View::new(working, manifest);
+        }
+        Ok(())
+    }
+
+    /// Adds a file with the unsaved work of an earlier daemon.
+    pub(crate) fn insert(&self, file: Arc<File>) {
+        self.lock().known.insert(file.ino, file);
+    }
+
+    /// Drops an unlinked file whose page cache state is `pages`.
+    pub(crate) fn remove(&self, ino: Ino, pages: Pages) {
+        let mut files = self.lock();
+        files.known.remove(&ino);
+        // A server that crashes between the invalidation and the removal still has the file.
+        if !planted(Fault::PagesOfRemovedKept) {
+            files.pages.put(ino, pages);
+        }
+    }
+
+    /// Drops a file from the table and nothing else.
+    #[cfg(test)]
+    pub(crate) fn forget(&self, ino: Ino) {
+        self.lock().known.remove(&ino);
+    }
+
+    /// Schedules an unlinked file for the next deadline check, which drops it.
+    pub(crate) fn add_unlinked(&self, ino: Ino) {
+        self.lock().removed.push(ino);
+        self.wakes.deadlines.end();
+    }
+
+    /// Takes the files that [`add_unlinked`](Self::add_unlinked) has scheduled.
+    pub(crate) fn take_unlinked(&self) -> Vec<Ino> {
+        std::mem::take(&mut self.lock().removed)
+    }
+
+    /// Adds the file to the periodic deadline checks.
+    pub(crate) fn watch(&self, ino: Ino) {
+        self.lock().active.insert(ino);
+        self.wakes.deadlines.end();
+    }
+
+    /// Removes the file from the periodic deadline checks.
+    pub(crate) fn unwatch(&self, ino: Ino) {
+        self.lock().active.remove(&ino);
+    }
+
+    /// The files whose deadlines are checked.
+    pub(crate) fn watched(&self) -> Vec<Ino> {
+        self.lock().active.iter().copied().collect()
+    }
+
+    /// Whether the next deadline check has anything to do.
+    pub(crate) fn has_deadlines(&self) -> bool {
+        let files = self.lock();
+        !files.active.is_empty() || !files.removed.is_empty()
+    }
+
+    /// The file of a recalled lease. If there is none, the lease is atomically marked as released.
+    pub(crate) fn find_or_mark_released(&self, ino: Ino, fence: Fence) -> Option<Arc<File>> {
+        let mut files = self.lock();
+        let known = files.known.get(&ino).cloned();
+        if known.is_none() {
+            files.disowns(fence);
+        }
+        known
+    }
+
+    /// Records the release of a lease whose grant may still arrive.
+    pub(crate) fn mark_released(&self, fence: Fence) {
+        self.lock().disowns(fence);
+    }
+
+    /// Whether the lease was released before its grant arrived.
+    pub(crate) fn was_released(&self, fence: Fence) -> bool {
+        self.lock().disowned.contains(&fence)
+    }
+
+    /// The handle, if it may write.
+    pub(crate) fn writable_handle(&self, fh: u64) -> Result<Arc<Handle>> {
+        let handle = self.handles.get(fh)?;
+        if !handle.flags.write {
+            return Err(FsError::new(Code::BadHandle, "not open for writing"));
+        }
+        handle.usable(true)?;
+        Ok(handle)
+    }
+
+    /// Whether the file has uncommitted writes.
+    pub(crate) fn is_written(&self, ino: Ino) -> bool {
+        self.find(ino).is_some_and(|file| file.lock().written_at.is_some())
+    }
+
+    /// Whether a handle reads the file through the cache.
+    pub(crate) fn is_read_here(&self, ino: Ino) -> bool {
+        let reads = |file: Arc<File>| {
+            let state = file.lock();
+            state.open > state.strict
+        };
+        self.find(ino).is_some_and(reads)
+    }
+
+    /// Whether `attr` cannot be shown yet to programs that have the file open.
+    pub(crate) fn is_behind(&self, attr: &Attr) -> bool {
+        self.find(attr.ino).is_some_and(|file| file.lock().is_behind(attr))
+    }
+
+    /// How often the record locks of an open file were lost.
+    pub(crate) fn lock_losses(&self, ino: Ino) -> u64 {
+        self.find(ino).map_or(0, |file| file.lock().lock_losses)
+    }
+
+    /// Whether an open file without a name may get one.
+    pub(crate) fn is_linkable(&self, ino: Ino) -> bool {
+        self.find(ino).is_some_and(|file| file.lock().linkable)
+    }
+
+    /// Sets what [`is_linkable`](Self::is_linkable) returns.
+    pub(crate) fn set_linkable(&self, ino: Ino, linkable: bool) {
+        if let Some(file) = self.find(ino) {
+            file.lock().linkable = linkable;
+        }
+    }
+
+    /// The ctime of a file as local programs see it.
+    pub(crate) fn changed_at(&self, ino: Ino) -> Option<Timestamp> {
+        let mut attr = self.client.metadata.attr(ino)?;
+        let file = self.find(ino)?;
+        file.lock().overlay(&mut attr, self.client.session.first_version());
+        Some(attr.ctime)
+    }
+
+    /// Writes the cache index. Returns whether there was anything to write.
+    pub(crate) async fn persist(&self) -> bool {
+        let cache = Arc::clone(&self.cache);
+        let written = self.client.beside(async move { cache.persist() }).await;
+        match written {
+            Ok(Ok(wrote)) => return wrote,
+            // The failure of the whole cache was logged once.
+            Ok(Err(_)) if self.cache.health().failure.is_some() => {}
+            Ok(Err(error)) => tracing::warn!(%error, "cannot write the cache index"),
+            Err(error) => tracing::error!(%error, "writing the cache index failed"),
+        }
+        true
+    }
+}
+
+impl Files {
+    /// Records the release of a lease that is not held here.
+    fn disowns(&mut self, fence: Fence) {
+        if planted(Fault::DisownedLeaseHeld) {
+            return;
+        }
+        if self.disowned.len() == DISOWNED_MAX {
+            self.disowned.pop_front();
+        }
+        self.disowned.push_back(fence);
+    }
+
+    /// Drops idle files if there are too many.
+    fn limit(&mut self) {
+        if self.known.len() <= self.sweep_at {
+            return;
+        }
+        let idle = |file: &Arc<File>| Arc::strong_count(file) == 1 && file.lock().is_idle();
+        let surplus = self.known.len() - IDLE_FILES_MAX / 2;
+        let gone: Vec<Ino> = self
+            .known
+            .iter()
+            .filter(|(_, file)| idle(file))
+            .map(|(ino, _)| *ino)
+            .take(surplus)
+            .collect();
+        for ino in gone {
+            let Some(file) = self.known.remove(&ino) else { continue };
+            let pages = file.lock().pages;
+            self.pages.put(ino, pages);
+        }
+        // To amortize scanning the files in use, wait until the list has grown by half.
+        self.sweep_at = self.known.len() + self.known.len().max(IDLE_FILES_MAX) / 2;
+    }
+}

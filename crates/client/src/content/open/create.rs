@@ -1,0 +1,105 @@
+//! Opens new files, whether the server has created them or their create is deferred.
+
+use super::{Counted, Opener, past_pages};
+use crate::content::file::File;
+use crate::content::file::pages::Pages;
+use crate::pending::creates::PendingCreate;
+use crate::types::{OpenFlags, Opened};
+use dfs_core::access::Credentials;
+use dfs_core::attr::{Attr, Kind, NewMode};
+use dfs_core::inode_state::{Event, Held};
+use dfs_core::limits::LEASE_HOLD_MIN;
+use dfs_core::name::Name;
+use dfs_core::{GrantId, Ino, Result, birth};
+use std::sync::Arc;
+
+impl Opener {
+    /// Creates a file and opens it for writing, if that needs no request; otherwise `None`. The
+    /// caller has checked the session lease.
+    pub(crate) fn create_deferred(
+        &self,
+        who: &Credentials,
+        dir: Ino,
+        name: &Name,
+        mode: NewMode,
+        flags: OpenFlags,
+    ) -> Option<Result<(Attr, Opened)>> {
+        if !self.client.metadata.is_delegated(dir) {
+            return None;
+        }
+        let (creates, now) = (&self.client.pending.creates, self.client.clock.now());
+        self.sender.draw_more();
+        let _making = creates.making();
+        let drawn = creates.draw(now)?;
+        let at = self.client.session.server_time();
+        let place = (dir, name.clone());
+        let file = Arc::new(PendingCreate::new(drawn, place, who.clone(), mode, (at, now)));
+        // Registered before the file is visible, so that a recall of the directory finds it.
+        creates.add(Arc::clone(&file));
+        let child =
+            |dir: &Attr| Some(birth::plain_child(drawn.ino, Kind::File, mode, dir, who, at));
+        let Some(attr) = self.client.metadata.defer(dir, name, child) else {
+            creates.remove(drawn.ino);
+            creates.put_back(drawn);
+            return None;
+        };
+        creates.note(&file);
+        self.sender.tell_in_time();
+        let (grant, fence) = (GrantId(drawn.fence.0), drawn.fence);
+        let held = Held { grant, fence, hold: LEASE_HOLD_MIN };
+        Some(self.open_new(who, &attr, held, flags).map(|opened| (attr, opened)))
+    }
+
+    /// Opens a file that the server just created for us, with its lease if it gave one.
+    pub(crate) async fn open_created(
+        &self,
+        who: &Credentials,
+        attr: &Attr,
+        grant: Option<Held>,
+        flags: OpenFlags,
+    ) -> Result<Opened> {
+        if let Some(held) = grant {
+            let opened = self.open_new(who, attr, held, flags);
+            // The lease was recalled before the reply to the create arrived.
+            let is_gone = self.files.was_released(held.fence);
+            if let Some(file) = self.files.find(attr.ino).filter(|_| is_gone) {
+                self.dispatcher.step(&file, Event::Revoked(held.fence));
+            }
+            return opened;
+        }
+        let (file, counted) = self.count_new(attr, flags)?;
+        if flags.write {
+            self.open_to_write(&file, who, OpenFlags { truncate: false, ..flags }).await?;
+        }
+        Ok(self.opened_new(counted, who, flags))
+    }
+
+    /// Opens a new file that no other client can have opened yet, with its lease.
+    fn open_new(
+        &self,
+        who: &Credentials,
+        attr: &Attr,
+        held: Held,
+        flags: OpenFlags,
+    ) -> Result<Opened> {
+        let (file, counted) = self.count_new(attr, flags)?;
+        self.leases.own(&file, who, held)?;
+        // No other client can have requested the lease of a file that did not exist.
+        file.lock().machine.step(self.client.clock.now(), Event::Wanted);
+        self.dispatcher.step(&file, Event::Granted(held));
+        Ok(self.opened_new(counted, who, flags))
+    }
+
+    fn count_new(&self, attr: &Attr, flags: OpenFlags) -> Result<(Arc<File>, Counted<'_>)> {
+        let file = self.files.file(attr.ino, attr.content_ver, attr.size)?;
+        file.lock().pages = Pages::Of(attr.content_ver);
+        let counted = Counted::new(self, &file, flags)?;
+        Ok((file, counted))
+    }
+
+    /// Like [`opened`](Self::opened), for the handle of a new file. Its close may have to send
+    /// the deferred create, whatever the access mode.
+    fn opened_new(&self, counted: Counted<'_>, who: &Credentials, flags: OpenFlags) -> Opened {
+        Opened { flush: true, ..self.opened(counted, who, past_pages(flags), None) }
+    }
+}

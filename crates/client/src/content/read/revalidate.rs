@@ -1,0 +1,173 @@
+//! Keeps files on the server's current version (PROTOCOL 4.3).
+//!
+//! A file is current if it matches attributes cached under a callback promise, or if this client holds
+//! its write lease. Otherwise the server is queried. An open file is revalidated in the background
+//! after every invalidation, by at most one task at a time.
+
+use crate::cache::Cache;
+use crate::client::Client;
+use crate::content::file::File;
+use crate::content::file::table::FileTable;
+use crate::content::read::fetch::Fetcher;
+use crate::content::remote::{Remote, Wanted, system};
+use crate::content::services::Services;
+use crate::content::version::{VersionTracker, have_ver};
+use crate::interrupt;
+use dfs_core::access::Credentials;
+use dfs_core::attr::Attr;
+use dfs_core::range::Range;
+use dfs_core::{Code, Ino, Result};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Backoff bounds for revalidation while the server grants no callback promise.
+const FOLLOW_PAUSE_MIN: Duration = Duration::from_millis(20);
+const FOLLOW_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Brings files to their current version.
+pub(crate) struct Revalidator {
+    client: Arc<Client>,
+    cache: Arc<Cache>,
+    files: Arc<FileTable>,
+    remote: Arc<Remote>,
+    versions: Arc<VersionTracker>,
+    fetcher: Arc<Fetcher>,
+}
+
+impl Revalidator {
+    pub(crate) fn new(services: &Services, fetcher: &Arc<Fetcher>) -> Arc<Revalidator> {
+        Arc::new(Revalidator {
+            client: Arc::clone(&services.client),
+            cache: Arc::clone(&services.cache),
+            files: Arc::clone(&services.files),
+            remote: Arc::clone(&services.remote),
+            versions: Arc::clone(&services.versions),
+            fetcher: Arc::clone(fetcher),
+        })
+    }
+
+    /// The file at its current version, revalidated if necessary. Includes the data if it is at
+    /// most `data_max` bytes or in passthrough mode. `opened`: read permission was checked.
+    pub(crate) async fn current(
+        &self,
+        who: &Credentials,
+        ino: Ino,
+        opened: bool,
+        data_max: u32,
+    ) -> Result<Arc<File>> {
+        let file = self.at_current(who, ino, opened, data_max).await?;
+        self.refill(&file).await?;
+        Ok(file)
+    }
+
+    async fn at_current(
+        &self,
+        who: &Credentials,
+        ino: Ino,
+        opened: bool,
+        data_max: u32,
+    ) -> Result<Arc<File>> {
+        let mut appended = !opened && self.client.metadata.is_appended(ino);
+        loop {
+            let attr = self.client.metadata.attr(ino);
+            let file = match &attr {
+                Some(attr) => Some(self.files.file(ino, attr.content_ver, attr.size)?),
+                None => self.files.find(ino),
+            };
+            match (&attr, &file) {
+                (Some(attr), Some(file)) if !appended && file.is_current(attr) => {
+                    return Ok(Arc::clone(file));
+                }
+                // No other client can commit while we hold the lease.
+                (None, Some(file)) if file.lock().machine.writable().is_some() => {
+                    return Ok(Arc::clone(file));
+                }
+                _ => {}
+            }
+            let working = match &file {
+                Some(file) => Some(Arc::clone(&file.view().working)),
+                None => self.cache.get(ino)?,
+            };
+            let have_ver = working.map_or(0, |working| have_ver(&working, data_max));
+            let wanted = Wanted { have_ver, data_max, from: 0, opened };
+            let update = self.remote.get_content(who, ino, wanted).await?;
+            appended = false;
+            let file = self.files.file(ino, update.attr.content_ver, update.attr.size)?;
+            let in_transit = file.lock().in_transit();
+            if self.versions.adopt(&file, update).await?
+                || !(in_transit || file.lock().in_transit())
+            {
+                return Ok(file);
+            }
+            // Another client has committed since this one had the lease, so the bytes here are
+            // outdated. The reply to the release or rescue lets the file move on.
+            interrupt::wait(file.wait_until(|state| !state.in_transit())).await?;
+        }
+    }
+
+    /// Revalidates after an invalidation until the server grants a callback promise again, so that
+    /// open handles follow this change and the next (PROTOCOL 4.3).
+    pub(crate) async fn follow(&self, file: &Arc<File>) {
+        let mut pause = FOLLOW_PAUSE_MIN;
+        while begin_refresh(file) {
+            let asked = self.current(&system(), file.ino, true, 0).await;
+            file.lock().refreshing = false;
+            if let Err(error) = asked {
+                tracing::debug!(ino = %file.ino, %error, "cannot revalidate a changed file");
+                if matches!(error.code, Code::NotFound | Code::Stale) {
+                    return;
+                }
+            }
+            // Checked after the refresh has ended, so a later invalidation starts a new one.
+            if self.client.metadata.attr(file.ino).is_some() && !file.lock().lags() {
+                return;
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(FOLLOW_PAUSE_MAX);
+        }
+    }
+
+    /// Waits for the version that a record lock promised its owner.
+    pub(crate) async fn catch_up(&self, file: &Arc<File>) -> Result<()> {
+        let behind = {
+            let state = file.lock();
+            state.machine.writable().is_none() && state.view.working.version() < state.must_reach
+        };
+        if behind {
+            self.current(&system(), file.ino, true, 0).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns when `attr` can be shown. Errors: those of fetching the data; `Interrupted`.
+    pub(crate) async fn follow_up(&self, attr: &Attr) -> Result<()> {
+        let file = self.current(&system(), attr.ino, true, 0).await?;
+        interrupt::wait(file.told()).await
+    }
+
+    /// Fetches the ranges that a newer version changed in a passthrough file. If there is no space,
+    /// its readers keep the old data and later ones are served by the daemon.
+    ///
+    /// Errors: those of fetching.
+    pub(crate) async fn refill(&self, file: &Arc<File>) -> Result<()> {
+        if !file.lock().is_passed() {
+            return Ok(());
+        }
+        let view = file.view();
+        match self.fetcher.ensure(file, &view, Range::ALL).await {
+            Err(error) if error.code == Code::NoSpace => {
+                tracing::debug!(ino = %file.ino, %error, "open readers stay on an older version");
+                Ok(())
+            }
+            filled => filled,
+        }
+    }
+}
+
+/// Starts a refresh if the file is open through the cache and none is running.
+fn begin_refresh(file: &File) -> bool {
+    let mut state = file.lock();
+    let begin = state.open > state.strict && !state.refreshing;
+    state.refreshing |= begin;
+    begin
+}
