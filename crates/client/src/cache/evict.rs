@@ -1,9 +1,13 @@
-//! Eviction: executes the plans of [`dfs_core::cache`].
+//! Eviction: executes the plans of [`dfs_core::cache`]. Pinned files are exempt; their list is
+//! stored in the cache directory.
 
-use super::{Cache, Files, disk};
+use super::{Cache, Files, WorkingFile, disk, io_error};
+use dfs_core::cache::pins::{Pins, TooLarge};
 use dfs_core::cache::{self, Entry, Parts, Plan, bytes_to_free};
-use dfs_core::{Ino, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use nix::sys::statvfs::statvfs;
+use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -108,7 +112,7 @@ impl Cache {
     }
 
     /// The evictable parts of a file.
-    pub(super) fn parts(&self, files: &Files, ino: Ino) -> Parts {
+    fn parts(&self, files: &Files, ino: Ino) -> Parts {
         if let Some(file) = files.warm.get(&ino) {
             let (clean, read_at) = file.clean_parts();
             let is_used = Arc::strong_count(file) > 1;
@@ -119,7 +123,7 @@ impl Cache {
         Parts { clean: map.map_or_else(Vec::new, |(map, _)| map.clean()), read_at: 0 }
     }
 
-    pub(super) fn carry_out(&self, files: &mut Files, plan: &Plan) -> Result<()> {
+    fn carry_out(&self, files: &mut Files, plan: &Plan) -> Result<()> {
         for &ino in &plan.drop {
             if let Some(entry) = files.entries.peek(&ino).copied() {
                 self.drop_file(files, ino, entry)?;
@@ -132,10 +136,70 @@ impl Cache {
         }
         Ok(())
     }
+
+    /// Atomically unpins `unpin` and pins `pin` (with sizes), in memory and on disk. Neither
+    /// present nor later data of a pinned file is evicted.
+    ///
+    /// Errors: `NoSpace` if pinned files would exceed their limit; those of the cache's file
+    /// system.
+    pub fn change_pins(&self, pin: &[(Ino, u64)], unpin: &[Ino]) -> Result<()> {
+        let mut files = self.lock();
+        let mut pins = files.pins.clone();
+        for ino in unpin {
+            pins.remove(*ino);
+        }
+        pins.add(pin, self.limit).map_err(|TooLarge { wanted, most }| {
+            let text = format!(
+                "pinned files would take {} MiB, but the limit for this cache is {} MiB",
+                wanted.div_ceil(1 << 20),
+                most >> 20
+            );
+            FsError::new(Code::NoSpace, text)
+        })?;
+        if pins != files.pins {
+            disk::replace(&self.shared.folder.pins(), pins.to_text().as_bytes())?;
+            files.pins = pins;
+        }
+        Ok(())
+    }
+
+    /// Evicts the clean data of a file unless it is pinned. Returns the number of bytes freed.
+    pub fn give_up_clean(&self, ino: Ino) -> Result<u64> {
+        let mut files = self.lock();
+        let entry = files.entries.peek(&ino).map(|entry| files.for_plan(ino, entry));
+        let Some(entry) = entry.filter(|entry| !entry.pinned) else { return Ok(0) };
+        let parts = |ino| Parts { read_at: 0, ..self.parts(&files, ino) };
+        let plan = cache::plan(std::iter::once(entry), parts, u64::MAX);
+        self.carry_out(&mut files, &plan)?;
+        Ok(plan.freed)
+    }
 }
 
 impl Files {
     fn coldest_first(&self) -> impl Iterator<Item = Entry> + Clone {
         self.entries.iter().rev().map(|(&ino, entry)| self.for_plan(ino, entry))
+    }
+
+    /// Describes a file for the eviction planner in [`dfs_core::cache`].
+    fn for_plan(&self, ino: Ino, entry: &super::Entry) -> Entry {
+        let warm = self.warm.get(&ino);
+        let is_used =
+            |file: &Arc<WorkingFile>| Arc::strong_count(file) > 1 || file.expects_stores();
+        Entry {
+            ino,
+            bytes: warm.map_or(entry.disk, |file| file.disk_bytes()),
+            dirty_bytes: warm.map_or(0, |file| file.dirty_bytes()),
+            open: entry.open || warm.is_some_and(is_used),
+            pinned: self.pins.has(ino),
+        }
+    }
+}
+
+/// Reads the stored list of pins.
+pub(super) fn read_pins(path: &Path) -> Result<Pins> {
+    match std::fs::read_to_string(path) {
+        Ok(text) => Ok(Pins::from_text(&text)),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(Pins::default()),
+        Err(e) => Err(io_error("read", path, &e)),
     }
 }

@@ -17,26 +17,22 @@ pub mod home;
 mod index;
 mod journal;
 mod map;
-mod mapped;
 mod monitor;
 mod overwritten;
 mod persist;
-mod pins;
+mod recovery;
 mod spare;
 mod sums;
-mod sweep;
 #[cfg(test)]
 mod tests;
 mod unusable;
-mod upkeep;
 mod working;
 mod write_buffer;
 
 pub use evict::RoomOutcome;
 pub use journal::{Header, Owner, Unsaved};
 pub use monitor::Health;
-pub use sweep::Swept;
-pub use upkeep::Cached;
+pub use recovery::Swept;
 pub use working::{ReadOutcome, Sent, Snapshot, WorkingFile};
 
 pub(crate) use disk::{allocated, io_error, remove as remove_file, replace};
@@ -45,20 +41,17 @@ pub(crate) use unusable::Unusable;
 pub(crate) use working::PreservedWork;
 
 use dfs_core::cache::pins::Pins;
-use dfs_core::planted::{Fault, planted};
 use dfs_core::{Ino, Result};
-use folder::{Folder, ino_of};
+use folder::Folder;
 use index::Index;
-use journal::Found;
 use lru::LruCache;
-use map::FileMap;
 use persist::OpenFileLimits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use working::{Shared, Start};
-use write_buffer::{RecoveredWrite, Slots};
+use write_buffer::Slots;
 
 /// The cache of one mount.
 #[derive(Debug)]
@@ -115,6 +108,21 @@ struct Entry {
     lent: bool,
 }
 
+/// A file of the cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cached {
+    /// Inode number.
+    pub ino: Ino,
+    /// Its size.
+    pub size: u64,
+    /// Cached bytes.
+    pub bytes: u64,
+    /// Cached bytes that are not committed yet.
+    pub unsaved_bytes: u64,
+    /// Whether the file is pinned.
+    pub pinned: bool,
+}
+
 /// Cache statistics, for status output and tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
@@ -165,7 +173,7 @@ impl Cache {
             crowd: warmth.many,
             touched: BTreeSet::new(),
             gone: BTreeSet::new(),
-            pins: pins::read(&folder.pins())?,
+            pins: evict::read_pins(&folder.pins())?,
             found: Vec::new(),
             unusable: Vec::new(),
             clock,
@@ -343,78 +351,37 @@ impl Cache {
         Ok(())
     }
 
-    /// Opens every file that has a journal, and removes other entries of the journal directory.
-    fn find_unsaved(&self) -> Result<()> {
-        let dir = self.shared.folder.unsaved_dir();
-        let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
-        let mut files = self.lock();
-        for name in list {
-            let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
-            let path = dir.join(&name);
-            if let Some(ino) = ino_of(&name)
-                && let Some(unusable) = Unusable::find(&self.shared.folder, ino)?
-            {
-                files.unusable.push(unusable);
-                continue;
-            }
-            match (ino_of(&name), Found::read(&path)?) {
-                (Some(ino), Some(found))
-                    if found.header.ino == ino && !planted(Fault::UnsavedForgotten) =>
-                {
-                    self.take_up(&mut files, ino, found)?;
-                }
-                // The daemon died before it journaled anything, or while it replaced a journal.
-                _ => disk::remove(&path)?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Passes the previous daemon's acknowledged writes to the files with unsaved work.
-    fn take_answered(&self, answered: Vec<RecoveredWrite>) {
+    /// All files with cached data, most recently used first, followed by uncached pinned files.
+    pub fn list(&self) -> Vec<Cached> {
         let files = self.lock();
-        for write in answered {
-            let ino = write.ino;
-            let refused = match files.warm.get(&ino) {
-                Some(file) => file.take_answered(write),
-                None => Some(write),
-            };
-            if let Some(write) = refused {
-                tracing::error!(%ino, "dropping a buffered write: its journal no longer exists");
-                self.shared.slots.free(&write.slot);
+        let here = files.entries.iter().map(|(&ino, entry)| {
+            let warm = files.warm.get(&ino);
+            Cached {
+                ino,
+                size: warm.map_or(entry.size, |file| file.size()),
+                bytes: warm.map_or(entry.disk, |file| file.disk_bytes()),
+                unsaved_bytes: warm.map_or(0, |file| file.dirty_bytes()),
+                pinned: files.pins.has(ino),
             }
-        }
+        });
+        let absent = files.pins.iter().filter(|(ino, _)| !files.entries.contains(ino));
+        let absent = absent.map(|(ino, size)| Cached {
+            ino,
+            size,
+            bytes: 0,
+            unsaved_bytes: 0,
+            pinned: true,
+        });
+        let here = here.filter(|file| file.bytes > 0 || file.unsaved_bytes > 0 || file.pinned);
+        here.chain(absent).collect()
     }
 
-    fn take_up(&self, files: &mut Files, ino: Ino, found: Found) -> Result<()> {
-        let (ver, size) = (found.header.base_ver, found.header.base_size);
-        match self.shared.folder.data(ino).metadata() {
-            Ok(working) if found.is_void(&working) => {
-                return disk::remove(&self.shared.folder.unsaved(ino));
-            }
-            Err(_) if !found.has_its_bytes() => {
-                // It has no records, or it would be unusable.
-                return disk::remove(&self.shared.folder.unsaved(ino));
-            }
-            _ => {}
-        }
-        let counted = files.entries.peek(&ino).map_or(0, |entry| entry.disk);
-        let (map, kept) =
-            self.shared.known(ino, ver, size).unwrap_or_else(|| (FileMap::new(ver, size), None));
-        let kept = kept.filter(|_| found.has_its_bytes());
-        let start = Start::Unsaved(map, Box::new(found), kept);
-        let file = Arc::new(WorkingFile::open(&self.shared, ino, counted, start)?);
-        files.add(
-            ino,
-            Entry { ver, size, disk: counted, used: 0, kept: false, open: false, lent: false },
-        );
-        if file.has_work() {
-            files.found.push(ino);
-        }
-        // The index row may be for a different version than the journal.
-        file.row_not_saved();
-        files.warm.insert(ino, file);
-        Ok(())
+    /// Stores parts of version `ver` of a file, each with its offset, and removes the oldest parts
+    /// beyond the limit.
+    ///
+    /// Errors: those of the cache's file system.
+    pub fn keep_overwritten(&self, ino: Ino, ver: u64, parts: &[(u64, Vec<u8>)]) -> Result<()> {
+        overwritten::store(&self.shared.folder.overwritten(), self.limit, ino, ver, parts)
     }
 }
 

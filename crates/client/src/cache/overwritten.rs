@@ -3,7 +3,6 @@
 //! The daemon cannot always tell such a change from corruption of the cache, so it keeps what the
 //! commit overwrites on the server (`docs/internals/design/kernel.md`). The files are for manual recovery.
 
-use super::Cache;
 use super::disk::{self, io_error};
 use super::folder::make_dir;
 use dfs_core::limits::{CHECKSUM_BLOCK, OVERWRITTEN_MAX, OVERWRITTEN_PART};
@@ -12,28 +11,28 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-impl Cache {
-    /// Stores parts of version `ver` of a file, each with its offset, and removes the oldest parts
-    /// beyond the limit.
-    ///
-    /// Errors: those of the cache's file system.
-    pub fn keep_overwritten(&self, ino: Ino, ver: u64, parts: &[(u64, Vec<u8>)]) -> Result<()> {
-        let dir = self.shared.folder.overwritten();
-        make_dir(&dir)?;
-        let written = parts.iter().try_for_each(|(offset, bytes)| {
-            disk::replace(&dir.join(format!("{}-{ver}-{offset}", ino.0)), bytes)
-        });
-        let limit = OVERWRITTEN_MAX.min(self.limit() / OVERWRITTEN_PART);
-        let mut total = 0;
-        for (_, len, path) in newest_first(&dir).map_err(|e| io_error("list", &dir, &e))? {
-            // The minimum bounds the number of files.
-            total += len.max(CHECKSUM_BLOCK);
-            if total > limit {
-                disk::remove(&path)?;
-            }
+/// Implements [`Cache::keep_overwritten`](super::Cache::keep_overwritten) in `dir`.
+pub(super) fn store(
+    dir: &Path,
+    cache_limit: u64,
+    ino: Ino,
+    ver: u64,
+    parts: &[(u64, Vec<u8>)],
+) -> Result<()> {
+    make_dir(dir)?;
+    let written = parts.iter().try_for_each(|(offset, bytes)| {
+        disk::replace(&dir.join(format!("{}-{ver}-{offset}", ino.0)), bytes)
+    });
+    let limit = OVERWRITTEN_MAX.min(cache_limit / OVERWRITTEN_PART);
+    let mut total = 0;
+    for (_, len, path) in newest_first(dir).map_err(|e| io_error("list", dir, &e))? {
+        // The minimum bounds the number of files.
+        total += len.max(CHECKSUM_BLOCK);
+        if total > limit {
+            disk::remove(&path)?;
         }
-        written
     }
+    written
 }
 
 /// The modification time, length and path of each file.
@@ -53,6 +52,7 @@ fn newest_first(dir: &Path) -> io::Result<Vec<(SystemTime, u64, PathBuf)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cache::Cache;
 
     #[test]
     fn overwritten_bytes_beyond_the_limit_are_removed_oldest_first() {

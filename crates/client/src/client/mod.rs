@@ -7,6 +7,7 @@
 pub(crate) mod change;
 pub(crate) mod early;
 mod hooks;
+mod replies;
 
 pub use hooks::{ContentHooks, Later, Restated};
 

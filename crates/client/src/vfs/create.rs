@@ -2,43 +2,12 @@
 
 use super::{Entry, Found, Vfs};
 use crate::client::Client;
-use crate::metadata::{Asked, Edit, Key, Listing, Naming, Renamed, Target};
+use crate::metadata::{Key, Naming};
 use dfs_core::access::Credentials;
-use dfs_core::attr::{Attr, Kind, MODE_MASK, NewMode};
+use dfs_core::attr::{Kind, MODE_MASK, NewMode};
 use dfs_core::name::Name;
-use dfs_core::{Code, FsError, Ino, Result, Seq};
+use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
-use std::sync::Arc;
-
-impl Client {
-    /// Caches a new name, its inode and its directory from the reply to a local change.
-    pub(crate) fn named(
-        &self,
-        asked: Asked,
-        mark: &v1::Mark,
-        name: &Name,
-        attr: Option<v1::Attr>,
-        dir: Option<v1::Attr>,
-    ) -> Result<Attr> {
-        let (attr, dir) = (convert::need_attr(attr)?, convert::need_attr(dir)?);
-        self.metadata.own_attr(asked, mark, attr.clone());
-        if attr.kind == Kind::Directory {
-            self.pending.unflushed.add();
-        }
-        if mark.promised_dir && attr.kind == Kind::Directory && attr.dir_ver == 0 {
-            // The new directory is still empty.
-            let empty = Listing::new(0, Arc::default());
-            self.metadata.store_listing(asked, Seq(mark.as_of), attr.ino, empty);
-            if mark.delegated_made {
-                self.metadata.delegated(asked, Seq(mark.as_of), attr.ino);
-            }
-        }
-        let edit = Some(Edit::Added(name.clone(), attr.ino, attr.kind));
-        let target = Some(Target::Present(attr.ino));
-        self.metadata.own_name(asked, mark, Renamed { dir, name, target, edit });
-        Ok(attr)
-    }
-}
 
 impl Vfs {
     /// Creates a file, FIFO, socket or device (mknod(2)). Errors: as for `mkdir`; `Invalid` for

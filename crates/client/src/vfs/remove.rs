@@ -4,7 +4,7 @@
 use super::Vfs;
 use crate::client::Client;
 use crate::client::early::{About, EarlyChange};
-use crate::metadata::{Asked, Edit, Key, Renamed, Target};
+use crate::metadata::{Asked, Key, Target};
 use crate::transport::Call;
 use dfs_core::access::{self, Credentials};
 use dfs_core::attr::{Attr, Kind};
@@ -145,38 +145,6 @@ impl Vfs {
 
     pub(super) fn open_of(&self, victim: Option<Ino>) -> Vec<u64> {
         victim.filter(|ino| self.client.is_open(*ino)).map(|ino| ino.0).into_iter().collect()
-    }
-}
-
-impl Client {
-    /// Applies the reply to a removal to the cache. Returns the inode that lost the name.
-    fn removed(&self, asked: Asked, name: &Name, reply: &v1::RemoveRep) -> Result<Attr> {
-        self.pending.unflushed.add();
-        let mark = reply.mark.unwrap_or_default();
-        let (gone, dir) =
-            (convert::need_attr(reply.attr.clone())?, convert::need_attr(reply.dir.clone())?);
-        self.metadata.own_attr(asked, &mark, gone.clone());
-        let edit = Some(Edit::Removed(name.clone()));
-        self.metadata.own_name(
-            asked,
-            &mark,
-            Renamed { dir, name, target: Some(Target::Absent), edit },
-        );
-        Ok(gone)
-    }
-
-    /// Drops an inode that lost its last name, unless it is open here. If the request did not
-    /// report it as open (the name led elsewhere a moment before), it is held now; the server keeps
-    /// an unlinked inode for another minute (PROTOCOL 3.6).
-    pub(super) fn keep_orphan(&self, gone: &Attr, told: &[u64]) {
-        if gone.nlink > 0 {
-            return;
-        }
-        match self.hooks() {
-            Some(hooks) if !hooks.is_open(gone.ino) => hooks.removed(gone.ino),
-            _ if !told.contains(&gone.ino.0) => self.open_hold(gone.ino),
-            _ => {}
-        }
     }
 }
 

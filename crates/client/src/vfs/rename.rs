@@ -53,7 +53,7 @@ impl Vfs {
             let naming = Naming { dir, ino, old: Some(name.clone()), new: name2.clone() };
             let at = |at| v1::RenameReq { at: Some(convert::time_to(at)), ..request.clone() };
             if self.name_early(who, naming, at).await? {
-                self.client.moved_in_kernel(dir, &name2);
+                moved_in_kernel(&self.client, dir, &name2);
                 return Ok(());
             }
         }
@@ -70,7 +70,7 @@ impl Vfs {
         let asked = self.client.metadata.asked();
         let apply = move |client: &Client, reply: &v1::RenameRep| {
             let moved = Moved { name: &name, name2: &name2, flags, open: &open };
-            client.moved(asked, reply, &moved)
+            apply_rename(client, asked, reply, &moved)
         };
         self.client.change(who, touched, request, apply).await.map(drop)
     }
@@ -84,55 +84,59 @@ struct Moved<'a> {
     open: &'a [u64],
 }
 
-impl Client {
-    /// The kernel gives a renamed entry the TTL of the old name, without a lookup.
-    fn moved_in_kernel(&self, dir: Ino, name: &Name) {
-        if !self.metadata.moved_in_kernel(dir, name, self.ttl()) {
-            let name = name.clone();
-            let entry = StaleEntry { dir, name, deleted: None, lapsed: false };
-            self.kernel.forget_entries(vec![entry], Vec::new(), Box::new(|| {}));
-        }
+/// The kernel gives a renamed entry the TTL of the old name, without a lookup.
+fn moved_in_kernel(client: &Client, dir: Ino, name: &Name) {
+    if !client.metadata.moved_in_kernel(dir, name, client.ttl()) {
+        let name = name.clone();
+        let entry = StaleEntry { dir, name, deleted: None, lapsed: false };
+        client.kernel.forget_entries(vec![entry], Vec::new(), Box::new(|| {}));
     }
+}
 
-    fn moved(&self, asked: Asked, reply: &v1::RenameRep, what: &Moved<'_>) -> Result<()> {
-        let mark = reply.mark.unwrap_or_default();
-        let moved = convert::need_attr(reply.moved.clone())?;
-        let replaced = reply.replaced.clone().map(convert::attr_from).transpose()?;
-        let from = convert::need_attr(reply.from_dir.clone())?;
-        let to = reply.to_dir.clone().map(convert::attr_from).transpose()?;
-        let to = to.unwrap_or_else(|| from.clone());
-        let replaced_ino = replaced.as_ref().map(|attr| attr.ino);
-        let target = match replaced_ino {
-            // Two names of one inode: POSIX has rename() do nothing.
-            Some(ino) if ino == moved.ino || what.flags.exchange => Some(Target::Present(ino)),
-            _ if what.flags.whiteout => None,
-            _ => Some(Target::Absent),
-        };
-        let [edit, edit2] = edits(&from, &to, &moved, replaced_ino, what);
-        let target2 = Some(Target::Present(moved.ino));
-        if from.ino != to.ino {
-            // Includes inodes whose names were not cached.
-            [Some(moved.ino), replaced_ino]
-                .iter()
-                .flatten()
-                .for_each(|i| self.metadata.leaves_home(*i));
-        }
-        self.metadata.own_attr(asked, &mark, moved);
-        if let Some(replaced) = replaced {
-            self.keep_orphan(&replaced, what.open);
-            self.metadata.own_attr(asked, &mark, replaced);
-        }
-        let (from_ino, to_ino) = (from.ino, to.ino);
-        let left = Renamed { dir: from, name: what.name, target, edit };
-        self.metadata.own_name(asked, &mark, left);
-        let entered = Renamed { dir: to, name: what.name2, target: target2, edit: edit2 };
-        self.metadata.own_name(asked, &mark, entered);
-        self.moved_in_kernel(to_ino, what.name2);
-        if what.flags.exchange {
-            self.moved_in_kernel(from_ino, what.name);
-        }
-        Ok(())
+/// Applies the reply to a rename to the cache.
+fn apply_rename(
+    client: &Client,
+    asked: Asked,
+    reply: &v1::RenameRep,
+    what: &Moved<'_>,
+) -> Result<()> {
+    let mark = reply.mark.unwrap_or_default();
+    let moved = convert::need_attr(reply.moved.clone())?;
+    let replaced = reply.replaced.clone().map(convert::attr_from).transpose()?;
+    let from = convert::need_attr(reply.from_dir.clone())?;
+    let to = reply.to_dir.clone().map(convert::attr_from).transpose()?;
+    let to = to.unwrap_or_else(|| from.clone());
+    let replaced_ino = replaced.as_ref().map(|attr| attr.ino);
+    let target = match replaced_ino {
+        // Two names of one inode: POSIX has rename() do nothing.
+        Some(ino) if ino == moved.ino || what.flags.exchange => Some(Target::Present(ino)),
+        _ if what.flags.whiteout => None,
+        _ => Some(Target::Absent),
+    };
+    let [edit, edit2] = edits(&from, &to, &moved, replaced_ino, what);
+    let target2 = Some(Target::Present(moved.ino));
+    if from.ino != to.ino {
+        // Includes inodes whose names were not cached.
+        [Some(moved.ino), replaced_ino]
+            .iter()
+            .flatten()
+            .for_each(|i| client.metadata.leaves_home(*i));
     }
+    client.metadata.own_attr(asked, &mark, moved);
+    if let Some(replaced) = replaced {
+        client.keep_orphan(&replaced, what.open);
+        client.metadata.own_attr(asked, &mark, replaced);
+    }
+    let (from_ino, to_ino) = (from.ino, to.ino);
+    let left = Renamed { dir: from, name: what.name, target, edit };
+    client.metadata.own_name(asked, &mark, left);
+    let entered = Renamed { dir: to, name: what.name2, target: target2, edit: edit2 };
+    client.metadata.own_name(asked, &mark, entered);
+    moved_in_kernel(client, to_ino, what.name2);
+    if what.flags.exchange {
+        moved_in_kernel(client, from_ino, what.name);
+    }
+    Ok(())
 }
 
 /// The edits of the source and target listings. Within one directory there is a single edit.

@@ -140,28 +140,3 @@ impl Vfs {
         self.client.xattrs(ino).await
     }
 }
-
-impl Client {
-    /// All extended attributes, from the cache if possible.
-    pub(crate) async fn xattrs(&self, ino: Ino) -> Result<Arc<Xattrs>> {
-        let attr = self.attr(ino).await?;
-        if !attr.has_xattrs {
-            return Ok(Arc::default());
-        }
-        if let Some(known) = self.metadata.xattrs(ino) {
-            self.metrics.hits.inc();
-            return Ok(known);
-        }
-        self.metrics.misses.inc();
-        let asked = self.metadata.asked();
-        let request = v1::GetXattrsReq { ino: ino.0, ..Default::default() };
-        let reply = self.call(&Credentials::root(), request).await?;
-        let pair = |x: v1::Xattr| (x.name.to_vec(), x.value.to_vec());
-        let mut all: Xattrs = reply.xattrs.into_iter().map(pair).collect();
-        all.sort_unstable();
-        let (all, mark) = (Arc::new(all), reply.mark.unwrap_or_default());
-        let attr = convert::need_attr(reply.attr)?;
-        self.metadata.store_xattrs(asked, &mark, attr, Arc::clone(&all));
-        Ok(all)
-    }
-}

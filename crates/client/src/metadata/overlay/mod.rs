@@ -1,7 +1,6 @@
 //! Overlays local changes that the server has not confirmed on the cached metadata
 //! (`docs/internals/design/delegated-directories.md`).
 
-mod attributes;
 mod directory;
 mod links;
 

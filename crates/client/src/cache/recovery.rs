@@ -1,0 +1,183 @@
+//! Recovery of what the previous daemon left in the cache directory: unsaved work, acknowledged
+//! writes, passthrough mappings, files without an index row, and rows without a file.
+
+use super::folder::{DATA_FOLDERS, ino_of};
+use super::journal::Found;
+use super::map::FileMap;
+use super::working::Start;
+use super::write_buffer::RecoveredWrite;
+use super::{Cache, Entry, Files, Unusable, WorkingFile, disk, io_error};
+use dfs_core::planted::{Fault, planted};
+use dfs_core::{Ino, Result};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// What a sweep found.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Swept {
+    /// Files on disk without an entry; they were deleted.
+    pub strays: usize,
+    /// Entries without a file on disk; they were dropped.
+    pub lost: usize,
+}
+
+impl Cache {
+    /// Opens every file that has a journal, and removes other entries of the journal directory.
+    pub(super) fn find_unsaved(&self) -> Result<()> {
+        let dir = self.shared.folder.unsaved_dir();
+        let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
+        let mut files = self.lock();
+        for name in list {
+            let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
+            let path = dir.join(&name);
+            if let Some(ino) = ino_of(&name)
+                && let Some(unusable) = Unusable::find(&self.shared.folder, ino)?
+            {
+                files.unusable.push(unusable);
+                continue;
+            }
+            match (ino_of(&name), Found::read(&path)?) {
+                (Some(ino), Some(found))
+                    if found.header.ino == ino && !planted(Fault::UnsavedForgotten) =>
+                {
+                    self.take_up(&mut files, ino, found)?;
+                }
+                // The daemon died before it journaled anything, or while it replaced a journal.
+                _ => disk::remove(&path)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes the previous daemon's acknowledged writes to the files with unsaved work.
+    pub(super) fn take_answered(&self, answered: Vec<RecoveredWrite>) {
+        let files = self.lock();
+        for write in answered {
+            let ino = write.ino;
+            let refused = match files.warm.get(&ino) {
+                Some(file) => file.take_answered(write),
+                None => Some(write),
+            };
+            if let Some(write) = refused {
+                tracing::error!(%ino, "dropping a buffered write: its journal no longer exists");
+                self.shared.slots.free(&write.slot);
+            }
+        }
+    }
+
+    fn take_up(&self, files: &mut Files, ino: Ino, found: Found) -> Result<()> {
+        let (ver, size) = (found.header.base_ver, found.header.base_size);
+        match self.shared.folder.data(ino).metadata() {
+            Ok(working) if found.is_void(&working) => {
+                return disk::remove(&self.shared.folder.unsaved(ino));
+            }
+            Err(_) if !found.has_its_bytes() => {
+                // It has no records, or it would be unusable.
+                return disk::remove(&self.shared.folder.unsaved(ino));
+            }
+            _ => {}
+        }
+        let counted = files.entries.peek(&ino).map_or(0, |entry| entry.disk);
+        let (map, kept) =
+            self.shared.known(ino, ver, size).unwrap_or_else(|| (FileMap::new(ver, size), None));
+        let kept = kept.filter(|_| found.has_its_bytes());
+        let start = Start::Unsaved(map, Box::new(found), kept);
+        let file = Arc::new(WorkingFile::open(&self.shared, ino, counted, start)?);
+        files.add(
+            ino,
+            Entry { ver, size, disk: counted, used: 0, kept: false, open: false, lent: false },
+        );
+        if file.has_work() {
+            files.found.push(ino);
+        }
+        // The index row may be for a different version than the journal.
+        file.row_not_saved();
+        files.warm.insert(ino, file);
+        Ok(())
+    }
+
+    /// Returns the files that had writable passthrough mappings when the previous daemon ended; any
+    /// difference from their checksums is unsaved work. Call it once. Markers from an earlier boot
+    /// are ignored, because it is unknown which stores reached the disk.
+    ///
+    /// Errors: those of the cache's file system.
+    pub fn mapped_before(&self) -> Result<Vec<Arc<WorkingFile>>> {
+        let folder = &self.shared.folder;
+        let dir = folder.mapped_dir();
+        let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
+        let mut mapped = Vec::new();
+        // Listed first, because the markers are rewritten.
+        for name in list.collect::<Vec<_>>() {
+            let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
+            let path = dir.join(&name);
+            let marker = match std::fs::read(&path) {
+                // A temporary file, which was renamed meanwhile.
+                Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
+                marker => marker.map_err(|e| io_error("read", &path, &e))?,
+            };
+            if let (Some(ino), Some(rest)) = (ino_of(&name), marker.strip_prefix(&folder.boot()))
+                && let Some(file) = self.get(ino)?
+            {
+                file.resume_stores(rest)?;
+                mapped.push(file);
+            } else {
+                disk::remove(&path)?;
+            }
+        }
+        Ok(mapped)
+    }
+
+    /// Compares the data directories with the file list once. Meant for a background thread after
+    /// startup: it locks the list for one file at a time and returns early when `stop` is set.
+    pub fn sweep(&self, stop: &AtomicBool) -> Result<Swept> {
+        let before = self.lock().clock;
+        let mut swept = Swept::default();
+        let mut on_disk: HashSet<Ino> = HashSet::new();
+        for n in 0..DATA_FOLDERS {
+            if stop.load(Ordering::Relaxed) {
+                return Ok(swept);
+            }
+            swept.strays += self.sweep_folder(n, &mut on_disk)?;
+        }
+        let mut files = self.lock();
+        let lost = |(ino, entry): (&Ino, &Entry)| {
+            let has_file = entry.disk > 0 && !entry.kept;
+            let is_lost = entry.used <= before && has_file && !on_disk.contains(ino);
+            is_lost.then_some((*ino, *entry))
+        };
+        let lost: Vec<_> = files.entries.iter().filter_map(lost).collect();
+        for (ino, entry) in lost {
+            if !files.warm.contains_key(&ino) {
+                self.drop_file(&mut files, ino, entry)?;
+                swept.lost += 1;
+            }
+        }
+        Ok(swept)
+    }
+
+    /// Deletes the stray files of one directory and adds the others to `on_disk`.
+    fn sweep_folder(&self, n: u64, on_disk: &mut HashSet<Ino>) -> Result<usize> {
+        let dir = self.shared.folder.data_dir(n);
+        let list = match std::fs::read_dir(&dir) {
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(0),
+            list => list.map_err(|e| io_error("list", &dir, &e))?,
+        };
+        let mut strays = 0;
+        for name in list {
+            let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
+            // Working files are created and listed under this lock.
+            let files = self.lock();
+            match ino_of(&name) {
+                Some(ino) if files.entries.contains(&ino) => {
+                    on_disk.insert(ino);
+                }
+                _ => {
+                    disk::remove(&dir.join(&name))?;
+                    strays += 1;
+                }
+            }
+        }
+        Ok(strays)
+    }
+}
