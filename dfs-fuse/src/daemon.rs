@@ -94,7 +94,7 @@ fn serve(
         runtime.block_on(check_multiuser(&args.source.server))?;
     }
     let vfs = start_client(&runtime, client_config(args, &mountpoint, place), notifier.clone())?;
-    let ending = Arc::new(Ending::new((vfs, notifier, runtime), lock, mountpoint.clone()));
+    let ending = Arc::new(Ending::for_mount(vfs, notifier, runtime, lock, mountpoint.clone()));
 
     let (session, insight) =
         start_session(args, &mountpoint, &place.cache, &ending).inspect_err(|_| ending.finish())?;
@@ -236,7 +236,7 @@ fn start_session(
         let passthrough = args.options.passthrough.then_some(cache);
         let (vfs, runtime, served) = (ending.vfs.clone(), ending.runtime.clone(), ending.clone());
         let driver = Driver::new(vfs, runtime, passthrough, move || served.end())?;
-        let about = driver.entering().parts();
+        let (numbers, arriving) = driver.entering().parts();
         let (busy_poll, insight) = (driver.busy_poll(), driver.insight());
         let session = Session::new(driver, mountpoint, &mounting::config(args))?;
         if let Err(error) = crate::watchdog::start(mountpoint) {
@@ -245,7 +245,13 @@ fn start_session(
         ending.follow_cache();
         let device = || session.as_fd().try_clone_to_owned();
         busy_poll.attach(device()?);
-        let sink = Device::new(session.notifier(), device()?, about, mountpoint.to_owned());
+        let sink = Device::for_session(
+            session.notifier(),
+            device()?,
+            numbers,
+            arriving,
+            mountpoint.to_owned(),
+        );
         ending.notifier.attach(Box::new(sink))?;
         Ok((session, insight))
     };

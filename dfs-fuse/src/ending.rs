@@ -41,8 +41,10 @@ pub struct Ending {
 
 impl Ending {
     /// For the mount on `mountpoint`. `lock` is the lock of its cache.
-    pub fn new(
-        (vfs, notifier, runtime): (Arc<Vfs>, Arc<Notifier>, Handle),
+    pub fn for_mount(
+        vfs: Arc<Vfs>,
+        notifier: Arc<Notifier>,
+        runtime: Handle,
         lock: CacheLock,
         mountpoint: PathBuf,
     ) -> Ending {

@@ -14,6 +14,7 @@ pub mod busy_poll;
 pub mod caches;
 pub mod callers;
 pub mod cli;
+mod compat;
 pub mod daemon;
 pub mod daemonize;
 pub mod driver;

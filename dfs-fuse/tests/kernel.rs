@@ -77,8 +77,14 @@ impl Mounted {
         let session = Session::new(Everything(asked.clone()), folder.path(), &config).unwrap();
         let fd = session.as_fd().try_clone_to_owned().unwrap();
         let arriving = Arc::<Arriving>::default();
-        let about = (Numbers::new(Ino(1), None), arriving.clone());
-        let device = Some(Device::new(session.notifier(), fd, about, folder.path().to_owned()));
+        let (numbers, mountpoint) = (Numbers::new(Ino(1), None), folder.path().to_owned());
+        let device = Some(Device::for_session(
+            session.notifier(),
+            fd,
+            numbers,
+            arriving.clone(),
+            mountpoint,
+        ));
         Mounted { asked, arriving, device, session: Some(session.spawn().unwrap()), folder }
     }
 

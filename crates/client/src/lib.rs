@@ -9,6 +9,7 @@
 pub mod cache;
 pub mod client;
 pub mod clock;
+mod compat;
 pub mod config;
 pub mod content;
 pub mod interrupt;

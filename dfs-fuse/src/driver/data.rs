@@ -10,7 +10,7 @@ use fuser::{ReplyData, ReplyEmpty, ReplyLseek, ReplyWrite, WriteFlags};
 /// Maximum bytes per copy_file_range(2) request, because the reply has a 32-bit count.
 const COPY_MAX: u64 = 1 << 30;
 
-pub fn read(call: Call<'_>, fh: u64, (off, len): (u64, u32), for_pages: bool, reply: ReplyData) {
+pub fn read(call: Call<'_>, fh: u64, off: u64, len: u32, for_pages: bool, reply: ReplyData) {
     let vfs = call.vfs();
     let work = async move {
         match for_pages {

@@ -145,8 +145,8 @@ impl Filesystem for Driver {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let to = (self.numbers.from_kernel(newparent), newname);
-        names::rename(self.call("rename", req, parent), name, to, flags, reply);
+        let to_dir = self.numbers.from_kernel(newparent);
+        names::rename(self.call("rename", req, parent), name, to_dir, newname, flags, reply);
     }
 
     fn link(
@@ -208,7 +208,7 @@ impl Filesystem for Driver {
     ) {
         // Only reads that bypass the page cache have a lock owner.
         let for_pages = lock_owner.is_none();
-        data::read(self.call("read", req, ino), fh.0, (offset, size), for_pages, reply);
+        data::read(self.call("read", req, ino), fh.0, offset, size, for_pages, reply);
     }
 
     fn write(

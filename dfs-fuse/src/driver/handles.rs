@@ -31,7 +31,7 @@ pub fn open(call: Call<'_>, bits: i32, reply: ReplyOpen) {
     let locks = call.driver.lock_owners.clone();
     let answer = move |reply, mut opened: Opened| {
         opened.flush |= locks.need_flush(ino);
-        passthrough::answer((&answering, &backings), (op, ino), reply, &opened);
+        passthrough::answer(&answering, &backings, op, ino, reply, &opened);
     };
     let now = || vfs.open_now(call.who_in_short().now()?, ino, flags).map(Ok);
     let Some(reply) = call.serve_now(reply, now, answer.clone()) else { return };

@@ -83,7 +83,8 @@ pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
 pub fn rename(
     call: Call<'_>,
     name: &OsStr,
-    (to_dir, to_name): (Ino, &OsStr),
+    to_dir: Ino,
+    to_name: &OsStr,
     bits: fuser::RenameFlags,
     reply: ReplyEmpty,
 ) {
@@ -122,7 +123,7 @@ fn answer_create(call: &Call<'_>) -> impl FnOnce(ReplyCreate, (Entry, Opened)) +
     move |reply, (entry, opened)| {
         let ino = entry.attr.ino;
         let reply = Created { reply, ttl: entry.ttl, attr: entering.attr(&entry) };
-        passthrough::answer((&vfs, &backings), (op, ino), reply, &opened);
+        passthrough::answer(&vfs, &backings, op, ino, reply, &opened);
     }
 }
 

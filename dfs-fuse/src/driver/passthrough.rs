@@ -156,8 +156,10 @@ pub fn flags_of(opened: &Opened) -> FopenFlags {
 
 /// Answers an open or a create.
 pub fn answer<R: OpenReply>(
-    (vfs, backings): (&Vfs, &Backings),
-    (op, ino): (&'static str, Ino),
+    vfs: &Vfs,
+    backings: &Backings,
+    op: &'static str,
+    ino: Ino,
     reply: R,
     opened: &Opened,
 ) {

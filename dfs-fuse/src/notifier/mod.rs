@@ -128,10 +128,10 @@ impl KernelCache for Notifier {
         if self.shared.sink.get().is_none() {
             return done();
         }
-        let stale = (entries, listings);
         let for_ever = planted(Fault::AckWaitsForLocks);
         let blocked = if for_ever { Duration::from_secs(3600) } else { BLOCKED };
-        let finished = self.shared.lock().add_batch(stale, done, Instant::now() + blocked);
+        let finished =
+            self.shared.lock().add_batch(entries, listings, done, Instant::now() + blocked);
         self.shared.slow.notify_one();
         self.shared.quick.notify_one();
         call(finished);

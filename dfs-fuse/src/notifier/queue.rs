@@ -89,7 +89,8 @@ impl Queue {
     /// Adds a batch of entries and listings. Returns the callbacks of completed batches.
     pub fn add_batch(
         &mut self,
-        (entries, listings): (Vec<StaleEntry>, Vec<Ino>),
+        entries: Vec<StaleEntry>,
+        listings: Vec<Ino>,
         done: Done,
         deadline: Instant,
     ) -> Vec<Done> {

@@ -71,10 +71,11 @@ pub struct Device {
 
 impl Device {
     /// `device` is a duplicate of the descriptor of the session that `notifier` belongs to.
-    pub fn new(
+    pub fn for_session(
         notifier: fuser::Notifier,
         device: OwnedFd,
-        (numbers, arriving): (Numbers, Arc<Arriving>),
+        numbers: Numbers,
+        arriving: Arc<Arriving>,
         mountpoint: PathBuf,
     ) -> Device {
         let no_epoch = AtomicBool::new(false);

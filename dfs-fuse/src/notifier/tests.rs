@@ -299,38 +299,35 @@ mod queue_rules {
         let many = |n: usize| vec![stale(1, "a"); n];
         let bound = dfs_core::limits::PUSH_QUEUE;
         assert_eq!(
-            count(queue.add_batch((many(bound), Vec::new()), Box::new(|| ()), now + DEADLINE)),
+            count(queue.add_batch(many(bound), Vec::new(), Box::new(|| ()), now + DEADLINE)),
             0
         );
         assert!(!queue.take_epoch(now));
-        assert_eq!(
-            count(queue.add_batch((many(1), Vec::new()), Box::new(|| ()), now + DEADLINE)),
-            0
-        );
+        assert_eq!(count(queue.add_batch(many(1), Vec::new(), Box::new(|| ()), now + DEADLINE)), 0);
         assert!(queue.take_epoch(now), "no room");
         // What is added while the epoch is being raised waits for the next one.
-        assert_eq!(count(queue.add_batch(Default::default(), Box::new(|| ()), now + DEADLINE)), 0);
         assert_eq!(
-            count(queue.add_batch((many(1), Vec::new()), Box::new(|| ()), now + DEADLINE)),
+            count(queue.add_batch(Vec::new(), Vec::new(), Box::new(|| ()), now + DEADLINE)),
             0
         );
+        assert_eq!(count(queue.add_batch(many(1), Vec::new(), Box::new(|| ()), now + DEADLINE)), 0);
         assert_eq!(count(queue.epoch_raised()), 2, "those before");
         assert!(queue.take_epoch(now));
         assert_eq!(count(queue.epoch_raised()), 2, "those after");
         assert!(!queue.take_epoch(now));
         assert_eq!(
-            count(queue.add_batch(Default::default(), Box::new(|| ()), now)),
+            count(queue.add_batch(Vec::new(), Vec::new(), Box::new(|| ()), now)),
             1,
             "nothing to do"
         );
 
         // Queued listings have the same limit.
-        let listings = |n: u64| (Vec::new(), (0..n).map(Ino).collect());
-        queue.add_batch(listings(bound as u64), Box::new(|| ()), now + DEADLINE);
+        let listings = |n: u64| (0..n).map(Ino).collect();
+        queue.add_batch(Vec::new(), listings(bound as u64), Box::new(|| ()), now + DEADLINE);
         assert!(matches!(queue.take_slow(), Some(SlowJob::Listing { dir: Ino(0), .. })));
-        queue.add_batch(listings(1), Box::new(|| ()), now + DEADLINE);
+        queue.add_batch(Vec::new(), listings(1), Box::new(|| ()), now + DEADLINE);
         assert!(!queue.take_epoch(now));
-        queue.add_batch(listings(1), Box::new(|| ()), now + DEADLINE);
+        queue.add_batch(Vec::new(), listings(1), Box::new(|| ()), now + DEADLINE);
         assert!(queue.take_epoch(now), "no room");
         assert_eq!(count(queue.epoch_raised()), 3);
 

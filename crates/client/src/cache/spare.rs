@@ -56,7 +56,7 @@ impl Spares {
     }
 
     /// Takes an ended journal of `len` bytes: clears its header and keeps it, or removes it.
-    pub fn keep(&self, ino: Ino, (path, file, len): (PathBuf, Option<File>, u64)) -> Result<()> {
+    pub fn keep(&self, ino: Ino, path: PathBuf, file: Option<File>, len: u64) -> Result<()> {
         let Some(file) = file else { return disk::remove(&path) };
         let emptied = if len > SPARE_BYTES { file.set_len(0) } else { journal::void(&file) };
         if emptied.is_err() {
@@ -112,7 +112,7 @@ mod tests {
         let spares = Spares::default();
         let number = |ino| std::fs::metadata(folder.unsaved(Ino(ino))).unwrap().ino();
         let give =
-            |ino, file| spares.keep(Ino(ino), (folder.unsaved(Ino(ino)), Some(file), 0)).unwrap();
+            |ino, file| spares.keep(Ino(ino), folder.unsaved(Ino(ino)), Some(file), 0).unwrap();
         let (one, two) = (spares.take(&folder, Ino(1)).unwrap(), spares.take(&folder, Ino(2)));
         let (first, second) = (number(1), number(2));
         give(1, one);
@@ -144,7 +144,7 @@ mod tests {
             let len = if ino % 2 == 0 { 10_000 } else { 2 * SPARE_BYTES };
             let work = vec![ino as u8; len as usize];
             std::os::unix::fs::FileExt::write_all_at(&file, &work, 0).unwrap();
-            spares.keep(Ino(ino), (folder.unsaved(Ino(ino)), Some(file), len)).unwrap();
+            spares.keep(Ino(ino), folder.unsaved(Ino(ino)), Some(file), len).unwrap();
         }
         let mut left = 0;
         for entry in std::fs::read_dir(folder.unsaved_dir()).unwrap() {

@@ -35,7 +35,8 @@ pub(crate) async fn run<Q: Call>(
     client: &Arc<Client>,
     who: &Credentials,
     touched: Vec<Key>,
-    (request, order): (Q, Order),
+    request: Q,
+    order: Order,
     apply: impl FnOnce(&Client, &Q::Reply) -> Result<()> + Send + 'static,
 ) -> Result<Q::Reply> {
     client.session.gate().await?;

@@ -221,7 +221,7 @@ impl Client {
     where
         Q::Reply: Sync,
     {
-        crate::client::change::run(self, who, touched, (request, Order::default()), apply).await
+        crate::client::change::run(self, who, touched, request, Order::default(), apply).await
     }
 
     /// Waits for a task that saves data. A signal interrupts the wait only while the server is

@@ -229,8 +229,8 @@ impl Remote {
                 Source::Inline(part) => bytes.extend(part),
                 Source::Object(name, off) => {
                     let len = extent.range.len();
-                    let (rpc, object) = (&self.client.rpc, (ino, name));
-                    bytes.extend(rpc.read_object(&system(), object, off, len).await?);
+                    let rpc = &self.client.rpc;
+                    bytes.extend(rpc.read_object_range(&system(), ino, name, off, len).await?);
                 }
             }
         }

@@ -337,7 +337,7 @@ impl Metadata {
 
     /// Caches an inode's attributes from the reply to a local change.
     pub fn own_attr(&self, asked: Asked, mark: &v1::Mark, attr: Attr) {
-        self.cache().settle_attr(asked, (Seq(mark.as_of), mark.promised_attr), attr, 0);
+        self.cache().settle_attr(asked, Seq(mark.as_of), mark.promised_attr, attr, 0);
     }
 
     /// Caches a changed name, its directory and the listing from the reply to a local change. The

@@ -58,10 +58,12 @@ pub(crate) struct PendingCreate {
 impl PendingCreate {
     pub(crate) fn new(
         drawn: ReservedInode,
-        (dir, name): (Ino, Name),
+        dir: Ino,
+        name: Name,
         who: Credentials,
         mode: NewMode,
-        (at, made): (Timestamp, BootTime),
+        at: Timestamp,
+        made: BootTime,
     ) -> PendingCreate {
         let (changed, over) = (Mutex::default(), Arc::default());
         PendingCreate { drawn, dir, name, who, mode, at, made, changed, over }
@@ -366,9 +368,9 @@ pub(in crate::pending) mod tests {
     }
 
     pub(in crate::pending) fn file(n: u64, dir: u64) -> Arc<PendingCreate> {
-        let place = (Ino(dir), Name::new(b"x").unwrap());
-        let times = (Timestamp::default(), BootTime::default());
-        Arc::new(PendingCreate::new(drawn(n), place, Credentials::root(), 0o644.into(), times))
+        let (name, who) = (Name::new(b"x").unwrap(), Credentials::root());
+        let (at, made) = (Timestamp::default(), BootTime::default());
+        Arc::new(PendingCreate::new(drawn(n), Ino(dir), name, who, 0o644.into(), at, made))
     }
 
     #[test]

@@ -65,7 +65,7 @@ impl Rpc {
         }
     }
 
-    fn wanted(&self, caller: Option<v1::Caller>, (file, name): (Ino, ObjectName)) -> Wanted<'_> {
+    fn wanted(&self, caller: Option<v1::Caller>, file: Ino, name: ObjectName) -> Wanted<'_> {
         let caller = caller.filter(|_| self.session.objects_at() == ObjectsAt::GuardedStores);
         Wanted { names: self.channels.names(), caller, file, name }
     }
@@ -91,7 +91,7 @@ impl Rpc {
             self.metrics.sent(Verb::CreateObject);
             let written = match self.has_stores() {
                 true => {
-                    let wanted = self.wanted(caller, (name.ino, name));
+                    let wanted = self.wanted(caller, name.ino, name);
                     let written = self.stores.create(&wanted, bytes.clone()).await;
                     written.map_err(|e| refusals.judge(&self.stores, &wanted, Right::Create, e))
                 }
@@ -114,22 +114,24 @@ impl Rpc {
 
     /// Reads `len` bytes of an object of a file from `off` on and checks them. Errors: `NotFound`;
     /// `BadChecksum`; else as [`call`](Rpc::call).
-    pub async fn read_object(
+    pub async fn read_object_range(
         &self,
         who: &Credentials,
-        (file, name): (Ino, ObjectName),
+        file: Ino,
+        name: ObjectName,
         off: u64,
         len: u64,
     ) -> Result<Bytes> {
-        let pieces = self.read_object_in_pieces(who, (file, name), off, len);
+        let pieces = self.read_object_pieces(who, file, name, off, len);
         Ok(Bytes::from(pieces.await?.concat()))
     }
 
-    /// Like [`read_object`](Rpc::read_object), but returns the pieces as they were received.
-    pub async fn read_object_in_pieces(
+    /// Like [`read_object_range`](Rpc::read_object_range), but returns the pieces as they were received.
+    pub async fn read_object_pieces(
         &self,
         who: &Credentials,
-        (file, name): (Ino, ObjectName),
+        file: Ino,
+        name: ObjectName,
         off: u64,
         len: u64,
     ) -> Result<Vec<Bytes>> {
@@ -150,9 +152,9 @@ impl Rpc {
             self.metrics.sent(Verb::ReadObject);
             let reading = async {
                 if self.has_stores() {
-                    let wanted = self.wanted(request.caller, (file, name));
-                    let part = (request.off, request.len);
-                    let read = self.stores.read(&wanted, part, &mut pieces).await;
+                    let wanted = self.wanted(request.caller, file, name);
+                    let (part_off, part_len) = (request.off, request.len);
+                    let read = self.stores.read(&wanted, part_off, part_len, &mut pieces).await;
                     let judge = |e| refusals.judge(&self.stores, &wanted, Right::Read, e);
                     return read.map_err(judge);
                 }

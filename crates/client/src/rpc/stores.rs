@@ -210,7 +210,8 @@ impl Stores {
     pub(super) async fn read(
         &self,
         wanted: &Wanted<'_>,
-        (off, len): (u64, u64),
+        off: u64,
+        len: u64,
         pieces: &mut Vec<Bytes>,
     ) -> Result<()> {
         let Wanted { names, name, .. } = *wanted;

@@ -68,7 +68,7 @@ impl<R: Named> EarlyChange<R> for New {
         let (mark, dir, attr) = reply.named();
         let (dir, attr) = (convert::need_attr(dir)?, convert::need_attr(attr)?);
         let mark = mark.unwrap_or_default();
-        client.metadata.named_early(asked, &mark, &self.naming, dir, (attr, self.number));
+        client.metadata.confirm_link(asked, &mark, &self.naming, dir, attr, self.number);
         Ok(())
     }
 

@@ -42,11 +42,11 @@ impl Vfs {
             let file = Victim::File(ino, !open.is_empty());
             // Removing one of several links can be ordered after the file's last change.
             let follows = self.client.pending.order.last(ino).is_some();
-            if follows && self.remove_early(who, (dir, &name), file, request_at).await? {
+            if follows && self.remove_early(who, dir, &name, file, request_at).await? {
                 return Ok(());
             }
             if self.content.sender.remove_untold(ino).await?
-                || self.remove_early(who, (dir, &name), file, request_at).await?
+                || self.remove_early(who, dir, &name, file, request_at).await?
             {
                 return Ok(());
             }
@@ -75,7 +75,7 @@ impl Vfs {
         let mut touched = Vec::new();
         if let Some(Target::Present(ino)) = self.client.metadata.name(dir, &name) {
             let request = |at| v1::RmdirReq { at: Some(convert::time_to(at)), ..request.clone() };
-            if self.remove_early(who, (dir, &name), Victim::Directory(ino), request).await? {
+            if self.remove_early(who, dir, &name, Victim::Directory(ino), request).await? {
                 return Ok(());
             }
             touched.extend([Key::Attr(ino), Key::Listing(ino)]);
@@ -97,7 +97,8 @@ impl Vfs {
     async fn remove_early<Q>(
         &self,
         who: &Credentials,
-        (dir, name): (Ino, &Name),
+        dir: Ino,
+        name: &Name,
         victim: Victim,
         request: impl FnOnce(Timestamp) -> Q,
     ) -> Result<bool>
@@ -118,7 +119,7 @@ impl Vfs {
                 && access::may_remove_entry(who, dir, child)
         };
         let known_here = |at| {
-            let number = client.metadata.remove_early((dir, name), victim, (at, open), may)?;
+            let number = client.metadata.begin_removal(dir, name, victim, at, open, may)?;
             client.pending.creates.prune_journal();
             Some((request(at), Removal { dir, name: name.clone(), victim, number }))
         };
@@ -163,13 +164,13 @@ impl EarlyChange<v1::RemoveRep> for Removal {
         let (gone, dir) = (convert::need_attr(reply.attr)?, convert::need_attr(reply.dir)?);
         client.pending.unflushed.add();
         client.keep_orphan(&gone, &[]);
-        client.metadata.removed_early(asked, &mark, dir, &self.name, (gone, self.number));
+        client.metadata.confirm_removal(asked, &mark, dir, &self.name, gone, self.number);
         Ok(())
     }
 
     fn refused(&self, client: &Client) {
         let Removal { dir, name, victim, number } = self;
-        client.metadata.not_removed(*dir, name, (*victim, *number));
+        client.metadata.undo_removal(*dir, name, *victim, *number);
         let mut touched = Key::touched_by(*dir, name);
         touched.push(Key::Attr(*victim));
         client.tell_kernel(&touched);

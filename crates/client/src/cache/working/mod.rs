@@ -285,7 +285,8 @@ impl WorkingFile {
         if !state.map.has_work()
             && let Some(journal) = state.journal.take()
         {
-            self.shared.spares.keep(self.ino, journal.end())?;
+            let (path, file, len) = journal.end();
+            self.shared.spares.keep(self.ino, path, file, len)?;
         }
         Ok(())
     }

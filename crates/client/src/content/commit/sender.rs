@@ -58,7 +58,7 @@ impl CommitSender {
         aim: &CommitPurpose,
     ) -> Result<v1::CommitRep> {
         let telling = self.client.pending.creates.begin(file.ino).await;
-        self.send_telling(file.ino, Some(file), telling, (request, aim.sent())).await
+        self.send_telling(file.ino, Some(file), telling, request, aim.sent()).await
     }
 
     /// Sends a commit, with the deferred create `telling` if there is one.
@@ -67,7 +67,8 @@ impl CommitSender {
         ino: Ino,
         file: Option<&Arc<File>>,
         telling: Option<CreateSendGuard>,
-        (mut request, sent): (v1::CommitReq, Option<Sent>),
+        mut request: v1::CommitReq,
+        sent: Option<Sent>,
     ) -> Result<v1::CommitRep> {
         let made = telling.as_ref().map(|telling| Arc::clone(&telling.file));
         if let Some(made) = &made {
@@ -102,7 +103,7 @@ impl CommitSender {
             Ok(())
         };
         let who = self.commit_credentials(ino).await?;
-        let change = change::run(&self.client, &who, touched, (request, order), apply);
+        let change = change::run(&self.client, &who, touched, request, order, apply);
         let answer = Box::pin(change).await;
         let Some(telling) = telling else { return answer };
         let answer = answer.map_err(|error| self.not_made(&telling.file, file, error));
@@ -199,7 +200,7 @@ impl CommitSender {
         let Some(telling) = self.client.pending.creates.begin(ino).await else { return Ok(()) };
         let request = telling.file.telling();
         let known = self.files.find(ino);
-        self.send_telling(ino, known.as_ref(), Some(telling), (request, sent)).await.map(drop)
+        self.send_telling(ino, known.as_ref(), Some(telling), request, sent).await.map(drop)
     }
 
     /// Sets the deferred creates that an earlier daemon left. Called once, at startup.

@@ -62,7 +62,7 @@ impl Passthrough {
     }
 
     /// Decides how the kernel opens a handle, and counts it.
-    pub(crate) fn decide(&self, (fh, handle): (u64, Arc<Handle>)) -> Opened {
+    pub(crate) fn decide(&self, fh: u64, handle: &Handle) -> Opened {
         let (kind, flags) = (handle.kind(), handle.flags);
         let gate = handle.file.gate.try_read();
         let state = &mut *handle.file.lock();
@@ -95,7 +95,7 @@ impl Passthrough {
             // Writes are not buffered in passthrough mode.
             state.view.working.take_back();
         }
-        let opened = self.answer(state, (fh, flags), opened_as);
+        let opened = self.answer(state, fh, flags, opened_as);
         // Anything that changes the bytes holds the gate exclusively.
         if is_first && gate.is_ok() && kind == OpenKind::Read && opened.keep_cache {
             self.page_cache.give(&handle.file, state);
@@ -136,12 +136,7 @@ impl Passthrough {
         }
     }
 
-    fn answer(
-        &self,
-        state: &mut State,
-        (fh, flags): (u64, OpenFlags),
-        opened_as: OpenAs,
-    ) -> Opened {
+    fn answer(&self, state: &mut State, fh: u64, flags: OpenFlags, opened_as: OpenAs) -> Opened {
         let backing = match opened_as {
             OpenAs::Passthrough | OpenAs::PassthroughDirect => backing(state),
             OpenAs::Cached | OpenAs::Direct => None,
@@ -179,7 +174,7 @@ impl Passthrough {
         let mut state = handle.file.lock();
         let opened_as = state.mode.fall_back(handle.kind());
         self.give_back(std::mem::take(&mut state.lent));
-        Ok(self.answer(&mut state, (fh, handle.flags), opened_as))
+        Ok(self.answer(&mut state, fh, handle.flags, opened_as))
     }
 
     /// Disables passthrough, except for inodes that already have such handles.

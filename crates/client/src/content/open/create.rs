@@ -32,8 +32,8 @@ impl Opener {
         let _making = creates.making();
         let drawn = creates.draw(now)?;
         let at = self.client.session.server_time();
-        let place = (dir, name.clone());
-        let file = Arc::new(PendingCreate::new(drawn, place, who.clone(), mode, (at, now)));
+        let file =
+            Arc::new(PendingCreate::new(drawn, dir, name.clone(), who.clone(), mode, at, now));
         // Registered before the file is visible, so that a recall of the directory finds it.
         creates.add(Arc::clone(&file));
         let child =

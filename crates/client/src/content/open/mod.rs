@@ -223,9 +223,9 @@ impl Opener {
             self.dispatcher.keep_promise(&file);
         }
         let handle = Handle::new(Arc::clone(&file), flags, who.clone(), snapshot);
-        let added = self.files.handles.add(handle);
+        let (fh, handle) = self.files.handles.add(handle);
         self.files.wakes.opened.end();
-        self.passthrough.decide(added)
+        self.passthrough.decide(fh, &handle)
     }
 
     /// Implements [`Content::flush`](crate::content::Content::flush).

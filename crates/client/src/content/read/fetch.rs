@@ -188,7 +188,7 @@ impl Fetcher {
     async fn read_part(&self, part: Part) -> Result<Vec<Bytes>> {
         let Part { file, name, off, range, .. } = part;
         let rpc = &self.client.rpc;
-        rpc.read_object_in_pieces(&system(), (file, name), off, range.len()).await
+        rpc.read_object_pieces(&system(), file, name, off, range.len()).await
     }
 
     /// Like [`fill_all`](Self::fill_all), but in order, so that no reader sees a gap in a

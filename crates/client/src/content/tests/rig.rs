@@ -137,7 +137,7 @@ impl Rig {
         change: impl FnOnce(&mut Config),
         before: impl FnOnce(&Path, &Fake),
     ) -> Rig {
-        Rig::start((kernel, Arc::new(SystemClock)), change, before).await
+        Rig::start(kernel, Arc::new(SystemClock), change, before).await
     }
 
     /// A client whose deadlines pass only when the test advances `clock`.
@@ -145,11 +145,12 @@ impl Rig {
         clock: Arc<ManualClock>,
         change: impl FnOnce(&mut Config),
     ) -> Rig {
-        Rig::start((Arc::new(NoKernel), clock), change, |_, _| {}).await
+        Rig::start(Arc::new(NoKernel), clock, change, |_, _| {}).await
     }
 
     async fn start(
-        (kernel, clock): (Arc<dyn KernelCache>, Arc<dyn Clock>),
+        kernel: Arc<dyn KernelCache>,
+        clock: Arc<dyn Clock>,
         change: impl FnOnce(&mut Config),
         before: impl FnOnce(&Path, &Fake),
     ) -> Rig {

@@ -181,7 +181,7 @@ impl Writer {
         } else {
             _shared = file.gate.try_read().ok()?;
         }
-        match self.stage(file, off, (data, WorkingFile::write_soon), kill_suid) {
+        match self.stage(file, off, data, WorkingFile::write_soon, kill_suid) {
             Ok(Some(_)) => Some(Ok(data.len())),
             Ok(None) => None,
             Err(e) if e.code == Code::NoSpace => None,
@@ -254,11 +254,11 @@ impl Writer {
                 At::End => {
                     let _gate = file.gate.write().await;
                     let end = file.view().working.size();
-                    self.stage(file, end, (data, WorkingFile::write), kill_suid)
+                    self.stage(file, end, data, WorkingFile::write, kill_suid)
                 }
                 At::Offset(off) | At::Pages(off) => {
                     let _gate = file.gate.read().await;
-                    self.stage(file, off, (data, WorkingFile::write), kill_suid)
+                    self.stage(file, off, data, WorkingFile::write, kill_suid)
                 }
             };
             match staged {
@@ -283,7 +283,8 @@ impl Writer {
         &self,
         file: &Arc<File>,
         at: u64,
-        (data, write): (&[u8], Write),
+        data: &[u8],
+        write: Write,
         kill_suid: bool,
     ) -> Result<Option<u64>> {
         if at.checked_add(data.len() as u64).is_none_or(|end| end > FILE_SIZE_MAX) {

@@ -24,7 +24,7 @@ impl Metadata {
         attr: Attr,
     ) -> Stale {
         let now = self.clock.now();
-        self.cache().told_directory(asked, mark, dir, (name, attr), now)
+        self.cache().told_directory(asked, mark, dir, name, attr, now)
     }
 
     /// Undoes a refused mkdir. Returns what the kernel must invalidate.
@@ -76,11 +76,12 @@ impl Cache {
         asked: Asked,
         mark: &v1::Mark,
         dir: Attr,
-        (name, attr): (&Name, Attr),
+        name: &Name,
+        attr: Attr,
         now: BootTime,
     ) -> Stale {
         let (ino, mut stale) = (attr.ino, Stale::default());
-        self.told(asked, mark, dir, name, (attr, 0));
+        self.told(asked, mark, dir, name, attr, 0);
         let ours = mark.promised_attr && mark.delegated_made && asked.era == self.era;
         if !ours {
             self.let_go(ino, now, &mut stale);

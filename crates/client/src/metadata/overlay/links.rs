@@ -29,7 +29,7 @@ pub struct Naming {
 impl Metadata {
     /// Links or renames a non-directory ahead of the server, if the new name is free and `may`
     /// accepts the attributes of directory and file. Returns the change's number. Replies about it
-    /// are ignored until [`named_early`](Self::named_early) or [`not_named`](Self::not_named).
+    /// are ignored until [`confirm_link`](Self::confirm_link) or [`not_named`](Self::not_named).
     pub fn name_early(
         &self,
         naming: &Naming,
@@ -42,15 +42,16 @@ impl Metadata {
     }
 
     /// Confirms the change with the attributes of the directory and file, and the change's number.
-    pub fn named_early(
+    pub fn confirm_link(
         &self,
         asked: Asked,
         mark: &v1::Mark,
         naming: &Naming,
         dir: Attr,
-        named: (Attr, u64),
+        attr: Attr,
+        number: u64,
     ) {
-        self.cache().named_early(asked, mark, naming, dir, named);
+        self.cache().confirm_link(asked, mark, naming, dir, attr, number);
     }
 
     /// Undoes change `number`, which the server refused.
@@ -141,14 +142,15 @@ impl Cache {
         self.untold.pending.begin(ino, effect)
     }
 
-    /// See [`Metadata::named_early`](crate::metadata::Metadata::named_early).
-    pub(in crate::metadata) fn named_early(
+    /// See [`Metadata::confirm_link`](crate::metadata::Metadata::confirm_link).
+    pub(in crate::metadata) fn confirm_link(
         &mut self,
         asked: Asked,
         mark: &v1::Mark,
         naming: &Naming,
         dir: Attr,
-        (attr, number): (Attr, u64),
+        attr: Attr,
+        number: u64,
     ) {
         if let Some(old) = &naming.old {
             self.untold.removed.remove(&(dir.ino, old.clone()));
@@ -157,7 +159,7 @@ impl Cache {
                 self.set_name(dir.ino, old, None);
             }
         }
-        self.told(asked, mark, dir, &naming.new, (attr, number));
+        self.told(asked, mark, dir, &naming.new, attr, number);
     }
 
     /// Caches a file's attributes from the reply to change `number`, with later pending changes
@@ -165,7 +167,8 @@ impl Cache {
     pub(in crate::metadata) fn settle_attr(
         &mut self,
         asked: Asked,
-        (as_of, promised): (Seq, bool),
+        as_of: Seq,
+        promised: bool,
         mut attr: Attr,
         number: u64,
     ) {
@@ -192,16 +195,11 @@ impl Cache {
             self.untold.removed.remove(&(*dir, old.clone()));
             self.forget(&Key::Name(*dir, old.clone()));
         }
-        self.not_linked(*dir, new, (*ino, number));
+        self.not_linked(*dir, new, *ino, number);
     }
 
     /// Undoes a refused link or unlink.
-    pub(in crate::metadata) fn not_linked(
-        &mut self,
-        dir: Ino,
-        name: &Name,
-        (ino, number): (Ino, u64),
-    ) {
+    pub(in crate::metadata) fn not_linked(&mut self, dir: Ino, name: &Name, ino: Ino, number: u64) {
         self.untold.pending.end(ino, number);
         self.end_early_change(dir);
         for key in [Key::Name(dir, name.clone()), Key::Attr(dir), Key::Attr(ino)] {
@@ -276,7 +274,7 @@ mod tests {
         let link = naming(None, 2);
         let linked = give(&metadata, &link, 50).unwrap();
         let may = |_: &Attr, _: &Attr| true;
-        let removed = metadata.remove_early((DIR, &name(1)), FILE, (at(60), true), may).unwrap();
+        let removed = metadata.begin_removal(DIR, &name(1), FILE, at(60), true, may).unwrap();
         let shown = |metadata: &Metadata, size| {
             let attr = metadata.attr(FILE).unwrap();
             assert_eq!((attr.nlink, attr.ctime.seconds, attr.size), (1, 60, size));
@@ -287,17 +285,17 @@ mod tests {
         // The replies to the create, the link and the unlink, in that order.
         metadata.told(asked, &mark(10), dir(1, 1), &name(1), file(1, 1));
         shown(&metadata, 77);
-        metadata.named_early(asked, &mark(11), &link, dir(2, 2), (file(2, 2), linked));
+        metadata.confirm_link(asked, &mark(11), &link, dir(2, 2), file(2, 2), linked);
         shown(&metadata, 77);
         let gone = Attr { ctime: at(60), ..file(3, 1) };
-        metadata.removed_early(asked, &mark(12), dir(3, 1), &name(1), (gone, removed));
+        metadata.confirm_removal(asked, &mark(12), dir(3, 1), &name(1), gone, removed);
         shown(&metadata, 77);
         assert_eq!(metadata.attr(DIR).unwrap().size, 1);
         // Both names have been used, and are free.
         let back = naming(Some(2), 1);
         let number = give(&metadata, &back, 70).unwrap();
         assert!(names(&metadata) == [1] && metadata.is_leaving(DIR, &name(2)));
-        metadata.named_early(asked, &mark(13), &back, dir(4, 1), (file(4, 1), number));
+        metadata.confirm_link(asked, &mark(13), &back, dir(4, 1), file(4, 1), number);
         assert!(names(&metadata) == [1] && !metadata.is_leaving(DIR, &name(2)));
         assert_eq!(nlink(&metadata), 1);
     }

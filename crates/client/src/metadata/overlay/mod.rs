@@ -36,7 +36,7 @@ impl Metadata {
 
     /// Confirms a deferred create with the attributes of the file and its directory.
     pub fn told(&self, asked: Asked, mark: &v1::Mark, dir: Attr, name: &Name, attr: Attr) {
-        self.cache().told(asked, mark, dir, name, (attr, 0));
+        self.cache().told(asked, mark, dir, name, attr, 0);
     }
 
     /// Keeps a deferred file cached after its create failed temporarily.
@@ -53,32 +53,35 @@ impl Metadata {
     /// `may` accepts the attributes of both. The victim must be an empty directory, a file with one
     /// link that is not `open`, or a private file with several links. Returns the change's number,
     /// or 0 for a file's last link. Replies about it are ignored until
-    /// [`removed_early`](Self::removed_early) or [`not_removed`](Self::not_removed).
-    pub fn remove_early(
+    /// [`confirm_removal`](Self::confirm_removal) or [`undo_removal`](Self::undo_removal).
+    pub fn begin_removal(
         &self,
-        place: (Ino, &Name),
+        dir: Ino,
+        name: &Name,
         victim: Ino,
-        (at, open): (Timestamp, bool),
+        at: Timestamp,
+        open: bool,
         may: impl FnOnce(&Attr, &Attr) -> bool,
     ) -> Option<u64> {
-        self.cache().remove_early(place, victim, (at, open), may)
+        self.cache().begin_removal(dir, name, victim, at, open, may)
     }
 
     /// Confirms a removal with the attributes of the directory and victim, and the change's number.
-    pub fn removed_early(
+    pub fn confirm_removal(
         &self,
         asked: Asked,
         mark: &v1::Mark,
         dir: Attr,
         name: &Name,
-        gone: (Attr, u64),
+        gone: Attr,
+        number: u64,
     ) {
-        self.cache().removed_early(asked, mark, dir, name, gone);
+        self.cache().confirm_removal(asked, mark, dir, name, gone, number);
     }
 
-    /// Undoes a refused removal. `victim` is the inode and the change's number.
-    pub fn not_removed(&self, dir: Ino, name: &Name, victim: (Ino, u64)) {
-        self.cache().not_removed(dir, name, victim);
+    /// Undoes removal `number`, which the server refused.
+    pub fn undo_removal(&self, dir: Ino, name: &Name, victim: Ino, number: u64) {
+        self.cache().undo_removal(dir, name, victim, number);
     }
 }
 
@@ -163,12 +166,14 @@ impl Cache {
         !busy.iter().any(|key| self.hidden(key)) && self.is_delegated(dir)
     }
 
-    /// See [`Metadata::remove_early`](crate::metadata::Metadata::remove_early).
-    pub(in crate::metadata) fn remove_early(
+    /// See [`Metadata::begin_removal`](crate::metadata::Metadata::begin_removal).
+    pub(in crate::metadata) fn begin_removal(
         &mut self,
-        (dir, name): (Ino, &Name),
+        dir: Ino,
+        name: &Name,
         victim: Ino,
-        (at, open): (Timestamp, bool),
+        at: Timestamp,
+        open: bool,
         may: impl FnOnce(&Attr, &Attr) -> bool,
     ) -> Option<u64> {
         let known = self.is_ours(dir) && self.name(dir, name) == Some(Target::Present(victim));
@@ -205,34 +210,36 @@ impl Cache {
         Some(number)
     }
 
-    /// See [`Metadata::removed_early`](crate::metadata::Metadata::removed_early).
-    pub(in crate::metadata) fn removed_early(
+    /// See [`Metadata::confirm_removal`](crate::metadata::Metadata::confirm_removal).
+    pub(in crate::metadata) fn confirm_removal(
         &mut self,
         asked: Asked,
         mark: &v1::Mark,
         dir: Attr,
         name: &Name,
-        (gone, number): (Attr, u64),
+        gone: Attr,
+        number: u64,
     ) {
         self.untold.removed.remove(&(dir.ino, name.clone()));
         if gone.kind == Kind::Directory {
             self.forget(&Key::Dir(gone.ino));
         }
-        self.told(asked, mark, dir, name, (gone, number));
+        self.told(asked, mark, dir, name, gone, number);
     }
 
-    /// See [`Metadata::not_removed`](crate::metadata::Metadata::not_removed).
-    pub(in crate::metadata) fn not_removed(
+    /// See [`Metadata::undo_removal`](crate::metadata::Metadata::undo_removal).
+    pub(in crate::metadata) fn undo_removal(
         &mut self,
         dir: Ino,
         name: &Name,
-        (victim, number): (Ino, u64),
+        victim: Ino,
+        number: u64,
     ) {
         self.untold.removed.remove(&(dir, name.clone()));
         if number == 0 {
             return self.unmade(dir, name, victim);
         }
-        self.not_linked(dir, name, (victim, number));
+        self.not_linked(dir, name, victim, number);
     }
 
     /// See [`Metadata::told`](crate::metadata::Metadata::told).
@@ -242,11 +249,12 @@ impl Cache {
         mark: &v1::Mark,
         dir: Attr,
         name: &Name,
-        (attr, number): (Attr, u64),
+        attr: Attr,
+        number: u64,
     ) {
         let (as_of, ino) = (Seq(mark.as_of), dir.ino);
         self.end_deferral(ino, attr.ino);
-        self.settle_attr(asked, (as_of, mark.promised_attr), attr, number);
+        self.settle_attr(asked, as_of, mark.promised_attr, attr, number);
         self.changed_here(Key::Listing(ino), as_of);
         self.changed_here(Key::Name(ino, name.clone()), as_of);
         if !mark.promised_dir && self.dirs.contains(&ino) {
