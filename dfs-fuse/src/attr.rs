@@ -8,6 +8,8 @@ use fuser::{Errno, FileAttr, FileType, Generation as Reuse, INodeNo, TimeOrNow};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+deprecated_names!(attr);
+
 /// The inode generation (fuse.h). Always 0, because inode numbers are never reused.
 pub const NO_REUSE: Reuse = Reuse(0);
 /// `st_blksize`: programs read and write in pieces of this many bytes.
@@ -21,15 +23,15 @@ pub fn new_mode(mode: u32, umask: u32) -> NewMode {
 /// Maps inode, user and group numbers between server and kernel. They are identical, except that
 /// the kernel's root inode is 1 and the mount may act as a different server user.
 #[derive(Clone, Debug)]
-pub struct Numbers {
+pub struct IdMap {
     root: Ino,
     owners: Option<Arc<Owners>>,
 }
 
-impl Numbers {
+impl IdMap {
     /// For a mount whose root directory is `root`.
-    pub fn new(root: Ino, owners: Option<Owners>) -> Numbers {
-        Numbers { root, owners: owners.map(Arc::new) }
+    pub fn new(root: Ino, owners: Option<Owners>) -> IdMap {
+        IdMap { root, owners: owners.map(Arc::new) }
     }
 
     /// The kernel's number. The server's root, seen as parent of a mounted subtree, becomes the

@@ -11,8 +11,10 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+deprecated_names!(busy_poll);
+
 /// Maximum duration of one poll.
-const LOOK_MAX: Duration = Duration::from_micros(50);
+const POLL_MAX: Duration = Duration::from_micros(50);
 /// A request within this time after a reply counts as quick. This includes the wake-up latency.
 const SOON: Duration = Duration::from_micros(100);
 /// Number of consecutive quick requests after which polling starts.
@@ -22,22 +24,22 @@ const PAUSES: u32 = 8;
 
 /// Tracks the request rate. Times are relative to an arbitrary fixed instant.
 #[derive(Debug, Default)]
-struct Pace {
+struct RequestRate {
     /// The thread that sent the last request.
     caller: u32,
     /// When it was answered.
-    answered: Duration,
+    replied: Duration,
     /// Quick requests in a row.
     quick: u32,
     /// Whether a thread is polling.
-    looking: bool,
+    polling: bool,
 }
 
-impl Pace {
+impl RequestRate {
     /// Records a request from thread `caller`, which is 0 if the kernel names none.
-    fn asked(&mut self, now: Duration, caller: u32, kind: Kind) {
+    fn request_read(&mut self, now: Duration, caller: u32, kind: Kind) {
         let same = caller == 0 || caller == self.caller;
-        let soon = same && now.saturating_sub(self.answered) <= SOON;
+        let soon = same && now.saturating_sub(self.replied) <= SOON;
         self.quick = match kind {
             Kind::Changes => 0,
             _ if !soon => 0,
@@ -50,16 +52,16 @@ impl Pace {
     }
 
     /// Records a reply. Returns whether this thread should poll; only one polls at a time.
-    fn answered(&mut self, now: Duration, kind: Kind) -> bool {
-        self.answered = now;
-        let look = kind == Kind::Reads && self.quick >= QUICK_MIN && !self.looking;
-        self.looking |= look;
-        look
+    fn replied(&mut self, now: Duration, kind: Kind) -> bool {
+        self.replied = now;
+        let busy_wait = kind == Kind::Reads && self.quick >= QUICK_MIN && !self.polling;
+        self.polling |= busy_wait;
+        busy_wait
     }
 
     /// Records the end of a poll. `seen`: it found a request.
-    fn looked(&mut self, seen: bool) {
-        self.looking = false;
+    fn polled(&mut self, seen: bool) {
+        self.polling = false;
         if !seen {
             self.quick = 0;
         }
@@ -72,7 +74,7 @@ pub struct BusyPoll {
     /// `/dev/fuse`, or a substitute in tests.
     device: OnceLock<OwnedFd>,
     since: Instant,
-    pace: Mutex<Pace>,
+    pace: Mutex<RequestRate>,
 }
 
 impl BusyPoll {
@@ -87,26 +89,26 @@ impl BusyPoll {
     }
 
     /// Records that this thread has read operation `op` from thread `tid` (0: none).
-    pub fn asked(&self, tid: u32, op: &str) -> Turn<'_> {
+    pub fn request_read(&self, tid: u32, op: &str) -> RequestGuard<'_> {
         let kind = Kind::of(op);
-        self.pace().asked(self.since.elapsed(), tid, kind);
-        Turn { busy_poll: self, kind, answers: true }
+        self.pace().request_read(self.since.elapsed(), tid, kind);
+        RequestGuard { busy_poll: self, kind, answers: true }
     }
 
-    fn answered(&self, kind: Kind) {
-        let look = self.pace().answered(self.since.elapsed(), kind);
-        if look {
-            let seen = self.look();
-            self.pace().looked(seen);
+    fn replied(&self, kind: Kind) {
+        let busy_wait = self.pace().replied(self.since.elapsed(), kind);
+        if busy_wait {
+            let seen = self.busy_wait();
+            self.pace().polled(seen);
         }
     }
 
-    /// Polls for up to `LOOK_MAX`. Returns whether a request arrived.
-    fn look(&self) -> bool {
+    /// Polls for up to `POLL_MAX`. Returns whether a request arrived.
+    fn busy_wait(&self) -> bool {
         let Some(device) = self.device.get() else { return false };
         let mut queue = [PollFd::new(device.as_fd(), PollFlags::POLLIN)];
         let begun = Instant::now();
-        while begun.elapsed() < LOOK_MAX {
+        while begun.elapsed() < POLL_MAX {
             // On an error, the next read reports it.
             if poll(&mut queue, PollTimeout::ZERO) != Ok(0) {
                 return true;
@@ -116,7 +118,7 @@ impl BusyPoll {
         false
     }
 
-    fn pace(&self) -> MutexGuard<'_, Pace> {
+    fn pace(&self) -> MutexGuard<'_, RequestRate> {
         self.pace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -151,23 +153,23 @@ impl Kind {
 
 /// A request on the thread that read it. On drop, that thread may start polling.
 #[derive(Debug)]
-pub struct Turn<'a> {
+pub struct RequestGuard<'a> {
     busy_poll: &'a BusyPoll,
     kind: Kind,
     answers: bool,
 }
 
-impl Turn<'_> {
+impl RequestGuard<'_> {
     /// Hands the request off; this thread returns to the queue without polling.
     pub fn leave(mut self) {
         self.answers = false;
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         if self.answers {
-            self.busy_poll.answered(self.kind);
+            self.busy_poll.replied(self.kind);
         }
     }
 }
@@ -180,90 +182,91 @@ mod tests {
     const GAP: Duration = Duration::from_micros(20);
 
     /// Simulates programs that send requests.
-    struct Asking {
-        pace: Pace,
+    struct Workload {
+        pace: RequestRate,
         now: Duration,
     }
 
-    impl Asking {
+    impl Workload {
         /// The state after thread 7 has sent just enough reads to trigger one poll, which
         /// succeeded.
-        fn quickly() -> Asking {
-            let mut asking = Asking { pace: Pace::default(), now: Duration::from_secs(5) };
-            assert!(!asking.once(7, Kind::Reads), "first request");
+        fn quickly() -> Workload {
+            let mut workload =
+                Workload { pace: RequestRate::default(), now: Duration::from_secs(5) };
+            assert!(!workload.once(7, Kind::Reads), "first request");
             for nth in 1..QUICK_MIN {
-                assert!(!asking.once(7, Kind::Reads), "{nth}");
+                assert!(!workload.once(7, Kind::Reads), "{nth}");
             }
-            assert!(asking.once(7, Kind::Reads));
-            asking.pace.looked(true);
-            asking
+            assert!(workload.once(7, Kind::Reads));
+            workload.pace.polled(true);
+            workload
         }
 
         /// Serves one request. Returns whether the replying thread should poll.
         fn once(&mut self, caller: u32, kind: Kind) -> bool {
             self.now += GAP;
-            self.pace.asked(self.now, caller, kind);
-            self.pace.answered(self.now, kind)
+            self.pace.request_read(self.now, caller, kind);
+            self.pace.replied(self.now, kind)
         }
     }
 
     #[test]
     fn poll_follows_quick_requests_until_it_finds_nothing() {
-        let mut asking = Asking::quickly();
-        assert!(asking.once(0, Kind::Reads), "a release has no caller");
-        asking.pace.looked(true);
-        assert!(asking.once(7, Kind::Reads));
-        asking.pace.looked(false);
-        assert!(!asking.once(7, Kind::Reads));
+        let mut workload = Workload::quickly();
+        assert!(workload.once(0, Kind::Reads), "a release has no caller");
+        workload.pace.polled(true);
+        assert!(workload.once(7, Kind::Reads));
+        workload.pace.polled(false);
+        assert!(!workload.once(7, Kind::Reads));
     }
 
     #[test]
     fn only_one_thread_polls_at_a_time() {
-        let mut asking = Asking::quickly();
-        assert!(asking.once(7, Kind::Reads));
-        assert!(!asking.once(7, Kind::Reads), "another thread is polling");
-        asking.pace.looked(true);
-        assert!(asking.once(7, Kind::Reads));
+        let mut workload = Workload::quickly();
+        assert!(workload.once(7, Kind::Reads));
+        assert!(!workload.once(7, Kind::Reads), "another thread is polling");
+        workload.pace.polled(true);
+        assert!(workload.once(7, Kind::Reads));
     }
 
     #[test]
     fn polling_stops_on_another_caller_a_change_or_a_pause() {
-        let ends: [fn(&mut Asking) -> bool; 3] = [
-            |asking| asking.once(8, Kind::Reads),
-            |asking| asking.once(7, Kind::Changes),
-            |asking| {
-                asking.now += SOON;
-                asking.once(7, Kind::Reads)
+        let ends: [fn(&mut Workload) -> bool; 3] = [
+            |workload| workload.once(8, Kind::Reads),
+            |workload| workload.once(7, Kind::Changes),
+            |workload| {
+                workload.now += SOON;
+                workload.once(7, Kind::Reads)
             },
         ];
         for (nth, end) in ends.into_iter().enumerate() {
-            let mut asking = Asking::quickly();
-            assert!(!end(&mut asking), "{nth}");
-            assert!(!asking.once(asking.pace.caller, Kind::Reads), "{nth}: the count restarts");
+            let mut workload = Workload::quickly();
+            assert!(!end(&mut workload), "{nth}");
+            assert!(!workload.once(workload.pace.caller, Kind::Reads), "{nth}: the count restarts");
         }
     }
 
     #[test]
     fn metadata_query_neither_triggers_nor_resets_polling() {
-        let mut asking = Asking::quickly();
-        assert!(!asking.once(7, Kind::Asks));
-        assert!(asking.once(7, Kind::Reads));
-        let mut asking = Asking { pace: Pace::default(), now: Duration::ZERO };
+        let mut workload = Workload::quickly();
+        assert!(!workload.once(7, Kind::Asks));
+        assert!(workload.once(7, Kind::Reads));
+        let mut workload = Workload { pace: RequestRate::default(), now: Duration::ZERO };
         for _ in 0..2 * QUICK_MIN {
-            assert!(!asking.once(7, Kind::Asks));
+            assert!(!workload.once(7, Kind::Asks));
         }
-        assert!(!asking.once(7, Kind::Reads), "queries do not count");
+        assert!(!workload.once(7, Kind::Reads), "queries do not count");
     }
 
     #[test]
     fn poll_sees_a_request_and_does_not_block() {
         let busy_poll = BusyPoll::new();
-        assert!(!busy_poll.look(), "there is no queue yet");
+        assert!(!busy_poll.busy_wait(), "there is no queue yet");
         let (queue, mut kernel) = std::io::pipe().unwrap();
         busy_poll.attach(queue.into());
-        assert!(!busy_poll.look());
+        assert!(!busy_poll.busy_wait());
         kernel.write_all(b"open").unwrap();
-        assert!(busy_poll.look());
+        assert!(busy_poll.busy_wait());
     }
 
     #[test]
@@ -272,16 +275,16 @@ mod tests {
         let (queue, kernel) = std::io::pipe().unwrap();
         busy_poll.attach(queue.into());
         drop(kernel);
-        assert!(busy_poll.look());
+        assert!(busy_poll.busy_wait());
     }
 
     #[test]
     fn handed_off_request_records_no_reply() {
         let busy_poll = BusyPoll::new();
-        busy_poll.asked(7, "lookup").leave();
-        assert_eq!(busy_poll.pace().answered, Duration::ZERO);
-        drop(busy_poll.asked(7, "lookup"));
-        assert_ne!(busy_poll.pace().answered, Duration::ZERO);
+        busy_poll.request_read(7, "lookup").leave();
+        assert_eq!(busy_poll.pace().replied, Duration::ZERO);
+        drop(busy_poll.request_read(7, "lookup"));
+        assert_ne!(busy_poll.pace().replied, Duration::ZERO);
     }
 
     #[test]

@@ -39,22 +39,22 @@ pub fn credentials(tid: u32, uid: u32, gid: u32) -> Credentials {
 /// Like [`credentials`], for a request where the daemon must check whether the superuser has the
 /// `decisive` privileges.
 pub fn exactly(tid: u32, uid: u32, gid: u32, decisive: &[Privilege]) -> Credentials {
-    let who = credentials(tid, uid, gid);
+    let creds = credentials(tid, uid, gid);
     let missing = |privileges: &Privileges| {
         decisive.iter().copied().filter(|privilege| !privileges.has(*privilege)).collect::<Vec<_>>()
     };
     let has_all = |bits| missing(&Privileges::of_capabilities(bits)).is_empty();
     if uid != 0 || tid == 0 || capabilities(tid).is_none_or(has_all) {
-        return who;
+        return creds;
     }
-    let Some(status) = task_status::read(tid) else { return who };
+    let Some(status) = task_status::read(tid) else { return creds };
     let identity = Identity::parse(&status);
     if (identity.uid, identity.gid) != (uid, gid) {
-        return who;
+        return creds;
     }
     let lacks = missing(&Privileges::of_capabilities(identity.capabilities));
-    let privileges = lacks.into_iter().fold(who.privileges, Privileges::without);
-    Credentials { privileges, ..who }
+    let privileges = lacks.into_iter().fold(creds.privileges, Privileges::without);
+    Credentials { privileges, ..creds }
 }
 
 /// Effective capabilities of a thread in one system call; `None` if it is gone.

@@ -1,24 +1,89 @@
 //! Deprecated names and signatures of earlier releases.
 
-use crate::attr::Numbers;
-use crate::ending::Ending;
-use crate::notifier::{Arriving, Device, Notifier};
+use crate::attr::IdMap;
+use crate::busy_poll::{BusyPoll, RequestGuard};
+use crate::driver::{Diagnostics, Driver, EntryBuilder};
+use crate::notifier::{Device, Notifier, RecentInodes};
 use crate::registry::CacheLock;
+use crate::shutdown::Shutdown;
 use dfs_client::vfs::Vfs;
+use dfs_core::Ino;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
+/// The modules that were renamed.
+pub(crate) mod modules {
+    #[doc(hidden)]
+    #[deprecated(note = "use `control`")]
+    pub mod asked {
+        pub use crate::control::{ControlServer as Asked, ListenerGuard as Listening, *};
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `shutdown`")]
+    pub mod ending {
+        pub use crate::shutdown::{Shutdown as Ending, *};
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `utab`")]
+    pub mod note {
+        pub use crate::utab::{add as leave, *};
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `location`")]
+    pub mod place {
+        pub use crate::location::{CacheLocation as Place, *};
+    }
+}
+
+/// Declares the old names of one module's items. It is a macro so that the module need not import
+/// this one, which would be an import cycle.
+macro_rules! deprecated_names {
+    (attr) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::IdMap as Numbers;
+    };
+    (busy_poll) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::RequestGuard as Turn;
+    };
+    (driver) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::{Diagnostics as Insight, EntryBuilder as Entering};
+    };
+    (mounting) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::OwnMount as Own;
+    };
+    (notifier) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::RecentInodes as Arriving;
+    };
+    (waitlist) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::{CHECK_AFTER as PATIENCE, Registration as Place, WaitingRequest as Waiting};
+    };
+}
+
 #[doc(hidden)]
-impl Ending {
+impl Shutdown {
     #[deprecated(note = "use `for_mount`")]
     pub fn new(
         (vfs, notifier, runtime): (Arc<Vfs>, Arc<Notifier>, Handle),
         lock: CacheLock,
         mountpoint: PathBuf,
-    ) -> Ending {
-        Ending::for_mount(vfs, notifier, runtime, lock, mountpoint)
+    ) -> Shutdown {
+        Shutdown::for_mount(vfs, notifier, runtime, lock, mountpoint)
     }
 }
 
@@ -28,9 +93,38 @@ impl Device {
     pub fn new(
         notifier: fuser::Notifier,
         device: OwnedFd,
-        (numbers, arriving): (Numbers, Arc<Arriving>),
+        (numbers, recent_inodes): (IdMap, Arc<RecentInodes>),
         mountpoint: PathBuf,
     ) -> Device {
-        Device::for_session(notifier, device, numbers, arriving, mountpoint)
+        Device::for_session(notifier, device, numbers, recent_inodes, mountpoint)
+    }
+}
+
+#[doc(hidden)]
+impl BusyPoll {
+    #[deprecated(note = "use `request_read`")]
+    pub fn asked(&self, tid: u32, op: &str) -> RequestGuard<'_> {
+        self.request_read(tid, op)
+    }
+}
+
+#[doc(hidden)]
+impl Driver {
+    #[deprecated(note = "use `diagnostics`")]
+    pub fn insight(&self) -> Diagnostics {
+        self.diagnostics()
+    }
+
+    #[deprecated(note = "use `entry_builder`")]
+    pub fn entering(&self) -> EntryBuilder {
+        self.entry_builder()
+    }
+}
+
+#[doc(hidden)]
+impl RecentInodes {
+    #[deprecated(note = "use `record_sent`")]
+    pub fn told(&self, ino: Ino) {
+        self.record_sent(ino);
     }
 }

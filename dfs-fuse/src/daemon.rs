@@ -3,18 +3,18 @@
 //! Threads: the main thread runs fuser's loop (which has its own), one drives the client's runtime,
 //! two send notifications, one watches waiting requests, one waits for signals.
 
-use crate::asked::Asked;
 use crate::cli::MountArgs;
+use crate::control::ControlServer;
 use crate::daemonize::{self, Reporter, Side};
-use crate::driver::{Driver, Insight};
-use crate::ending::Ending;
+use crate::driver::{Diagnostics, Driver};
 use crate::exit::{Failure, Result};
 use crate::holder::Holder;
-use crate::mounting::Own;
+use crate::location::CacheLocation;
+use crate::mounting::OwnMount;
 use crate::notifier::{Device, Notifier};
-use crate::place::Place;
 use crate::registry::{CacheLock, TAKE_OVER};
-use crate::{logs, mounting, note, place, reach, signals};
+use crate::shutdown::Shutdown;
+use crate::{location, logs, mounting, reach, signals, utab};
 use dfs_client::config::{Address, Config};
 use dfs_client::transport;
 use dfs_client::vfs::Vfs;
@@ -36,12 +36,12 @@ pub fn mount(args: MountArgs) -> Result<()> {
     if args.fake {
         return Ok(());
     }
-    let place = place::choose(&args, &mountpoint)?;
-    let lock = CacheLock::take(&place.cache, TAKE_OVER)?;
+    let location = location::choose(&args, &mountpoint)?;
+    let lock = CacheLock::take(&location.cache, TAKE_OVER)?;
     match daemonize::split(args.foreground)? {
         Side::Caller(result) => result,
         Side::Daemon(mut reporter) => {
-            let result = serve(&args, mountpoint, &place, lock, &mut reporter);
+            let result = serve(&args, mountpoint, &location, lock, &mut reporter);
             if let Err(failure) = &result {
                 tracing::error!(%failure, "mount failed");
                 if reporter.failed(failure) {
@@ -57,14 +57,14 @@ pub fn mount(args: MountArgs) -> Result<()> {
 fn serve(
     args: &MountArgs,
     mountpoint: PathBuf,
-    place: &Place,
+    location: &CacheLocation,
     mut lock: CacheLock,
     reporter: &mut Reporter,
 ) -> Result<()> {
     let (options, source) = (&args.options, args.source_text.as_str());
     let filter = logs::filter(&options.log)
         .map_err(|why| Failure::usage(format!("option 'log={}' {why}", options.log)))?;
-    logs::start(filter, (!args.foreground).then_some(&place.log_file))?;
+    logs::start(filter, (!args.foreground).then_some(&location.log_file))?;
     signals::block()?;
     one_name();
     small_pages();
@@ -93,33 +93,37 @@ fn serve(
     if options.multiuser {
         runtime.block_on(check_multiuser(&args.source.server))?;
     }
-    let vfs = start_client(&runtime, client_config(args, &mountpoint, place), notifier.clone())?;
-    let ending = Arc::new(Ending::for_mount(vfs, notifier, runtime, lock, mountpoint.clone()));
+    let vfs = start_client(&runtime, client_config(args, &mountpoint, location), notifier.clone())?;
+    let shutdown = Arc::new(Shutdown::for_mount(vfs, notifier, runtime, lock, mountpoint.clone()));
 
-    let (session, insight) =
-        start_session(args, &mountpoint, &place.cache, &ending).inspect_err(|_| ending.finish())?;
+    let (session, diagnostics) = start_session(args, &mountpoint, &location.cache, &shutdown)
+        .inspect_err(|_| shutdown.finish())?;
     let connection = session.as_fd().try_clone_to_owned();
     let connection = connection
         .map_err(|e| Failure::system(format!("cannot duplicate the FUSE descriptor: {e}")))?;
-    let own = Arc::new(Own::at(&mountpoint, connection));
+    let own = Arc::new(OwnMount::at(&mountpoint, connection));
     mounting::raise_read_ahead(&mountpoint);
-    ending.announce(|holder| holder.mountpoint = Some(mountpoint.clone()));
-    note::leave(source, &mountpoint);
-    let for_signals = ending.clone();
+    shutdown.announce(|holder| holder.mountpoint = Some(mountpoint.clone()));
+    utab::add(source, &mountpoint);
+    let for_signals = shutdown.clone();
     signals::watch(own.clone(), move || for_signals.finish())
         .map_err(|e| Failure::system(format!("cannot start a thread: {e}")))?;
-    tracing::info!(source, mountpoint = %mountpoint.display(), ?place, "mounted");
-    let asked = Asked { vfs: ending.vfs.clone(), insight, mountpoint: mountpoint.clone() };
-    let listening = asked.listen();
+    tracing::info!(source, mountpoint = %mountpoint.display(), ?location, "mounted");
+    let control = ControlServer {
+        vfs: shutdown.vfs.clone(),
+        insight: diagnostics,
+        mountpoint: mountpoint.clone(),
+    };
+    let listening = control.listen();
     if let Err(error) = &listening {
         tracing::warn!(%error, "cannot open the control socket");
     }
     report_ready(reporter);
 
-    ending.serves(own);
-    // The process exits in `Ending::end`, unless the session fails to start.
+    shutdown.serves(own);
+    // The process exits in `Shutdown::end`, unless the session fails to start.
     let ended = session.run();
-    ending.finish();
+    shutdown.finish();
     ended.map_err(|e| Failure::system(format!("the kernel connection failed: {e}")))
 }
 
@@ -202,7 +206,7 @@ async fn check_multiuser(server: &Address) -> Result<()> {
         ));
     }
     reach::server(server).await?;
-    let checked = transport::Introducer::new(server).check().await;
+    let checked = transport::TicketAuthenticator::new(server).check().await;
     checked.map_err(|e| Failure::mount(format!("option 'multiuser': {}", e.message)))
 }
 
@@ -230,30 +234,31 @@ fn start_session(
     args: &MountArgs,
     mountpoint: &Path,
     cache: &Path,
-    ending: &Arc<Ending>,
-) -> Result<(Session<Driver>, Insight)> {
+    shutdown: &Arc<Shutdown>,
+) -> Result<(Session<Driver>, Diagnostics)> {
     let start = || {
         let passthrough = args.options.passthrough.then_some(cache);
-        let (vfs, runtime, served) = (ending.vfs.clone(), ending.runtime.clone(), ending.clone());
+        let (vfs, runtime, served) =
+            (shutdown.vfs.clone(), shutdown.runtime.clone(), shutdown.clone());
         let driver = Driver::new(vfs, runtime, passthrough, move || served.end())?;
-        let (numbers, arriving) = driver.entering().parts();
-        let (busy_poll, insight) = (driver.busy_poll(), driver.insight());
+        let (numbers, recent_inodes) = driver.entry_builder().parts();
+        let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());
         let session = Session::new(driver, mountpoint, &mounting::config(args))?;
         if let Err(error) = crate::watchdog::start(mountpoint) {
             tracing::debug!(%error, "cannot start the watchdog for the FUSE connection");
         }
-        ending.follow_cache();
+        shutdown.follow_cache();
         let device = || session.as_fd().try_clone_to_owned();
         busy_poll.attach(device()?);
         let sink = Device::for_session(
             session.notifier(),
             device()?,
             numbers,
-            arriving,
+            recent_inodes,
             mountpoint.to_owned(),
         );
-        ending.notifier.attach(Box::new(sink))?;
-        Ok((session, insight))
+        shutdown.notifier.attach(Box::new(sink))?;
+        Ok((session, diagnostics))
     };
     start().map_err(|e: std::io::Error| {
         let why = mounting::explain(&e);
@@ -261,7 +266,7 @@ fn start_session(
     })
 }
 
-fn client_config(args: &MountArgs, mountpoint: &Path, place: &Place) -> Config {
+fn client_config(args: &MountArgs, mountpoint: &Path, location: &CacheLocation) -> Config {
     let options = &args.options;
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let description =
@@ -269,8 +274,8 @@ fn client_config(args: &MountArgs, mountpoint: &Path, place: &Place) -> Config {
     Config {
         server: args.source.server.clone(),
         subtree: args.source.subtree.clone(),
-        cache_dir: place.cache.clone(),
-        cache_bytes: place.cache_bytes,
+        cache_dir: location.cache.clone(),
+        cache_bytes: location.cache_bytes,
         read_only: options.read_only,
         multiuser: options.multiuser,
         patience: options.patience,

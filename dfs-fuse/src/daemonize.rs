@@ -102,16 +102,16 @@ mod tests {
 
     #[test]
     fn reports_reach_the_caller() {
-        let report = |tell: &dyn Fn(&mut Reporter)| {
+        let report = |send: &dyn Fn(&mut Reporter)| {
             let (reader, writer) = std::io::pipe().unwrap();
             let mut reporter = Reporter(Some(writer));
-            tell(&mut reporter);
+            send(&mut reporter);
             drop(reporter);
             result_of(reader)
         };
         let failure = Failure::mount("cannot reach server");
-        let told = report(&|reporter| assert!(reporter.failed(&failure)));
-        assert_eq!(told, Err(failure));
+        let received = report(&|reporter| assert!(reporter.failed(&failure)));
+        assert_eq!(received, Err(failure));
         assert_eq!(report(&|_| ()).unwrap_err().status, INTERNAL, "daemon died");
         assert!(!Reporter(None).failed(&Failure::mount("x")), "foreground");
     }

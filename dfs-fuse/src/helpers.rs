@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 /// Where mount(8) looks on every distribution.
-const FOLDER: &str = "/sbin";
+const DIRECTORY: &str = "/sbin";
 /// What it looks for.
 const NAMES: [&str; 3] = ["mount.dfs", "mount.fuse.dfs", "umount.fuse.dfs"];
 
@@ -13,8 +13,8 @@ const NAMES: [&str; 3] = ["mount.dfs", "mount.fuse.dfs", "umount.fuse.dfs"];
 pub fn install() -> Result<()> {
     let program = std::env::current_exe()
         .map_err(|e| Failure::system(format!("cannot find this program: {e}")))?;
-    install_in(Path::new(FOLDER), &program)?;
-    NAMES.iter().for_each(|name| println!("{FOLDER}/{name} -> {}", program.display()));
+    install_in(Path::new(DIRECTORY), &program)?;
+    NAMES.iter().for_each(|name| println!("{DIRECTORY}/{name} -> {}", program.display()));
     Ok(())
 }
 

@@ -12,6 +12,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+deprecated_names!(mounting);
+
 /// Maximum number of request threads; more do not help.
 const THREADS_MAX: usize = 4;
 /// Minimum number of request threads, because one may wait for the disk.
@@ -25,7 +27,7 @@ const READ_AHEAD_KIB: u32 = 1024;
 pub fn prepare(path: &Path) -> Result<PathBuf> {
     let fail = |why: String| Failure::mount(format!("mount point {} {why}", path.display()));
     for _ in 0..DEAD_MAX {
-        match look_at(path) {
+        match inspect(path) {
             Ok(meta) if meta.is_dir() => {
                 return path.canonicalize().map_err(|e| fail(format!("cannot be used: {e}")));
             }
@@ -45,7 +47,7 @@ pub fn prepare(path: &Path) -> Result<PathBuf> {
 
 /// The attributes of `path`. The kernel may have cached those of a dead mount's root, so a dfs
 /// mount is also probed with statvfs, which needs its daemon.
-fn look_at(path: &Path) -> std::io::Result<std::fs::Metadata> {
+fn inspect(path: &Path) -> std::io::Result<std::fs::Metadata> {
     let meta = std::fs::metadata(path)?;
     if mountinfo::find(path).is_some_and(|m| m.fstype == mountinfo::FSTYPE) {
         nix::sys::statvfs::statvfs(path)?;
@@ -89,18 +91,18 @@ pub fn explain(error: &std::io::Error) -> String {
 }
 
 /// The mount of this process. Others may be mounted over it, or in its place, and are left alone.
-pub struct Own {
+pub struct OwnMount {
     mountpoint: PathBuf,
     /// Its device number, which another mount may reuse once the connection has ended.
     device: Option<String>,
     connection: OwnedFd,
 }
 
-impl Own {
+impl OwnMount {
     /// Identifies the mount that was just created on `mountpoint`.
-    pub fn at(mountpoint: &Path, connection: OwnedFd) -> Own {
+    pub fn at(mountpoint: &Path, connection: OwnedFd) -> OwnMount {
         let device = mountinfo::find(mountpoint).map(|mounted| mounted.device);
-        Own { mountpoint: mountpoint.to_owned(), device, connection }
+        OwnMount { mountpoint: mountpoint.to_owned(), device, connection }
     }
 
     /// Applies [`unmount`] or [`detach`] to it. Fails with `EINVAL` if it has ended or another

@@ -3,7 +3,7 @@
 mod parse;
 mod value;
 
-use dfs_client::config::{Patience, RdwrLease, Reads};
+use dfs_client::config::{RdwrLease, Reads, RetryPolicy};
 use dfs_core::limits::LEASE_WAIT_MAX;
 use dfs_tls::Invitation;
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ pub struct Options {
     /// `ro` or `rw`.
     pub read_only: bool,
     /// `hard` or `soft[=SECONDS]`.
-    pub patience: Patience,
+    pub patience: RetryPolicy,
     /// `bg` or `fg`: whether to wait in the background for an unreachable server.
     pub background: bool,
     /// `invite=LINE`: used if this machine has no certificate for the server yet.
@@ -80,7 +80,7 @@ impl Default for Options {
             cache: None,
             cache_bytes: None,
             read_only: false,
-            patience: Patience::Hard,
+            patience: RetryPolicy::Hard,
             background: false,
             invitation: None,
             ticket: false,

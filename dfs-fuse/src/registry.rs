@@ -3,7 +3,7 @@
 
 use crate::exit::{Failure, Result};
 use crate::holder::Holder;
-use crate::{holder, place};
+use crate::{holder, location};
 use dfs_core::holder::FILE;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Seek, SeekFrom, Write};
@@ -66,9 +66,9 @@ impl CacheLock {
 
     /// Writes the record that maps the mount point to this cache.
     pub fn record(&mut self, mountpoint: &Path) -> std::io::Result<()> {
-        let record = place::record(mountpoint);
+        let record = location::record(mountpoint);
         if let Some(folder) = record.parent() {
-            place::make_private(folder)?;
+            location::make_private(folder)?;
             sweep(folder)?;
         }
         std::fs::write(&record, self.cache.as_os_str().as_bytes())?;
@@ -127,7 +127,7 @@ pub struct Found {
 /// Finds the daemon of a mount point, which must be canonical. `None` if it has no record or its
 /// daemon is gone.
 pub fn find(mountpoint: &Path) -> Option<Found> {
-    follow(&place::record(mountpoint))
+    follow(&location::record(mountpoint))
 }
 
 /// Removes the records of daemons that died without doing so themselves.

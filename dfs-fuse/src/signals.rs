@@ -1,7 +1,7 @@
 //! Signal handling: SIGTERM and SIGINT end the mount, and SIGHUP reopens the log.
 
 use crate::exit::{Failure, Result};
-use crate::mounting::{self, Own};
+use crate::mounting::{self, OwnMount};
 use nix::sys::signal::{SigSet, Signal};
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ fn wait() -> nix::Result<Signal> {
 /// Starts the signal thread. The first termination signal unmounts, which ends the session loop. A
 /// busy mount is detached instead, and `finish` saves its data after [`DETACHED_MAX`]. A second
 /// signal exits immediately.
-pub fn watch(own: Arc<Own>, finish: impl Fn() + Send + 'static) -> std::io::Result<()> {
+pub fn watch(own: Arc<OwnMount>, finish: impl Fn() + Send + 'static) -> std::io::Result<()> {
     let thread = std::thread::Builder::new().name("dfs-signals".to_owned());
     thread.spawn(move || {
         let Ok(signal) = wait() else { return };

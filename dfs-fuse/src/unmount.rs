@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Delay before the user is told that umount is waiting.
-const PATIENCE: Duration = Duration::from_secs(2);
+const NOTICE_AFTER: Duration = Duration::from_secs(2);
 /// A mount that has not ended after this time is also mounted elsewhere.
 const ELSEWHERE: Duration = Duration::from_secs(5);
 /// How long to wait for the programs that `-f` unblocked to leave the mount.
 const FREED_MAX: Duration = Duration::from_secs(5);
 /// Interval between unmount attempts during that wait.
-const LOOK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest wait for the daemon; longer than it tries to save.
 const WAIT_MAX: Duration = Duration::from_secs(660);
 
@@ -37,7 +37,7 @@ pub fn run(args: &UnmountArgs) -> Result<()> {
     let mut ended = umount2(&mountpoint, flags);
     let begun = Instant::now();
     while args.force && ended == Err(Errno::EBUSY) && begun.elapsed() < FREED_MAX {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(CHECK_INTERVAL);
         ended = umount2(&mountpoint, flags);
     }
     match ended {
@@ -97,9 +97,9 @@ fn failed(mountpoint: &Path, error: Errno) -> Failure {
 
 fn wait(found: &Found, mountpoint: &Path) -> Result<()> {
     let (pid, place) = (found.holder.pid, mountpoint.display());
-    let mut end = found.wait(PATIENCE);
+    let mut end = found.wait(NOTICE_AFTER);
     if end == End::Saving && found.is_mounted() {
-        end = found.wait(ELSEWHERE - PATIENCE);
+        end = found.wait(ELSEWHERE - NOTICE_AFTER);
     }
     if end == End::Saving && found.is_mounted() {
         eprintln!("dfs-fuse: {place} is unmounted here, and process {pid} serves it elsewhere");
@@ -107,7 +107,7 @@ fn wait(found: &Found, mountpoint: &Path) -> Result<()> {
     }
     if end == End::Saving {
         eprintln!("dfs-fuse: {place} is unmounted, waiting for process {pid} to save changes");
-        end = found.wait(WAIT_MAX - PATIENCE);
+        end = found.wait(WAIT_MAX - NOTICE_AFTER);
     }
     let why = match end {
         End::Saved => return Ok(()),

@@ -2,7 +2,7 @@
 //!
 //! Every request that is not answered at once is on this list. The kernel's INTERRUPT says that a
 //! caller got a signal, but not which one, and it is sent only once. So a watcher thread reads the
-//! pending signals of such callers once they have waited for [`PATIENCE`], and raises the
+//! pending signals of such callers once they have waited for [`CHECK_AFTER`], and raises the
 //! [`Interrupt`] if the signal ends that kind of request. The request then fails with EINTR.
 
 use crate::task_status::{self, Signals};
@@ -14,8 +14,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+deprecated_names!(waitlist);
+
 /// Minimum age of a request before it is checked, and the interval between checks.
-pub const PATIENCE: Duration = Duration::from_millis(50);
+pub const CHECK_AFTER: Duration = Duration::from_millis(50);
 /// Threads checked per round (about 20 us each). The next round continues after them.
 const ROUND: usize = 256;
 /// Rounds without a request after which the watcher sleeps until the next one. Waking it costs more
@@ -27,7 +29,7 @@ const WAITING: [&str; 3] = ["open", "create", "setlk"];
 /// Read-only operations. Termination signals interrupt them, so that a shell does not hang in `cd`
 /// while the server is unreachable. All other operations end only when the process is killed, as on
 /// a local disk: programs do not expect EINTR from rmdir(2) or fsync(2).
-const ASKING: [&str; 13] = [
+const READ_ONLY: [&str; 13] = [
     "access",
     "getattr",
     "getlk",
@@ -52,12 +54,12 @@ const LOG_AFTER: Duration = Duration::from_secs(5);
 
 /// Whether an operation is read-only.
 pub fn changes_nothing(op: &str) -> bool {
-    ASKING.contains(&op)
+    READ_ONLY.contains(&op)
 }
 
 /// A request that waits.
 #[derive(Clone, Debug)]
-pub struct Waiting {
+pub struct WaitingRequest {
     /// Operation.
     pub op: &'static str,
     /// Inode it is about.
@@ -76,7 +78,7 @@ pub struct Waiting {
     logged: bool,
 }
 
-impl Waiting {
+impl WaitingRequest {
     /// A request that begins to wait now.
     pub fn new(
         request: u64,
@@ -84,10 +86,10 @@ impl Waiting {
         ino: Ino,
         tid: u32,
         interrupt: Interrupt,
-    ) -> Waiting {
+    ) -> WaitingRequest {
         let since = Instant::now();
         let (signalled, raised, logged) = (false, false, false);
-        Waiting { op, ino, tid, since, interrupt, request, signalled, raised, logged }
+        WaitingRequest { op, ino, tid, since, interrupt, request, signalled, raised, logged }
     }
 }
 
@@ -105,7 +107,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, WaitingRequest>,
     next: u64,
     /// The watcher must be woken for the next request.
     asleep: bool,
@@ -113,7 +115,7 @@ struct State {
 }
 
 /// An entry on the list; dropping it removes the request.
-pub struct Place {
+pub struct Registration {
     shared: Arc<Shared>,
     number: u64,
 }
@@ -130,7 +132,7 @@ impl WaitList {
     }
 
     /// Puts a request on the list.
-    pub fn add(&self, waiting: Waiting) -> Place {
+    pub fn add(&self, waiting: WaitingRequest) -> Registration {
         let mut state = self.shared.lock();
         let number = state.next;
         state.next += 1;
@@ -138,7 +140,7 @@ impl WaitList {
         if std::mem::take(&mut state.asleep) {
             self.shared.changed.notify_one();
         }
-        Place { shared: self.shared.clone(), number }
+        Registration { shared: self.shared.clone(), number }
     }
 
     /// The caller of a request got a signal. Returns false if the request is not on the list.
@@ -149,7 +151,7 @@ impl WaitList {
     }
 
     /// The waiting requests, oldest first.
-    pub fn snapshot(&self) -> Vec<Waiting> {
+    pub fn snapshot(&self) -> Vec<WaitingRequest> {
         self.shared.lock().waiting.values().cloned().collect()
     }
 }
@@ -164,7 +166,7 @@ impl Drop for WaitList {
     }
 }
 
-impl Drop for Place {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.shared.lock().waiting.remove(&self.number);
     }
@@ -175,7 +177,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Scans the list once per [`PATIENCE`], and sleeps while it stays empty.
+    /// Scans the list once per [`CHECK_AFTER`], and sleeps while it stays empty.
     fn watch(&self) {
         let (mut behind, mut empty_rounds) = (0, 0);
         let mut state = self.lock();
@@ -187,7 +189,7 @@ impl Shared {
                 empty_rounds = 0;
                 continue;
             }
-            let waited = self.changed.wait_timeout(state, PATIENCE);
+            let waited = self.changed.wait_timeout(state, CHECK_AFTER);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
             let (round, next) = due(&mut state, behind, Instant::now());
             behind = next;
@@ -205,7 +207,7 @@ impl State {
     /// Interrupts a request, if it is still on the list.
     fn raise(&mut self, number: u64) {
         if let Some(waiting) = self.waiting.get_mut(&number) {
-            let Waiting { op, ino, tid, .. } = *waiting;
+            let WaitingRequest { op, ino, tid, .. } = *waiting;
             tracing::debug!(op, inode = %ino, tid, "caller got a signal, interrupting the request");
             waiting.raised = true;
             waiting.interrupt.raise();
@@ -218,14 +220,14 @@ fn due(state: &mut State, behind: u64, now: Instant) -> (Vec<Candidate>, u64) {
     let mut round = Vec::new();
     for (&number, waiting) in state.waiting.range_mut((Bound::Included(behind), Bound::Unbounded)) {
         let age = now.duration_since(waiting.since);
-        if age < PATIENCE {
+        if age < CHECK_AFTER {
             break; // The rest is younger.
         }
         if age >= LOG_AFTER && !waiting.logged {
             waiting.logged = true;
             tracing::debug!(op = waiting.op, inode = %waiting.ino, tid = waiting.tid, ?age, "request waits");
         }
-        let Waiting { tid, op, signalled, .. } = *waiting;
+        let WaitingRequest { tid, op, signalled, .. } = *waiting;
         if (signalled || tid != 0 && ALWAYS_WATCHED.contains(&op)) && !waiting.raised {
             if round.len() == ROUND {
                 return (round, number);

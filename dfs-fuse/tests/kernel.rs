@@ -5,8 +5,8 @@
 use dfs_client::kernel::{KernelCache, StaleEntry};
 use dfs_core::Ino;
 use dfs_core::name::Name;
-use dfs_fuse::attr::{NO_ATTR, NO_REUSE, Numbers};
-use dfs_fuse::notifier::{Arriving, Device, Epoch, Notifier, Sink};
+use dfs_fuse::attr::{IdMap, NO_ATTR, NO_REUSE};
+use dfs_fuse::notifier::{Device, Epoch, Notifier, RecentInodes, Sink};
 use fuser::*;
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
@@ -61,7 +61,7 @@ impl Filesystem for Everything {
 
 struct Mounted {
     asked: Arc<Asked>,
-    arriving: Arc<Arriving>,
+    recent_inodes: Arc<RecentInodes>,
     device: Option<Device>,
     session: Option<BackgroundSession>,
     folder: tempfile::TempDir,
@@ -76,16 +76,16 @@ impl Mounted {
         config.n_threads = Some(2);
         let session = Session::new(Everything(asked.clone()), folder.path(), &config).unwrap();
         let fd = session.as_fd().try_clone_to_owned().unwrap();
-        let arriving = Arc::<Arriving>::default();
-        let (numbers, mountpoint) = (Numbers::new(Ino(1), None), folder.path().to_owned());
+        let recent_inodes = Arc::<RecentInodes>::default();
+        let (numbers, mountpoint) = (IdMap::new(Ino(1), None), folder.path().to_owned());
         let device = Some(Device::for_session(
             session.notifier(),
             fd,
             numbers,
-            arriving.clone(),
+            recent_inodes.clone(),
             mountpoint,
         ));
-        Mounted { asked, arriving, device, session: Some(session.spawn().unwrap()), folder }
+        Mounted { asked, recent_inodes, device, session: Some(session.spawn().unwrap()), folder }
     }
 
     /// How many lookups and getattrs one stat of `name` causes.
@@ -127,7 +127,7 @@ fn notifications_make_the_kernel_ask_again() {
     assert!(device.attr(Ino(2)));
     assert_eq!(mounted.stat("a"), (0, 1));
     assert!(device.attr(Ino(9)), "the inode was never sent to the kernel");
-    mounted.arriving.told(Ino(9));
+    mounted.recent_inodes.record_sent(Ino(9));
     assert!(!device.attr(Ino(9)), "the kernel will have it");
     for lapsed in [false, true] {
         now(device.entry(&StaleEntry { lapsed, ..stale("a") }));

@@ -1,6 +1,7 @@
 //! Deprecated names and signatures of earlier releases.
 
-use crate::metadata::{Asked, Metadata, Naming};
+use crate::cache::{Cache, RoomOutcome, WorkingFile};
+use crate::metadata::{Metadata, Naming, ReleasedPromises, RequestStamp, Stale, Target};
 use crate::rpc::Rpc;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
@@ -8,8 +9,54 @@ use dfs_core::attr::Attr;
 use dfs_core::extent::ObjectName;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Result};
+use dfs_core::{BootTime, Ino, Result};
 use dfs_proto::v1;
+use std::time::Duration;
+
+/// Declares the old names of one module's items. It is a macro so that the module need not import
+/// this one, which would be an import cycle.
+macro_rules! deprecated_names {
+    (cache) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::{CachedFile as Cached, SweepReport as Swept, UploadedRange as Sent};
+    };
+    (home) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::UnusedCache as Unused;
+    };
+    (client) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::{BoxFuture as Later, ReclaimState as Restated};
+    };
+    (config) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::RetryPolicy as Patience;
+    };
+    (metadata) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::{NameChange as Renamed, ReleasedPromises as GivenUp, RequestStamp as Asked};
+    };
+    (rpc) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::Requester as Asker;
+    };
+    (transport) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::TicketAuthenticator as Introducer;
+    };
+    (vfs) => {
+        #[deprecated]
+        #[doc(hidden)]
+        pub use self::Requester as Asker;
+    };
+}
 
 #[doc(hidden)]
 impl Metadata {
@@ -27,13 +74,13 @@ impl Metadata {
     #[deprecated(note = "use `confirm_removal`")]
     pub fn removed_early(
         &self,
-        asked: Asked,
+        stamp: RequestStamp,
         mark: &v1::Mark,
         dir: Attr,
         name: &Name,
         (gone, number): (Attr, u64),
     ) {
-        self.confirm_removal(asked, mark, dir, name, gone, number);
+        self.confirm_removal(stamp, mark, dir, name, gone, number);
     }
 
     #[deprecated(note = "use `undo_removal`")]
@@ -44,13 +91,130 @@ impl Metadata {
     #[deprecated(note = "use `confirm_link`")]
     pub fn named_early(
         &self,
-        asked: Asked,
+        stamp: RequestStamp,
         mark: &v1::Mark,
         naming: &Naming,
         dir: Attr,
         (attr, number): (Attr, u64),
     ) {
-        self.confirm_link(asked, mark, naming, dir, attr, number);
+        self.confirm_link(stamp, mark, naming, dir, attr, number);
+    }
+
+    #[deprecated(note = "use `reported_name`")]
+    pub fn told_name(&self, dir: Ino, name: &Name) -> Option<Attr> {
+        self.reported_name(dir, name)
+    }
+
+    #[deprecated(note = "use `reported_directories`")]
+    pub fn told_directories(&self, push: &v1::Inval) -> (Vec<Ino>, Vec<(Ino, Name)>) {
+        self.reported_directories(push)
+    }
+
+    #[deprecated(note = "use `stamp`")]
+    pub fn asked(&self) -> RequestStamp {
+        self.stamp()
+    }
+
+    #[deprecated(note = "use `share_listing`")]
+    pub fn lend_listing(&self, dir: Ino, id: u64) -> bool {
+        self.share_listing(dir, id)
+    }
+
+    #[deprecated(note = "use `share_attr`")]
+    pub fn lend_attr(&self, ino: Ino, ttl: Duration) -> Option<Attr> {
+        self.share_attr(ino, ttl)
+    }
+
+    #[deprecated(note = "use `share_acls`")]
+    pub fn lend_acls(&self, ino: Ino) -> bool {
+        self.share_acls(ino)
+    }
+
+    #[deprecated(note = "use `share_name`")]
+    pub fn lend_name(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> bool {
+        self.share_name(dir, name, target, ttl)
+    }
+
+    #[deprecated(note = "use `record_location`")]
+    pub fn saw(&self, dir: Ino, name: &Name, target: Target) {
+        self.record_location(dir, name, target);
+    }
+
+    #[deprecated(note = "use `demote`")]
+    pub fn cheap(&self, ino: Ino) {
+        self.demote(ino);
+    }
+
+    #[deprecated(note = "use `kernel_view`")]
+    pub fn believed(&self, since: BootTime) -> Stale {
+        self.kernel_view(since)
+    }
+
+    #[deprecated(note = "use `release_promises`")]
+    pub fn give_up(&self, count: usize) -> ReleasedPromises {
+        self.release_promises(count)
+    }
+
+    #[deprecated(note = "use `forget_releases`")]
+    pub fn heard_all(&self) {
+        self.forget_releases();
+    }
+
+    #[deprecated(note = "use `release_confirmed`")]
+    pub fn heard(&self, attrs: &[Ino], dirs: &[Ino]) {
+        self.release_confirmed(attrs, dirs);
+    }
+
+    #[deprecated(note = "use `confirm_mkdir`")]
+    pub fn told_directory(
+        &self,
+        stamp: RequestStamp,
+        mark: &v1::Mark,
+        dir: Attr,
+        name: &Name,
+        attr: Attr,
+    ) -> Stale {
+        self.confirm_mkdir(stamp, mark, dir, name, attr)
+    }
+
+    #[deprecated(note = "use `undo_mkdir`")]
+    pub fn unmade_directory(&self, dir: Ino, name: &Name, ino: Ino) -> Stale {
+        self.undo_mkdir(dir, name, ino)
+    }
+
+    #[deprecated(note = "use `confirm_set_attr`")]
+    pub fn changed_early(&self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64) {
+        self.confirm_set_attr(stamp, mark, attr, number);
+    }
+
+    #[deprecated(note = "use `undo_set_attr`")]
+    pub fn not_changed(&self, dir: Ino, number: u64) {
+        self.undo_set_attr(dir, number);
+    }
+
+    #[deprecated(note = "use `undo_link`")]
+    pub fn not_named(&self, naming: &Naming, number: u64) {
+        self.undo_link(naming, number);
+    }
+
+    #[deprecated(note = "use `mark_shared`")]
+    pub fn leaves_home(&self, ino: Ino) {
+        self.mark_shared(ino);
+    }
+
+    #[deprecated(note = "use `is_being_removed`")]
+    pub fn is_leaving(&self, dir: Ino, name: &Name) -> bool {
+        self.is_being_removed(dir, name)
+    }
+
+    #[deprecated(note = "use `confirm_create`")]
+    pub fn told(&self, stamp: RequestStamp, mark: &v1::Mark, dir: Attr, name: &Name, attr: Attr) {
+        self.confirm_create(stamp, mark, dir, name, attr);
+    }
+
+    #[deprecated(note = "use `undo_create`")]
+    pub fn unmade(&self, dir: Ino, name: &Name, ino: Ino) {
+        self.undo_create(dir, name, ino);
     }
 }
 
@@ -59,22 +223,63 @@ impl Rpc {
     #[deprecated(note = "use `read_object_range`")]
     pub async fn read_object(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         (file, name): (Ino, ObjectName),
         off: u64,
         len: u64,
     ) -> Result<Bytes> {
-        self.read_object_range(who, file, name, off, len).await
+        self.read_object_range(creds, file, name, off, len).await
     }
 
     #[deprecated(note = "use `read_object_pieces`")]
     pub async fn read_object_in_pieces(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         (file, name): (Ino, ObjectName),
         off: u64,
         len: u64,
     ) -> Result<Vec<Bytes>> {
-        self.read_object_pieces(who, file, name, off, len).await
+        self.read_object_pieces(creds, file, name, off, len).await
+    }
+}
+
+#[doc(hidden)]
+impl Cache {
+    #[deprecated(note = "use `force_room`")]
+    pub fn squeeze(&self, bytes: u64) -> Result<RoomOutcome> {
+        self.force_room(bytes)
+    }
+
+    #[deprecated(note = "use `evict_clean`")]
+    pub fn give_up_clean(&self, ino: Ino) -> Result<u64> {
+        self.evict_clean(ino)
+    }
+}
+
+#[doc(hidden)]
+impl WorkingFile {
+    #[deprecated(note = "use `enter_passthrough`")]
+    pub fn lend(&self) -> Result<bool> {
+        self.enter_passthrough()
+    }
+
+    #[deprecated(note = "use `leave_passthrough`")]
+    pub fn take_back(&self) {
+        self.leave_passthrough();
+    }
+
+    #[deprecated(note = "use `is_passthrough`")]
+    pub fn is_lent(&self) -> bool {
+        self.is_passthrough()
+    }
+
+    #[deprecated(note = "use `write_buffered`")]
+    pub fn write_soon(&self, off: u64, data: &[u8]) -> Result<()> {
+        self.write_buffered(off, data)
+    }
+
+    #[deprecated(note = "use `apply_buffered`")]
+    pub fn settle_soon(&self) -> Result<()> {
+        self.apply_buffered()
     }
 }

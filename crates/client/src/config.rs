@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+deprecated_names!(config);
+
 /// Where the server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
@@ -84,7 +86,7 @@ impl fmt::Display for Address {
 
 /// The retry policy for an unresponsive server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Patience {
+pub enum RetryPolicy {
     /// Retry indefinitely; a signal interrupts the wait.
     Hard,
     /// Fail with EIO after this time.
@@ -128,7 +130,7 @@ pub struct Config {
     /// Each user authenticates with their own Kerberos ticket, and is `nobody` without one.
     pub multiuser: bool,
     /// The retry policy for an unresponsive server.
-    pub patience: Patience,
+    pub patience: RetryPolicy,
     /// What open readers see.
     pub reads: Reads,
     /// File data is not cached: reads and writes go to the server.

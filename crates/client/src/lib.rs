@@ -6,10 +6,12 @@
 //! Cached metadata is used only under a valid lease and callback promise. The coherence rules are
 //! in `dfs-core`, and the server is authoritative.
 
+#[macro_use]
+mod compat;
+
 pub mod cache;
 pub mod client;
 pub mod clock;
-mod compat;
 pub mod config;
 pub mod content;
 pub mod interrupt;
@@ -30,5 +32,5 @@ pub mod vfs;
 /// Reads the deferred creates of an earlier daemon, for tests with corrupt input. Fails with `Io`.
 #[doc(hidden)]
 pub fn left_by_earlier(path: &std::path::Path) -> dfs_core::Result<Vec<dfs_proto::v1::CommitReq>> {
-    pending::creates::Creates::default().keep_in(path)
+    pending::creates::Creates::default().open_journal(path)
 }

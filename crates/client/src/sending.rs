@@ -34,22 +34,22 @@ pub(crate) fn may() -> bool {
 }
 
 /// A started task, which completes like its [`JoinHandle`].
-pub(crate) enum Begun<T> {
+pub(crate) enum StartedTask<T> {
     /// Completed; holds the output until it is taken.
     Ended(Option<T>),
     /// Running in a runtime.
     Running(JoinHandle<T>),
 }
 
-impl<T> Unpin for Begun<T> {}
+impl<T> Unpin for StartedTask<T> {}
 
-impl<T> Future for Begun<T> {
+impl<T> Future for StartedTask<T> {
     type Output = Result<T, JoinError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut *self {
-            Begun::Ended(output) => Poll::Ready(Ok(output.take().expect("not polled again"))),
-            Begun::Running(task) => Pin::new(task).poll(cx),
+            StartedTask::Ended(output) => Poll::Ready(Ok(output.take().expect("not polled again"))),
+            StartedTask::Running(task) => Pin::new(task).poll(cx),
         }
     }
 }
@@ -59,16 +59,16 @@ impl<T> Future for Begun<T> {
 pub(crate) fn begin<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = T> + Send + 'static,
-) -> Begun<T> {
+) -> StartedTask<T> {
     if !may() {
-        return Begun::Running(runtime.spawn(work));
+        return StartedTask::Running(runtime.spawn(work));
     }
     let mut work: Pin<Box<dyn Future<Output = T> + Send>> =
         Box::pin(interrupt::scope(Interrupt::default(), work));
     // No waker is needed, because the runtime polls the task as soon as it is spawned.
     match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(output) => Begun::Ended(Some(output)),
-        Poll::Pending => Begun::Running(runtime.spawn(work)),
+        Poll::Ready(output) => StartedTask::Ended(Some(output)),
+        Poll::Pending => StartedTask::Running(runtime.spawn(work)),
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
     }
 
     /// Awaits a task, driving its runtime on another thread.
-    fn on_another_thread<T: Send>(runtime: &tokio::runtime::Runtime, task: Begun<T>) -> T {
+    fn on_another_thread<T: Send>(runtime: &tokio::runtime::Runtime, task: StartedTask<T>) -> T {
         thread::scope(|scope| scope.spawn(|| runtime.block_on(task).unwrap()).join().unwrap())
     }
 
@@ -122,15 +122,15 @@ mod tests {
     fn task_that_began_is_not_interrupted_with_its_caller() {
         let runtime = runtime();
         let interrupt = Interrupt::default();
-        let (tell, told) = tokio::sync::oneshot::channel::<u32>();
+        let (sender, receiver) = tokio::sync::oneshot::channel::<u32>();
         let (go, handle) = (interrupt.clone(), runtime.handle().clone());
         let request = interrupt::scope(interrupt, async move {
-            let work = async move { interrupt::wait(told).await.unwrap().unwrap() };
+            let work = async move { interrupt::wait(receiver).await.unwrap().unwrap() };
             let task = begin(&handle, work);
             go.raise();
             let waited = interrupt::wait(std::future::pending::<()>()).await;
             assert_eq!(waited, Err(FsError::from(Code::Interrupted)));
-            tell.send(5).unwrap();
+            sender.send(5).unwrap();
             task.await.unwrap()
         });
         let mut request = Box::pin(request);

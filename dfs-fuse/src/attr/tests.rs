@@ -33,7 +33,7 @@ fn sample() -> Attr {
 
 #[test]
 fn file_attr_carries_every_field() {
-    let attr = Numbers::new(Ino(1), None).file_attr(&sample());
+    let attr = IdMap::new(Ino(1), None).file_attr(&sample());
     assert_eq!((attr.ino, attr.perm, attr.kind), (INodeNo(7), 0o4755, FileType::RegularFile));
     assert_eq!((attr.uid, attr.gid, attr.nlink, attr.rdev), (1, 2, 3, 4));
     assert_eq!((attr.size, attr.blocks), (5, 6));
@@ -67,9 +67,9 @@ fn times_before_1970_round_trip() {
 
 #[test]
 fn numbers_swap_only_the_root() {
-    let plain = Numbers::new(Ino(1), None);
+    let plain = IdMap::new(Ino(1), None);
     assert_eq!((plain.to_kernel(Ino(1)), plain.from_kernel(INodeNo(9))), (INodeNo(1), Ino(9)));
-    let subtree = Numbers::new(Ino(5), None);
+    let subtree = IdMap::new(Ino(5), None);
     assert_eq!(subtree.to_kernel(Ino(5)), INodeNo::ROOT);
     assert_eq!(subtree.from_kernel(INodeNo::ROOT), Ino(5));
     assert_eq!(subtree.to_kernel(Ino(1)), INodeNo::ROOT, "parent of the subtree");

@@ -1,9 +1,9 @@
 //! Serving one request without blocking the thread that read it.
 
 use super::Driver;
-use crate::attr::{self, Numbers};
-use crate::busy_poll::Turn;
-use crate::waitlist::Waiting;
+use crate::attr::{self, IdMap};
+use crate::busy_poll::RequestGuard;
+use crate::waitlist::WaitingRequest;
 use dfs_client::interrupt::{self, Interrupt};
 use dfs_client::sending;
 use dfs_client::vfs::Vfs;
@@ -26,7 +26,7 @@ pub struct Call<'a> {
     /// The inode or directory it is about.
     pub ino: Ino,
     /// Dropped when the request completes or is handed to the runtime.
-    pub turn: Turn<'a>,
+    pub turn: RequestGuard<'a>,
 }
 
 impl<'a> Call<'a> {
@@ -36,7 +36,7 @@ impl<'a> Call<'a> {
     }
 
     /// The numbers of inodes on this mount.
-    pub fn numbers(&self) -> Numbers {
+    pub fn numbers(&self) -> IdMap {
         self.driver.numbers.clone()
     }
 
@@ -58,51 +58,51 @@ impl<'a> Call<'a> {
         &self,
         reply: R,
         work: impl FnOnce() -> Option<dfs_core::Result<T>>,
-        answer: impl FnOnce(R, T),
+        send_reply: impl FnOnce(R, T),
     ) -> Option<R> {
         match catch_unwind(AssertUnwindSafe(work)) {
             Ok(None) => return Some(reply),
-            Ok(Some(Ok(value))) => answer(reply, value),
+            Ok(Some(Ok(value))) => send_reply(reply, value),
             Ok(Some(Err(error))) => fail(self.op, self.ino, reply, &error),
             Err(panic) => report(self.op, &*panic),
         }
         None
     }
 
-    /// Runs `work` and passes its result to `answer`, which replies. Work that completes on the
+    /// Runs `work` and passes its result to `send_reply`, which replies. Work that completes on the
     /// first poll, which may send a call, is answered on this thread. Other work continues in the
     /// client's runtime and is on the wait list meanwhile.
     pub fn serve<R, T>(
         self,
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
-        answer: impl FnOnce(R, T) + Send + 'static,
+        send_reply: impl FnOnce(R, T) + Send + 'static,
     ) where
         R: Fail + Send + 'static,
         T: Send + 'static,
     {
-        self.prepared(reply, work, answer).begin();
+        self.prepared(reply, work, send_reply).begin();
     }
 
     /// Like [`serve`](Call::serve), for work that always waits for the server. It is not polled on
     /// this thread, which would wake the runtime twice.
-    pub fn serve_asking<R, T>(
+    pub fn serve_remote<R, T>(
         self,
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
-        answer: impl FnOnce(R, T) + Send + 'static,
+        send_reply: impl FnOnce(R, T) + Send + 'static,
     ) where
         R: Fail + Send + 'static,
         T: Send + 'static,
     {
-        self.prepared(reply, work, answer).run();
+        self.prepared(reply, work, send_reply).run();
     }
 
     fn prepared<R, T>(
         self,
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
-        answer: impl FnOnce(R, T) + Send + 'static,
+        send_reply: impl FnOnce(R, T) + Send + 'static,
     ) -> Prepared<'a>
     where
         R: Fail + Send + 'static,
@@ -111,12 +111,12 @@ impl<'a> Call<'a> {
         let Call { driver, op, request, tid, ino, turn } = self;
         let interrupt = Interrupt::default();
         let work = Box::pin(interrupt::scope(interrupt.clone(), work));
-        let answer = move |result| match result {
-            Ok(value) => answer(reply, value),
+        let send_reply = move |result| match result {
+            Ok(value) => send_reply(reply, value),
             Err(error) => fail(op, ino, reply, &error),
         };
-        let task = Box::pin(guarded(op, work, answer));
-        let waiting = Waiting::new(request.request_id().0, op, ino, tid, interrupt);
+        let task = Box::pin(guarded(op, work, send_reply));
+        let waiting = WaitingRequest::new(request.request_id().0, op, ino, tid, interrupt);
         Prepared { driver, task, waiting, turn }
     }
 }
@@ -125,8 +125,8 @@ impl<'a> Call<'a> {
 struct Prepared<'a> {
     driver: &'a Driver,
     task: Pin<Box<dyn Future<Output = ()> + Send>>,
-    waiting: Waiting,
-    turn: Turn<'a>,
+    waiting: WaitingRequest,
+    turn: RequestGuard<'a>,
 }
 
 impl Prepared<'_> {

@@ -27,25 +27,25 @@ pub fn write(call: Call<'_>, fh: u64, off: u64, data: &[u8], flags: WriteFlags, 
     let mapped = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
     let now = || vfs.write_now(fh, off, data, strips);
     // A write is at most `connect::MAX_WRITE` long.
-    let answer = |reply: ReplyWrite, written| reply.written(written as u32);
+    let send_reply = |reply: ReplyWrite, written| reply.written(written as u32);
     let reply = match mapped {
         true => reply,
-        false => match call.serve_now(reply, now, answer) {
+        false => match call.serve_now(reply, now, send_reply) {
             Some(reply) => reply,
             None => return vfs.wrote(fh),
         },
     };
     let data = data.to_vec();
     let (tid, (uid, gid)) = (call.tid, call.ids());
-    let who = move || callers::exactly(tid, uid, gid, &[Privilege::SetId]);
-    let unprivileged = strips.then_some(who);
+    let creds = move || callers::exactly(tid, uid, gid, &[Privilege::SetId]);
+    let unprivileged = strips.then_some(creds);
     let work = async move {
         match mapped {
             true => vfs.write_pages(fh, off, &data, unprivileged).await,
             false => vfs.write(fh, off, &data, unprivileged).await,
         }
     };
-    call.serve(reply, work, answer);
+    call.serve(reply, work, send_reply);
 }
 
 pub fn fallocate(call: Call<'_>, fh: u64, off: u64, len: u64, bits: i32, reply: ReplyEmpty) {

@@ -1,6 +1,6 @@
 //! Reading directories.
 
-use super::Entering;
+use super::EntryBuilder;
 use super::call::Call;
 use crate::attr::{NO_REUSE, file_type};
 use crate::task_status;
@@ -21,11 +21,11 @@ const PAGE_PLUS: usize = 128;
 
 /// Each open decides how the kernel caches the listing (`dfs_core::dir_mode`).
 pub fn opendir(call: Call<'_>, reply: ReplyOpen) {
-    let (vfs, who, ino) = (call.vfs(), call.who(), call.ino);
+    let (vfs, creds, ino) = (call.vfs(), call.creds(), call.ino);
     // A 32-bit program fails on larger positions (EOVERFLOW).
     let positions =
         if task_status::is_32_bit(call.tid) { Positions::Small } else { Positions::Lasting };
-    let work = async move { vfs.opendir(&who.looking_at(ino).await?, ino, positions).await };
+    let work = async move { vfs.opendir(&creds.for_mount_point(ino).await?, ino, positions).await };
     call.serve(reply, work, |reply, (fh, open)| {
         let flags = match open {
             DirOpen::Plain => FopenFlags::empty(),
@@ -59,11 +59,12 @@ pub fn fsyncdir(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
 
 /// As readdir, with the attributes of each entry.
 pub fn readdirplus(call: Call<'_>, fh: u64, after: u64, reply: ReplyDirectoryPlus) {
-    let (vfs, who, dir, entering) = (call.vfs(), call.who(), call.ino, call.driver.entering());
-    let work = async move { full_page(&vfs, &who.anywhere().await?, dir, fh, after).await };
+    let (vfs, creds, dir, entry_builder) =
+        (call.vfs(), call.creds(), call.ino, call.driver.entry_builder());
+    let work = async move { full_page(&vfs, &creds.anywhere().await?, dir, fh, after).await };
     call.serve(reply, work, move |mut reply, page: Vec<Listed>| {
         for item in &page {
-            if push(&entering, &mut reply, item) {
+            if push(&entry_builder, &mut reply, item) {
                 break;
             }
         }
@@ -75,7 +76,7 @@ pub fn readdirplus(call: Call<'_>, fh: u64, after: u64, reply: ReplyDirectoryPlu
 /// vanished ones are omitted. Empty only at the end of the directory.
 async fn full_page(
     vfs: &Vfs,
-    who: &Credentials,
+    creds: &Credentials,
     dir: Ino,
     fh: u64,
     mut after: u64,
@@ -86,7 +87,7 @@ async fn full_page(
         after = last.cookie;
         let is_whole = page.iter().all(|item| item.entry.is_some() || is_dot(item));
         for item in page.iter_mut().filter(|item| item.entry.is_none() && !is_dot(item)) {
-            item.entry = match vfs.lookup(who, dir, &item.name).await {
+            item.entry = match vfs.lookup(creds, dir, &item.name).await {
                 Ok(Found::Entry(entry)) => Some(entry),
                 Ok(Found::Absent { .. }) => None,
                 Err(error) if error.code == Code::NotFound => None,
@@ -117,11 +118,11 @@ async fn unnamed(vfs: &Vfs, ino: Ino) -> Result<Option<Entry>> {
 
 /// Adds an entry. Returns true if the buffer is full. For `.` and `..` the kernel uses only the
 /// inode number.
-fn push(entering: &Entering, reply: &mut ReplyDirectoryPlus, item: &Listed) -> bool {
+fn push(entry_builder: &EntryBuilder, reply: &mut ReplyDirectoryPlus, item: &Listed) -> bool {
     let name = OsStr::from_bytes(&item.name);
     let (attr, ttl) = match &item.entry {
-        Some(entry) => (entering.attr(entry), entry.ttl),
-        None => (entering.numbers.bare_attr(item.ino, item.kind), Duration::ZERO),
+        Some(entry) => (entry_builder.attr(entry), entry.ttl),
+        None => (entry_builder.numbers.bare_attr(item.ino, item.kind), Duration::ZERO),
     };
     reply.add(attr.ino, item.cookie, name, &ttl, &attr, NO_REUSE)
 }

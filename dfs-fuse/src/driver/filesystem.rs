@@ -344,8 +344,8 @@ impl Filesystem for Driver {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let asked = locks::Asked { fh: fh.0, owner: lock_owner.0, start, end, typ, pid };
-        locks::get(self.call("getlk", req, ino), asked, reply);
+        let request = locks::LockRequest { fh: fh.0, owner: lock_owner.0, start, end, typ, pid };
+        locks::get(self.call("getlk", req, ino), request, reply);
     }
 
     fn setlk(
@@ -361,8 +361,8 @@ impl Filesystem for Driver {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let asked = locks::Asked { fh: fh.0, owner: lock_owner.0, start, end, typ, pid };
-        locks::set(self.call("setlk", req, ino), asked, None, sleep, reply);
+        let request = locks::LockRequest { fh: fh.0, owner: lock_owner.0, start, end, typ, pid };
+        locks::set(self.call("setlk", req, ino), request, None, sleep, reply);
     }
 
     fn flock(
@@ -377,8 +377,8 @@ impl Filesystem for Driver {
         reply: ReplyEmpty,
     ) {
         let (start, end) = (0, locks::TO_THE_END);
-        let asked = locks::Asked { fh: fh.0, owner: lock_owner.0, start, end, typ, pid };
-        locks::set(self.call("setlk", req, ino), asked, Some(Kind::Flock), sleep, reply);
+        let request = locks::LockRequest { fh: fh.0, owner: lock_owner.0, start, end, typ, pid };
+        locks::set(self.call("setlk", req, ino), request, Some(Kind::Flock), sleep, reply);
     }
 
     /// FIBMAP makes no sense here (ioctl_fs(2) of other network file systems: EINVAL).

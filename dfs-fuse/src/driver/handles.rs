@@ -29,15 +29,15 @@ pub fn open(call: Call<'_>, bits: i32, reply: ReplyOpen) {
     let (vfs, ino, flags) = (call.vfs(), call.ino, flags::open(bits));
     let (answering, backings, op) = (call.vfs(), call.driver.backings.clone(), call.op);
     let locks = call.driver.lock_owners.clone();
-    let answer = move |reply, mut opened: Opened| {
+    let send_reply = move |reply, mut opened: Opened| {
         opened.flush |= locks.need_flush(ino);
-        passthrough::answer(&answering, &backings, op, ino, reply, &opened);
+        passthrough::send_reply(&answering, &backings, op, ino, reply, &opened);
     };
-    let now = || vfs.open_now(call.who_in_short().now()?, ino, flags).map(Ok);
-    let Some(reply) = call.serve_now(reply, now, answer.clone()) else { return };
-    let who = call.exactly_who(&[Privilege::SetId]);
-    let work = async move { vfs.open(&who.using(&[ino]).await?, ino, flags).await };
-    call.serve(reply, work, answer);
+    let now = || vfs.open_now(call.kernel_creds().now()?, ino, flags).map(Ok);
+    let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
+    let creds = call.exact_creds(&[Privilege::SetId]);
+    let work = async move { vfs.open(&creds.using(&[ino]).await?, ino, flags).await };
+    call.serve(reply, work, send_reply);
 }
 
 /// A descriptor was closed. Commits, then releases the process's locks (PROTOCOL 4.6: data written

@@ -31,9 +31,9 @@ impl AttrReply for ReplyStatx {
 
 pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
     let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
-    let answer =
+    let send_reply =
         move |reply: R, entry: Entry| reply.send(entry.ttl, numbers.file_attr(&entry.attr));
-    let Some(reply) = call.serve_now(reply, || vfs.getattr_now(ino), answer.clone()) else {
+    let Some(reply) = call.serve_now(reply, || vfs.getattr_now(ino), send_reply.clone()) else {
         return;
     };
     let work = async move {
@@ -42,21 +42,21 @@ pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
             false => vfs.getattr(ino, fh).await,
         }
     };
-    call.serve_asking(reply, work, answer);
+    call.serve_remote(reply, work, send_reply);
 }
 
 pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAttr) {
     let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
-    let who = match set.uid.is_some() || set.gid.is_some() {
+    let creds = match set.uid.is_some() || set.gid.is_some() {
         // This clears the set-id bits, which only the owner may do.
-        true => call.exactly_who(&[Privilege::SetId, Privilege::Owner]),
-        false => call.exactly_who(&[Privilege::SetId]),
+        true => call.exact_creds(&[Privilege::SetId, Privilege::Owner]),
+        false => call.exact_creds(&[Privilege::SetId]),
     };
     numbers.set_owner(&mut set);
     let work = async move {
-        let who = who.using(&[ino]).await?;
-        set.drop_suid = drops_suid(&set, who.may(Privilege::SetId));
-        vfs.setattr(&who, ino, fh, set).await
+        let creds = creds.using(&[ino]).await?;
+        set.drop_suid = drops_suid(&set, creds.may(Privilege::SetId));
+        vfs.setattr(&creds, ino, fh, set).await
     };
     call.serve(reply, work, move |reply, entry| {
         reply.attr(&entry.ttl, &numbers.file_attr(&entry.attr));
@@ -78,7 +78,7 @@ pub fn readlink(call: Call<'_>, reply: ReplyData) {
 
 /// Only called without `default_permissions`, which is always set.
 pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
-    let (vfs, who, ino) = (call.vfs(), call.who(), call.ino);
+    let (vfs, creds, ino) = (call.vfs(), call.creds(), call.ino);
     let mut want = 0;
     for (flag, bit) in [
         (AccessFlags::R_OK, access::READ),
@@ -89,7 +89,7 @@ pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
             want |= bit;
         }
     }
-    let work = async move { vfs.access(&who.using(&[ino]).await?, ino, want).await };
+    let work = async move { vfs.access(&creds.using(&[ino]).await?, ino, want).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 

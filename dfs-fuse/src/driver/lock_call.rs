@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 
 /// The observed state of a thread.
 #[derive(Debug, PartialEq, Eq)]
-enum Seen {
+enum ThreadState {
     Kind(Kind),
     /// Still running: the request was read before its caller slept.
     Running,
@@ -27,33 +27,33 @@ enum Seen {
 /// The kind of lock that the thread `tid` asks for; `Process` if it cannot be seen.
 pub async fn kind(tid: u32) -> Kind {
     for attempt in 0..ATTEMPTS {
-        match look(tid) {
-            Seen::Kind(kind) => return kind,
-            Seen::Running if attempt < AT_ONCE => std::thread::yield_now(),
-            Seen::Running => tokio::time::sleep(PAUSE).await,
+        match inspect(tid) {
+            ThreadState::Kind(kind) => return kind,
+            ThreadState::Running if attempt < AT_ONCE => std::thread::yield_now(),
+            ThreadState::Running => tokio::time::sleep(PAUSE).await,
         }
     }
     Kind::Process
 }
 
-fn look(tid: u32) -> Seen {
+fn inspect(tid: u32) -> ThreadState {
     if tid == 0 {
-        return Seen::Kind(Kind::Process);
+        return ThreadState::Kind(Kind::Process);
     }
     let line = std::fs::read_to_string(format!("/proc/{tid}/syscall"));
-    line.map_or(Seen::Kind(Kind::Process), |line| parse(&line))
+    line.map_or(ThreadState::Kind(Kind::Process), |line| parse(&line))
 }
 
 /// Reads `NUMBER ARGUMENT...`, the arguments in hexadecimal, or `running`.
-fn parse(text: &str) -> Seen {
+fn parse(text: &str) -> ThreadState {
     let mut words = text.split_ascii_whitespace();
     let number = words.next().unwrap_or_default();
     if number == "running" {
-        return Seen::Running;
+        return ThreadState::Running;
     }
     let command = words.nth(1).and_then(|word| word.strip_prefix("0x"));
     let command = command.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    Seen::Kind(match (number.parse::<i64>(), command) {
+    ThreadState::Kind(match (number.parse::<i64>(), command) {
         // The command is an int, so ignore the upper bits.
         (Ok(number), Some(command)) if FCNTL.contains(&number) => {
             match OPEN_FILE.contains(&(command & u64::from(u32::MAX))) {
@@ -86,18 +86,22 @@ mod tests {
             (libc::SYS_fcntl, 0xffff_ffff_0000_0025, Kind::OpenFile),
             (libc::SYS_read, 38, Kind::Process),
         ] {
-            assert_eq!(parse(&line(number, command)), Seen::Kind(kind), "{number} {command}");
+            assert_eq!(
+                parse(&line(number, command)),
+                ThreadState::Kind(kind),
+                "{number} {command}"
+            );
         }
         for text in ["", "-1 0x7ffe 0x7f00", "72", "72 3 7", "nonsense 0x1 0x2"] {
-            assert_eq!(parse(text), Seen::Kind(Kind::Process), "{text}");
+            assert_eq!(parse(text), ThreadState::Kind(Kind::Process), "{text}");
         }
-        assert_eq!(parse("running\n"), Seen::Running);
+        assert_eq!(parse("running\n"), ThreadState::Running);
     }
 
     #[test]
     fn lock_call_of_a_thread_that_waits_is_seen() {
-        assert_eq!(look(0), Seen::Kind(Kind::Process));
-        assert_eq!(look(u32::MAX), Seen::Kind(Kind::Process));
+        assert_eq!(inspect(0), ThreadState::Kind(Kind::Process));
+        assert_eq!(inspect(u32::MAX), ThreadState::Kind(Kind::Process));
         let file = tempfile::NamedTempFile::new().unwrap();
         let lock = |file: &std::fs::File| {
             let (l_type, l_whence) = (libc::F_WRLCK as _, libc::SEEK_SET as _);
@@ -114,8 +118,8 @@ mod tests {
         let tid = said.recv().unwrap();
         let limit = Instant::now() + Duration::from_secs(60);
         // The thread may still be in an earlier system call.
-        while look(tid) != Seen::Kind(Kind::OpenFile) {
-            assert!(Instant::now() < limit, "{:?}", look(tid));
+        while inspect(tid) != ThreadState::Kind(Kind::OpenFile) {
+            assert!(Instant::now() < limit, "{:?}", inspect(tid));
             std::thread::yield_now();
         }
         drop(held);

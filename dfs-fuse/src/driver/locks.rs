@@ -36,17 +36,17 @@ struct Locking {
     /// Owners that locked an inode through a handle and have not closed it. An owner that remains
     /// at release is the open file itself, or a process that closed without FLUSH.
     through: BTreeMap<(Ino, u64), BTreeSet<u64>>,
-    inodes: Remembered,
+    inodes: LockedInodes,
 }
 
 /// The inodes locked on this mount: at least the last [`REMEMBERED`].
 #[derive(Debug, Default)]
-struct Remembered {
+struct LockedInodes {
     recent: HashSet<Ino>,
     older: HashSet<Ino>,
 }
 
-impl Remembered {
+impl LockedInodes {
     fn insert(&mut self, ino: Ino) {
         if self.recent.len() == REMEMBERED && !self.recent.contains(&ino) {
             self.older = std::mem::take(&mut self.recent);
@@ -61,7 +61,7 @@ impl Remembered {
 
 impl Owners {
     /// `owner` asks for a lock on `ino` through `fh`.
-    fn note(&self, ino: Ino, fh: u64, owner: u64) {
+    fn record(&self, ino: Ino, fh: u64, owner: u64) {
         let mut all = self.all();
         all.through.entry((ino, fh)).or_default().insert(owner);
         all.inodes.insert(ino);
@@ -99,7 +99,7 @@ impl Owners {
 
 /// A lock request from the kernel.
 #[derive(Clone, Copy)]
-pub struct Asked {
+pub struct LockRequest {
     pub fh: u64,
     pub owner: u64,
     pub start: u64,
@@ -108,7 +108,7 @@ pub struct Asked {
     pub pid: u32,
 }
 
-impl Asked {
+impl LockRequest {
     fn record(self, kind: Kind) -> Result<RecordLock, FsError> {
         let exclusive = match self.typ {
             F_WRLCK => true,
@@ -119,16 +119,16 @@ impl Asked {
             Kind::OpenFile | Kind::Flock => self.fh,
             Kind::Process | Kind::Any => self.owner,
         };
-        let Asked { pid, start, end, .. } = self;
+        let LockRequest { pid, start, end, .. } = self;
         Ok(RecordLock { owner, kind, pid, exclusive, start, end })
     }
 }
 
-pub fn get(call: Call<'_>, asked: Asked, reply: ReplyLock) {
+pub fn get(call: Call<'_>, request: LockRequest, reply: ReplyLock) {
     let (vfs, ino, tid) = (call.vfs(), call.ino, call.tid);
     let work = async move {
         let kind = lock_call::kind(tid).await;
-        vfs.getlk(ino, &asked.record(kind)?).await
+        vfs.getlk(ino, &request.record(kind)?).await
     };
     call.serve(reply, work, |reply, holder| match holder {
         // The kernel treats an end past the largest offset as an error.
@@ -141,11 +141,17 @@ pub fn get(call: Call<'_>, asked: Asked, reply: ReplyLock) {
 }
 
 /// `kind`: the kind of the lock, if the request tells it.
-pub fn set(call: Call<'_>, asked: Asked, kind: Option<Kind>, wait: bool, reply: ReplyEmpty) {
-    let (vfs, who, ino, tid, fh) = (call.vfs(), call.who(), call.ino, call.tid, asked.fh);
-    let unlock = asked.typ == F_UNLCK;
+pub fn set(
+    call: Call<'_>,
+    request: LockRequest,
+    kind: Option<Kind>,
+    wait: bool,
+    reply: ReplyEmpty,
+) {
+    let (vfs, creds, ino, tid, fh) = (call.vfs(), call.creds(), call.ino, call.tid, request.fh);
+    let unlock = request.typ == F_UNLCK;
     if !unlock {
-        call.driver.lock_owners.note(ino, fh, asked.owner);
+        call.driver.lock_owners.record(ino, fh, request.owner);
     }
     let work = async move {
         if !unlock {
@@ -155,7 +161,7 @@ pub fn set(call: Call<'_>, asked: Asked, kind: Option<Kind>, wait: bool, reply: 
             Some(kind) => kind,
             None => lock_call::kind(tid).await,
         };
-        vfs.setlk(&who.anywhere().await?, ino, &asked.record(kind)?, unlock, wait).await
+        vfs.setlk(&creds.anywhere().await?, ino, &request.record(kind)?, unlock, wait).await
     };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
@@ -167,9 +173,9 @@ mod tests {
     #[test]
     fn owners_that_did_not_close_are_released_with_the_handle() {
         let (owners, process, unheard) = (Owners::default(), 1, 2);
-        owners.note(Ino(2), 7, process);
-        owners.note(Ino(2), 7, unheard);
-        owners.note(Ino(2), 8, process);
+        owners.record(Ino(2), 7, process);
+        owners.record(Ino(2), 7, unheard);
+        owners.record(Ino(2), 8, process);
         owners.closed(Ino(2), 7, process);
         assert_eq!(owners.released(Ino(2), 7), BTreeSet::from([7, unheard]));
         assert_eq!(owners.released(Ino(2), 7), BTreeSet::new());
@@ -179,9 +185,9 @@ mod tests {
     #[test]
     fn owners_that_locked_through_another_handle_keep_their_locks() {
         let (owners, process) = (Owners::default(), 1);
-        owners.note(Ino(2), 7, process);
-        owners.note(Ino(2), 8, process);
-        owners.note(Ino(3), 9, process);
+        owners.record(Ino(2), 7, process);
+        owners.record(Ino(2), 8, process);
+        owners.record(Ino(3), 9, process);
         assert_eq!(owners.released(Ino(2), 7), BTreeSet::from([7]), "a child had it last");
         assert_eq!(owners.released(Ino(2), 8), BTreeSet::from([8, process]));
         assert_eq!(owners.released(Ino(3), 9), BTreeSet::from([9, process]));
@@ -191,14 +197,14 @@ mod tests {
     fn owners_need_flush_of_inodes_that_were_locked_not_long_ago() {
         let owners = Owners::default();
         assert!(!owners.need_flush(Ino(2)));
-        owners.note(Ino(2), 7, 1);
+        owners.record(Ino(2), 7, 1);
         owners.released(Ino(2), 7);
         assert!(owners.need_flush(Ino(2)) && !owners.need_flush(Ino(3)));
         let others = 3..REMEMBERED as u64 + 2;
-        others.clone().for_each(|ino| owners.note(Ino(ino), 8, 1));
-        owners.note(Ino(3), 8, 1);
+        others.clone().for_each(|ino| owners.record(Ino(ino), 8, 1));
+        owners.record(Ino(3), 8, 1);
         assert!(owners.need_flush(Ino(2)), "{REMEMBERED} inodes");
-        owners.note(Ino(others.end), 8, 1);
+        owners.record(Ino(others.end), 8, 1);
         others.for_each(|ino| assert!(owners.need_flush(Ino(ino)), "{ino}"));
         let all = owners.all();
         assert!(all.inodes.recent.len() + all.inodes.older.len() <= 2 * REMEMBERED);
@@ -206,14 +212,14 @@ mod tests {
 
     #[test]
     fn lock_types_map_to_record_locks() {
-        let asked = |typ| {
-            let asked = Asked { fh: 7, owner: 1, start: 2, end: TO_THE_END, typ, pid: 3 };
-            assert!(asked.record(Kind::Process).is_ok_and(|lock| lock.owner == 1) || typ == 99);
-            asked.record(Kind::Flock)
+        let request = |typ| {
+            let request = LockRequest { fh: 7, owner: 1, start: 2, end: TO_THE_END, typ, pid: 3 };
+            assert!(request.record(Kind::Process).is_ok_and(|lock| lock.owner == 1) || typ == 99);
+            request.record(Kind::Flock)
         };
-        assert!(asked(F_WRLCK).unwrap().exclusive && asked(F_WRLCK).unwrap().owner == 7);
-        assert!(!asked(F_RDLCK).unwrap().exclusive);
-        assert!(!asked(F_UNLCK).unwrap().exclusive);
-        assert_eq!(asked(99).unwrap_err().code, Code::Invalid);
+        assert!(request(F_WRLCK).unwrap().exclusive && request(F_WRLCK).unwrap().owner == 7);
+        assert!(!request(F_RDLCK).unwrap().exclusive);
+        assert!(!request(F_UNLCK).unwrap().exclusive);
+        assert_eq!(request(99).unwrap_err().code, Code::Invalid);
     }
 }

@@ -12,19 +12,19 @@ mod dirs;
 mod filesystem;
 mod flags;
 mod handles;
+mod identity;
 mod inodes;
 mod lock_call;
 mod locks;
 mod names;
 mod passthrough;
-mod who;
 mod xattr;
 
-use crate::attr::Numbers;
+use crate::attr::IdMap;
 use crate::busy_poll::BusyPoll;
 use crate::callers;
-use crate::notifier::Arriving;
-use crate::waitlist::{WaitList, Waiting};
+use crate::notifier::RecentInodes;
+use crate::waitlist::{WaitList, WaitingRequest};
 use call::Call;
 use dfs_client::vfs::{Entry, Vfs};
 use dfs_core::Ino;
@@ -34,13 +34,15 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
+deprecated_names!(driver);
+
 /// The file system fuser serves.
 pub struct Driver {
     vfs: Arc<Vfs>,
     runtime: Handle,
-    numbers: Numbers,
+    numbers: IdMap,
     ended: Box<dyn Fn() + Send + Sync>,
-    arriving: Arc<Arriving>,
+    recent_inodes: Arc<RecentInodes>,
     lock_owners: Arc<locks::Owners>,
     backings: Arc<passthrough::Backings>,
     waits: Arc<WaitList>,
@@ -48,14 +50,14 @@ pub struct Driver {
 }
 
 /// The driver state that the control socket reports.
-pub struct Insight {
+pub struct Diagnostics {
     waits: Arc<WaitList>,
     backings: Arc<passthrough::Backings>,
 }
 
-impl Insight {
+impl Diagnostics {
     /// Requests that wait, oldest first.
-    pub fn waiting(&self) -> Vec<Waiting> {
+    pub fn waiting(&self) -> Vec<WaitingRequest> {
         self.waits.snapshot()
     }
 
@@ -67,20 +69,20 @@ impl Insight {
 
 /// Builds the replies that introduce an inode to the kernel.
 #[derive(Clone)]
-pub struct Entering {
-    numbers: Numbers,
-    arriving: Arc<Arriving>,
+pub struct EntryBuilder {
+    numbers: IdMap,
+    recent_inodes: Arc<RecentInodes>,
 }
 
-impl Entering {
+impl EntryBuilder {
     /// The parts that the notifier needs.
-    pub fn parts(self) -> (Numbers, Arc<Arriving>) {
-        (self.numbers, self.arriving)
+    pub fn parts(self) -> (IdMap, Arc<RecentInodes>) {
+        (self.numbers, self.recent_inodes)
     }
 
     /// Converts an entry's attributes and records that the kernel is about to receive the inode.
     fn attr(&self, entry: &Entry) -> FileAttr {
-        self.arriving.told(entry.attr.ino);
+        self.recent_inodes.record_sent(entry.attr.ino);
         self.numbers.file_attr(&entry.attr)
     }
 }
@@ -96,17 +98,17 @@ impl Driver {
         ended: impl Fn() + Send + Sync + 'static,
     ) -> std::io::Result<Driver> {
         let owners = vfs.client().session.acts_as().map(|there| Owners::new(callers::own(), there));
-        let numbers = Numbers::new(vfs.root(), owners);
+        let numbers = IdMap::new(vfs.root(), owners);
         let waits = Arc::new(WaitList::start()?);
         let backings = Arc::new(passthrough::Backings::of(cache));
-        let (lock_owners, busy_poll, arriving) = Default::default();
+        let (lock_owners, busy_poll, recent_inodes) = Default::default();
         let ended = Box::new(ended);
         Ok(Driver {
             vfs,
             runtime,
             numbers,
             ended,
-            arriving,
+            recent_inodes,
             lock_owners,
             backings,
             waits,
@@ -120,24 +122,24 @@ impl Driver {
     }
 
     /// A handle for diagnostics.
-    pub fn insight(&self) -> Insight {
-        Insight { waits: self.waits.clone(), backings: self.backings.clone() }
+    pub fn diagnostics(&self) -> Diagnostics {
+        Diagnostics { waits: self.waits.clone(), backings: self.backings.clone() }
     }
 
     /// The builder for replies that introduce inodes.
-    pub fn entering(&self) -> Entering {
-        Entering { numbers: self.numbers.clone(), arriving: self.arriving.clone() }
+    pub fn entry_builder(&self) -> EntryBuilder {
+        EntryBuilder { numbers: self.numbers.clone(), recent_inodes: self.recent_inodes.clone() }
     }
 
     /// The kernel has forgotten `count` lookups of an inode.
     fn forget(&self, ino: Ino, count: u64) {
-        self.arriving.left(ino);
+        self.recent_inodes.left(ino);
         self.vfs.forget(ino, count);
     }
 
     fn call<'a>(&'a self, op: &'static str, request: &'a Request, ino: INodeNo) -> Call<'a> {
         let ino = self.numbers.from_kernel(ino);
-        let turn = self.busy_poll.asked(request.pid(), op);
+        let turn = self.busy_poll.request_read(request.pid(), op);
         Call { driver: self, op, request, tid: request.pid(), ino, turn }
     }
 }

@@ -1,6 +1,6 @@
 //! Operations on the entries of the directory `call.ino`.
 
-use super::Entering;
+use super::EntryBuilder;
 use super::call::{Call, Fail};
 use super::flags;
 use super::passthrough::{self, OpenReply};
@@ -20,63 +20,65 @@ use std::path::Path;
 use std::time::Duration;
 
 pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
-    let (vfs, who, dir, entering) = (call.vfs(), call.who(), call.ino, call.driver.entering());
-    let answer = move |reply: ReplyEntry, found| match found {
-        Found::Entry(entry) => entered(&entering, reply, &entry),
+    let (vfs, creds, dir, entry_builder) =
+        (call.vfs(), call.creds(), call.ino, call.driver.entry_builder());
+    let send_reply = move |reply: ReplyEntry, found| match found {
+        Found::Entry(entry) => entered(&entry_builder, reply, &entry),
         Found::Absent { ttl } if ttl.is_zero() => reply.error(Errno::ENOENT),
         // Inode number 0 makes the kernel cache a negative entry.
         Found::Absent { ttl } => reply.entry(&ttl, &NO_ATTR, NO_REUSE),
     };
-    let now = || vfs.lookup_now(who.now()?, dir, name.as_bytes());
-    let Some(reply) = call.serve_now(reply, now, answer.clone()) else { return };
+    let now = || vfs.lookup_now(creds.now()?, dir, name.as_bytes());
+    let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
     let name = name.as_bytes().to_vec();
-    let work = async move { vfs.lookup(&who.anywhere().await?, dir, &name).await };
-    call.serve_asking(reply, work, answer);
+    let work = async move { vfs.lookup(&creds.anywhere().await?, dir, &name).await };
+    call.serve_remote(reply, work, send_reply);
 }
 
 pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, reply: ReplyEntry) {
-    let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
-    let entering = call.driver.entering();
+    let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
+    let entry_builder = call.driver.entry_builder();
     let work = async move {
         let kind = attr::kind_of_mode(kind).ok_or(Code::Invalid)?;
-        vfs.mknod(&who.using(&[dir]).await?, dir, &name, kind, mode, rdev).await
+        vfs.mknod(&creds.using(&[dir]).await?, dir, &name, kind, mode, rdev).await
     };
-    call.serve_asking(reply, work, move |reply, entry| entered(&entering, reply, &entry));
+    call.serve_remote(reply, work, move |reply, entry| entered(&entry_builder, reply, &entry));
 }
 
 pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
-    let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
-    let entering = call.driver.entering();
-    let work = async move { vfs.mkdir(&who.using(&[dir]).await?, dir, &name, mode).await };
+    let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
+    let entry_builder = call.driver.entry_builder();
+    let work = async move { vfs.mkdir(&creds.using(&[dir]).await?, dir, &name, mode).await };
     // As `unlink`.
-    call.serve(reply, work, move |reply, entry| entered(&entering, reply, &entry));
+    call.serve(reply, work, move |reply, entry| entered(&entry_builder, reply, &entry));
 }
 
 pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
-    let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
-    let (entering, target) = (call.driver.entering(), target.as_os_str().as_bytes().to_vec());
-    let work = async move { vfs.symlink(&who.using(&[dir]).await?, dir, &name, &target).await };
-    call.serve_asking(reply, work, move |reply, entry| entered(&entering, reply, &entry));
+    let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
+    let (entry_builder, target) =
+        (call.driver.entry_builder(), target.as_os_str().as_bytes().to_vec());
+    let work = async move { vfs.symlink(&creds.using(&[dir]).await?, dir, &name, &target).await };
+    call.serve_remote(reply, work, move |reply, entry| entered(&entry_builder, reply, &entry));
 }
 
 pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
-    let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
-    let entering = call.driver.entering();
-    let work = async move { vfs.link(&who.using(&[ino, dir]).await?, ino, dir, &name).await };
+    let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
+    let entry_builder = call.driver.entry_builder();
+    let work = async move { vfs.link(&creds.using(&[ino, dir]).await?, ino, dir, &name).await };
     // As `unlink`.
-    call.serve(reply, work, move |reply, entry| entered(&entering, reply, &entry));
+    call.serve(reply, work, move |reply, entry| entered(&entry_builder, reply, &entry));
 }
 
 pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
-    let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
-    let work = async move { vfs.unlink(&who.using(&[dir]).await?, dir, &name).await };
+    let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
+    let work = async move { vfs.unlink(&creds.using(&[dir]).await?, dir, &name).await };
     // This thread may send the request and reply itself.
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
 pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
-    let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
-    let work = async move { vfs.rmdir(&who.using(&[dir]).await?, dir, &name).await };
+    let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
+    let work = async move { vfs.rmdir(&creds.using(&[dir]).await?, dir, &name).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
@@ -88,11 +90,11 @@ pub fn rename(
     bits: fuser::RenameFlags,
     reply: ReplyEmpty,
 ) {
-    let (vfs, who, dir, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
+    let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let to_name = to_name.as_bytes().to_vec();
     let work = async move {
-        let who = who.using(&[dir, to_dir]).await?;
-        vfs.rename(&who, dir, &name, to_dir, &to_name, flags::rename(bits)?).await
+        let creds = creds.using(&[dir, to_dir]).await?;
+        vfs.rename(&creds, dir, &name, to_dir, &to_name, flags::rename(bits)?).await
     };
     // As `unlink`.
     call.serve(reply, work, |reply, ()| reply.ok());
@@ -100,30 +102,33 @@ pub fn rename(
 
 pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, name) = (call.vfs(), call.ino, name.as_bytes());
-    let (flags, answer) = (flags::open(bits), answer_create(&call));
-    let who = call.exactly_who(&[Privilege::SetId]);
-    let now = || vfs.create_now(who.now()?, dir, name, mode, flags);
-    let Some(reply) = call.serve_now(reply, now, answer.clone()) else { return };
+    let (flags, send_reply) = (flags::open(bits), reply_to_create(&call));
+    let creds = call.exact_creds(&[Privilege::SetId]);
+    let now = || vfs.create_now(creds.now()?, dir, name, mode, flags);
+    let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
     let name = name.to_vec();
-    let work = async move { vfs.create(&who.using(&[dir]).await?, dir, &name, mode, flags).await };
-    call.serve_asking(reply, work, answer);
+    let work =
+        async move { vfs.create(&creds.using(&[dir]).await?, dir, &name, mode, flags).await };
+    call.serve_remote(reply, work, send_reply);
 }
 
 /// open(2) with `O_TMPFILE`.
 pub fn tmpfile(call: Call<'_>, mode: NewMode, bits: i32, reply: ReplyCreate) {
-    let (vfs, dir, flags, answer) = (call.vfs(), call.ino, flags::open(bits), answer_create(&call));
-    let who = call.exactly_who(&[Privilege::SetId]);
-    let work = async move { vfs.create_unnamed(&who.using(&[dir]).await?, dir, mode, flags).await };
-    call.serve_asking(reply, work, answer);
+    let (vfs, dir, flags, send_reply) =
+        (call.vfs(), call.ino, flags::open(bits), reply_to_create(&call));
+    let creds = call.exact_creds(&[Privilege::SetId]);
+    let work =
+        async move { vfs.create_unnamed(&creds.using(&[dir]).await?, dir, mode, flags).await };
+    call.serve_remote(reply, work, send_reply);
 }
 
-fn answer_create(call: &Call<'_>) -> impl FnOnce(ReplyCreate, (Entry, Opened)) + Clone + use<> {
+fn reply_to_create(call: &Call<'_>) -> impl FnOnce(ReplyCreate, (Entry, Opened)) + Clone + use<> {
     let (vfs, backings, op) = (call.vfs(), call.driver.backings.clone(), call.op);
-    let entering = call.driver.entering();
+    let entry_builder = call.driver.entry_builder();
     move |reply, (entry, opened)| {
         let ino = entry.attr.ino;
-        let reply = Created { reply, ttl: entry.ttl, attr: entering.attr(&entry) };
-        passthrough::answer(&vfs, &backings, op, ino, reply, &opened);
+        let reply = Created { reply, ttl: entry.ttl, attr: entry_builder.attr(&entry) };
+        passthrough::send_reply(&vfs, &backings, op, ino, reply, &opened);
     }
 }
 
@@ -154,6 +159,6 @@ impl OpenReply for Created {
     }
 }
 
-fn entered(entering: &Entering, reply: ReplyEntry, entry: &Entry) {
-    reply.entry(&entry.ttl, &entering.attr(entry), NO_REUSE);
+fn entered(entry_builder: &EntryBuilder, reply: ReplyEntry, entry: &Entry) {
+    reply.entry(&entry.ttl, &entry_builder.attr(entry), NO_REUSE);
 }

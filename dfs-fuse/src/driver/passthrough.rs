@@ -155,7 +155,7 @@ pub fn flags_of(opened: &Opened) -> FopenFlags {
 }
 
 /// Answers an open or a create.
-pub fn answer<R: OpenReply>(
+pub fn send_reply<R: OpenReply>(
     vfs: &Vfs,
     backings: &Backings,
     op: &'static str,

@@ -9,32 +9,32 @@ use std::os::unix::ffi::OsStrExt;
 
 pub fn get(call: Call<'_>, name: &OsStr, size: u32, reply: ReplyXattr) {
     let (vfs, ino, name) = (call.vfs(), call.ino, name.as_bytes().to_vec());
-    let answer = move |reply, value: Vec<u8>| sized(reply, size, &value);
-    let Some(reply) = call.serve_now(reply, || vfs.getxattr_now(ino, &name), answer) else {
+    let send_reply = move |reply, value: Vec<u8>| sized(reply, size, &value);
+    let Some(reply) = call.serve_now(reply, || vfs.getxattr_now(ino, &name), send_reply) else {
         return;
     };
     // The kernel has checked read permission, but knows nothing about tickets.
-    let reader = (call.is_multiuser() && name.starts_with(b"user.")).then(|| call.who());
+    let reader = (call.is_multiuser() && name.starts_with(b"user.")).then(|| call.creds());
     let work = async move {
-        if let Some(who) = reader {
-            vfs.access(&who.using(&[ino]).await?, ino, READ).await?;
+        if let Some(creds) = reader {
+            vfs.access(&creds.using(&[ino]).await?, ino, READ).await?;
         }
         match ino == vfs.root() {
             true => vfs.getxattr_outside(&name).await,
             false => vfs.getxattr(ino, &name).await,
         }
     };
-    call.serve(reply, work, answer);
+    call.serve(reply, work, send_reply);
 }
 
 pub fn list(call: Call<'_>, size: u32, reply: ReplyXattr) {
     let (vfs, ino) = (call.vfs(), call.ino);
-    let who = call.exactly_who(&[Privilege::Admin]);
+    let creds = call.exact_creds(&[Privilege::Admin]);
     let work = async move {
-        let who = who.looking_at(ino).await?;
+        let creds = creds.for_mount_point(ino).await?;
         match ino == vfs.root() {
-            true => vfs.listxattr_outside(&who).await,
-            false => vfs.listxattr(&who, ino).await,
+            true => vfs.listxattr_outside(&creds).await,
+            false => vfs.listxattr(&creds, ino).await,
         }
     };
     call.serve(reply, work, move |reply, names| {
@@ -51,17 +51,17 @@ pub fn set(call: Call<'_>, name: &OsStr, value: &[u8], bits: i32, reply: ReplyEm
     let (vfs, ino, name) = (call.vfs(), call.ino, name.as_bytes().to_vec());
     // An ACL may change the mode and clear set-group-id.
     let decisive: &[Privilege] = if name == ACL_ACCESS { &[Privilege::SetId] } else { &[] };
-    let who = call.exactly_who(decisive);
+    let creds = call.exact_creds(decisive);
     let value = value.to_vec();
     let work = async move {
-        vfs.setxattr(&who.using(&[ino]).await?, ino, &name, &value, flags::setxattr(bits)?).await
+        vfs.setxattr(&creds.using(&[ino]).await?, ino, &name, &value, flags::setxattr(bits)?).await
     };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
 pub fn remove(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
-    let (vfs, who, ino, name) = (call.vfs(), call.who(), call.ino, name.as_bytes().to_vec());
-    let work = async move { vfs.removexattr(&who.using(&[ino]).await?, ino, &name).await };
+    let (vfs, creds, ino, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
+    let work = async move { vfs.removexattr(&creds.using(&[ino]).await?, ino, &name).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 

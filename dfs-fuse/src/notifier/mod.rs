@@ -20,12 +20,12 @@
 //! Lock order: [`queue`] and [`pages`] have one lock each. Neither is taken under the other, and no
 //! notification or callback runs under them.
 
-mod arriving;
 mod pages;
 mod queue;
+mod recent_inodes;
 mod sink;
 
-pub use arriving::Arriving;
+pub use recent_inodes::RecentInodes;
 pub use sink::{Device, Epoch, Sink};
 
 use dfs_client::kernel::{KernelCache, StaleEntry};
@@ -34,7 +34,7 @@ use dfs_core::limits::SOFT_ACK_DELAY;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::range::Range;
 use dfs_threads::Threads;
-use pages::{Added, Pages};
+use pages::{AddOutcome, Pages};
 use queue::{Done, Queue, SlowJob};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -44,11 +44,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+deprecated_names!(notifier);
+
 /// Entry notifications that take longer than this are considered blocked (rule 5).
 pub const BLOCKED: Duration = Duration::from_millis(5);
 
 /// How long to wait for a recently sent inode to appear in the kernel before raising the epoch.
-const ARRIVES: Duration = Duration::from_millis(20);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Sends invalidations to the kernel. Before [`Notifier::attach`] the kernel caches nothing, so all
 /// requests complete immediately.
@@ -143,14 +145,14 @@ impl KernelCache for Notifier {
         }
         let added = self.shared.pages().add(ino, range, done);
         match added {
-            Added::Queued => {}
-            Added::Refused(done) => done(),
-            Added::First => {
+            AddOutcome::Queued => {}
+            AddOutcome::Refused(done) => done(),
+            AddOutcome::First => {
                 let shared = self.shared.clone();
                 let drops = async move { shared.drop_pages(ino).await };
                 if let Err(error) = self.threads.serve("dfs-notify-pages", drops) {
                     tracing::warn!(%ino, %error, "cannot start a thread; pages stay until the next open");
-                    let waiting = self.shared.pages().give_up(ino);
+                    let waiting = self.shared.pages().abandon(ino);
                     call(waiting);
                 }
             }
@@ -236,7 +238,7 @@ impl Shared {
                 }
             };
             let all_told = match &attrs {
-                Some(attrs) => tell_attrs(&**sink, attrs).await,
+                Some(attrs) => invalidate_attrs(&**sink, attrs).await,
                 None => true,
             };
             let answer = epoch.then(|| sink.epoch());
@@ -304,15 +306,15 @@ enum Quick {
 
 /// Invalidates attributes, including those of inodes still on their way into the kernel. Returns
 /// false if some did not arrive in time.
-async fn tell_attrs(sink: &dyn Sink, attrs: &BTreeSet<Ino>) -> bool {
-    let mut arriving: Vec<Ino> = attrs.iter().copied().filter(|ino| !sink.attr(*ino)).collect();
-    let wait = if planted(Fault::ArrivalMissed) { Duration::ZERO } else { ARRIVES };
+async fn invalidate_attrs(sink: &dyn Sink, attrs: &BTreeSet<Ino>) -> bool {
+    let mut pending: Vec<Ino> = attrs.iter().copied().filter(|ino| !sink.attr(*ino)).collect();
+    let wait = if planted(Fault::ArrivalMissed) { Duration::ZERO } else { ARRIVAL_TIMEOUT };
     let end = Instant::now() + wait;
-    while !arriving.is_empty() && Instant::now() < end {
+    while !pending.is_empty() && Instant::now() < end {
         sink.moment().await;
-        arriving.retain(|ino| !sink.attr(*ino));
+        pending.retain(|ino| !sink.attr(*ino));
     }
-    arriving.is_empty() || planted(Fault::ArrivalMissed)
+    pending.is_empty() || planted(Fault::ArrivalMissed)
 }
 
 fn call(done: Vec<Done>) {

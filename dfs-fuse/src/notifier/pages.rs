@@ -28,7 +28,7 @@ struct Inode {
 }
 
 /// The result of adding a range.
-pub enum Added {
+pub enum AddOutcome {
     /// The caller starts the thread of this inode.
     First,
     /// The inode's running thread will handle it.
@@ -39,16 +39,16 @@ pub enum Added {
 
 impl Pages {
     /// Adds a range to drop. It is merged with the pending range, including any gap between them.
-    pub fn add(&mut self, ino: Ino, range: Range, done: Done) -> Added {
+    pub fn add(&mut self, ino: Ino, range: Range, done: Done) -> AddOutcome {
         let is_new = !self.inodes.contains_key(&ino);
         if self.closed || is_new && self.inodes.len() >= INODES {
-            return Added::Refused(done);
+            return AddOutcome::Refused(done);
         }
         let inode = self.inodes.entry(ino).or_default();
         let next = inode.next.get_or_insert(range);
         *next = Range::new(range.start.min(next.start), range.end.max(next.end));
         inode.waiting.push(done);
-        if is_new { Added::First } else { Added::Queued }
+        if is_new { AddOutcome::First } else { AddOutcome::Queued }
     }
 
     /// The next range to drop. On `None`, the inode's thread exits.
@@ -71,7 +71,7 @@ impl Pages {
     }
 
     /// Removes an inode whose thread could not start, and returns its callbacks.
-    pub fn give_up(&mut self, ino: Ino) -> Vec<Done> {
+    pub fn abandon(&mut self, ino: Ino) -> Vec<Done> {
         self.inodes.remove(&ino).map(Inode::all).unwrap_or_default()
     }
 
@@ -93,36 +93,39 @@ impl Inode {
 mod tests {
     use super::*;
 
-    fn add(pages: &mut Pages, ino: u64, start: u64, end: u64) -> Added {
+    fn add(pages: &mut Pages, ino: u64, start: u64, end: u64) -> AddOutcome {
         pages.add(Ino(ino), Range::new(start, end), Box::new(|| {}))
     }
 
     #[test]
     fn pages_of_an_inode_are_dropped_by_one_thread_until_none_is_left() {
         let mut pages = Pages::default();
-        assert!(matches!(add(&mut pages, 7, 9, 12), Added::First));
-        assert!(matches!(add(&mut pages, 7, 5, 7), Added::Queued));
-        assert!(matches!(add(&mut pages, 8, 0, 1), Added::First), "each file has its own thread");
+        assert!(matches!(add(&mut pages, 7, 9, 12), AddOutcome::First));
+        assert!(matches!(add(&mut pages, 7, 5, 7), AddOutcome::Queued));
+        assert!(
+            matches!(add(&mut pages, 8, 0, 1), AddOutcome::First),
+            "each file has its own thread"
+        );
         assert_eq!(pages.take(Ino(7)), Some(Range::new(5, 12)));
-        assert!(matches!(add(&mut pages, 7, 1, 2), Added::Queued));
+        assert!(matches!(add(&mut pages, 7, 1, 2), AddOutcome::Queued));
         assert_eq!(pages.dropped(Ino(7)).len(), 2, "callbacks added before the drop began");
         assert_eq!(pages.take(Ino(7)), Some(Range::new(1, 2)));
         assert_eq!(pages.dropped(Ino(7)).len(), 1);
         assert_eq!(pages.take(Ino(7)), None);
-        assert!(matches!(add(&mut pages, 7, 1, 2), Added::First));
+        assert!(matches!(add(&mut pages, 7, 1, 2), AddOutcome::First));
     }
 
     #[test]
     fn page_queue_is_bounded_and_can_be_closed() {
         let mut pages = Pages::default();
         for ino in 0..INODES as u64 {
-            assert!(matches!(add(&mut pages, ino, 0, 1), Added::First));
+            assert!(matches!(add(&mut pages, ino, 0, 1), AddOutcome::First));
         }
-        assert!(matches!(add(&mut pages, u64::MAX, 0, 1), Added::Refused(_)));
-        assert!(matches!(add(&mut pages, 0, 0, 1), Added::Queued));
-        assert_eq!(pages.give_up(Ino(0)).len(), 2);
+        assert!(matches!(add(&mut pages, u64::MAX, 0, 1), AddOutcome::Refused(_)));
+        assert!(matches!(add(&mut pages, 0, 0, 1), AddOutcome::Queued));
+        assert_eq!(pages.abandon(Ino(0)).len(), 2);
         pages.take(Ino(1));
         assert_eq!(pages.close().len(), INODES - 1, "includes the drop in progress");
-        assert!(matches!(add(&mut pages, 1, 0, 1), Added::Refused(_)));
+        assert!(matches!(add(&mut pages, 1, 0, 1), AddOutcome::Refused(_)));
     }
 }

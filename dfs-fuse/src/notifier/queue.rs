@@ -1,8 +1,8 @@
 //! The notifier's queue, as a pure state machine without clock, threads or kernel calls.
 //!
-//! Bounds: attributes are a set of at most [`INODES`] inodes; batches hold at most [`ENTRIES`] entries
-//! together, and as many listings. Beyond that attributes are sent by the caller, entries and listings
-//! are covered by an epoch raised at once.
+//! Bounds: attributes are a set of at most [`INODES`] inodes; batches hold at most [`ENTRIES`]
+//! entries together, and as many listings. Beyond that attributes are sent by the caller, entries
+//! and listings are covered by an epoch raised at once.
 
 use dfs_client::kernel::StaleEntry;
 use dfs_core::Ino;

@@ -1,9 +1,9 @@
 //! Sending one notification to the kernel.
 
-use super::Arriving;
-use crate::attr::Numbers;
+use super::RecentInodes;
+use crate::attr::IdMap;
 use crate::isolated;
-use dfs_client::client::Later;
+use dfs_client::client::BoxFuture;
 use dfs_client::kernel::StaleEntry;
 use dfs_core::Ino;
 use dfs_core::range::Range;
@@ -39,7 +39,7 @@ pub enum Epoch {
 }
 
 /// The destination of notifications. Failures are only logged, because callers cannot handle them.
-/// Polling a [`Later`] may block the thread.
+/// Polling a [`BoxFuture`] may block the thread.
 pub trait Sink: Send + Sync {
     /// Invalidates attributes. Never blocks. Returns false if the inode has not reached the kernel
     /// yet, in which case the caller must retry.
@@ -47,24 +47,24 @@ pub trait Sink: Send + Sync {
     /// Raises the epoch. Never blocks.
     fn epoch(&self) -> Epoch;
     /// Pauses briefly, because the kernel does not signal when it has created an inode.
-    fn moment(&self) -> Later<'_, ()>;
+    fn moment(&self) -> BoxFuture<'_, ()>;
     /// Invalidates an entry. Blocks while the directory is in use.
-    fn entry<'a>(&'a self, entry: &'a StaleEntry) -> Later<'a, ()>;
+    fn entry<'a>(&'a self, entry: &'a StaleEntry) -> BoxFuture<'a, ()>;
     /// Invalidates a page range or a directory listing. Blocks while they are being read.
-    fn pages(&self, ino: Ino, range: Range) -> Later<'_, ()>;
+    fn pages(&self, ino: Ino, range: Range) -> BoxFuture<'_, ()>;
     /// Stores `bytes` in the page cache at offset 0. Returns false if the kernel refused. Blocks
     /// while the pages are being read.
     fn give(&self, ino: Ino, bytes: &[u8]) -> bool;
     /// Looks up a path in the mount. Blocks like a lookup by any program.
-    fn look_up<'a>(&'a self, path: &'a Path) -> Later<'a, ()>;
+    fn look_up<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, ()>;
 }
 
 /// The kernel behind a `/dev/fuse` descriptor.
 pub struct Device {
     notifier: fuser::Notifier,
     device: File,
-    numbers: Numbers,
-    arriving: Arc<Arriving>,
+    numbers: IdMap,
+    recent_inodes: Arc<RecentInodes>,
     mountpoint: PathBuf,
     no_epoch: AtomicBool,
 }
@@ -74,12 +74,12 @@ impl Device {
     pub fn for_session(
         notifier: fuser::Notifier,
         device: OwnedFd,
-        numbers: Numbers,
-        arriving: Arc<Arriving>,
+        numbers: IdMap,
+        recent_inodes: Arc<RecentInodes>,
         mountpoint: PathBuf,
     ) -> Device {
         let no_epoch = AtomicBool::new(false);
-        Device { notifier, device: device.into(), numbers, arriving, mountpoint, no_epoch }
+        Device { notifier, device: device.into(), numbers, recent_inodes, mountpoint, no_epoch }
     }
 }
 
@@ -111,7 +111,7 @@ impl Device {
 
     /// Looks up a moved directory. The kernel reparents it only if both parents' locks are free at
     /// that instant. Otherwise the lookup fails and must be retried.
-    fn look_again(&self, path: &Path) {
+    fn retry_lookup(&self, path: &Path) {
         let (path, until) = (self.mountpoint.join(path), Instant::now() + LOOK_UP);
         let look_up = || loop {
             match std::fs::symlink_metadata(&path) {
@@ -128,7 +128,7 @@ impl Sink for Device {
     fn attr(&self, ino: Ino) -> bool {
         // Bypass `fuser`, which does not report whether the kernel has the inode.
         match (&self.device).write(&attr_message(self.numbers.to_kernel(ino).0)) {
-            Err(e) if e.raw_os_error() == Some(nix::libc::ENOENT) => !self.arriving.has(ino),
+            Err(e) if e.raw_os_error() == Some(nix::libc::ENOENT) => !self.recent_inodes.has(ino),
             result => {
                 report("inode", result.map(drop));
                 true
@@ -156,15 +156,15 @@ impl Sink for Device {
         }
     }
 
-    fn moment(&self) -> Later<'_, ()> {
+    fn moment(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { thread::park_timeout(AGAIN) })
     }
 
-    fn entry<'a>(&'a self, entry: &'a StaleEntry) -> Later<'a, ()> {
+    fn entry<'a>(&'a self, entry: &'a StaleEntry) -> BoxFuture<'a, ()> {
         Box::pin(async { self.forget_name(entry) })
     }
 
-    fn pages(&self, ino: Ino, range: Range) -> Later<'_, ()> {
+    fn pages(&self, ino: Ino, range: Range) -> BoxFuture<'_, ()> {
         Box::pin(async move { self.forget_pages(ino, range) })
     }
 
@@ -175,8 +175,8 @@ impl Sink for Device {
         taken
     }
 
-    fn look_up<'a>(&'a self, path: &'a Path) -> Later<'a, ()> {
-        Box::pin(async { self.look_again(path) })
+    fn look_up<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, ()> {
+        Box::pin(async { self.retry_lookup(path) })
     }
 }
 

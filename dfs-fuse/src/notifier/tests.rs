@@ -1,7 +1,7 @@
 //! The notifier with a kernel that can be made to block.
 
 use super::*;
-use dfs_client::client::Later;
+use dfs_client::client::BoxFuture;
 use dfs_core::name::Name;
 use std::path::Path;
 use std::sync::{Condvar, mpsc};
@@ -84,22 +84,22 @@ impl Sink for Arc<Fake> {
         self.hold(Sent::Epoch);
         self.epoch
     }
-    fn moment(&self) -> Later<'_, ()> {
+    fn moment(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
-    fn entry<'a>(&'a self, entry: &'a StaleEntry) -> Later<'a, ()> {
+    fn entry<'a>(&'a self, entry: &'a StaleEntry) -> BoxFuture<'a, ()> {
         let deleted = entry.deleted.map(|ino| ino.0);
         Box::pin(async move {
             self.pass(Sent::Entry(entry.dir.0, entry.name.to_string(), deleted));
         })
     }
-    fn pages(&self, ino: Ino, range: Range) -> Later<'_, ()> {
+    fn pages(&self, ino: Ino, range: Range) -> BoxFuture<'_, ()> {
         Box::pin(async move { self.pass(Sent::Pages(ino.0, range.start)) })
     }
     fn give(&self, _: Ino, _: &[u8]) -> bool {
         true
     }
-    fn look_up<'a>(&'a self, _: &'a Path) -> Later<'a, ()> {
+    fn look_up<'a>(&'a self, _: &'a Path) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }
 }

@@ -3,7 +3,7 @@
 use super::{CACHE_MIN, Options, value};
 use crate::exit::{Failure, Result};
 use crate::{fstab, logs};
-use dfs_client::config::{Patience, RdwrLease, Reads};
+use dfs_client::config::{RdwrLease, Reads, RetryPolicy};
 use dfs_core::FsError;
 use dfs_core::limits::JEOPARDY;
 
@@ -85,7 +85,7 @@ impl Options {
         match key {
             "cache" => self.cache = Some(value::path(text)?),
             "cache_size" => self.cache_bytes = Some(value::size(text, CACHE_MIN)?),
-            "soft" => self.patience = Patience::Soft(value::time(text)?),
+            "soft" => self.patience = RetryPolicy::Soft(value::time(text)?),
             "invite" => {
                 let invitation = text.parse().map_err(|e: FsError| format!("is {}", e.message))?;
                 self.invitation = Some(invitation);
@@ -122,8 +122,8 @@ impl Options {
         match word {
             "ro" => self.read_only = true,
             "rw" => self.read_only = false,
-            "hard" => self.patience = Patience::Hard,
-            "soft" => self.patience = Patience::Soft(JEOPARDY),
+            "hard" => self.patience = RetryPolicy::Hard,
+            "soft" => self.patience = RetryPolicy::Soft(JEOPARDY),
             "multiuser" => self.multiuser = true,
             "bg" => self.background = true,
             "fg" => self.background = false,

@@ -65,9 +65,9 @@ fn waitlist_raises_when_the_caller_is_killed() {
     let list = WaitList::start().unwrap();
     let child = child("echo ready; read line");
     let token = Interrupt::default();
-    let place = list.add(Waiting::new(7, "read", Ino(1), child.0.id(), token.clone()));
+    let place = list.add(WaitingRequest::new(7, "read", Ino(1), child.0.id(), token.clone()));
     assert_eq!(list.snapshot().len(), 1);
-    assert!(!interrupted(token.clone(), 3 * PATIENCE), "no signal yet");
+    assert!(!interrupted(token.clone(), 3 * CHECK_AFTER), "no signal yet");
     // A stopped process keeps SIGTERM pending, as a thread inside a request does.
     stop(&child);
     send(&child, SIGTERM);
@@ -85,15 +85,15 @@ fn waitlist_leaves_callers_alone_that_ignore_the_signal() {
     send(&child, SIGWINCH);
     send(&child, SIGURG);
     let token = Interrupt::default();
-    let _place = list.add(Waiting::new(7, "read", Ino(1), child.0.id(), token.clone()));
-    assert!(!interrupted(token, 4 * PATIENCE));
+    let _place = list.add(WaitingRequest::new(7, "read", Ino(1), child.0.id(), token.clone()));
+    assert!(!interrupted(token, 4 * CHECK_AFTER));
 }
 
 /// An operation whose name differs from the driver's would not react to Ctrl-C.
 #[test]
 fn waitlist_names_operations_of_the_driver() {
     let driver = include_str!("../driver/filesystem.rs");
-    for op in WAITING.iter().chain(&ASKING) {
+    for op in WAITING.iter().chain(&READ_ONLY) {
         assert!(driver.contains(&format!("call(\"{op}\",")), "{op}");
     }
 }
@@ -108,9 +108,9 @@ fn regression_handled_signals_end_only_what_waits_for_others() {
         send(&child, signal);
         for op in ["rmdir", "fsync", "read", "setlk"] {
             let (token, ends) = (Interrupt::default(), ended.contains(&op));
-            let _place = list.add(Waiting::new(7, op, Ino(1), child.0.id(), token.clone()));
+            let _place = list.add(WaitingRequest::new(7, op, Ino(1), child.0.id(), token.clone()));
             assert!(list.signal(7) && !list.signal(8));
-            let limit = if ends { DEADLINE } else { 4 * PATIENCE };
+            let limit = if ends { DEADLINE } else { 4 * CHECK_AFTER };
             assert_eq!(interrupted(token, limit), ends, "{signal} {op}");
         }
     }
@@ -121,8 +121,8 @@ fn waitlist_leaves_requests_alone_whose_caller_it_cannot_see() {
     let list = WaitList::start().unwrap();
     for tid in [0, u32::MAX] {
         let token = Interrupt::default();
-        let _place = list.add(Waiting::new(7, "release", Ino(1), tid, token.clone()));
-        assert!(!interrupted(token, 3 * PATIENCE));
+        let _place = list.add(WaitingRequest::new(7, "release", Ino(1), tid, token.clone()));
+        assert!(!interrupted(token, 3 * CHECK_AFTER));
     }
 }
 
@@ -131,9 +131,9 @@ fn interrupt_of_a_hidden_caller_ends_only_what_may_fail_with_eintr() {
     let list = WaitList::start().unwrap();
     for (op, ends) in [("setlk", true), ("lookup", true), ("rmdir", false)] {
         let token = Interrupt::default();
-        let _place = list.add(Waiting::new(7, op, Ino(1), 0, token.clone()));
+        let _place = list.add(WaitingRequest::new(7, op, Ino(1), 0, token.clone()));
         assert!(list.signal(7));
-        assert_eq!(interrupted(token, if ends { DEADLINE } else { 4 * PATIENCE }), ends, "{op}");
+        assert_eq!(interrupted(token, if ends { DEADLINE } else { 4 * CHECK_AFTER }), ends, "{op}");
     }
 }
 
@@ -141,12 +141,13 @@ fn interrupt_of_a_hidden_caller_ends_only_what_may_fail_with_eintr() {
 fn due_returns_batches_oldest_first_and_skips_recent_requests() {
     let mut state = State::default();
     for number in 0..(ROUND as u64 + 10) {
-        let waiting = Waiting::new(7, "read", Ino(1), number as u32 + 1, Interrupt::default());
+        let waiting =
+            WaitingRequest::new(7, "read", Ino(1), number as u32 + 1, Interrupt::default());
         state.waiting.insert(number, waiting);
     }
     let early = Instant::now();
     assert!(due(&mut state, 0, early).0.is_empty());
-    let late = early + PATIENCE * 2;
+    let late = early + CHECK_AFTER * 2;
     let (first, next) = due(&mut state, 0, late);
     assert_eq!((first.len(), next), (ROUND, ROUND as u64));
     let (second, next) = due(&mut state, next, late);

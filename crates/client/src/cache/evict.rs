@@ -16,10 +16,10 @@ const ROUNDS: usize = 3;
 /// Space on the cache's file system reserved for the index, journals and other programs.
 const DISK_RESERVE: u64 = 1024 * 1024;
 
-/// Up to 1/`SEEN_PART` of the measured free space, capped at `SEEN_MAX` bytes, is granted before
+/// Up to 1/`GRANT_PART` of the measured free space, capped at `GRANT_MAX` bytes, is granted before
 /// the next measurement.
-const SEEN_PART: u64 = 8;
-const SEEN_MAX: u64 = 64 * 1024 * 1024;
+const GRANT_PART: u64 = 8;
+const GRANT_MAX: u64 = 64 * 1024 * 1024;
 
 /// The result of a request for cache space.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ struct Space {
     /// Current usage.
     used: u64,
     /// Target maximum, which leaves the reserve free.
-    aim: u64,
+    soft_limit: u64,
     /// Hard maximum.
     most: u64,
 }
@@ -55,14 +55,14 @@ impl Cache {
             return Ok(RoomOutcome { ok: true, flush });
         }
         for _ in 0..ROUNDS {
-            let Space { used, aim, .. } = self.space()?;
-            let target = bytes_to_free(used, bytes, aim);
-            if target == 0 && used.saturating_add(bytes) <= aim {
-                let left = (aim - used - bytes) / SEEN_PART;
-                self.seen.store(left.min(SEEN_MAX), Ordering::Relaxed);
+            let Space { used, soft_limit, .. } = self.space()?;
+            let target = bytes_to_free(used, bytes, soft_limit);
+            if target == 0 && used.saturating_add(bytes) <= soft_limit {
+                let left = (soft_limit - used - bytes) / GRANT_PART;
+                self.free_budget.store(left.min(GRANT_MAX), Ordering::Relaxed);
                 return Ok(RoomOutcome { ok: true, flush });
             }
-            let plan = self.give_up(target)?;
+            let plan = self.evict(target)?;
             flush.clone_from(&plan.flush);
             if plan.drop.is_empty() && plan.punch.is_empty() {
                 break;
@@ -75,40 +75,40 @@ impl Cache {
     /// Takes `bytes` from the recently measured free space, if enough is left. Otherwise call
     /// [`make_room`](Cache::make_room), which measures again.
     pub fn has_room(&self, bytes: u64) -> bool {
-        let take = |seen: u64| seen.checked_sub(bytes);
-        self.seen.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        let take = |free_budget: u64| free_budget.checked_sub(bytes);
+        self.free_budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
     /// Discards the free space measurement, since another program may have filled the disk.
-    pub(super) fn look_again(&self) {
-        self.seen.store(0, Ordering::Relaxed);
+    pub(super) fn discard_free_space(&self) {
+        self.free_budget.store(0, Ordering::Relaxed);
     }
 
     /// Like [`make_room`](Cache::make_room), for use after a write failed with `NoSpace`: evicts
     /// `bytes` of clean data regardless of the reported free space.
-    pub fn squeeze(&self, bytes: u64) -> Result<RoomOutcome> {
-        self.look_again();
-        let plan = self.give_up(bytes)?;
+    pub fn force_room(&self, bytes: u64) -> Result<RoomOutcome> {
+        self.discard_free_space();
+        let plan = self.evict(bytes)?;
         Ok(RoomOutcome { ok: plan.freed >= bytes, flush: plan.flush })
     }
 
-    fn give_up(&self, target: u64) -> Result<Plan> {
+    fn evict(&self, target: u64) -> Result<Plan> {
         let mut files = self.lock();
         let plan = cache::plan(files.coldest_first(), |ino| self.parts(&files, ino), target);
-        self.carry_out(&mut files, &plan)?;
+        self.execute_plan(&mut files, &plan)?;
         Ok(plan)
     }
 
     fn space(&self) -> Result<Space> {
-        let root = self.shared.folder.root();
+        let root = self.shared.directory.root();
         let totals =
             || statvfs(root).map_err(|e| disk::io_error("get the free space of", root, &e.into()));
         let fs = self.shared.retry_if_lost(totals)?;
         let free = fs.blocks_available() * fs.fragment_size();
         let used = self.shared.used.load(Ordering::Relaxed);
         let most = self.limit.min(used.saturating_add(free));
-        let aim = self.limit.min(used.saturating_add(free.saturating_sub(DISK_RESERVE)));
-        Ok(Space { used, aim, most })
+        let soft_limit = self.limit.min(used.saturating_add(free.saturating_sub(DISK_RESERVE)));
+        Ok(Space { used, soft_limit, most })
     }
 
     /// The evictable parts of a file.
@@ -118,12 +118,12 @@ impl Cache {
             let is_used = Arc::strong_count(file) > 1;
             return Parts { clean, read_at: if is_used { read_at } else { 0 } };
         }
-        let entry = files.entries.peek(&ino).filter(|entry| !entry.lent);
+        let entry = files.entries.peek(&ino).filter(|entry| !entry.passthrough);
         let map = entry.and_then(|entry| self.shared.known(ino, entry.ver, entry.size));
         Parts { clean: map.map_or_else(Vec::new, |(map, _)| map.clean()), read_at: 0 }
     }
 
-    fn carry_out(&self, files: &mut Files, plan: &Plan) -> Result<()> {
+    fn execute_plan(&self, files: &mut Files, plan: &Plan) -> Result<()> {
         for &ino in &plan.drop {
             if let Some(entry) = files.entries.peek(&ino).copied() {
                 self.drop_file(files, ino, entry)?;
@@ -157,20 +157,20 @@ impl Cache {
             FsError::new(Code::NoSpace, text)
         })?;
         if pins != files.pins {
-            disk::replace(&self.shared.folder.pins(), pins.to_text().as_bytes())?;
+            disk::replace(&self.shared.directory.pins(), pins.to_text().as_bytes())?;
             files.pins = pins;
         }
         Ok(())
     }
 
     /// Evicts the clean data of a file unless it is pinned. Returns the number of bytes freed.
-    pub fn give_up_clean(&self, ino: Ino) -> Result<u64> {
+    pub fn evict_clean(&self, ino: Ino) -> Result<u64> {
         let mut files = self.lock();
         let entry = files.entries.peek(&ino).map(|entry| files.for_plan(ino, entry));
         let Some(entry) = entry.filter(|entry| !entry.pinned) else { return Ok(0) };
         let parts = |ino| Parts { read_at: 0, ..self.parts(&files, ino) };
         let plan = cache::plan(std::iter::once(entry), parts, u64::MAX);
-        self.carry_out(&mut files, &plan)?;
+        self.execute_plan(&mut files, &plan)?;
         Ok(plan.freed)
     }
 }

@@ -32,7 +32,7 @@ impl Cache {
         let is_lost = monitor.lost.swap(false, Ordering::Relaxed) || !self.is_intact();
         let restored = match is_lost || was_suspect || before.failure.is_some() {
             true => self.restore(),
-            false => self.shared.folder.probe().map(|()| false),
+            false => self.shared.directory.probe().map(|()| false),
         };
         let health = match restored {
             Ok(relocated) if relocated || is_lost => {
@@ -66,25 +66,25 @@ impl Cache {
     }
 
     fn is_intact(&self) -> bool {
-        self.shared.folder.is_intact() && self.shared.index.is_at_its_path()
+        self.shared.directory.is_intact() && self.shared.index.is_at_its_path()
     }
 
     /// Recreates what is missing. Returns whether a working file or journal was missing.
     fn restore(&self) -> Result<bool> {
-        let Shared { folder, index, slots, spares, .. } = &*self.shared;
-        folder.recreate()?;
-        folder.probe()?;
+        let Shared { directory, index, slots, spares, .. } = &*self.shared;
+        directory.recreate()?;
+        directory.probe()?;
         let mut files = self.lock();
         if !index.is_at_its_path() {
-            index.recreate(folder)?;
+            index.recreate(directory)?;
             let cold = files.entries.iter().filter(|(ino, _)| !files.warm.contains_key(ino));
             for (ino, entry) in cold.map(|(ino, entry)| (*ino, *entry)).collect::<Vec<_>>() {
                 self.drop_file(&mut files, ino, entry)?;
             }
             files.warm.values().for_each(|file| file.row_not_saved());
-            disk::replace(&folder.pins(), files.pins.to_text().as_bytes())?;
+            disk::replace(&directory.pins(), files.pins.to_text().as_bytes())?;
         }
-        slots.disable_unless_at(&folder.slots());
+        slots.disable_unless_at(&directory.slots());
         let mut relocated = false;
         for (ino, file) in &files.warm {
             relocated |= file.relocate().unwrap_or_else(|error| {

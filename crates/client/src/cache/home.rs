@@ -9,6 +9,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+deprecated_names!(home);
+
 /// The default parent directory of this user's caches.
 pub fn caches() -> PathBuf {
     if geteuid().is_root() {
@@ -30,7 +32,7 @@ pub fn holder(cache: &Path) -> Option<Holder> {
 }
 
 /// A cache that no mount uses.
-pub struct Unused {
+pub struct UnusedCache {
     /// The cache directory.
     pub folder: PathBuf,
     /// What was mounted.
@@ -47,18 +49,18 @@ pub struct Unused {
 
 /// Lists the unused caches in a directory, sorted by name. A missing directory has none; other I/O
 /// errors are returned.
-pub fn unused(caches: &Path) -> io::Result<Vec<Unused>> {
+pub fn unused(caches: &Path) -> io::Result<Vec<UnusedCache>> {
     let entries = match std::fs::read_dir(caches) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
-    let mut found: Vec<Unused> = entries.flatten().filter_map(|e| look_at(e.path())).collect();
+    let mut found: Vec<UnusedCache> = entries.flatten().filter_map(|e| inspect(e.path())).collect();
     found.sort_by(|a, b| a.folder.cmp(&b.folder));
     Ok(found)
 }
 
 /// Inspects a directory. `None` if it is in use or is not a cache.
-fn look_at(folder: PathBuf) -> Option<Unused> {
+fn inspect(folder: PathBuf) -> Option<UnusedCache> {
     let lock = OpenOptions::new().read(true).write(true).open(folder.join(FILE)).ok()?;
     lock.try_lock().ok()?;
     let holder = holder(&folder)?;
@@ -69,7 +71,7 @@ fn look_at(folder: PathBuf) -> Option<Unused> {
     };
     // A killed daemon has not recorded its exit.
     let ended = holder.mountpoint.is_none() && holder.left.is_none();
-    Some(Unused {
+    Some(UnusedCache {
         source: holder.source,
         bytes: disk_bytes(&folder),
         idle: SystemTime::now().duration_since(used).unwrap_or_default(),
@@ -88,7 +90,7 @@ fn disk_bytes(folder: &Path) -> u64 {
     sizes.sum()
 }
 
-impl Unused {
+impl UnusedCache {
     /// Removes the cache if it has been idle for `days` days and cannot hold the only copy of any
     /// data. Returns whether it was removed.
     pub fn remove_after(&self, days: u64) -> io::Result<bool> {

@@ -7,7 +7,7 @@
 //! It also stores the data of small files, which have no working file
 //! (docs/internals/design/client-cache.md).
 
-use super::folder::Folder;
+use super::directory::CacheDir;
 use super::sums::Sums;
 use super::{descriptors, disk};
 use dfs_core::limits::CHECKSUM_BLOCK;
@@ -40,7 +40,7 @@ const TABLES: &str = "
 
 /// The summary of a file that is loaded at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct FileSummary {
     /// Inode number.
     pub ino: Ino,
     /// Version of the cached data.
@@ -52,14 +52,14 @@ pub struct Listed {
     /// Logical time of the last use, for LRU order.
     pub used: u64,
     /// The data is stored in the index rather than in a working file.
-    pub kept: bool,
+    pub data_in_index: bool,
 }
 
 /// A changed row.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// The row without its blobs.
-    pub listed: Listed,
+    pub listed: FileSummary,
     /// Holes of the version.
     pub holes: RangeSet,
     /// Changed rows of checksums; an empty one is removed.
@@ -105,14 +105,14 @@ pub struct Index {
 impl Index {
     /// Opens the index and lists its files, least recently used first. An index that is corrupt or
     /// has an unknown format is replaced by an empty one.
-    pub fn open(folder: &Folder) -> Result<(Index, Vec<Listed>)> {
-        let path = folder.index();
-        match try_open(folder) {
+    pub fn open(directory: &CacheDir) -> Result<(Index, Vec<FileSummary>)> {
+        let path = directory.index();
+        match try_open(directory) {
             Ok(opened) => Ok(opened),
             Err(e) => {
                 tracing::warn!(path = %path.display(), error = %e,
                     "the cache index cannot be used: starting with an empty cache");
-                open_empty(folder)
+                open_empty(directory)
             }
         }
     }
@@ -123,13 +123,13 @@ impl Index {
     }
 
     /// Replaces an index that has lost its path by an empty one.
-    pub fn recreate(&self, folder: &Folder) -> Result<()> {
+    pub fn recreate(&self, directory: &CacheDir) -> Result<()> {
         let (mut write, mut read) = (lock(&self.write), lock(&self.read));
         // Closing a connection may remove the log by its path, so it must come first.
         for db in [&mut *write, &mut *read] {
             *db = Connection::open_in_memory().map_err(|e| sql_error("close", &self.path, &e))?;
         }
-        let (new, _) = open_empty(folder)?;
+        let (new, _) = open_empty(directory)?;
         std::mem::swap(&mut *write, &mut lock(&new.write));
         std::mem::swap(&mut *read, &mut lock(&new.read));
         std::mem::swap(&mut *lock(&self.file), &mut lock(&new.file));
@@ -155,11 +155,11 @@ impl Index {
     }
 }
 
-fn open_empty(folder: &Folder) -> Result<(Index, Vec<Listed>)> {
+fn open_empty(directory: &CacheDir) -> Result<(Index, Vec<FileSummary>)> {
     for suffix in ["", "-wal", "-shm"] {
-        disk::remove(&folder.root().join(format!("index.db{suffix}")))?;
+        disk::remove(&directory.root().join(format!("index.db{suffix}")))?;
     }
-    try_open(folder)
+    try_open(directory)
 }
 
 fn lock<T>(db: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -174,16 +174,16 @@ fn sql_error(what: &str, path: &Path, e: &rusqlite::Error) -> FsError {
     FsError::new(code, format!("cannot {what} {}: {e}", path.display()))
 }
 
-fn try_open(folder: &Folder) -> Result<(Index, Vec<Listed>)> {
-    let path = folder.index();
+fn try_open(directory: &CacheDir) -> Result<(Index, Vec<FileSummary>)> {
+    let path = directory.index();
     let failed = |e| sql_error("open", &path, &e);
     let (write, read) = (connect(&path).map_err(failed)?, connect(&path).map_err(failed)?);
     let mut format = format(&write).map_err(failed)?;
     if format == BEFORE {
-        format = take_over(&write, &folder.small()).map_err(failed)?;
+        format = migrate(&write, &directory.small()).map_err(failed)?;
     }
     // Left over from the previous format.
-    disk::remove(&folder.small())?;
+    disk::remove(&directory.small())?;
     if format != FORMAT {
         let text = format!("{} has format {format}, not {FORMAT}", path.display());
         return Err(FsError::new(Code::Io, text));
@@ -195,7 +195,7 @@ fn try_open(folder: &Folder) -> Result<(Index, Vec<Listed>)> {
 
 /// Migrates small files from the previous format into the index. Unreadable bytes become zeros,
 /// fail their checksums and are fetched again.
-fn take_over(db: &Connection, small: &Path) -> rusqlite::Result<i64> {
+fn migrate(db: &Connection, small: &Path) -> rusqlite::Result<i64> {
     let file = File::open(small);
     let bytes = |place: Range| {
         let mut bytes = Vec::new();
@@ -208,8 +208,8 @@ fn take_over(db: &Connection, small: &Path) -> rusqlite::Result<i64> {
     let tx = db.unchecked_transaction()?;
     tx.execute_batch("ALTER TABLE content RENAME TO place")?;
     tx.execute_batch("CREATE TABLE content (ino INTEGER PRIMARY KEY, bytes BLOB NOT NULL)")?;
-    let mut places = tx.prepare("SELECT ino, at, len FROM place")?;
-    let mut rows = places.query([])?;
+    let mut locations = tx.prepare("SELECT ino, at, len FROM place")?;
+    let mut rows = locations.query([])?;
     while let Some(row) = rows.next()? {
         let (at, len) = (row.get::<_, i64>(1)?, row.get::<_, i64>(2)?);
         if at >= 0 && (0..=SMALL_MAX as i64).contains(&len) {
@@ -221,7 +221,7 @@ fn take_over(db: &Connection, small: &Path) -> rusqlite::Result<i64> {
         }
     }
     drop(rows);
-    drop(places);
+    drop(locations);
     tx.execute_batch("DROP TABLE place")?;
     tx.pragma_update(None, "user_version", FORMAT)?;
     tx.commit()?;
@@ -254,22 +254,22 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     Ok(db)
 }
 
-fn list(db: &Connection) -> rusqlite::Result<Vec<Listed>> {
+fn list(db: &Connection) -> rusqlite::Result<Vec<FileSummary>> {
     let mut query = db.prepare(
         "SELECT f.ino, ver, size, disk, used, c.ino IS NOT NULL
          FROM file f LEFT JOIN content c ON c.ino = f.ino",
     )?;
     let files = query.query_map([], |row| {
-        Ok(Listed {
+        Ok(FileSummary {
             ino: Ino(row.get::<_, i64>(0)? as u64),
             ver: row.get::<_, i64>(1)? as u64,
             size: row.get::<_, i64>(2)? as u64,
             disk: row.get::<_, i64>(3)? as u64,
             used: row.get::<_, i64>(4)? as u64,
-            kept: row.get(5)?,
+            data_in_index: row.get(5)?,
         })
     })?;
-    let mut files = files.collect::<rusqlite::Result<Vec<Listed>>>()?;
+    let mut files = files.collect::<rusqlite::Result<Vec<FileSummary>>>()?;
     files.sort_by_key(|file| file.used);
     Ok(files)
 }
@@ -316,7 +316,7 @@ fn save(tx: &Transaction<'_>, batch: &Batch) -> rusqlite::Result<()> {
         drop_content.execute([ino.0 as i64])?;
     }
     for row in &batch.rows {
-        let Listed { ino, ver, size, disk, used, .. } = row.listed;
+        let FileSummary { ino, ver, size, disk, used, .. } = row.listed;
         let holes = encode_ranges(&row.holes);
         let sum = row_sum(ino, ver, size, &holes);
         let ino = ino.0 as i64;
@@ -373,13 +373,13 @@ mod tests {
         let mut sums = Sums::default();
         sums.add(0, &[7; 100]);
         Row {
-            listed: Listed {
+            listed: FileSummary {
                 ino: Ino(ino),
                 ver,
                 size: 500,
                 disk: 4096,
                 used: if ino < 100 { 100 - ino } else { 100 },
-                kept: ino == 1,
+                data_in_index: ino == 1,
             },
             holes: [Range::new(200, 300), Range::new(400, 500)].into_iter().collect(),
             chunks: sums.take_changed(),
@@ -391,18 +391,18 @@ mod tests {
     #[test]
     fn index_returns_what_was_saved() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
-        let (index, files) = Index::open(&folder).unwrap();
+        let directory = CacheDir::open(dir.path()).unwrap();
+        let (index, files) = Index::open(&directory).unwrap();
         assert!(files.is_empty());
         let big = Ino(u64::MAX - 3);
         let rows = vec![row(1, 5), row(2, 6), row(big.0, 7)];
         index.save(&Batch { rows, ..Batch::default() }).unwrap();
         drop(index);
-        let (index, files) = Index::open(&folder).unwrap();
+        let (index, files) = Index::open(&directory).unwrap();
         assert_eq!(files.len(), 3);
         let order: Vec<Ino> = files.iter().map(|f| f.ino).collect();
         assert_eq!(order, [Ino(2), Ino(1), big]);
-        assert_eq!(files.iter().map(|f| f.kept).collect::<Vec<_>>(), [false, true, false]);
+        assert_eq!(files.iter().map(|f| f.data_in_index).collect::<Vec<_>>(), [false, true, false]);
         let known = index.load(Ino(1), 5, 500).unwrap().unwrap();
         assert_eq!(known.holes, row(1, 5).holes);
         assert_eq!(known.sums.iter().collect::<Vec<_>>(), [Range::new(0, 100)]);
@@ -413,7 +413,7 @@ mod tests {
         index
             .save(&Batch { gone: vec![Ino(1)], used: vec![(Ino(2), 1)], ..Batch::default() })
             .unwrap();
-        let (_, files) = Index::open(&folder).unwrap();
+        let (_, files) = Index::open(&directory).unwrap();
         assert_eq!(files.iter().map(|f| f.ino).collect::<Vec<_>>()[0], Ino(2));
         assert!(index.load(Ino(1), 5, 500).unwrap().is_none());
     }
@@ -421,10 +421,10 @@ mod tests {
     #[test]
     fn index_row_with_corrupt_holes_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
-        let (index, _) = Index::open(&folder).unwrap();
+        let directory = CacheDir::open(dir.path()).unwrap();
+        let (index, _) = Index::open(&directory).unwrap();
         index.save(&Batch { rows: vec![row(1, 5)], ..Batch::default() }).unwrap();
-        let db = connect(&folder.index()).unwrap();
+        let db = connect(&directory.index()).unwrap();
         db.execute("UPDATE file SET holes = zeroblob(16)", []).unwrap();
         assert!(index.load(Ino(1), 5, 500).unwrap().is_none());
     }
@@ -432,9 +432,9 @@ mod tests {
     #[test]
     fn corrupt_index_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
-        std::fs::write(folder.index(), [0x5a; 10_000]).unwrap();
-        let (index, files) = Index::open(&folder).unwrap();
+        let directory = CacheDir::open(dir.path()).unwrap();
+        std::fs::write(directory.index(), [0x5a; 10_000]).unwrap();
+        let (index, files) = Index::open(&directory).unwrap();
         assert!(files.is_empty());
         index.save(&Batch { rows: vec![row(1, 5)], ..Batch::default() }).unwrap();
     }
@@ -442,12 +442,12 @@ mod tests {
     #[test]
     fn index_of_previous_format_is_migrated_with_its_data() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
-        let (index, _) = Index::open(&folder).unwrap();
+        let directory = CacheDir::open(dir.path()).unwrap();
+        let (index, _) = Index::open(&directory).unwrap();
         let content = |n: u8| Row { content: Some(vec![n; 100]), ..row(n.into(), 5) };
         index.save(&Batch { rows: vec![content(1), content(2)], ..Batch::default() }).unwrap();
         drop(index);
-        let db = connect(&folder.index()).unwrap();
+        let db = connect(&directory.index()).unwrap();
         db.execute_batch(
             "DROP TABLE content;
              CREATE TABLE content (ino INTEGER PRIMARY KEY, at INTEGER NOT NULL, len INTEGER NOT NULL);
@@ -459,15 +459,15 @@ mod tests {
         let mut small = [0; 8192];
         small[..100].fill(2);
         small[4096..4196].fill(1);
-        std::fs::write(folder.small(), small).unwrap();
+        std::fs::write(directory.small(), small).unwrap();
         for _ in 0..2 {
-            let (index, files) = Index::open(&folder).unwrap();
-            assert!(files.len() == 2 && files.iter().all(|file| file.kept));
+            let (index, files) = Index::open(&directory).unwrap();
+            assert!(files.len() == 2 && files.iter().all(|file| file.data_in_index));
             for n in [1, 2] {
                 let known = index.load(Ino(n), 5, 500).unwrap().unwrap();
                 assert_eq!(known.content, Some(vec![n as u8; 100]));
             }
-            assert!(!folder.small().exists());
+            assert!(!directory.small().exists());
         }
     }
 }

@@ -90,7 +90,7 @@ pub struct Journal {
 
 /// A journal as read from disk.
 #[derive(Debug)]
-pub struct Found {
+pub struct StoredJournal {
     /// Its header.
     pub header: Header,
     /// All complete records with their payloads.
@@ -204,9 +204,9 @@ fn write_records(all: &mut Vec<u8>, salt: u32, records: &[Record], bytes: &[u8])
     last
 }
 
-impl Found {
+impl StoredJournal {
     /// Reads a journal. `None` if the header is incomplete, which means no unsaved work.
-    pub fn read(path: &Path) -> Result<Option<Found>> {
+    pub fn read(path: &Path) -> Result<Option<StoredJournal>> {
         let all = match std::fs::read(path) {
             Ok(all) => all,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -220,7 +220,7 @@ impl Found {
             records.push((record, bytes.to_vec()));
         }
         let (before, end) = (before as u64, end as u64);
-        Ok(Some(Found { header, records, salt, before, end, path: path.to_owned() }))
+        Ok(Some(StoredJournal { header, records, salt, before, end, path: path.to_owned() }))
     }
 
     /// Whether the work was abandoned and its working file has been replaced.
@@ -441,7 +441,8 @@ mod tests {
         };
         let journal = dir.path().join("journal");
         Journal::create(&journal, &header, &[Record::Write(written, crc)]).unwrap();
-        let (found, mut map) = (Found::read(&journal).unwrap().unwrap(), FileMap::new(3, 100));
+        let (found, mut map) =
+            (StoredJournal::read(&journal).unwrap().unwrap(), FileMap::new(3, 100));
         found.resume(&mut map, &File::open(&working).unwrap()).unwrap();
         map
     }

@@ -7,11 +7,11 @@
 //! Lock order: index writer, file list, one file, index reader. A method of a [`WorkingFile`] never
 //! calls the [`Cache`].
 
-mod alone;
 mod descriptors;
+mod directory;
 mod disk;
 mod evict;
-mod folder;
+mod exclusive;
 mod health;
 pub mod home;
 mod index;
@@ -32,17 +32,17 @@ mod write_buffer;
 pub use evict::RoomOutcome;
 pub use journal::{Header, Owner, Unsaved};
 pub use monitor::Health;
-pub use recovery::Swept;
-pub use working::{ReadOutcome, Sent, Snapshot, WorkingFile};
+pub use recovery::SweepReport;
+pub use working::{ReadOutcome, Snapshot, UploadedRange, WorkingFile};
 
+pub(crate) use directory::make_dir;
 pub(crate) use disk::{allocated, io_error, remove as remove_file, replace};
-pub(crate) use folder::make_dir;
 pub(crate) use unusable::Unusable;
 pub(crate) use working::PreservedWork;
 
 use dfs_core::cache::pins::Pins;
 use dfs_core::{Ino, Result};
-use folder::Folder;
+use directory::CacheDir;
 use index::Index;
 use lru::LruCache;
 use persist::OpenFileLimits;
@@ -53,15 +53,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use working::{Shared, Start};
 use write_buffer::Slots;
 
+deprecated_names!(cache);
+
 /// The cache of one mount.
 #[derive(Debug)]
 pub struct Cache {
     shared: Arc<Shared>,
     limit: u64,
     /// Limits on the number of open working files.
-    warmth: OpenFileLimits,
+    open_limits: OpenFileLimits,
     /// Measured free space that has not been requested since.
-    seen: AtomicU64,
+    free_budget: AtomicU64,
     files: Mutex<Files>,
     /// Held while the index is written.
     persisting: Mutex<()>,
@@ -75,7 +77,7 @@ struct Files {
     /// Files whose working file is open or exists only in memory.
     warm: BTreeMap<Ino, Arc<WorkingFile>>,
     /// Number of open files at which the next open triggers the closing of idle ones.
-    crowd: usize,
+    scan_threshold: usize,
     /// Files whose row in the index has an old `used`.
     touched: BTreeSet<Ino>,
     /// Files whose index row must be deleted.
@@ -101,16 +103,16 @@ struct Entry {
     /// Logical time of the last use.
     used: u64,
     /// The data is in the index rather than in a working file. Stale while the file is warm.
-    kept: bool,
+    data_in_index: bool,
     /// Whether a handle is open.
     open: bool,
     /// The working file is in passthrough mode. Stale while the file is warm.
-    lent: bool,
+    passthrough: bool,
 }
 
 /// A file of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cached {
+pub struct CachedFile {
     /// Inode number.
     pub ino: Ino,
     /// Its size.
@@ -147,9 +149,9 @@ impl Cache {
     /// Errors: `Busy` if another daemon uses the directory. A corrupt index loses the clean data
     /// but no unsaved work.
     pub fn open(dir: &Path, limit_bytes: u64) -> Result<Cache> {
-        let folder = Folder::open(dir)?;
-        let (index, listed) = Index::open(&folder)?;
-        let (slots, answered) = Slots::open(&folder)?;
+        let directory = CacheDir::open(dir)?;
+        let (index, listed) = Index::open(&directory)?;
+        let (slots, acknowledged) = Slots::open(&directory)?;
         let mut entries = LruCache::unbounded();
         let (mut used, mut clock) = (0u64, 0);
         for file in listed {
@@ -158,65 +160,65 @@ impl Cache {
                 size: file.size,
                 disk: file.disk,
                 used: file.used,
-                kept: file.kept,
+                data_in_index: file.data_in_index,
                 open: false,
-                lent: false,
+                passthrough: false,
             };
             entries.push(file.ino, entry);
             used = used.saturating_add(file.disk);
             clock = file.used;
         }
-        let warmth = OpenFileLimits::of_this_process();
+        let open_limits = OpenFileLimits::of_this_process();
         let files = Files {
             entries,
             warm: BTreeMap::new(),
-            crowd: warmth.many,
+            scan_threshold: open_limits.many,
             touched: BTreeSet::new(),
             gone: BTreeSet::new(),
-            pins: evict::read_pins(&folder.pins())?,
+            pins: evict::read_pins(&directory.pins())?,
             found: Vec::new(),
             unusable: Vec::new(),
             clock,
         };
         let cache = Cache {
-            shared: Arc::new(Shared::new(folder, index, slots, used)),
+            shared: Arc::new(Shared::new(directory, index, slots, used)),
             limit: limit_bytes,
-            warmth,
-            seen: AtomicU64::new(0),
+            open_limits,
+            free_budget: AtomicU64::new(0),
             files: Mutex::new(files),
             persisting: Mutex::new(()),
         };
         cache.find_unsaved()?;
-        cache.take_answered(answered);
+        cache.replay_acknowledged(acknowledged);
         Ok(cache)
     }
 
     /// The mount's ID (`EstablishReq.uuid`), stable across restarts.
     pub fn uuid(&self) -> [u8; 16] {
-        self.shared.folder.uuid()
+        self.shared.directory.uuid()
     }
 
     /// Makes the next mount choose a new ID. There is no session left to take over, and copies of
     /// this directory must not share an ID.
     pub fn retire_uuid(&self) {
-        if let Err(error) = disk::remove(&self.shared.folder.root().join("uuid")) {
+        if let Err(error) = disk::remove(&self.shared.directory.root().join("uuid")) {
             tracing::warn!(%error, "the next mount keeps the client ID");
         }
     }
 
     /// This daemon's ID (`EstablishReq.verifier`), new at every start and recorded in journals.
     pub fn verifier(&self) -> [u8; 16] {
-        self.shared.folder.verifier()
+        self.shared.directory.verifier()
     }
 
     /// The directory of the recovery area.
     pub fn recovered_dir(&self) -> PathBuf {
-        self.shared.folder.recovered()
+        self.shared.directory.recovered()
     }
 
     /// The journal of creates not yet sent to the server.
     pub fn deferred_file(&self) -> PathBuf {
-        self.shared.folder.deferred()
+        self.shared.directory.deferred()
     }
 
     /// The working file of an inode, if there is one; counts as a use.
@@ -231,15 +233,25 @@ impl Cache {
     /// The working file of an inode, created for version `ver` of `size` bytes if there is none. An
     /// existing one keeps its version, since another thread may be about to use or commit it.
     pub fn open_file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<WorkingFile>> {
-        self.make_way();
+        self.limit_open_files();
         let mut files = self.lock();
         if let Some(entry) = files.touch(ino) {
             return self.warm_up(&mut files, ino, entry);
         }
         let file = WorkingFile::open(&self.shared, ino, 0, Start::New(ver, size))?;
         let file = Arc::new(file);
-        files
-            .add(ino, Entry { ver, size, disk: 0, used: 0, kept: false, open: false, lent: false });
+        files.add(
+            ino,
+            Entry {
+                ver,
+                size,
+                disk: 0,
+                used: 0,
+                data_in_index: false,
+                open: false,
+                passthrough: false,
+            },
+        );
         files.warm.insert(ino, Arc::clone(&file));
         Ok(file)
     }
@@ -318,8 +330,8 @@ impl Cache {
         if let Some(file) = files.warm.get(&ino) {
             return Ok(Arc::clone(file));
         }
-        let exists = || self.shared.folder.data(ino).exists();
-        let start = if entry.kept {
+        let exists = || self.shared.directory.data(ino).exists();
+        let start = if entry.data_in_index {
             Start::Kept(entry.ver, entry.size)
         } else {
             match self.shared.known(ino, entry.ver, entry.size) {
@@ -329,8 +341,8 @@ impl Cache {
             }
         };
         let file = Arc::new(WorkingFile::open(&self.shared, ino, entry.disk, start)?);
-        if entry.lent {
-            file.stay_lent();
+        if entry.passthrough {
+            file.resume_passthrough();
         }
         files.warm.insert(ino, Arc::clone(&file));
         Ok(file)
@@ -341,7 +353,7 @@ impl Cache {
         match files.warm.remove(&ino) {
             Some(file) => file.retire()?,
             None => {
-                self.shared.remove_or_leave(&self.shared.folder.data(ino));
+                self.shared.remove_or_leave(&self.shared.directory.data(ino));
                 self.shared.used.fetch_sub(entry.disk, Ordering::Relaxed);
             }
         }
@@ -352,11 +364,11 @@ impl Cache {
     }
 
     /// All files with cached data, most recently used first, followed by uncached pinned files.
-    pub fn list(&self) -> Vec<Cached> {
+    pub fn list(&self) -> Vec<CachedFile> {
         let files = self.lock();
         let here = files.entries.iter().map(|(&ino, entry)| {
             let warm = files.warm.get(&ino);
-            Cached {
+            CachedFile {
                 ino,
                 size: warm.map_or(entry.size, |file| file.size()),
                 bytes: warm.map_or(entry.disk, |file| file.disk_bytes()),
@@ -365,7 +377,7 @@ impl Cache {
             }
         });
         let absent = files.pins.iter().filter(|(ino, _)| !files.entries.contains(ino));
-        let absent = absent.map(|(ino, size)| Cached {
+        let absent = absent.map(|(ino, size)| CachedFile {
             ino,
             size,
             bytes: 0,
@@ -381,7 +393,7 @@ impl Cache {
     ///
     /// Errors: those of the cache's file system.
     pub fn keep_overwritten(&self, ino: Ino, ver: u64, parts: &[(u64, Vec<u8>)]) -> Result<()> {
-        overwritten::store(&self.shared.folder.overwritten(), self.limit, ino, ver, parts)
+        overwritten::store(&self.shared.directory.overwritten(), self.limit, ino, ver, parts)
     }
 }
 

@@ -1,10 +1,11 @@
 //! Earlier bytes of files that a program may have changed through a passthrough mapping.
 //!
 //! The daemon cannot always tell such a change from corruption of the cache, so it keeps what the
-//! commit overwrites on the server (`docs/internals/design/kernel.md`). The files are for manual recovery.
+//! commit overwrites on the server (`docs/internals/design/kernel.md`). The files are for manual
+//! recovery.
 
+use super::directory::make_dir;
 use super::disk::{self, io_error};
-use super::folder::make_dir;
 use dfs_core::limits::{CHECKSUM_BLOCK, OVERWRITTEN_MAX, OVERWRITTEN_PART};
 use dfs_core::{Ino, Result};
 use std::io;

@@ -48,7 +48,7 @@ impl Cache {
     ///
     /// Errors: those of the index; the changes are kept for the next call.
     pub fn persist(&self) -> Result<bool> {
-        self.look_again();
+        self.discard_free_space();
         let saved = self.save();
         self.check_if_suspect(&saved);
         saved
@@ -62,22 +62,22 @@ impl Cache {
         let nothing = batch.gone.is_empty() && batch.rows.is_empty() && batch.used.is_empty();
         let saved = if nothing { Ok(()) } else { self.shared.index.save(&batch) };
         if saved.is_ok() {
-            self.let_go(warm);
+            self.free_memory(warm);
         }
         let mut files = self.lock();
         if saved.is_err() {
             files.put_back(batch);
         }
-        files.cool(self.warmth.idle);
-        files.rest(self.shared.open.load(Ordering::Relaxed), &self.warmth);
+        files.close_idle(self.open_limits.idle);
+        files.set_scan_threshold(self.shared.open.load(Ordering::Relaxed), &self.open_limits);
         saved.map(|()| !nothing)
     }
 
     /// The pending index changes, and all warm files.
-    fn changes(&self) -> (Batch, Vec<Warm>) {
+    fn changes(&self) -> (Batch, Vec<WarmFile>) {
         let (gone, mut touched, warm) = self.lock().take_changes();
         let mut batch = Batch { gone: gone.into_iter().collect(), ..Batch::default() };
-        for Warm { ino, file, used, .. } in &warm {
+        for WarmFile { ino, file, used, .. } in &warm {
             if let Some(row) = file.upgrade().and_then(|file| file.take_row(*used)) {
                 touched.remove(ino);
                 batch.rows.push(row);
@@ -88,16 +88,16 @@ impl Cache {
     }
 
     /// Called before an open. If many files are open, closes idle ones or schedules that.
-    pub(super) fn make_way(&self) {
+    pub(super) fn limit_open_files(&self) {
         let open = self.shared.open.load(Ordering::Relaxed);
         {
             let mut files = self.lock();
-            if open < files.crowd {
+            if open < files.scan_threshold {
                 return;
             }
-            files.crowd = open + self.warmth.step;
+            files.scan_threshold = open + self.open_limits.step;
         }
-        if open < self.warmth.most {
+        if open < self.open_limits.most {
             self.shared.full.notify_one();
         } else if let Err(error) = self.save() {
             tracing::warn!(%error, "cannot write the cache index");
@@ -112,13 +112,13 @@ impl Cache {
 
     /// If much data is in memory, frees the persisted data of the least recently used files that
     /// have no handle, even if they are still referenced (for example by a lease).
-    fn let_go(&self, mut warm: Vec<Warm>) {
+    fn free_memory(&self, mut warm: Vec<WarmFile>) {
         if self.shared.held() <= HELD_IDLE {
             return;
         }
         warm.retain(|warm| !warm.open);
         warm.sort_unstable_by_key(|warm| warm.used);
-        for Warm { file, .. } in warm {
+        for WarmFile { file, .. } in warm {
             if self.shared.held() <= HELD_IDLE {
                 return;
             }
@@ -130,7 +130,7 @@ impl Cache {
 }
 
 /// A snapshot of an entry of [`Files::warm`]. Does not count as a use.
-struct Warm {
+struct WarmFile {
     ino: Ino,
     file: Weak<WorkingFile>,
     used: u64,
@@ -139,19 +139,19 @@ struct Warm {
 
 impl Files {
     /// Sets the threshold for the next scan for idle files. `open` is the number of open files.
-    fn rest(&mut self, open: usize, warmth: &OpenFileLimits) {
-        self.crowd = warmth.many.max(open + warmth.step);
+    fn set_scan_threshold(&mut self, open: usize, open_limits: &OpenFileLimits) {
+        self.scan_threshold = open_limits.many.max(open + open_limits.step);
     }
 
     /// Takes the removed files and the use times since the last call, and lists all warm files.
-    fn take_changes(&mut self) -> (BTreeSet<Ino>, BTreeMap<Ino, u64>, Vec<Warm>) {
+    fn take_changes(&mut self) -> (BTreeSet<Ino>, BTreeMap<Ino, u64>, Vec<WarmFile>) {
         let touched = std::mem::take(&mut self.touched);
         let used = |ino: Ino| Some((ino, self.entries.peek(&ino)?.used));
         let touched = touched.into_iter().filter_map(used).collect();
         let warm = self.warm.iter().map(|(ino, file)| {
             let entry = self.entries.peek(ino);
             let (used, open) = entry.map_or((0, false), |entry| (entry.used, entry.open));
-            Warm { ino: *ino, file: Arc::downgrade(file), used, open }
+            WarmFile { ino: *ino, file: Arc::downgrade(file), used, open }
         });
         (std::mem::take(&mut self.gone), touched, warm.collect())
     }
@@ -168,13 +168,13 @@ impl Files {
     }
 
     /// Closes the idle working files used least recently, if there are more than `most`.
-    fn cool(&mut self, most: usize) {
+    fn close_idle(&mut self, most: usize) {
         let mut idle: Vec<(u64, Ino)> = Vec::new();
         for (ino, file) in &self.warm {
             let Some(entry) = self.entries.peek(ino) else { continue };
             // Only this list can hand out new references, and it is locked.
             let unused = !entry.open && Arc::strong_count(file) == 1;
-            if unused && file.settle() {
+            if unused && file.prepare_close() {
                 idle.push((entry.used, *ino));
             }
         }
@@ -189,8 +189,8 @@ impl Files {
             }
             if let Some(entry) = self.entries.peek_mut(&ino) {
                 (entry.ver, entry.size) = (file.version(), file.size());
-                (entry.disk, entry.kept) = (file.disk_bytes(), file.is_kept());
-                entry.lent = file.is_lent();
+                (entry.disk, entry.data_in_index) = (file.disk_bytes(), file.is_data_in_index());
+                entry.passthrough = file.is_passthrough();
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Recovery of what the previous daemon left in the cache directory: unsaved work, acknowledged
 //! writes, passthrough mappings, files without an index row, and rows without a file.
 
-use super::folder::{DATA_FOLDERS, ino_of};
-use super::journal::Found;
+use super::directory::{DATA_DIRS, ino_of};
+use super::journal::StoredJournal;
 use super::map::FileMap;
 use super::working::Start;
 use super::write_buffer::RecoveredWrite;
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// What a sweep found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Swept {
+pub struct SweepReport {
     /// Files on disk without an entry; they were deleted.
     pub strays: usize,
     /// Entries without a file on disk; they were dropped.
@@ -25,23 +25,23 @@ pub struct Swept {
 impl Cache {
     /// Opens every file that has a journal, and removes other entries of the journal directory.
     pub(super) fn find_unsaved(&self) -> Result<()> {
-        let dir = self.shared.folder.unsaved_dir();
+        let dir = self.shared.directory.unsaved_dir();
         let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
         let mut files = self.lock();
         for name in list {
             let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
             let path = dir.join(&name);
             if let Some(ino) = ino_of(&name)
-                && let Some(unusable) = Unusable::find(&self.shared.folder, ino)?
+                && let Some(unusable) = Unusable::find(&self.shared.directory, ino)?
             {
                 files.unusable.push(unusable);
                 continue;
             }
-            match (ino_of(&name), Found::read(&path)?) {
+            match (ino_of(&name), StoredJournal::read(&path)?) {
                 (Some(ino), Some(found))
                     if found.header.ino == ino && !planted(Fault::UnsavedForgotten) =>
                 {
-                    self.take_up(&mut files, ino, found)?;
+                    self.recover_file(&mut files, ino, found)?;
                 }
                 // The daemon died before it journaled anything, or while it replaced a journal.
                 _ => disk::remove(&path)?,
@@ -51,12 +51,12 @@ impl Cache {
     }
 
     /// Passes the previous daemon's acknowledged writes to the files with unsaved work.
-    pub(super) fn take_answered(&self, answered: Vec<RecoveredWrite>) {
+    pub(super) fn replay_acknowledged(&self, acknowledged: Vec<RecoveredWrite>) {
         let files = self.lock();
-        for write in answered {
+        for write in acknowledged {
             let ino = write.ino;
             let refused = match files.warm.get(&ino) {
-                Some(file) => file.take_answered(write),
+                Some(file) => file.replay_acknowledged(write),
                 None => Some(write),
             };
             if let Some(write) = refused {
@@ -66,27 +66,35 @@ impl Cache {
         }
     }
 
-    fn take_up(&self, files: &mut Files, ino: Ino, found: Found) -> Result<()> {
+    fn recover_file(&self, files: &mut Files, ino: Ino, found: StoredJournal) -> Result<()> {
         let (ver, size) = (found.header.base_ver, found.header.base_size);
-        match self.shared.folder.data(ino).metadata() {
+        match self.shared.directory.data(ino).metadata() {
             Ok(working) if found.is_void(&working) => {
-                return disk::remove(&self.shared.folder.unsaved(ino));
+                return disk::remove(&self.shared.directory.unsaved(ino));
             }
             Err(_) if !found.has_its_bytes() => {
                 // It has no records, or it would be unusable.
-                return disk::remove(&self.shared.folder.unsaved(ino));
+                return disk::remove(&self.shared.directory.unsaved(ino));
             }
             _ => {}
         }
         let counted = files.entries.peek(&ino).map_or(0, |entry| entry.disk);
-        let (map, kept) =
+        let (map, data_in_index) =
             self.shared.known(ino, ver, size).unwrap_or_else(|| (FileMap::new(ver, size), None));
-        let kept = kept.filter(|_| found.has_its_bytes());
-        let start = Start::Unsaved(map, Box::new(found), kept);
+        let data_in_index = data_in_index.filter(|_| found.has_its_bytes());
+        let start = Start::Unsaved(map, Box::new(found), data_in_index);
         let file = Arc::new(WorkingFile::open(&self.shared, ino, counted, start)?);
         files.add(
             ino,
-            Entry { ver, size, disk: counted, used: 0, kept: false, open: false, lent: false },
+            Entry {
+                ver,
+                size,
+                disk: counted,
+                used: 0,
+                data_in_index: false,
+                open: false,
+                passthrough: false,
+            },
         );
         if file.has_work() {
             files.found.push(ino);
@@ -103,8 +111,8 @@ impl Cache {
     ///
     /// Errors: those of the cache's file system.
     pub fn mapped_before(&self) -> Result<Vec<Arc<WorkingFile>>> {
-        let folder = &self.shared.folder;
-        let dir = folder.mapped_dir();
+        let directory = &self.shared.directory;
+        let dir = directory.mapped_dir();
         let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
         let mut mapped = Vec::new();
         // Listed first, because the markers are rewritten.
@@ -116,7 +124,7 @@ impl Cache {
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
                 marker => marker.map_err(|e| io_error("read", &path, &e))?,
             };
-            if let (Some(ino), Some(rest)) = (ino_of(&name), marker.strip_prefix(&folder.boot()))
+            if let (Some(ino), Some(rest)) = (ino_of(&name), marker.strip_prefix(&directory.boot()))
                 && let Some(file) = self.get(ino)?
             {
                 file.resume_stores(rest)?;
@@ -130,19 +138,19 @@ impl Cache {
 
     /// Compares the data directories with the file list once. Meant for a background thread after
     /// startup: it locks the list for one file at a time and returns early when `stop` is set.
-    pub fn sweep(&self, stop: &AtomicBool) -> Result<Swept> {
+    pub fn sweep(&self, stop: &AtomicBool) -> Result<SweepReport> {
         let before = self.lock().clock;
-        let mut swept = Swept::default();
+        let mut swept = SweepReport::default();
         let mut on_disk: HashSet<Ino> = HashSet::new();
-        for n in 0..DATA_FOLDERS {
+        for n in 0..DATA_DIRS {
             if stop.load(Ordering::Relaxed) {
                 return Ok(swept);
             }
-            swept.strays += self.sweep_folder(n, &mut on_disk)?;
+            swept.strays += self.sweep_data_dir(n, &mut on_disk)?;
         }
         let mut files = self.lock();
         let lost = |(ino, entry): (&Ino, &Entry)| {
-            let has_file = entry.disk > 0 && !entry.kept;
+            let has_file = entry.disk > 0 && !entry.data_in_index;
             let is_lost = entry.used <= before && has_file && !on_disk.contains(ino);
             is_lost.then_some((*ino, *entry))
         };
@@ -157,8 +165,8 @@ impl Cache {
     }
 
     /// Deletes the stray files of one directory and adds the others to `on_disk`.
-    fn sweep_folder(&self, n: u64, on_disk: &mut HashSet<Ino>) -> Result<usize> {
-        let dir = self.shared.folder.data_dir(n);
+    fn sweep_data_dir(&self, n: u64, on_disk: &mut HashSet<Ino>) -> Result<usize> {
+        let dir = self.shared.directory.data_dir(n);
         let list = match std::fs::read_dir(&dir) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(0),
             list => list.map_err(|e| io_error("list", &dir, &e))?,

@@ -6,8 +6,8 @@
 //! share a name.
 
 use super::descriptors;
+use super::directory::CacheDir;
 use super::disk::{self, io_error};
-use super::folder::Folder;
 use super::journal;
 use dfs_core::limits::AHEAD_CALLS;
 use dfs_core::{Ino, Result};
@@ -37,8 +37,8 @@ struct Spare {
 
 impl Spares {
     /// Returns an idle journal file at the path for `ino`, which must not have a journal.
-    pub fn take(&self, folder: &Folder, ino: Ino) -> Result<File> {
-        let path = folder.unsaved(ino);
+    pub fn take(&self, directory: &CacheDir, ino: Ino) -> Result<File> {
+        let path = directory.unsaved(ino);
         let mut spares = self.lock();
         let own = spares.iter().position(|spare| spare.ino == ino);
         if let Some(own) = own.and_then(|at| spares.remove(at)) {
@@ -108,48 +108,49 @@ mod tests {
     #[test]
     fn spare_journal_is_renamed_for_reuse_and_never_shared() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
+        let directory = CacheDir::open(dir.path()).unwrap();
         let spares = Spares::default();
-        let number = |ino| std::fs::metadata(folder.unsaved(Ino(ino))).unwrap().ino();
+        let number = |ino| std::fs::metadata(directory.unsaved(Ino(ino))).unwrap().ino();
         let give =
-            |ino, file| spares.keep(Ino(ino), folder.unsaved(Ino(ino)), Some(file), 0).unwrap();
-        let (one, two) = (spares.take(&folder, Ino(1)).unwrap(), spares.take(&folder, Ino(2)));
+            |ino, file| spares.keep(Ino(ino), directory.unsaved(Ino(ino)), Some(file), 0).unwrap();
+        let (one, two) =
+            (spares.take(&directory, Ino(1)).unwrap(), spares.take(&directory, Ino(2)));
         let (first, second) = (number(1), number(2));
         give(1, one);
         give(2, two.unwrap());
         // An inode gets its own spare, although another was returned later.
-        let one = spares.take(&folder, Ino(1)).unwrap();
+        let one = spares.take(&directory, Ino(1)).unwrap();
         assert_eq!((one.metadata().unwrap().ino(), number(1)), (first, first));
-        let three = spares.take(&folder, Ino(3)).unwrap();
+        let three = spares.take(&directory, Ino(3)).unwrap();
         assert_eq!((three.metadata().unwrap().ino(), number(3)), (second, second));
-        assert!(!folder.unsaved(Ino(2)).exists());
+        assert!(!directory.unsaved(Ino(2)).exists());
         give(1, one);
         spares.replaced(Ino(1));
-        std::fs::remove_file(folder.unsaved(Ino(1))).unwrap();
-        assert_eq!(spares.take(&folder, Ino(1)).unwrap().metadata().unwrap().nlink(), 1);
+        std::fs::remove_file(directory.unsaved(Ino(1))).unwrap();
+        assert_eq!(spares.take(&directory, Ino(1)).unwrap().metadata().unwrap().nlink(), 1);
         give(3, three);
         drop(spares);
-        assert!(!folder.unsaved(Ino(3)).exists());
+        assert!(!directory.unsaved(Ino(3)).exists());
     }
 
     #[test]
     fn spare_journals_are_bounded_and_hold_no_work() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
+        let directory = CacheDir::open(dir.path()).unwrap();
         let spares = Spares::default();
         let inos = 1..=2 * SPARES_MAX as u64;
         let files: Vec<File> =
-            inos.clone().map(|ino| spares.take(&folder, Ino(ino)).unwrap()).collect();
+            inos.clone().map(|ino| spares.take(&directory, Ino(ino)).unwrap()).collect();
         for (ino, file) in inos.zip(files) {
             let len = if ino % 2 == 0 { 10_000 } else { 2 * SPARE_BYTES };
             let work = vec![ino as u8; len as usize];
             std::os::unix::fs::FileExt::write_all_at(&file, &work, 0).unwrap();
-            spares.keep(Ino(ino), folder.unsaved(Ino(ino)), Some(file), len).unwrap();
+            spares.keep(Ino(ino), directory.unsaved(Ino(ino)), Some(file), len).unwrap();
         }
         let mut left = 0;
-        for entry in std::fs::read_dir(folder.unsaved_dir()).unwrap() {
+        for entry in std::fs::read_dir(directory.unsaved_dir()).unwrap() {
             let entry = entry.unwrap();
-            assert!(journal::Found::read(&entry.path()).unwrap().is_none());
+            assert!(journal::StoredJournal::read(&entry.path()).unwrap().is_none());
             assert!(entry.metadata().unwrap().len() <= SPARE_BYTES);
             left += 1;
         }

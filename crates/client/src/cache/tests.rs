@@ -4,7 +4,7 @@ mod small;
 mod upkeep;
 
 use super::index::SMALL_MAX;
-use super::index::{Batch, Listed, Row};
+use super::index::{Batch, FileSummary, Row};
 use super::sums::Sums;
 use super::working::store::{HELD_IDLE, HELD_MANY, HELD_MAX};
 use super::*;
@@ -195,7 +195,7 @@ fn cache_content_survives_a_restart_once_persisted() {
     assert_eq!((file.version(), file.size(), file.present().bytes()), (2, 500, 0));
     assert!(cache.stats().used_bytes < used);
     let swept = cache.sweep(&false.into()).unwrap();
-    assert_eq!(swept, Swept { strays: 1, lost: 0 });
+    assert_eq!(swept, SweepReport { strays: 1, lost: 0 });
 }
 
 #[test]
@@ -204,14 +204,14 @@ fn cache_forgets_files_that_are_gone_from_disk() {
     fetch(&cache, 1, 100 * KIB);
     fetch(&cache, 2, 100 * KIB);
     fetch(&cache, 3, 100 * KIB);
-    let paths: Vec<PathBuf> = (1..=3).map(|ino| cache.shared.folder.data(Ino(ino))).collect();
+    let paths: Vec<PathBuf> = (1..=3).map(|ino| cache.shared.directory.data(Ino(ino))).collect();
     cache.persist().unwrap();
     drop(cache);
     std::fs::remove_file(&paths[0]).unwrap();
     std::fs::remove_file(&paths[1]).unwrap();
     let cache = Cache::open(dir.path(), 100 * MIB).unwrap();
     assert!(!is_local(&cache, 1, 100 * KIB));
-    assert_eq!(cache.sweep(&false.into()).unwrap(), Swept { strays: 0, lost: 1 });
+    assert_eq!(cache.sweep(&false.into()).unwrap(), SweepReport { strays: 0, lost: 1 });
     assert!(cache.get(Ino(2)).unwrap().is_none());
     assert!(is_local(&cache, 3, 100 * KIB));
     cache.remove(Ino(3)).unwrap();
@@ -229,7 +229,7 @@ fn corrupt_index_loses_no_unsaved_work() {
     let file = cache.open_file(Ino(2), 1, 1000).unwrap();
     file.write(500, &content(2, 5000)).unwrap();
     cache.persist().unwrap();
-    let index = cache.shared.folder.index();
+    let index = cache.shared.directory.index();
     drop((file, cache));
     std::fs::write(&index, vec![0xaa; 50_000]).unwrap();
     let cache = Cache::open(dir.path(), 100 * MIB).unwrap();
@@ -241,8 +241,8 @@ fn corrupt_index_loses_no_unsaved_work() {
     assert_eq!(cache.sweep(&false.into()).unwrap().strays, 1);
     assert_eq!(file.read_dirty(&[Range::new(500, 5500)]).unwrap(), content(2, 5000));
     file.committed(&file.dirty_snapshot().unwrap(), 2).unwrap();
-    let journal = cache.shared.folder.unsaved(Ino(2));
-    assert!(Found::read(&journal).unwrap().is_none());
+    let journal = cache.shared.directory.unsaved(Ino(2));
+    assert!(journal::StoredJournal::read(&journal).unwrap().is_none());
     drop((file, cache));
     assert!(!journal.exists());
 }
@@ -250,13 +250,13 @@ fn corrupt_index_loses_no_unsaved_work() {
 #[test]
 fn cache_closes_idle_files_but_keeps_their_content() {
     let (_dir, mut cache) = new_cache(1000 * MIB);
-    cache.warmth.most = cache.warmth.many;
+    cache.open_limits.most = cache.open_limits.many;
     // Files larger than `SMALL_MAX` go to disk immediately.
     let len = SMALL_MAX + 1;
     for ino in 1..=1500 {
         fetch(&cache, ino, len);
     }
-    assert!((300..=cache.warmth.most).contains(&cache.stats().warm));
+    assert!((300..=cache.open_limits.most).contains(&cache.stats().warm));
     cache.set_open(Ino(1), true);
     let kept = cache.get(Ino(2)).unwrap().unwrap();
     cache.persist().unwrap();
@@ -271,8 +271,8 @@ fn cache_closes_idle_files_but_keeps_their_content() {
 #[test]
 fn cache_does_not_scan_all_open_files_at_each_open() {
     let (_dir, mut cache) = new_cache(100 * MIB);
-    cache.warmth.most = cache.warmth.many;
-    let opened = cache.warmth.most as u64 + 2;
+    cache.open_limits.most = cache.open_limits.many;
+    let opened = cache.open_limits.most as u64 + 2;
     let in_use: Vec<_> =
         (1..=opened).map(|ino| cache.open_file(Ino(ino), 1, SMALL_MAX + 1).unwrap()).collect();
     // The index was written before the second-to-last open, but not before the last.
@@ -283,11 +283,11 @@ fn cache_does_not_scan_all_open_files_at_each_open() {
 #[test]
 fn cache_requests_index_write_at_open_file_or_memory_threshold() {
     let (_dir, cache) = new_cache(1000 * MIB);
-    assert!(cache.warmth.most > cache.warmth.many, "the descriptor limit is too low");
+    assert!(cache.open_limits.most > cache.open_limits.many, "the descriptor limit is too low");
     let full = cache.full();
     let is_full = || pin!(full.notified()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
     let open = |ino| cache.open_file(Ino(ino), 1, SMALL_MAX + 1).unwrap();
-    let opened = cache.warmth.many as u64;
+    let opened = cache.open_limits.many as u64;
     let _in_use: Vec<_> = (1..=opened).map(open).collect();
     assert!(!is_full());
     open(opened + 1);
@@ -345,8 +345,8 @@ fn cache_removed_file_leaves_nothing_behind() {
     let mut buf = Vec::new();
     file.read(Range::new(0, 100), &mut buf).unwrap();
     assert_eq!(buf, b"unsaved and open");
-    assert!(!cache.shared.folder.data(Ino(5)).exists());
-    assert!(!cache.shared.folder.unsaved(Ino(5)).exists());
+    assert!(!cache.shared.directory.data(Ino(5)).exists());
+    assert!(!cache.shared.directory.unsaved(Ino(5)).exists());
     assert_eq!(cache.stats().used_bytes, 0);
     assert_eq!(cache.open_file(Ino(5), 1, 3).unwrap().present().bytes(), 0);
 }
@@ -359,7 +359,14 @@ fn cache_with_100_000_files_opens_in_well_under_a_second() {
         let mut sums = Sums::default();
         sums.add(0, &ino.to_le_bytes());
         Row {
-            listed: Listed { ino: Ino(ino), ver: 1, size: 8, disk: 4096, used: ino, kept: true },
+            listed: FileSummary {
+                ino: Ino(ino),
+                ver: 1,
+                size: 8,
+                disk: 4096,
+                used: ino,
+                data_in_index: true,
+            },
             holes: RangeSet::new(),
             chunks: sums.take_changed(),
             whole: true,

@@ -1,8 +1,8 @@
 //! Unsaved work of an earlier daemon that cannot be replayed.
 
+use super::directory::CacheDir;
 use super::disk::io_error;
-use super::folder::Folder;
-use super::journal::{self, Found, Owner};
+use super::journal::{self, Owner, StoredJournal};
 use dfs_core::{Ino, Result};
 use std::path::PathBuf;
 
@@ -19,13 +19,13 @@ pub(crate) struct Unusable {
 
 impl Unusable {
     /// Examines the journal of `ino`.
-    pub(super) fn find(folder: &Folder, ino: Ino) -> Result<Option<Unusable>> {
-        let (journal, working) = (folder.unsaved(ino), folder.data(ino));
+    pub(super) fn find(directory: &CacheDir, ino: Ino) -> Result<Option<Unusable>> {
+        let (journal, working) = (directory.unsaved(ino), directory.data(ino));
         let bytes = std::fs::read(&journal).map_err(|e| io_error("read", &journal, &e))?;
-        let found = Found::read(&journal)?;
+        let found = StoredJournal::read(&journal)?;
         let reason = if journal::is_corrupt(&bytes) {
             "the journal of unsaved writes is corrupt"
-        } else if found.as_ref().is_some_and(Found::needs_file) && !working.exists() {
+        } else if found.as_ref().is_some_and(StoredJournal::needs_file) && !working.exists() {
             "the cache file with unsaved writes is missing"
         } else {
             return Ok(None);

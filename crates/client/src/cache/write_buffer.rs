@@ -1,4 +1,5 @@
-//! Storage for writes that are acknowledged but not yet applied (`docs/internals/design/client-cache.md`).
+//! Storage for writes that are acknowledged but not yet applied
+//! (`docs/internals/design/client-cache.md`).
 //!
 //! Before clean data may change, the rest of its block must be verified, checksummed and journaled.
 //! A small write is instead stored in a slot of one shared file and acknowledged; the same thread
@@ -7,8 +8,8 @@
 //! needs manual recovery anyway.
 
 use super::descriptors;
+use super::directory::CacheDir;
 use super::disk::{self, io_error};
-use super::folder::Folder;
 use super::journal::Input;
 use dfs_core::limits::FILE_SIZE_MAX;
 use dfs_core::range::Range;
@@ -73,8 +74,8 @@ impl Slots {
     /// Opens the file and returns the writes still to be applied, in order.
     ///
     /// Errors: those of the cache's file system.
-    pub fn open(folder: &Folder) -> Result<(Slots, Vec<RecoveredWrite>)> {
-        let path = folder.slots();
+    pub fn open(directory: &CacheDir) -> Result<(Slots, Vec<RecoveredWrite>)> {
+        let path = directory.slots();
         let err = |what: &str, e: io::Error| io_error(what, &path, &e);
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -89,17 +90,18 @@ impl Slots {
             };
             // Most are free.
             if read(MAGIC.len())? && read(HEADER + SLOT_DATA)? {
-                found.extend(decode(place, all, &folder.boot()));
+                found.extend(decode(place, all, &directory.boot()));
             }
         }
-        found.sort_by_key(|answered| answered.number);
-        let free =
-            (0..SLOTS).rev().filter(|n| !found.iter().any(|answered| answered.slot.place == *n));
+        found.sort_by_key(|acknowledged| acknowledged.number);
+        let free = (0..SLOTS)
+            .rev()
+            .filter(|n| !found.iter().any(|acknowledged| acknowledged.slot.place == *n));
         let slots = Slots {
             file,
-            boot: folder.boot(),
+            boot: directory.boot(),
             free: Mutex::new(free.collect()),
-            last: AtomicU64::new(found.last().map_or(0, |answered| answered.number)),
+            last: AtomicU64::new(found.last().map_or(0, |acknowledged| acknowledged.number)),
             disabled: AtomicBool::new(false),
         };
         Ok((slots, found))
@@ -186,8 +188,8 @@ fn decode(place: u16, mut all: Vec<u8>, boot: &[u8; 16]) -> Option<RecoveredWrit
 mod tests {
     use super::*;
 
-    fn found(folder: &Folder) -> Vec<(u64, u64, u64, Vec<u8>)> {
-        let (_, found) = Slots::open(folder).unwrap();
+    fn found(directory: &CacheDir) -> Vec<(u64, u64, u64, Vec<u8>)> {
+        let (_, found) = Slots::open(directory).unwrap();
         let fields = |a: RecoveredWrite| (a.ino.0, a.base_ver, a.slot.off, a.slot.data().to_vec());
         found.into_iter().map(fields).collect()
     }
@@ -195,8 +197,8 @@ mod tests {
     #[test]
     fn slots_in_use_are_found_by_the_next_daemon_in_their_order() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
-        let (slots, before) = Slots::open(&folder).unwrap();
+        let directory = CacheDir::open(dir.path()).unwrap();
+        let (slots, before) = Slots::open(&directory).unwrap();
         assert!(before.is_empty());
         let one = slots.put(Ino(7), 3, 4096, b"one").unwrap();
         slots.put(Ino(8), 4, 0, &[2; SLOT_DATA]).unwrap();
@@ -206,19 +208,19 @@ mod tests {
         assert!(slots.put(Ino(7), 3, 9000, b"").is_none());
         assert!(slots.put(Ino(7), 3, FILE_SIZE_MAX, b"x").is_none());
         let want = [(8, 4, 0, vec![2; SLOT_DATA]), (7, 3, 1, b"three".to_vec())];
-        assert_eq!(found(&folder), want);
+        assert_eq!(found(&directory), want);
         // Recovered slots stay occupied, and new writes are ordered after them.
-        let (slots, before) = Slots::open(&folder).unwrap();
+        let (slots, before) = Slots::open(&directory).unwrap();
         slots.put(Ino(9), 1, 0, b"four").unwrap();
-        assert_eq!((before.len(), found(&folder).len()), (2, 3));
-        assert_eq!(found(&folder)[2].3, b"four");
+        assert_eq!((before.len(), found(&directory).len()), (2, 3));
+        assert_eq!(found(&directory)[2].3, b"four");
     }
 
     #[test]
     fn torn_slot_or_slot_of_another_boot_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
-        let (slots, _) = Slots::open(&folder).unwrap();
+        let directory = CacheDir::open(dir.path()).unwrap();
+        let (slots, _) = Slots::open(&directory).unwrap();
         slots.put(Ino(7), 3, 0, b"bytes").unwrap();
         let read = |boot: [u8; 16]| {
             let mut all = Vec::new();
@@ -226,27 +228,27 @@ mod tests {
             disk::read_zero_filled(&slots.file, range, &mut all).unwrap();
             decode(0, all, &boot).is_some()
         };
-        assert!(read(folder.boot()) && !read([9; 16]));
+        assert!(read(directory.boot()) && !read([9; 16]));
         for at in [0, 20, HEADER as u64 - 1, HEADER as u64 + 4] {
             let mut byte = [0];
             slots.file.read_exact_at(&mut byte, at).unwrap();
             slots.file.write_all_at(&[byte[0] ^ 1], at).unwrap();
-            assert!(!read(folder.boot()), "byte {at}");
+            assert!(!read(directory.boot()), "byte {at}");
             slots.file.write_all_at(&byte, at).unwrap();
         }
-        assert!(read(folder.boot()));
+        assert!(read(directory.boot()));
     }
 
     #[test]
     fn number_of_slots_is_bounded() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
-        let (slots, _) = Slots::open(&folder).unwrap();
+        let directory = CacheDir::open(dir.path()).unwrap();
+        let (slots, _) = Slots::open(&directory).unwrap();
         let mut taken: Vec<Slot> =
             (0..SLOTS).map(|n| slots.put(Ino(1), 1, n.into(), b"x").unwrap()).collect();
         assert!(slots.put(Ino(1), 1, 0, b"x").is_none());
         slots.free(&taken.remove(5));
         assert!(slots.put(Ino(1), 1, 0, b"y").is_some());
-        assert_eq!(found(&folder).len(), usize::from(SLOTS));
+        assert_eq!(found(&directory).len(), usize::from(SLOTS));
     }
 }

@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::interrupt;
 use crate::metadata::Key;
 use crate::rpc::Order;
-use crate::sending::{self, Begun};
+use crate::sending::{self, StartedTask};
 use crate::transport::Call;
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Result};
@@ -13,15 +13,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// After this time, or as soon as the server is unresponsive, a signal can interrupt the wait.
-const PATIENT: Duration = Duration::from_secs(2);
+const INTERRUPTIBLE_AFTER: Duration = Duration::from_secs(2);
 
 /// Marks the keys that a running change touches. They are not served from the cache meanwhile.
-struct Running {
+struct ChangeGuard {
     client: Arc<Client>,
     touched: Vec<Key>,
 }
 
-impl Drop for Running {
+impl Drop for ChangeGuard {
     fn drop(&mut self) {
         self.client.metadata.end_change(&self.touched);
     }
@@ -33,7 +33,7 @@ impl Drop for Running {
 /// invalidations for our own changes, so the reply must always be processed.
 pub(crate) async fn run<Q: Call>(
     client: &Arc<Client>,
-    who: &Credentials,
+    creds: &Credentials,
     touched: Vec<Key>,
     request: Q,
     order: Order,
@@ -41,38 +41,38 @@ pub(crate) async fn run<Q: Call>(
 ) -> Result<Q::Reply> {
     client.session.gate().await?;
     client.metadata.begin_change(&touched);
-    let running = Running { client: Arc::clone(client), touched };
-    let (who, patient_until) = (who.clone(), Instant::now() + PATIENT);
+    let running = ChangeGuard { client: Arc::clone(client), touched };
+    let (creds, interruptible_at) = (creds.clone(), Instant::now() + INTERRUPTIBLE_AFTER);
     let sends = order.sent.is_some();
     let work = async move {
         let client = &running.client;
-        if !Q::VERB.tells_itself() {
+        if !Q::VERB.skips_pending_creates() {
             client.send_pending_changes().await;
         }
         if Q::VERB.removes() {
             client.pending.creates.prune_journal();
         }
-        let outcome = client.rpc.call_early(&who, request, order).await;
+        let outcome = client.rpc.call_early(&creds, request, order).await;
         let outcome = outcome.and_then(|reply| apply(client, &reply).map(|()| reply));
         if let Err(error) = &outcome {
-            settle(client, &running.touched, error);
+            handle_failure(client, &running.touched, error);
         }
         outcome
     };
     let mut task = match sends {
         true => sending::begin(&client.runtime, work),
-        false => Begun::Running(client.runtime.spawn(work)),
+        false => StartedTask::Running(client.runtime.spawn(work)),
     };
-    let patience = async {
+    let interruptible = async {
         tokio::select! {
-            () = sleep_until(patient_until) => {}
+            () = sleep_until(interruptible_at) => {}
             () = client.rpc.silence() => {}
         }
     };
     let joined = tokio::select! {
         biased;
         joined = &mut task => joined,
-        () = patience => interrupt::wait(task).await?,
+        () = interruptible => interrupt::wait(task).await?,
     };
     joined.unwrap_or_else(|e| {
         Err(FsError::new(Code::Io, format!("metadata change task failed: {e}")))
@@ -81,9 +81,9 @@ pub(crate) async fn run<Q: Call>(
 
 /// Handles a failed change. Its keys are dropped, in case the refusal contradicts the cache. After
 /// any failure but a plain refusal the change may have happened, so the kernel is invalidated too.
-fn settle(client: &Client, touched: &[Key], error: &FsError) {
+fn handle_failure(client: &Client, touched: &[Key], error: &FsError) {
     client.metadata.forget(touched);
     if matches!(error.code, Code::Io | Code::Unavailable | Code::SessionExpired) {
-        client.tell_kernel(touched);
+        client.invalidate_kernel(touched);
     }
 }

@@ -1,11 +1,11 @@
-//! Changes that are acknowledged as soon as they are sent (`docs/internals/design/delegated-directories.md`).
-//! This is limited to directories delegated to this client, where no other client can observe
-//! whether the server has executed them yet.
+//! Changes that are acknowledged as soon as they are sent
+//! (`docs/internals/design/delegated-directories.md`). This is limited to directories delegated to
+//! this client, where no other client can observe whether the server has executed them yet.
 
 use crate::client::Client;
-use crate::config::Patience;
+use crate::config::RetryPolicy;
 use crate::interrupt;
-use crate::metadata::Asked;
+use crate::metadata::RequestStamp;
 use crate::pending::order::Step;
 use crate::rpc::Order;
 use crate::sending;
@@ -20,8 +20,8 @@ use tokio::sync::oneshot;
 
 /// A change applied locally but not yet on the server. A refusal fails the next `fsync`.
 pub(crate) trait EarlyChange<Reply>: Debug + Send + 'static {
-    /// Handles the reply; the change was applied locally at `asked`. Fails on an invalid reply.
-    fn told(&self, client: &Client, asked: Asked, reply: Reply) -> Result<()>;
+    /// Handles the reply; the change was applied locally at `stamp`. Fails on an invalid reply.
+    fn confirmed(&self, client: &Client, stamp: RequestStamp, reply: Reply) -> Result<()>;
 
     /// Undoes the change locally, because the server refused it.
     fn refused(&self, client: &Client);
@@ -33,7 +33,7 @@ pub(crate) trait EarlyChange<Reply>: Debug + Send + 'static {
 }
 
 /// The inodes that a namespace change involves.
-pub(crate) struct About {
+pub(crate) struct ChangeScope {
     /// Directories whose delegation must be kept until the change completes.
     pub(crate) dirs: Vec<Ino>,
     /// The inode that gains or loses a name.
@@ -52,13 +52,13 @@ impl Client {
     /// Errors: those of waiting for an unreachable server.
     pub(crate) async fn acknowledge_early<Q: Call, A: EarlyChange<Q::Reply>>(
         self: &Arc<Self>,
-        who: &Credentials,
-        About { dirs, of, follows, follows_within }: About,
+        creds: &Credentials,
+        ChangeScope { dirs, of, follows, follows_within }: ChangeScope,
         known_here: impl FnOnce(Timestamp) -> Option<(Q, A)>,
     ) -> Result<bool> {
         let delegated = dirs.iter().all(|dir| self.metadata.is_delegated(*dir));
         // A soft mount can time out, which would undo the change.
-        if !delegated || self.config.patience != Patience::Hard || self.session.root_squash() {
+        if !delegated || self.config.patience != RetryPolicy::Hard || self.session.root_squash() {
             return Ok(false);
         }
         if self.pending.in_flight.is_full() {
@@ -83,7 +83,7 @@ impl Client {
             // A file whose create is still deferred has no step to follow.
             None => !self.pending.creates.has(of),
         };
-        let asked = self.metadata.asked();
+        let stamp = self.metadata.stamp();
         let known_here = possible.then(|| known_here(self.session.server_time())).flatten();
         let Some((request, change)) = known_here else { return Ok(false) };
         // Only now, so that everything visible locally is already in flight.
@@ -92,11 +92,11 @@ impl Client {
         let step = self.pending.order.follow(of, step, end);
         let order = Order { sent: Some(sent.clone()), after };
         let (answer, is_answered) = oneshot::channel();
-        let (who, client) = (who.clone(), Arc::clone(self));
+        let (creds, client) = (creds.clone(), Arc::clone(self));
         let runtime = client.runtime.clone();
         let task = sending::begin(&runtime, async move {
-            let reply = client.rpc.call_early(&who, request, order).await;
-            let done = reply.and_then(|reply| change.told(&client, asked, reply));
+            let reply = client.rpc.call_early(&creds, request, order).await;
+            let done = reply.and_then(|reply| change.confirmed(&client, stamp, reply));
             if let Err(error) = &done {
                 change.refused(&client);
                 // A caller that still waits returns the error itself.
@@ -123,7 +123,7 @@ impl Client {
     /// The changes in flight in a directory, other than `step`.
     fn within(&self, dir: Ino, step: &Step) -> Vec<Step> {
         let files = self.pending.creates.within(dir);
-        let told = files.iter().filter_map(|file| self.pending.order.last(file.drawn.ino));
-        told.chain(self.pending.in_flight.beside(step, dir)).collect()
+        let creates = files.iter().filter_map(|file| self.pending.order.last(file.reserved.ino));
+        creates.chain(self.pending.in_flight.others_in(step, dir)).collect()
     }
 }

@@ -8,11 +8,11 @@ use std::pin::Pin;
 use tokio::task::JoinHandle;
 
 /// A boxed future, so that [`ContentHooks`] can be a trait object.
-pub type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The state that the content layer reclaims after a name server restart (PROTOCOL 2.5).
 #[derive(Clone, Debug, Default)]
-pub struct Restated {
+pub struct ReclaimState {
     /// Grants held.
     pub grants: Vec<v1::ReclaimGrant>,
     /// Inodes open here, orphans included.
@@ -53,11 +53,11 @@ pub trait ContentHooks: Send + Sync {
     /// the same or a new session, or at the server's request.
     fn resumed(&self);
     /// The state to reclaim from a restarted name server.
-    fn restate(&self) -> Restated;
+    fn restate(&self) -> ReclaimState;
     /// The last name of an inode that is not open here is gone, or about to go.
     fn removed(&self, ino: Ino);
     /// Starts sending a deferred create. The task ends when the server has accepted or refused it.
     fn tell(&self, ino: Ino) -> JoinHandle<Result<()>>;
     /// Commits all unsaved work and releases all grants at shutdown.
-    fn shutdown(&self) -> Later<'_, ()>;
+    fn shutdown(&self) -> BoxFuture<'_, ()>;
 }

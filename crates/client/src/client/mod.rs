@@ -9,7 +9,7 @@ pub(crate) mod early;
 mod hooks;
 mod replies;
 
-pub use hooks::{ContentHooks, Later, Restated};
+pub use hooks::{BoxFuture, ContentHooks, ReclaimState};
 
 use crate::clock::{Clock, SystemClock};
 use crate::config::Config;
@@ -34,6 +34,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::RwLock;
 use tokio::task::JoinHandle;
+
+deprecated_names!(client);
 
 /// One client's connection to one file system.
 pub struct Client {
@@ -132,7 +134,7 @@ impl Client {
     }
 
     /// Runs work that blocks on the disk on a background thread.
-    pub(crate) fn beside<T: Send + 'static>(
+    pub(crate) fn spawn_blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
@@ -151,11 +153,11 @@ impl Client {
 
     /// Sends a call that changes no cached metadata (reads, grants, uploads), with the standard
     /// retry handling. Errors: PROTOCOL appendix A.
-    pub async fn call<Q: Call>(&self, who: &Credentials, request: Q) -> Result<Q::Reply> {
-        if !Q::VERB.tells_itself() {
+    pub async fn call<Q: Call>(&self, creds: &Credentials, request: Q) -> Result<Q::Reply> {
+        if !Q::VERB.skips_pending_creates() {
             interrupt::wait(self.send_pending_changes()).await?;
         }
-        self.rpc.call(who, request).await
+        self.rpc.call(creds, request).await
     }
 
     /// Like [`call`](Client::call), for a request about the data of `inos`. Only their deferred
@@ -163,28 +165,28 @@ impl Client {
     pub(crate) async fn call_about<Q: Call>(
         &self,
         inos: &[Ino],
-        who: &Credentials,
+        creds: &Credentials,
         request: Q,
     ) -> Result<Q::Reply> {
         let these = || inos.iter().filter_map(|ino| self.pending.creates.get(*ino)).collect();
-        interrupt::wait(self.tell_of(these)).await?;
-        self.rpc.call(who, request).await
+        interrupt::wait(self.send_pending(these)).await?;
+        self.rpc.call(creds, request).await
     }
 
     /// Completes all deferred creates and removals, so that the next reply reflects them.
     pub(crate) async fn send_pending_changes(&self) {
-        self.tell_of(|| self.pending.creates.all()).await;
+        self.send_pending(|| self.pending.creates.all()).await;
     }
 
-    async fn tell_of(&self, files: impl FnOnce() -> Vec<Arc<PendingCreate>>) {
-        self.removals_over(&self.pending.in_flight.under_way()).await;
+    async fn send_pending(&self, files: impl FnOnce() -> Vec<Arc<PendingCreate>>) {
+        self.wait_for_removals(&self.pending.in_flight.under_way()).await;
         if !self.pending.creates.is_empty() {
-            self.tell(files()).await;
+            self.send_creates(files()).await;
         }
     }
 
     /// Returns when no removal is in flight in any of these directories.
-    pub(crate) async fn removals_over(&self, dirs: &[Ino]) {
+    pub(crate) async fn wait_for_removals(&self, dirs: &[Ino]) {
         if self.pending.in_flight.touch(dirs) {
             self.rpc.hurry();
             self.pending.in_flight.over(dirs).await;
@@ -193,13 +195,16 @@ impl Client {
 
     /// Sends these deferred creates concurrently; the future waits for them. A refused file is kept
     /// or abandoned, and the commit of its data reports the error.
-    pub(crate) fn tell(&self, files: Vec<Arc<PendingCreate>>) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn send_creates(
+        &self,
+        files: Vec<Arc<PendingCreate>>,
+    ) -> impl Future<Output = ()> + use<> {
         if !files.is_empty() {
             self.rpc.hurry();
         }
         let hooks = self.hooks();
-        let tell = |file: Arc<PendingCreate>| Some(hooks.as_ref()?.tell(file.drawn.ino));
-        let tasks: Vec<_> = files.into_iter().filter_map(tell).collect();
+        let send = |file: Arc<PendingCreate>| Some(hooks.as_ref()?.tell(file.reserved.ino));
+        let tasks: Vec<_> = files.into_iter().filter_map(send).collect();
         async move {
             for task in tasks {
                 // A cancelled task is treated like a failed one.
@@ -213,7 +218,7 @@ impl Client {
     /// it is done `apply` enters the reply into the cache.
     pub async fn change<Q: Call>(
         self: &Arc<Self>,
-        who: &Credentials,
+        creds: &Credentials,
         touched: Vec<Key>,
         request: Q,
         apply: impl FnOnce(&Client, &Q::Reply) -> Result<()> + Send + 'static,
@@ -221,12 +226,15 @@ impl Client {
     where
         Q::Reply: Sync,
     {
-        crate::client::change::run(self, who, touched, request, Order::default(), apply).await
+        crate::client::change::run(self, creds, touched, request, Order::default(), apply).await
     }
 
     /// Waits for a task that saves data. A signal interrupts the wait only while the server is
     /// unresponsive, so that a program's writes are visible once it has exited, even if killed.
-    pub(crate) async fn followed<T>(&self, mut task: impl Future<Output = T> + Unpin) -> Result<T> {
+    pub(crate) async fn wait_for_save<T>(
+        &self,
+        mut task: impl Future<Output = T> + Unpin,
+    ) -> Result<T> {
         let interrupted = match interrupt::wait(&mut task).await {
             Ok(output) => return Ok(output),
             Err(interrupted) => interrupted,
@@ -248,11 +256,11 @@ impl Client {
         }
         self.metrics.misses.inc();
         interrupt::wait(self.send_pending_changes()).await?;
-        let asked = self.metadata.asked();
+        let stamp = self.metadata.stamp();
         let request = v1::GetAttrReq { ino: ino.0, ..Default::default() };
         let reply = self.rpc.call(&Credentials::root(), request).await?;
         let attr = convert::need_attr(reply.attr)?;
-        Ok(self.metadata.store_attr(asked, &reply.mark.unwrap_or_default(), attr))
+        Ok(self.metadata.store_attr(stamp, &reply.mark.unwrap_or_default(), attr))
     }
 
     /// Returns when every acknowledged change survives a power loss of the server. That is
@@ -280,7 +288,7 @@ impl Client {
     /// the newest known (at least as new as `attr`) and have a TTL.
     pub fn entry(&self, attr: Attr) -> Entry {
         let ttl = self.ttl();
-        let (mut attr, ttl) = match self.metadata.lend_attr(attr.ino, ttl) {
+        let (mut attr, ttl) = match self.metadata.share_attr(attr.ino, ttl) {
             Some(cached) if cached.attr_ver >= attr.attr_ver => (cached, ttl),
             _ => (attr, Duration::ZERO),
         };

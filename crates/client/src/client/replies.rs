@@ -1,7 +1,7 @@
 //! Applies the replies that several operations share to the metadata cache.
 
 use crate::client::Client;
-use crate::metadata::{Asked, Edit, Listing, Renamed, Target, Xattrs};
+use crate::metadata::{Edit, Listing, NameChange, RequestStamp, Target, Xattrs};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
@@ -13,43 +13,48 @@ impl Client {
     /// Caches a new name, its inode and its directory from the reply to a local change.
     pub(crate) fn named(
         &self,
-        asked: Asked,
+        stamp: RequestStamp,
         mark: &v1::Mark,
         name: &Name,
         attr: Option<v1::Attr>,
         dir: Option<v1::Attr>,
     ) -> Result<Attr> {
         let (attr, dir) = (convert::need_attr(attr)?, convert::need_attr(dir)?);
-        self.metadata.own_attr(asked, mark, attr.clone());
+        self.metadata.own_attr(stamp, mark, attr.clone());
         if attr.kind == Kind::Directory {
             self.pending.unflushed.add();
         }
         if mark.promised_dir && attr.kind == Kind::Directory && attr.dir_ver == 0 {
             // The new directory is still empty.
             let empty = Listing::new(0, Arc::default());
-            self.metadata.store_listing(asked, Seq(mark.as_of), attr.ino, empty);
+            self.metadata.store_listing(stamp, Seq(mark.as_of), attr.ino, empty);
             if mark.delegated_made {
-                self.metadata.delegated(asked, Seq(mark.as_of), attr.ino);
+                self.metadata.delegated(stamp, Seq(mark.as_of), attr.ino);
             }
         }
         let edit = Some(Edit::Added(name.clone(), attr.ino, attr.kind));
         let target = Some(Target::Present(attr.ino));
-        self.metadata.own_name(asked, mark, Renamed { dir, name, target, edit });
+        self.metadata.own_name(stamp, mark, NameChange { dir, name, target, edit });
         Ok(attr)
     }
 
     /// Applies the reply to a removal to the cache. Returns the inode that lost the name.
-    pub(crate) fn removed(&self, asked: Asked, name: &Name, reply: &v1::RemoveRep) -> Result<Attr> {
+    pub(crate) fn removed(
+        &self,
+        stamp: RequestStamp,
+        name: &Name,
+        reply: &v1::RemoveRep,
+    ) -> Result<Attr> {
         self.pending.unflushed.add();
         let mark = reply.mark.unwrap_or_default();
         let (gone, dir) =
             (convert::need_attr(reply.attr.clone())?, convert::need_attr(reply.dir.clone())?);
-        self.metadata.own_attr(asked, &mark, gone.clone());
+        self.metadata.own_attr(stamp, &mark, gone.clone());
         let edit = Some(Edit::Removed(name.clone()));
         self.metadata.own_name(
-            asked,
+            stamp,
             &mark,
-            Renamed { dir, name, target: Some(Target::Absent), edit },
+            NameChange { dir, name, target: Some(Target::Absent), edit },
         );
         Ok(gone)
     }
@@ -57,13 +62,13 @@ impl Client {
     /// Drops an inode that lost its last name, unless it is open here. If the request did not
     /// report it as open (the name led elsewhere a moment before), it is held now; the server keeps
     /// an unlinked inode for another minute (PROTOCOL 3.6).
-    pub(crate) fn keep_orphan(&self, gone: &Attr, told: &[u64]) {
+    pub(crate) fn keep_orphan(&self, gone: &Attr, reported_open: &[u64]) {
         if gone.nlink > 0 {
             return;
         }
         match self.hooks() {
             Some(hooks) if !hooks.is_open(gone.ino) => hooks.removed(gone.ino),
-            _ if !told.contains(&gone.ino.0) => self.open_hold(gone.ino),
+            _ if !reported_open.contains(&gone.ino.0) => self.open_hold(gone.ino),
             _ => {}
         }
     }
@@ -79,7 +84,7 @@ impl Client {
             return Ok(known);
         }
         self.metrics.misses.inc();
-        let asked = self.metadata.asked();
+        let stamp = self.metadata.stamp();
         let request = v1::GetXattrsReq { ino: ino.0, ..Default::default() };
         let reply = self.call(&Credentials::root(), request).await?;
         let pair = |x: v1::Xattr| (x.name.to_vec(), x.value.to_vec());
@@ -87,7 +92,7 @@ impl Client {
         all.sort_unstable();
         let (all, mark) = (Arc::new(all), reply.mark.unwrap_or_default());
         let attr = convert::need_attr(reply.attr)?;
-        self.metadata.store_xattrs(asked, &mark, attr, Arc::clone(&all));
+        self.metadata.store_xattrs(stamp, &mark, attr, Arc::clone(&all));
         Ok(all)
     }
 }

@@ -1,4 +1,5 @@
-//! The public operations of the content layer. Each is forwarded to the component that implements it.
+//! The public operations of the content layer. Each is forwarded to the component that implements
+//! it.
 
 use super::Content;
 use crate::types::{Fallocate, OpenFlags, Opened, Seek};
@@ -10,14 +11,14 @@ impl Content {
     ///
     /// Errors: `ReadOnly`; `IsDirectory`; those of waiting for the lease (`WouldBlock`, `Busy`,
     /// `Interrupted`); `AccessDenied` from the server.
-    pub async fn open(&self, who: &Credentials, ino: Ino, flags: OpenFlags) -> Result<Opened> {
-        self.opener.open(who, ino, flags).await
+    pub async fn open(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Result<Opened> {
+        self.opener.open(creds, ino, flags).await
     }
 
     /// The non-blocking path of [`open`](Content::open) for reading a small file. On `None` the
     /// caller must use `open`, which reports any error.
-    pub fn open_now(&self, who: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
-        self.opener.open_now(who, ino, flags)
+    pub fn open_now(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
+        self.opener.open_now(creds, ino, flags)
     }
 
     /// close(2): commits and reports the outcome of all writes.
@@ -119,8 +120,8 @@ impl Content {
 
     /// Copies up to `len` bytes between open files; fewer at the end of the source.
     ///
-    /// Errors: `BadHandle` for wrong open modes, also a target that appends; `Invalid` if source and
-    /// target overlap; those of a commit and of waiting for the lease.
+    /// Errors: `BadHandle` for wrong open modes, also a target that appends; `Invalid` if source
+    /// and target overlap; those of a commit and of waiting for the lease.
     pub async fn copy_file_range(
         &self,
         src: u64,

@@ -4,7 +4,7 @@ use super::Content;
 use crate::cache::Cache;
 use crate::client::Client;
 use crate::content::file::File;
-use crate::content::file::table::Wakes;
+use crate::content::file::table::Wakeups;
 use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
 use dfs_core::Result;
 use dfs_core::limits::COMMIT_EVERY;
@@ -21,9 +21,9 @@ const TICK: Duration = Duration::from_millis(250);
 const PERSIST_EVERY: Duration = Duration::from_secs(1);
 const PERSIST_IDLE: Duration = Duration::from_secs(4);
 /// Number of leases released concurrently at shutdown.
-const STOP_AT_ONCE: usize = 16;
+const STOP_CONCURRENCY: usize = 16;
 /// Timeout for releasing a lease. The server releases the remaining ones with the session.
-const GIVE_BACK: Duration = Duration::from_secs(1);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum Due {
     Deadlines,
@@ -32,7 +32,7 @@ enum Due {
 }
 
 /// The background task, which runs as long as the content layer exists.
-async fn look_after(content: Weak<Content>, full: Arc<Notify>, wakes: Arc<Wakes>) {
+async fn run_background(content: Weak<Content>, full: Arc<Notify>, wakeups: Arc<Wakeups>) {
     let mut tick = interval(TICK);
     let mut mapped = interval(COMMIT_EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -42,9 +42,9 @@ async fn look_after(content: Weak<Content>, full: Arc<Notify>, wakes: Arc<Wakes>
     loop {
         let due = tokio::select! {
             _ = tick.tick(), if watching => Due::Deadlines,
-            () = wakes.deadlines.over(), if !watching => Due::Deadlines,
+            () = wakeups.deadlines.over(), if !watching => Due::Deadlines,
             () = sleep_until(persist), if in_use => Due::Index,
-            () = wakes.opened.over(), if !in_use => Due::Index,
+            () = wakeups.opened.over(), if !in_use => Due::Index,
             () = full.notified() => Due::Index,
             _ = mapped.tick(), if in_use => Due::Mapped,
         };
@@ -52,7 +52,7 @@ async fn look_after(content: Weak<Content>, full: Arc<Notify>, wakes: Arc<Wakes>
         match due {
             Due::Deadlines => watching = content.tick(),
             Due::Index => {
-                wakes.opened.begin();
+                wakeups.opened.begin();
                 let wrote = content.files.persist().await;
                 in_use =
                     wrote || content.files.handles.any() || content.passthrough.expects_stores();
@@ -77,19 +77,19 @@ impl Content {
         let content = Content::new(Arc::clone(client), cache, Arc::new(area));
         content.rescuer.add_conflicts(known.into_iter().map(|entry| (entry.ino, entry.name)));
         client.set_hooks(Arc::<Content>::clone(&content));
-        let left = client.pending.creates.keep_in(&content.cache.deferred_file())?;
+        let left = client.pending.creates.open_journal(&content.cache.deferred_file())?;
         content.sender.set_recovered_creates(left);
         let (creates, list) = (Arc::clone(&client.pending.creates), content.cache.deferred_file());
-        content.cache.on_recreated(move || match creates.keep_in(&list) {
+        content.cache.on_recreated(move || match creates.open_journal(&list) {
             Ok(_) => creates.rewrite_journal(),
             Err(error) => tracing::warn!(%error, "cannot recreate the list of new files"),
         });
         content.rescuer.recover()?;
         content.passthrough.recover_mapped()?;
-        client.runtime.spawn(look_after(
+        client.runtime.spawn(run_background(
             content.me.clone(),
             content.cache.full(),
-            Arc::clone(&content.files.wakes),
+            Arc::clone(&content.files.wakeups),
         ));
         content.sweep();
         Ok(content)
@@ -98,7 +98,7 @@ impl Content {
     /// Removes crash leftovers from the cache directory, on a background thread.
     fn sweep(&self) {
         let cache = Arc::clone(&self.cache);
-        self.client.beside(async move {
+        self.client.spawn_blocking(async move {
             match cache.sweep(&AtomicBool::new(false)) {
                 Ok(swept) => tracing::debug!(?swept, "scanned the cache directory"),
                 Err(error) => tracing::warn!(%error, "cannot scan the cache directory"),
@@ -112,7 +112,7 @@ impl Content {
         let removed = self.files.take_unlinked();
         if !removed.is_empty() {
             let content = self.arc();
-            self.client.runtime.spawn(async move { content.orphans.let_go(removed).await });
+            self.client.runtime.spawn(async move { content.orphans.drop_unlinked(removed).await });
         }
         for ino in self.files.watched() {
             let Some(file) = self.files.find(ino) else {
@@ -121,7 +121,7 @@ impl Content {
             };
             self.dispatcher.tick_file(&file);
         }
-        self.files.wakes.deadlines.begin();
+        self.files.wakeups.deadlines.begin();
         self.files.has_deadlines()
     }
 
@@ -131,7 +131,7 @@ impl Content {
         let files = self.files.all();
         let mut running = JoinSet::new();
         for file in files {
-            if running.len() >= STOP_AT_ONCE {
+            if running.len() >= STOP_CONCURRENCY {
                 running.join_next().await;
             }
             let content = self.arc();
@@ -159,7 +159,11 @@ impl Content {
             if self.client.is_away() {
                 return;
             }
-            let _ = timeout(GIVE_BACK, self.remote.disown(file.ino, held.grant, held.fence)).await;
+            let _ = timeout(
+                RELEASE_TIMEOUT,
+                self.remote.release_grant(file.ino, held.grant, held.fence),
+            )
+            .await;
         }
     }
 }

@@ -91,12 +91,12 @@ impl Dispatcher {
         }
         file.changed.notify_waiters();
         if let Some(effect) = effect {
-            self.carry_out(file, effect);
+            self.dispatch(file, effect);
         }
     }
 
     /// Executes an effect in the background. The caller handles `Request` itself.
-    pub(crate) fn carry_out(&self, file: &Arc<File>, effect: Effect) {
+    pub(crate) fn dispatch(&self, file: &Arc<File>, effect: Effect) {
         if let Effect::Disown(_, fence) = effect {
             self.files.mark_released(fence);
         }
@@ -116,15 +116,15 @@ impl Dispatcher {
                 self.client.runtime.spawn(async move {
                     let held = file.lock().readers.committable();
                     if let Some(held) = held {
-                        dispatcher.remote.disown(file.ino, held.grant, held.fence).await;
+                        dispatcher.remote.release_grant(file.ino, held.grant, held.fence).await;
                     }
                     dispatcher.step_reader(&file, Event::Returned);
                 });
             }
             Some(Effect::Disown(grant, fence)) => {
-                self.client
-                    .runtime
-                    .spawn(async move { dispatcher.remote.disown(file.ino, grant, fence).await });
+                self.client.runtime.spawn(async move {
+                    dispatcher.remote.release_grant(file.ino, grant, fence).await
+                });
             }
             // Nothing is ever unsaved under a read lease.
             _ => {}
@@ -146,7 +146,7 @@ impl Dispatcher {
         match effect {
             // A running commit also picks up the current dirty data.
             Some(Effect::Commit) if file.commit_queue.try_lock().is_err() => {}
-            Some(effect) => self.carry_out(file, effect),
+            Some(effect) => self.dispatch(file, effect),
             None => {}
         }
     }
@@ -157,7 +157,7 @@ impl Dispatcher {
     }
 
     /// Records a change of the data. Called under a lease.
-    pub(crate) fn changes_now(&self, file: &Arc<File>, state: &mut State) {
+    pub(crate) fn mark_written(&self, file: &Arc<File>, state: &mut State) {
         state.written_at = Some(self.client.session.server_time());
         // The time of this change is later than one set before.
         state.staged.mtime = None;
@@ -169,10 +169,10 @@ impl Dispatcher {
     pub(crate) fn keep_promise(&self, file: &Arc<File>) {
         match self.client.metadata.attr(file.ino) {
             Some(attr) if file.is_current(&attr) => {}
-            Some(_) => self.carry_out(file, Effect::Advance),
+            Some(_) => self.dispatch(file, Effect::Advance),
             None => {
                 self.client.open_hold(file.ino);
-                self.carry_out(file, Effect::Advance);
+                self.dispatch(file, Effect::Advance);
             }
         }
     }

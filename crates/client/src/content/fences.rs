@@ -36,14 +36,14 @@ impl Content {
         let Some(file) = self.files.find(ino) else { return Ok(()) };
         if file.lock().read_writers > 0 {
             // The kernel writes dirty pages back before it drops them.
-            self.page_cache.tell_kernel(&file, 0);
-            interrupt::wait(file.told()).await?;
+            self.page_cache.invalidate(&file, 0);
+            interrupt::wait(file.wait_for_invalidations()).await?;
         }
         self.committer.collect_stores(&file).await
     }
 
     /// Signals that a record lock was released, so the writes under it are finished.
-    pub(crate) fn rest(&self, ino: Ino) {
+    pub(crate) fn end_locked_writes(&self, ino: Ino) {
         if let Some(file) = self.files.find(ino) {
             self.dispatcher.step(&file, Event::Rested);
         }
@@ -62,7 +62,7 @@ impl Content {
                 if state.machine.writable().is_none() {
                     self.dispatcher.announce(&file, &mut state);
                 }
-            } else if state.telling == 0
+            } else if state.invalidations == 0
                 && (state.pages.show(attr.content_ver) || state.shows(attr.content_ver))
             {
                 return;
@@ -70,16 +70,16 @@ impl Content {
             if state.open == 0 {
                 return;
             }
-            // The kernel may have pages of an older version, or of several: a program that got the lock
-            // must not read them.
+            // The kernel may have pages of an older version, or of several: a program that got the
+            // lock must not read them.
             state.pages = Pages::Mixed;
         }
         // A reader retries and gets the error itself.
         if let Err(error) = self.revalidator.catch_up(&file).await {
             tracing::debug!(ino = %file.ino, %error, "cannot catch up with a record lock");
         }
-        self.page_cache.tell_kernel(&file, 0);
-        file.told().await;
+        self.page_cache.invalidate(&file, 0);
+        file.wait_for_invalidations().await;
     }
 
     /// Like [`advance`](Self::advance) for every open file, after a lock that also guards other
@@ -94,7 +94,7 @@ impl Content {
                 Err(error) if !matches!(error.code, Code::NotFound | Code::Stale) => {
                     return Err(error);
                 }
-                _ => file.told().await,
+                _ => file.wait_for_invalidations().await,
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! The content layer's handlers for events from the metadata layer and the session.
 
 use super::Content;
-use crate::client::{ContentHooks, Later, Restated};
+use crate::client::{BoxFuture, ContentHooks, ReclaimState};
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event, InodeState};
 use dfs_core::limits::LEASE_HOLD_MIN_APPEND;
@@ -33,7 +33,7 @@ impl ContentHooks for Content {
         // An open handle needs a promise on its inode, or a hold.
         let Some(file) = self.files.find(ino).filter(|file| file.lock().open > 0) else { return };
         match self.files.is_read_here(ino) {
-            true => self.dispatcher.carry_out(&file, Effect::Advance),
+            true => self.dispatcher.dispatch(&file, Effect::Advance),
             false => self.client.open_hold(ino),
         }
     }
@@ -48,9 +48,9 @@ impl ContentHooks for Content {
         let hold = Duration::from_millis(recall.hold_ms.into());
         let Some(file) = self.files.find_or_mark_released(Ino(recall.ino), fence) else {
             let content = self.arc();
-            self.client
-                .runtime
-                .spawn(async move { content.remote.disown(Ino(recall.ino), grant, fence).await });
+            self.client.runtime.spawn(async move {
+                content.remote.release_grant(Ino(recall.ino), grant, fence).await
+            });
             return;
         };
         let event = Event::Recall { grant, fence, hold };
@@ -82,12 +82,12 @@ impl ContentHooks for Content {
     }
 
     fn revoked(&self, revoked: v1::Revoked) {
-        self.taken(Ino(revoked.ino), Fence(revoked.fence));
+        self.grant_lost(Ino(revoked.ino), Fence(revoked.fence));
     }
 
     fn lost(&self, lost: v1::Lost) {
         match lost.what {
-            Some(v1::lost::What::Fence(fence)) => self.taken(Ino(lost.ino), Fence(fence)),
+            Some(v1::lost::What::Fence(fence)) => self.grant_lost(Ino(lost.ino), Fence(fence)),
             Some(v1::lost::What::Locks(true)) => {
                 if let Some(file) = self.files.find(Ino(lost.ino)) {
                     file.lock().lock_losses += 1;
@@ -118,7 +118,7 @@ impl ContentHooks for Content {
         // Callback promises are gone, so open files must be revalidated.
         for file in self.files.all() {
             if file.lock().open > 0 {
-                self.dispatcher.carry_out(&file, Effect::Advance);
+                self.dispatcher.dispatch(&file, Effect::Advance);
             }
         }
     }
@@ -127,22 +127,22 @@ impl ContentHooks for Content {
         self.sender.spawn_deferred_create(ino)
     }
 
-    fn restate(&self) -> Restated {
-        self.files.restated()
+    fn restate(&self) -> ReclaimState {
+        self.files.reclaim_state()
     }
 
     fn removed(&self, ino: Ino) {
         self.files.add_unlinked(ino);
     }
 
-    fn shutdown(&self) -> Later<'_, ()> {
+    fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.stop())
     }
 }
 
 impl Content {
     /// A grant is gone.
-    fn taken(&self, ino: Ino, fence: Fence) {
+    fn grant_lost(&self, ino: Ino, fence: Fence) {
         if let Some(file) = self.files.find(ino) {
             self.dispatcher.step(&file, Event::Revoked(fence));
             self.dispatcher.step_reader(&file, Event::Revoked(fence));

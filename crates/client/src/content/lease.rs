@@ -1,8 +1,8 @@
 //! Acquiring and holding leases (PROTOCOL 4.1).
 //!
-//! [`LeaseManager`] sends one request per file at a time, under the file's lease queue. The version in
-//! the reply is adopted before the grant is reported to the state machine, so a writer never builds
-//! on older data. The release of a write lease needs a commit and is in `commit::recall`.
+//! [`LeaseManager`] sends one request per file at a time, under the file's lease queue. The version
+//! in the reply is adopted before the grant is reported to the state machine, so a writer never
+//! builds on older data. The release of a write lease needs a commit and is in `commit::recall`.
 
 use crate::cache::Owner;
 use crate::client::Client;
@@ -22,9 +22,9 @@ use std::time::Duration;
 
 /// The options of a lease request.
 #[derive(Clone, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct LeaseRequest {
     /// The caller's credentials.
-    pub(crate) who: Credentials,
+    pub(crate) creds: Credentials,
     /// Fail with `WouldBlock` instead of waiting.
     pub(crate) nonblock: bool,
     /// The handle appends.
@@ -35,11 +35,11 @@ pub(crate) struct Ask {
     pub(crate) with_data: bool,
 }
 
-impl Ask {
+impl LeaseRequest {
     /// The request for a handle's first write.
-    pub(crate) fn by(handle: &Handle) -> Ask {
-        Ask {
-            who: handle.who.clone(),
+    pub(crate) fn for_handle(handle: &Handle) -> LeaseRequest {
+        LeaseRequest {
+            creds: handle.creds.clone(),
             nonblock: false,
             append: handle.flags.append && !handle.file.lock().machine.is_locked(),
             opened: true,
@@ -75,45 +75,46 @@ impl LeaseManager {
     /// again under the gate.
     ///
     /// Errors: `WouldBlock` with `nonblock`; `Busy` after `lease_wait`; `Interrupted`.
-    pub(crate) async fn lease(&self, file: &Arc<File>, ask: &Ask) -> Result<()> {
+    pub(crate) async fn lease(&self, file: &Arc<File>, lease_request: &LeaseRequest) -> Result<()> {
         self.client.session.gate().await?;
         loop {
             if file.lock().machine.writable().is_some() {
                 return Ok(());
             }
-            let _turn = match ask.nonblock {
+            let _turn = match lease_request.nonblock {
                 true => file.lease_queue.try_lock().map_err(|_| would_block(file))?,
                 false => interrupt::wait(file.lease_queue.lock()).await?,
             };
             if file.lock().in_transit() {
-                if ask.nonblock {
+                if lease_request.nonblock {
                     return Err(would_block(file));
                 }
                 interrupt::wait(file.wait_until(|state| !state.in_transit())).await?;
             }
-            self.request(file, ask).await?;
+            self.request(file, lease_request).await?;
         }
     }
 
     /// One request to the server, by the holder of the lease queue.
-    async fn request(&self, file: &Arc<File>, ask: &Ask) -> Result<()> {
+    async fn request(&self, file: &Arc<File>, lease_request: &LeaseRequest) -> Result<()> {
         if file.lock().machine.step(self.client.clock.now(), Event::Wanted) != Some(Effect::Request)
         {
             return Ok(());
         }
         // A request that is abandoned, even by a drop, leaves no state behind (row I3).
-        let mut waiting = Waiting { dispatcher: &self.dispatcher, file, over: false };
-        let acquire = self.remote.acquire(&ask.who, self.acquire_req(file, ask, true));
+        let mut waiting = WriteRequestGuard { dispatcher: &self.dispatcher, file, done: false };
+        let acquire =
+            self.remote.acquire(&lease_request.creds, self.acquire_req(file, lease_request, true));
         let (held, update) = interrupt::wait(acquire).await??;
         if file.lock().machine.committable().is_some_and(|own| own.fence == held.fence) {
             // The reply to a concurrent create has brought this lease. Unsaved bytes belong to it.
-            waiting.over = true;
-            file.lock().appends_under = ask.append.then_some(held.fence);
+            waiting.done = true;
+            file.lock().appends_under = lease_request.append.then_some(held.fence);
             return Ok(());
         }
         if file.view().working.has_work() {
             // The recovery area is full: the bytes must not be mixed with newer ones.
-            self.remote.disown(file.ino, held.grant, held.fence).await;
+            self.remote.release_grant(file.ino, held.grant, held.fence).await;
             let text = format!("unsaved bytes of inode {} wait for the recovery area", file.ino);
             return Err(FsError::new(Code::Io, text));
         }
@@ -125,29 +126,34 @@ impl LeaseManager {
             state.lock_breaks += u64::from(is_broken);
         }
         if file.lock().lags() {
-            self.dispatcher.carry_out(file, Effect::Advance);
+            self.dispatcher.dispatch(file, Effect::Advance);
         }
-        self.own(file, &ask.who, held)?;
-        waiting.over = true;
-        file.lock().appends_under = ask.append.then_some(held.fence);
+        self.record_owner(file, &lease_request.creds, held)?;
+        waiting.done = true;
+        file.lock().appends_under = lease_request.append.then_some(held.fence);
         self.dispatcher.step(file, Event::Granted(held));
         Ok(())
     }
 
     /// Tells the server whether a held lease is used for appending, so that an open on another
     /// client has the appends published first. Not needed while the file's create is deferred.
-    pub(crate) async fn update_append_flag(&self, file: &Arc<File>, ask: &Ask) -> Result<()> {
+    pub(crate) async fn update_append_flag(
+        &self,
+        file: &Arc<File>,
+        lease_request: &LeaseRequest,
+    ) -> Result<()> {
         let is_known = {
             let state = file.lock();
             let fence = state.machine.writable().map(|held| held.fence);
             let appends = fence.is_some() && state.appends_under == fence;
             // The flag stays set while any handle appends.
-            fence.is_none() || appends == ask.append || appends && state.appenders > 0
+            fence.is_none() || appends == lease_request.append || appends && state.appenders > 0
         };
         if is_known || self.client.pending.creates.get(file.ino).is_some() {
             return Ok(());
         }
-        let acquire = self.remote.acquire(&ask.who, self.acquire_req(file, ask, true));
+        let acquire =
+            self.remote.acquire(&lease_request.creds, self.acquire_req(file, lease_request, true));
         let (held, _) = interrupt::wait(acquire).await??;
         {
             let mut state = file.lock();
@@ -156,7 +162,7 @@ impl LeaseManager {
                 // it along with the data that other clients have committed since.
                 return Ok(());
             }
-            state.appends_under = ask.append.then_some(held.fence);
+            state.appends_under = lease_request.append.then_some(held.fence);
         }
         // The same lease, unless it was just revoked.
         self.dispatcher.step(file, Event::Granted(held));
@@ -166,38 +172,48 @@ impl LeaseManager {
     /// Clears the append flag after the last appending handle is closed while others still write.
     pub(crate) fn clear_append_flag(self: &Arc<Self>, file: &Arc<File>) {
         let (leases, file) = (self.dispatcher.retain(self), Arc::clone(file));
-        let (who, append) = (system(), false);
-        let ask = Ask { who, nonblock: false, append, opened: true, with_data: false };
+        let (creds, append) = (system(), false);
+        let lease_request =
+            LeaseRequest { creds, nonblock: false, append, opened: true, with_data: false };
         self.client.runtime.spawn(async move {
-            if let Err(error) = leases.update_append_flag(&file, &ask).await {
+            if let Err(error) = leases.update_append_flag(&file, &lease_request).await {
                 tracing::debug!(ino = %file.ino, %error, "cannot clear the lease's append flag");
             }
         });
     }
 
-    fn acquire_req(&self, file: &File, ask: &Ask, write: bool) -> v1::AcquireReq {
-        let data_max = if ask.with_data { REPLY_DATA_MAX } else { 0 };
+    fn acquire_req(
+        &self,
+        file: &File,
+        lease_request: &LeaseRequest,
+        write: bool,
+    ) -> v1::AcquireReq {
+        let data_max = if lease_request.with_data { REPLY_DATA_MAX } else { 0 };
         v1::AcquireReq {
             caller: None,
             ino: file.ino.0,
             write,
-            nonblock: ask.nonblock,
+            nonblock: lease_request.nonblock,
             wait_ms: self.client.config.lease_wait.as_millis().min(u128::from(u32::MAX)) as u32,
-            opened: ask.opened,
+            opened: lease_request.opened,
             have_ver: have_ver(&file.view().working, data_max),
             data_max_bytes: data_max,
-            append: ask.append,
+            append: lease_request.append,
         }
     }
 
     /// Records the writer and the fence for the journal.
-    pub(crate) fn own(&self, file: &File, who: &Credentials, held: Held) -> Result<()> {
+    pub(crate) fn record_owner(&self, file: &File, creds: &Credentials, held: Held) -> Result<()> {
         let path = self.client.metadata.last_path(file.ino);
-        file.view().working.set_owner(Owner { fence: held.fence, path, uid: who.uid })
+        file.view().working.set_owner(Owner { fence: held.fence, path, uid: creds.uid })
     }
 
     /// Takes a read lease under `rwlock`, which is kept until the server recalls it.
-    pub(crate) async fn read_lease(&self, file: &Arc<File>, ask: &Ask) -> Result<()> {
+    pub(crate) async fn read_lease(
+        &self,
+        file: &Arc<File>,
+        lease_request: &LeaseRequest,
+    ) -> Result<()> {
         loop {
             if file.lock().readers.writable().is_some() {
                 return Ok(());
@@ -211,11 +227,13 @@ impl LeaseManager {
             {
                 continue;
             }
-            let mut waiting = WaitingReader { dispatcher: &self.dispatcher, file, over: false };
-            let acquire = self.remote.acquire(&ask.who, self.acquire_req(file, ask, false));
+            let mut waiting = ReadRequestGuard { dispatcher: &self.dispatcher, file, done: false };
+            let acquire = self
+                .remote
+                .acquire(&lease_request.creds, self.acquire_req(file, lease_request, false));
             let (held, update) = interrupt::wait(acquire).await??;
             self.versions.adopt(file, update).await?;
-            waiting.over = true;
+            waiting.done = true;
             self.dispatcher.step_reader(file, Event::Granted(held));
         }
     }
@@ -238,30 +256,30 @@ fn would_block(file: &File) -> FsError {
 }
 
 /// A request for the write lease, withdrawn if dropped before it completes.
-struct Waiting<'a> {
+struct WriteRequestGuard<'a> {
     dispatcher: &'a Dispatcher,
     file: &'a Arc<File>,
-    over: bool,
+    done: bool,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WriteRequestGuard<'_> {
     fn drop(&mut self) {
-        if !self.over {
+        if !self.done {
             self.dispatcher.step(self.file, Event::Refused);
         }
     }
 }
 
 /// The same for the read lease.
-struct WaitingReader<'a> {
+struct ReadRequestGuard<'a> {
     dispatcher: &'a Arc<Dispatcher>,
     file: &'a Arc<File>,
-    over: bool,
+    done: bool,
 }
 
-impl Drop for WaitingReader<'_> {
+impl Drop for ReadRequestGuard<'_> {
     fn drop(&mut self) {
-        if !self.over {
+        if !self.done {
             self.dispatcher.step_reader(self.file, Event::Refused);
         }
     }

@@ -155,7 +155,9 @@ impl EffectHandler for Content {
             match effect {
                 Effect::Request => {}
                 Effect::Return => content.committer.return_lease(&file).await,
-                Effect::Disown(grant, fence) => content.remote.disown(file.ino, grant, fence).await,
+                Effect::Disown(grant, fence) => {
+                    content.remote.release_grant(file.ino, grant, fence).await
+                }
                 Effect::Keep(grant) => content.client.progress(grant.0, STILL_OPEN),
                 Effect::Commit => content.committer.commit_in_background(&file).await,
                 Effect::SaveAside => content.rescuer.move_to_recovery_area(&file).await,

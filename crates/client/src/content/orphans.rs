@@ -44,18 +44,18 @@ impl OrphanReaper {
     }
 
     /// Drops a file that is unlinked and not open. Returns whether it did.
-    pub(crate) async fn buried(&self, file: &Arc<File>) -> bool {
+    pub(crate) async fn drop_if_orphan(&self, file: &Arc<File>) -> bool {
         let is_open = || file.lock().open > 0;
         if is_open() || !self.is_orphan(file.ino).await || is_open() {
             return false;
         }
-        self.bury(file).await;
+        self.drop_orphan(file).await;
         true
     }
 
     /// Drops files whose last name was removed. Open or unsaved ones are dropped at their close or
     /// commit. A file that turns out to be linked is fetched again.
-    pub(crate) async fn let_go(&self, removed: Vec<Ino>) {
+    pub(crate) async fn drop_unlinked(&self, removed: Vec<Ino>) {
         for ino in removed {
             match self.files.find(ino) {
                 Some(file) => {
@@ -64,7 +64,7 @@ impl OrphanReaper {
                         state.open > 0 || state.has_work() || state.mapped_by.is_some()
                     };
                     if !in_use {
-                        self.bury(&file).await;
+                        self.drop_orphan(&file).await;
                     }
                 }
                 None => {
@@ -77,7 +77,7 @@ impl OrphanReaper {
     }
 
     /// Drops an inode that can no longer be opened, including its unsaved bytes.
-    async fn bury(&self, file: &Arc<File>) {
+    async fn drop_orphan(&self, file: &Arc<File>) {
         let (held, pages) = {
             let state = file.lock();
             (state.machine.committable(), state.pages)
@@ -87,7 +87,7 @@ impl OrphanReaper {
             tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot remove a deleted file from the cache");
         }
         if let Some(held) = held {
-            self.remote.disown(file.ino, held.grant, held.fence).await;
+            self.remote.release_grant(file.ino, held.grant, held.fence).await;
         }
         self.client.orphan_done(file.ino);
     }

@@ -4,7 +4,7 @@
 
 use crate::client::Client;
 use crate::content::file::manifest::Manifest;
-use crate::metadata::Asked;
+use crate::metadata::RequestStamp;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
@@ -33,7 +33,7 @@ pub(crate) struct Update {
 
 /// The options of a `GetContent` request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct ContentRequest {
     /// The cached version, or 0. Nothing is sent if it is current.
     pub(crate) have_ver: u64,
     /// Send the bytes of a file up to this size.
@@ -113,8 +113,8 @@ fn whole(size: u64, (part, extents): &(Range, Vec<Extent>)) -> Option<Bytes> {
 
 /// State captured before a request is sent, against which its reply is validated.
 #[derive(Clone, Copy)]
-struct Asking {
-    ticket: Asked,
+struct RequestContext {
+    stamp: RequestStamp,
     /// [`Session::first_version`](crate::session::Session::first_version) at that time. The reply
     /// comes from that run of the server or a later one.
     first_version: u64,
@@ -138,11 +138,11 @@ impl Remote {
     /// Requests the current content.
     pub(crate) async fn get_content(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
-        wanted: Wanted,
+        wanted: ContentRequest,
     ) -> Result<Update> {
-        let asked = self.asking();
+        let context = self.request_context();
         let request = v1::GetContentReq {
             caller: None,
             ino: ino.0,
@@ -151,66 +151,66 @@ impl Remote {
             range: (wanted.from > 0).then_some(v1::Range { off: wanted.from, len: 0 }),
             opened: wanted.opened,
         };
-        let reply = self.client.call_about(&[ino], who, request).await?;
-        self.learn(asked, reply, wanted.from)
+        let reply = self.client.call_about(&[ino], creds, request).await?;
+        self.learn(context, reply, wanted.from)
     }
 
     /// Requests the current content of several small files in one call. The results are in order;
     /// the server may reply for only a prefix.
     pub(crate) async fn get_contents(&self, inos: &[Ino]) -> Result<Vec<Result<Update>>> {
-        let asked = self.asking();
+        let context = self.request_context();
         let numbers = inos.iter().map(|ino| ino.0).collect();
         let request = v1::GetContentsReq { caller: None, inos: numbers };
         let reply = self.client.call_about(inos, &system(), request).await?;
-        let learn = |content: v1::ContentRep| self.learn(asked, content.into_result()?, 0);
+        let learn = |content: v1::ContentRep| self.learn(context, content.into_result()?, 0);
         Ok(reply.contents.into_iter().map(learn).collect())
     }
 
     /// Requests a lease. The reply includes the content that it is based on.
     pub(crate) async fn acquire(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         request: v1::AcquireReq,
     ) -> Result<(Held, Update)> {
-        let asked = self.asking();
-        let reply = self.client.call_about(&[Ino(request.ino)], who, request).await?;
-        self.granted(asked, reply)
+        let context = self.request_context();
+        let reply = self.client.call_about(&[Ino(request.ino)], creds, request).await?;
+        self.granted(context, reply)
     }
 
     /// Requests a lost lease on the same base.
-    pub(crate) async fn ask_rescue(
+    pub(crate) async fn request_rescue(
         &self,
         ino: Ino,
         base_ver: u64,
         fence: Fence,
     ) -> Result<(Held, Update)> {
-        let asked = self.asking();
+        let context = self.request_context();
         let request = v1::RescueReq { caller: None, ino: ino.0, base_ver, fence: fence.0 };
         let reply = self.client.call_about(&[ino], &system(), request).await?;
-        self.granted(asked, reply)
+        self.granted(context, reply)
     }
 
-    fn granted(&self, asked: Asking, reply: v1::AcquireRep) -> Result<(Held, Update)> {
+    fn granted(&self, context: RequestContext, reply: v1::AcquireRep) -> Result<(Held, Update)> {
         let grant = reply.grant.ok_or_else(|| missing("a grant"))?;
         let content = reply.content.ok_or_else(|| missing("content"))?;
-        Ok((held(&grant), self.learn(asked, content, 0)?))
+        Ok((held(&grant), self.learn(context, content, 0)?))
     }
 
-    fn asking(&self) -> Asking {
+    fn request_context(&self) -> RequestContext {
         let first_version = self.client.session.first_version();
-        Asking { ticket: self.client.metadata.asked(), first_version }
+        RequestContext { stamp: self.client.metadata.stamp(), first_version }
     }
 
     /// Caches the attributes of a reply and decodes it. `from` is the requested offset.
-    fn learn(&self, asked: Asking, reply: v1::ContentRep, from: u64) -> Result<Update> {
+    fn learn(&self, context: RequestContext, reply: v1::ContentRep, from: u64) -> Result<Update> {
         let attr = convert::need_attr(reply.attr.clone())?;
         let mark = reply.mark.unwrap_or_default();
-        let kept = self.client.metadata.store_attr(asked.ticket, &mark, attr);
-        Update::from_wire(reply, from, asked.first_version, kept)
+        let kept = self.client.metadata.store_attr(context.stamp, &mark, attr);
+        Update::from_wire(reply, from, context.first_version, kept)
     }
 
     /// Releases a grant that is no longer used. An already expired grant is not an error.
-    pub(crate) async fn disown(&self, ino: Ino, grant: GrantId, fence: Fence) {
+    pub(crate) async fn release_grant(&self, ino: Ino, grant: GrantId, fence: Fence) {
         let request = v1::ReleaseReq { caller: None, ino: ino.0, grant: grant.0, fence: fence.0 };
         match self.client.call_about(&[ino], &system(), request).await {
             Ok(_) => {}

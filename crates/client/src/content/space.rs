@@ -41,11 +41,11 @@ impl CacheSpace {
     /// As [`make_room`](Self::make_room), for fetched bytes. Any failure of the cache is
     /// `NoSpace`, which makes readers bypass it.
     pub(crate) async fn make_room_to_fetch(&self, bytes: u64) -> Result<()> {
-        let made = match self.cache.health().failure {
+        let freed = match self.cache.health().failure {
             Some(failure) => Err(failure),
             None => self.make_room(bytes).await,
         };
-        made.map_err(|error| match error.code {
+        freed.map_err(|error| match error.code {
             Code::Interrupted => error,
             _ => FsError::new(Code::NoSpace, error.message),
         })
@@ -53,8 +53,8 @@ impl CacheSpace {
 
     /// As [`make_room`](Self::make_room), after the cache's file system refused a write with
     /// `NoSpace`.
-    pub(crate) async fn squeeze(&self, bytes: u64) -> Result<()> {
-        self.by_commits(|cache| cache.squeeze(bytes)).await
+    pub(crate) async fn force_room(&self, bytes: u64) -> Result<()> {
+        self.by_commits(|cache| cache.force_room(bytes)).await
     }
 
     async fn by_commits(&self, evict: impl Fn(&Cache) -> Result<RoomOutcome>) -> Result<()> {

@@ -9,7 +9,7 @@ pub(crate) async fn off_thread<T: Send + 'static>(
     client: &Client,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    match client.beside(async move { work() }).await {
+    match client.spawn_blocking(async move { work() }).await {
         Ok(result) => result,
         Err(e) => Err(FsError::new(Code::Io, format!("a task failed: {e}"))),
     }

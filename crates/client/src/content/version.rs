@@ -2,8 +2,8 @@
 //!
 //! A file changes its version only under its exclusive gate. A reply never moves a file that has a
 //! lease or unsaved work. Unchanged ranges stay cached, and the kernel's pages are invalidated from
-//! the first changed byte on. Nothing here starts a commit and waits for it, so commits can use this
-//! module.
+//! the first changed byte on. Nothing here starts a commit and waits for it, so commits can use
+//! this module.
 
 use crate::cache::{Cache, WorkingFile};
 use crate::content::dispatcher::Dispatcher;
@@ -13,7 +13,7 @@ use crate::content::file::pages::Pages;
 use crate::content::file::table::FileTable;
 use crate::content::file::view::{View, base_size};
 use crate::content::kernel::PageCache;
-use crate::content::remote::{Remote, Update, Wanted, system};
+use crate::content::remote::{ContentRequest, Remote, Update, system};
 use crate::interrupt;
 use dfs_core::inode_state::Effect;
 use dfs_core::limits::REPLY_DATA_MAX;
@@ -72,7 +72,7 @@ impl VersionTracker {
         }
         if let Some(data) = update.data.filter(|_| there == here || replaced) {
             let working = Arc::clone(&file.view().working);
-            let room = self.room(data.len() as u64);
+            let room = self.try_make_room(data.len() as u64);
             if let Err(error) = room.and_then(|()| working.fill(there, 0, &data)) {
                 // A reader fetches the bytes again, bypassing the cache.
                 tracing::debug!(ino = %file.ino, %error, "cannot cache the data of a reply");
@@ -85,7 +85,9 @@ impl VersionTracker {
     /// Whether the file may leave its version: not while the lease is held or work is unsaved.
     fn may_move(&self, file: &Arc<File>) -> bool {
         let state = file.lock();
-        state.machine.committable().is_none() && !state.machine.is_dirty() && !state.saving_aside
+        state.machine.committable().is_none()
+            && !state.machine.is_dirty()
+            && !state.moving_to_recovery
     }
 
     /// Switches the file to the version of `manifest`. Called with the gate held exclusively.
@@ -120,7 +122,7 @@ impl VersionTracker {
             Some(off) => {
                 state.pages = Pages::Mixed;
                 drop(state);
-                self.page_cache.tell_kernel(file, off);
+                self.page_cache.invalidate(file, off);
             }
             None if changed.is_empty() => state.pages = state.pages.move_to(ver),
             None => state.pages = Pages::Mixed,
@@ -129,13 +131,13 @@ impl VersionTracker {
     }
 
     /// Fetches the unknown extents of `range`. The file may move to the version in the reply.
-    pub(crate) async fn know_extents(
+    pub(crate) async fn load_extents(
         &self,
         file: &Arc<File>,
         view: &Arc<View>,
         range: Range,
     ) -> Result<()> {
-        let mut outlasted = None;
+        let mut waited_for = None;
         for _ in 0..PAGES_MAX {
             let ver = view.working.version();
             let (unknown, size) = {
@@ -148,7 +150,7 @@ impl VersionTracker {
             let Some(unknown) = unknown else { return Ok(()) };
             // Small files are fetched whole, unless a part is already cached.
             let whole = size <= u64::from(REPLY_DATA_MAX) && view.working.present().is_empty();
-            let wanted = Wanted {
+            let wanted = ContentRequest {
                 have_ver: 0,
                 data_max: if whole { REPLY_DATA_MAX } else { 0 },
                 from: if whole { 0 } else { unknown.start },
@@ -168,11 +170,11 @@ impl VersionTracker {
                 return Ok(());
             }
             if there != ver && view.working.version() == ver {
-                if outlasted == Some(ver) {
+                if waited_for == Some(ver) {
                     return gone();
                 }
-                self.outlast_work(file).await?;
-                outlasted = Some(ver);
+                self.wait_for_own_commit(file).await?;
+                waited_for = Some(ver);
             }
         }
         Err(FsError::new(Code::Io, format!("inode {} has too many extent pages", file.ino)))
@@ -180,7 +182,7 @@ impl VersionTracker {
 
     /// Waits out a version mismatch. The server's version is either from our own commit, whose
     /// reply is outstanding, or from the next holder of a lease that is being released or is lost.
-    async fn outlast_work(&self, file: &File) -> Result<()> {
+    async fn wait_for_own_commit(&self, file: &File) -> Result<()> {
         drop(interrupt::wait(file.commit_queue.lock()).await?);
         interrupt::wait(file.wait_until(|state| !state.machine.in_transit())).await
     }
@@ -189,17 +191,17 @@ impl VersionTracker {
     pub(crate) async fn refetch_extents(&self, file: &Arc<File>, view: &Arc<View>) -> Result<()> {
         let ver = view.working.version();
         *view.manifest() = Manifest::new(ver, base_size(&view.working));
-        self.know_extents(file, view, Range::ALL).await
+        self.load_extents(file, view, Range::ALL).await
     }
 
     /// Frees space for `bytes` without waiting. Necessary commits run in the background.
     ///
     /// Errors: `NoSpace` if there is no space and nothing to commit.
-    fn room(&self, bytes: u64) -> Result<()> {
+    fn try_make_room(&self, bytes: u64) -> Result<()> {
         let outcome = self.cache.make_room(bytes)?;
         for ino in &outcome.flush {
             if let Some(file) = self.files.find(*ino) {
-                self.dispatcher.carry_out(&file, Effect::Commit);
+                self.dispatcher.dispatch(&file, Effect::Commit);
             }
         }
         if outcome.ok || !outcome.flush.is_empty() { Ok(()) } else { Err(cache_full()) }

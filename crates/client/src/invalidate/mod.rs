@@ -8,7 +8,7 @@ mod moved;
 
 use crate::client::Client;
 use crate::kernel::StaleEntry;
-use crate::metadata::{GivenUp, Key, Stale};
+use crate::metadata::{Key, ReleasedPromises, Stale};
 use crate::pending::creates::PendingCreate;
 use crate::session::Events;
 use dfs_core::planted::{Fault, planted};
@@ -23,18 +23,18 @@ impl Events for Client {
         if planted(Fault::PushIgnored) && RandomState::new().hash_one(number).is_multiple_of(1000) {
             return self.session.outbox.ack(v1::Ack { number, ..v1::Ack::default() });
         }
-        let (moved, names) = self.metadata.told_directories(&push);
+        let (moved, names) = self.metadata.reported_directories(&push);
         let behind_a_move = moved::is_behind_a_move(&push);
         let mut stale = self.metadata.push(&push);
         let mut ack = v1::Ack { number, ..v1::Ack::default() };
         let mut deleted = Vec::new();
-        let (mut untold, mut given_back) = (Vec::new(), Vec::new());
+        let (mut unconfirmed, mut given_back) = (Vec::new(), Vec::new());
         for what in push.items.into_iter().filter_map(|item| item.what) {
             if let What::Undelegate(dir) = what {
-                untold.extend(self.pending.creates.within(Ino(dir)));
+                unconfirmed.extend(self.pending.creates.within(Ino(dir)));
                 given_back.push(Ino(dir));
             }
-            self.tell_content(what, &mut ack, &mut deleted);
+            self.notify_content(what, &mut ack, &mut deleted);
         }
         if let [ino] = deleted[..]
             && let [entry] = &mut stale.entries[..]
@@ -43,7 +43,7 @@ impl Events for Client {
             // inotify watchers see the deletion.
             entry.deleted = Some(ino);
         }
-        let ack = self.ack_when_told(untold, given_back, ack);
+        let ack = self.ack_when_sent(unconfirmed, given_back, ack);
         if behind_a_move {
             return self.ack_when_followed(stale, ack);
         }
@@ -62,7 +62,7 @@ impl Events for Client {
         let ack = v1::Ack { number, open, ..v1::Ack::default() };
         self.forget_in_kernel(
             stale,
-            self.ack_when_told(self.pending.creates.all(), self.pending.in_flight.under_way(), ack),
+            self.ack_when_sent(self.pending.creates.all(), self.pending.in_flight.under_way(), ack),
         );
         // Open files would otherwise get no invalidations for newer versions.
         if let Some(hooks) = self.hooks() {
@@ -71,9 +71,9 @@ impl Events for Client {
     }
 
     fn trim(&self, number: u64, push: v1::Trim) {
-        let given_up = self.metadata.give_up(push.count as usize);
+        let released = self.metadata.release_promises(push.count as usize);
         let ack = v1::Ack { number, ..v1::Ack::default() };
-        self.give_up(given_up, Some(ack));
+        self.release_promises(released, Some(ack));
     }
 
     fn recall(&self, recall: v1::Recall) {
@@ -108,7 +108,7 @@ impl Events for Client {
 
     fn stopped(&self, since: BootTime) {
         self.kernel.bump_epoch();
-        self.forget_in_kernel(self.metadata.believed(since), None);
+        self.forget_in_kernel(self.metadata.kernel_view(since), None);
     }
 
     fn resumed(&self) {
@@ -118,7 +118,7 @@ impl Events for Client {
     }
 
     fn restarted(&self) -> v1::ReclaimReq {
-        self.pending.creates.void_numbers();
+        self.pending.creates.drop_reserved();
         let stale = self.metadata.drop_all(self.clock.now());
         self.kernel.bump_epoch();
         self.forget_in_kernel(stale, None);
@@ -135,8 +135,8 @@ impl Events for Client {
     }
 
     fn replaced(&self) {
-        self.pending.creates.void_numbers();
-        self.metadata.heard_all();
+        self.pending.creates.drop_reserved();
+        self.metadata.forget_releases();
         let lost = self.locks.forget_all();
         let Some(hooks) = self.hooks() else { return };
         for ino in lost {
@@ -146,20 +146,20 @@ impl Events for Client {
     }
 
     fn heard(&self, attrs: &[Ino], dirs: &[Ino]) {
-        self.metadata.heard(attrs, dirs);
+        self.metadata.release_confirmed(attrs, dirs);
     }
 
     fn beat(&self) {
-        let given_up = self.metadata.give_up(0);
-        if !given_up.is_empty() {
-            self.give_up(given_up, None);
+        let released = self.metadata.release_promises(0);
+        if !released.is_empty() {
+            self.release_promises(released, None);
         }
     }
 }
 
 impl Client {
     /// Passes one change to the content layer and adds its response to the acknowledgement.
-    fn tell_content(&self, what: What, ack: &mut v1::Ack, deleted: &mut Vec<Ino>) {
+    fn notify_content(&self, what: What, ack: &mut v1::Ack, deleted: &mut Vec<Ino>) {
         let Some(hooks) = self.hooks() else { return };
         let ino = match what {
             What::Attr(ino) => {
@@ -188,23 +188,23 @@ impl Client {
 
     /// Returns the acknowledgement, unless these deferred creates or removals in these directories
     /// must reach the server first. In that case it is sent afterwards.
-    fn ack_when_told(
+    fn ack_when_sent(
         &self,
         files: Vec<Arc<PendingCreate>>,
         dirs: Vec<Ino>,
         ack: v1::Ack,
     ) -> Option<v1::Ack> {
-        let told = files.is_empty() && !self.pending.in_flight.touch(&dirs);
-        if told || planted(Fault::DelegationLeftEarly) {
+        let sent = files.is_empty() && !self.pending.in_flight.touch(&dirs);
+        if sent || planted(Fault::DelegationLeftEarly) {
             self.pending.creates.prune_journal();
             return Some(ack);
         }
         self.rpc.hurry();
         let (session, metrics) = (Arc::clone(&self.session), Arc::clone(&self.metrics));
-        let (told, removals) = (self.tell(files), Arc::clone(&self.pending.in_flight));
+        let (sent, removals) = (self.send_creates(files), Arc::clone(&self.pending.in_flight));
         let creates = Arc::clone(&self.pending.creates);
         self.runtime.spawn(async move {
-            told.await;
+            sent.await;
             removals.over(&dirs).await;
             creates.prune_journal();
             metrics.acks.inc();
@@ -239,8 +239,8 @@ impl Client {
 
     /// Releases callback promises: invalidates the kernel, holds open inodes, then tells the
     /// server.
-    fn give_up(&self, given_up: GivenUp, ack: Option<v1::Ack>) {
-        let GivenUp { attrs, dirs, stale } = given_up;
+    fn release_promises(&self, released: ReleasedPromises, ack: Option<v1::Ack>) {
+        let ReleasedPromises { attrs, dirs, stale } = released;
         let nothing = stale.is_empty();
         stale.attrs.iter().for_each(|ino| self.kernel.forget_attr(*ino));
         attrs.iter().filter(|ino| self.is_open(**ino)).for_each(|ino| self.open_hold(*ino));
@@ -259,7 +259,7 @@ impl Client {
     }
 
     /// Invalidates in the kernel what a local change with an unknown outcome touched.
-    pub(crate) fn tell_kernel(&self, touched: &[Key]) {
+    pub(crate) fn invalidate_kernel(&self, touched: &[Key]) {
         let mut entries = Vec::new();
         for key in touched {
             match key {

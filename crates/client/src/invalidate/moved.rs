@@ -45,7 +45,7 @@ impl Client {
             let (client, names) = (Arc::clone(self), names.to_vec());
             let under_way = Arc::clone(&self.following).try_read_owned();
             self.runtime.spawn(async move {
-                match client.way_from(dir, &names).await {
+                match client.path_after_move(dir, &names).await {
                     Ok(path) => client.kernel.look_up(path, Box::new(move || drop(under_way))),
                     Err(error) => {
                         tracing::debug!(%dir, %error, "cannot look up a moved directory")
@@ -56,7 +56,7 @@ impl Client {
     }
 
     /// The path of a directory after the announced change has completed.
-    async fn way_from(&self, dir: Ino, names: &[(Ino, Name)]) -> Result<PathBuf> {
+    async fn path_after_move(&self, dir: Ino, names: &[(Ino, Name)]) -> Result<PathBuf> {
         let old = (self.metadata.last_dir(dir), self.metadata.last_name(dir));
         // An empty change queues behind the move like any other change.
         let set = Some(v1::SetAttr::default());
@@ -70,11 +70,11 @@ impl Client {
             Some((_, name)) => name.clone(),
             None => self.name_in(above, dir).await?,
         };
-        Ok(self.way_to(above).await?.join(OsStr::from_bytes(name.as_bytes())))
+        Ok(self.path_of(above).await?.join(OsStr::from_bytes(name.as_bytes())))
     }
 
     /// The path of a directory relative to the root of this mount.
-    async fn way_to(&self, dir: Ino) -> Result<PathBuf> {
+    async fn path_of(&self, dir: Ino) -> Result<PathBuf> {
         let (mut at, mut names) = (dir, Vec::new());
         while at != self.metadata.root() {
             let above = self.attr(at).await?.parent;
@@ -96,7 +96,7 @@ impl Client {
         while let Some(page) = pages.next().await? {
             if let Some(entry) = page.entries.iter().find(|entry| entry.ino == dir.0) {
                 let name = Name::new(&entry.name)?;
-                self.metadata.saw(above, &name, Target::Present(dir));
+                self.metadata.record_location(above, &name, Target::Present(dir));
                 return Ok(name);
             }
             if page.end {

@@ -2,8 +2,8 @@
 
 use super::listing::{Edit, LISTING_MAX, Listing};
 use super::recent::Recent;
-use super::untold::{Delegation, UnconfirmedChanges};
-use super::{Asked, Key, Promised, Stale, Target, Xattrs};
+use super::unconfirmed::{Delegation, UnconfirmedChanges};
+use super::{Key, PromiseSeq, RequestStamp, Stale, Target, Xattrs};
 use dfs_core::attr::Attr;
 use dfs_core::name::Name;
 use dfs_core::{BootTime, Ino, Seq};
@@ -66,7 +66,7 @@ pub(super) struct Cache {
     /// Keys touched by running local changes.
     changing: HashMap<Key, usize>,
     /// Local changes that the server has not seen yet.
-    pub(super) untold: UnconfirmedChanges,
+    pub(super) unconfirmed: UnconfirmedChanges,
     /// Released promises, until the server confirms the release. A reply that crosses it on the
     /// wire carries a promise that the server is about to drop.
     pub(super) leaving: HashSet<Key>,
@@ -82,7 +82,7 @@ impl Cache {
             recent: Recent::default(),
             era: 0,
             changing: HashMap::new(),
-            untold: UnconfirmedChanges::default(),
+            unconfirmed: UnconfirmedChanges::default(),
             leaving: HashSet::new(),
         }
     }
@@ -134,8 +134,8 @@ impl Cache {
     }
 
     /// The target of a name as last reported to the kernel, even if the promise has ended.
-    pub(super) fn last_lent(&self, dir: Ino, name: &Name) -> Option<Attr> {
-        let lent = |nodes: &LruCache<Ino, Node>, dirs: &LruCache<Ino, Dir>| {
+    pub(super) fn last_reported(&self, dir: Ino, name: &Name) -> Option<Attr> {
+        let reported = |nodes: &LruCache<Ino, Node>, dirs: &LruCache<Ino, Dir>| {
             let entry = dirs.peek(&dir)?.names.get(name)?;
             match entry.target {
                 Some(Target::Present(ino)) if entry.kernel_until > BootTime::default() => {
@@ -144,16 +144,16 @@ impl Cache {
                 _ => None,
             }
         };
-        let before = || self.before.as_ref().and_then(|(nodes, dirs)| lent(nodes, dirs));
-        lent(&self.nodes, &self.dirs).or_else(before)
+        let before = || self.before.as_ref().and_then(|(nodes, dirs)| reported(nodes, dirs));
+        reported(&self.nodes, &self.dirs).or_else(before)
     }
 
     // Replies to reads.
 
     /// Whether a reply about `key` may be kept. `promise`: the key whose promise covers it.
-    fn keeps(&self, asked: Asked, promised: Promised, key: &Key, promise: &Key) -> bool {
+    fn keeps(&self, stamp: RequestStamp, promised: PromiseSeq, key: &Key, promise: &Key) -> bool {
         promised.0.is_some_and(|as_of| {
-            asked.era == self.era
+            stamp.era == self.era
                 && self.recent.allows(key, as_of)
                 && self.recent.allows(promise, as_of)
                 && !self.leaving.contains(promise)
@@ -162,14 +162,19 @@ impl Cache {
     }
 
     /// Keeps attributes if that is safe. Returns those to use: the cached ones if they are newer.
-    pub(super) fn store_attr(&mut self, asked: Asked, promised: Promised, attr: Attr) -> Attr {
+    pub(super) fn store_attr(
+        &mut self,
+        stamp: RequestStamp,
+        promised: PromiseSeq,
+        attr: Attr,
+    ) -> Attr {
         let key = Key::Attr(attr.ino);
         if let Some(cached) = self.nodes.peek(&attr.ino).and_then(|node| node.attr.as_ref())
-            && (cached.attr_ver > attr.attr_ver || self.untold.pending.has(attr.ino))
+            && (cached.attr_ver > attr.attr_ver || self.unconfirmed.pending.has(attr.ino))
         {
             return cached.clone();
         }
-        if self.keeps(asked, promised, &key, &key) {
+        if self.keeps(stamp, promised, &key, &key) {
             let node = self.nodes.get_or_insert_mut(attr.ino, Node::default);
             if node.attr.as_ref().is_none_or(|old| old.attr_ver != attr.attr_ver) {
                 node.xattrs = None;
@@ -181,15 +186,15 @@ impl Cache {
 
     pub(super) fn store_xattrs(
         &mut self,
-        asked: Asked,
-        promised: Promised,
+        stamp: RequestStamp,
+        promised: PromiseSeq,
         attr: Attr,
         xattrs: Arc<Xattrs>,
     ) {
         let (ino, ver) = (attr.ino, attr.attr_ver);
         let key = Key::Attr(ino);
-        self.store_attr(asked, promised, attr);
-        if self.keeps(asked, promised, &key, &key)
+        self.store_attr(stamp, promised, attr);
+        if self.keeps(stamp, promised, &key, &key)
             && let Some(node) = self.nodes.get_mut(&ino)
             && node.attr.as_ref().is_some_and(|attr| attr.attr_ver == ver)
         {
@@ -199,26 +204,26 @@ impl Cache {
 
     pub(super) fn store_name(
         &mut self,
-        asked: Asked,
-        promised: Promised,
+        stamp: RequestStamp,
+        promised: PromiseSeq,
         dir: Ino,
         name: &Name,
         target: Target,
     ) {
         let key = Key::Name(dir, name.clone());
-        if self.keeps(asked, promised, &key, &Key::Dir(dir)) {
+        if self.keeps(stamp, promised, &key, &Key::Dir(dir)) {
             self.set_name(dir, name, Some(target));
         }
     }
 
     pub(super) fn store_listing(
         &mut self,
-        asked: Asked,
-        promised: Promised,
+        stamp: RequestStamp,
+        promised: PromiseSeq,
         dir: Ino,
         listing: Listing,
     ) {
-        if !self.keeps(asked, promised, &Key::Listing(dir), &Key::Dir(dir)) {
+        if !self.keeps(stamp, promised, &Key::Listing(dir), &Key::Dir(dir)) {
             return;
         }
         for item in listing.items.iter() {
@@ -276,7 +281,7 @@ impl Cache {
         self.recent.raise(key, Seq(as_of.0.saturating_sub(1)));
     }
 
-    pub(super) fn own_attr(&mut self, asked: Asked, as_of: Seq, promised: bool, attr: Attr) {
+    pub(super) fn own_attr(&mut self, stamp: RequestStamp, as_of: Seq, promised: bool, attr: Attr) {
         let (ino, key) = (attr.ino, Key::Attr(attr.ino));
         self.changed_here(key.clone(), as_of);
         let newer = |old: &Attr| old.attr_ver > attr.attr_ver;
@@ -285,7 +290,7 @@ impl Cache {
         }
         // The promise in the reply to a change covers only inodes that have a name.
         let promised = promised && attr.nlink > 0;
-        if self.keeps(asked, Promised(promised.then_some(as_of)), &key, &key) {
+        if self.keeps(stamp, PromiseSeq(promised.then_some(as_of)), &key, &key) {
             let node = self.nodes.get_or_insert_mut(ino, Node::default);
             node.xattrs = None;
             node.attr = Some(attr);
@@ -296,14 +301,14 @@ impl Cache {
 
     /// Stores the attributes of a directory whose names changed locally. An earlier promise stays
     /// (PROTOCOL H8) even if the reply grants none.
-    pub(super) fn own_dir(&mut self, asked: Asked, as_of: Seq, promised: bool, attr: Attr) {
+    pub(super) fn own_dir(&mut self, stamp: RequestStamp, as_of: Seq, promised: bool, attr: Attr) {
         let known = self.nodes.peek(&attr.ino).is_some_and(|node| node.attr.is_some());
-        self.own_attr(asked, as_of, promised || known, attr);
+        self.own_attr(stamp, as_of, promised || known, attr);
     }
 
     pub(super) fn own_name(
         &mut self,
-        asked: Asked,
+        stamp: RequestStamp,
         as_of: Seq,
         promised: bool,
         dir: Ino,
@@ -312,7 +317,7 @@ impl Cache {
     ) {
         let key = Key::Name(dir, name.clone());
         self.changed_here(key.clone(), as_of);
-        let kept = self.keeps(asked, Promised(promised.then_some(as_of)), &key, &Key::Dir(dir));
+        let kept = self.keeps(stamp, PromiseSeq(promised.then_some(as_of)), &key, &Key::Dir(dir));
         if kept || self.dirs.contains(&dir) {
             self.set_name(dir, name, target.filter(|_| kept));
         }
@@ -428,7 +433,7 @@ impl Cache {
     }
 
     fn clear(&mut self, now: BootTime) -> Stale {
-        let stale = self.believed(now);
+        let stale = self.kernel_view(now);
         if !self.dirs.is_empty() {
             let nodes = std::mem::replace(&mut self.nodes, LruCache::unbounded());
             let dirs = std::mem::replace(&mut self.dirs, LruCache::unbounded());
@@ -442,12 +447,12 @@ impl Cache {
     // Bounds.
 
     /// Releases the least recently used inode and directory if their limits are exceeded.
-    pub(super) fn give_up(
+    pub(super) fn release_promises(
         &mut self,
         nodes: usize,
         weight: usize,
         now: BootTime,
-        out: &mut super::GivenUp,
+        out: &mut super::ReleasedPromises,
     ) {
         if self.nodes.len() > nodes
             && let Some((ino, node)) = self.nodes.pop_lru()
@@ -459,7 +464,7 @@ impl Cache {
         if self.weight > weight
             && let Some((&dir, _)) = self.dirs.peek_lru()
         {
-            if self.untold.dirs.contains_key(&dir) {
+            if self.unconfirmed.dirs.contains_key(&dir) {
                 // Its pending changes must reach the server first.
                 self.dirs.promote(&dir);
                 return;

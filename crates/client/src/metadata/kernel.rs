@@ -10,7 +10,7 @@ use dfs_proto::v1;
 use dfs_proto::v1::inval_item::What;
 
 impl Cache {
-    pub(in crate::metadata) fn lend_listing(&mut self, dir: Ino, id: u64) -> bool {
+    pub(in crate::metadata) fn share_listing(&mut self, dir: Ino, id: u64) -> bool {
         let present = self.listing(dir).is_some_and(|listing| listing.id == id);
         if let Some(known) = self.dirs.get_mut(&dir).filter(|_| present) {
             known.in_kernel = true;
@@ -18,7 +18,7 @@ impl Cache {
         present
     }
 
-    pub(in crate::metadata) fn lend_attr(&mut self, ino: Ino, until: BootTime) -> Option<Attr> {
+    pub(in crate::metadata) fn share_attr(&mut self, ino: Ino, until: BootTime) -> Option<Attr> {
         if self.hidden(&Key::Attr(ino)) {
             return None;
         }
@@ -28,7 +28,7 @@ impl Cache {
         Some(attr)
     }
 
-    pub(in crate::metadata) fn lend_name(
+    pub(in crate::metadata) fn share_name(
         &mut self,
         dir: Ino,
         name: &Name,
@@ -66,7 +66,7 @@ impl Cache {
     }
 
     /// Everything the kernel may still have cached after `now`.
-    pub(in crate::metadata) fn believed(&self, now: BootTime) -> Stale {
+    pub(in crate::metadata) fn kernel_view(&self, now: BootTime) -> Stale {
         let mut stale = Stale::default();
         let nodes = self.nodes.iter().filter(|(_, node)| node.kernel_until > now);
         stale.attrs.extend(nodes.map(|(ino, _)| *ino));
@@ -81,13 +81,13 @@ impl Cache {
 
 impl Metadata {
     /// The target of a name as last reported to the kernel.
-    pub fn told_name(&self, dir: Ino, name: &Name) -> Option<Attr> {
-        self.cache().last_lent(dir, name)
+    pub fn reported_name(&self, dir: Ino, name: &Name) -> Option<Attr> {
+        self.cache().last_reported(dir, name)
     }
 
     /// Returns the surviving directories that the kernel knows by a name that another client is
     /// about to change, and all names about to change.
-    pub fn told_directories(&self, push: &v1::Inval) -> (Vec<Ino>, Vec<(Ino, Name)>) {
+    pub fn reported_directories(&self, push: &v1::Inval) -> (Vec<Ino>, Vec<(Ino, Name)>) {
         let cache = self.cache();
         let (mut all, mut removed) = (Vec::new(), Vec::new());
         for what in push.items.iter().filter_map(|item| item.what.as_ref()) {
@@ -101,8 +101,8 @@ impl Metadata {
             }
         }
         let stays = |attr: &Attr| attr.kind == Kind::Directory && !removed.contains(&attr.ino);
-        let told = all.iter().filter_map(|(dir, name)| cache.last_lent(*dir, name));
-        let found = told.filter(stays).map(|attr| attr.ino).collect();
+        let reported = all.iter().filter_map(|(dir, name)| cache.last_reported(*dir, name));
+        let found = reported.filter(stays).map(|attr| attr.ino).collect();
         (found, all)
     }
 }
@@ -141,16 +141,16 @@ mod tests {
     #[test]
     fn regression_renamed_entry_is_invalidated_when_it_changes_elsewhere() {
         let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::ZERO)));
-        let (asked, dir, ttl) = (metadata.asked(), Ino(5), Duration::from_secs(10));
+        let (stamp, dir, ttl) = (metadata.stamp(), Ino(5), Duration::from_secs(10));
         let push = |seq| {
             let names = vec![name(1).as_bytes().to_vec().into()];
             let what = v1::inval_item::What::DirNames(v1::DirNames { ino: dir.0, names });
             metadata.push(&v1::Inval { seq, items: vec![v1::InvalItem { what: Some(what) }] })
         };
-        metadata.store_name(asked, &promised(1), dir, &name(1), Target::Present(Ino(7)));
+        metadata.store_name(stamp, &promised(1), dir, &name(1), Target::Present(Ino(7)));
         assert!(push(2).is_empty(), "the kernel never asked for it");
         assert!(!metadata.moved_in_kernel(dir, &name(1), ttl), "the name is not cached");
-        metadata.store_name(asked, &promised(3), dir, &name(1), Target::Present(Ino(8)));
+        metadata.store_name(stamp, &promised(3), dir, &name(1), Target::Present(Ino(8)));
         assert!(metadata.moved_in_kernel(dir, &name(1), ttl));
         assert_eq!(push(4).entries.len(), 1);
     }
@@ -159,15 +159,15 @@ mod tests {
     #[test]
     fn regression_directory_is_known_by_a_name_without_a_lifetime() {
         let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::from_secs(100))));
-        let (asked, dir, inside) = (metadata.asked(), Ino(5), Ino(7));
-        metadata.store_attr(asked, &promised(1), plain_attr(inside, Kind::Directory));
-        metadata.store_name(asked, &promised(1), dir, &name(1), Target::Present(inside));
+        let (stamp, dir, inside) = (metadata.stamp(), Ino(5), Ino(7));
+        metadata.store_attr(stamp, &promised(1), plain_attr(inside, Kind::Directory));
+        metadata.store_name(stamp, &promised(1), dir, &name(1), Target::Present(inside));
         let names = vec![name(1).as_bytes().to_vec().into()];
         let what = Some(What::DirNames(v1::DirNames { ino: dir.0, names }));
         let push = v1::Inval { seq: 2, items: vec![v1::InvalItem { what }] };
-        assert!(metadata.told_directories(&push).0.is_empty(), "the kernel never asked for it");
-        assert!(metadata.lend_name(dir, &name(1), Target::Present(inside), Duration::ZERO));
-        assert_eq!(metadata.told_directories(&push).0, [inside]);
+        assert!(metadata.reported_directories(&push).0.is_empty(), "the kernel never asked for it");
+        assert!(metadata.share_name(dir, &name(1), Target::Present(inside), Duration::ZERO));
+        assert_eq!(metadata.reported_directories(&push).0, [inside]);
         assert!(metadata.push(&push).is_empty(), "nothing to invalidate");
     }
 }

@@ -8,13 +8,13 @@
 mod cache;
 mod kernel;
 mod listing;
+mod locations;
 mod overlay;
-mod places;
 mod prefetch;
 mod recent;
 #[cfg(test)]
 mod tests;
-mod untold;
+mod unconfirmed;
 
 use crate::clock::Clock;
 use crate::kernel::StaleEntry;
@@ -24,11 +24,13 @@ use dfs_core::name::Name;
 use dfs_core::{BootTime, Ino, Seq};
 use dfs_proto::v1;
 pub use listing::{Edit, FIRST_COOKIE, Item, LISTING_MAX, Listing};
+use locations::Locations;
 pub use overlay::Naming;
-use places::Places;
 use prefetch::Prefetch;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+
+deprecated_names!(metadata);
 
 /// Maximum cached inodes. With the directories, well below the server's promise limit per session.
 pub const NODES_MAX: usize = 131_072;
@@ -38,7 +40,7 @@ pub const NAMES_MAX: usize = 524_288;
 const EXCESS: usize = 8192;
 
 /// The TTL of data that the kernel caches until it is invalidated; longer than any mount.
-const KEPT_BY_THE_KERNEL: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const UNTIL_INVALIDATED: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// Names of an inode's extended attributes with their values, sorted by name.
 pub type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -75,13 +77,13 @@ pub enum Target {
 /// The era in which a request was sent. An era ends when promises are dropped that replies in
 /// flight may still carry; those replies are not cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct RequestStamp {
     era: u64,
 }
 
 /// A promise: the sequence number at which the reply was true, or none.
 #[derive(Clone, Copy, Debug)]
-struct Promised(Option<Seq>);
+struct PromiseSeq(Option<Seq>);
 
 /// What the kernel may have cached and must invalidate.
 #[derive(Debug, Default)]
@@ -103,7 +105,7 @@ impl Stale {
 
 /// Promises released to make room.
 #[derive(Debug, Default)]
-pub struct GivenUp {
+pub struct ReleasedPromises {
     /// Inodes.
     pub attrs: Vec<Ino>,
     /// Directories.
@@ -112,7 +114,7 @@ pub struct GivenUp {
     pub stale: Stale,
 }
 
-impl GivenUp {
+impl ReleasedPromises {
     /// Whether nothing was released.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -125,7 +127,7 @@ impl GivenUp {
 
 /// A local change of a directory's names, as described by its reply.
 #[derive(Debug)]
-pub struct Renamed<'a> {
+pub struct NameChange<'a> {
     /// The directory after the change.
     pub dir: Attr,
     /// The name that changed.
@@ -141,7 +143,7 @@ pub struct Metadata {
     clock: Arc<dyn Clock>,
     cache: Mutex<Cache>,
     /// Locked last, and only briefly.
-    places: Mutex<Places>,
+    locations: Mutex<Locations>,
     /// Locked last, and only briefly.
     prefetch: Mutex<Prefetch>,
 }
@@ -149,12 +151,12 @@ pub struct Metadata {
 impl Metadata {
     /// Creates an empty cache.
     pub fn new(clock: Arc<dyn Clock>) -> Metadata {
-        let (cache, places) = (Mutex::new(Cache::new()), Mutex::new(Places::new()));
-        Metadata { clock, cache, places, prefetch: Mutex::new(Prefetch::new()) }
+        let (cache, locations) = (Mutex::new(Cache::new()), Mutex::new(Locations::new()));
+        Metadata { clock, cache, locations, prefetch: Mutex::new(Prefetch::new()) }
     }
 
-    fn places(&self) -> MutexGuard<'_, Places> {
-        self.places.lock().expect("a panic under this lock is a bug already reported")
+    fn locations(&self) -> MutexGuard<'_, Locations> {
+        self.locations.lock().expect("a panic under this lock is a bug already reported")
     }
 
     /// The inodes whose attributes, and the directories whose names, are served from the cache
@@ -165,18 +167,18 @@ impl Metadata {
 
     /// Sets the root of displayed paths.
     pub fn paths_begin_at(&self, root: Ino) {
-        self.places().begin_at(root);
+        self.locations().begin_at(root);
     }
 
     /// The root of displayed paths.
     pub fn root(&self) -> Ino {
-        self.places().root()
+        self.locations().root()
     }
 
     /// The last known path of an inode, for display. `inode N` if unknown; possibly outdated after
     /// a rename by another client.
     pub fn last_path(&self, ino: Ino) -> Vec<u8> {
-        self.places().path(ino)
+        self.locations().path(ino)
     }
 
     /// [`last_path`](Self::last_path), escaped as one line of text.
@@ -186,7 +188,7 @@ impl Metadata {
 
     /// The name by which an inode was seen last, if that is still known.
     pub fn last_name(&self, ino: Ino) -> Option<Name> {
-        self.places().name(ino)
+        self.locations().name(ino)
     }
 
     /// Records a lookup miss in a directory with `entries` entries. Returns true if listing it is
@@ -197,7 +199,7 @@ impl Metadata {
             let fits = |used: usize, most| used as u64 + entries <= most as u64 / 2;
             fits(cache.nodes.len(), NODES_MAX) && fits(cache.weight, NAMES_MAX)
         };
-        room && self.prefetch().asked(dir, entries)
+        room && self.prefetch().stamp(dir, entries)
     }
 
     /// Ends a listing started by [`begin_siblings`](Self::begin_siblings).
@@ -211,7 +213,7 @@ impl Metadata {
 
     /// The directory in which an inode was seen last, if that is still known.
     pub fn last_dir(&self, ino: Ino) -> Option<Ino> {
-        self.places().dir(ino)
+        self.locations().dir(ino)
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -219,8 +221,8 @@ impl Metadata {
     }
 
     /// Captures the era. Call it before sending a request whose reply is to be cached.
-    pub fn asked(&self) -> Asked {
-        Asked { era: self.cache().era }
+    pub fn stamp(&self) -> RequestStamp {
+        RequestStamp { era: self.cache().era }
     }
 
     /// Attributes.
@@ -240,8 +242,8 @@ impl Metadata {
 
     /// Whether the kernel may cache this listing, which must be current. If so, it is invalidated
     /// when another client changes it.
-    pub fn lend_listing(&self, dir: Ino, id: u64) -> bool {
-        self.cache().lend_listing(dir, id)
+    pub fn share_listing(&self, dir: Ino, id: u64) -> bool {
+        self.cache().share_listing(dir, id)
     }
 
     /// All extended attributes.
@@ -251,25 +253,25 @@ impl Metadata {
 
     /// Attributes that the kernel may cache for `ttl`; `None` without a promise. They are
     /// invalidated in the kernel when they change.
-    pub fn lend_attr(&self, ino: Ino, ttl: Duration) -> Option<Attr> {
+    pub fn share_attr(&self, ino: Ino, ttl: Duration) -> Option<Attr> {
         if ttl.is_zero() {
             return None;
         }
         let until = self.clock.now() + ttl;
-        self.cache().lend_attr(ino, until)
+        self.cache().share_attr(ino, until)
     }
 
     /// Whether the kernel's copy of an inode's ACLs, which has no TTL, will be invalidated when
     /// they change.
-    pub fn lend_acls(&self, ino: Ino) -> bool {
-        let until = self.clock.now() + KEPT_BY_THE_KERNEL;
-        self.cache().lend_attr(ino, until).is_some()
+    pub fn share_acls(&self, ino: Ino) -> bool {
+        let until = self.clock.now() + UNTIL_INVALIDATED;
+        self.cache().share_attr(ino, until).is_some()
     }
 
     /// Whether the kernel may cache for `ttl` that the name leads to `target`.
-    pub fn lend_name(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> bool {
+    pub fn share_name(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> bool {
         let until = self.clock.now() + ttl;
-        self.cache().lend_name(dir, name, target, until)
+        self.cache().share_name(dir, name, target, until)
     }
 
     /// Records the new name of a local rename, which the kernel caches for at most `ttl`. Returns
@@ -280,10 +282,10 @@ impl Metadata {
     }
 
     /// Caches the attributes of a read reply. Returns them, or the cached ones if those are newer.
-    pub fn store_attr(&self, asked: Asked, mark: &v1::Mark, attr: Attr) -> Attr {
+    pub fn store_attr(&self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr) -> Attr {
         let mut cache = self.cache();
         let promised = room(cache.nodes.len(), NODES_MAX, mark.promised_attr, mark);
-        let attr = cache.store_attr(asked, promised, attr);
+        let attr = cache.store_attr(stamp, promised, attr);
         if let Some(node) = cache.nodes.peek_mut(&attr.ino) {
             node.appended = mark.appended;
         }
@@ -296,33 +298,46 @@ impl Metadata {
     }
 
     /// Caches the target of a name from a read reply.
-    pub fn store_name(&self, asked: Asked, mark: &v1::Mark, dir: Ino, name: &Name, target: Target) {
-        self.saw(dir, name, target);
+    pub fn store_name(
+        &self,
+        stamp: RequestStamp,
+        mark: &v1::Mark,
+        dir: Ino,
+        name: &Name,
+        target: Target,
+    ) {
+        self.record_location(dir, name, target);
         let mut cache = self.cache();
         let promised = room(cache.weight, NAMES_MAX, mark.promised_dir, mark);
-        cache.store_name(asked, promised, dir, name, target);
+        cache.store_name(stamp, promised, dir, name, target);
     }
 
     /// Records the location of an inode, for display.
-    pub fn saw(&self, dir: Ino, name: &Name, target: Target) {
+    pub fn record_location(&self, dir: Ino, name: &Name, target: Target) {
         if let Target::Present(ino) = target {
-            self.places().saw(dir, name, ino);
+            self.locations().record_location(dir, name, ino);
         }
     }
 
     /// Caches a complete listing, all pages of which were promised at `as_of`.
-    pub fn store_listing(&self, asked: Asked, as_of: Seq, dir: Ino, listing: Listing) {
+    pub fn store_listing(&self, stamp: RequestStamp, as_of: Seq, dir: Ino, listing: Listing) {
         let mark = v1::Mark { as_of: as_of.0, promised_dir: true, ..v1::Mark::default() };
         let mut cache = self.cache();
         let promised = room(cache.weight, NAMES_MAX, listing.items.len() <= LISTING_MAX, &mark);
-        cache.store_listing(asked, promised, dir, listing);
+        cache.store_listing(stamp, promised, dir, listing);
     }
 
     /// Caches all extended attributes and the matching attributes from a read reply.
-    pub fn store_xattrs(&self, asked: Asked, mark: &v1::Mark, attr: Attr, xattrs: Arc<Xattrs>) {
+    pub fn store_xattrs(
+        &self,
+        stamp: RequestStamp,
+        mark: &v1::Mark,
+        attr: Attr,
+        xattrs: Arc<Xattrs>,
+    ) {
         let mut cache = self.cache();
         let promised = room(cache.nodes.len(), NODES_MAX, mark.promised_attr, mark);
-        cache.store_xattrs(asked, promised, attr, xattrs);
+        cache.store_xattrs(stamp, promised, attr, xattrs);
     }
 
     /// Starts a local change of `keys`. They are not served until [`end_change`](Self::end_change).
@@ -336,32 +351,32 @@ impl Metadata {
     }
 
     /// Caches an inode's attributes from the reply to a local change.
-    pub fn own_attr(&self, asked: Asked, mark: &v1::Mark, attr: Attr) {
-        self.cache().settle_attr(asked, Seq(mark.as_of), mark.promised_attr, attr, 0);
+    pub fn own_attr(&self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr) {
+        self.cache().confirm_attr(stamp, Seq(mark.as_of), mark.promised_attr, attr, 0);
     }
 
     /// Caches a changed name, its directory and the listing from the reply to a local change. The
     /// listing is dropped if another change came in between.
-    pub fn own_name(&self, asked: Asked, mark: &v1::Mark, renamed: Renamed<'_>) {
-        let Renamed { dir, name, target, edit } = renamed;
+    pub fn own_name(&self, stamp: RequestStamp, mark: &v1::Mark, renamed: NameChange<'_>) {
+        let NameChange { dir, name, target, edit } = renamed;
         let (as_of, ino, dir_ver) = (Seq(mark.as_of), dir.ino, dir.dir_ver);
         if let Some(target) = target {
-            self.saw(ino, name, target);
+            self.record_location(ino, name, target);
         }
         let mut cache = self.cache();
-        cache.own_name(asked, as_of, mark.promised_dir, ino, name, target);
+        cache.own_name(stamp, as_of, mark.promised_dir, ino, name, target);
         if let Some(edit) = &edit {
             cache.own_listing(as_of, ino, dir_ver, edit);
         }
-        cache.own_dir(asked, as_of, mark.promised_dir_attr, dir);
+        cache.own_dir(stamp, as_of, mark.promised_dir_attr, dir);
         if mark.delegated_dir {
-            cache.delegated(asked, as_of, ino);
+            cache.delegated(stamp, as_of, ino);
         }
     }
 
     /// Records that the reply to a local change, valid at `as_of`, delegated a directory.
-    pub fn delegated(&self, asked: Asked, as_of: Seq, dir: Ino) {
-        self.cache().delegated(asked, as_of, dir);
+    pub fn delegated(&self, stamp: RequestStamp, as_of: Seq, dir: Ino) {
+        self.cache().delegated(stamp, as_of, dir);
     }
 
     /// Whether a directory is delegated to this client.
@@ -376,7 +391,7 @@ impl Metadata {
     }
 
     /// Makes an inode the next to be evicted, because the kernel has dropped it.
-    pub fn cheap(&self, ino: Ino) {
+    pub fn demote(&self, ino: Ino) {
         self.cache().nodes.demote(&ino);
     }
 
@@ -418,16 +433,16 @@ impl Metadata {
     }
 
     /// What the kernel may have cached at any time after `since`. Promises are kept.
-    pub fn believed(&self, since: BootTime) -> Stale {
-        self.cache().believed(since)
+    pub fn kernel_view(&self, since: BootTime) -> Stale {
+        self.cache().kernel_view(since)
     }
 
     /// Releases the least recently used promises until the cache is within its limits, and at least
     /// `count` for the server. The caller invalidates the kernel, notifies the server, and calls
-    /// [`heard`](Self::heard) once the server has confirmed.
-    pub fn give_up(&self, count: usize) -> GivenUp {
+    /// [`release_confirmed`](Self::release_confirmed) once the server has confirmed.
+    pub fn release_promises(&self, count: usize) -> ReleasedPromises {
         let now = self.clock.now();
-        let mut out = GivenUp::default();
+        let mut out = ReleasedPromises::default();
         let mut cache = self.cache();
         loop {
             let before = out.len();
@@ -435,7 +450,7 @@ impl Metadata {
             let more = before < count;
             let nodes = if more { 0 } else { NODES_MAX };
             let weight = if more { 0 } else { NAMES_MAX };
-            cache.give_up(nodes, weight, now, &mut out);
+            cache.release_promises(nodes, weight, now, &mut out);
             if out.len() == before {
                 return out;
             }
@@ -443,12 +458,12 @@ impl Metadata {
     }
 
     /// Forgets the unconfirmed releases, because there is a new session.
-    pub fn heard_all(&self) {
+    pub fn forget_releases(&self) {
         self.cache().leaving.clear();
     }
 
     /// The server has confirmed the release of these promises, so new ones may be cached.
-    pub fn heard(&self, attrs: &[Ino], dirs: &[Ino]) {
+    pub fn release_confirmed(&self, attrs: &[Ino], dirs: &[Ino]) {
         let mut cache = self.cache();
         // Replies in flight may carry the released promises.
         cache.era += 1;
@@ -462,8 +477,8 @@ impl Metadata {
 }
 
 /// A promise, unless there is no room to keep what is promised.
-fn room(used: usize, bound: usize, promised: bool, mark: &v1::Mark) -> Promised {
-    Promised((promised && used < bound + EXCESS).then_some(Seq(mark.as_of)))
+fn room(used: usize, bound: usize, promised: bool, mark: &v1::Mark) -> PromiseSeq {
+    PromiseSeq((promised && used < bound + EXCESS).then_some(Seq(mark.as_of)))
 }
 
 /// Plain attributes, for tests to change.

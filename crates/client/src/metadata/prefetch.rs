@@ -17,33 +17,33 @@ pub const ENTRIES_MAX: u64 = 16_384;
 /// Directories whose lookups are counted.
 const DIRS_MAX: usize = 1024;
 /// Maximum concurrent listings.
-const AT_ONCE: usize = 4;
+const CONCURRENCY_MAX: usize = 4;
 
 /// Lookup misses per directory.
 #[derive(Debug)]
 pub(in crate::metadata) struct Prefetch {
-    asked: LruCache<Ino, u64>,
+    stamp: LruCache<Ino, u64>,
     /// Directories being listed.
     listed: Vec<Ino>,
 }
 
 impl Prefetch {
     pub(in crate::metadata) fn new() -> Prefetch {
-        let asked = NonZeroUsize::new(DIRS_MAX).map_or_else(LruCache::unbounded, LruCache::new);
-        Prefetch { asked, listed: Vec::new() }
+        let stamp = NonZeroUsize::new(DIRS_MAX).map_or_else(LruCache::unbounded, LruCache::new);
+        Prefetch { stamp, listed: Vec::new() }
     }
 
     /// Records a lookup miss in `dir`, which has `entries` entries. Returns true if it should be
     /// listed now; call [`listed`](Prefetch::listed) afterwards.
-    pub(in crate::metadata) fn asked(&mut self, dir: Ino, entries: u64) -> bool {
-        let asked = self.asked.get_or_insert_mut(dir, || 0);
-        *asked = asked.saturating_add(1);
-        let due = *asked >= LOOKUPS_MIN
-            && entries <= asked.saturating_mul(ENTRIES_PER_LOOKUP).min(ENTRIES_MAX);
-        if !due || self.listed.len() >= AT_ONCE || self.listed.contains(&dir) {
+    pub(in crate::metadata) fn stamp(&mut self, dir: Ino, entries: u64) -> bool {
+        let stamp = self.stamp.get_or_insert_mut(dir, || 0);
+        *stamp = stamp.saturating_add(1);
+        let due = *stamp >= LOOKUPS_MIN
+            && entries <= stamp.saturating_mul(ENTRIES_PER_LOOKUP).min(ENTRIES_MAX);
+        if !due || self.listed.len() >= CONCURRENCY_MAX || self.listed.contains(&dir) {
             return false;
         }
-        *asked = 0;
+        *stamp = 0;
         self.listed.push(dir);
         true
     }
@@ -51,8 +51,8 @@ impl Prefetch {
     /// The listing has ended, successfully or not. Lookups during it do not count.
     pub(in crate::metadata) fn listed(&mut self, dir: Ino) {
         self.listed.retain(|other| *other != dir);
-        if let Some(asked) = self.asked.peek_mut(&dir) {
-            *asked = 0;
+        if let Some(stamp) = self.stamp.peek_mut(&dir) {
+            *stamp = 0;
         }
     }
 }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     fn lookups_until_listed(prefetch: &mut Prefetch, dir: Ino, entries: u64) -> Option<usize> {
-        (1..=10_000).find(|_| prefetch.asked(dir, entries))
+        (1..=10_000).find(|_| prefetch.stamp(dir, entries))
     }
 
     #[test]
@@ -85,7 +85,7 @@ mod tests {
     fn regression_lookups_during_a_listing_do_not_start_the_next() {
         let mut prefetch = Prefetch::new();
         assert_eq!(lookups_until_listed(&mut prefetch, Ino(1), 128), Some(4));
-        assert!((0..100).all(|_| !prefetch.asked(Ino(1), 128)));
+        assert!((0..100).all(|_| !prefetch.stamp(Ino(1), 128)));
         prefetch.listed(Ino(1));
         assert_eq!(lookups_until_listed(&mut prefetch, Ino(1), 128), Some(4));
     }
@@ -93,12 +93,12 @@ mod tests {
     #[test]
     fn few_directories_are_listed_at_once_and_each_once() {
         let mut prefetch = Prefetch::new();
-        for dir in 1..=AT_ONCE as u64 {
+        for dir in 1..=CONCURRENCY_MAX as u64 {
             assert!(lookups_until_listed(&mut prefetch, Ino(dir), 10).is_some());
         }
         assert_eq!(lookups_until_listed(&mut prefetch, Ino(1), 10), None);
         assert_eq!(lookups_until_listed(&mut prefetch, Ino(99), 10), None);
         prefetch.listed(Ino(1));
-        assert!(prefetch.asked(Ino(99), 10));
+        assert!(prefetch.stamp(Ino(99), 10));
     }
 }

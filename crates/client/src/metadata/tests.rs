@@ -51,11 +51,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 /// A reply in flight to the client.
 enum Reply {
-    Attr(Asked, v1::Mark, Attr),
-    Name(Asked, v1::Mark, Name, Target),
-    Listing(Asked, v1::Mark, Listing),
-    OwnAttr(Asked, v1::Mark, Attr, Vec<Key>),
-    OwnName(Asked, v1::Mark, Attr, Name, Target, Edit, Vec<Key>),
+    Attr(RequestStamp, v1::Mark, Attr),
+    Name(RequestStamp, v1::Mark, Name, Target),
+    Listing(RequestStamp, v1::Mark, Listing),
+    OwnAttr(RequestStamp, v1::Mark, Attr, Vec<Key>),
+    OwnName(RequestStamp, v1::Mark, Attr, Name, Target, Edit, Vec<Key>),
 }
 
 /// A change of another client that waits for our acknowledgement of push `number`.
@@ -135,15 +135,15 @@ impl Model {
     }
 
     fn ask(&mut self, step: &Step) {
-        let asked = self.cache.asked();
+        let stamp = self.cache.stamp();
         let reply = match step {
             Step::AskAttr(ino) => {
                 let mark = self.mark(Some(*ino), &[]);
-                Reply::Attr(asked, mark, self.attr(*ino))
+                Reply::Attr(stamp, mark, self.attr(*ino))
             }
             Step::AskName(n) => {
                 let mark = self.mark(None, &[Key::Name(DIR, name(*n))]);
-                Reply::Name(asked, mark, name(*n), self.target(*n))
+                Reply::Name(stamp, mark, name(*n), self.target(*n))
             }
             _ => {
                 let all: Vec<Key> = (0..NAMES).map(|n| Key::Name(DIR, name(n))).collect();
@@ -153,7 +153,7 @@ impl Model {
                     Item { name: name(*n), ino: *ino, kind: Kind::File, cookie }
                 };
                 let items = Arc::new(self.names.iter().map(item).collect());
-                Reply::Listing(asked, mark, Listing::new(self.dir_ver, items))
+                Reply::Listing(stamp, mark, Listing::new(self.dir_ver, items))
             }
         };
         self.replies.push(reply);
@@ -209,13 +209,13 @@ impl Model {
         if keys.iter().any(|key| *key != Key::Attr(DIR) && self.under_change(key)) {
             return;
         }
-        let asked = self.cache.asked();
+        let stamp = self.cache.stamp();
         self.cache.begin_change(&keys);
         self.commit(&keys);
         let reply = match &keys[0] {
             Key::Attr(ino) => {
                 let mark = self.mark(Some(ino.0), &[]);
-                Reply::OwnAttr(asked, mark, self.attr(ino.0), keys)
+                Reply::OwnAttr(stamp, mark, self.attr(ino.0), keys)
             }
             Key::Name(_, name) => {
                 let mark = self.mark(None, &[keys[0].clone()]);
@@ -224,7 +224,7 @@ impl Model {
                     Target::Present(ino) => Edit::Added(name.clone(), ino, Kind::File),
                     Target::Absent => Edit::Removed(name.clone()),
                 };
-                Reply::OwnName(asked, mark, self.attr(DIR.0), name.clone(), target, edit, keys)
+                Reply::OwnName(stamp, mark, self.attr(DIR.0), name.clone(), target, edit, keys)
             }
             other => unreachable!("{other:?}"),
         };
@@ -237,27 +237,27 @@ impl Model {
         }
         let at = which % self.replies.len();
         match self.replies.remove(at) {
-            Reply::Attr(asked, mark, attr) => {
-                self.cache.store_attr(asked, &mark, attr);
+            Reply::Attr(stamp, mark, attr) => {
+                self.cache.store_attr(stamp, &mark, attr);
             }
-            Reply::Name(asked, mark, name, target) => {
-                self.cache.store_name(asked, &mark, DIR, &name, target);
+            Reply::Name(stamp, mark, name, target) => {
+                self.cache.store_name(stamp, &mark, DIR, &name, target);
             }
-            Reply::Listing(asked, mark, listing) => {
+            Reply::Listing(stamp, mark, listing) => {
                 if mark.promised_dir {
-                    self.cache.store_listing(asked, Seq(mark.as_of), DIR, listing);
+                    self.cache.store_listing(stamp, Seq(mark.as_of), DIR, listing);
                 }
             }
-            Reply::OwnAttr(asked, mark, attr, keys) => {
-                self.cache.own_attr(asked, &mark, attr);
+            Reply::OwnAttr(stamp, mark, attr, keys) => {
+                self.cache.own_attr(stamp, &mark, attr);
                 self.cache.end_change(&keys);
             }
-            Reply::OwnName(asked, mark, dir, name, target, edit, keys) => {
+            Reply::OwnName(stamp, mark, dir, name, target, edit, keys) => {
                 let target = Some(target);
                 self.cache.own_name(
-                    asked,
+                    stamp,
                     &mark,
-                    Renamed { dir, name: &name, target, edit: Some(edit) },
+                    NameChange { dir, name: &name, target, edit: Some(edit) },
                 );
                 self.cache.end_change(&keys);
             }
@@ -303,7 +303,7 @@ impl Model {
 
     fn server_hears(&mut self) {
         if let Some((attrs, dirs)) = self.heard.pop_front() {
-            self.cache.heard(&attrs, &dirs);
+            self.cache.release_confirmed(&attrs, &dirs);
         }
         let Some((attrs, dirs)) = self.forgotten.pop_front() else { return };
         attrs.iter().for_each(|ino| {
@@ -327,8 +327,8 @@ impl Model {
             Step::Reply(which) => self.reply(*which),
             Step::Push => self.push(),
             Step::GiveUp(count) => {
-                let given_up = self.cache.give_up(*count);
-                self.forgotten.push_back((given_up.attrs, given_up.dirs));
+                let released = self.cache.release_promises(*count);
+                self.forgotten.push_back((released.attrs, released.dirs));
             }
             Step::ServerHears => self.server_hears(),
             Step::Lapse => self.lapse(),
@@ -383,40 +383,40 @@ pub(super) fn promised(as_of: u64) -> v1::Mark {
 #[test]
 fn reply_overtaken_by_its_invalidation_is_used_but_not_cached() {
     let model = Model::new();
-    let asked = model.cache.asked();
+    let stamp = model.cache.stamp();
     let items = vec![v1::InvalItem { what: Some(v1::inval_item::What::Attr(2)) }];
     model.cache.push(&v1::Inval { seq: 9, items });
-    let late = model.cache.store_attr(asked, &promised(8), model.attr(2));
+    let late = model.cache.store_attr(stamp, &promised(8), model.attr(2));
     assert_eq!(late.ino, Ino(2));
     assert_eq!(model.cache.attr(Ino(2)), None);
-    model.cache.store_attr(asked, &promised(10), model.attr(2));
+    model.cache.store_attr(stamp, &promised(10), model.attr(2));
     assert!(model.cache.attr(Ino(2)).is_some());
 }
 
 #[test]
 fn older_attributes_do_not_replace_cached_ones() {
     let model = Model::new();
-    let asked = model.cache.asked();
+    let stamp = model.cache.stamp();
     let mut newer = model.attr(2);
     newer.attr_ver = 7;
-    model.cache.store_attr(asked, &promised(5), newer);
-    assert_eq!(model.cache.store_attr(asked, &promised(6), model.attr(2)).attr_ver, 7);
+    model.cache.store_attr(stamp, &promised(5), newer);
+    assert_eq!(model.cache.store_attr(stamp, &promised(6), model.attr(2)).attr_ver, 7);
 }
 
 #[test]
 fn kernel_is_invalidated_only_for_what_it_may_have_cached() {
     let clock = Arc::new(ManualClock::new(Duration::from_secs(100)));
     let cache = Metadata::new(clock.clone());
-    let (asked, ttl) = (cache.asked(), Duration::from_secs(10));
+    let (stamp, ttl) = (cache.stamp(), Duration::from_secs(10));
     for ino in 2..5 {
-        cache.store_attr(asked, &promised(1), plain_attr(Ino(ino), Kind::File));
-        cache.store_name(asked, &promised(1), DIR, &name(ino), Target::Present(Ino(ino)));
+        cache.store_attr(stamp, &promised(1), plain_attr(Ino(ino), Kind::File));
+        cache.store_name(stamp, &promised(1), DIR, &name(ino), Target::Present(Ino(ino)));
     }
-    cache.lend_attr(Ino(2), ttl).unwrap();
-    assert!(cache.lend_name(DIR, &name(2), Target::Present(Ino(2)), ttl));
+    cache.share_attr(Ino(2), ttl).unwrap();
+    assert!(cache.share_name(DIR, &name(2), Target::Present(Ino(2)), ttl));
     clock.advance(Duration::from_secs(9));
-    cache.lend_attr(Ino(3), ttl).unwrap();
-    assert!(!cache.lend_name(DIR, &name(3), Target::Absent, ttl), "not what the name leads to");
+    cache.share_attr(Ino(3), ttl).unwrap();
+    assert!(!cache.share_name(DIR, &name(3), Target::Absent, ttl), "not what the name leads to");
     let names = (2..5).map(|n| name(n).as_bytes().to_vec().into()).collect();
     let what = [
         v1::inval_item::What::Attr(2),
@@ -436,9 +436,9 @@ fn kernel_is_invalidated_only_for_what_it_may_have_cached() {
 fn regression_kernel_acls_without_a_ttl_are_invalidated() {
     let clock = Arc::new(ManualClock::new(Duration::from_secs(100)));
     let cache = Metadata::new(clock.clone());
-    assert!(!cache.lend_acls(Ino(2)), "nothing is promised");
-    cache.store_attr(cache.asked(), &promised(1), plain_attr(Ino(2), Kind::File));
-    assert!(cache.lend_acls(Ino(2)));
+    assert!(!cache.share_acls(Ino(2)), "nothing is promised");
+    cache.store_attr(cache.stamp(), &promised(1), plain_attr(Ino(2), Kind::File));
+    assert!(cache.share_acls(Ino(2)));
     clock.advance(Duration::from_secs(24 * 3600));
     let items = vec![v1::InvalItem { what: Some(v1::inval_item::What::Attr(2)) }];
     let stale = cache.push(&v1::Inval { seq: 5, items });
@@ -448,19 +448,19 @@ fn regression_kernel_acls_without_a_ttl_are_invalidated() {
 #[test]
 fn eviction_releases_the_least_recently_used_promises() {
     let cache = Metadata::new(Arc::new(ManualClock::new(Duration::from_secs(100))));
-    let asked = cache.asked();
+    let stamp = cache.stamp();
     for ino in 0..NODES_MAX as u64 + 5 {
-        cache.store_attr(asked, &promised(1), plain_attr(Ino(ino + 2), Kind::File));
+        cache.store_attr(stamp, &promised(1), plain_attr(Ino(ino + 2), Kind::File));
     }
     cache.attr(Ino(2));
-    let given_up = cache.give_up(0);
-    assert_eq!(given_up.attrs, [3, 4, 5, 6, 7].map(Ino));
-    cache.store_attr(asked, &promised(2), plain_attr(Ino(3), Kind::File));
+    let released = cache.release_promises(0);
+    assert_eq!(released.attrs, [3, 4, 5, 6, 7].map(Ino));
+    cache.store_attr(stamp, &promised(2), plain_attr(Ino(3), Kind::File));
     assert_eq!(cache.attr(Ino(3)), None, "the release is unconfirmed");
-    cache.heard(&given_up.attrs, &[]);
-    cache.store_attr(asked, &promised(2), plain_attr(Ino(3), Kind::File));
+    cache.release_confirmed(&released.attrs, &[]);
+    cache.store_attr(stamp, &promised(2), plain_attr(Ino(3), Kind::File));
     assert_eq!(cache.attr(Ino(3)), None, "the promise may be the released one");
-    cache.store_attr(cache.asked(), &promised(2), plain_attr(Ino(3), Kind::File));
+    cache.store_attr(cache.stamp(), &promised(2), plain_attr(Ino(3), Kind::File));
     assert!(cache.attr(Ino(3)).is_some());
 }
 
@@ -469,14 +469,14 @@ fn names_of_a_long_listing_stay_known_while_names_are_added_here() {
     let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::ZERO)));
     let dir = Ino(5);
     let empty = Listing::new(0, Arc::default());
-    metadata.store_listing(metadata.asked(), Seq(1), dir, empty);
+    metadata.store_listing(metadata.stamp(), Seq(1), dir, empty);
     for n in 0..10_000 {
         let mut attr = plain_attr(dir, Kind::Directory);
         (attr.dir_ver, attr.attr_ver) = (n + 1, n + 2);
         let (of, target) = (name(n), Target::Present(Ino(100 + n)));
         let edit = Some(Edit::Added(of.clone(), Ino(100 + n), Kind::File));
-        let renamed = Renamed { dir: attr, name: &of, target: Some(target), edit };
-        metadata.own_name(metadata.asked(), &promised(n + 2), renamed);
+        let renamed = NameChange { dir: attr, name: &of, target: Some(target), edit };
+        metadata.own_name(metadata.stamp(), &promised(n + 2), renamed);
     }
     assert_eq!(metadata.name(dir, &name(9_999)), Some(Target::Present(Ino(10_099))));
     assert_eq!(metadata.name(dir, &name(10_000)), Some(Target::Absent));

@@ -1,5 +1,6 @@
-//! Deferred creates (`docs/internals/design/delegated-directories.md`). In a delegated directory a file is
-//! created locally with a preallocated inode number, and its first commit carries the create.
+//! Deferred creates (`docs/internals/design/delegated-directories.md`). In a delegated directory a
+//! file is created locally with a preallocated inode number, and its first commit carries the
+//! create.
 //!
 //! Every other request waits until the server has received all earlier creates
 //! ([`Client::tell_all`](crate::client::Client::tell_all)). Only commits, each of which carries its
@@ -22,13 +23,13 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
 /// Maximum deferral of a create while the file stays open.
-pub(crate) const TELL_WITHIN: Duration = Duration::from_millis(10);
+pub(crate) const DEFER_MAX: Duration = Duration::from_millis(10);
 /// Time for which creates are not deferred after the server was full or unreachable.
 const PAUSE: Duration = Duration::from_secs(10);
 /// Time for which a report of ample free space is trusted.
-const ROOMY: Duration = Duration::from_secs(1);
+const FREE_SPACE_TTL: Duration = Duration::from_secs(1);
 /// Number of preallocated inodes below which more are reserved.
-const STOCK_LOW: usize = 32;
+const POOL_LOW: usize = 32;
 
 /// A preallocated inode number and write grant.
 #[derive(Clone, Copy, Debug)]
@@ -41,14 +42,14 @@ pub(crate) struct ReservedInode {
 /// One deferred create.
 #[derive(Debug)]
 pub(crate) struct PendingCreate {
-    pub(crate) drawn: ReservedInode,
+    pub(crate) reserved: ReservedInode,
     pub(crate) dir: Ino,
     pub(crate) name: Name,
-    pub(crate) who: Credentials,
+    pub(crate) creds: Credentials,
     pub(crate) mode: NewMode,
     /// Creation time by the server's clock.
     pub(crate) at: Timestamp,
-    pub(crate) made: BootTime,
+    pub(crate) created: BootTime,
     /// Mode and owner changes since the create.
     changed: Mutex<SetAttr>,
     /// Held while the create is sent. True once it is confirmed or abandoned.
@@ -57,16 +58,16 @@ pub(crate) struct PendingCreate {
 
 impl PendingCreate {
     pub(crate) fn new(
-        drawn: ReservedInode,
+        reserved: ReservedInode,
         dir: Ino,
         name: Name,
-        who: Credentials,
+        creds: Credentials,
         mode: NewMode,
         at: Timestamp,
-        made: BootTime,
+        created: BootTime,
     ) -> PendingCreate {
         let (changed, over) = (Mutex::default(), Arc::default());
-        PendingCreate { drawn, dir, name, who, mode, at, made, changed, over }
+        PendingCreate { reserved, dir, name, creds, mode, at, created, changed, over }
     }
 
     /// Mode and owner changes since the create, which are sent with it.
@@ -75,27 +76,27 @@ impl PendingCreate {
     }
 
     /// A commit that carries only the create.
-    pub(crate) fn telling(&self) -> v1::CommitReq {
-        let fence = self.drawn.fence.0;
+    pub(crate) fn create_request(&self) -> v1::CommitReq {
+        let fence = self.reserved.fence.0;
         let mut request = v1::CommitReq {
-            ino: self.drawn.ino.0,
+            ino: self.reserved.ino.0,
             grant: fence,
             fence,
             attrs_only: true,
             ..v1::CommitReq::default()
         };
-        self.go_along(&mut request, None);
+        self.attach_to(&mut request, None);
         request
     }
 
     /// Adds the create to a commit, with later mode and owner changes. `changed_at` is the time of
     /// the file's last change, if any.
-    pub(crate) fn go_along(&self, request: &mut v1::CommitReq, changed_at: Option<Timestamp>) {
+    pub(crate) fn attach_to(&self, request: &mut v1::CommitReq, changed_at: Option<Timestamp>) {
         let changed = self.changed();
         let set = request.set.get_or_insert_default();
         (set.mode, set.uid, set.gid) = (changed.mode, changed.uid, changed.gid);
         request.create = Some(Box::new(v1::NewFile {
-            who: Some(convert::credentials_to(&self.who)),
+            who: Some(convert::credentials_to(&self.creds)),
             dir: self.dir.0,
             name: self.name.as_bytes().to_vec().into(),
             mode: self.mode.mode,
@@ -119,7 +120,7 @@ pub(crate) struct Creates {
     files: Mutex<BTreeMap<Ino, Arc<PendingCreate>>>,
     /// The length of `files`, readable without its lock.
     count: AtomicUsize,
-    stock: Mutex<Stock>,
+    pool: Mutex<InodePool>,
     /// The on-disk copy of `files` for the next daemon; `None` until opened.
     journal: Mutex<Option<Journal>>,
     /// The journal contains confirmed creates.
@@ -127,18 +128,18 @@ pub(crate) struct Creates {
     /// The timer task is running.
     pub(crate) watched: AtomicBool,
     /// Held shared during a create, from taking its inode number until its lease is recorded.
-    making: RwLock<()>,
+    creation_guard: RwLock<()>,
 }
 
 #[derive(Debug, Default)]
-struct Stock {
+struct InodePool {
     numbers: VecDeque<ReservedInode>,
     /// A reservation request is in flight.
-    asked: bool,
+    reserving: bool,
     /// No numbers are handed out before this time.
     paused_until: BootTime,
     /// The server is assumed to have ample free space until this time.
-    roomy_until: BootTime,
+    has_space_until: BootTime,
     /// Generation, incremented whenever the reserved numbers are invalidated.
     age: u64,
 }
@@ -148,8 +149,8 @@ impl Creates {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn stock(&self) -> MutexGuard<'_, Stock> {
-        self.stock.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pool(&self) -> MutexGuard<'_, InodePool> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether no create is deferred.
@@ -158,72 +159,72 @@ impl Creates {
     }
 
     /// The guard to hold while creating a file.
-    pub(crate) fn making(&self) -> RwLockReadGuard<'_, ()> {
-        self.making.read().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn creation_guard(&self) -> RwLockReadGuard<'_, ()> {
+        self.creation_guard.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes a preallocated number; `None` if there is none or deferral is paused.
-    pub(crate) fn draw(&self, now: BootTime) -> Option<ReservedInode> {
-        let mut stock = self.stock();
-        if now < stock.paused_until { None } else { stock.numbers.pop_front() }
+    pub(crate) fn take_reserved(&self, now: BootTime) -> Option<ReservedInode> {
+        let mut pool = self.pool();
+        if now < pool.paused_until { None } else { pool.numbers.pop_front() }
     }
 
     /// Returns an unused number.
-    pub(crate) fn put_back(&self, drawn: ReservedInode) {
-        self.stock().numbers.push_front(drawn);
+    pub(crate) fn put_back(&self, reserved: ReservedInode) {
+        self.pool().numbers.push_front(reserved);
     }
 
     /// The current generation, if the caller must reserve more numbers and pass them to
     /// [`fill`](Creates::fill).
     pub(crate) fn runs_low(&self) -> Option<u64> {
-        let mut stock = self.stock();
-        let low = !stock.asked && stock.numbers.len() < STOCK_LOW;
-        stock.asked |= low;
-        low.then_some(stock.age)
+        let mut pool = self.pool();
+        let low = !pool.reserving && pool.numbers.len() < POOL_LOW;
+        pool.reserving |= low;
+        low.then_some(pool.age)
     }
 
     /// Ends a reservation request and adds its numbers, if any.
     pub(crate) fn fill(&self, age: u64, numbers: impl IntoIterator<Item = ReservedInode>) {
-        let mut stock = self.stock();
-        stock.asked = false;
-        if stock.age == age {
-            stock.numbers.extend(numbers);
+        let mut pool = self.pool();
+        pool.reserving = false;
+        if pool.age == age {
+            pool.numbers.extend(numbers);
         }
     }
 
     /// Drops the numbers of a lost server or session. Waits until every file created with one has
     /// its lease, so that it can be reclaimed.
-    pub(crate) fn void_numbers(&self) {
-        let _nobody_makes = self.making.write().unwrap_or_else(PoisonError::into_inner);
-        let mut stock = self.stock();
-        stock.numbers.clear();
-        stock.age += 1;
+    pub(crate) fn drop_reserved(&self) {
+        let _nobody_makes = self.creation_guard.write().unwrap_or_else(PoisonError::into_inner);
+        let mut pool = self.pool();
+        pool.numbers.clear();
+        pool.age += 1;
     }
 
     /// Suspends deferral for a while, because the server refused a create.
     pub(crate) fn pause(&self, now: BootTime) {
-        let mut stock = self.stock();
-        (stock.paused_until, stock.roomy_until) = (now + PAUSE, now);
+        let mut pool = self.pool();
+        (pool.paused_until, pool.has_space_until) = (now + PAUSE, now);
     }
 
     /// Whether deferral is suspended.
     pub(crate) fn is_paused(&self, now: BootTime) -> bool {
-        now < self.stock().paused_until
+        now < self.pool().paused_until
     }
 
     /// Records the free space report from the reply to a create.
-    pub(crate) fn found(&self, roomy: bool, now: BootTime) {
-        self.stock().roomy_until = if roomy { now + ROOMY } else { now };
+    pub(crate) fn record_free_space(&self, roomy: bool, now: BootTime) {
+        self.pool().has_space_until = if roomy { now + FREE_SPACE_TTL } else { now };
     }
 
     /// Whether a commit can be assumed not to fail for lack of space.
     pub(crate) fn has_room(&self, now: BootTime) -> bool {
-        now < self.stock().roomy_until
+        now < self.pool().has_space_until
     }
 
     /// Opens the journal at `path`. Returns the requests for the creates that an earlier daemon
     /// left there.
-    pub(crate) fn keep_in(&self, path: &Path) -> Result<Vec<v1::CommitReq>> {
+    pub(crate) fn open_journal(&self, path: &Path) -> Result<Vec<v1::CommitReq>> {
         let failed = |e| FsError::new(Code::Io, format!("cannot open {}: {e}", path.display()));
         let (journal, left) = Journal::open(path).map_err(failed)?;
         *self.journal() = Some(journal);
@@ -236,21 +237,21 @@ impl Creates {
 
     /// Registers a create. Call it before the file becomes visible.
     pub(crate) fn add(&self, file: Arc<PendingCreate>) {
-        if self.files().insert(file.drawn.ino, file).is_none() {
+        if self.files().insert(file.reserved.ino, file).is_none() {
             self.count.fetch_add(1, Ordering::AcqRel);
         }
     }
 
     /// Journals a create for the next daemon. A failure affects only crash recovery.
-    pub(crate) fn note(&self, file: &PendingCreate) {
-        if let Err(error) = self.try_note(file) {
+    pub(crate) fn record(&self, file: &PendingCreate) {
+        if let Err(error) = self.try_record(file) {
             tracing::warn!(%error, "cannot journal a deferred create");
         }
     }
 
-    fn try_note(&self, file: &PendingCreate) -> std::io::Result<()> {
+    fn try_record(&self, file: &PendingCreate) -> std::io::Result<()> {
         let files = self.files();
-        let first = files.keys().all(|ino| *ino == file.drawn.ino);
+        let first = files.keys().all(|ino| *ino == file.reserved.ino);
         match &mut *self.journal() {
             Some(journal) => match journal.add(file, first) {
                 // Most of the journal is confirmed creates.
@@ -321,7 +322,7 @@ impl Creates {
             }
             _ => return false,
         }
-        self.note(&file);
+        self.record(&file);
         true
     }
 
@@ -336,9 +337,9 @@ impl Creates {
     }
 
     /// Ends a create that is confirmed or abandoned.
-    pub(crate) fn end(&self, mut telling: CreateSendGuard) {
-        *telling.over = true;
-        self.remove(telling.file.drawn.ino);
+    pub(crate) fn end(&self, mut guard: CreateSendGuard) {
+        *guard.over = true;
+        self.remove(guard.file.reserved.ino);
         self.stale.store(true, Ordering::Release);
     }
 }
@@ -363,14 +364,14 @@ pub(crate) fn is_final(error: &FsError) -> bool {
 pub(in crate::pending) mod tests {
     use super::*;
 
-    fn drawn(n: u64) -> ReservedInode {
+    fn reserved(n: u64) -> ReservedInode {
         ReservedInode { ino: Ino(n), fence: Fence(n) }
     }
 
     pub(in crate::pending) fn file(n: u64, dir: u64) -> Arc<PendingCreate> {
-        let (name, who) = (Name::new(b"x").unwrap(), Credentials::root());
-        let (at, made) = (Timestamp::default(), BootTime::default());
-        Arc::new(PendingCreate::new(drawn(n), Ino(dir), name, who, 0o644.into(), at, made))
+        let (name, creds) = (Name::new(b"x").unwrap(), Credentials::root());
+        let (at, created) = (Timestamp::default(), BootTime::default());
+        Arc::new(PendingCreate::new(reserved(n), Ino(dir), name, creds, 0o644.into(), at, created))
     }
 
     #[test]
@@ -378,16 +379,16 @@ pub(in crate::pending) mod tests {
         let (all, now) = (Creates::default(), BootTime::default());
         let age = all.runs_low().unwrap();
         assert!(all.runs_low().is_none(), "a request is in flight");
-        all.fill(age, [drawn(7), drawn(8)]);
-        let first = all.draw(now).unwrap();
+        all.fill(age, [reserved(7), reserved(8)]);
+        let first = all.take_reserved(now).unwrap();
         all.put_back(first);
-        assert_eq!(all.draw(now).unwrap().ino, Ino(7));
+        assert_eq!(all.take_reserved(now).unwrap().ino, Ino(7));
         all.pause(now);
-        assert!(all.draw(now).is_none() && all.draw(now + PAUSE).is_some());
+        assert!(all.take_reserved(now).is_none() && all.take_reserved(now + PAUSE).is_some());
         let age = all.runs_low().unwrap();
-        all.void_numbers();
-        all.fill(age, [drawn(9)]);
-        assert!(all.draw(now + PAUSE).is_none(), "they are of an old generation");
+        all.drop_reserved();
+        all.fill(age, [reserved(9)]);
+        assert!(all.take_reserved(now + PAUSE).is_none(), "they are of an old generation");
     }
 
     #[tokio::test]
@@ -398,11 +399,11 @@ pub(in crate::pending) mod tests {
         assert!(all.change(Ino(1), &set(Some(0o600), None)));
         assert!(all.change(Ino(1), &set(None, Some(5))));
         assert!(!all.change(Ino(2), &set(None, Some(5))), "there is no such file");
-        let told = file.telling().set.unwrap();
-        assert_eq!((told.mode, told.uid, told.gid), (Some(0o600), Some(5), None));
-        let telling = all.begin(Ino(1)).await.unwrap();
+        let sent = file.create_request().set.unwrap();
+        assert_eq!((sent.mode, sent.uid, sent.gid), (Some(0o600), Some(5), None));
+        let guard = all.begin(Ino(1)).await.unwrap();
         assert!(!all.change(Ino(1), &set(Some(0o640), None)), "it is being sent");
-        all.end(telling);
+        all.end(guard);
         assert!(!all.change(Ino(1), &set(Some(0o640), None)), "it was sent");
         assert_eq!(file.changed(), set(Some(0o600), Some(5)));
     }
@@ -413,14 +414,14 @@ pub(in crate::pending) mod tests {
         all.add(file(1, 10));
         all.add(file(2, 20));
         assert_eq!(all.within(Ino(20)).len(), 1);
-        let telling = all.begin(Ino(1)).await.unwrap();
+        let guard = all.begin(Ino(1)).await.unwrap();
         let again = all.begin(Ino(1));
         tokio::pin!(again);
         let waits = std::future::poll_fn(|cx| {
             std::task::Poll::Ready(std::future::Future::poll(again.as_mut(), cx).is_pending())
         });
         assert!(waits.await, "another task is sending it");
-        all.end(telling);
+        all.end(guard);
         assert!(again.await.is_none(), "it was sent");
         assert!(all.begin(Ino(1)).await.is_none() && !all.is_empty());
         // A temporary refusal leaves it deferred.
@@ -431,9 +432,9 @@ pub(in crate::pending) mod tests {
     fn deferred_creates_are_journaled_for_the_next_daemon() {
         let (all, temp) = (Creates::default(), tempfile::tempdir().unwrap());
         let path = temp.path().join("deferred");
-        assert!(all.keep_in(&path).unwrap().is_empty());
+        assert!(all.open_journal(&path).unwrap().is_empty());
         let left = || {
-            let left = Creates::default().keep_in(&path).unwrap();
+            let left = Creates::default().open_journal(&path).unwrap();
             left.into_iter().map(|request| request.ino).collect::<Vec<_>>()
         };
         for n in 1..4 {
@@ -441,7 +442,7 @@ pub(in crate::pending) mod tests {
         }
         all.remove(Ino(1));
         assert!(left().is_empty(), "none was journaled");
-        [2, 3].iter().for_each(|n| all.note(&file(*n, 10)));
+        [2, 3].iter().for_each(|n| all.record(&file(*n, 10)));
         assert_eq!(left(), [2, 3]);
         all.remove(Ino(2));
         all.rewrite_journal();
@@ -455,20 +456,20 @@ pub(in crate::pending) mod tests {
     fn full_journal_of_creates_is_compacted() {
         let (all, temp) = (Creates::default(), tempfile::tempdir().unwrap());
         let path = temp.path().join("deferred");
-        all.keep_in(&path).unwrap();
+        all.open_journal(&path).unwrap();
         all.add(file(1, 10));
-        all.note(&file(1, 10));
+        all.record(&file(1, 10));
         let mut longest = 0;
         for n in 2..30_000 {
             all.add(file(n, 10));
-            all.try_note(&file(n, 10)).unwrap();
+            all.try_record(&file(n, 10)).unwrap();
             longest = longest.max(std::fs::metadata(&path).unwrap().len());
             if n > 2 {
                 all.remove(Ino(n - 1));
             }
         }
         let left: Vec<u64> =
-            Creates::default().keep_in(&path).unwrap().iter().map(|left| left.ino).collect();
+            Creates::default().open_journal(&path).unwrap().iter().map(|left| left.ino).collect();
         assert!(left.contains(&1) && left.contains(&29_999) && left.len() < 29_998);
         assert!(longest <= 1 << 20, "{longest} bytes");
     }
@@ -477,16 +478,16 @@ pub(in crate::pending) mod tests {
     async fn confirmed_create_leaves_the_journal_before_a_removal() {
         let (all, temp) = (Creates::default(), tempfile::tempdir().unwrap());
         let path = temp.path().join("deferred");
-        all.keep_in(&path).unwrap();
-        let left = || Creates::default().keep_in(&path).unwrap().len();
+        all.open_journal(&path).unwrap();
+        let left = || Creates::default().open_journal(&path).unwrap().len();
         for n in [1, 2] {
             all.add(file(n, 10));
-            all.note(&file(n, 10));
+            all.record(&file(n, 10));
         }
-        let telling = all.begin(Ino(1)).await.unwrap();
+        let guard = all.begin(Ino(1)).await.unwrap();
         all.prune_journal();
         assert_eq!(left(), 2);
-        all.end(telling);
+        all.end(guard);
         assert_eq!(left(), 2, "confirming does not write");
         all.prune_journal();
         assert_eq!(left(), 1);

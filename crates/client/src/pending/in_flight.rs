@@ -1,6 +1,6 @@
 //! Directory changes that were acknowledged when they were sent
-//! (`docs/internals/design/delegated-directories.md`). In a delegated directory no other client can observe
-//! whether the server has executed them yet.
+//! (`docs/internals/design/delegated-directories.md`). In a delegated directory no other client can
+//! observe whether the server has executed them yet.
 //!
 //! Other requests wait until these changes complete, and so does the acknowledgement that releases
 //! the delegation. They may overtake each other unless they are ordered (`order.rs`).
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 /// Maximum number of changes in flight.
-const AT_ONCE: usize = AHEAD_CALLS;
+const CONCURRENCY_MAX: usize = AHEAD_CALLS;
 
 /// The acknowledged changes in flight, by directory.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl Default for InFlight {
         InFlight {
             dirs: Mutex::default(),
             ended: Notify::new(),
-            slots: Arc::new(Semaphore::new(AT_ONCE)),
+            slots: Arc::new(Semaphore::new(CONCURRENCY_MAX)),
         }
     }
 }
@@ -55,7 +55,7 @@ impl InFlight {
     }
 
     /// The steps in flight in a directory, other than `step`.
-    pub(crate) fn beside(&self, step: &Step, dir: Ino) -> Vec<Step> {
+    pub(crate) fn others_in(&self, step: &Step, dir: Ino) -> Vec<Step> {
         let under_way = self.dirs();
         let steps = under_way.get(&dir).into_iter().flatten();
         steps.filter(|other| !other.is(step)).cloned().collect()
@@ -150,7 +150,7 @@ pub(crate) mod tests {
     async fn removals_in_flight_are_bounded() {
         let all = Arc::new(InFlight::default());
         let mut some = Vec::new();
-        for n in 0..AT_ONCE as u64 {
+        for n in 0..CONCURRENCY_MAX as u64 {
             some.push(all.begin(vec![Ino(n)], step()).await);
         }
         let next = async { drop(all.begin(vec![Ino(7)], step()).await) };

@@ -1,7 +1,7 @@
 //! Retry backoff.
 
 use super::Rpc;
-use crate::config::Patience;
+use crate::config::RetryPolicy;
 use crate::interrupt;
 use crate::session::Identity;
 use crate::transport::jitter;
@@ -19,23 +19,23 @@ pub(super) struct Attempts<'a> {
     /// The deadline of a soft mount.
     deadline: Option<Instant>,
     pause: Duration,
-    made: u32,
+    count: u32,
 }
 
 impl<'a> Attempts<'a> {
     pub(super) fn new(rpc: &'a Rpc) -> Attempts<'a> {
-        let deadline = match rpc.patience {
-            Patience::Hard => None,
-            Patience::Soft(d) => Some(Instant::now() + d),
+        let deadline = match rpc.retry_policy {
+            RetryPolicy::Hard => None,
+            RetryPolicy::Soft(d) => Some(Instant::now() + d),
         };
-        Attempts { rpc, deadline, pause: MIN, made: 0 }
+        Attempts { rpc, deadline, pause: MIN, count: 0 }
     }
 
     /// Waits for a live session and returns its identity. Every attempt starts here.
     pub(super) async fn ready(&mut self) -> Result<Identity> {
         interrupt::wait(self.rpc.session.gate_until(self.deadline)).await??;
-        self.made += 1;
-        if self.made > 1 {
+        self.count += 1;
+        if self.count > 1 {
             self.rpc.metrics.repeats.inc();
         }
         Ok(self.rpc.session.identity())
@@ -52,7 +52,7 @@ impl<'a> Attempts<'a> {
             Code::Grace(after) | Code::Retry(after) => after.max(MIN),
             Code::Unavailable | Code::StaleLeader => {
                 self.rpc.answers(error.code != Code::Unavailable);
-                if self.made == 3 {
+                if self.count == 3 {
                     tracing::warn!(%error, "the server does not answer, still trying");
                 }
                 let pause = self.pause;
@@ -65,7 +65,7 @@ impl<'a> Attempts<'a> {
         if self.deadline.is_some_and(|at| Instant::now() + pause >= at) {
             return Err(FsError::new(
                 Code::Io,
-                format!("gave up after {} attempts: {error}", self.made),
+                format!("gave up after {} attempts: {error}", self.count),
             ));
         }
         interrupt::wait(sleep(pause)).await

@@ -2,7 +2,7 @@
 
 use super::Rpc;
 use super::backoff::Attempts;
-use crate::config::Patience;
+use crate::config::RetryPolicy;
 use crate::interrupt;
 use crate::pending::order::Step;
 use crate::session::Identity;
@@ -27,9 +27,9 @@ const READ: Duration = Duration::from_secs(10);
 /// until their session expires (PROTOCOL I11).
 const CHANGE: Duration = Duration::from_secs(30);
 /// Age at which an attempt counts as waiting for an unreachable server and can be interrupted.
-const PATIENT: Duration = Duration::from_secs(2);
+const INTERRUPTIBLE_AFTER: Duration = Duration::from_secs(2);
 /// Minimum interval between liveness checks of the server.
-const SOON: Duration = Duration::from_millis(100);
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Added to the server's own wait limit to get the client's timeout.
 const SLACK: Duration = Duration::from_secs(10);
 /// Maximum bytes that the call stream adds to a request.
@@ -54,25 +54,25 @@ impl Rpc {
     /// The future is boxed, because most operations that might need a call never make one.
     pub fn call<'a, Q: Call>(
         &'a self,
-        who: &'a Credentials,
+        creds: &'a Credentials,
         request: Q,
     ) -> Pin<Box<impl Future<Output = Result<Q::Reply>> + use<'a, Q>>> {
-        self.call_early(who, request, Order::default())
+        self.call_early(creds, request, Order::default())
     }
 
     /// Like [`call`](Rpc::call), with ordering constraints.
     pub(crate) fn call_early<'a, Q: Call>(
         &'a self,
-        who: &'a Credentials,
+        creds: &'a Credentials,
         request: Q,
         order: Order,
     ) -> Pin<Box<impl Future<Output = Result<Q::Reply>> + use<'a, Q>>> {
-        Box::pin(self.until_answered(who, request, order))
+        Box::pin(self.retry_until_reply(creds, request, order))
     }
 
-    async fn until_answered<Q: Call>(
+    async fn retry_until_reply<Q: Call>(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         mut request: Q,
         Order { mut sent, mut after }: Order,
     ) -> Result<Q::Reply> {
@@ -89,7 +89,7 @@ impl Rpc {
                 }
                 op = Some(interrupt::wait(self.session.ops.begin()).await?);
             }
-            request.set_caller(self.caller(identity, op.as_ref(), who));
+            request.set_caller(self.caller(identity, op.as_ref(), creds));
             self.stamp(&mut request);
             check_size(&request)?;
             self.metrics.sent(Q::VERB);
@@ -109,15 +109,15 @@ impl Rpc {
                 Some(Ok(reply)) => Ok(Ok(reply)),
                 failed => {
                     doubtful |= failed.is_some();
-                    let patience = PATIENT.saturating_sub(begun.elapsed());
-                    self.attempt(request.clone(), patience).await
+                    let grace = INTERRUPTIBLE_AFTER.saturating_sub(begun.elapsed());
+                    self.attempt(request.clone(), grace).await
                 }
             };
             let answer = match answer {
                 Err(interrupted) if dont_wait(&mut request) => {
                     // The grant may have raced with the interrupt. Repeating the same operation
                     // without waiting finds out.
-                    let answer = timeout(PATIENT, request.send(&self.channels)).await;
+                    let answer = timeout(INTERRUPTIBLE_AFTER, request.send(&self.channels)).await;
                     let answer = answer.ok().and_then(|answer| answer.ok()?.into_result().ok());
                     return answer.ok_or(interrupted);
                 }
@@ -151,7 +151,7 @@ impl Rpc {
         &self,
         identity: Identity,
         op: Option<&Op<'_>>,
-        who: &Credentials,
+        creds: &Credentials,
     ) -> v1::Caller {
         v1::Caller {
             sid: identity.sid,
@@ -159,7 +159,7 @@ impl Rpc {
             op_id: op.map_or(0, |op| op.id),
             done_below: self.session.ops.done_below(),
             by_ticket: self.users.is_some(),
-            ..convert::credentials_to(who)
+            ..convert::credentials_to(creds)
         }
     }
 
@@ -176,30 +176,30 @@ impl Rpc {
         }
         let after: Vec<&Sent> = after.iter().map(Step::sent).collect();
         let answer = match self.direct.send(|| request.packed(), sent, &after)? {
-            Ok(answering) => timeout(PATIENT, answering).await,
+            Ok(answering) => timeout(INTERRUPTIBLE_AFTER, answering).await,
             Err(status) => Ok(Err(status)),
         };
-        let answer = answer.unwrap_or_else(|_| Err(direct::no_answer()));
+        let answer = answer.unwrap_or_else(|_| Err(direct::timeout_error()));
         Some(answer.and_then(Q::unpacked))
     }
 
-    /// Sends once; a signal ends calls older than `patience`. The outer error is an interrupt, the inner
-    /// one a failure of the transport.
+    /// Sends once; a signal ends calls older than `grace`. The outer error is an interrupt, the
+    /// inner one a failure of the transport.
     async fn attempt<Q: Call>(
         &self,
         request: Q,
-        patience: Duration,
+        grace: Duration,
     ) -> Result<Result<Q::Reply, FsError>> {
         let (patient, limit) = match Q::VERB {
             Verb::Acquire | Verb::Rescue => (Duration::ZERO, Some(self.lease_wait + SLACK)),
             // A lock is waited for without bound; pings notice a lost connection.
             Verb::Lock => (Duration::ZERO, None),
             // A new size takes the write lease inside the call.
-            Verb::SetAttr => (PATIENT, Some(self.lease_wait + SLACK)),
-            _ if Q::MUTATES => (PATIENT, Some(CHANGE)),
-            _ => (PATIENT, Some(READ)),
+            Verb::SetAttr => (INTERRUPTIBLE_AFTER, Some(self.lease_wait + SLACK)),
+            _ if Q::MUTATES => (INTERRUPTIBLE_AFTER, Some(CHANGE)),
+            _ => (INTERRUPTIBLE_AFTER, Some(READ)),
         };
-        let (patient, begun) = (patient.min(patience), Instant::now());
+        let (patient, begun) = (patient.min(grace), Instant::now());
         let send = request.send(&self.channels);
         tokio::pin!(send);
         if !patient.is_zero()
@@ -218,7 +218,7 @@ impl Rpc {
             };
             tokio::select! {
                 answer = answered => answer,
-                () = self.gives_up(begun) => None,
+                () = self.soft_timeout(begun) => None,
             }
         };
         Ok(match interrupt::wait(rest).await? {
@@ -234,11 +234,11 @@ impl Rpc {
 impl Rpc {
     /// Returns when a soft mount's timeout since `begun` has passed and lease renewals are overdue
     /// too. A live server may legitimately hold the call while it waits for other clients.
-    async fn gives_up(&self, begun: Instant) {
-        let Patience::Soft(patience) = self.patience else { return pending().await };
-        sleep(patience.saturating_sub(begun.elapsed())).await;
-        while let Some(left) = PATIENT.checked_sub(self.session.overdue_for()) {
-            sleep(left.max(SOON)).await;
+    async fn soft_timeout(&self, begun: Instant) {
+        let RetryPolicy::Soft(limit) = self.retry_policy else { return pending().await };
+        sleep(limit.saturating_sub(begun.elapsed())).await;
+        while let Some(left) = INTERRUPTIBLE_AFTER.checked_sub(self.session.overdue_for()) {
+            sleep(left.max(LIVENESS_INTERVAL)).await;
         }
     }
 }

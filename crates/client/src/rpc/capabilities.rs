@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 
 /// Timeout for a reply of the name server.
-const ANSWER: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The object to access and the caller.
-pub(super) struct Wanted<'a> {
+pub(super) struct ObjectAccess<'a> {
     /// The channel to the name server.
     pub names: &'a Channel,
     /// The caller; `None` if the stores require no capability.
@@ -40,44 +40,44 @@ impl Capabilities {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Caches a capability for `names`. `asked` is the time of its request.
-    fn keep(&self, right: Right, names: String, capability: Bytes, asked: Instant) {
+    /// Caches a capability for `names`. `requested_at` is the time of its request.
+    fn keep(&self, right: Right, names: String, capability: Bytes, requested_at: Instant) {
         let mut known = self.lock();
         if known.len() >= CAPABILITIES_MAX {
             known.clear();
         }
-        known.insert((right, names), (capability, asked));
+        known.insert((right, names), (capability, requested_at));
     }
 
     /// Caches the capability to read all objects, unless it is empty.
-    pub fn keep_for_all(&self, capability: Bytes, asked: Instant) {
+    pub fn keep_for_all(&self, capability: Bytes, requested_at: Instant) {
         if !capability.is_empty() {
-            self.keep(Right::Read, String::new(), capability, asked);
+            self.keep(Right::Read, String::new(), capability, requested_at);
         }
     }
 
     /// Caches the capability for a new upload, unless it is empty.
-    pub fn keep_for_upload(&self, name: ObjectName, capability: Bytes, asked: Instant) {
+    pub fn keep_for_upload(&self, name: ObjectName, capability: Bytes, requested_at: Instant) {
         if !capability.is_empty() {
-            self.keep(Right::Create, to_create(name), capability, asked);
+            self.keep(Right::Create, to_create(name), capability, requested_at);
         }
     }
 
     fn find(&self, right: Right, names: String) -> Option<Bytes> {
         let known = self.lock();
-        let (capability, asked) = known.get(&(right, names))?;
-        (asked.elapsed() < CAPABILITY_TERM * 3 / 4).then(|| capability.clone())
+        let (capability, requested_at) = known.get(&(right, names))?;
+        (requested_at.elapsed() < CAPABILITY_TERM * 3 / 4).then(|| capability.clone())
     }
 
     /// Returns a cached capability or requests one. Errors: those of the name server.
-    pub async fn get(&self, wanted: &Wanted<'_>, right: Right) -> Result<Bytes> {
+    pub async fn get(&self, wanted: &ObjectAccess<'_>, right: Right) -> Result<Bytes> {
         let Some(caller) = &wanted.caller else { return Ok(Bytes::new()) };
         let names = names_of(wanted, right);
         let all = || self.find(right, String::new());
         if let Some(known) = self.find(right, names.clone()).or_else(all) {
             return Ok(known);
         }
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let request = AllowReq {
             caller: Some(caller.clone()),
             name: Some(object_to(wanted.name)),
@@ -85,20 +85,20 @@ impl Capabilities {
             create: right == Right::Create,
         };
         let mut server = NameServerClient::new(wanted.names.clone());
-        let given = answer(ANSWER, server.allow(request)).await?.capability;
-        self.keep(right, names, given.clone(), asked);
+        let given = answer(REPLY_TIMEOUT, server.allow(request)).await?.capability;
+        self.keep(right, names, given.clone(), requested_at);
         Ok(given)
     }
 
     /// Drops a capability that a store has refused.
-    pub fn forget(&self, wanted: &Wanted<'_>, right: Right) {
+    pub fn forget(&self, wanted: &ObjectAccess<'_>, right: Right) {
         let mut known = self.lock();
         known.remove(&(right, names_of(wanted, right)));
         known.remove(&(right, String::new()));
     }
 }
 
-fn names_of(wanted: &Wanted<'_>, right: Right) -> String {
+fn names_of(wanted: &ObjectAccess<'_>, right: Right) -> String {
     match right {
         Right::Read => to_read(wanted.file, wanted.name),
         Right::Create => to_create(wanted.name),

@@ -16,7 +16,7 @@ const PAGE: Duration = Duration::from_secs(10);
 /// Pages of a listing, in order. Dropping it ends the stream at the server.
 pub struct Pages {
     rpc: Rpc,
-    who: Credentials,
+    creds: Credentials,
     dir: Ino,
     want_attrs: bool,
     /// The last cookie received.
@@ -28,10 +28,10 @@ pub struct Pages {
 impl Rpc {
     /// Lists `dir` after `cookie` (0: from the start). Nothing is sent until the first page is
     /// read.
-    pub fn read_dir(&self, who: &Credentials, dir: Ino, cookie: u64, want_attrs: bool) -> Pages {
+    pub fn read_dir(&self, creds: &Credentials, dir: Ino, cookie: u64, want_attrs: bool) -> Pages {
         Pages {
             rpc: self.clone(),
-            who: who.clone(),
+            creds: creds.clone(),
             dir,
             want_attrs,
             cookie,
@@ -73,7 +73,7 @@ impl Pages {
         if self.stream.is_none() {
             let identity = self.rpc.session.identity();
             let request = v1::ReadDirReq {
-                caller: Some(self.rpc.caller(identity, None, &self.who)),
+                caller: Some(self.rpc.caller(identity, None, &self.creds)),
                 dir: self.dir.0,
                 cookie: self.cookie,
                 want_attrs: self.want_attrs,

@@ -14,9 +14,9 @@ mod users;
 
 pub(crate) use call::Order;
 pub use listing::Pages;
-pub use users::Asker;
+pub use users::Requester;
 
-use crate::config::{Config, Patience};
+use crate::config::{Config, RetryPolicy};
 use crate::metrics::Metrics;
 use crate::session::Session;
 use crate::transport::Channels;
@@ -29,6 +29,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::Channel;
+
+deprecated_names!(rpc);
 
 /// A server that has been silent for this long does not delay a signal any further.
 const STALLED: Duration = Duration::from_secs(2);
@@ -44,7 +46,7 @@ pub struct Rpc {
     users: Option<Arc<users::Users>>,
     session: Arc<Session>,
     metrics: Arc<Metrics>,
-    patience: Patience,
+    retry_policy: RetryPolicy,
     lease_wait: Duration,
     /// False from a failed connection attempt until the next reply.
     answering: Arc<watch::Sender<bool>>,
@@ -61,7 +63,7 @@ impl Rpc {
             users: config.multiuser.then(|| Arc::new(users::Users::new(&config.server))),
             session,
             metrics,
-            patience: config.patience,
+            retry_policy: config.patience,
             lease_wait: config.lease_wait,
             answering: Arc::new(watch::Sender::new(true)),
         })
@@ -88,7 +90,8 @@ impl Rpc {
         let _ = self.answering.subscribe().wait_for(|answering| !*answering).await;
     }
 
-    /// Ends when a link drops packets, or when no link has carried data for [`STALLED`]. This polls.
+    /// Ends when a link drops packets, or when no link has carried data for [`STALLED`]. This
+    /// polls.
     pub(crate) async fn stall(&self) {
         let (mut transferred, mut since) = (0, Instant::now());
         loop {

@@ -2,7 +2,7 @@
 
 use super::Rpc;
 use super::backoff::Attempts;
-use super::capabilities::Wanted;
+use super::capabilities::ObjectAccess;
 use super::stores::Stores;
 use crate::interrupt;
 use crate::session::ObjectsAt;
@@ -25,10 +25,10 @@ struct Refusals(u32);
 
 impl Refusals {
     /// Turns a refusal into a retry, since the capability may be too old or too new for the store.
-    fn judge(
+    fn handle_refusal(
         &mut self,
         stores: &Stores,
-        wanted: &Wanted<'_>,
+        wanted: &ObjectAccess<'_>,
         right: Right,
         error: FsError,
     ) -> FsError {
@@ -65,9 +65,9 @@ impl Rpc {
         }
     }
 
-    fn wanted(&self, caller: Option<v1::Caller>, file: Ino, name: ObjectName) -> Wanted<'_> {
+    fn wanted(&self, caller: Option<v1::Caller>, file: Ino, name: ObjectName) -> ObjectAccess<'_> {
         let caller = caller.filter(|_| self.session.objects_at() == ObjectsAt::GuardedStores);
-        Wanted { names: self.channels.names(), caller, file, name }
+        ObjectAccess { names: self.channels.names(), caller, file, name }
     }
 
     /// Caches the capability that the name server issued for a new upload.
@@ -79,7 +79,7 @@ impl Rpc {
     /// `NoSpace`; else as [`call`](Rpc::call).
     pub async fn create_object(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         name: ObjectName,
         bytes: Bytes,
     ) -> Result<()> {
@@ -87,13 +87,15 @@ impl Rpc {
         let (mut doubtful, mut refusals) = (false, Refusals::default());
         loop {
             let identity = attempts.ready().await?;
-            let caller = Some(self.caller(identity, None, who));
+            let caller = Some(self.caller(identity, None, creds));
             self.metrics.sent(Verb::CreateObject);
             let written = match self.has_stores() {
                 true => {
                     let wanted = self.wanted(caller, name.ino, name);
                     let written = self.stores.create(&wanted, bytes.clone()).await;
-                    written.map_err(|e| refusals.judge(&self.stores, &wanted, Right::Create, e))
+                    written.map_err(|e| {
+                        refusals.handle_refusal(&self.stores, &wanted, Right::Create, e)
+                    })
                 }
                 false => {
                     let name = Some(convert::object_to(name));
@@ -116,20 +118,21 @@ impl Rpc {
     /// `BadChecksum`; else as [`call`](Rpc::call).
     pub async fn read_object_range(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         file: Ino,
         name: ObjectName,
         off: u64,
         len: u64,
     ) -> Result<Bytes> {
-        let pieces = self.read_object_pieces(who, file, name, off, len);
+        let pieces = self.read_object_pieces(creds, file, name, off, len);
         Ok(Bytes::from(pieces.await?.concat()))
     }
 
-    /// Like [`read_object_range`](Rpc::read_object_range), but returns the pieces as they were received.
+    /// Like [`read_object_range`](Rpc::read_object_range), but returns the pieces as they were
+    /// received.
     pub async fn read_object_pieces(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         file: Ino,
         name: ObjectName,
         off: u64,
@@ -145,7 +148,7 @@ impl Rpc {
                 name: Some(convert::object_to(name)),
                 off: off + have,
                 len: len - have,
-                caller: Some(self.caller(identity, None, who)),
+                caller: Some(self.caller(identity, None, creds)),
                 file: file.0,
                 ..v1::ReadObjectReq::default()
             };
@@ -155,8 +158,9 @@ impl Rpc {
                     let wanted = self.wanted(request.caller, file, name);
                     let (part_off, part_len) = (request.off, request.len);
                     let read = self.stores.read(&wanted, part_off, part_len, &mut pieces).await;
-                    let judge = |e| refusals.judge(&self.stores, &wanted, Right::Read, e);
-                    return read.map_err(judge);
+                    let handle_refusal =
+                        |e| refusals.handle_refusal(&self.stores, &wanted, Right::Read, e);
+                    return read.map_err(handle_refusal);
                 }
                 objects::read(self.channels.data(), request, &mut pieces).await
             };

@@ -3,7 +3,7 @@
 //! An object's replica set is computed from its name and the list of stores (`dfs_core::stores`).
 //! The name server is asked only if the object is not found there.
 
-use super::capabilities::{Capabilities, Wanted};
+use super::capabilities::{Capabilities, ObjectAccess};
 use crate::config::Address;
 use crate::transport::data_channel;
 use bytes::Bytes;
@@ -32,26 +32,26 @@ const HEDGE: Duration = Duration::from_millis(40);
 /// The same for each further piece.
 const STALL: Duration = Duration::from_millis(150);
 /// Timeout for a reply of the name server.
-const ANSWER: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client's view of the file stores, with its connections and capabilities.
 pub(super) struct Stores {
     /// The address of the name server.
     server: Address,
-    known: Mutex<Known>,
+    known: Mutex<StoreList>,
     pub capabilities: Capabilities,
 }
 
 #[derive(Default)]
-struct Known {
+struct StoreList {
     stores: Vec<Store>,
     rep: v1::StoresRep,
-    asked: Option<Instant>,
+    requested_at: Option<Instant>,
     channels: HashMap<String, Route>,
     avoided: HashMap<String, Instant>,
 }
 
-impl Known {
+impl StoreList {
     fn is_avoided(&self, store: &str) -> bool {
         self.avoided.get(store).is_some_and(|since| since.elapsed() < AVOIDED)
     }
@@ -100,7 +100,7 @@ fn decisive(first: FsError, second: FsError) -> FsError {
 }
 
 /// A read whose first piece has arrived.
-struct Begun {
+struct StartedRead {
     reading: Reading,
     first: Bytes,
     from: String,
@@ -112,39 +112,39 @@ impl Stores {
         Stores { server, known: Mutex::default(), capabilities: Capabilities::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, StoreList> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Fetches the store list if it is missing or expired.
-    async fn know(&self, names: &Channel) -> Result<()> {
-        if self.lock().asked.is_some_and(|asked| asked.elapsed() < FRESH) {
+    async fn refresh(&self, names: &Channel) -> Result<()> {
+        if self.lock().requested_at.is_some_and(|requested_at| requested_at.elapsed() < FRESH) {
             return Ok(());
         }
         let mut names = NameServerClient::new(names.clone());
         let now = Instant::now();
-        let rep = answer(ANSWER, names.stores(v1::StoresReq {})).await?;
+        let rep = answer(REPLY_TIMEOUT, names.stores(v1::StoresReq {})).await?;
         self.capabilities.keep_for_all(rep.capability.clone(), now);
         let mut known = self.lock();
         known.stores = rep.stores.iter().map(store_from).collect();
         // An incomplete list is not cached.
         let enough = known.stores.len() >= rep.replicas.max(1) as usize;
-        known.asked = enough.then(Instant::now);
+        known.requested_at = enough.then(Instant::now);
         known.rep = rep;
         Ok(())
     }
 
     /// The cluster's striping parameters.
     pub(super) async fn stripes(&self, names: &Channel) -> Result<Stripes> {
-        self.know(names).await?;
+        self.refresh(names).await?;
         let known = self.lock();
         Ok(Stripes { width: known.rep.width, unit: known.rep.stripe_unit_bytes })
     }
 
     /// Fetches the current store list, bypassing the cache.
     pub(super) async fn now(&self, names: &Channel) -> Result<v1::StoresRep> {
-        self.lock().asked = None;
-        self.know(names).await?;
+        self.lock().requested_at = None;
+        self.refresh(names).await?;
         Ok(self.lock().rep.clone())
     }
 
@@ -167,20 +167,20 @@ impl Stores {
         let mut known = self.lock();
         let now = Instant::now();
         known.avoided.extend(stores.into_iter().map(|store| (store.clone(), now)));
-        known.asked = None;
+        known.requested_at = None;
     }
 
     /// Makes one attempt to write an object to its replica chain. Errors: `Retry` with other
     /// stores, `Unavailable`, `NoSpace`.
-    pub(super) async fn create(&self, wanted: &Wanted<'_>, bytes: Bytes) -> Result<()> {
+    pub(super) async fn create(&self, wanted: &ObjectAccess<'_>, bytes: Bytes) -> Result<()> {
         let name = wanted.name;
-        self.know(wanted.names).await?;
+        self.refresh(wanted.names).await?;
         let capability = self.capabilities.get(wanted, Right::Create).await?;
         let (chain, version) = {
             let mut known = self.lock();
             let chain = known.chain(name);
             if chain.is_err() {
-                known.asked = None;
+                known.requested_at = None;
             }
             (chain?, known.rep.version)
         };
@@ -209,17 +209,17 @@ impl Stores {
     /// `BadChecksum`; `Unavailable` if the read should be retried.
     pub(super) async fn read(
         &self,
-        wanted: &Wanted<'_>,
+        wanted: &ObjectAccess<'_>,
         off: u64,
         len: u64,
         pieces: &mut Vec<Bytes>,
     ) -> Result<()> {
-        let Wanted { names, name, .. } = *wanted;
-        self.know(names).await?;
+        let ObjectAccess { names, name, .. } = *wanted;
+        self.refresh(names).await?;
         let capability = self.capabilities.get(wanted, Right::Read).await?;
         let ranked: Vec<String> =
             self.lock().ranked(name).iter().map(|store| store.address.clone()).collect();
-        let (mut have, mut stall, mut asked) = (0, STALL, false);
+        let (mut have, mut stall, mut located) = (0, STALL, false);
         // Set if a store that may have an intact replica could not be asked.
         let mut outage = None;
         let mut left: VecDeque<String> = ranked.into();
@@ -233,9 +233,9 @@ impl Stores {
             };
             let begun = match self.race(&request, &mut left).await {
                 Ok(begun) => begun,
-                Err(error) if !asked && error.code != Code::NotPermitted => {
+                Err(error) if !located && error.code != Code::NotPermitted => {
                     // The membership may have been different when the object was written.
-                    asked = true;
+                    located = true;
                     let (holders, absent) = self.find(names, name).await?;
                     let text = format!("waiting for {absent} unreachable file stores");
                     outage = (absent > 0).then(|| FsError::new(Code::Unavailable, text));
@@ -246,7 +246,7 @@ impl Stores {
                 Err(error) if error.code == Code::NotPermitted => return Err(error),
                 Err(error) => return Err(outage.unwrap_or(error)),
             };
-            let Begun { mut reading, first, from } = begun;
+            let StartedRead { mut reading, first, from } = begun;
             let mut next = Some(first);
             while let Some(piece) = next.filter(|piece| !piece.is_empty()) {
                 have += piece.len() as u64;
@@ -273,7 +273,7 @@ impl Stores {
         &self,
         request: &v1::ReadObjectReq,
         left: &mut VecDeque<String>,
-    ) -> Result<Begun> {
+    ) -> Result<StartedRead> {
         let mut running = JoinSet::new();
         let (mut hedge, mut last) =
             (HEDGE, FsError::new(Code::NotFound, "no store has the object"));
@@ -299,7 +299,7 @@ impl Stores {
             };
             match joined {
                 Ok(Some(Ok((Ok((reading, first)), from)))) => {
-                    return Ok(Begun { reading, first, from });
+                    return Ok(StartedRead { reading, first, from });
                 }
                 Ok(Some(Ok((Err(error), from)))) => {
                     if error.code == Code::Unavailable {
@@ -322,7 +322,7 @@ impl Stores {
     async fn find(&self, names: &Channel, name: ObjectName) -> Result<(Vec<String>, u32)> {
         let request = v1::FindReq { objects: vec![object_to(name)] };
         let mut names = NameServerClient::new(names.clone());
-        let rep = answer(ANSWER, names.find(request)).await?;
+        let rep = answer(REPLY_TIMEOUT, names.find(request)).await?;
         Ok((rep.found.into_iter().next().unwrap_or_default().stores, rep.absent))
     }
 }
@@ -334,8 +334,8 @@ mod tests {
 
     #[test]
     fn replica_chain_skips_full_or_failed_stores_while_enough_remain() {
-        let mut known = Known::default();
-        let chain = |known: &Known| {
+        let mut known = StoreList::default();
+        let chain = |known: &StoreList| {
             let name = ObjectName { ino: Ino(5), born: 9, n: 0 };
             let mut chain = known.chain(name).map_err(|error| error.code)?;
             chain.sort();

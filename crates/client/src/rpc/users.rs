@@ -7,7 +7,7 @@ use super::Rpc;
 use super::backoff::Attempts;
 use crate::config::Address;
 use crate::interrupt;
-use crate::transport::{Introducer, beside};
+use crate::transport::{TicketAuthenticator, on_blocking_thread};
 use dfs_core::access::Credentials;
 use dfs_core::limits::{TICKET_MISSED_FOR, TICKET_SHOWN_EVERY};
 use dfs_core::{Code, FsError, Result};
@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 /// The local thread that makes a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker {
+pub struct Requester {
     /// Thread ID.
     pub tid: u32,
     /// User ID.
@@ -29,12 +29,12 @@ pub struct Asker {
     /// Group ID.
     pub gid: u32,
     /// Finds the name of the thread's ticket cache. May block.
-    pub ticket_cache: fn(&Asker) -> Option<OsString>,
+    pub ticket_cache: fn(&Requester) -> Option<OsString>,
 }
 
 /// The authenticated users of a `multiuser` mount.
 pub(super) struct Users {
-    introducer: Introducer,
+    authenticator: TicketAuthenticator,
     state: Mutex<State>,
 }
 
@@ -50,45 +50,49 @@ struct State {
 
 impl Users {
     pub(super) fn new(server: &Address) -> Users {
-        Users { introducer: Introducer::new(server), state: Mutex::default() }
+        Users { authenticator: TicketAuthenticator::new(server), state: Mutex::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn known(&self, asker: &Asker) -> Option<Credentials> {
+    fn known(&self, requester: &Requester) -> Option<Credentials> {
         let state = self.state();
-        let missed = state.missed.get(&(asker.uid, asker.tid));
+        let missed = state.missed.get(&(requester.uid, requester.tid));
         let missed = missed.is_some_and(|at| at.elapsed() < TICKET_MISSED_FOR);
-        state.proven.get(&asker.uid).cloned().or_else(|| missed.then(Credentials::nobody))
+        state.proven.get(&requester.uid).cloned().or_else(|| missed.then(Credentials::nobody))
     }
 
     /// Errors: `Interrupted`; those of an unreachable server.
-    async fn find(self: &Arc<Self>, asker: Asker) -> Result<Credentials> {
+    async fn find(self: &Arc<Self>, requester: Requester) -> Result<Credentials> {
         let turn = {
             let mut state = self.state();
             state.missed.retain(|_, at| at.elapsed() < TICKET_MISSED_FOR);
             state.turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            state.turns.entry(asker.uid).or_default().clone()
+            state.turns.entry(requester.uid).or_default().clone()
         };
         let turn = interrupt::wait(turn.lock_owned()).await?;
-        if let Some(known) = self.known(&asker) {
+        if let Some(known) = self.known(&requester) {
             return Ok(known);
         }
         let users = self.clone();
         // The user's lock is held to the end, even if a signal interrupts the wait.
         let shown = tokio::spawn(async move {
             let _turn = turn;
-            users.show(asker).await
+            users.show(requester).await
         });
         interrupt::wait(shown).await?.map_err(|error| FsError::new(Code::Io, error.to_string()))?
     }
 
-    async fn show(self: &Arc<Self>, asker: Asker) -> Result<Credentials> {
-        let Asker { tid, uid, gid, ticket_cache } = asker;
-        let bearer = Bearer { uid, gid, cache: beside(move || Ok(ticket_cache(&asker))).await? };
-        match self.introducer.introduce(bearer.clone()).await {
+    async fn show(self: &Arc<Self>, requester: Requester) -> Result<Credentials> {
+        let Requester { tid, uid, gid, ticket_cache } = requester;
+        let bearer = Bearer {
+            uid,
+            gid,
+            cache: on_blocking_thread(move || Ok(ticket_cache(&requester))).await?,
+        };
+        match self.authenticator.introduce(bearer.clone()).await {
             Ok((user, lasts)) => {
                 tracing::info!(uid, acts_as = user.uid, "user authenticated by Kerberos");
                 self.state().proven.insert(uid, user.clone());
@@ -110,7 +114,7 @@ async fn keep(users: Weak<Users>, bearer: Bearer, mut lasts: Duration) {
     loop {
         sleep((lasts / 2).clamp(TICKET_MISSED_FOR, TICKET_SHOWN_EVERY)).await;
         let Some(users) = users.upgrade() else { return };
-        match users.introducer.introduce(bearer.clone()).await {
+        match users.authenticator.introduce(bearer.clone()).await {
             Ok((user, left)) => {
                 users.state().proven.insert(bearer.uid, user);
                 lasts = left;
@@ -132,20 +136,20 @@ fn is_away(error: &FsError) -> bool {
 
 impl Rpc {
     /// The caller's server credentials, if they are cached.
-    pub(crate) fn user_now(&self, asker: &Asker) -> Option<Credentials> {
-        self.users.as_ref()?.known(asker)
+    pub(crate) fn user_now(&self, requester: &Requester) -> Option<Credentials> {
+        self.users.as_ref()?.known(requester)
     }
 
     /// The caller's server credentials. Errors: those of waiting for an unreachable server.
-    pub(crate) async fn user(&self, asker: Asker) -> Result<Credentials> {
+    pub(crate) async fn user(&self, requester: Requester) -> Result<Credentials> {
         let Some(users) = &self.users else { return Ok(Credentials::nobody()) };
         let mut attempts = Attempts::new(self);
         loop {
-            if let Some(known) = users.known(&asker) {
+            if let Some(known) = users.known(&requester) {
                 return Ok(known);
             }
             let sid = attempts.ready().await?.sid;
-            match users.find(asker).await {
+            match users.find(requester).await {
                 Ok(user) => return Ok(user),
                 Err(error) => attempts.again(sid, error).await?,
             }

@@ -16,12 +16,12 @@ impl Session {
     }
 
     /// A caller's credentials as the server maps them, unless each user has a ticket.
-    pub fn seen_by_the_server(&self, who: Credentials) -> Credentials {
+    pub fn seen_by_the_server(&self, creds: Credentials) -> Credentials {
         let state = self.state();
         match &state.acts_as {
             Some(acts_as) => acts_as.clone(),
-            None if state.root_squash => who.squashed(),
-            None => who,
+            None if state.root_squash => creds.squashed(),
+            None => creds,
         }
     }
 

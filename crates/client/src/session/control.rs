@@ -36,9 +36,9 @@ pub enum ObjectsAt {
 /// Messages handed to the connection and not yet sent; more wait in the outbox.
 const OUTGOING: usize = 64;
 /// Timeout for one call of the session service.
-const ANSWER: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for closing the session.
-const FAREWELL: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum and maximum reconnect delay.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -91,7 +91,7 @@ async fn live(session: &Session) {
         () = Box::pin(transport::keep(&session.server)) => {}
         _ = closing => {}
     }
-    farewell(session, &mut client).await;
+    close_session(session, &mut client).await;
 }
 
 /// Checks the clock periodically, even while the server is unreachable. Never returns.
@@ -132,10 +132,10 @@ async fn keep(session: &Session, client: &mut SessionClient<Channel>) {
 }
 
 /// Closes the session. An unreachable server lets it expire.
-async fn farewell(session: &Session, client: &mut SessionClient<Channel>) {
+async fn close_session(session: &Session, client: &mut SessionClient<Channel>) {
     let request = v1::CloseReq { caller: Some(caller(session)) };
     session.metrics.sent(Verb::Close);
-    if timeout(FAREWELL, client.close(request)).await.is_err() {
+    if timeout(CLOSE_TIMEOUT, client.close(request)).await.is_err() {
         tracing::debug!("closing the session timed out");
     }
 }
@@ -212,7 +212,7 @@ impl<'a> Stream<'a> {
     /// Runs until the stream ends.
     async fn run(&mut self) -> End {
         match self.attach().await {
-            Ok((say, hear)) => self.talk(say, hear).await,
+            Ok((say, hear)) => self.exchange(say, hear).await,
             Err(e) => e.into(),
         }
     }
@@ -232,9 +232,9 @@ impl<'a> Stream<'a> {
         say.try_send(first).expect("the channel is empty");
         self.session.metrics.sent(Verb::Control);
         let no_answer = |_| FsError::new(Code::Unavailable, "no answer to attach");
-        let opened = timeout(ANSWER, self.client.control(ReceiverStream::new(said))).await;
+        let opened = timeout(REPLY_TIMEOUT, self.client.control(ReceiverStream::new(said))).await;
         let mut hear = opened.map_err(no_answer)?.map_err(|s| status::to_error(&s))?.into_inner();
-        let answer = timeout(ANSWER, hear.message()).await.map_err(no_answer)?;
+        let answer = timeout(REPLY_TIMEOUT, hear.message()).await.map_err(no_answer)?;
         let attached = match answer.map_err(|s| status::to_error(&s))?.and_then(|m| m.kind) {
             Some(Hear::Attached(attached)) => attached.into_result()?,
             other => {
@@ -254,7 +254,7 @@ impl<'a> Stream<'a> {
             let mut state = self.session.state();
             // A lower epoch means that the data directory was replaced by an earlier copy.
             let other = attached.leader_epoch != state.leader_epoch;
-            let restated = attached.leader_epoch == state.restated_to;
+            let restated = attached.leader_epoch == state.reclaimed_epoch;
             state.relaxed = attached.relaxed;
             state.root_squash = attached.root_squash;
             state.first_version = attached.first_version;
@@ -294,19 +294,21 @@ impl<'a> Stream<'a> {
         let mut lost = Vec::new();
         for part in super::reclaim::split(&request) {
             self.session.metrics.sent(Verb::Reclaim);
-            let reply = timeout(ANSWER, self.client.reclaim(part)).await.map_err(no_answer)?;
+            let reply =
+                timeout(REPLY_TIMEOUT, self.client.reclaim(part)).await.map_err(no_answer)?;
             lost.extend(reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()?.lost);
         }
-        self.session.state().restated_to = leader_epoch;
+        self.session.state().reclaimed_epoch = leader_epoch;
         self.session.metrics.sent(Verb::ReclaimDone);
         let done = v1::ReclaimDoneReq { caller: Some(caller(self.session)), leader_epoch };
-        let answer = timeout(ANSWER, self.client.reclaim_done(done)).await.map_err(no_answer)?;
+        let answer =
+            timeout(REPLY_TIMEOUT, self.client.reclaim_done(done)).await.map_err(no_answer)?;
         answer.map_err(|s| status::to_error(&s))?.into_inner().into_result()?;
         report(self.session, lost);
         Ok(())
     }
 
-    async fn talk(
+    async fn exchange(
         &mut self,
         say: mpsc::Sender<v1::FromClient>,
         mut hear: tonic::Streaming<v1::FromServer>,
@@ -324,7 +326,7 @@ impl<'a> Stream<'a> {
             tokio::select! {
                 message = hear.message() => match message {
                     Ok(Some(message)) => {
-                        if let Err(end) = self.heard(message) {
+                        if let Err(end) = self.handle_message(message) {
                             return end;
                         }
                     }
@@ -361,7 +363,7 @@ impl<'a> Stream<'a> {
         Ok(())
     }
 
-    fn heard(&mut self, message: v1::FromServer) -> Result<(), End> {
+    fn handle_message(&mut self, message: v1::FromServer) -> Result<(), End> {
         let nobody = || FsError::new(Code::NotConnected, "the client was dropped");
         let events = self.session.events().ok_or_else(nobody)?;
         let number = message.push;

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
 /// Timeout for establishing a session.
-const ANSWER: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Features of the server without which this client cannot work.
 const REQUIRED: &[&str] = &[];
 /// Retry delay for a server that is starting.
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// A session as the server granted it.
 #[derive(Clone, Debug)]
-pub(super) struct Granted {
+pub(super) struct SessionGrant {
     pub(super) identity: Identity,
     pub(super) root: Ino,
     pub(super) acts_as: Option<Credentials>,
@@ -43,7 +43,7 @@ pub(super) async fn first(
     mount: &MountId,
     description: &str,
     clock: &dyn Clock,
-) -> Result<Granted> {
+) -> Result<SessionGrant> {
     let mut client = session_client(server)?;
     if let Address::Tcp(hosts) = server {
         // A failure is found again, and reported, by the attempts below.
@@ -61,7 +61,7 @@ pub(super) async fn first(
             }
         }
     };
-    match timeout(ANSWER, attempts).await {
+    match timeout(REPLY_TIMEOUT, attempts).await {
         Ok(Err(e)) if e.code == Code::NotLeader => {
             let text = format!(
                 "server {server} is not the leader, mount the leader instead: {}",
@@ -86,7 +86,7 @@ pub(super) async fn once(
     mount: &MountId,
     description: &str,
     clock: &dyn Clock,
-) -> Result<Granted> {
+) -> Result<SessionGrant> {
     let request = v1::EstablishReq {
         uuid: Bytes::copy_from_slice(&mount.uuid),
         verifier: Bytes::copy_from_slice(&mount.verifier),
@@ -96,8 +96,8 @@ pub(super) async fn once(
         description: description.to_string(),
         required: REQUIRED.iter().map(|name| name.to_string()).collect(),
     };
-    let asked = clock.steady_nanos();
-    let reply = timeout(ANSWER, client.establish(request)).await;
+    let sent_at = clock.steady_nanos();
+    let reply = timeout(REPLY_TIMEOUT, client.establish(request)).await;
     let reply = reply.map_err(|_| FsError::new(Code::Unavailable, "no answer to establish"))?;
     let reply = reply.map_err(|s| status::to_error(&s))?.into_inner();
     let rep =
@@ -105,8 +105,8 @@ pub(super) async fn once(
     negotiate::protocol(rep.protocol, rep.protocol).map_err(too_old)?;
     // An older server ignores the list of required features.
     negotiate::demand(REQUIRED, &rep.features).map_err(too_old)?;
-    let wall_offset_nanos = offset(None, rep.server_time, asked, clock.steady_nanos())?;
-    Ok(Granted {
+    let wall_offset_nanos = offset(None, rep.server_time, sent_at, clock.steady_nanos())?;
+    Ok(SessionGrant {
         identity: Identity { sid: rep.sid, epoch: rep.epoch },
         root: Ino(rep.root),
         acts_as: rep.acts_as.as_ref().map(convert::credentials_from),
@@ -138,15 +138,15 @@ fn too_old(why: FsError) -> FsError {
 pub(super) fn offset(
     known: Option<i64>,
     theirs: Option<v1::Timestamp>,
-    asked: i128,
+    sent_at: i128,
     answered: i128,
 ) -> Result<i64> {
     let theirs = convert::time_from(theirs)?.as_nanos();
-    let (least, most) = (theirs - answered, theirs - asked);
+    let (least, most) = (theirs - answered, theirs - sent_at);
     let offset = match known {
         // Not if our clock was set back in between.
         Some(known) if least <= most => i128::from(known).clamp(least, most),
-        _ => theirs - (asked + answered) / 2,
+        _ => theirs - (sent_at + answered) / 2,
     };
     Ok(offset.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
 }

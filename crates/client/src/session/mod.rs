@@ -13,7 +13,7 @@ pub mod outbox;
 mod reclaim;
 
 use crate::clock::Clock;
-use crate::config::{Address, Config, Patience};
+use crate::config::{Address, Config, RetryPolicy};
 use crate::interrupt;
 use crate::metrics::Metrics;
 pub use control::ObjectsAt;
@@ -24,7 +24,7 @@ use dfs_core::time::Timestamp;
 use dfs_core::{BootTime, Code, FsError, Ino, Result};
 use dfs_proto::v1;
 use dfs_threads::Threads;
-use establish::Granted;
+use establish::SessionGrant;
 pub use mount_id::MountId;
 use ops::Ops;
 use outbox::Outbox;
@@ -102,7 +102,7 @@ struct State {
     made_directories: bool,
     objects_at: ObjectsAt,
     /// The leader epoch that received our reclaim, even if it did not confirm completion.
-    restated_to: u32,
+    reclaimed_epoch: u32,
     /// See [`Session::calls_in_turn`].
     calls_in_turn: bool,
     /// The server reported that `identity` has expired.
@@ -123,7 +123,7 @@ pub struct Session {
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
     server: Address,
-    patience: Patience,
+    retry_policy: RetryPolicy,
     multiuser: bool,
     threads: Threads,
     description: String,
@@ -164,7 +164,7 @@ impl Session {
             ops: Ops::new(granted.identity.sid, granted.next_op, slots),
             state: Mutex::new(State::new(&granted, clock.now())),
             server: config.server.clone(),
-            patience: config.patience,
+            retry_policy: config.patience,
             multiuser: config.multiuser,
             threads: config.threads,
             description: config.description.clone(),
@@ -188,7 +188,8 @@ impl Session {
         control::spawn(Arc::clone(self))
     }
 
-    /// Ends the session at the server and the control thread. Waits for both, at most a few seconds.
+    /// Ends the session at the server and the control thread. Waits for both, at most a few
+    /// seconds.
     pub async fn close(&self) {
         self.closing.send_replace(true);
         self.gate.send_modify(|n| *n += 1);
@@ -267,7 +268,7 @@ impl Session {
     /// during a suspension is detected before stale state is used (PROTOCOL 5.2).
     pub fn lease_left(&self) -> Option<Duration> {
         let now = self.clock.now();
-        let (stopped, lapsed, left) = self.state().look(now);
+        let (stopped, lapsed, left) = self.state().sample(now);
         if let Some(since) = lapsed.or(stopped)
             && let Some(events) = self.events()
         {
@@ -314,11 +315,11 @@ impl Session {
         if self.lease_left().is_some() {
             return Ok(());
         }
-        let patience = match self.patience {
-            Patience::Hard => None,
-            Patience::Soft(d) => Some(Instant::now() + d),
+        let deadline = match self.retry_policy {
+            RetryPolicy::Hard => None,
+            RetryPolicy::Soft(d) => Some(Instant::now() + d),
         };
-        interrupt::wait(Box::pin(self.gate_until(patience))).await?
+        interrupt::wait(Box::pin(self.gate_until(deadline))).await?
     }
 
     /// Like [`gate`](Self::gate), but with a `deadline` and not interruptible.
@@ -406,7 +407,7 @@ impl Session {
     }
 
     /// Enters a new session that the server granted in place of an expired one.
-    fn replace(&self, granted: &Granted) {
+    fn replace(&self, granted: &SessionGrant) {
         if granted.identity == self.identity() {
             // The server still has the session, so its state and its replies remain valid.
             self.state().expired = false;
@@ -452,7 +453,7 @@ impl Session {
 }
 
 impl State {
-    fn new(granted: &Granted, now: BootTime) -> State {
+    fn new(granted: &SessionGrant, now: BootTime) -> State {
         State {
             identity: granted.identity,
             root: granted.root,
@@ -466,7 +467,7 @@ impl State {
             ordered_calls: false,
             made_directories: false,
             objects_at: ObjectsAt::NameServer,
-            restated_to: 0,
+            reclaimed_epoch: 0,
             calls_in_turn: false,
             expired: false,
             refused: None,
@@ -480,7 +481,7 @@ impl State {
 
     /// Returns the start of a suspension, if any; the time since which the kernel may be stale, if
     /// the lease has just expired; and the remaining lease time.
-    fn look(&mut self, now: BootTime) -> (Option<BootTime>, Option<BootTime>, Option<Duration>) {
+    fn sample(&mut self, now: BootTime) -> (Option<BootTime>, Option<BootTime>, Option<Duration>) {
         let last = self.beat;
         let stopped = (now.since(last) > STOPPED).then_some(last);
         if stopped.is_some() {

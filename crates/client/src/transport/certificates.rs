@@ -18,11 +18,11 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 /// Timeout for the connection and for the certificate request.
-const ANSWER: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which a mount checks whether its certificate is due for renewal.
-const LOOK: Duration = Duration::from_secs(3600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The same when the certificate is about to expire or has expired.
-const LOOK_SOON: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL_NEAR_EXPIRY: Duration = Duration::from_secs(10);
 
 /// Redeems an invitation at `server` (`HOST:PORT`), stores the identity and returns its name. With
 /// `first`, does nothing if a valid identity is already stored.
@@ -102,7 +102,7 @@ async fn is_refused(server: &str, identity: &Identity) -> Result<bool> {
 /// a different server responds; `NotSupported` without the Kerberos helper program.
 pub async fn ticket(server: &str) -> Result<String> {
     let Opened { channel, host, binding } = Box::pin(open(server, Connector::unproven()?)).await?;
-    let (token, ticket) = beside(move || Ticket::show(&host, &binding, None)).await?;
+    let (token, ticket) = on_blocking_thread(move || Ticket::show(&host, &binding, None)).await?;
     let changing = change().await?;
     let place = changing.place(server)?;
     let key = place.key()?;
@@ -110,7 +110,7 @@ pub async fn ticket(server: &str) -> Result<String> {
     let mut auth = AuthClient::new(channel);
     let shown = answer(auth.ticket(request)).await?;
     // The reply is trusted only after the server is authenticated.
-    beside(move || ticket.is_answered(&shown.token)).await?;
+    on_blocking_thread(move || ticket.is_answered(&shown.token)).await?;
     let given = shown.certificate.unwrap_or_default();
     place.put(&identity(key, &given)?)?;
     Ok(given.name)
@@ -122,7 +122,7 @@ fn host(server: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-pub(crate) async fn beside<T: Send + 'static>(
+pub(crate) async fn on_blocking_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
@@ -179,13 +179,16 @@ pub async fn keep(server: &Address) {
         }
         let identity = Identities::of_caller().find(server).ok().flatten();
         let left = identity.and_then(|identity| identity.left(SystemTime::now()).ok());
-        tokio::time::sleep(left.map_or(LOOK, |left| (left / 2).clamp(LOOK_SOON, LOOK))).await;
+        tokio::time::sleep(left.map_or(CHECK_INTERVAL, |left| {
+            (left / 2).clamp(CHECK_INTERVAL_NEAR_EXPIRY, CHECK_INTERVAL)
+        }))
+        .await;
     }
 }
 
 /// Locks the identity store. Another process may hold the lock while it waits for a server.
 async fn change() -> Result<Changing> {
-    beside(|| Identities::of_caller().change()).await
+    on_blocking_thread(|| Identities::of_caller().change()).await
 }
 
 /// A connection that is not reopened when it breaks.
@@ -201,7 +204,7 @@ pub(super) struct Opened {
 pub(super) async fn open(server: &str, connector: Connector) -> Result<Opened> {
     let away = |why: String| FsError::new(Code::Unavailable, format!("server {server}: {why}"));
     super::resolve(server).await.map_err(|error| away(reason(&error)))?;
-    let connected = timeout(ANSWER, async {
+    let connected = timeout(REPLY_TIMEOUT, async {
         let (reached, stream) = reach_one(server).await?;
         io::Result::Ok((reached, connector.connect(stream).await?))
     });
@@ -220,7 +223,7 @@ pub(super) async fn open(server: &str, connector: Connector) -> Result<Opened> {
 pub(super) async fn answer<T: Reply>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T> {
-    let reply = timeout(ANSWER, Box::pin(call)).await;
+    let reply = timeout(REPLY_TIMEOUT, Box::pin(call)).await;
     let reply = reply.map_err(|_| FsError::new(Code::Unavailable, "no answer in time"))?;
     reply.map_err(|status| status::to_error(&status))?.into_inner().into_result()
 }

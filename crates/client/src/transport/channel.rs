@@ -3,7 +3,7 @@
 
 use super::connector::{Opened, open, open_store};
 use super::stream::CallStream;
-use super::written::{Counted, Written};
+use super::written::{CountingStream, WriteCounter};
 use crate::config::Address;
 use dfs_core::limits::{CONNECTION_WINDOW, MESSAGE_MAX, STREAM_WINDOW};
 use dfs_core::{Code, FsError, Result};
@@ -165,13 +165,17 @@ pub(super) fn direct_calls(server: &Address, runtime: Handle) -> Result<CallStre
 }
 
 /// A connection for [`Purpose::Direct`] that counts what it writes.
-pub(super) fn connect_direct(server: &Address, written: &Written) -> Result<Channel> {
+pub(super) fn connect_direct(server: &Address, written: &WriteCounter) -> Result<Channel> {
     let endpoint = endpoint(server, Purpose::Direct)?;
     let (server, written) = (server.clone(), written.clone());
-    Ok(endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
-        let (server, written) = (server.clone(), written.clone());
-        async move { io::Result::Ok(TokioIo::new(Counted::new(open(&server).await?.0, written))) }
-    })))
+    Ok(
+        endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
+            let (server, written) = (server.clone(), written.clone());
+            async move {
+                io::Result::Ok(TokioIo::new(CountingStream::new(open(&server).await?.0, written)))
+            }
+        })),
+    )
 }
 
 fn endpoint(server: &Address, purpose: Purpose) -> Result<Endpoint> {

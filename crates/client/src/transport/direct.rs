@@ -1,17 +1,17 @@
 //! Direct calls, which the requesting thread sends over a dedicated connection without waking
 //! another thread. Their replies arrive later (`docs/internals/design/delegated-directories.md`).
 
-mod line;
+mod connection;
 
 use super::channel::direct_calls;
-use super::stream::{CallStream, PendingReply, Place};
+use super::stream::{CallPosition, CallStream, PendingReply};
 use crate::config::Address;
 use crate::sending;
+use connection::Connection;
 use dfs_core::limits::AHEAD_CALLS;
 use dfs_proto::status;
 use dfs_proto::v1::one_call;
 use dfs_threads::Threads;
-use line::Line;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
@@ -24,12 +24,12 @@ pub(crate) struct Sent(Arc<Sending>);
 #[derive(Debug, Default)]
 struct Sending {
     written: AtomicBool,
-    place: OnceLock<Place>,
+    place: OnceLock<CallPosition>,
 }
 
 impl Sent {
     /// Records the call's position and whether it is `written`.
-    fn begun(&self, place: Place, written: bool) {
+    fn begun(&self, place: CallPosition, written: bool) {
         // A call is sent directly only once; retries take the normal path.
         let _ = self.0.place.set(place);
         self.0.written.store(written, Ordering::Release);
@@ -45,14 +45,14 @@ impl Sent {
 pub(crate) struct Direct {
     server: Address,
     threads: Threads,
-    way: OnceLock<Option<Way>>,
+    driver: OnceLock<Option<Driver>>,
 }
 
 /// What drives the connection.
 #[derive(Debug)]
-enum Way {
+enum Driver {
     /// The thread that sends.
-    Sender(Line),
+    Sender(Connection),
     /// The single-threaded runtime, in which a started call counts as written.
     Runtime(CallStream),
 }
@@ -60,7 +60,7 @@ enum Way {
 impl Direct {
     /// Creates an unopened direct connection to `server`.
     pub(crate) fn new(server: &Address, threads: Threads) -> Direct {
-        Direct { server: server.clone(), threads, way: OnceLock::new() }
+        Direct { server: server.clone(), threads, driver: OnceLock::new() }
     }
 
     /// Sends a call on this thread, if it may, and sets `sent` once it is written to a stream that
@@ -77,13 +77,13 @@ impl Direct {
         }
         let after = after.iter().map(|sent| sent.0.place.get()).collect::<Option<Vec<_>>>()?;
         let takes = |calls: &CallStream| !calls.is_absent() && calls.under_way() < AHEAD_CALLS;
-        let (open, begun) = match self.way()? {
-            Way::Sender(line) => {
-                let mut turn = line.enter()?;
+        let (open, begun) = match self.driver()? {
+            Driver::Sender(connection) => {
+                let mut turn = connection.enter()?;
                 let open = takes(turn.calls()).then(|| turn.calls().is_open())?;
                 (open, turn.send(request()?, &after))
             }
-            Way::Runtime(calls) => {
+            Driver::Runtime(calls) => {
                 let open = takes(calls).then(|| calls.is_open())?;
                 let begun = calls.begin(request()?, &after);
                 (open, begun.map(|begun| begun.map(|answering| (answering, true))))
@@ -99,25 +99,29 @@ impl Direct {
 
     /// Reads replies without delay, because a caller is about to wait for them.
     pub(crate) fn hurry(&self) {
-        if let Some(Some(Way::Sender(line))) = self.way.get() {
-            line.hurry();
+        if let Some(Some(Driver::Sender(connection))) = self.driver.get() {
+            connection.hurry();
         }
     }
 
-    fn way(&self) -> Option<&Way> {
-        let way = self.way.get_or_init(|| {
-            let way = match self.threads {
-                Threads::Many => Line::open(&self.server).map(Way::Sender),
-                Threads::One(_) => direct_calls(&self.server, Handle::current()).map(Way::Runtime),
+    fn driver(&self) -> Option<&Driver> {
+        let driver = self.driver.get_or_init(|| {
+            let driver = match self.threads {
+                Threads::Many => Connection::open(&self.server).map(Driver::Sender),
+                Threads::One(_) => {
+                    direct_calls(&self.server, Handle::current()).map(Driver::Runtime)
+                }
             };
-            way.inspect_err(|error| tracing::warn!(%error, "cannot open a direct connection")).ok()
+            driver
+                .inspect_err(|error| tracing::warn!(%error, "cannot open a direct connection"))
+                .ok()
         });
-        way.as_ref()
+        driver.as_ref()
     }
 }
 
 /// The error for a direct call that timed out.
-pub(crate) fn no_answer() -> Status {
+pub(crate) fn timeout_error() -> Status {
     status::ended("no answer on the direct connection in time")
 }
 

@@ -1,29 +1,31 @@
 //! The transport: connections to the server and single attempts at a call. Small calls share one
 //! stream, and calls acknowledged on sending use a direct connection. Retries are in `rpc`.
 
+mod authenticator;
 mod certificates;
 mod channel;
 mod connector;
 pub(crate) mod direct;
-mod introducer;
 mod lookup;
 mod stream;
 mod verbs;
 mod written;
 
-pub(crate) use certificates::beside;
+pub use authenticator::TicketAuthenticator;
+pub(crate) use certificates::on_blocking_thread;
 pub use certificates::{join, keep, present, renew, ticket};
 pub use channel::{Channels, connect_now};
 pub(crate) use channel::{data_channel, session_client};
 pub use connector::{reach, reason, secured};
 pub(crate) use direct::Sent;
-pub use introducer::Introducer;
 pub use lookup::resolve;
 pub use verbs::{Call, Verb};
 
 use rand::TryRng;
 use rand::rngs::SysRng;
 use std::time::Duration;
+
+deprecated_names!(transport);
 
 /// A random delay between `d / 2` and `d`, so that clients that failed together do not retry
 /// together.

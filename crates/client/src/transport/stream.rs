@@ -20,28 +20,28 @@ use tonic::{Code, Status};
 pub struct CallStream {
     client: CallsClient<Channel>,
     runtime: Handle,
-    line: Arc<Mutex<Option<Arc<Line>>>>,
+    open_stream: Arc<Mutex<Option<Arc<OpenStream>>>>,
     /// The server does not support the call stream.
     absent: Arc<AtomicBool>,
 }
 
 /// The outcome of a call.
-type Answer = Result<one_answer::Reply, Status>;
-type Tell = oneshot::Sender<Answer>;
+type CallOutcome = Result<one_answer::Reply, Status>;
+type ReplySender = oneshot::Sender<CallOutcome>;
 
 /// One stream.
 #[derive(Debug)]
-struct Line {
+struct OpenStream {
     calls: mpsc::UnboundedSender<OneCall>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<PendingCalls>,
     /// Notified when no call is outstanding.
     quiet: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingCalls {
     last: u64,
-    answers: HashMap<u64, Tell>,
+    answers: HashMap<u64, ReplySender>,
     /// The server has accepted the stream.
     opened: bool,
     /// Why the stream has ended.
@@ -51,7 +51,7 @@ struct Waiting {
 impl CallStream {
     /// Over `client`, driven by `runtime`.
     pub fn new(client: CallsClient<Channel>, runtime: Handle) -> CallStream {
-        CallStream { client, runtime, line: Arc::default(), absent: Arc::default() }
+        CallStream { client, runtime, open_stream: Arc::default(), absent: Arc::default() }
     }
 
     /// Whether the server turned out not to support the call stream.
@@ -72,8 +72,8 @@ impl CallStream {
         }
     }
 
-    async fn answer(&self, request: one_call::Request) -> Answer {
-        self.line().call(request, 0)?.await
+    async fn answer(&self, request: one_call::Request) -> CallOutcome {
+        self.open_stream().call(request, 0)?.await
     }
 
     /// Starts a call, which the server executes after those in `after`. The reply arrives while the
@@ -81,10 +81,13 @@ impl CallStream {
     pub fn begin(
         &self,
         request: one_call::Request,
-        after: &[&Place],
+        after: &[&CallPosition],
     ) -> Result<Option<PendingReply>, Status> {
-        let line = self.line();
-        if after.iter().any(|place| !std::ptr::eq(place.line.as_ptr(), Arc::as_ptr(&line))) {
+        let open_stream = self.open_stream();
+        if after
+            .iter()
+            .any(|place| !std::ptr::eq(place.open_stream.as_ptr(), Arc::as_ptr(&open_stream)))
+        {
             return Ok(None);
         }
         let after = match after {
@@ -92,62 +95,67 @@ impl CallStream {
             [place] => place.id,
             _ => AFTER_ALL,
         };
-        line.call(request, after).map(Some)
+        open_stream.call(request, after).map(Some)
     }
 
     /// Whether the stream is believed to be open on the server.
     pub fn is_open(&self) -> bool {
-        self.present().is_some_and(|line| {
-            let waiting = line.waiting();
+        self.present().is_some_and(|open_stream| {
+            let waiting = open_stream.waiting();
             waiting.opened && waiting.ended.is_none()
         })
     }
 
     /// The number of calls in flight.
     pub fn under_way(&self) -> usize {
-        self.present().map_or(0, |line| line.waiting().answers.len())
+        self.present().map_or(0, |open_stream| open_stream.waiting().answers.len())
     }
 
     /// Returns when no call is in flight.
     pub async fn quiet(&self) {
-        while let Some(line) = self.present() {
-            let quiet = line.quiet.notified();
+        while let Some(open_stream) = self.present() {
+            let quiet = open_stream.quiet.notified();
             tokio::pin!(quiet);
             quiet.as_mut().enable();
-            if line.waiting().answers.is_empty() {
+            if open_stream.waiting().answers.is_empty() {
                 return;
             }
             quiet.await;
         }
     }
 
-    fn present(&self) -> Option<Arc<Line>> {
-        self.line.lock().expect("no panic under this lock").clone()
+    fn present(&self) -> Option<Arc<OpenStream>> {
+        self.open_stream.lock().expect("no panic under this lock").clone()
     }
 
-    fn line(&self) -> Arc<Line> {
-        let mut present = self.line.lock().expect("no panic under this lock");
-        if let Some(line) = &*present
-            && line.waiting().ended.is_none()
+    fn open_stream(&self) -> Arc<OpenStream> {
+        let mut present = self.open_stream.lock().expect("no panic under this lock");
+        if let Some(open_stream) = &*present
+            && open_stream.waiting().ended.is_none()
         {
-            return Arc::clone(line);
+            return Arc::clone(open_stream);
         }
         let (calls, queue) = mpsc::unbounded_channel();
-        let line = Arc::new(Line { calls, waiting: Mutex::default(), quiet: Notify::new() });
-        *present = Some(Arc::clone(&line));
-        self.runtime.spawn(self.clone().serve(Arc::clone(&line), queue));
-        line
+        let open_stream =
+            Arc::new(OpenStream { calls, waiting: Mutex::default(), quiet: Notify::new() });
+        *present = Some(Arc::clone(&open_stream));
+        self.runtime.spawn(self.clone().serve(Arc::clone(&open_stream), queue));
+        open_stream
     }
 
     /// Dispatches the replies of a stream until it ends.
-    async fn serve(mut self, line: Arc<Line>, queue: mpsc::UnboundedReceiver<OneCall>) {
+    async fn serve(
+        mut self,
+        open_stream: Arc<OpenStream>,
+        queue: mpsc::UnboundedReceiver<OneCall>,
+    ) {
         let status = match self.client.run(UnboundedReceiverStream::new(queue)).await {
             Ok(answers) => {
-                line.waiting().opened = true;
+                open_stream.waiting().opened = true;
                 let mut answers = answers.into_inner();
                 loop {
                     match answers.message().await {
-                        Ok(Some(answer)) => line.answered(answer),
+                        Ok(Some(answer)) => open_stream.answered(answer),
                         Ok(None) => break status::ended("the server ended the stream"),
                         Err(status) => break status,
                     }
@@ -158,12 +166,12 @@ impl CallStream {
                 status
             }
         };
-        line.end(&status);
+        open_stream.end(&status);
     }
 }
 
-impl Line {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+impl OpenStream {
+    fn waiting(&self) -> MutexGuard<'_, PendingCalls> {
         self.waiting.lock().expect("no panic under this lock")
     }
 
@@ -176,24 +184,24 @@ impl Line {
         let (id, answer) = self.begin()?;
         // If the stream has just ended, the reply reports why.
         let _ = self.calls.send(OneCall { id, after, request: Some(request) });
-        Ok(PendingReply { line: self, id, answer })
+        Ok(PendingReply { open_stream: self, id, answer })
     }
 
-    fn begin(&self) -> Result<(u64, oneshot::Receiver<Answer>), Status> {
+    fn begin(&self) -> Result<(u64, oneshot::Receiver<CallOutcome>), Status> {
         let mut waiting = self.waiting();
         if let Some(status) = &waiting.ended {
             return Err(status.clone());
         }
         waiting.last += 1;
-        let (id, (tell, answer)) = (waiting.last, oneshot::channel());
-        waiting.answers.insert(id, tell);
+        let (id, (reply_sender, answer)) = (waiting.last, oneshot::channel());
+        waiting.answers.insert(id, reply_sender);
         Ok((id, answer))
     }
 
     fn answered(&self, answer: OneAnswer) {
         // The caller may have stopped waiting.
-        let Some(tell) = self.take(answer.id) else { return };
-        let _ = tell.send(match answer.reply {
+        let Some(reply_sender) = self.take(answer.id) else { return };
+        let _ = reply_sender.send(match answer.reply {
             Some(one_answer::Reply::Unread(unread)) => Err(status::from_unread(unread)),
             Some(reply) => Ok(reply),
             None => Err(status::internal("a reply that this client does not know")),
@@ -204,20 +212,20 @@ impl Line {
     fn end(&self, status: &Status) {
         let mut waiting = self.waiting();
         waiting.ended = Some(status.clone());
-        for (_, tell) in waiting.answers.drain() {
-            let _ = tell.send(Err(status.clone()));
+        for (_, reply_sender) in waiting.answers.drain() {
+            let _ = reply_sender.send(Err(status.clone()));
         }
         drop(waiting);
         self.quiet.notify_waiters();
     }
 
-    fn take(&self, id: u64) -> Option<Tell> {
+    fn take(&self, id: u64) -> Option<ReplySender> {
         let mut waiting = self.waiting();
-        let tell = waiting.answers.remove(&id);
-        if tell.is_some() && waiting.answers.is_empty() {
+        let reply_sender = waiting.answers.remove(&id);
+        if reply_sender.is_some() && waiting.answers.is_empty() {
             self.quiet.notify_waiters();
         }
-        tell
+        reply_sender
     }
 }
 
@@ -225,27 +233,27 @@ impl Line {
 /// stream ended.
 #[derive(Debug)]
 pub struct PendingReply {
-    line: Arc<Line>,
+    open_stream: Arc<OpenStream>,
     id: u64,
-    answer: oneshot::Receiver<Answer>,
+    answer: oneshot::Receiver<CallOutcome>,
 }
 
 /// The position of a call: its stream and ID.
 #[derive(Clone, Debug)]
-pub struct Place {
-    line: Weak<Line>,
+pub struct CallPosition {
+    open_stream: Weak<OpenStream>,
     id: u64,
 }
 
 impl PendingReply {
     /// The position of this call.
-    pub fn place(&self) -> Place {
-        Place { line: Arc::downgrade(&self.line), id: self.id }
+    pub fn place(&self) -> CallPosition {
+        CallPosition { open_stream: Arc::downgrade(&self.open_stream), id: self.id }
     }
 }
 
 impl Future for PendingReply {
-    type Output = Answer;
+    type Output = CallOutcome;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = ready!(Pin::new(&mut self.answer).poll(cx));
@@ -255,7 +263,7 @@ impl Future for PendingReply {
 
 impl Drop for PendingReply {
     fn drop(&mut self) {
-        drop(self.line.take(self.id));
+        drop(self.open_stream.take(self.id));
     }
 }
 

@@ -57,7 +57,7 @@ fn sizes(request: &SetAttrReq) -> bool {
 macro_rules! verbs {
     (
         calls { $($verb:ident $text:literal: $request:ty => $reply:ty, $service:ident $client:ident::$method:ident,
-                  $mutates:literal, [$($way:tt)*];)* }
+                  $mutates:literal, [$($driver:tt)*];)* }
         others { $($other:ident $other_text:literal;)* }
     ) => {
         /// Names of all calls, unary and streamed.
@@ -71,7 +71,7 @@ macro_rules! verbs {
 
             /// Whether it need not wait for deferred creates; a commit carries its own
             /// (`docs/internals/design/delegated-directories.md`).
-            pub(crate) fn tells_itself(self) -> bool {
+            pub(crate) fn skips_pending_creates(self) -> bool {
                 matches!(self, Verb::Commit | Verb::Reserve)
             }
 
@@ -92,11 +92,11 @@ macro_rules! verbs {
             const MUTATES: bool = $mutates;
 
             fn packed(&self) -> Option<one_call::Request> {
-                streamed!(pack $verb, self, $($way)*)
+                streamed!(pack $verb, self, $($driver)*)
             }
 
             fn unpacked(reply: one_answer::Reply) -> Result<$reply, Status> {
-                let reply = streamed!(unpack $verb, reply, $($way)*);
+                let reply = streamed!(unpack $verb, reply, $($driver)*);
                 reply.ok_or_else(|| status::internal("the reply of another call"))
             }
 

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 /// Counts the bytes written by successive connections to one server. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Written(Arc<Counts>);
+pub(super) struct WriteCounter(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -19,7 +19,7 @@ struct Counts {
     flushed: watch::Sender<u64>,
 }
 
-impl Written {
+impl WriteCounter {
     /// The bytes written so far.
     pub(super) fn count(&self) -> u64 {
         self.0.written.load(Ordering::Acquire)
@@ -34,14 +34,14 @@ impl Written {
 
 /// A connection that counts.
 #[derive(Debug)]
-pub(super) struct Counted<C> {
+pub(super) struct CountingStream<C> {
     inner: C,
-    written: Written,
+    written: WriteCounter,
 }
 
-impl<C> Counted<C> {
-    pub(super) fn new(inner: C, written: Written) -> Counted<C> {
-        Counted { inner, written }
+impl<C> CountingStream<C> {
+    pub(super) fn new(inner: C, written: WriteCounter) -> CountingStream<C> {
+        CountingStream { inner, written }
     }
 
     fn wrote(&self, result: io::Result<usize>) -> Poll<io::Result<usize>> {
@@ -52,7 +52,7 @@ impl<C> Counted<C> {
     }
 }
 
-impl<C: AsyncRead + Unpin> AsyncRead for Counted<C> {
+impl<C: AsyncRead + Unpin> AsyncRead for CountingStream<C> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -62,7 +62,7 @@ impl<C: AsyncRead + Unpin> AsyncRead for Counted<C> {
     }
 }
 
-impl<C: AsyncWrite + Unpin> AsyncWrite for Counted<C> {
+impl<C: AsyncWrite + Unpin> AsyncWrite for CountingStream<C> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -108,9 +108,9 @@ mod tests {
 
     #[tokio::test]
     async fn written_is_what_the_other_side_can_read() {
-        let written = Written::default();
+        let written = WriteCounter::default();
         let (here, mut there) = duplex(8);
-        let mut counted = Counted::new(here, written.clone());
+        let mut counted = CountingStream::new(here, written.clone());
         assert_eq!(counted.write(b"123456789").await.unwrap(), 8, "there is no more room");
         assert_eq!(written.count(), 8);
         let eight = written.reaches(8);
@@ -122,7 +122,7 @@ mod tests {
         there.read_exact(&mut [0; 8]).await.unwrap();
         // The next connection goes on counting.
         let (here, _there) = duplex(8);
-        let mut next = Counted::new(here, written.clone());
+        let mut next = CountingStream::new(here, written.clone());
         next.write_all(b"9").await.unwrap();
         next.flush().await.unwrap();
         written.reaches(9).await;

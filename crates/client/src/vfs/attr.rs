@@ -2,8 +2,8 @@
 
 use super::{Entry, Vfs};
 use crate::client::Client;
-use crate::client::early::{About, EarlyChange};
-use crate::metadata::{Asked, Key, Xattrs};
+use crate::client::early::{ChangeScope, EarlyChange};
+use crate::metadata::{Key, RequestStamp, Xattrs};
 use crate::pending::creates::PendingCreate;
 use dfs_core::access::{self, Acl, Credentials};
 use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
@@ -26,7 +26,7 @@ impl Vfs {
             if !self.content.files.is_behind(&attr) {
                 break;
             }
-            match self.content.revalidator.follow_up(&attr).await {
+            match self.content.revalidator.advance_to(&attr).await {
                 Err(error) if error.code == Code::Interrupted => return Err(error),
                 // On failure its readers continue with the cached version.
                 Err(_) => break,
@@ -52,7 +52,7 @@ impl Vfs {
     /// `AccessDenied`, `ReadOnly`, `FileTooBig`; with a size those of taking the write lease.
     pub async fn setattr(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         fh: Option<u64>,
         mut set: SetAttr,
@@ -62,32 +62,32 @@ impl Vfs {
         }
         self.writable()?;
         if set.size.is_some() && fh.is_none() {
-            self.check_for_squashed(who, ino, access::WRITE).await?;
+            self.check_for_squashed(creds, ino, access::WRITE).await?;
         }
         if set.mtime.is_some() && set.size.is_none() {
             self.content.collect_mapped_pages(ino).await?;
         }
         if let Some(size) = set.size {
             let attr = match fh.filter(|fh| self.strict.has(*fh)) {
-                Some(fh) => self.cut_strict(who, ino, fh, size).await?,
-                None => self.content.writer.set_size(who, ino, fh, size).await?,
+                Some(fh) => self.cut_strict(creds, ino, fh, size).await?,
+                None => self.content.writer.set_size(creds, ino, fh, size).await?,
             };
             set.size = None;
             if set.is_empty() {
                 return Ok(self.client.entry(attr));
             }
         }
-        if self.change_early(who, ino, &set).await? {
+        if self.change_early(creds, ino, &set).await? {
             return Ok(self.client.entry(self.client.attr(ino).await?));
         }
-        let attr = match self.stage(who, ino, &set).await? {
+        let attr = match self.stage(creds, ino, &set).await? {
             Some(attr) => attr,
             None => {
                 if set.mtime.is_some() {
                     // The commit of earlier writes would overwrite the new time.
                     self.content.save(ino).await?;
                 }
-                self.set_at_server(who, ino, fh, &set).await?
+                self.set_at_server(creds, ino, fh, &set).await?
             }
         };
         Ok(self.client.entry(attr))
@@ -96,15 +96,15 @@ impl Vfs {
     /// Stages new times for the next commit if the file is open for writing here and the caller
     /// clearly may set them; otherwise the server decides. Mode and owner are not staged, since
     /// other clients must see permission changes immediately, unless the create is still deferred.
-    async fn stage(&self, who: &Credentials, ino: Ino, set: &SetAttr) -> Result<Option<Attr>> {
+    async fn stage(&self, creds: &Credentials, ino: Ino, set: &SetAttr) -> Result<Option<Attr>> {
         if set.size.is_some() || !self.client.is_open(ino) {
             return Ok(None);
         }
         let mut attr = self.client.attr(ino).await?;
-        if self.change_deferred(who, &attr, set) {
+        if self.change_deferred(creds, &attr, set) {
             attr = self.client.attr(ino).await?;
         }
-        if who.owns(&attr)
+        if creds.owns(&attr)
             && let Some(times) = only_times(&attr, set)
             && self.content.stage_attrs(ino, &times)
         {
@@ -119,9 +119,9 @@ impl Vfs {
 
     /// Applies the mode and owner in `set` to a file whose create is deferred, if the caller
     /// clearly may (`docs/internals/design/delegated-directories.md`).
-    fn change_deferred(&self, who: &Credentials, attr: &Attr, set: &SetAttr) -> bool {
+    fn change_deferred(&self, creds: &Credentials, attr: &Attr, set: &SetAttr) -> bool {
         let new = SetAttr { mode: set.mode, uid: set.uid, gid: set.gid, ..SetAttr::default() };
-        if new.is_empty() || !may_plainly(who, attr, &new) {
+        if new.is_empty() || !may_plainly(creds, attr, &new) {
             return false;
         }
         let changed = self.client.pending.creates.change(attr.ino, &new);
@@ -141,11 +141,11 @@ impl Vfs {
     /// and false if nothing was done and the caller must make a synchronous request.
     ///
     /// Errors: those of waiting for an unreachable server.
-    async fn change_early(&self, who: &Credentials, ino: Ino, set: &SetAttr) -> Result<bool> {
+    async fn change_early(&self, creds: &Credentials, ino: Ino, set: &SetAttr) -> Result<bool> {
         let client = &self.client;
         let pending = &client.pending;
         let is_told = |file: &Arc<PendingCreate>| {
-            pending.order.last(file.drawn.ino).is_some_and(|step| step.sent().is_set())
+            pending.order.last(file.reserved.ino).is_some_and(|step| step.sent().is_set())
         };
         // An unsent create would change the directory's times afterwards.
         if !client.metadata.is_delegated(ino) || !pending.creates.within(ino).iter().all(is_told) {
@@ -153,21 +153,21 @@ impl Vfs {
         }
         let may = |attr: &Attr| {
             let times = set.atime.is_some() || set.mtime.is_some();
-            may_plainly(who, attr, set) && (!times || who.owns(attr))
+            may_plainly(creds, attr, set) && (!times || creds.owns(attr))
         };
         let known_here = |at| {
             let number = client.metadata.change_early(ino, *set, at, may)?;
             let (set, at) = (Some(convert::set_attr_to(set)), Some(convert::time_to(at)));
             let request = v1::SetAttrReq { ino: ino.0, set, at, ..Default::default() };
-            Some((request, Changed { ino, number }))
+            Some((request, PendingSetAttr { ino, number }))
         };
-        let about = About { dirs: vec![ino], of: ino, follows: ino, follows_within: true };
-        client.acknowledge_early(who, about, known_here).await
+        let about = ChangeScope { dirs: vec![ino], of: ino, follows: ino, follows_within: true };
+        client.acknowledge_early(creds, about, known_here).await
     }
 
     pub(super) async fn set_at_server(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         fh: Option<u64>,
         set: &SetAttr,
@@ -178,28 +178,28 @@ impl Vfs {
             opened: fh.is_some() && set.size.is_some(),
             ..Default::default()
         };
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let apply = move |client: &Client, reply: &v1::AttrRep| {
             let attr = convert::need_attr(reply.attr.clone())?;
-            client.metadata.own_attr(asked, &reply.mark.unwrap_or_default(), attr);
+            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
-        let reply = self.client.change(who, vec![Key::Attr(ino)], request, apply).await?;
+        let reply = self.client.change(creds, vec![Key::Attr(ino)], request, apply).await?;
         convert::need_attr(reply.attr)
     }
 
     /// Checks a permission (access(2)). `mask`: R_OK 4, W_OK 2, X_OK 1. Errors: `AccessDenied`;
     /// `ReadOnly` for writing on a read-only mount.
-    pub async fn access(&self, who: &Credentials, ino: Ino, mask: u32) -> Result<()> {
+    pub async fn access(&self, creds: &Credentials, ino: Ino, mask: u32) -> Result<()> {
         if mask & access::WRITE != 0 {
             self.writable()?;
         }
         let attr = self.client.attr(ino).await?;
-        let permitted = match self.permits(who, &attr, mask) {
+        let permitted = match self.permits(creds, &attr, mask) {
             Some(permitted) => permitted,
             None => {
                 let all = self.xattrs(ino).await?;
-                access::permits(who, &attr, acl_among(&all)?.as_ref(), mask)
+                access::permits(creds, &attr, acl_among(&all)?.as_ref(), mask)
             }
         };
         match permitted {
@@ -209,35 +209,35 @@ impl Vfs {
     }
 
     /// Checks a permission from the cache. `None` if an uncached ACL may apply.
-    pub(super) fn permits(&self, who: &Credentials, attr: &Attr, mask: u32) -> Option<bool> {
-        let overrides = access::overrides(who, attr, mask);
-        let listed = attr.has_xattrs && !overrides && who.uid != attr.uid;
+    pub(super) fn permits(&self, creds: &Credentials, attr: &Attr, mask: u32) -> Option<bool> {
+        let overrides = access::overrides(creds, attr, mask);
+        let listed = attr.has_xattrs && !overrides && creds.uid != attr.uid;
         if !listed {
-            return Some(access::permits(who, attr, None, mask));
+            return Some(access::permits(creds, attr, None, mask));
         }
         let all = self.client.metadata.xattrs(attr.ino)?;
         let acl = acl_among(&all).ok()?;
-        Some(access::permits(who, attr, acl.as_ref(), mask))
+        Some(access::permits(creds, attr, acl.as_ref(), mask))
     }
 }
 
 /// A directory attribute change that the server has not confirmed.
 #[derive(Debug)]
-struct Changed {
+struct PendingSetAttr {
     ino: Ino,
     number: u64,
 }
 
-impl EarlyChange<v1::AttrRep> for Changed {
-    fn told(&self, client: &Client, asked: Asked, reply: v1::AttrRep) -> Result<()> {
+impl EarlyChange<v1::AttrRep> for PendingSetAttr {
+    fn confirmed(&self, client: &Client, stamp: RequestStamp, reply: v1::AttrRep) -> Result<()> {
         let attr = convert::need_attr(reply.attr)?;
-        client.metadata.changed_early(asked, &reply.mark.unwrap_or_default(), attr, self.number);
+        client.metadata.confirm_set_attr(stamp, &reply.mark.unwrap_or_default(), attr, self.number);
         Ok(())
     }
 
     fn refused(&self, client: &Client) {
-        client.metadata.not_changed(self.ino, self.number);
-        client.tell_kernel(&[Key::Attr(self.ino)]);
+        client.metadata.undo_set_attr(self.ino, self.number);
+        client.invalidate_kernel(&[Key::Attr(self.ino)]);
     }
 }
 
@@ -249,11 +249,11 @@ fn acl_among(all: &Xattrs) -> Result<Option<Acl>> {
 
 /// Whether the caller may change mode and owner without side effects, that is, without set-ID bits
 /// or an ACL.
-fn may_plainly(who: &Credentials, attr: &Attr, new: &SetAttr) -> bool {
+fn may_plainly(creds: &Credentials, attr: &Attr, new: &SetAttr) -> bool {
     let plain = [Some(attr.mode), new.mode].into_iter().flatten().all(|mode| mode & SET_ID == 0);
-    let owner = new.uid.is_none_or(|uid| access::may_set_owner(who, attr, uid));
-    let group = new.gid.is_none_or(|gid| access::may_set_group(who, attr, gid));
-    let mode = new.mode.is_none() || who.owns(attr);
+    let owner = new.uid.is_none_or(|uid| access::may_set_owner(creds, attr, uid));
+    let group = new.gid.is_none_or(|gid| access::may_set_group(creds, attr, gid));
+    let mode = new.mode.is_none() || creds.owns(attr);
     plain && !attr.has_xattrs && owner && group && mode
 }
 

@@ -44,7 +44,7 @@ impl Vfs {
     pub fn cache_drop(&self, files: &CacheDropReq) -> Result<CacheDropRep> {
         let mut bytes = 0;
         for ino in &files.inos {
-            bytes += self.content.cache.give_up_clean(Ino(*ino))?;
+            bytes += self.content.cache.evict_clean(Ino(*ino))?;
         }
         Ok(CacheDropRep { bytes })
     }
@@ -69,7 +69,7 @@ impl Vfs {
         };
         let size = file.size();
         let range = Range::of_len(part.from, CHECK_STEP);
-        let checked = self.client.beside(async move { file.check(range) }).await;
+        let checked = self.client.spawn_blocking(async move { file.check(range) }).await;
         let (bytes, damaged_bytes) =
             checked.map_err(|e| FsError::new(Code::Io, e.to_string()))??;
         let next = (range.end < size).then_some(range.end);

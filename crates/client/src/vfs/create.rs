@@ -14,7 +14,7 @@ impl Vfs {
     /// another type.
     pub async fn mknod(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &[u8],
         kind: Kind,
@@ -33,13 +33,13 @@ impl Vfs {
             rdev,
             ..Default::default()
         };
-        self.make(who, dir, name, Vec::new(), request).await
+        self.make(creds, dir, name, Vec::new(), request).await
     }
 
     /// Creates a symbolic link to `target`, 1 to 4095 bytes. Errors: as for `mkdir`.
     pub async fn symlink(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &[u8],
         target: &[u8],
@@ -50,12 +50,18 @@ impl Vfs {
             target: target.to_vec().into(),
             ..Default::default()
         };
-        self.make(who, dir, name, Vec::new(), request).await
+        self.make(creds, dir, name, Vec::new(), request).await
     }
 
     /// Creates a hard link to `ino`. Errors: as for `mkdir`; `NotPermitted` for a directory;
     /// `TooManyLinks`.
-    pub async fn link(&self, who: &Credentials, ino: Ino, dir: Ino, name: &[u8]) -> Result<Entry> {
+    pub async fn link(
+        &self,
+        creds: &Credentials,
+        ino: Ino,
+        dir: Ino,
+        name: &[u8],
+    ) -> Result<Entry> {
         let request = v1::LinkReq {
             ino: ino.0,
             dir: dir.0,
@@ -67,7 +73,7 @@ impl Vfs {
         if request.unnamed {
             // Programs use O_TMPFILE so that the name appears only with the complete content.
             self.content.save(ino).await?;
-            let entry = self.make(who, dir, name, vec![Key::Attr(ino)], request).await?;
+            let entry = self.make(creds, dir, name, vec![Key::Attr(ino)], request).await?;
             self.content.files.set_linkable(ino, false);
             return Ok(entry.for_once());
         }
@@ -76,18 +82,18 @@ impl Vfs {
         let naming = Naming { dir, ino, old: None, new: Name::new(name)? };
         let request_at = |at| v1::LinkReq { at: Some(convert::time_to(at)), ..request.clone() };
         if roomy
-            && self.name_early(who, naming, request_at).await?
-            && let Found::Entry(entry) = self.lookup(who, dir, name).await?
+            && self.name_early(creds, naming, request_at).await?
+            && let Found::Entry(entry) = self.lookup(creds, dir, name).await?
         {
             return Ok(entry.for_once());
         }
-        self.client.metadata.leaves_home(ino);
-        self.make(who, dir, name, vec![Key::Attr(ino)], request).await.map(Entry::for_once)
+        self.client.metadata.mark_shared(ino);
+        self.make(creds, dir, name, vec![Key::Attr(ino)], request).await.map(Entry::for_once)
     }
 
     pub(super) async fn make<Q>(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &[u8],
         also: Vec<Key>,
@@ -100,16 +106,16 @@ impl Vfs {
         let name = Name::new(name)?;
         let mut touched = Key::touched_by(dir, &name);
         touched.extend(also);
-        let (asked, now) = (self.client.metadata.asked(), self.client.clock.now());
+        let (stamp, now) = (self.client.metadata.stamp(), self.client.clock.now());
         let of = name.clone();
         let apply = move |client: &Client, reply: &v1::EntryRep| {
             if reply.roomy {
-                client.pending.creates.found(true, now);
+                client.pending.creates.record_free_space(true, now);
             }
             let mark = reply.mark.unwrap_or_default();
-            client.named(asked, &mark, &of, reply.attr.clone(), reply.dir.clone()).map(drop)
+            client.named(stamp, &mark, &of, reply.attr.clone(), reply.dir.clone()).map(drop)
         };
-        let reply = self.client.change(who, touched, request, apply).await?;
+        let reply = self.client.change(creds, touched, request, apply).await?;
         Ok(self.entry(dir, &name, convert::need_attr(reply.attr)?))
     }
 }

@@ -26,11 +26,11 @@ const MODES_MAX: usize = 16_384;
 /// An open directory.
 struct Handle {
     dir: Ino,
-    who: Credentials,
+    creds: Credentials,
     /// Whether the kernel caches the listing.
     kept: bool,
     /// With small positions: the cookie of each position, starting at 1.
-    told: Option<Mutex<Vec<u64>>>,
+    cookies: Option<Mutex<Vec<u64>>>,
     /// Requests on one handle run one after the other.
     walk: tokio::sync::Mutex<Walk>,
 }
@@ -74,13 +74,13 @@ impl Vfs {
     /// `AccessDenied`.
     pub async fn opendir(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         positions: Positions,
     ) -> Result<(u64, DirOpen)> {
         self.gate_of(ino).await?;
         if ino != self.root {
-            self.check_for_squashed(who, ino, access::READ).await?;
+            self.check_for_squashed(creds, ino, access::READ).await?;
         }
         // Otherwise the server checks with the request for the first page.
         let attr = self.client.metadata.attr(ino);
@@ -92,9 +92,9 @@ impl Vfs {
                     format!("inode {ino} is not a directory"),
                 ));
             }
-            let permitted = self.permits(who, &attr, access::READ);
+            let permitted = self.permits(creds, &attr, access::READ);
             if permitted.is_none() {
-                self.access(who, ino, access::READ).await?;
+                self.access(creds, ino, access::READ).await?;
             } else if permitted == Some(false) {
                 let text = format!("no permission to list directory {ino}");
                 return Err(FsError::new(Code::AccessDenied, text));
@@ -114,9 +114,9 @@ impl Vfs {
         let walk = walk.unwrap_or_default();
         let handle = Handle {
             dir: ino,
-            who: who.clone(),
+            creds: creds.clone(),
             kept,
-            told: small.then(Mutex::default),
+            cookies: small.then(Mutex::default),
             walk: walk.into(),
         };
         self.dirs.open().insert(fh, Arc::new(handle));
@@ -137,12 +137,12 @@ impl Vfs {
         let handle = handle.ok_or_else(|| FsError::from(Code::BadHandle))?;
         self.client.session.gate().await?;
         let mut walk = handle.walk.lock().await;
-        let Some(told) = &handle.told else {
+        let Some(cookies) = &handle.cookies else {
             return self.list(&handle, &mut walk, after, max, want_attrs).await;
         };
         let mut page =
-            self.list(&handle, &mut walk, cookie_at(told, after)?, max, want_attrs).await?;
-        call_small(told, after, &mut page);
+            self.list(&handle, &mut walk, cookie_at(cookies, after)?, max, want_attrs).await?;
+        call_small(cookies, after, &mut page);
         Ok(page)
     }
 
@@ -172,7 +172,7 @@ impl Vfs {
             let items = walk.after(from, max - out.len());
             if items.is_empty() {
                 let real = out.iter().any(|listed: &Listed| listed.cookie > PARENT);
-                if real || !walk.more(&self.client, &handle.who, handle.dir, want_attrs).await? {
+                if real || !walk.more(&self.client, &handle.creds, handle.dir, want_attrs).await? {
                     break;
                 }
                 continue;
@@ -187,7 +187,7 @@ impl Vfs {
 
     /// The kernel has read a directory to its end. `listing` is the ID of a complete listing.
     fn ended(&self, dir: Ino, listing: Option<u64>) {
-        let listing = listing.filter(|id| self.client.metadata.lend_listing(dir, *id));
+        let listing = listing.filter(|id| self.client.metadata.share_listing(dir, *id));
         if !self.dirs.mode(dir, |mode| mode.ended(listing)) {
             self.client.kernel.forget_pages(dir, Range::ALL, Box::new(|| {}));
         }
@@ -215,21 +215,21 @@ impl Vfs {
 }
 
 /// The cookie that a small position stands for.
-fn cookie_at(told: &Mutex<Vec<u64>>, position: u64) -> Result<u64> {
-    let told = told.lock().expect("a panic under this lock is a bug already reported");
+fn cookie_at(cookies: &Mutex<Vec<u64>>, position: u64) -> Result<u64> {
+    let cookies = cookies.lock().expect("a panic under this lock is a bug already reported");
     let Some(last) = position.checked_sub(1) else { return Ok(0) };
-    let cookie = usize::try_from(last).ok().and_then(|last| told.get(last)).copied();
+    let cookie = usize::try_from(last).ok().and_then(|last| cookies.get(last)).copied();
     cookie.ok_or_else(|| FsError::new(Code::Invalid, "invalid directory offset"))
 }
 
 /// Assigns the small positions after `after` to the entries.
-fn call_small(told: &Mutex<Vec<u64>>, after: u64, page: &mut [Listed]) {
-    let mut told = told.lock().expect("a panic under this lock is a bug already reported");
+fn call_small(cookies: &Mutex<Vec<u64>>, after: u64, page: &mut [Listed]) {
+    let mut cookies = cookies.lock().expect("a panic under this lock is a bug already reported");
     for (at, item) in (after as usize..).zip(page) {
-        if told.get(at) != Some(&item.cookie) {
+        if cookies.get(at) != Some(&item.cookie) {
             // The later positions belong to an older listing.
-            told.truncate(at);
-            told.push(item.cookie);
+            cookies.truncate(at);
+            cookies.push(item.cookie);
         }
         item.cookie = at as u64 + 1;
     }
@@ -252,21 +252,24 @@ mod tests {
 
     #[test]
     fn small_positions_map_back_to_their_cookies() {
-        let told = Mutex::default();
+        let cookies = Mutex::default();
         let far = 1 << 62;
         let mut first = page(&[1, 2, far]);
-        assert_eq!(cookie_at(&told, 0).unwrap(), 0);
-        call_small(&told, 0, &mut first);
+        assert_eq!(cookie_at(&cookies, 0).unwrap(), 0);
+        call_small(&cookies, 0, &mut first);
         assert_eq!(first.iter().map(|item| item.cookie).collect::<Vec<_>>(), [1, 2, 3]);
         // The kernel had no room for the last one.
         let mut next = page(&[far, far + 1]);
-        call_small(&told, 2, &mut next);
+        call_small(&cookies, 2, &mut next);
         assert_eq!(next[1].cookie, 4);
         // Back, and to the end again.
-        call_small(&told, 0, &mut page(&[1]));
-        assert_eq!((cookie_at(&told, 2).unwrap(), cookie_at(&told, 4).unwrap()), (2, far + 1));
-        assert!(cookie_at(&told, 5).is_err() && cookie_at(&told, u64::MAX).is_err());
-        call_small(&told, 1, &mut page(&[7]));
-        assert!(cookie_at(&told, 3).is_err(), "the listing has changed");
+        call_small(&cookies, 0, &mut page(&[1]));
+        assert_eq!(
+            (cookie_at(&cookies, 2).unwrap(), cookie_at(&cookies, 4).unwrap()),
+            (2, far + 1)
+        );
+        assert!(cookie_at(&cookies, 5).is_err() && cookie_at(&cookies, u64::MAX).is_err());
+        call_small(&cookies, 1, &mut page(&[7]));
+        assert!(cookie_at(&cookies, 3).is_err(), "the listing has changed");
     }
 }

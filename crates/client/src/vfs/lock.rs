@@ -11,7 +11,8 @@ use dfs_core::lock::Kind;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 
-/// The byte of `NAME-shm` that is locked by all who map it (`UNIX_SHM_DMS` in SQLite's `os_unix.c`).
+/// The byte of `NAME-shm` that is locked by all who map it (`UNIX_SHM_DMS` in SQLite's
+/// `os_unix.c`).
 const WAL_INDEX_IN_USE: u64 = 128;
 
 impl Vfs {
@@ -59,14 +60,14 @@ impl Vfs {
     /// `Interrupted`, `NoLocks`; `Io` if the data that the lock protected could not be committed.
     pub async fn setlk(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         lock: &RecordLock,
         unlock: bool,
         wait: bool,
     ) -> Result<()> {
         if unlock {
-            return self.unlock(who, ino, lock).await;
+            return self.unlock(creds, ino, lock).await;
         }
         if !lock.exclusive && self.client.locks.exclusive(ino, lock) {
             self.release_fence(ino).await?;
@@ -89,8 +90,8 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        let (asked, losses) = (self.client.metadata.asked(), self.content.files.lock_losses(ino));
-        let reply = match self.client.call(who, request).await {
+        let (stamp, losses) = (self.client.metadata.stamp(), self.content.files.lock_losses(ino));
+        let reply = match self.client.call(creds, request).await {
             Ok(reply) => reply,
             Err(e) => {
                 if matches!(e.code, Code::Interrupted | Code::Io) {
@@ -103,11 +104,11 @@ impl Vfs {
         if let Some(attr) = reply.attr {
             let attr = convert::attr_from(attr)?;
             let mark = reply.mark.unwrap_or_default();
-            let attr = self.client.metadata.store_attr(asked, &mark, attr);
+            let attr = self.client.metadata.store_attr(stamp, &mark, attr);
             self.content.advance(&attr).await;
         }
         if one_client {
-            self.take_over(who, ino, lock).await?;
+            self.revalidate_open_files(creds, ino, lock).await?;
         }
         // The reply, and fetching the newest version, can take longer than the session lease.
         match self.content.files.lock_losses(ino) == losses {
@@ -118,10 +119,15 @@ impl Vfs {
 
     /// Revalidates all open files, since the index's log and database may have been opened before
     /// another machine wrote them.
-    async fn take_over(&self, who: &Credentials, ino: Ino, lock: &RecordLock) -> Result<()> {
+    async fn revalidate_open_files(
+        &self,
+        creds: &Credentials,
+        ino: Ino,
+        lock: &RecordLock,
+    ) -> Result<()> {
         let current = self.content.advance_all().await;
         if current.is_err() {
-            self.unlock(who, ino, lock).await?;
+            self.unlock(creds, ino, lock).await?;
         }
         current
     }
@@ -134,7 +140,7 @@ impl Vfs {
     }
 
     /// Unlocks even if the commit fails, since a lock that cannot be released would block everyone.
-    async fn unlock(&self, who: &Credentials, ino: Ino, lock: &RecordLock) -> Result<()> {
+    async fn unlock(&self, creds: &Credentials, ino: Ino, lock: &RecordLock) -> Result<()> {
         if !self.client.locks.any(ino, lock) {
             return Ok(());
         }
@@ -148,13 +154,13 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        self.client.change(who, Vec::new(), request, |_, _| Ok(())).await?;
+        self.client.change(creds, Vec::new(), request, |_, _| Ok(())).await?;
         saved
     }
 
     async fn release_fence(&self, ino: Ino) -> Result<()> {
         let saved = self.content.save(ino).await;
-        self.content.rest(ino);
+        self.content.end_locked_writes(ino);
         saved
     }
 }

@@ -3,8 +3,8 @@
 
 use super::{Entry, Found, Vfs};
 use crate::client::Client;
-use crate::client::early::{About, EarlyChange};
-use crate::metadata::{Asked, Key, Target};
+use crate::client::early::{ChangeScope, EarlyChange};
+use crate::metadata::{Key, RequestStamp, Target};
 use dfs_core::access::{self, Credentials};
 use dfs_core::attr::{Attr, Kind, MKDIR_MODE, MODE_MASK, NewMode};
 use dfs_core::name::Name;
@@ -16,7 +16,7 @@ impl Vfs {
     /// Creates a directory. Errors: `Exists`, `AccessDenied`, `NotFound`, `NoSpace`, `ReadOnly`.
     pub async fn mkdir(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &[u8],
         mode: NewMode,
@@ -29,12 +29,12 @@ impl Vfs {
             ..Default::default()
         };
         self.writable()?;
-        if self.mkdir_early(who, dir, &Name::new(name)?, mode, &request).await?
-            && let Found::Entry(entry) = self.lookup(who, dir, name).await?
+        if self.mkdir_early(creds, dir, &Name::new(name)?, mode, &request).await?
+            && let Found::Entry(entry) = self.lookup(creds, dir, name).await?
         {
             return Ok(entry);
         }
-        self.make(who, dir, name, Vec::new(), request).await
+        self.make(creds, dir, name, Vec::new(), request).await
     }
 
     /// Creates a directory locally in a delegated one, and sends `request` with its inode number
@@ -44,7 +44,7 @@ impl Vfs {
     /// ahead.
     async fn mkdir_early(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &Name,
         mode: NewMode,
@@ -59,23 +59,24 @@ impl Vfs {
         if !possible {
             return Ok(false);
         }
-        self.content.sender.draw_more();
-        let Some(drawn) = client.pending.creates.draw(now) else { return Ok(false) };
+        self.content.sender.reserve_inodes();
+        let Some(reserved) = client.pending.creates.take_reserved(now) else { return Ok(false) };
         let mode = NewMode { mode: mode.mode & MKDIR_MODE, ..mode };
         let known_here = |at| {
             let child = |dir: &Attr| {
-                let may = access::permits(who, dir, None, access::WRITE | access::EXEC);
-                let attr = birth::plain_child(drawn.ino, Kind::Directory, mode, dir, who, at);
+                let may = access::permits(creds, dir, None, access::WRITE | access::EXEC);
+                let attr = birth::plain_child(reserved.ino, Kind::Directory, mode, dir, creds, at);
                 (may && dir.nlink < u32::MAX).then_some(attr)
             };
             client.metadata.defer(dir, name, child)?;
-            let (ino, fence, at) = (drawn.ino.0, drawn.fence.0, Some(convert::time_to(at)));
+            let (ino, fence, at) = (reserved.ino.0, reserved.fence.0, Some(convert::time_to(at)));
             let request = v1::MkdirReq { ino, fence, at, ..request.clone() };
-            Some((request, Made { dir, name: name.clone(), ino: drawn.ino, now }))
+            Some((request, PendingMkdir { dir, name: name.clone(), ino: reserved.ino, now }))
         };
         // The parent's mkdir may still be in flight.
-        let about = About { dirs: vec![dir], of: drawn.ino, follows: dir, follows_within: false };
-        match self.client.acknowledge_early(who, about, known_here).await {
+        let about =
+            ChangeScope { dirs: vec![dir], of: reserved.ino, follows: dir, follows_within: false };
+        match self.client.acknowledge_early(creds, about, known_here).await {
             // The session for which the inode number was reserved has ended.
             Err(error) if error.code == Code::Fenced => Ok(false),
             other => other,
@@ -85,36 +86,36 @@ impl Vfs {
 
 /// A mkdir that the server has not confirmed.
 #[derive(Debug)]
-struct Made {
+struct PendingMkdir {
     dir: Ino,
     name: Name,
     ino: Ino,
     now: BootTime,
 }
 
-impl EarlyChange<v1::EntryRep> for Made {
-    fn told(&self, client: &Client, asked: Asked, reply: v1::EntryRep) -> Result<()> {
+impl EarlyChange<v1::EntryRep> for PendingMkdir {
+    fn confirmed(&self, client: &Client, stamp: RequestStamp, reply: v1::EntryRep) -> Result<()> {
         let mark = reply.mark.unwrap_or_default();
         let (made, dir) = (convert::need_attr(reply.attr)?, convert::need_attr(reply.dir)?);
         client.pending.unflushed.add();
-        client.pending.creates.found(reply.roomy, self.now);
-        let stale = client.metadata.told_directory(asked, &mark, dir, &self.name, made);
+        client.pending.creates.record_free_space(reply.roomy, self.now);
+        let stale = client.metadata.confirm_mkdir(stamp, &mark, dir, &self.name, made);
         client.forget_in_kernel(stale, None);
         Ok(())
     }
 
     fn refused(&self, client: &Client) {
-        let Made { dir, name, ino, .. } = self;
-        client.forget_in_kernel(client.metadata.unmade_directory(*dir, name, *ino), None);
-        client.tell_kernel(&Key::touched_by(*dir, name));
+        let PendingMkdir { dir, name, ino, .. } = self;
+        client.forget_in_kernel(client.metadata.undo_mkdir(*dir, name, *ino), None);
+        client.invalidate_kernel(&Key::touched_by(*dir, name));
     }
 
     /// If the new directory was not delegated, its pending changes must reach the server before
     /// other clients can see it. They cannot find it until the parent's delegation is released.
     async fn settled(&self, client: &Arc<Client>) {
         if !client.metadata.is_delegated(self.ino) {
-            client.removals_over(&[self.ino]).await;
-            client.tell(client.pending.creates.within(self.ino)).await;
+            client.wait_for_removals(&[self.ino]).await;
+            client.send_creates(client.pending.creates.within(self.ino)).await;
         }
     }
 }

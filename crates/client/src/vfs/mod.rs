@@ -10,10 +10,10 @@ mod create;
 mod dir;
 mod lock;
 mod mkdir;
+mod mount_point;
 mod names;
 mod naming;
 mod open;
-mod outside;
 mod prefetch;
 mod read;
 mod remove;
@@ -29,7 +29,7 @@ mod walk;
 mod write;
 mod xattr;
 
-pub use crate::rpc::Asker;
+pub use crate::rpc::Requester;
 pub use crate::types::*;
 
 use crate::cache::Cache;
@@ -47,6 +47,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
+deprecated_names!(vfs);
+
 /// Timeout for the first lease of a new session.
 const FIRST_LEASE: Duration = Duration::from_secs(40);
 
@@ -57,7 +59,7 @@ pub struct Vfs {
     root: Ino,
     dirs: dir::Handles,
     totals: statfs::Totals,
-    seen: outside::Seen,
+    root_cache: mount_point::RootCache,
     strict: strict::Handles,
 }
 
@@ -87,12 +89,12 @@ impl Vfs {
     pub(crate) async fn over(client: Arc<Client>, content: Arc<Content>) -> Result<Vfs> {
         let lease = timeout(FIRST_LEASE, client.session.gate_until(None)).await;
         lease.map_err(|_| FsError::new(Code::Unavailable, "the server granted no lease"))??;
-        let told = timeout(FIRST_LEASE, content.sender.send_recovered_creates()).await;
-        told.map_err(|_| FsError::new(Code::Unavailable, "the server does not answer"))?;
+        let sent = timeout(FIRST_LEASE, content.sender.send_recovered_creates()).await;
+        sent.map_err(|_| FsError::new(Code::Unavailable, "the server does not answer"))?;
         let root = subtree(&client).await?;
         client.metadata.paths_begin_at(root);
-        let (dirs, totals, seen, strict) = Default::default();
-        Ok(Vfs { client, content, root, dirs, totals, seen, strict })
+        let (dirs, totals, root_cache, strict) = Default::default();
+        Ok(Vfs { client, content, root, dirs, totals, root_cache, strict })
     }
 
     /// The directory that is the root here.
@@ -106,8 +108,8 @@ impl Vfs {
     }
 
     /// The caller's credentials as the server maps them, so that local checks match the server's.
-    pub fn as_the_server_sees(&self, who: Credentials) -> Credentials {
-        self.client.session.seen_by_the_server(who)
+    pub fn as_the_server_sees(&self, creds: Credentials) -> Credentials {
+        self.client.session.seen_by_the_server(creds)
     }
 
     /// Saves everything and ends the session.

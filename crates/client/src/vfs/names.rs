@@ -12,7 +12,7 @@ use std::time::Duration;
 impl Vfs {
     /// Looks `name` up in `dir`. `.` and `..` are understood. Errors: `NotDirectory`,
     /// `AccessDenied`, `NameTooLong`, `Stale`.
-    pub async fn lookup(&self, who: &Credentials, dir: Ino, name: &[u8]) -> Result<Found> {
+    pub async fn lookup(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<Found> {
         match name {
             b"." => return self.by_handle(dir).await.map(Found::Entry),
             b".." => {
@@ -22,18 +22,18 @@ impl Vfs {
             _ => {}
         }
         let name = Name::new(name)?;
-        self.find(who, dir, &name).await.or_else(|error| self.spare(dir, &name, error))
+        self.find(creds, dir, &name).await.or_else(|error| self.entry_or_error(dir, &name, error))
     }
 
-    async fn find(&self, who: &Credentials, dir: Ino, name: &Name) -> Result<Found> {
+    async fn find(&self, creds: &Credentials, dir: Ino, name: &Name) -> Result<Found> {
         self.client.session.gate().await?;
-        if let Some(found) = self.known(who, dir, name)? {
+        if let Some(found) = self.known(creds, dir, name)? {
             self.client.metrics.hits.inc();
             return Ok(found);
         }
         self.client.metrics.misses.inc();
-        let found = self.ask(who, dir, name).await?;
-        self.asked_for_a_name(who, dir);
+        let found = self.lookup_at_server(creds, dir, name).await?;
+        self.asked_for_a_name(creds, dir);
         Ok(found)
     }
 
@@ -41,24 +41,24 @@ impl Vfs {
     /// permission, unreachable server). An error would make the kernel drop the entry for all
     /// users, detaching working directories and mounts below it. The next operation reports the
     /// error.
-    fn spare(&self, dir: Ino, name: &Name, error: FsError) -> Result<Found> {
+    fn entry_or_error(&self, dir: Ino, name: &Name, error: FsError) -> Result<Found> {
         let says_nothing = matches!(error.code, Code::AccessDenied | Code::NotPermitted | Code::Io);
-        match self.client.metadata.told_name(dir, name).filter(|_| says_nothing) {
+        match self.client.metadata.reported_name(dir, name).filter(|_| says_nothing) {
             Some(attr) => Ok(Found::Entry(Entry { attr, ttl: Duration::ZERO })),
             None => Err(error),
         }
     }
 
     /// Like [`lookup`](Vfs::lookup), if that needs no request.
-    pub fn lookup_now(&self, who: &Credentials, dir: Ino, name: &[u8]) -> Option<Result<Found>> {
+    pub fn lookup_now(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Option<Result<Found>> {
         if matches!(name, b"." | b"..") {
             return None;
         }
         let name = Name::new(name).ok()?;
         self.client.session.lease_left()?;
-        let found = self.known(who, dir, &name).transpose()?;
+        let found = self.known(creds, dir, &name).transpose()?;
         self.client.metrics.hits.inc();
-        Some(found.or_else(|error| self.spare(dir, &name, error)))
+        Some(found.or_else(|error| self.entry_or_error(dir, &name, error)))
     }
 
     /// Resolves a file handle (open_by_handle_at(2)), for which the kernel looks up `.`. As on a
@@ -72,11 +72,11 @@ impl Vfs {
     }
 
     /// The cached result, if promises cover both the name and its inode.
-    fn known(&self, who: &Credentials, dir: Ino, name: &Name) -> Result<Option<Found>> {
+    fn known(&self, creds: &Credentials, dir: Ino, name: &Name) -> Result<Option<Found>> {
         let metadata = &self.client.metadata;
         let Some(target) = metadata.name(dir, name) else { return Ok(None) };
         if let Some(attr) = metadata.attr(dir) {
-            match self.permits(who, &attr, access::EXEC) {
+            match self.permits(creds, &attr, access::EXEC) {
                 Some(true) => {}
                 Some(false) => {
                     let text = format!("no permission to search directory {dir}");
@@ -93,45 +93,45 @@ impl Vfs {
         })
     }
 
-    async fn ask(&self, who: &Credentials, dir: Ino, name: &Name) -> Result<Found> {
+    async fn lookup_at_server(&self, creds: &Credentials, dir: Ino, name: &Name) -> Result<Found> {
         let metadata = &self.client.metadata;
-        let asked = metadata.asked();
+        let stamp = metadata.stamp();
         let request = v1::LookupReq {
             dir: dir.0,
             name: name.as_bytes().to_vec().into(),
             ..Default::default()
         };
-        let reply = self.client.call(who, request).await?;
+        let reply = self.client.call(creds, request).await?;
         let mark = reply.mark.unwrap_or_default();
         let Some(attr) = reply.attr else {
-            metadata.store_name(asked, &mark, dir, name, Target::Absent);
+            metadata.store_name(stamp, &mark, dir, name, Target::Absent);
             return Ok(self.absent(dir, name));
         };
-        let attr = metadata.store_attr(asked, &mark, convert::attr_from(attr)?);
-        metadata.store_name(asked, &mark, dir, name, Target::Present(attr.ino));
+        let attr = metadata.store_attr(stamp, &mark, convert::attr_from(attr)?);
+        metadata.store_name(stamp, &mark, dir, name, Target::Present(attr.ino));
         Ok(Found::Entry(self.entry(dir, name, attr)))
     }
 
     fn absent(&self, dir: Ino, name: &Name) -> Found {
-        Found::Absent { ttl: self.lend(dir, name, Target::Absent, self.client.ttl()) }
+        Found::Absent { ttl: self.name_ttl(dir, name, Target::Absent, self.client.ttl()) }
     }
 
     /// The entry for an inode found by name. The TTL applies to both.
     pub(crate) fn entry(&self, dir: Ino, name: &Name, attr: Attr) -> Entry {
         if self.client.config.multiuser {
-            self.client.metadata.saw(dir, name, Target::Present(attr.ino));
+            self.client.metadata.record_location(dir, name, Target::Present(attr.ino));
         }
         let mut entry = self.client.entry(attr);
-        entry.ttl = self.lend(dir, name, Target::Present(entry.attr.ino), entry.ttl);
+        entry.ttl = self.name_ttl(dir, name, Target::Present(entry.attr.ino), entry.ttl);
         entry
     }
 
     /// How long the kernel may cache the target of a name, at most `ttl`.
-    fn lend(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> Duration {
+    fn name_ttl(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> Duration {
         let ttl = if self.client.kernel.is_busy(dir) { Duration::ZERO } else { ttl };
         // Recorded even with a zero TTL, because the kernel knows directories by such names.
-        let lent = self.client.metadata.lend_name(dir, name, target, ttl);
-        if lent { ttl } else { Duration::ZERO }
+        let shared = self.client.metadata.share_name(dir, name, target, ttl);
+        if shared { ttl } else { Duration::ZERO }
     }
 
     /// The parent directory; the root of this mount is its own parent.
@@ -150,7 +150,7 @@ impl Vfs {
     /// only becomes the next to be evicted.
     pub fn forget(&self, ino: Ino, n: u64) {
         if n > 0 {
-            self.client.metadata.cheap(ino);
+            self.client.metadata.demote(ino);
         }
     }
 

@@ -1,9 +1,10 @@
-//! Links and renames that are acknowledged once sent (`docs/internals/design/delegated-directories.md`).
+//! Links and renames that are acknowledged once sent
+//! (`docs/internals/design/delegated-directories.md`).
 
 use super::Vfs;
 use crate::client::Client;
-use crate::client::early::{About, EarlyChange};
-use crate::metadata::{Asked, Key, Naming};
+use crate::client::early::{ChangeScope, EarlyChange};
+use crate::metadata::{Key, Naming, RequestStamp};
 use crate::transport::Call;
 use dfs_core::Result;
 use dfs_core::access::{self, Credentials};
@@ -12,17 +13,17 @@ use dfs_core::time::Timestamp;
 use dfs_proto::{convert, v1};
 
 /// Extracts the promises and the directory and file attributes from a link or rename reply.
-pub(super) trait Named {
+pub(super) trait LinkReply {
     fn named(self) -> (Option<v1::Mark>, Option<v1::Attr>, Option<v1::Attr>);
 }
 
-impl Named for v1::EntryRep {
+impl LinkReply for v1::EntryRep {
     fn named(self) -> (Option<v1::Mark>, Option<v1::Attr>, Option<v1::Attr>) {
         (self.mark, self.dir, self.attr)
     }
 }
 
-impl Named for v1::RenameRep {
+impl LinkReply for v1::RenameRep {
     fn named(self) -> (Option<v1::Mark>, Option<v1::Attr>, Option<v1::Attr>) {
         (self.mark, self.from_dir, self.moved)
     }
@@ -35,49 +36,49 @@ impl Vfs {
     /// Errors: those of waiting for an unreachable server.
     pub(super) async fn name_early<Q>(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         naming: Naming,
         request: impl FnOnce(Timestamp) -> Q,
     ) -> Result<bool>
     where
-        Q: Call<Reply: Named>,
+        Q: Call<Reply: LinkReply>,
     {
         let may = |dir: &Attr, child: &Attr| {
-            access::permits(who, dir, None, access::WRITE | access::EXEC)
-                && (naming.old.is_none() || access::may_remove_entry(who, dir, child))
+            access::permits(creds, dir, None, access::WRITE | access::EXEC)
+                && (naming.old.is_none() || access::may_remove_entry(creds, dir, child))
         };
         let known_here = |at| {
             let number = self.client.metadata.name_early(&naming, at, may)?;
-            Some((request(at), New { naming: naming.clone(), number }))
+            Some((request(at), PendingLink { naming: naming.clone(), number }))
         };
         let (dirs, ino) = (vec![naming.dir], naming.ino);
-        let about = About { dirs, of: ino, follows: ino, follows_within: false };
-        self.client.acknowledge_early(who, about, known_here).await
+        let about = ChangeScope { dirs, of: ino, follows: ino, follows_within: false };
+        self.client.acknowledge_early(creds, about, known_here).await
     }
 }
 
 /// A link or rename that the server has not confirmed.
 #[derive(Debug)]
-struct New {
+struct PendingLink {
     naming: Naming,
     number: u64,
 }
 
-impl<R: Named> EarlyChange<R> for New {
-    fn told(&self, client: &Client, asked: Asked, reply: R) -> Result<()> {
+impl<R: LinkReply> EarlyChange<R> for PendingLink {
+    fn confirmed(&self, client: &Client, stamp: RequestStamp, reply: R) -> Result<()> {
         let (mark, dir, attr) = reply.named();
         let (dir, attr) = (convert::need_attr(dir)?, convert::need_attr(attr)?);
         let mark = mark.unwrap_or_default();
-        client.metadata.confirm_link(asked, &mark, &self.naming, dir, attr, self.number);
+        client.metadata.confirm_link(stamp, &mark, &self.naming, dir, attr, self.number);
         Ok(())
     }
 
     fn refused(&self, client: &Client) {
         let Naming { dir, ino, old, new } = &self.naming;
-        client.metadata.not_named(&self.naming, self.number);
+        client.metadata.undo_link(&self.naming, self.number);
         let mut touched = Key::touched_by(*dir, new);
         touched.extend(old.iter().map(|old| Key::Name(*dir, old.clone())));
         touched.push(Key::Attr(*ino));
-        client.tell_kernel(&touched);
+        client.invalidate_kernel(&touched);
     }
 }

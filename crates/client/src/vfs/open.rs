@@ -19,7 +19,7 @@ impl Vfs {
     /// existing file those of [`open`](Vfs::open).
     pub async fn create(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &[u8],
         mode: NewMode,
@@ -27,9 +27,9 @@ impl Vfs {
     ) -> Result<(Entry, Opened)> {
         self.writable()?;
         let name = Name::new(name)?;
-        if self.client.metadata.is_leaving(dir, &name) {
-            interrupt::wait(self.client.removals_over(&[dir])).await?;
-            if let Some(made) = self.create_now(who, dir, name.as_bytes(), mode, flags) {
+        if self.client.metadata.is_being_removed(dir, &name) {
+            interrupt::wait(self.client.wait_for_removals(&[dir])).await?;
+            if let Some(made) = self.create_now(creds, dir, name.as_bytes(), mode, flags) {
                 return made;
             }
         }
@@ -43,29 +43,29 @@ impl Vfs {
             lease: flags.write && !self.client.config.strict,
             unnamed: false,
         };
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let of = name.clone();
         let apply = move |client: &Client, reply: &v1::CreateRep| {
             if reply.grant.is_some() {
                 client.pending.unflushed.add();
             }
             let mark = reply.mark.unwrap_or_default();
-            client.named(asked, &mark, &of, reply.attr.clone(), reply.dir.clone()).map(drop)
+            client.named(stamp, &mark, &of, reply.attr.clone(), reply.dir.clone()).map(drop)
         };
-        let reply = self.client.change(who, Key::touched_by(dir, &name), request, apply).await?;
+        let reply = self.client.change(creds, Key::touched_by(dir, &name), request, apply).await?;
         let attr = convert::need_attr(reply.attr)?;
         let opened = match reply.created {
             true if self.client.config.strict => {
                 let flags = OpenFlags { truncate: false, ..flags };
-                self.open_strict(who, attr.ino, flags).await?
+                self.open_strict(creds, attr.ino, flags).await?
             }
             true => {
                 let grant = reply.grant.as_ref().map(held);
-                self.content.opener.open_created(who, &attr, grant, flags).await?
+                self.content.opener.open_created(creds, &attr, grant, flags).await?
             }
             false => {
                 check_kind(attr.ino, attr.kind)?;
-                self.open(who, attr.ino, flags).await?
+                self.open(creds, attr.ino, flags).await?
             }
         };
         let entry = self.entry(dir, &name, attr);
@@ -76,7 +76,7 @@ impl Vfs {
     /// directory. `None` if nothing was done.
     pub fn create_now(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &[u8],
         mode: NewMode,
@@ -90,7 +90,7 @@ impl Vfs {
         let name = Name::new(name).ok()?;
         self.client.session.lease_left()?;
         let mode = NewMode { mode: mode.mode & MODE_MASK, ..mode };
-        let made = self.content.opener.create_deferred(who, dir, &name, mode, flags)?;
+        let made = self.content.opener.create_deferred(creds, dir, &name, mode, flags)?;
         Some(made.map(|(attr, opened)| (self.entry(dir, &name, attr), opened)))
     }
 
@@ -98,20 +98,20 @@ impl Vfs {
     ///
     /// Errors: `AccessDenied`, `ReadOnly`, `IsDirectory`, `Stale`; for writing those of taking the
     /// lease: `WouldBlock`, `Busy` after the configured wait, `Interrupted`.
-    pub async fn open(&self, who: &Credentials, ino: Ino, flags: OpenFlags) -> Result<Opened> {
-        self.check_for_squashed(who, ino, wanted(flags)).await?;
+    pub async fn open(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Result<Opened> {
+        self.check_for_squashed(creds, ino, wanted(flags)).await?;
         match flags.strict || self.is_strict(ino).await? {
-            true => self.open_strict(who, ino, flags).await,
-            false => self.content.open(who, ino, flags).await,
+            true => self.open_strict(creds, ino, flags).await,
+            false => self.content.open(creds, ino, flags).await,
         }
     }
 
     /// Like [`open`](Vfs::open) without a request, for a reader of a cached file. `None` if it was
-    /// not opened. The server does not check `who`.
-    pub fn open_now(&self, who: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
+    /// not opened. The server does not check `creds`.
+    pub fn open_now(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
         match self.client.session.root_squash() || self.is_strict_now(ino) != Some(false) {
             true => None,
-            false => self.content.open_now(who, ino, flags),
+            false => self.content.open_now(creds, ino, flags),
         }
     }
 
@@ -136,12 +136,12 @@ impl Vfs {
     /// kernel's own check is not enough, because it treats root as privileged.
     pub(super) async fn check_for_squashed(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         mask: u32,
     ) -> Result<()> {
         match self.client.session.root_squash() {
-            true => self.access(who, ino, mask).await,
+            true => self.access(creds, ino, mask).await,
             false => Ok(()),
         }
     }

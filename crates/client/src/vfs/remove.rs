@@ -3,8 +3,8 @@
 
 use super::Vfs;
 use crate::client::Client;
-use crate::client::early::{About, EarlyChange};
-use crate::metadata::{Asked, Key, Target};
+use crate::client::early::{ChangeScope, EarlyChange};
+use crate::metadata::{Key, RequestStamp, Target};
 use crate::transport::Call;
 use dfs_core::access::{self, Credentials};
 use dfs_core::attr::{Attr, Kind};
@@ -26,10 +26,10 @@ impl Vfs {
     /// Removes a name of a non-directory. A file open here stays readable until its
     /// last handle closes. Errors: `NotFound`, `IsDirectory`, `AccessDenied`, `NotPermitted`,
     /// `ReadOnly`.
-    pub async fn unlink(&self, who: &Credentials, dir: Ino, name: &[u8]) -> Result<()> {
+    pub async fn unlink(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<()> {
         self.writable()?;
         let name = Name::new(name)?;
-        let victim = self.victim(who, dir, &name).await?;
+        let victim = self.victim(creds, dir, &name).await?;
         let open = self.open_of(victim);
         let request = v1::UnlinkReq {
             dir: dir.0,
@@ -42,29 +42,29 @@ impl Vfs {
             let file = Victim::File(ino, !open.is_empty());
             // Removing one of several links can be ordered after the file's last change.
             let follows = self.client.pending.order.last(ino).is_some();
-            if follows && self.remove_early(who, dir, &name, file, request_at).await? {
+            if follows && self.remove_early(creds, dir, &name, file, request_at).await? {
                 return Ok(());
             }
-            if self.content.sender.remove_untold(ino).await?
-                || self.remove_early(who, dir, &name, file, request_at).await?
+            if self.content.sender.prepare_removal(ino).await?
+                || self.remove_early(creds, dir, &name, file, request_at).await?
             {
                 return Ok(());
             }
         }
         let mut touched = Key::touched_by(dir, &name);
         touched.extend(victim.map(Key::Attr));
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let apply = move |client: &Client, reply: &v1::RemoveRep| {
-            let gone = client.removed(asked, &name, reply)?;
+            let gone = client.removed(stamp, &name, reply)?;
             client.keep_orphan(&gone, &open);
             Ok(())
         };
-        self.client.change(who, touched, request, apply).await.map(drop)
+        self.client.change(creds, touched, request, apply).await.map(drop)
     }
 
     /// Removes an empty directory. Errors: `NotFound`, `NotDirectory`, `NotEmpty`, `AccessDenied`,
     /// `NotPermitted`, `ReadOnly`.
-    pub async fn rmdir(&self, who: &Credentials, dir: Ino, name: &[u8]) -> Result<()> {
+    pub async fn rmdir(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<()> {
         self.writable()?;
         let name = Name::new(name)?;
         let request = v1::RmdirReq {
@@ -75,19 +75,19 @@ impl Vfs {
         let mut touched = Vec::new();
         if let Some(Target::Present(ino)) = self.client.metadata.name(dir, &name) {
             let request = |at| v1::RmdirReq { at: Some(convert::time_to(at)), ..request.clone() };
-            if self.remove_early(who, dir, &name, Victim::Directory(ino), request).await? {
+            if self.remove_early(creds, dir, &name, Victim::Directory(ino), request).await? {
                 return Ok(());
             }
             touched.extend([Key::Attr(ino), Key::Listing(ino)]);
         }
         touched.extend(Key::touched_by(dir, &name));
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let apply = move |client: &Client, reply: &v1::RemoveRep| {
-            let gone = client.removed(asked, &name, reply)?;
+            let gone = client.removed(stamp, &name, reply)?;
             client.metadata.forget(&[Key::Dir(gone.ino)]);
             Ok(())
         };
-        self.client.change(who, touched, request, apply).await.map(drop)
+        self.client.change(creds, touched, request, apply).await.map(drop)
     }
 
     /// Removes a name locally from a delegated directory and sends `request`, built with the time
@@ -96,7 +96,7 @@ impl Vfs {
     /// Errors: those of waiting for an unreachable server.
     async fn remove_early<Q>(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &Name,
         victim: Victim,
@@ -115,27 +115,27 @@ impl Vfs {
         let may = |dir: &Attr, child: &Attr| {
             let access = access::WRITE | access::EXEC;
             (child.kind == Kind::Directory) == directory
-                && access::permits(who, dir, None, access)
-                && access::may_remove_entry(who, dir, child)
+                && access::permits(creds, dir, None, access)
+                && access::may_remove_entry(creds, dir, child)
         };
         let known_here = |at| {
             let number = client.metadata.begin_removal(dir, name, victim, at, open, may)?;
             client.pending.creates.prune_journal();
-            Some((request(at), Removal { dir, name: name.clone(), victim, number }))
+            Some((request(at), PendingRemoval { dir, name: name.clone(), victim, number }))
         };
-        let about = About { dirs, of: victim, follows: victim, follows_within: directory };
-        self.client.acknowledge_early(who, about, known_here).await
+        let about = ChangeScope { dirs, of: victim, follows: victim, follows_within: directory };
+        self.client.acknowledge_early(creds, about, known_here).await
     }
 
     /// The inode that a name leads to, if any. Needed to tell the server whether it is open here.
     pub(super) async fn victim(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &Name,
     ) -> Result<Option<Ino>> {
         if self.client.metadata.name(dir, name).is_none() {
-            self.lookup(who, dir, name.as_bytes()).await?;
+            self.lookup(creds, dir, name.as_bytes()).await?;
         }
         Ok(match self.client.metadata.name(dir, name) {
             Some(Target::Present(ino)) => Some(ino),
@@ -151,28 +151,28 @@ impl Vfs {
 
 /// A removal that the server has not confirmed.
 #[derive(Debug)]
-struct Removal {
+struct PendingRemoval {
     dir: Ino,
     name: Name,
     victim: Ino,
     number: u64,
 }
 
-impl EarlyChange<v1::RemoveRep> for Removal {
-    fn told(&self, client: &Client, asked: Asked, reply: v1::RemoveRep) -> Result<()> {
+impl EarlyChange<v1::RemoveRep> for PendingRemoval {
+    fn confirmed(&self, client: &Client, stamp: RequestStamp, reply: v1::RemoveRep) -> Result<()> {
         let mark = reply.mark.unwrap_or_default();
         let (gone, dir) = (convert::need_attr(reply.attr)?, convert::need_attr(reply.dir)?);
         client.pending.unflushed.add();
         client.keep_orphan(&gone, &[]);
-        client.metadata.confirm_removal(asked, &mark, dir, &self.name, gone, self.number);
+        client.metadata.confirm_removal(stamp, &mark, dir, &self.name, gone, self.number);
         Ok(())
     }
 
     fn refused(&self, client: &Client) {
-        let Removal { dir, name, victim, number } = self;
+        let PendingRemoval { dir, name, victim, number } = self;
         client.metadata.undo_removal(*dir, name, *victim, *number);
         let mut touched = Key::touched_by(*dir, name);
         touched.push(Key::Attr(*victim));
-        client.tell_kernel(&touched);
+        client.invalidate_kernel(&touched);
     }
 }

@@ -3,7 +3,7 @@
 use super::{RenameFlags, Vfs};
 use crate::client::Client;
 use crate::kernel::StaleEntry;
-use crate::metadata::{Asked, Edit, Key, Naming, Renamed, Target};
+use crate::metadata::{Edit, Key, NameChange, Naming, RequestStamp, Target};
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::name::Name;
@@ -16,7 +16,7 @@ impl Vfs {
     /// `AccessDenied`, `NotPermitted`, `ReadOnly`.
     pub async fn rename(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &[u8],
         dir2: Ino,
@@ -30,7 +30,7 @@ impl Vfs {
         let (name, name2) = (Name::new(name)?, Name::new(name2)?);
         let victim = match flags.noreplace {
             true => None,
-            false => self.victim(who, dir2, &name2).await?,
+            false => self.victim(creds, dir2, &name2).await?,
         };
         let open = if flags.exchange { Vec::new() } else { self.open_of(victim) };
         let request = v1::RenameReq {
@@ -52,7 +52,7 @@ impl Vfs {
         if let Some(ino) = moved.filter(|_| plain) {
             let naming = Naming { dir, ino, old: Some(name.clone()), new: name2.clone() };
             let at = |at| v1::RenameReq { at: Some(convert::time_to(at)), ..request.clone() };
-            if self.name_early(who, naming, at).await? {
+            if self.name_early(creds, naming, at).await? {
                 moved_in_kernel(&self.client, dir, &name2);
                 return Ok(());
             }
@@ -61,23 +61,23 @@ impl Vfs {
         touched.extend(Key::touched_by(dir2, &name2));
         touched.extend(victim.map(Key::Attr));
         if let Some(ino) = moved {
-            self.content.sender.tell(ino).await?;
+            self.content.sender.send_create(ino).await?;
             touched.push(Key::Attr(ino));
         }
         if dir != dir2 {
-            moved.iter().chain(&victim).for_each(|ino| self.client.metadata.leaves_home(*ino));
+            moved.iter().chain(&victim).for_each(|ino| self.client.metadata.mark_shared(*ino));
         }
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let apply = move |client: &Client, reply: &v1::RenameRep| {
-            let moved = Moved { name: &name, name2: &name2, flags, open: &open };
-            apply_rename(client, asked, reply, &moved)
+            let moved = RenameArgs { name: &name, name2: &name2, flags, open: &open };
+            apply_rename(client, stamp, reply, &moved)
         };
-        self.client.change(who, touched, request, apply).await.map(drop)
+        self.client.change(creds, touched, request, apply).await.map(drop)
     }
 }
 
 /// The arguments of a rename.
-struct Moved<'a> {
+struct RenameArgs<'a> {
     name: &'a Name,
     name2: &'a Name,
     flags: RenameFlags,
@@ -96,9 +96,9 @@ fn moved_in_kernel(client: &Client, dir: Ino, name: &Name) {
 /// Applies the reply to a rename to the cache.
 fn apply_rename(
     client: &Client,
-    asked: Asked,
+    stamp: RequestStamp,
     reply: &v1::RenameRep,
-    what: &Moved<'_>,
+    what: &RenameArgs<'_>,
 ) -> Result<()> {
     let mark = reply.mark.unwrap_or_default();
     let moved = convert::need_attr(reply.moved.clone())?;
@@ -120,18 +120,18 @@ fn apply_rename(
         [Some(moved.ino), replaced_ino]
             .iter()
             .flatten()
-            .for_each(|i| client.metadata.leaves_home(*i));
+            .for_each(|i| client.metadata.mark_shared(*i));
     }
-    client.metadata.own_attr(asked, &mark, moved);
+    client.metadata.own_attr(stamp, &mark, moved);
     if let Some(replaced) = replaced {
         client.keep_orphan(&replaced, what.open);
-        client.metadata.own_attr(asked, &mark, replaced);
+        client.metadata.own_attr(stamp, &mark, replaced);
     }
     let (from_ino, to_ino) = (from.ino, to.ino);
-    let left = Renamed { dir: from, name: what.name, target, edit };
-    client.metadata.own_name(asked, &mark, left);
-    let entered = Renamed { dir: to, name: what.name2, target: target2, edit: edit2 };
-    client.metadata.own_name(asked, &mark, entered);
+    let left = NameChange { dir: from, name: what.name, target, edit };
+    client.metadata.own_name(stamp, &mark, left);
+    let entered = NameChange { dir: to, name: what.name2, target: target2, edit: edit2 };
+    client.metadata.own_name(stamp, &mark, entered);
     moved_in_kernel(client, to_ino, what.name2);
     if what.flags.exchange {
         moved_in_kernel(client, from_ino, what.name);
@@ -145,7 +145,7 @@ fn edits(
     to: &Attr,
     moved: &Attr,
     replaced: Option<Ino>,
-    what: &Moved<'_>,
+    what: &RenameArgs<'_>,
 ) -> [Option<Edit>; 2] {
     if what.flags.exchange || what.flags.whiteout || replaced == Some(moved.ino) {
         return [Some(Edit::Unknown), Some(Edit::Unknown)];

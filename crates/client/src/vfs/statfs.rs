@@ -11,7 +11,7 @@ use tokio::time::timeout;
 /// Lifetime of cached totals.
 const FRESH: Duration = Duration::from_secs(1);
 /// Old totals are better than none when the server takes longer than this.
-const PATIENT: Duration = Duration::from_secs(1);
+const STALE_AFTER: Duration = Duration::from_secs(1);
 
 /// The most recent totals and their time.
 #[derive(Debug, Default)]
@@ -38,19 +38,19 @@ impl Vfs {
         let now = self.client.clock.now();
         if !self.client.is_away() {
             // Returning cached totals would not send the pending changes.
-            let _ = timeout(PATIENT, self.client.send_pending_changes()).await;
+            let _ = timeout(STALE_AFTER, self.client.send_pending_changes()).await;
         }
-        let Some((at, old)) = self.totals.last() else { return self.ask_totals().await };
+        let Some((at, old)) = self.totals.last() else { return self.fetch_totals().await };
         if now.since(at) < FRESH || self.client.session.lease_left().is_none() {
             return Ok(old);
         }
-        Ok(match timeout(PATIENT, self.ask_totals()).await {
+        Ok(match timeout(STALE_AFTER, self.fetch_totals()).await {
             Ok(Ok(new)) => new,
             Ok(Err(_)) | Err(_) => old,
         })
     }
 
-    async fn ask_totals(&self) -> Result<StatFs> {
+    async fn fetch_totals(&self) -> Result<StatFs> {
         let reply = self.client.call(&Credentials::root(), v1::StatFsReq::default()).await?;
         let totals = StatFs {
             total_bytes: reply.total_bytes,

@@ -21,7 +21,7 @@ pub(super) struct Handles(RwLock<HashMap<u64, Handle>>);
 #[derive(Clone)]
 struct Handle {
     ino: Ino,
-    who: Credentials,
+    creds: Credentials,
     flags: OpenFlags,
 }
 
@@ -71,7 +71,7 @@ impl Vfs {
     /// Opens a file in strict mode.
     pub(super) async fn open_strict(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         flags: OpenFlags,
     ) -> Result<Opened> {
@@ -80,10 +80,10 @@ impl Vfs {
         }
         // Keeps the inode alive while it is open; nothing is read through this handle.
         let anchor = OpenFlags { read: true, direct: true, strict: true, ..OpenFlags::default() };
-        let opened = self.content.open(who, ino, anchor).await?;
-        self.strict.add(opened.fh, Handle { ino, who: who.clone(), flags });
+        let opened = self.content.open(creds, ino, anchor).await?;
+        self.strict.add(opened.fh, Handle { ino, creds: creds.clone(), flags });
         if flags.truncate
-            && let Err(error) = self.cut_strict(who, ino, opened.fh, 0).await
+            && let Err(error) = self.cut_strict(creds, ino, opened.fh, 0).await
         {
             self.release(opened.fh)?;
             return Err(error);
@@ -96,7 +96,8 @@ impl Vfs {
         let handle = self.strict.get(fh)?;
         let request = v1::ReadRangeReq { caller: None, ino: handle.ino.0, off, len };
         let read = async {
-            let v1::ReadRangeRep { data, crc, .. } = self.client.call(&handle.who, request).await?;
+            let v1::ReadRangeRep { data, crc, .. } =
+                self.client.call(&handle.creds, request).await?;
             match crc32c::crc32c(&data) == crc {
                 true => Ok(data.to_vec()),
                 false => Err(FsError::new(Code::BadChecksum, "data was corrupted in transit")),
@@ -113,7 +114,7 @@ impl Vfs {
         data: &[u8],
         mapped: bool,
     ) -> Option<Result<usize>> {
-        let Handle { ino, who, flags } = self.strict.get(fh)?;
+        let Handle { ino, creds, flags } = self.strict.get(fh)?;
         let request = v1::WriteRangeReq {
             caller: None,
             ino: ino.0,
@@ -130,7 +131,7 @@ impl Vfs {
                 client.open_hold(ino);
                 Ok(())
             };
-            self.client.change(&who, vec![Key::Attr(ino)], request, apply).await?;
+            self.client.change(&creds, vec![Key::Attr(ino)], request, apply).await?;
             if flags.sync {
                 self.client.flush().await?;
             }
@@ -142,13 +143,13 @@ impl Vfs {
     /// Atomically sets the size of a handle's file.
     pub(super) async fn cut_strict(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         fh: u64,
         size: u64,
     ) -> Result<Attr> {
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
-        self.set_at_server(who, ino, Some(fh), &set).await
+        self.set_at_server(creds, ino, Some(fh), &set).await
     }
 
     /// Everything below the end is data.

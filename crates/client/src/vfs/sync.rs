@@ -49,9 +49,9 @@ impl Vfs {
     async fn flush_names(&self, created: Vec<Arc<PendingCreate>>) -> Result<()> {
         self.client.flush().await?;
         // The flush has tried each of them, and ignores those that the server postponed.
-        for ino in created.iter().map(|file| file.drawn.ino) {
+        for ino in created.iter().map(|file| file.reserved.ino) {
             if self.client.pending.creates.has(ino) {
-                self.content.sender.tell(ino).await?;
+                self.content.sender.send_create(ino).await?;
                 self.client.flush().await?;
             }
         }

@@ -15,7 +15,7 @@ impl Vfs {
     /// Errors: those of [`create`](Vfs::create); `NotSupported` if the server is too old.
     pub async fn create_unnamed(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         mode: NewMode,
         flags: OpenFlags,
@@ -30,13 +30,13 @@ impl Vfs {
             unnamed: true,
             ..Default::default()
         };
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let apply = move |client: &Client, reply: &v1::CreateRep| {
             let attr = convert::need_attr(reply.attr.clone())?;
-            client.metadata.own_attr(asked, &reply.mark.unwrap_or_default(), attr);
+            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
-        let reply = match self.client.change(who, Vec::new(), request, apply).await {
+        let reply = match self.client.change(creds, Vec::new(), request, apply).await {
             // An older server sees only the empty name.
             Err(error) if error.code == Code::Invalid => {
                 return Err(FsError::new(Code::NotSupported, "the server lacks O_TMPFILE"));
@@ -46,8 +46,8 @@ impl Vfs {
         let attr = convert::need_attr(reply.attr)?;
         let grant = reply.grant.as_ref().map(held);
         let opened = match strict {
-            true => self.open_strict(who, attr.ino, OpenFlags { truncate: false, ..flags }).await,
-            false => self.content.opener.open_created(who, &attr, grant, flags).await,
+            true => self.open_strict(creds, attr.ino, OpenFlags { truncate: false, ..flags }).await,
+            false => self.content.opener.open_created(creds, &attr, grant, flags).await,
         };
         let opened = opened.inspect_err(|_| self.client.orphan_done(attr.ino))?;
         self.content.files.set_linkable(attr.ino, !flags.exclusive);

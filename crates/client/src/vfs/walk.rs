@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::interrupt;
-use crate::metadata::{Asked, FIRST_COOKIE, Item, LISTING_MAX, Listing, Target};
+use crate::metadata::{FIRST_COOKIE, Item, LISTING_MAX, Listing, RequestStamp, Target};
 use crate::rpc::Pages;
 use dfs_core::access::Credentials;
 use dfs_core::name::Name;
@@ -23,12 +23,12 @@ pub(super) struct Walk {
     unread: bool,
     /// The ID of the cached listing being shown, if any.
     listing: Option<u64>,
-    fresh: Option<Fresh>,
+    fresh: Option<IncomingListing>,
 }
 
 /// A listing being received, which may be cached if it stays consistent.
-struct Fresh {
-    asked: Asked,
+struct IncomingListing {
+    stamp: RequestStamp,
     /// The directory's version and the sequence number of the first page.
     version: Option<(Option<u64>, u64)>,
 }
@@ -71,7 +71,7 @@ impl Walk {
     pub(super) async fn more(
         &mut self,
         client: &Client,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         want_attrs: bool,
     ) -> Result<bool> {
@@ -85,7 +85,7 @@ impl Walk {
                 return Ok(!self.items.is_empty());
             }
             client.metrics.misses.inc();
-            self.begin(client, who, dir, want_attrs);
+            self.begin(client, creds, dir, want_attrs);
         }
         self.next_page(client, dir).await
     }
@@ -93,21 +93,21 @@ impl Walk {
     /// Fetches a whole directory of about `entries` entries, with attributes, to fill the cache.
     pub(super) async fn through(
         client: &Client,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         entries: u64,
     ) -> Result<()> {
         let mut walk = Walk::default();
-        walk.begin(client, who, dir, true);
+        walk.begin(client, creds, dir, true);
         // Stops if the directory has grown much meanwhile.
         while (walk.items.len() as u64) <= entries && walk.next_page(client, dir).await? {}
         Ok(())
     }
 
-    fn begin(&mut self, client: &Client, who: &Credentials, dir: Ino, want_attrs: bool) {
-        let asked = client.metadata.asked();
-        self.fresh = (self.from == 0).then_some(Fresh { asked, version: None });
-        self.pages = Some(client.rpc.read_dir(who, dir, self.from, want_attrs));
+    fn begin(&mut self, client: &Client, creds: &Credentials, dir: Ino, want_attrs: bool) {
+        let stamp = client.metadata.stamp();
+        self.fresh = (self.from == 0).then_some(IncomingListing { stamp, version: None });
+        self.pages = Some(client.rpc.read_dir(creds, dir, self.from, want_attrs));
         self.begun = true;
     }
 
@@ -115,10 +115,10 @@ impl Walk {
         loop {
             let Some(pages) = &mut self.pages else { return Ok(false) };
             interrupt::wait(client.send_pending_changes()).await?;
-            let asked = client.metadata.asked();
+            let stamp = client.metadata.stamp();
             let Some(page) = pages.next().await? else { return Ok(false) };
             let end = page.end;
-            let added = self.take(client, asked, dir, page)?;
+            let added = self.take(client, stamp, dir, page)?;
             if end {
                 self.pages = None;
                 self.keep(client, dir);
@@ -133,16 +133,16 @@ impl Walk {
     fn take(
         &mut self,
         client: &Client,
-        asked: Asked,
+        stamp: RequestStamp,
         dir: Ino,
         page: v1::ReadDirRep,
     ) -> Result<bool> {
         let mark = page.mark.unwrap_or_default();
         self.check_whole(&mark, page.dir.as_ref());
         // Names and attributes are as of the request for the whole listing, or later.
-        let asked = self.fresh.as_ref().map_or(asked, |fresh| fresh.asked);
+        let stamp = self.fresh.as_ref().map_or(stamp, |fresh| fresh.stamp);
         if let Some(attr) = page.dir {
-            client.metadata.store_attr(asked, &mark, convert::attr_from(attr)?);
+            client.metadata.store_attr(stamp, &mark, convert::attr_from(attr)?);
         }
         if self.items.len() >= LISTING_MAX {
             // Too long to cache, so the items already returned are dropped.
@@ -161,10 +161,10 @@ impl Walk {
                 return Err(FsError::new(Code::Invalid, text));
             }
             if let Some(attr) = entry.attr {
-                client.metadata.store_attr(asked, &mark, convert::attr_from(attr)?);
+                client.metadata.store_attr(stamp, &mark, convert::attr_from(attr)?);
             }
             let target = Target::Present(Ino(entry.ino));
-            client.metadata.store_name(asked, &mark, dir, &name, target);
+            client.metadata.store_name(stamp, &mark, dir, &name, target);
             items.push(Item { name, ino: Ino(entry.ino), kind, cookie: entry.cookie });
         }
         Ok(items.len() > before)
@@ -185,10 +185,12 @@ impl Walk {
 
     /// The last page arrived: the listing is complete.
     fn keep(&mut self, client: &Client, dir: Ino) {
-        if let Some(Fresh { asked, version: Some((Some(dir_ver), as_of)) }) = self.fresh.take() {
+        if let Some(IncomingListing { stamp, version: Some((Some(dir_ver), as_of)) }) =
+            self.fresh.take()
+        {
             let listing = Listing::new(dir_ver, Arc::clone(&self.items));
             self.listing = Some(listing.id);
-            client.metadata.store_listing(asked, Seq(as_of), dir, listing);
+            client.metadata.store_listing(stamp, Seq(as_of), dir, listing);
         }
     }
 }

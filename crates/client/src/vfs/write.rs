@@ -21,7 +21,7 @@ impl Vfs {
         if let Some(written) = self.write_strict(fh, off, data, false).await {
             return written;
         }
-        let kill_suid = self.leave_group(fh, unprivileged).await?;
+        let kill_suid = self.drop_set_gid(fh, unprivileged).await?;
         self.content.write(fh, off, data, kill_suid).await
     }
 
@@ -38,19 +38,19 @@ impl Vfs {
         if let Some(written) = self.write_strict(fh, off, data, true).await {
             return written;
         }
-        let kill_suid = self.leave_group(fh, unprivileged).await?;
+        let kill_suid = self.drop_set_gid(fh, unprivileged).await?;
         self.content.write_pages(fh, off, data, kill_suid).await
     }
 
     /// Whether a write through this handle clears set-user-ID and set-group-ID.
-    async fn leave_group(
+    async fn drop_set_gid(
         &self,
         fh: u64,
         unprivileged: Option<impl FnOnce() -> Credentials>,
     ) -> Result<bool> {
-        let Some(who) = unprivileged else { return Ok(false) };
+        let Some(creds) = unprivileged else { return Ok(false) };
         let ino = self.content.files.writable_handle(fh)?.file.ino;
-        self.content.writer.leave_group(ino, who).await?;
+        self.content.writer.drop_set_gid(ino, creds).await?;
         Ok(true)
     }
 
@@ -63,7 +63,7 @@ impl Vfs {
         data: &[u8],
         unprivileged: bool,
     ) -> Option<Result<usize>> {
-        if self.strict.has(fh) || unprivileged && self.content.writer.may_leave_group(fh) {
+        if self.strict.has(fh) || unprivileged && self.content.writer.may_drop_set_gid(fh) {
             return None;
         }
         self.content.write_now(fh, off, data, unprivileged)

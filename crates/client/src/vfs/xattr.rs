@@ -23,7 +23,7 @@ impl Vfs {
             return Ok(entry.into_bytes());
         }
         if namespace(name)? == Namespace::Acl {
-            self.lend_acls(ino).await?;
+            self.share_acls(ino).await?;
         }
         let all = self.xattrs(ino).await?;
         match all.binary_search_by(|(n, _)| n.as_slice().cmp(name)) {
@@ -48,11 +48,11 @@ impl Vfs {
 
     /// Names of all attributes the caller may know of, in order: `trusted.` is hidden from the
     /// unprivileged.
-    pub async fn listxattr(&self, who: &Credentials, ino: Ino) -> Result<Vec<Vec<u8>>> {
+    pub async fn listxattr(&self, creds: &Credentials, ino: Ino) -> Result<Vec<Vec<u8>>> {
         let all = self.xattrs(ino).await?;
         let shown = |name: &[u8]| {
             let hidden =
-                matches!(namespace(name), Ok(Namespace::Trusted)) && !who.may(Privilege::Admin);
+                matches!(namespace(name), Ok(Namespace::Trusted)) && !creds.may(Privilege::Admin);
             !hidden && !self.is_spent(ino, name)
         };
         let names = all.iter().map(|(name, _)| name).filter(|name| shown(name));
@@ -67,7 +67,7 @@ impl Vfs {
     /// `AccessDenied`, `NotPermitted`, `ReadOnly`, `NoSpace`.
     pub async fn setxattr(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         name: &[u8],
         value: &[u8],
@@ -91,36 +91,36 @@ impl Vfs {
             mode: mode.into(),
             ..Default::default()
         };
-        self.change_xattr(who, ino, request).await
+        self.change_xattr(creds, ino, request).await
     }
 
     /// Removes one attribute. Errors: `NoData` if there is none; else as `setxattr`.
-    pub async fn removexattr(&self, who: &Credentials, ino: Ino, name: &[u8]) -> Result<()> {
+    pub async fn removexattr(&self, creds: &Credentials, ino: Ino, name: &[u8]) -> Result<()> {
         self.writable()?;
         self.save_before(ino, name).await?;
         let request =
             v1::RemoveXattrReq { ino: ino.0, name: name.to_vec().into(), ..Default::default() };
-        self.change_xattr(who, ino, request).await
+        self.change_xattr(creds, ino, request).await
     }
 
-    async fn change_xattr<Q>(&self, who: &Credentials, ino: Ino, request: Q) -> Result<()>
+    async fn change_xattr<Q>(&self, creds: &Credentials, ino: Ino, request: Q) -> Result<()>
     where
         Q: crate::transport::Call<Reply = v1::AttrRep>,
     {
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let apply = move |client: &Client, reply: &v1::AttrRep| {
             let attr = convert::need_attr(reply.attr.clone())?;
-            client.metadata.own_attr(asked, &reply.mark.unwrap_or_default(), attr);
+            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
-        self.client.change(who, vec![Key::Attr(ino)], request, apply).await.map(drop)
+        self.client.change(creds, vec![Key::Attr(ino)], request, apply).await.map(drop)
     }
 
     /// The kernel caches ACLs, and their absence, until the inode is invalidated. So either every
     /// later change must invalidate it, or it is invalidated now.
-    async fn lend_acls(&self, ino: Ino) -> Result<()> {
+    async fn share_acls(&self, ino: Ino) -> Result<()> {
         self.client.attr(ino).await?;
-        if !self.client.metadata.lend_acls(ino) {
+        if !self.client.metadata.share_acls(ino) {
             self.client.kernel.forget_attr(ino);
         }
         Ok(())

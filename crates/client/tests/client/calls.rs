@@ -1,7 +1,7 @@
 //! Tests of calls against a server that loses requests or replies, delays them or hangs.
 
 use crate::fake::{Fake, Fate, ROOT, config, run, tree};
-use dfs_client::config::Patience;
+use dfs_client::config::RetryPolicy;
 use dfs_client::interrupt::{Interrupt, scope};
 use dfs_client::kernel::NoKernel;
 use dfs_client::metadata::LISTING_MAX;
@@ -23,7 +23,7 @@ fn root() -> Credentials {
 fn lost_reply_is_retried_with_the_same_operation_id_exactly_once() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.fate("mkdir", Fate::LoseAnswer);
         fake.fate("mkdir", Fate::Lose);
         let made = vfs.mkdir(&root(), DIR, b"d", 0o755.into()).await.unwrap();
@@ -41,7 +41,7 @@ fn lost_reply_is_retried_with_the_same_operation_id_exactly_once() {
 fn call_in_the_grace_period_is_retried_with_the_same_operation_id() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let soon = Duration::from_millis(20);
         fake.fate("mkdir", Fate::Refuse(Code::Grace(soon)));
         fake.fate("mkdir", Fate::Refuse(Code::Retry(soon)));
@@ -55,7 +55,7 @@ fn call_in_the_grace_period_is_retried_with_the_same_operation_id() {
 fn session_expiry_fails_a_change_in_doubt_but_retries_a_refused_one() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.with(|s| s.forgotten = true);
         fake.fate("mkdir", Fate::LoseAnswer);
         fake.fate("mkdir", Fate::Refuse(Code::SessionExpired));
@@ -74,7 +74,7 @@ fn session_expiry_fails_a_change_in_doubt_but_retries_a_refused_one() {
 fn soft_mount_gives_up_on_a_server_that_loses_everything() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Soft(Duration::from_millis(50))).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Soft(Duration::from_millis(50))).await;
         (0..12).for_each(|_| fake.fate("lookup", Fate::Lose));
         let error = vfs.lookup(&root(), DIR, b"a").await.unwrap_err();
         assert_eq!(error.code, Code::Io, "{error}");
@@ -86,14 +86,14 @@ fn soft_mount_gives_up_on_a_server_that_loses_everything() {
 fn interrupted_lock_wait_is_cancelled_on_the_server() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.fate("lock", Fate::Hang);
         fake.fate("lock", Fate::Refuse(Code::WouldBlock));
         let interrupt = Interrupt::default();
         let lock =
             RecordLock { owner: 3, kind: Kind::Process, pid: 1, exclusive: true, start: 0, end: 9 };
-        let who = root();
-        let wait = scope(interrupt.clone(), vfs.setlk(&who, Ino(5), &lock, false, true));
+        let creds = root();
+        let wait = scope(interrupt.clone(), vfs.setlk(&creds, Ino(5), &lock, false, true));
         let signal = async {
             fake.until("the lock is waited for", |s| s.lock_calls.len() == 1).await;
             interrupt.raise();
@@ -110,13 +110,13 @@ fn interrupted_lock_wait_is_cancelled_on_the_server() {
 fn lock_granted_during_the_interrupt_is_held() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.fate("lock", Fate::Hang);
         let interrupt = Interrupt::default();
         let lock =
             RecordLock { owner: 3, kind: Kind::Process, pid: 1, exclusive: true, start: 0, end: 9 };
-        let who = root();
-        let wait = scope(interrupt.clone(), vfs.setlk(&who, Ino(5), &lock, false, true));
+        let creds = root();
+        let wait = scope(interrupt.clone(), vfs.setlk(&creds, Ino(5), &lock, false, true));
         let signal = async {
             fake.until("the lock is waited for", |s| s.lock_calls.len() == 1).await;
             interrupt.raise();
@@ -134,15 +134,15 @@ fn lock_granted_during_the_interrupt_is_held() {
 fn interrupted_change_runs_to_completion() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         vfs.lookup(&root(), DIR, b"d").await.unwrap();
         (0..20).for_each(|_| {
             fake.fate("mkdir", Fate::Refuse(Code::Retry(Duration::from_millis(400))))
         });
         let interrupt = Interrupt::default();
         interrupt.raise();
-        let who = root();
-        let change = Box::pin(scope(interrupt, vfs.mkdir(&who, DIR, b"d", 0o755.into()))).await;
+        let creds = root();
+        let change = Box::pin(scope(interrupt, vfs.mkdir(&creds, DIR, b"d", 0o755.into()))).await;
         assert_eq!(change.unwrap_err().code, Code::Interrupted);
         let found = vfs.lookup(&root(), DIR, b"d").await.unwrap();
         assert!(
@@ -162,7 +162,7 @@ fn interrupted_change_runs_to_completion() {
 fn own_changes_are_served_from_the_cache() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let (d, _) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
         assert_eq!(vfs.readdir(d, 0, 100, true).await.unwrap().len(), 2);
         assert_eq!(vfs.readdir(d, 2, 100, true).await.unwrap(), []);
@@ -190,7 +190,7 @@ fn listing_survives_a_broken_connection_and_is_then_cached() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names = (0..7).map(|i| (format!("f{i}").into_bytes(), 10 + i)).collect());
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let list = async |fh: u64, max: usize| {
             let (mut after, mut names) = (0, Vec::new());
             loop {
@@ -224,7 +224,7 @@ fn regression_seek_back_in_an_uncacheable_listing_omits_nothing() {
         let fake = Fake::new();
         let count = LISTING_MAX as u64 + 1_000;
         fake.with(|s| s.names = (0..count).map(|i| (format!("f{i:06}").into(), 10 + i)).collect());
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let (fh, _) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
         let rest = async |mut after: u64| {
             let mut names = 0;
@@ -248,7 +248,7 @@ fn directory_fsync_sends_a_flush_only_to_a_relaxed_server() {
         for (relaxed, calls) in [(false, 0), (true, 1)] {
             let fake = Fake::new();
             fake.with(|s| s.relaxed = relaxed);
-            let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+            let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
             vfs.fsyncdir().await.unwrap();
             assert_eq!(vfs.client().rpc.counts().get("flush").copied().unwrap_or(0), calls);
         }
@@ -260,7 +260,7 @@ fn listing_of_two_versions_is_not_cached() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names = (0..7).map(|i| (format!("f{i}").into_bytes(), 10 + i)).collect());
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.fate("read_dir", Fate::Move);
         for questions in [1, 2, 2] {
             let (fh, _) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
@@ -279,18 +279,18 @@ fn read_only_mount_refuses_every_change() {
     run(async {
         let fake = Fake::new();
         let dir = tempfile::tempdir().unwrap();
-        let mut config = config(fake.tcp().await, dir.path().join("cache"), Patience::Hard);
+        let mut config = config(fake.tcp().await, dir.path().join("cache"), RetryPolicy::Hard);
         config.read_only = true;
         let vfs = Vfs::start(config, Arc::new(NoKernel), Handle::current()).await.unwrap();
-        let who = root();
+        let creds = root();
         assert_eq!(
-            vfs.mkdir(&who, DIR, b"d", 0o755.into()).await.unwrap_err().code,
+            vfs.mkdir(&creds, DIR, b"d", 0o755.into()).await.unwrap_err().code,
             Code::ReadOnly
         );
-        assert_eq!(vfs.unlink(&who, DIR, b"d").await.unwrap_err().code, Code::ReadOnly);
-        assert_eq!(vfs.access(&who, DIR, 2).await.unwrap_err().code, Code::ReadOnly);
-        assert_eq!(vfs.removexattr(&who, DIR, b"user.x").await.unwrap_err().code, Code::ReadOnly);
-        vfs.lookup(&who, DIR, b"d").await.unwrap();
+        assert_eq!(vfs.unlink(&creds, DIR, b"d").await.unwrap_err().code, Code::ReadOnly);
+        assert_eq!(vfs.access(&creds, DIR, 2).await.unwrap_err().code, Code::ReadOnly);
+        assert_eq!(vfs.removexattr(&creds, DIR, b"user.x").await.unwrap_err().code, Code::ReadOnly);
+        vfs.lookup(&creds, DIR, b"d").await.unwrap();
     });
 }
 
@@ -299,17 +299,17 @@ fn cached_operations_complete_on_the_first_poll() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names.insert(b"a".to_vec(), 5));
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         vfs.lookup(&root(), DIR, b"a").await.unwrap();
-        let who = root();
+        let creds = root();
         let at_once = |future: std::pin::Pin<Box<dyn Future<Output = ()> + '_>>| {
             let mut context = std::task::Context::from_waker(std::task::Waker::noop());
             let mut future = future;
             assert!(future.as_mut().poll(&mut context).is_ready());
         };
-        at_once(Box::pin(async { drop(vfs.lookup(&who, DIR, b"a").await.unwrap()) }));
+        at_once(Box::pin(async { drop(vfs.lookup(&creds, DIR, b"a").await.unwrap()) }));
         at_once(Box::pin(async { drop(vfs.getattr(Ino(5), None).await.unwrap()) }));
         at_once(Box::pin(async { drop(vfs.listxattr(&root(), Ino(5)).await.unwrap()) }));
-        at_once(Box::pin(async { vfs.access(&who, Ino(5), 4).await.unwrap() }));
+        at_once(Box::pin(async { vfs.access(&creds, Ino(5), 4).await.unwrap() }));
     });
 }

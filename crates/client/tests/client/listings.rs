@@ -1,7 +1,7 @@
 //! Tests of the kernel's caching of listings (`dfs_core::dir_mode`).
 
 use crate::fake::{Fake, Fate, ROOT, run, tree};
-use dfs_client::config::Patience;
+use dfs_client::config::RetryPolicy;
 use dfs_client::vfs::{Positions, Vfs};
 use dfs_core::Ino;
 use dfs_core::access::Credentials;
@@ -41,7 +41,7 @@ fn complete_listing_is_cached_until_a_local_or_remote_change() {
     run(async {
         let fake = Fake::new();
         seven(&fake);
-        let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let (fh, open) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
         assert_eq!(open, DirOpen::Fill);
         assert_eq!(vfs.readdir(fh, 0, 3, false).await.unwrap().len(), 3);
@@ -70,7 +70,7 @@ fn reread_listing_shows_changes_and_is_not_cached() {
     run(async {
         let fake = Fake::new();
         seven(&fake);
-        let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         pass(&vfs).await;
         let (fh, open) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
         assert_eq!(open, DirOpen::Keep);
@@ -93,7 +93,7 @@ fn listing_of_two_versions_is_not_kept_by_the_kernel() {
     run(async {
         let fake = Fake::new();
         seven(&fake);
-        let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.fate("read_dir", Fate::Move);
         for (open, told) in [(DirOpen::Fill, 1), (DirOpen::Fill, 1), (DirOpen::Keep, 1)] {
             assert_eq!(pass(&vfs).await, open);

@@ -3,7 +3,7 @@
 mod calls;
 mod fake;
 mod listings;
-mod made;
+mod mkdir;
 mod newer;
 mod removals;
 mod session;

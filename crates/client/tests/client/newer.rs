@@ -1,7 +1,7 @@
 //! Tests against a server that is older, newer or not the leader.
 
 use crate::fake::{Fake, Fate, ROOT, config, run, tree};
-use dfs_client::config::Patience;
+use dfs_client::config::RetryPolicy;
 use dfs_client::kernel::NoKernel;
 use dfs_client::vfs::{Found, Vfs};
 use dfs_core::access::Credentials;
@@ -16,7 +16,7 @@ const DIR: Ino = Ino(ROOT);
 /// The error with which a mount of the fake fails.
 async fn refused(fake: &Fake) -> FsError {
     let dir = tempfile::tempdir().unwrap();
-    let config = config(fake.tcp().await, dir.path().join("cache"), Patience::Hard);
+    let config = config(fake.tcp().await, dir.path().join("cache"), RetryPolicy::Hard);
     let error = Vfs::start(config, Arc::new(NoKernel), Handle::current()).await.err().unwrap();
     assert!(!error.message.contains('\n'), "{error}");
     error
@@ -56,7 +56,7 @@ fn non_leader_is_reported_and_not_retried() {
         assert_eq!(error.code, Code::NotLeader);
         assert!(error.message.contains("is not the leader"), "{error}");
         assert!(error.message.ends_with(": as the test says"), "{error}");
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.fate("lookup", Fate::Refuse(Code::NotLeader));
         let error = vfs.lookup(&Credentials::root(), DIR, b"a").await.unwrap_err();
         assert_eq!(error.code, Code::NotLeader);
@@ -68,7 +68,7 @@ fn client_offers_its_features_and_ignores_unknown_ones() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.features = vec!["of-the-future".into()]);
-        let (_vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (_vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let offered = fake.with(|s| s.hellos[0].features.clone());
         assert_eq!(offered, negotiate::FEATURES);
     });
@@ -79,7 +79,7 @@ fn unknown_invalidation_drops_everything_and_is_acknowledged() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names.insert(b"a".to_vec(), 5));
-        let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let look = async || vfs.lookup(&Credentials::root(), DIR, b"a").await.unwrap();
         let lookups = || vfs.client().rpc.counts()["lookup"];
         look().await;

@@ -1,7 +1,8 @@
-//! Tests of removals that are acknowledged once sent (`docs/internals/design/delegated-directories.md`).
+//! Tests of removals that are acknowledged once sent
+//! (`docs/internals/design/delegated-directories.md`).
 
 use crate::fake::{Fake, Fate, ROOT, Recorder, State, ask, run, tree};
-use dfs_client::config::Patience;
+use dfs_client::config::RetryPolicy;
 use dfs_client::vfs::{Found, Vfs};
 use dfs_core::access::Credentials;
 use dfs_core::{Code, Ino, Result};
@@ -19,10 +20,10 @@ fn root() -> Credentials {
 
 /// A client with names in a delegated directory. Its next removal is held.
 async fn alone() -> (Fake, Arc<Vfs>, Arc<Recorder>, TempDir) {
-    alone_with(Patience::Hard).await
+    alone_with(RetryPolicy::Hard).await
 }
 
-async fn alone_with(patience: Patience) -> (Fake, Arc<Vfs>, Arc<Recorder>, TempDir) {
+async fn alone_with(patience: RetryPolicy) -> (Fake, Arc<Vfs>, Arc<Recorder>, TempDir) {
     let fake = Fake::new();
     fake.with(|s| (s.delegates, s.held) = (true, true));
     let (vfs, kernel, dir) = tree(&fake, patience).await;
@@ -82,8 +83,8 @@ fn early_removal_returns_when_sent_and_precedes_later_requests() {
         assert!(!is_there(&vfs, b"a").await && is_there(&vfs, b"b").await);
         unlink(&vfs, b"b").await;
         fake.until("the other one is executed", |s| s.names.len() == 2).await;
-        let who = root();
-        let mut made = Box::pin(vfs.mkdir(&who, DIR, b"a", 0o755.into()));
+        let creds = root();
+        let mut made = Box::pin(vfs.mkdir(&creds, DIR, b"a", 0o755.into()));
         assert!(waits(&vfs, &mut made).await && fake.ops("mkdir").is_empty(), "it comes after");
         fake.with(|s| s.held = false);
         made.await.unwrap();
@@ -119,7 +120,8 @@ fn removal_waits_for_a_server_that_does_not_answer() {
 #[test]
 fn removal_on_a_soft_mount_waits_for_its_reply() {
     run(async {
-        let (fake, vfs, _kernel, _dir) = alone_with(Patience::Soft(Duration::from_secs(9))).await;
+        let (fake, vfs, _kernel, _dir) =
+            alone_with(RetryPolicy::Soft(Duration::from_secs(9))).await;
         let mut removed = unlinking(&vfs, b"a").await;
         assert!(waits(&vfs, &mut removed).await);
         fake.with(|s| s.held = false);

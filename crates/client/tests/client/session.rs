@@ -1,7 +1,7 @@
 //! Tests of the session against a failing server: lease, invalidations, expiry, restart.
 
 use crate::fake::{Fake, Fate, ROOT, config, run, tree};
-use dfs_client::config::{Address, Dialer, Dialing, Patience, Wire};
+use dfs_client::config::{Address, Dialer, Dialing, RetryPolicy, Wire};
 use dfs_client::kernel::NoKernel;
 use dfs_client::vfs::{Found, RecordLock, Vfs};
 use dfs_core::access::Credentials;
@@ -40,7 +40,7 @@ fn client_works_over_tcp_and_unix_sockets_and_closes_its_session() {
         let fake = Fake::new();
         let dir = tempfile::tempdir().unwrap();
         for server in [fake.tcp().await, fake.unix(dir.path().join("socket")).await] {
-            let config = config(server, dir.path().join("cache"), Patience::Hard);
+            let config = config(server, dir.path().join("cache"), RetryPolicy::Hard);
             let vfs = Vfs::start(config, Arc::new(NoKernel), Handle::current()).await.unwrap();
             assert_eq!(vfs.root(), DIR);
             assert_eq!(vfs.statfs().await.unwrap().inodes, 7);
@@ -55,7 +55,7 @@ fn absent_server_is_a_clear_error_in_seconds() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let nobody = Address::Unix(dir.path().join("nobody"));
-        let config = config(nobody, dir.path().join("cache"), Patience::Hard);
+        let config = config(nobody, dir.path().join("cache"), RetryPolicy::Hard);
         let began = Instant::now();
         let error = Vfs::start(config, Arc::new(NoKernel), Handle::current()).await.err().unwrap();
         assert_eq!(error.code, Code::Unavailable);
@@ -70,7 +70,7 @@ fn invalidated_names_are_dropped_everywhere_before_the_ack() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names.insert(b"a".to_vec(), 5));
-        let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let first = vfs.lookup(&root(), DIR, b"a").await.unwrap();
         let Found::Entry(entry) = &first else { panic!("{first:?}") };
         assert!(entry.ttl > Duration::from_secs(10), "{:?}", entry.ttl);
@@ -100,7 +100,7 @@ fn invalidated_names_are_dropped_everywhere_before_the_ack() {
 fn broken_stream_is_reattached_without_losing_invalidations() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.push(vec![names(&["a"])]);
         fake.until("the invalidation is acknowledged", |s| s.acks.len() == 1).await;
         fake.break_stream();
@@ -127,7 +127,7 @@ fn broken_stream_is_reopened_on_a_new_connection() {
             Box::pin(async { Ok(Box::new(TcpStream::connect(address).await?) as Box<dyn Wire>) })
         };
         let server = Address::Through(Dialer(Arc::new(dial)));
-        let config = config(server, dir.path().join("cache"), Patience::Hard);
+        let config = config(server, dir.path().join("cache"), RetryPolicy::Hard);
         let vfs = Vfs::start(config, Arc::new(NoKernel), Handle::current()).await.unwrap();
         vfs.statfs().await.unwrap();
         let before = dialed.load(Ordering::Relaxed);
@@ -143,7 +143,7 @@ fn expired_lease_closes_the_gate_and_invalidates_the_caches() {
         let fake = Fake::new();
         fake.with(|s| s.term = Duration::from_millis(600));
         fake.with(|s| s.names.insert(b"a".to_vec(), 5));
-        let patience = Patience::Soft(Duration::from_millis(300));
+        let patience = RetryPolicy::Soft(Duration::from_millis(300));
         let (vfs, kernel, _dir) = tree(&fake, patience).await;
         vfs.lookup(&root(), DIR, b"a").await.unwrap();
         let asked = vfs.client().rpc.counts()["lookup"];
@@ -170,7 +170,7 @@ fn hard_mount_waits_until_the_server_is_back() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.term = Duration::from_millis(400));
-        let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.with(|s| s.renew = false);
         kernel.until_bumped(1).await;
         let lookup = async { vfs.lookup(&root(), DIR, b"a").await };
@@ -191,7 +191,7 @@ fn lock(owner: u64, start: u64, end: u64) -> RecordLock {
 fn expired_session_is_replaced_and_reads_go_on() {
     run(async {
         let fake = Fake::new();
-        let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let lock = lock(1, 0, u64::MAX);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         fake.with(|s| s.forgotten = true);
@@ -210,7 +210,7 @@ fn expired_session_is_replaced_and_reads_go_on() {
 fn locks_are_reclaimed_after_a_server_restart() {
     run(async {
         let fake = Fake::new();
-        let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let lock = lock(9, 10, 19);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         fake.with(|s| {
@@ -233,7 +233,7 @@ fn locks_are_reclaimed_after_a_server_restart() {
 fn lost_reply_to_reclaim_done_keeps_the_reclaimed_lock() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let lock = lock(9, 10, 19);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         fake.fate("reclaim_done", Fate::LoseAnswer);
@@ -257,7 +257,7 @@ fn lost_reply_to_reclaim_done_keeps_the_reclaimed_lock() {
 fn regression_missed_grace_period_loses_held_locks() {
     run(async {
         let fake = Fake::new();
-        let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let lock = lock(9, 10, 19);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         assert!(vfs.client().locks.any(Ino(5), &lock));
@@ -275,7 +275,7 @@ fn wal_index_lock_is_limited_to_one_client_also_when_reclaimed() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names.extend([(b"db-shm".to_vec(), 5), (b"db".to_vec(), 6)]));
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         for name in [&b"db-shm"[..], b"db"] {
             vfs.lookup(&root(), DIR, name).await.unwrap();
         }
@@ -308,7 +308,7 @@ fn trimmed_promises_are_forgotten_then_acknowledged() {
     run(async {
         let fake = Fake::new();
         fake.with(|s| s.names.insert(b"a".to_vec(), 5));
-        let (vfs, kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         vfs.lookup(&root(), DIR, b"a").await.unwrap();
         fake.with(|s| {
             let kind = Some(from_server::Kind::Trim(Trim { count: 2 }));
@@ -327,7 +327,7 @@ fn trimmed_promises_are_forgotten_then_acknowledged() {
 fn client_stops_promptly_though_the_server_is_silent() {
     run(async {
         let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, Patience::Hard).await;
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.with(|s| (s.renew, s.mute) = (false, true));
         fake.break_stream();
         fake.until("the client comes back", |s| s.attaches.len() > 1).await;

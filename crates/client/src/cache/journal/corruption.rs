@@ -1,6 +1,6 @@
 //! Telling corruption from a torn end, in a journal and in the bytes that it describes.
 
-use super::{Found, Header, MAGIC, MAGIC_1, Record, record};
+use super::{Header, MAGIC, MAGIC_1, Record, StoredJournal, record};
 use crate::cache::disk::{io_error, read_zero_filled};
 use crate::cache::map::FileMap;
 use crate::cache::sums::Known;
@@ -43,7 +43,7 @@ fn has_corrupt_header(journal: &[u8]) -> bool {
     is_journal && journal.len() >= super::PREFIX + super::BODY_MIN + 4 + record::LEN
 }
 
-impl Found {
+impl StoredJournal {
     /// Verifies the unsaved bytes whose checksums the journal still has, and adds those to `map`,
     /// to which the journal was applied. Returns whether all of them match.
     ///

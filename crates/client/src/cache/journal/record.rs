@@ -59,7 +59,7 @@ impl Record {
     }
 
     /// The shortest list of records that leads from the base to `map`.
-    pub fn restate(map: &FileMap) -> Vec<Record> {
+    pub fn minimal(map: &FileMap) -> Vec<Record> {
         let mut records = Vec::new();
         if map.min_size < map.base_size {
             records.push(Record::Resize(map.min_size));

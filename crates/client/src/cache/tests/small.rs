@@ -1,4 +1,5 @@
-//! Tests of small files, whose data is stored in the index (`docs/internals/design/client-cache.md`).
+//! Tests of small files, whose data is stored in the index
+//! (`docs/internals/design/client-cache.md`).
 
 use super::*;
 
@@ -56,7 +57,7 @@ fn cache_keeps_small_contents_in_the_index() {
     let cache = Cache::open(dir.path(), 100 * MIB).unwrap();
     assert_eq!((cache.stats().files, cache.stats().used_bytes), (1000, used));
     assert!((1..=1000).all(|ino| is_local(&cache, ino, 100)));
-    assert_eq!(cache.sweep(&false.into()).unwrap(), Swept::default());
+    assert_eq!(cache.sweep(&false.into()).unwrap(), SweepReport::default());
     // A file that outgrows the index gets a working file, and a new version drops the old data.
     let large = content(1, 100 * KIB);
     let file = cache.open_file(Ino(1), 1, 100).unwrap();
@@ -82,7 +83,7 @@ fn corrupt_small_file_data_is_not_served() {
     let (dir, cache) = new_cache(100 * MIB);
     (1..=3).for_each(|ino| fetch(&cache, ino, 5000));
     cache.persist().unwrap();
-    let index = cache.shared.folder.index();
+    let index = cache.shared.directory.index();
     drop(cache);
     let db = rusqlite::Connection::open(index).unwrap();
     db.execute_batch(
@@ -111,7 +112,7 @@ fn cache_unsaved_small_content_survives_in_its_journal() {
         want.resize(want.len().max(at as usize + 200), 0);
         want[at as usize..at as usize + 200].copy_from_slice(&bytes);
     }
-    assert!(!cache.shared.folder.data(Ino(1)).exists());
+    assert!(!cache.shared.directory.data(Ino(1)).exists());
     drop((file, cache));
     // Twice, because the first replay moves the data into the working file.
     for _ in 0..2 {
@@ -129,11 +130,11 @@ fn cache_unsaved_small_content_survives_in_its_journal() {
 fn cache_journal_in_memory_is_bounded() {
     let (_dir, cache) = new_cache(100 * MIB);
     let file = cache.open_file(Ino(1), 1, 0).unwrap();
-    let journal = cache.shared.folder.unsaved(Ino(1));
+    let journal = cache.shared.directory.unsaved(Ino(1));
     for _ in 0..1000 {
         file.write(0, &content(1, 1000)).unwrap();
     }
-    assert!(cache.shared.folder.data(Ino(1)).exists());
+    assert!(cache.shared.directory.data(Ino(1)).exists());
     assert!(std::fs::metadata(&journal).unwrap().len() < 300 * KIB);
 }
 

@@ -34,7 +34,7 @@ fn manual_eviction_drops_only_clean_unpinned_data() {
     cache.change_pins(&[(Ino(1), MIB)], &[]).unwrap();
     let written = cache.open_file(Ino(2), 1, MIB).unwrap();
     written.write(0, &[9; 1000]).unwrap();
-    let given: Vec<bool> = (1..=4).map(|ino| cache.give_up_clean(Ino(ino)).unwrap() > 0).collect();
+    let given: Vec<bool> = (1..=4).map(|ino| cache.evict_clean(Ino(ino)).unwrap() > 0).collect();
     assert_eq!(given, [false, true, true, false]);
     assert!(is_local(&cache, 1, MIB) && !cache.knows(Ino(3)));
     assert_eq!(written.read_dirty(&[Range::new(0, 1000)]).unwrap(), [9; 1000]);

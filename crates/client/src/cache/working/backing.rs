@@ -1,14 +1,15 @@
-//! Passthrough mode, in which the kernel reads a working file directly (`docs/internals/design/kernel.md`).
+//! Passthrough mode, in which the kernel reads a working file directly
+//! (`docs/internals/design/kernel.md`).
 //!
 //! Such reads bypass checksums and cannot fetch missing bytes. A file therefore enters passthrough
-//! mode (is *lent*) only when it is complete and this daemon has verified it. A mapping outlives
+//! mode only when it is complete and this daemon has verified it. A mapping outlives
 //! its handle, so the file is then never punched, emptied or replaced: ranges changed by a newer
 //! version keep their old bytes until the new ones overwrite them. This lasts until the file leaves
 //! the cache, or a writer arrives while no process has it open or mapped.
 
 use super::{State, WorkingFile};
-use crate::cache::alone::is_ours_alone;
 use crate::cache::disk::{self, DISK_BLOCK, io_error};
+use crate::cache::exclusive::is_exclusively_open;
 use crate::cache::map::FileMap;
 use dfs_core::Result;
 use dfs_core::range::{Range, RangeSet};
@@ -26,7 +27,7 @@ pub(in crate::cache::working) struct Backing {
     /// Data cached by an earlier daemon that has not been verified since.
     unread: RangeSet,
     /// The file is or was in passthrough mode, and may still be mapped.
-    pub(in crate::cache::working) out: bool,
+    pub(in crate::cache::working) active: bool,
     /// A program may store through a mapping ([`crate::cache::working::mapped_writes`]).
     pub(in crate::cache::working) mapped: bool,
     /// A modification time at which the file is known to contain no undetected store.
@@ -42,12 +43,12 @@ impl Backing {
     }
 
     /// Whether the file is in passthrough mode.
-    pub(in crate::cache::working) fn is_out(&self) -> bool {
-        self.out
+    pub(in crate::cache::working) fn is_active(&self) -> bool {
+        self.active
     }
 
     /// Marks `range` as verified or freshly written.
-    pub(in crate::cache::working) fn seen(&mut self, range: Range) {
+    pub(in crate::cache::working) fn mark_verified(&mut self, range: Range) {
         self.unread.remove(range);
     }
 }
@@ -56,7 +57,7 @@ impl WorkingFile {
     /// Enters passthrough mode if the file is complete and verified, and returns whether it did.
     ///
     /// Errors: those of the cache's file system.
-    pub fn lend(&self) -> Result<bool> {
+    pub fn enter_passthrough(&self) -> Result<bool> {
         let mut state = self.settled()?;
         let whole = state.map.extent();
         if state.gone || !state.map.present.covers(whole) {
@@ -66,27 +67,27 @@ impl WorkingFile {
         if !state.clear_for_others()? {
             return Ok(false);
         }
-        state.lent.out = true;
+        state.passthrough.active = true;
         Ok(true)
     }
 
     /// Leaves passthrough mode if no other process has the file open or mapped.
-    pub fn take_back(&self) {
-        let mut state = self.look();
-        let may = state.lent.out && !state.lent.mapped;
-        if may && matches!(state.file.file(), Ok(Some(file)) if is_ours_alone(&file)) {
-            state.lent.out = false;
+    pub fn leave_passthrough(&self) {
+        let mut state = self.lock_unloaded();
+        let may = state.passthrough.active && !state.passthrough.mapped;
+        if may && matches!(state.file.file(), Ok(Some(file)) if is_exclusively_open(&file)) {
+            state.passthrough.active = false;
         }
     }
 
     /// Whether the file is in passthrough mode.
-    pub fn is_lent(&self) -> bool {
-        self.look().lent.out
+    pub fn is_passthrough(&self) -> bool {
+        self.lock_unloaded().passthrough.active
     }
 
     /// Restores passthrough mode after the working file was closed and reopened.
-    pub(in crate::cache) fn stay_lent(&self) {
-        self.lock().lent.out = true;
+    pub(in crate::cache) fn resume_passthrough(&self) {
+        self.lock().passthrough.active = true;
     }
 
     /// A descriptor to register with the kernel; `None` if the file is not on disk.
@@ -125,7 +126,7 @@ impl WorkingFile {
         if ver > 0 {
             state.shorten(size)?;
         }
-        state.start_over(ver, size);
+        state.reset_state(ver, size);
         self.drop_idle_journal(state)?;
         self.account(state)
     }
@@ -134,23 +135,27 @@ impl WorkingFile {
 impl State {
     /// `range` was read, and its bytes match their checksums.
     pub(in crate::cache::working) fn read_right(&mut self, range: Range) {
-        if self.lent.unread.is_empty() {
+        if self.passthrough.unread.is_empty() {
             return;
         }
         // The on-disk bytes of holes have not been verified.
-        self.map.holes.gaps(range).into_iter().for_each(|part| self.lent.seen(part));
+        self.map
+            .holes
+            .gaps(range)
+            .into_iter()
+            .for_each(|part| self.passthrough.mark_verified(part));
     }
 
     /// Makes the bytes on disk match the map. Returns false if that cannot be guaranteed.
     fn clear_for_others(&mut self) -> Result<bool> {
         let whole = self.map.extent();
-        let unread = |hole: &Range| self.lent.unread.overlaps(*hole);
+        let unread = |hole: &Range| self.passthrough.unread.overlaps(*hole);
         let holes: Vec<Range> = self.map.holes.iter().filter(unread).collect();
         for hole in holes {
             self.file.punch(hole).map_err(|e| self.err("punch a hole in", &e))?;
-            self.lent.seen(hole);
+            self.passthrough.mark_verified(hole);
         }
-        if self.lent.unread.overlaps(whole) {
+        if self.passthrough.unread.overlaps(whole) {
             return Ok(false);
         }
         let Some(file) = self.disk_file()? else { return Ok(false) };
@@ -179,7 +184,9 @@ impl State {
 
     /// Extends a passthrough file to `end` as it is filled.
     pub(in crate::cache::working) fn reach_to(&mut self, end: u64) -> Result<()> {
-        let Some(file) = self.disk_file()?.filter(|_| self.lent.out) else { return Ok(()) };
+        let Some(file) = self.disk_file()?.filter(|_| self.passthrough.active) else {
+            return Ok(());
+        };
         let grown =
             file.metadata().and_then(|m| if m.len() < end { file.set_len(end) } else { Ok(()) });
         grown.map_err(|e| self.err("set the size of", &e))

@@ -1,4 +1,5 @@
-//! Buffered writes, which are acknowledged before they are applied (`docs/internals/design/client-cache.md`).
+//! Buffered writes, which are acknowledged before they are applied
+//! (`docs/internals/design/client-cache.md`).
 //!
 //! They are queued in order, each in a slot that survives a daemon crash. A thread that takes the
 //! file's lock applies the queue first, so the file is never seen without them. Only writes that
@@ -64,9 +65,9 @@ impl Drop for Locked<'_> {
     fn drop(&mut self) {
         let terms = self.state.terms();
         if std::mem::replace(&mut self.state.terms, terms) != terms {
-            self.file.soon.lock().terms = terms;
+            self.file.buffered.lock().terms = terms;
             // Writes queued meanwhile were accepted under the old condition.
-            self.file.carry_out(&mut self.state);
+            self.file.apply_queued(&mut self.state);
         }
     }
 }
@@ -84,20 +85,20 @@ impl Buffered {
 
 impl WorkingFile {
     /// Like [`write`](WorkingFile::write), but may only queue the write, so the caller must call
-    /// [`settle_soon`](WorkingFile::settle_soon) afterwards. A queued write survives this process,
-    /// counts as unsaved and is visible to all readers.
-    pub fn write_soon(&self, off: u64, data: &[u8]) -> Result<()> {
+    /// [`apply_buffered`](WorkingFile::apply_buffered) afterwards. A queued write survives this
+    /// process, counts as unsaved and is visible to all readers.
+    pub fn write_buffered(&self, off: u64, data: &[u8]) -> Result<()> {
         let range = Range::of_len(off, data.len() as u64);
-        match !self.is_cheap(range) && self.put_soon(range, data) {
+        match !self.is_cheap(range) && self.try_enqueue(range, data) {
             true => Ok(()),
             false => self.write(off, data),
         }
     }
 
     /// Tries to queue a write. No lock is held while its slot is written.
-    fn put_soon(&self, range: Range, data: &[u8]) -> bool {
+    fn try_enqueue(&self, range: Range, data: &[u8]) -> bool {
         let terms = {
-            let queue = self.soon.lock();
+            let queue = self.buffered.lock();
             if range.end > queue.terms.end || queue.stuck.is_some() {
                 return false;
             }
@@ -107,20 +108,20 @@ impl WorkingFile {
         let Some(slot) = slots.put(self.ino, terms.base_ver, range.start, data) else {
             return false;
         };
-        let mut queue = self.soon.lock();
+        let mut queue = self.buffered.lock();
         if queue.terms != terms {
             drop(queue);
             slots.free(&slot);
             return false;
         }
         queue.writes.push_back(slot);
-        self.soon.waiting.fetch_add(1, Ordering::SeqCst);
+        self.buffered.waiting.fetch_add(1, Ordering::SeqCst);
         true
     }
 
     /// Whether a direct write needs neither a journal record nor a wait for the lock.
     fn is_cheap(&self, range: Range) -> bool {
-        !self.soon.is_waiting()
+        !self.buffered.is_waiting()
             && self.try_state().is_some_and(|state| state.map.dirty.covers(range))
     }
 
@@ -137,12 +138,12 @@ impl WorkingFile {
     ///
     /// Errors: that of the failed write. It stays queued, and reads and commits of the file fail
     /// until it succeeds.
-    pub fn settle_soon(&self) -> Result<()> {
-        while self.soon.is_waiting()
+    pub fn apply_buffered(&self) -> Result<()> {
+        while self.buffered.is_waiting()
             && let Some(state) = self.try_state()
         {
             drop(self.locked(state));
-            self.unstuck()?;
+            self.check_queue()?;
         }
         Ok(())
     }
@@ -150,62 +151,62 @@ impl WorkingFile {
     /// Takes the lock; fails if a queued write cannot be applied.
     pub(in crate::cache::working) fn settled(&self) -> Result<Locked<'_>> {
         let state = self.lock();
-        self.unstuck().map(|()| state)
+        self.check_queue().map(|()| state)
     }
 
-    fn unstuck(&self) -> Result<()> {
-        self.soon.lock().stuck.clone().map_or(Ok(()), Err)
+    fn check_queue(&self) -> Result<()> {
+        self.buffered.lock().stuck.clone().map_or(Ok(()), Err)
     }
 
     pub(in crate::cache::working) fn locked<'a>(
         &'a self,
         mut state: MutexGuard<'a, State>,
     ) -> Locked<'a> {
-        self.carry_out(&mut state);
+        self.apply_queued(&mut state);
         Locked { file: self, state }
     }
 
     /// Applies the queued writes up to the first failure, whose error is recorded.
-    fn carry_out(&self, state: &mut State) {
-        for _ in 0..self.soon.waiting.load(Ordering::SeqCst) {
+    fn apply_queued(&self, state: &mut State) {
+        for _ in 0..self.buffered.waiting.load(Ordering::SeqCst) {
             let next = {
-                let mut queue = self.soon.lock();
+                let mut queue = self.buffered.lock();
                 queue.stuck = None;
                 queue.writes.pop_front()
             };
             let Some(slot) = next else { return };
             if let Err(error) = self.write_under(state, slot.off, slot.data()) {
-                let mut queue = self.soon.lock();
+                let mut queue = self.buffered.lock();
                 queue.stuck = Some(error);
                 queue.writes.push_front(slot);
                 return;
             }
             self.shared.slots.free(&slot);
-            self.soon.waiting.fetch_sub(1, Ordering::SeqCst);
+            self.buffered.waiting.fetch_sub(1, Ordering::SeqCst);
         }
     }
 
     /// Queues a write of an earlier daemon. Returns it if it does not belong to the current work.
-    pub(in crate::cache) fn take_answered(
+    pub(in crate::cache) fn replay_acknowledged(
         &self,
-        answered: RecoveredWrite,
+        acknowledged: RecoveredWrite,
     ) -> Option<RecoveredWrite> {
-        let state = self.look();
-        if !state.map.has_work() || state.map.base_ver != answered.base_ver {
-            return Some(answered);
+        let state = self.lock_unloaded();
+        if !state.map.has_work() || state.map.base_ver != acknowledged.base_ver {
+            return Some(acknowledged);
         }
-        self.soon.lock().writes.push_back(answered.slot);
-        self.soon.waiting.fetch_add(1, Ordering::SeqCst);
+        self.buffered.lock().writes.push_back(acknowledged.slot);
+        self.buffered.waiting.fetch_add(1, Ordering::SeqCst);
         None
     }
 
     /// Discards all queued writes.
     pub(in crate::cache::working) fn drop_waiting(&self) {
-        let mut queue = self.soon.lock();
+        let mut queue = self.buffered.lock();
         queue.stuck = None;
         for slot in queue.writes.drain(..) {
             self.shared.slots.free(&slot);
-            self.soon.waiting.fetch_sub(1, Ordering::SeqCst);
+            self.buffered.waiting.fetch_sub(1, Ordering::SeqCst);
         }
     }
 }
@@ -215,7 +216,7 @@ impl State {
     fn terms(&self) -> Terms {
         let map = &self.map;
         let ours = self.journal.is_some() && map.has_work() && !self.gone;
-        let read_here = !self.lent.is_out() && !self.lent.mapped;
+        let read_here = !self.passthrough.is_active() && !self.passthrough.mapped;
         let stored = self.file.on_disk().is_some() && !self.from_index && map.holes.is_empty();
         match ours && read_here && stored && map.present.covers(map.extent()) {
             true => Terms { end: map.size, base_ver: map.base_ver },

@@ -26,7 +26,7 @@ impl WorkingFile {
             if state.drop_corrupt(piece.start, &found) {
                 damaged += piece.len();
             } else {
-                state.lent.seen(piece);
+                state.passthrough.mark_verified(piece);
             }
         }
         Ok((bytes, damaged))
@@ -34,7 +34,7 @@ impl WorkingFile {
 
     /// Whether unsaved bytes were found to be corrupt, so that the work must not be committed.
     pub fn is_corrupt(&self) -> bool {
-        self.look().corrupt
+        self.lock_unloaded().corrupt
     }
 }
 

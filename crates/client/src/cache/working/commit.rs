@@ -26,14 +26,14 @@ pub struct Snapshot {
     /// The parts of `ranges` that are zero and can be committed as holes.
     pub holes: Vec<Range>,
     /// Parts of `ranges` that were read for an early upload and are unchanged since.
-    pub ahead: Vec<Sent>,
+    pub ahead: Vec<UploadedRange>,
     /// Sequence number of this snapshot within the file.
     serial: u64,
 }
 
 /// Bytes that were read for an upload ahead of the commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sent {
+pub struct UploadedRange {
     /// The byte range.
     pub range: Range,
     /// ID of the read, unique within this file.
@@ -108,7 +108,7 @@ impl WorkingFile {
         state.snapshot += 1;
         state.row_changed = true;
         let summed = state.sum_loose();
-        let journal = self.restate(&mut state);
+        let journal = self.compact_journal(&mut state);
         self.account(&state)?;
         journal.and(summed)
     }
@@ -138,11 +138,11 @@ impl WorkingFile {
     }
 
     fn empty(&self, state: &mut State, ver: u64, size: u64) -> Result<()> {
-        if state.lent.is_out() {
+        if state.passthrough.is_active() {
             return self.follow(state, ver, size, &[Range::ALL]);
         }
         state.file.set_len(0).map_err(|e| state.err("truncate", &e))?;
-        state.start_over(ver, size);
+        state.reset_state(ver, size);
         self.fit(state, size)?;
         state.file.set_len(size).map_err(|e| state.err("set the size of", &e))?;
         self.account(state)
@@ -169,7 +169,7 @@ impl WorkingFile {
         size: u64,
         changed: &[Range],
     ) -> Result<()> {
-        if state.lent.is_out() {
+        if state.passthrough.is_active() {
             return self.follow(state, ver, size, changed);
         }
         self.fit(state, size)?;
@@ -188,14 +188,14 @@ impl WorkingFile {
     /// `ver`. The old file is left unchanged for its other links and open descriptors.
     pub fn abandon(&self, ver: u64, size: u64) -> Result<()> {
         let mut state = self.lock();
-        if state.lent.is_out() {
+        if state.passthrough.is_active() {
             return self.abandon_in_place(&mut state, ver, size);
         }
         if state.journal.is_some() {
             // Only replacing the working file on disk invalidates the journal.
             self.to_disk(&mut state)?;
         }
-        let fresh = self.shared.folder.fresh(self.ino);
+        let fresh = self.shared.directory.fresh(self.ino);
         let err = |e: std::io::Error| io_error("create", &fresh, &e);
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
@@ -207,7 +207,7 @@ impl WorkingFile {
             state.replace_by(&fresh)?;
         }
         self.put(&mut state, file);
-        state.start_over(ver, size);
+        state.reset_state(ver, size);
         self.drop_idle_journal(&mut state)?;
         self.account(&state)
     }
@@ -220,7 +220,7 @@ impl WorkingFile {
             return Err(crate::cache::journal::gone(self.ino));
         }
         self.to_disk(&mut state)?;
-        if state.lent.is_out() {
+        if state.passthrough.is_active() {
             state.copy_out(to)?;
             return Ok(PreservedWork::of(&state.map));
         }
@@ -237,7 +237,7 @@ impl WorkingFile {
     /// The evictable ranges, and the offset at which the last read ended.
     pub(in crate::cache) fn clean_parts(&self) -> (Vec<Range>, u64) {
         let state = self.lock();
-        if state.lent.is_out() {
+        if state.passthrough.is_active() {
             return (Vec::new(), 0);
         }
         (state.map.clean(), state.read_at)
@@ -254,11 +254,11 @@ impl WorkingFile {
 
 impl State {
     /// Resets the state to an uncached file and invalidates snapshots.
-    pub(super) fn start_over(&mut self, ver: u64, size: u64) {
+    pub(super) fn reset_state(&mut self, ver: u64, size: u64) {
         let mut sums = std::mem::take(&mut self.map.sums);
         sums.clear();
         self.map = FileMap { sums, ..FileMap::new(ver, size) };
-        self.lent.seen(Range::ALL);
+        self.passthrough.mark_verified(Range::ALL);
         (self.whole_row, self.corrupt) = (true, false);
         self.void_snapshot();
     }

@@ -1,6 +1,6 @@
 //! Reading, filling and changing the bytes of a working file.
 
-use super::commit::Sent;
+use super::commit::UploadedRange;
 use super::{State, WorkingFile};
 use crate::cache::disk::{DISK_BLOCK, FILL_STEP};
 use crate::cache::index::SMALL_MAX;
@@ -74,7 +74,7 @@ impl WorkingFile {
             state.file.punch(gap).map_err(|e| state.err("punch a hole in", &e))?;
             state.reach_to(gap.end)?;
             state.map.filled_hole(gap);
-            state.lent.seen(gap);
+            state.passthrough.mark_verified(gap);
             state.row_changed = true;
         }
         self.account(&state)?;
@@ -180,7 +180,7 @@ impl WorkingFile {
             return Err(e);
         }
         state.map.wrote_known(range, &after, left);
-        state.lent.seen(range);
+        state.passthrough.mark_verified(range);
         state.changed(range);
         if has_room {
             self.count_unsaved(state);
@@ -250,7 +250,7 @@ impl WorkingFile {
             }
             state.map.zeroed(range);
             state.map.fresh.add_known(&remaining);
-            state.lent.seen(range);
+            state.passthrough.mark_verified(range);
             state.map.left_over(left);
             state.changed(range);
         }
@@ -297,7 +297,7 @@ impl WorkingFile {
             }
             state.last_ahead += 1;
             let id = state.last_ahead;
-            state.ahead.push(Sent { range, id });
+            state.ahead.push(UploadedRange { range, id });
             id
         };
         let mut bytes = Vec::with_capacity(usize::try_from(range.len()).unwrap_or(0));
@@ -312,7 +312,7 @@ impl WorkingFile {
             state.file.append(part, &mut bytes).map_err(|e| state.err("read", &e))?;
             if state.verify_unsaved(part.start, &bytes[from..]).is_err() {
                 // The commit reads these bytes again and reports the corruption.
-                state.spoil(range);
+                state.invalidate_uploads(range);
                 return Ok(None);
             }
         }
@@ -339,7 +339,7 @@ impl WorkingFile {
         state.map.resized(size);
         state.map.fresh.add_known(&remaining);
         state.map.left_over(left);
-        state.spoil(Range::new(size, u64::MAX));
+        state.invalidate_uploads(Range::new(size, u64::MAX));
         state.rewritten.remove(Range::new(size, u64::MAX));
         state.min_since = state.min_since.min(size);
         match state.map.has_work() {
@@ -361,7 +361,7 @@ impl State {
                 self.map.filled(at, part);
                 at += part.len() as u64;
             }
-            self.lent.seen(gap);
+            self.passthrough.mark_verified(gap);
             self.row_changed = true;
         }
         Ok(())
@@ -391,11 +391,11 @@ impl State {
     /// Records that the bytes of `range` have changed.
     pub(super) fn changed(&mut self, range: Range) {
         self.rewritten.insert(range);
-        self.spoil(range);
+        self.invalidate_uploads(range);
     }
 
     /// Invalidates the early uploads that overlap `range`.
-    fn spoil(&mut self, range: Range) {
+    fn invalidate_uploads(&mut self, range: Range) {
         self.ahead.retain(|sent| !sent.range.overlaps(range));
         self.row_changed = true;
     }
@@ -418,7 +418,7 @@ impl State {
 
     /// Evicts the clean bytes in `range`.
     pub(super) fn evict(&mut self, range: Range) -> Result<()> {
-        if self.lent.is_out() {
+        if self.passthrough.is_active() {
             return Ok(());
         }
         for piece in self.map.sums.overlapping(range) {

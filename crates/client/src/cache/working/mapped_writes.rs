@@ -1,16 +1,17 @@
 //! Stores through a shared mapping of a file in passthrough mode.
 //!
-//! Such stores reach the working file without the daemon (`docs/internals/design/kernel.md`). They show as
-//! bytes that differ from their checksum, and so does corruption. The evidence that separates the
-//! two is the modification time of the working file, which a store moves and corruption does not.
+//! Such stores reach the working file without the daemon (`docs/internals/design/kernel.md`). They
+//! show as bytes that differ from their checksum, and so does corruption. The evidence that
+//! separates the two is the modification time of the working file, which a store moves and
+//! corruption does not.
 //!
 //! The daemon's own writes move that time as well, so it resets the time after each of them. That
 //! could hide a concurrent store. Until the next comparison, only a difference of a single bit
 //! therefore counts as corruption.
 
 use super::{State, WorkingFile};
-use crate::cache::alone::is_ours_alone;
 use crate::cache::disk::{self, DISK_BLOCK};
+use crate::cache::exclusive::is_exclusively_open;
 use crate::cache::journal::Record;
 use crate::cache::sums::{Known, Mismatch};
 use crate::cache::working::partial_blocks::left_of;
@@ -28,13 +29,14 @@ impl WorkingFile {
     /// From now on a program may store into the file through a mapping, until
     /// [`try_end_stores`](WorkingFile::try_end_stores) succeeds.
     ///
-    /// Errors: those of the cache's file system: if the daemon is killed, the next one does not know.
+    /// Errors: those of the cache's file system: if the daemon is killed, the next one does not
+    /// know.
     pub fn expect_stores(&self) -> Result<()> {
         let mut state = self.lock();
-        if state.lent.mapped {
+        if state.passthrough.mapped {
             return Ok(());
         }
-        (state.lent.out, state.lent.mapped) = (true, true);
+        (state.passthrough.active, state.passthrough.mapped) = (true, true);
         state.reset_modified();
         self.write_marker(&state)
     }
@@ -44,16 +46,16 @@ impl WorkingFile {
     pub(in crate::cache) fn resume_stores(&self, marker: &[u8]) -> Result<()> {
         let mut state = self.lock();
         let nanos = marker.try_into().ok().map(u64::from_le_bytes);
-        state.lent.compared = nanos.map(|nanos| UNIX_EPOCH + Duration::from_nanos(nanos));
-        (state.lent.out, state.lent.mapped) = (true, true);
+        state.passthrough.compared = nanos.map(|nanos| UNIX_EPOCH + Duration::from_nanos(nanos));
+        (state.passthrough.active, state.passthrough.mapped) = (true, true);
         self.write_marker(&state)
     }
 
     /// Records for the next daemon that the file may be mapped, and which modification time proves
     /// that nothing was stored.
     fn write_marker(&self, state: &State) -> Result<()> {
-        let (path, boot) = (self.shared.folder.mapped(self.ino), self.shared.folder.boot());
-        let compared = state.lent.compared.filter(|_| state.lent.own_writes == 0);
+        let (path, boot) = (self.shared.directory.mapped(self.ino), self.shared.directory.boot());
+        let compared = state.passthrough.compared.filter(|_| state.passthrough.own_writes == 0);
         let since_epoch = compared.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         let nanos = since_epoch.map(|time| (time.as_nanos() as u64).to_le_bytes());
         let marker: Vec<u8> = boot.into_iter().chain(nanos.into_iter().flatten()).collect();
@@ -66,11 +68,11 @@ impl WorkingFile {
         state: &mut State,
         change: impl FnOnce(&mut State) -> T,
     ) -> T {
-        let is_unchanged = state.lent.mapped && !state.was_modified();
+        let is_unchanged = state.passthrough.mapped && !state.was_modified();
         let result = change(state);
         if is_unchanged {
-            state.lent.own_writes += 1;
-            if state.lent.own_writes > 1 || self.write_marker(state).is_ok() {
+            state.passthrough.own_writes += 1;
+            if state.passthrough.own_writes > 1 || self.write_marker(state).is_ok() {
                 state.reset_modified();
             }
         }
@@ -82,7 +84,7 @@ impl WorkingFile {
     /// Errors: those of the cache's file system.
     pub fn end_stores(&self) -> Result<()> {
         match self.expects_stores() {
-            true => disk::remove(&self.shared.folder.mapped(self.ino)),
+            true => disk::remove(&self.shared.directory.mapped(self.ino)),
             false => Ok(()),
         }
     }
@@ -93,22 +95,22 @@ impl WorkingFile {
     /// Errors: those of the cache's file system.
     pub fn try_end_stores(&self) -> Result<bool> {
         let mut state = self.lock();
-        if !state.lent.mapped {
+        if !state.passthrough.mapped {
             return Ok(true);
         }
         // In this order: a program can store until it unmaps the file.
-        let is_unused = matches!(state.file.file(), Ok(Some(file)) if is_ours_alone(&file));
+        let is_unused = matches!(state.file.file(), Ok(Some(file)) if is_exclusively_open(&file));
         if !is_unused || state.may_have_stores() || state.map.has_work() {
             return Ok(false);
         }
-        disk::remove(&self.shared.folder.mapped(self.ino))?;
-        state.lent.mapped = false;
+        disk::remove(&self.shared.directory.mapped(self.ino))?;
+        state.passthrough.mapped = false;
         Ok(true)
     }
 
     /// Whether a program may store into the file through a mapping.
     pub fn expects_stores(&self) -> bool {
-        self.look().lent.mapped
+        self.lock_unloaded().passthrough.mapped
     }
 
     /// The bytes that were stored through a mapping, for [`take_stores`](WorkingFile::take_stores).
@@ -122,7 +124,7 @@ impl WorkingFile {
             if state.may_have_stores() { state.disk_file()? } else { None }
         };
         let Some(file) = file else { return Ok(Vec::new()) };
-        let own_writes = self.lock().lent.own_writes;
+        let own_writes = self.lock().passthrough.own_writes;
         file.sync_data().map_err(|e| disk::io_error("flush", &self.path(), &e))?;
         let modified = self.lock().modified();
         let mut found = RangeSet::new();
@@ -132,9 +134,9 @@ impl WorkingFile {
             let step = Range::of_len(at, STEP).intersect(state.map.extent());
             if step.is_empty() {
                 let is_old = |time: SystemTime| time.elapsed().is_ok_and(|age| age >= CLOCK_STEP);
-                let is_quiet = found.is_empty() && state.lent.own_writes == own_writes;
+                let is_quiet = found.is_empty() && state.passthrough.own_writes == own_writes;
                 if is_quiet && modified.is_some_and(is_old) {
-                    (state.lent.compared, state.lent.own_writes) = (modified, 0);
+                    (state.passthrough.compared, state.passthrough.own_writes) = (modified, 0);
                     self.write_marker(&state)?;
                 }
                 return Ok(found.iter().collect());
@@ -156,7 +158,7 @@ impl WorkingFile {
     }
 
     fn take_stored(&self, state: &mut State, range: Range) -> Result<()> {
-        if !state.lent.mapped {
+        if !state.passthrough.mapped {
             return Ok(());
         }
         for at in (range.start..range.end).step_by(STEP as usize) {
@@ -181,7 +183,7 @@ impl WorkingFile {
         state: &mut State,
         range: Range,
     ) -> Result<()> {
-        if !state.lent.mapped || range.is_empty() {
+        if !state.passthrough.mapped || range.is_empty() {
             return Ok(());
         }
         let parts = state.map.left_in(range).into_iter().map(|known| known.range);
@@ -198,25 +200,26 @@ impl State {
 
     /// Whether anything but the daemon has modified the file since it was last compared.
     fn was_modified(&self) -> bool {
-        self.lent.compared.is_none() || self.modified() != self.lent.compared
+        self.passthrough.compared.is_none() || self.modified() != self.passthrough.compared
     }
 
     /// Sets the modification time to a value that no store produces, however coarse the clock is.
     fn reset_modified(&mut self) {
         let time = UNIX_EPOCH + Duration::from_secs(2);
         let file = self.file.file().ok().flatten();
-        self.lent.compared = file.and_then(|file| file.set_modified(time).ok()).map(|()| time);
+        self.passthrough.compared =
+            file.and_then(|file| file.set_modified(time).ok()).map(|()| time);
     }
 
     /// Whether the file may contain a store that was not found yet.
     pub(super) fn may_have_stores(&self) -> bool {
-        self.lent.mapped && (self.lent.own_writes > 0 || self.was_modified())
+        self.passthrough.mapped && (self.passthrough.own_writes > 0 || self.was_modified())
     }
 
     /// Whether a program's store explains a mismatch. Must be called after the bytes were read.
     pub(super) fn is_store(&self, mismatch: Mismatch) -> bool {
-        let may_be_hidden = || self.lent.own_writes > 0 && !mismatch.is_single_bit();
-        self.lent.mapped && (self.was_modified() || may_be_hidden())
+        let may_be_hidden = || self.passthrough.own_writes > 0 && !mismatch.is_single_bit();
+        self.passthrough.mapped && (self.was_modified() || may_be_hidden())
     }
 
     /// The parts of `range` that programs have stored into, with their bytes: whole pieces, and
@@ -253,7 +256,7 @@ impl State {
 
     /// Checksums unsaved bytes before a commit reads them, so that later stores are detected.
     pub(in crate::cache::working) fn sum_for_commit(&mut self) -> Result<()> {
-        if !self.lent.mapped {
+        if !self.passthrough.mapped {
             return Ok(());
         }
         self.ahead.clear();
@@ -275,7 +278,7 @@ impl State {
     /// detectable.
     pub(in crate::cache::working) fn forget_exactly(&mut self, range: Range) -> Result<()> {
         let mut rest = Vec::new();
-        if self.lent.mapped {
+        if self.passthrough.mapped {
             for piece in self.map.sums.partly(range) {
                 let bytes = self.bytes_of(piece)?;
                 if self.drop_corrupt(piece.start, &bytes) {

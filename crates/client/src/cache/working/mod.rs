@@ -13,7 +13,7 @@ mod check;
 mod commit;
 mod content;
 #[cfg(test)]
-mod kept;
+mod crash_tests;
 mod lost;
 mod mapped_writes;
 mod open;
@@ -25,7 +25,7 @@ mod tests;
 
 use super::descriptors::Descriptor;
 use super::disk::{self, io_error};
-use super::index::{Listed, Row};
+use super::index::{FileSummary, Row};
 use super::journal::{Header, Journal, Owner, Record, Unsaved};
 use super::map::FileMap;
 use backing::Backing;
@@ -41,7 +41,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use store::Store;
 
 pub(crate) use commit::PreservedWork;
-pub use commit::{Sent, Snapshot};
+pub use commit::{Snapshot, UploadedRange};
 pub use content::ReadOutcome;
 pub(super) use open::Start;
 pub use shared::Shared;
@@ -58,7 +58,7 @@ pub struct WorkingFile {
     /// The part of `disk_bytes` that is still only in memory.
     held_bytes: AtomicU64,
     /// Writes that are acknowledged but not yet applied.
-    soon: Buffered,
+    buffered: Buffered,
     state: Mutex<State>,
 }
 
@@ -86,13 +86,13 @@ struct State {
     /// Smallest size since then.
     min_since: u64,
     /// Ranges read for uploads ahead of the next commit and unchanged since.
-    ahead: Vec<Sent>,
+    ahead: Vec<UploadedRange>,
     /// ID of the last such read.
     last_ahead: u64,
     /// Where the last read ended.
     read_at: u64,
     /// Passthrough state.
-    lent: Backing,
+    passthrough: Backing,
     /// Unsaved bytes do not match their checksums.
     corrupt: bool,
     /// The index row is out of date.
@@ -113,17 +113,17 @@ impl WorkingFile {
 
     /// The committed version that the data is based on.
     pub fn version(&self) -> u64 {
-        self.look().map.base_ver
+        self.lock_unloaded().map.base_ver
     }
 
     /// Size, unsaved work included.
     pub fn size(&self) -> u64 {
-        self.look().map.size
+        self.lock_unloaded().map.size
     }
 
     /// Whether anything waits to be committed: bytes, or a size.
     pub fn has_work(&self) -> bool {
-        self.dirty_bytes() > 0 || self.soon.is_waiting()
+        self.dirty_bytes() > 0 || self.buffered.is_waiting()
     }
 
     /// Unsaved bytes, at least 1 while there is unsaved work. Takes no lock.
@@ -153,7 +153,7 @@ impl WorkingFile {
             state.owner = owner;
             self.adopt(&mut state);
             if state.journal.is_some() {
-                self.restate(&mut state)?;
+                self.compact_journal(&mut state)?;
             }
         }
         Ok(())
@@ -161,14 +161,14 @@ impl WorkingFile {
 
     /// The unsaved work, if there is any.
     pub fn unsaved(&self) -> Option<Unsaved> {
-        let state = self.look();
-        let boot = self.shared.folder.boot();
+        let state = self.lock_unloaded();
+        let boot = self.shared.directory.boot();
         state.map.has_work().then(|| Unsaved::of(self.header(&state), &state.map, boot))
     }
 
     /// Locks the state, loading it from the index if necessary.
     fn lock(&self) -> Locked<'_> {
-        let mut state = self.look();
+        let mut state = self.lock_unloaded();
         if std::mem::take(&mut state.in_index) {
             self.load(&mut state);
         }
@@ -176,7 +176,7 @@ impl WorkingFile {
     }
 
     /// Locks the state without loading from the index. Enough for anything but the clean data.
-    fn look(&self) -> Locked<'_> {
+    fn lock_unloaded(&self) -> Locked<'_> {
         self.locked(self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -184,7 +184,7 @@ impl WorkingFile {
     fn load(&self, state: &mut State) {
         let (ver, size) = (state.map.base_ver, state.map.base_size);
         if let Some((map, Some(bytes))) = self.shared.known(self.ino, ver, size) {
-            (state.lent, state.file) = (Backing::unread(&map), Store::Memory(bytes));
+            (state.passthrough, state.file) = (Backing::unread(&map), Store::Memory(bytes));
             state.map = map;
         } else {
             (state.row_changed, state.whole_row) = (true, true);
@@ -194,7 +194,7 @@ impl WorkingFile {
 
     /// Whether the clean data is in the index and has not been loaded since.
     pub fn is_in_index(&self) -> bool {
-        self.look().in_index
+        self.lock_unloaded().in_index
     }
 
     /// Updates the count of unsaved bytes. Sufficient after a change that used no disk space.
@@ -226,7 +226,7 @@ impl WorkingFile {
             base_size: state.map.base_size,
             owner: state.owner.clone(),
             time: state.since,
-            uuid: self.shared.folder.uuid(),
+            uuid: self.shared.directory.uuid(),
             verifier: state.verifier,
             boot: state.boot,
         }
@@ -234,8 +234,8 @@ impl WorkingFile {
 
     /// Marks the unsaved work as belonging to this daemon.
     fn adopt(&self, state: &mut State) {
-        let folder = &self.shared.folder;
-        (state.verifier, state.boot) = (folder.verifier(), folder.boot());
+        let directory = &self.shared.directory;
+        (state.verifier, state.boot) = (directory.verifier(), directory.boot());
     }
 
     /// Appends records to the journal, starting one if necessary. `bytes` is the last one's
@@ -249,9 +249,9 @@ impl WorkingFile {
         }
         state.since = wall_time();
         self.adopt(state);
-        let path = self.shared.folder.unsaved(self.ino);
+        let path = self.shared.directory.unsaved(self.ino);
         let shared = &self.shared;
-        let file = shared.retry_if_lost(|| shared.spares.take(&shared.folder, self.ino))?;
+        let file = shared.retry_if_lost(|| shared.spares.take(&shared.directory, self.ino))?;
         let header = self.header(state);
         let first: Vec<Record>;
         let records = match state.file.on_disk() {
@@ -266,13 +266,13 @@ impl WorkingFile {
     }
 
     /// Rewrites the journal from the current unsaved ranges, or removes it.
-    fn restate(&self, state: &mut State) -> Result<()> {
+    fn compact_journal(&self, state: &mut State) -> Result<()> {
         if state.map.has_work() && !state.gone {
             // The new journal has no payloads.
             self.to_disk(state)?;
-            let path = self.shared.folder.unsaved(self.ino);
+            let path = self.shared.directory.unsaved(self.ino);
             let mut records = state.all_kept()?;
-            records.extend(Record::restate(&state.map));
+            records.extend(Record::minimal(&state.map));
             self.shared.spares.replaced(self.ino);
             let header = self.header(state);
             let create = || Journal::create(&path, &header, &records);
@@ -294,7 +294,7 @@ impl WorkingFile {
     /// The index changes since the last call. An in-memory file's row includes its data and is
     /// returned only once that is clean.
     pub(super) fn take_row(&self, used: u64) -> Option<Row> {
-        let mut state = self.look();
+        let mut state = self.lock_unloaded();
         if !state.row_changed || state.gone || state.is_blank() {
             return None;
         }
@@ -305,7 +305,8 @@ impl WorkingFile {
         };
         let (whole, map) = (state.whole_row, &mut state.map);
         let (ver, size, disk) = (map.base_ver, map.base_size, self.disk_bytes());
-        let listed = Listed { ino: self.ino, ver, size, disk, used, kept: content.is_some() };
+        let listed =
+            FileSummary { ino: self.ino, ver, size, disk, used, data_in_index: content.is_some() };
         let (holes, chunks) = (map.base_holes(), map.sums.take_changed());
         let row = Row { listed, holes, chunks, whole, content };
         (state.row_changed, state.whole_row) = (false, false);
@@ -321,9 +322,9 @@ impl WorkingFile {
 
     /// Whether the file can be closed: it has no unsaved work and its index row is current. Removes
     /// a journal whose changes were undone, for example by a second truncation.
-    pub(super) fn settle(&self) -> bool {
-        let mut state = self.look();
-        if state.lent.mapped {
+    pub(super) fn prepare_close(&self) -> bool {
+        let mut state = self.lock_unloaded();
+        if state.passthrough.mapped {
             return false;
         }
         let known = !state.row_changed || state.is_blank();
@@ -333,16 +334,16 @@ impl WorkingFile {
     /// Removes the file and its journal from the disk. Remaining references can still read and
     /// write, but nothing is persisted.
     pub(super) fn retire(&self) -> Result<()> {
-        let mut state = self.look();
+        let mut state = self.lock_unloaded();
         if let Some(Err(error)) = state.file.on_disk().map(Descriptor::pin) {
             tracing::debug!(ino = %self.ino, %error, "cannot keep a removed working file open");
         }
-        self.shared.remove_or_leave(&self.shared.folder.data(self.ino));
+        self.shared.remove_or_leave(&self.shared.directory.data(self.ino));
         if let Some(journal) = state.journal.take() {
             disk::remove(&journal.end().0)?;
         }
-        if state.lent.mapped {
-            disk::remove(&self.shared.folder.mapped(self.ino))?;
+        if state.passthrough.mapped {
+            disk::remove(&self.shared.directory.mapped(self.ino))?;
         }
         state.gone = true;
         self.drop_waiting();

@@ -7,7 +7,7 @@ use super::{Shared, State, WorkingFile};
 use crate::cache::descriptors::Descriptor;
 use crate::cache::disk::io_error;
 use crate::cache::index::SMALL_MAX;
-use crate::cache::journal::{Found, Journal, Owner};
+use crate::cache::journal::{Journal, Owner, StoredJournal};
 use crate::cache::map::FileMap;
 use dfs_core::range::RangeSet;
 use dfs_core::time::Timestamp;
@@ -32,7 +32,7 @@ pub(in crate::cache) enum Start {
     Kept(u64, u64),
     /// With the clean data that the index describes plus a journal, and the clean bytes themselves
     /// if they are stored in the index.
-    Unsaved(FileMap, Box<Found>, Option<Vec<u8>>),
+    Unsaved(FileMap, Box<StoredJournal>, Option<Vec<u8>>),
 }
 
 /// What a working file contains when it is opened.
@@ -61,7 +61,7 @@ impl Content {
             file.write_all_at(&kept, 0).map_err(|e| io_error("fill", path, &e))?;
             journal = Some(found.resume(&mut map, &file)?);
             // A mapping changes unsaved bytes without a record.
-            let is_mapped = shared.folder.mapped(ino).exists();
+            let is_mapped = shared.directory.mapped(ino).exists();
             corrupt = !is_mapped && !found.verify_writes(&mut map, &file)?;
         }
         set_size(&file, path, map.size)?;
@@ -88,17 +88,17 @@ impl WorkingFile {
         };
         WorkingFile::try_open(shared, ino, counted, start).or_else(|error| {
             shared.suspect(&error);
-            shared.remove_or_leave(&shared.folder.data(ino));
+            shared.remove_or_leave(&shared.directory.data(ino));
             WorkingFile::try_open(shared, ino, counted, Start::Diskless(ver, size))
         })
     }
 
     fn try_open(shared: &Arc<Shared>, ino: Ino, counted: u64, start: Start) -> Result<WorkingFile> {
-        let path = shared.folder.data(ino);
+        let path = shared.directory.data(ino);
         let new = matches!(start, Start::New(..) | Start::Void(..) | Start::Diskless(..));
         let in_index = matches!(start, Start::Kept(..));
         let from_index = matches!(start, Start::Known(..) | Start::Unsaved(..));
-        let (mut verifier, mut boot) = (shared.folder.verifier(), shared.folder.boot());
+        let (mut verifier, mut boot) = (shared.directory.verifier(), shared.directory.boot());
         let (mut owner, mut since) = (Owner::default(), Timestamp::default());
         if let Start::Unsaved(_, found, _) = &start {
             (owner, since) = (found.header.owner.clone(), found.header.time);
@@ -121,7 +121,7 @@ impl WorkingFile {
             ahead: Vec::new(),
             last_ahead: 0,
             read_at: 0,
-            lent: Backing::unread(&map),
+            passthrough: Backing::unread(&map),
             corrupt,
             row_changed: new,
             whole_row: new,
@@ -133,14 +133,14 @@ impl WorkingFile {
             journal,
         };
         let working = WorkingFile::with(state, shared, ino, counted);
-        working.drop_idle_journal(&mut working.look())?;
+        working.drop_idle_journal(&mut working.lock_unloaded())?;
         working.count_first(new)?;
         Ok(working)
     }
 
     /// Accounts for the disk usage at open. `new` means that the file was created or emptied.
     fn count_first(&self, new: bool) -> Result<()> {
-        let state = self.look();
+        let state = self.lock_unloaded();
         if new {
             self.count_disk(0);
         } else if !state.in_index {
@@ -156,7 +156,7 @@ impl WorkingFile {
             dirty_bytes: AtomicU64::new(0),
             disk_bytes: AtomicU64::new(counted),
             held_bytes: AtomicU64::new(0),
-            soon: Buffered::default(),
+            buffered: Buffered::default(),
             state: Mutex::new(state),
         }
     }

@@ -16,7 +16,7 @@ impl State {
     pub(in crate::cache::working) fn verify(&mut self, piece: Range) -> Result<Option<Vec<u8>>> {
         let bytes = self.bytes_of(piece)?;
         if self.map.sums.broken(piece.start, &bytes).is_empty() {
-            self.lent.seen(piece);
+            self.passthrough.mark_verified(piece);
             return Ok(Some(bytes));
         }
         self.forget_broken(piece);

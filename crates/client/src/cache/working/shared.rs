@@ -1,7 +1,7 @@
 //! State shared by all working files of a cache.
 
+use crate::cache::directory::CacheDir;
 use crate::cache::disk;
-use crate::cache::folder::Folder;
 use crate::cache::index::{Index, Known};
 use crate::cache::map::FileMap;
 use crate::cache::monitor::Monitor;
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub struct Shared {
     /// The cache directory.
-    pub folder: Folder,
+    pub directory: CacheDir,
     /// The index of clean data.
     pub index: Index,
     /// Total disk usage in bytes.
@@ -40,9 +40,9 @@ pub struct Shared {
 
 impl Shared {
     /// Creates the state for a directory whose files take `used` bytes.
-    pub fn new(folder: Folder, index: Index, slots: Slots, used: u64) -> Shared {
+    pub fn new(directory: CacheDir, index: Index, slots: Slots, used: u64) -> Shared {
         Shared {
-            folder,
+            directory,
             index,
             used: AtomicU64::new(used),
             held: AtomicU64::default(),
@@ -64,7 +64,7 @@ impl Shared {
     }
 
     /// A part of the directory is missing, so the directory is checked soon.
-    pub(super) fn note_loss(&self) {
+    pub(super) fn mark_lost(&self) {
         self.monitor.lost.store(true, Ordering::Relaxed);
         self.suspect(&Code::NotFound.into());
     }
@@ -76,8 +76,8 @@ impl Shared {
     ) -> Result<T> {
         match operation() {
             Err(error) if error.code == Code::NotFound => {
-                self.note_loss();
-                self.folder.make_directories().and_then(|()| operation())
+                self.mark_lost();
+                self.directory.make_directories().and_then(|()| operation())
             }
             result => result,
         }

@@ -7,8 +7,8 @@
 
 use super::{Shared, State, WorkingFile};
 use crate::cache::descriptors::{self, Descriptor};
+use crate::cache::directory::{DATA_DIRS, make_dir};
 use crate::cache::disk::{self, DISK_BLOCK, WRITE_STEP, io_error};
-use crate::cache::folder::{DATA_FOLDERS, make_dir};
 use crate::cache::index::SMALL_MAX;
 use crate::cache::journal::Record;
 use crate::cache::map::FileMap;
@@ -173,7 +173,7 @@ impl WorkingFile {
 
     /// Frees the in-memory data if the index has it. It is reloaded on demand.
     pub(in crate::cache) fn leave_to_index(&self) {
-        let mut state = self.look();
+        let mut state = self.lock_unloaded();
         let in_use = state.file.on_disk().is_some() || state.map.has_work();
         let known = !state.row_changed && !state.gone && !state.is_blank();
         if in_use || state.in_index || !known {
@@ -197,9 +197,9 @@ impl WorkingFile {
         // A removed file must not use its path, which may belong to a new working file.
         let path = match state.gone {
             true => {
-                self.shared.folder.nameless(self.shared.nameless.fetch_add(1, Ordering::Relaxed))
+                self.shared.directory.nameless(self.shared.nameless.fetch_add(1, Ordering::Relaxed))
             }
-            false => self.shared.folder.data(self.ino),
+            false => self.shared.directory.data(self.ino),
         };
         let file = open_or_make(&self.shared, self.ino, &path, true)?;
         let filled = fill(&file, bytes, state.map.size).map_err(|e| io_error("fill", &path, &e));
@@ -217,8 +217,8 @@ impl WorkingFile {
     }
 
     /// Whether the data has no file on disk.
-    pub(in crate::cache) fn is_kept(&self) -> bool {
-        self.look().file.on_disk().is_none()
+    pub(in crate::cache) fn is_data_in_index(&self) -> bool {
+        self.lock_unloaded().file.on_disk().is_none()
     }
 
     /// Switches the storage to `file`.
@@ -248,7 +248,7 @@ impl WorkingFile {
 
     /// Whether the file has neither cached data nor a file on disk.
     pub(in crate::cache) fn is_blank(&self) -> bool {
-        self.look().is_blank()
+        self.lock_unloaded().is_blank()
     }
 }
 
@@ -258,10 +258,10 @@ pub(super) fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) 
     options.read(true).write(true).create(true).truncate(empty).mode(0o600);
     let opened = match descriptors::open(&options, path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            if !shared.folder.is_intact() {
-                shared.note_loss();
+            if !shared.directory.is_intact() {
+                shared.mark_lost();
             }
-            make_dir(&shared.folder.data_dir(ino.0 % DATA_FOLDERS))?;
+            make_dir(&shared.directory.data_dir(ino.0 % DATA_DIRS))?;
             descriptors::open(&options, path)
         }
         other => other,
@@ -277,7 +277,7 @@ fn fill(file: &File, bytes: &[u8], size: u64) -> io::Result<()> {
 impl Drop for WorkingFile {
     fn drop(&mut self) {
         self.hold(0);
-        if self.look().file.on_disk().is_some() {
+        if self.lock_unloaded().file.on_disk().is_some() {
             self.shared.open.fetch_sub(1, Ordering::Relaxed);
         }
     }

@@ -6,7 +6,7 @@ mod torn;
 use super::*;
 use crate::cache::Cache;
 use crate::cache::index::SMALL_MAX;
-use crate::cache::journal::Found;
+use crate::cache::journal::StoredJournal;
 use crate::cache::sums::Known;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
@@ -350,7 +350,7 @@ impl Model {
                 let (ver, size) = (self.file().version(), self.file().size());
                 self.file().reset(ver, size).unwrap();
             }
-            Op::Buffered { writes, ready, kill } => self.soon(writes, ready, kill),
+            Op::Buffered { writes, ready, kill } => self.buffered(writes, ready, kill),
             Op::Reset => assert_eq!(self.file().reset(5, 5).unwrap_err().code, Code::Busy),
         }
     }

@@ -2,7 +2,7 @@
 //! (`docs/internals/design/delegated-directories.md`).
 
 use super::{CommitPurpose, Committer};
-use crate::config::Patience;
+use crate::config::RetryPolicy;
 use crate::content::file::File;
 use crate::sending;
 use crate::transport::Sent;
@@ -23,13 +23,13 @@ impl CommitPurpose {
 impl Committer {
     /// What close(2) must wait for. For a deferred create, sending is enough because no other
     /// client can look the file up earlier, unless the server might refuse it.
-    pub(crate) fn aim_of_close(&self, fh: u64) -> CommitPurpose {
+    pub(crate) fn close_purpose(&self, fh: u64) -> CommitPurpose {
         let client = &self.client;
-        let untold = |ino| client.pending.creates.has(ino);
+        let unconfirmed = |ino| client.pending.creates.has(ino);
         let enough = sending::may()
-            && self.files.handles.get(fh).is_ok_and(|handle| untold(handle.file.ino))
+            && self.files.handles.get(fh).is_ok_and(|handle| unconfirmed(handle.file.ino))
             // A soft mount can time out.
-            && client.config.patience == Patience::Hard
+            && client.config.patience == RetryPolicy::Hard
             && client.session.lease_left().is_some()
             && client.pending.creates.has_room(self.client.clock.now());
         if enough { CommitPurpose::Close(Sent::default()) } else { CommitPurpose::Show }
@@ -37,7 +37,7 @@ impl Committer {
 
     /// Starts `work` for a close. Returns `None` if it is `sent` immediately and continues in the
     /// background; otherwise waits for its result.
-    pub(super) async fn begin_to_close<T: Send + 'static>(
+    pub(super) async fn run_for_close<T: Send + 'static>(
         self: &Arc<Self>,
         file: &Arc<File>,
         sent: &Sent,
@@ -62,22 +62,22 @@ impl Committer {
             return Ok(None);
         }
         let cut = |e| Err(FsError::new(Code::Io, format!("close task failed: {e}")));
-        self.client.followed(task).await?.unwrap_or_else(cut).map(Some)
+        self.client.wait_for_save(task).await?.unwrap_or_else(cut).map(Some)
     }
 
     /// Returns when a deferred create is confirmed or, with `sent`, when it is sent.
-    pub(crate) async fn tell_to_close(
+    pub(crate) async fn send_create_for_close(
         self: &Arc<Self>,
         file: &Arc<File>,
         sent: Option<Sent>,
     ) -> Result<()> {
         let ino = file.ino;
         let Some(sent) = sent.filter(|_| self.client.pending.creates.has(ino)) else {
-            return self.sender.tell(ino).await;
+            return self.sender.send_create(ino).await;
         };
         let (committer, its) = (self.dispatcher.retain(self), sent.clone());
-        let work = Box::pin(async move { committer.sender.tell_alone(ino, Some(its)).await });
-        self.begin_to_close(file, &sent, work).await.map(drop)
+        let work = Box::pin(async move { committer.sender.send_create_only(ino, Some(its)).await });
+        self.run_for_close(file, &sent, work).await.map(drop)
     }
 
     /// Starts the background cleanup of a closed file.
@@ -94,7 +94,7 @@ impl Committer {
 
     /// After a close: commits the remaining work, or drops an unlinked inode.
     async fn closed(self: &Arc<Self>, file: &Arc<File>, unsaved: bool) {
-        if self.orphans.buried(file).await {
+        if self.orphans.drop_if_orphan(file).await {
             return;
         }
         // A writer that opened the file since may be halfway through; its data must not be

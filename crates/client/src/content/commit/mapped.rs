@@ -3,7 +3,7 @@
 
 use super::Committer;
 use crate::content::file::File;
-use crate::content::lease::Ask;
+use crate::content::lease::LeaseRequest;
 use crate::content::task::off_thread;
 use dfs_core::Result;
 use dfs_core::inode_state::Effect;
@@ -21,7 +21,7 @@ impl Committer {
                 self.clean_up_closed(&file);
             } else if file.commit_queue.try_lock().is_ok() {
                 // Otherwise the previous commit is still running.
-                self.dispatcher.carry_out(&file, Effect::Commit);
+                self.dispatcher.dispatch(&file, Effect::Commit);
             }
         }
     }
@@ -31,38 +31,39 @@ impl Committer {
     ///
     /// Errors: those of waiting for the lease, and of the cache's file system.
     pub(crate) async fn collect_stores(&self, file: &Arc<File>) -> Result<()> {
-        let Some(who) = file.lock().mapped_by.clone() else { return Ok(()) };
+        let Some(creds) = file.lock().mapped_by.clone() else { return Ok(()) };
         let view = file.view();
         let found = off_thread(&self.client, move || view.working.find_stores()).await?;
         if file.lock().lags() {
             // Corrupt bytes were dropped, and passthrough readers see them until they are replaced.
-            self.dispatcher.carry_out(file, Effect::Advance);
+            self.dispatcher.dispatch(file, Effect::Advance);
         }
         let Some(first) = found.first() else { return Ok(()) };
-        let ask = Ask { who, nonblock: false, append: false, opened: true, with_data: false };
+        let lease_request =
+            LeaseRequest { creds, nonblock: false, append: false, opened: true, with_data: false };
         loop {
             {
                 let _gate = file.gate.write().await;
-                if self.begin_found(file) {
+                if self.begin_mapped_change(file) {
                     file.view().working.take_stores(&found)?;
                     break;
                 }
             }
-            self.leases.lease(file, &ask).await?;
+            self.leases.lease(file, &lease_request).await?;
         }
         // The page cache does not have these stores.
-        self.page_cache.tell_kernel(file, first.start);
+        self.page_cache.invalidate(file, first.start);
         Ok(())
     }
 
-    /// Marks the file as dirty for stores through a mapping, even while the lease is being released.
-    /// Returns false if there is no lease.
-    fn begin_found(&self, file: &Arc<File>) -> bool {
+    /// Marks the file as dirty for stores through a mapping, even while the lease is being
+    /// released. Returns false if there is no lease.
+    fn begin_mapped_change(&self, file: &Arc<File>) -> bool {
         let mut state = file.lock();
         if state.machine.committable().is_none() {
             return false;
         }
-        self.dispatcher.changes_now(file, &mut state);
+        self.dispatcher.mark_written(file, &mut state);
         true
     }
 }

@@ -24,7 +24,7 @@ use crate::content::commit::plan::{Piece, data_of, plan, restrict};
 use crate::content::commit::sender::CommitSender;
 use crate::content::commit::upload::Uploader;
 use crate::content::dispatcher::Dispatcher;
-use crate::content::file::batch::Taken;
+use crate::content::file::batch::FinishedUploads;
 use crate::content::file::manifest::Manifest;
 use crate::content::file::table::FileTable;
 use crate::content::file::view::View;
@@ -33,7 +33,7 @@ use crate::content::kernel::PageCache;
 use crate::content::kernel::passthrough::Passthrough;
 use crate::content::lease::LeaseManager;
 use crate::content::orphans::OrphanReaper;
-use crate::content::remote::{Remote, Wanted, system};
+use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
 use crate::content::version::VersionTracker;
 use crate::transport::Sent;
@@ -91,7 +91,7 @@ pub(crate) struct Job {
     /// How the changes that are not yet uploaded will be sent.
     pub(crate) pieces: Vec<Piece>,
     /// Uploads started ahead of the commit.
-    pub(crate) ahead: Option<Taken>,
+    pub(crate) ahead: Option<FinishedUploads>,
     /// The extents of those uploads that are unchanged in the snapshot.
     uploaded: Vec<Extent>,
     /// Changes sent inline, with their bytes.
@@ -143,29 +143,33 @@ impl Committer {
     pub(crate) async fn commit_for(
         self: &Arc<Self>,
         file: &Arc<File>,
-        aim: CommitPurpose,
+        purpose: CommitPurpose,
     ) -> Result<bool> {
         self.collect_stores(file).await?;
         if !file.lock().has_work() {
             return Ok(false);
         }
-        self.commit_task(file, aim).await
+        self.commit_task(file, purpose).await
     }
 
     /// Commits without a waiting caller. The next fsync or close reports a failure, unless the file
     /// was removed.
     pub(crate) async fn commit_in_background(self: &Arc<Self>, file: &Arc<File>) {
         if let Err(error) = self.commit(file).await
-            && !self.orphans.buried(file).await
-            && !(lacks_room(&error) && std::mem::replace(&mut file.lock().told_full, true))
+            && !self.orphans.drop_if_orphan(file).await
+            && !(lacks_room(&error) && std::mem::replace(&mut file.lock().logged_no_space, true))
         {
             let path = self.client.metadata.named(file.ino);
             tracing::warn!(path, %error, "commit failed, will retry");
         }
     }
 
-    async fn commit_task(self: &Arc<Self>, file: &Arc<File>, aim: CommitPurpose) -> Result<bool> {
-        let sent = aim.sent();
+    async fn commit_task(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        purpose: CommitPurpose,
+    ) -> Result<bool> {
+        let sent = purpose.sent();
         let (committer, its) = (self.dispatcher.retain(self), Arc::clone(file));
         let work = Box::pin(async move {
             committer.keep_overwritten(&its).await;
@@ -176,7 +180,7 @@ impl Committer {
                     its.commit_queue.lock().await
                 }
             };
-            let result = committer.commit_until_clean(&its, &aim).await;
+            let result = committer.commit_until_clean(&its, &purpose).await;
             if let Err(e) = &result {
                 committer.quarantine_if_corrupt(&its).await;
                 let mut state = its.lock();
@@ -186,9 +190,9 @@ impl Committer {
             result
         });
         if let Some(sent) = sent {
-            return self.begin_to_close(file, &sent, work).await.map(|done| done.unwrap_or(true));
+            return self.run_for_close(file, &sent, work).await.map(|done| done.unwrap_or(true));
         }
-        match self.client.followed(self.client.runtime.spawn(work)).await? {
+        match self.client.wait_for_save(self.client.runtime.spawn(work)).await? {
             Ok(result) => result,
             Err(e) => Err(FsError::new(Code::Io, format!("a commit failed: {e}"))),
         }
@@ -197,7 +201,7 @@ impl Committer {
     /// Commits what is unsaved: in several parts if it does not fit into one message, and again
     /// after the lease was lost and recovered. Returns whether there was something to commit: an
     /// earlier commit may have taken it.
-    async fn commit_until_clean(&self, file: &Arc<File>, aim: &CommitPurpose) -> Result<bool> {
+    async fn commit_until_clean(&self, file: &Arc<File>, purpose: &CommitPurpose) -> Result<bool> {
         let losses = file.lock().losses;
         let mut from = 0;
         loop {
@@ -211,9 +215,9 @@ impl Committer {
                 };
             };
             // Only the last part releases the lease, or needs to be durable.
-            let aim = if job.rest.is_some() { &CommitPurpose::Show } else { aim };
-            file.lock().leaving = matches!(aim, CommitPurpose::Return);
-            let sent = self.send(file, &job, aim).await;
+            let purpose = if job.rest.is_some() { &CommitPurpose::Show } else { purpose };
+            file.lock().leaving = matches!(purpose, CommitPurpose::Return);
+            let sent = self.send(file, &job, purpose).await;
             if let Ok((attr, extents)) = &sent {
                 self.committed(file, &job, attr, extents).await;
             }
@@ -241,29 +245,29 @@ impl Committer {
     async fn prepare(
         &self,
         file: &Arc<File>,
-        ahead: Option<Taken>,
+        ahead: Option<FinishedUploads>,
         from: u64,
     ) -> Result<Option<Job>> {
         let unit = self.uploader.stripe_unit();
         let _gate = file.gate.write().await;
         let mut state = file.lock();
         let Some(held) = state.machine.committable().filter(|_| state.has_work()) else {
-            state.give_up(ahead);
-            state.taken_up(unit);
+            state.abandon_uploads(ahead);
+            state.snapshot_taken(unit);
             return Ok(None);
         };
         let ahead = match ahead {
             Some(ahead) if ahead.held.fence == held.fence => Some(ahead),
-            other => state.give_up(other),
+            other => state.abandon_uploads(other),
         };
         let (view, staged, written_at) = (Arc::clone(&state.view), state.staged, state.written_at);
         let content = view.working.has_work();
         let snapshot = view.working.dirty_snapshot();
-        state.taken_up(unit);
+        state.snapshot_taken(unit);
         let mut snapshot = match snapshot {
             Ok(snapshot) => snapshot,
             Err(error) => {
-                state.give_up(ahead);
+                state.abandon_uploads(ahead);
                 return Err(error);
             }
         };
@@ -299,7 +303,7 @@ impl Committer {
         &self,
         file: &Arc<File>,
         job: &Job,
-        aim: &CommitPurpose,
+        purpose: &CommitPurpose,
     ) -> Result<(Attr, Vec<Extent>)> {
         let uploads = job.pieces.iter().any(|piece| matches!(piece, Piece::Object(_)));
         let ver = match &job.ahead {
@@ -307,7 +311,7 @@ impl Committer {
             None if uploads => self.uploader.new_upload(file, job).await?,
             None => 0,
         };
-        let sent = self.send_under(file, job, ver, aim).await;
+        let sent = self.send_under(file, job, ver, purpose).await;
         file.lock().uploading.remove(&ver);
         sent
     }
@@ -317,7 +321,7 @@ impl Committer {
         file: &Arc<File>,
         job: &Job,
         upload_ver: u64,
-        aim: &CommitPurpose,
+        purpose: &CommitPurpose,
     ) -> Result<(Attr, Vec<Extent>)> {
         let mut extents = [job.inline.as_slice(), &job.uploaded].concat();
         extents.extend(self.uploader.upload(file, job, upload_ver).await?);
@@ -334,17 +338,17 @@ impl Committer {
             extents: extents.iter().map(convert::extent_to).collect(),
             set: Some(convert::set_attr_to(&job.set())),
             attrs_only: !job.content,
-            release: matches!(aim, CommitPurpose::Return),
-            later: !matches!(aim, CommitPurpose::Sync),
+            release: matches!(purpose, CommitPurpose::Return),
+            later: !matches!(purpose, CommitPurpose::Sync),
             create: None,
             // The RPC layer replaces the value at each attempt.
             sent_at: job.written_at.filter(|_| job.staged.mtime.is_none()).map(convert::time_to),
         };
-        let first = self.sender.send_commit(file, request.clone(), aim).await;
+        let first = self.sender.send_commit(file, request.clone(), purpose).await;
         let reply = match first {
             Err(e) if e.code == Code::StaleVersion => {
                 request.base_ver = self.own_newer_base(file, job, e).await?;
-                self.sender.send_commit(file, request, aim).await?
+                self.sender.send_commit(file, request, purpose).await?
             }
             other => other?,
         };
@@ -360,7 +364,8 @@ impl Committer {
                 format!("the version of inode {} changed under its lease: {error}", file.ino);
             return Err(FsError::new(Code::Fenced, text));
         }
-        let wanted = Wanted { have_ver: job.snapshot.base_ver, data_max: 0, from: 0, opened: true };
+        let wanted =
+            ContentRequest { have_ver: job.snapshot.base_ver, data_max: 0, from: 0, opened: true };
         Ok(self.remote.get_content(&system(), file.ino, wanted).await?.attr.content_ver)
     }
 
@@ -379,7 +384,7 @@ impl Committer {
             manifest.commit(ver, job.snapshot.min_size, job.snapshot.size, extents);
         }
         let mut state = file.lock();
-        (state.unsure, state.told_full) = (false, false);
+        (state.unsure, state.logged_no_space) = (false, false);
         if job.content {
             state.pages = state.pages.move_to(ver);
         }
@@ -406,7 +411,7 @@ impl Committer {
             self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
             held
         };
-        self.remote.disown(file.ino, held.grant, held.fence).await;
+        self.remote.release_grant(file.ino, held.grant, held.fence).await;
     }
 }
 
@@ -459,7 +464,7 @@ fn lacks_room(error: &FsError) -> bool {
     matches!(error.code, Code::NoSpace | Code::QuotaExceeded)
 }
 
-/// The server's value `told`, or `default` if it sent none.
-fn or(told: u64, default: u64) -> u64 {
-    if told == 0 { default } else { told }
+/// The server's value `announced`, or `default` if it sent none.
+fn or(announced: u64, default: u64) -> u64 {
+    if announced == 0 { default } else { announced }
 }

@@ -54,7 +54,7 @@ impl Committer {
         let blocks: RangeSet = blocks.collect();
         // This call can wait for the end of a recall, and a recall waits for this function.
         if !file.lock().machine.in_transit() {
-            self.versions.know_extents(file, &view, Range::ALL).await?;
+            self.versions.load_extents(file, &view, Range::ALL).await?;
         }
         let base = Range::new(0, view.manifest().size());
         let ranges: Vec<Range> = blocks.within(base).collect();

@@ -22,7 +22,7 @@ impl Committer {
             }
             let dirty = file.lock().has_work();
             if !dirty || planted(Fault::LeaseLeftDirty) {
-                self.remote.disown(file.ino, held.grant, held.fence).await;
+                self.remote.release_grant(file.ino, held.grant, held.fence).await;
                 break;
             }
             match self.commit_for_return(file).await {

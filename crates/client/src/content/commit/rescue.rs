@@ -14,7 +14,7 @@ use crate::content::file::manifest::Manifest;
 use crate::content::file::table::FileTable;
 use crate::content::kernel::PageCache;
 use crate::content::lease::LeaseManager;
-use crate::content::remote::{Remote, Wanted, system};
+use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
 use crate::recovered::{Meta, RecoveryArea};
 use dfs_core::attr::Attr;
@@ -111,9 +111,9 @@ impl Rescuer {
                 return;
             }
             let base_ver = file.view().working.version();
-            match self.remote.ask_rescue(file.ino, base_ver, fence).await {
+            match self.remote.request_rescue(file.ino, base_ver, fence).await {
                 Ok((held, _)) => {
-                    if let Err(error) = self.leases.own(file, &system(), held) {
+                    if let Err(error) = self.leases.record_owner(file, &system(), held) {
                         tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot record the new lease");
                     }
                     tracing::info!(
@@ -140,8 +140,8 @@ impl Rescuer {
     /// area is full they stay in the cache, but their handles still fail.
     pub(crate) async fn move_to_recovery_area(&self, file: &Arc<File>) {
         loop {
-            let saved = self.try_save_aside(file).await;
-            file.lock().saving_aside = false;
+            let saved = self.try_move_to_recovery_area(file).await;
+            file.lock().moving_to_recovery = false;
             file.changed.notify_waiters();
             match saved {
                 Ok(()) => break,
@@ -151,12 +151,12 @@ impl Rescuer {
                 }
             }
         }
-        self.page_cache.tell_kernel(file, 0);
+        self.page_cache.invalidate(file, 0);
         // Open readers see the newest version as soon as it is here.
-        self.dispatcher.carry_out(file, Effect::Advance);
+        self.dispatcher.dispatch(file, Effect::Advance);
     }
 
-    async fn try_save_aside(&self, file: &Arc<File>) -> Result<()> {
+    async fn try_move_to_recovery_area(&self, file: &Arc<File>) -> Result<()> {
         // Without a reply the old version suffices; the next reader fetches the newest.
         let saved = self.saved_as(file).await;
         let target = self.newest(file).await;
@@ -194,7 +194,8 @@ impl Rescuer {
         if !working.has_work() || working.is_corrupt() || work.size > u64::from(REPLY_DATA_MAX) {
             return None;
         }
-        let wanted = Wanted { have_ver: 0, data_max: REPLY_DATA_MAX, from: 0, opened: true };
+        let wanted =
+            ContentRequest { have_ver: 0, data_max: REPLY_DATA_MAX, from: 0, opened: true };
         let newest = self.remote.get_content(&system(), file.ino, wanted).await.ok()?;
         let data = newest.data.unwrap_or_default();
         let same = |range: &Range| {

@@ -12,9 +12,7 @@ use crate::content::file::table::FileTable;
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::metadata::Key;
-use crate::pending::creates::{
-    CreateSendGuard, PendingCreate, ReservedInode, TELL_WITHIN, is_final,
-};
+use crate::pending::creates::{CreateSendGuard, DEFER_MAX, PendingCreate, ReservedInode, is_final};
 use crate::rpc::Order;
 use crate::sending;
 use crate::transport::Sent;
@@ -55,36 +53,36 @@ impl CommitSender {
         &self,
         file: &Arc<File>,
         request: v1::CommitReq,
-        aim: &CommitPurpose,
+        purpose: &CommitPurpose,
     ) -> Result<v1::CommitRep> {
-        let telling = self.client.pending.creates.begin(file.ino).await;
-        self.send_telling(file.ino, Some(file), telling, request, aim.sent()).await
+        let create_guard = self.client.pending.creates.begin(file.ino).await;
+        self.send_with_create(file.ino, Some(file), create_guard, request, purpose.sent()).await
     }
 
-    /// Sends a commit, with the deferred create `telling` if there is one.
-    async fn send_telling(
+    /// Sends a commit, with the deferred create `create_guard` if there is one.
+    async fn send_with_create(
         &self,
         ino: Ino,
         file: Option<&Arc<File>>,
-        telling: Option<CreateSendGuard>,
+        create_guard: Option<CreateSendGuard>,
         mut request: v1::CommitReq,
         sent: Option<Sent>,
     ) -> Result<v1::CommitRep> {
-        let made = telling.as_ref().map(|telling| Arc::clone(&telling.file));
-        if let Some(made) = &made {
-            made.go_along(&mut request, self.files.changed_at(ino));
+        let create = create_guard.as_ref().map(|create_guard| Arc::clone(&create_guard.file));
+        if let Some(create) = &create {
+            create.attach_to(&mut request, self.files.changed_at(ino));
         }
-        let sent = sent.filter(|_| made.is_some() && sending::may());
+        let sent = sent.filter(|_| create.is_some() && sending::may());
         // The creation of its directory may still be in flight.
-        let after = made.as_ref().and_then(|made| self.client.pending.order.last(made.dir));
+        let after = create.as_ref().and_then(|create| self.client.pending.order.last(create.dir));
         // No other client knows the file, so the cached attributes stay valid.
         let touched = if sent.is_some() { Vec::new() } else { vec![Key::Attr(ino)] };
         let order = Order { sent, after: Vec::from_iter(after) };
         let now = self.client.clock.now();
-        let (asked, late) =
-            (self.client.metadata.asked(), self.client.pending.unflushed.answered());
-        let early =
-            request.attrs_only && made.is_some() || request.later && self.client.session.relaxed();
+        let (stamp, late) =
+            (self.client.metadata.stamp(), self.client.pending.unflushed.answered());
+        let early = request.attrs_only && create.is_some()
+            || request.later && self.client.session.relaxed();
         let apply = move |client: &Client, reply: &v1::CommitRep| {
             match early {
                 true => client.pending.unflushed.add(),
@@ -92,25 +90,25 @@ impl CommitSender {
             }
             let (attr, mark) = (convert::need_attr(reply.attr.clone())?, reply.mark);
             let mark = mark.unwrap_or_default();
-            match made {
-                None => client.metadata.own_attr(asked, &mark, attr),
-                Some(made) => {
-                    client.pending.creates.found(reply.roomy, now);
+            match create {
+                None => client.metadata.own_attr(stamp, &mark, attr),
+                Some(create) => {
+                    client.pending.creates.record_free_space(reply.roomy, now);
                     let dir = convert::need_attr(reply.dir.clone())?;
-                    client.metadata.told(asked, &mark, dir, &made.name, attr);
+                    client.metadata.confirm_create(stamp, &mark, dir, &create.name, attr);
                 }
             }
             Ok(())
         };
-        let who = self.commit_credentials(ino).await?;
-        let change = change::run(&self.client, &who, touched, request, order, apply);
-        let answer = Box::pin(change).await;
-        let Some(telling) = telling else { return answer };
-        let answer = answer.map_err(|error| self.not_made(&telling.file, file, error));
-        if answer.as_ref().err().is_none_or(is_final) {
-            self.client.pending.creates.end(telling);
+        let creds = self.commit_credentials(ino).await?;
+        let change = change::run(&self.client, &creds, touched, request, order, apply);
+        let outcome = Box::pin(change).await;
+        let Some(create_guard) = create_guard else { return outcome };
+        let outcome = outcome.map_err(|error| self.create_refused(&create_guard.file, file, error));
+        if outcome.as_ref().err().is_none_or(is_final) {
+            self.client.pending.creates.end(create_guard);
         }
-        answer
+        outcome
     }
 
     /// The credentials for a commit. The lease authorizes the data, but only the owner may set the
@@ -124,7 +122,7 @@ impl CommitSender {
     }
 
     /// Reserves more inode numbers when few are left.
-    pub(crate) fn draw_more(&self) {
+    pub(crate) fn reserve_inodes(&self) {
         let Some(age) = self.client.pending.creates.runs_low() else { return };
         let client = Arc::clone(&self.client);
         self.client.runtime.spawn(async move {
@@ -139,7 +137,7 @@ impl CommitSender {
     }
 
     /// Starts the timer that sends the creates of files that stay open.
-    pub(crate) fn tell_in_time(self: &Arc<Self>) {
+    pub(crate) fn start_create_timer(self: &Arc<Self>) {
         if self.client.pending.creates.watched.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -148,11 +146,11 @@ impl CommitSender {
             let creates = &sender.client.pending.creates;
             loop {
                 let pause =
-                    if creates.is_paused(sender.client.clock.now()) { RETRY } else { TELL_WITHIN };
+                    if creates.is_paused(sender.client.clock.now()) { RETRY } else { DEFER_MAX };
                 tokio::time::sleep(pause).await;
                 let now = sender.client.clock.now();
-                let due = creates.all().into_iter().filter(|f| now.since(f.made) >= TELL_WITHIN);
-                sender.client.tell(due.collect()).await;
+                let due = creates.all().into_iter().filter(|f| now.since(f.created) >= DEFER_MAX);
+                sender.client.send_creates(due.collect()).await;
                 if creates.is_empty() {
                     creates.watched.store(false, Ordering::Release);
                     // A file may have been created meanwhile by a thread that saw the timer
@@ -166,7 +164,7 @@ impl CommitSender {
     }
 
     /// Returns when the server has created the file. Errors: those of the create.
-    pub(crate) async fn tell(self: &Arc<Self>, ino: Ino) -> Result<()> {
+    pub(crate) async fn send_create(self: &Arc<Self>, ino: Ino) -> Result<()> {
         if self.client.pending.creates.is_empty() {
             return Ok(());
         }
@@ -178,29 +176,35 @@ impl CommitSender {
     /// Sends a deferred create in a task that continues if the caller stops waiting.
     pub(crate) fn spawn_deferred_create(self: &Arc<Self>, ino: Ino) -> JoinHandle<Result<()>> {
         let sender = self.dispatcher.retain(self);
-        self.client.runtime.spawn(async move { sender.tell_alone(ino, None).await })
+        self.client.runtime.spawn(async move { sender.send_create_only(ino, None).await })
     }
 
     /// Prepares the removal of a file's name. Returns true if its create failed and is abandoned;
     /// its unsaved bytes then go to the recovery area.
-    pub(crate) async fn remove_untold(self: &Arc<Self>, ino: Ino) -> Result<bool> {
-        match self.tell(ino).await {
+    pub(crate) async fn prepare_removal(self: &Arc<Self>, ino: Ino) -> Result<bool> {
+        match self.send_create(ino).await {
             Ok(()) => return Ok(false),
             Err(error) if error.code == Code::Interrupted => return Err(error),
             Err(_) => {}
         }
-        let Some(telling) = self.client.pending.creates.begin(ino).await else { return Ok(true) };
-        self.give_up_making(&telling.file, self.files.find(ino).as_ref());
-        self.client.pending.creates.end(telling);
+        let Some(create_guard) = self.client.pending.creates.begin(ino).await else {
+            return Ok(true);
+        };
+        self.abandon_create(&create_guard.file, self.files.find(ino).as_ref());
+        self.client.pending.creates.end(create_guard);
         Ok(true)
     }
 
     /// Sends a deferred create without the data, which a later commit sends.
-    pub(crate) async fn tell_alone(&self, ino: Ino, sent: Option<Sent>) -> Result<()> {
-        let Some(telling) = self.client.pending.creates.begin(ino).await else { return Ok(()) };
-        let request = telling.file.telling();
+    pub(crate) async fn send_create_only(&self, ino: Ino, sent: Option<Sent>) -> Result<()> {
+        let Some(create_guard) = self.client.pending.creates.begin(ino).await else {
+            return Ok(());
+        };
+        let request = create_guard.file.create_request();
         let known = self.files.find(ino);
-        self.send_telling(ino, known.as_ref(), Some(telling), request, sent).await.map(drop)
+        self.send_with_create(ino, known.as_ref(), Some(create_guard), request, sent)
+            .await
+            .map(drop)
     }
 
     /// Sets the deferred creates that an earlier daemon left. Called once, at startup.
@@ -226,30 +230,35 @@ impl CommitSender {
 
     /// Handles a refused create. If the refusal is final, the file is removed locally and its data
     /// goes to the recovery area.
-    fn not_made(&self, made: &PendingCreate, file: Option<&Arc<File>>, error: FsError) -> FsError {
+    fn create_refused(
+        &self,
+        create: &PendingCreate,
+        file: Option<&Arc<File>>,
+        error: FsError,
+    ) -> FsError {
         if error.code != Code::Interrupted {
             self.client.pending.creates.pause(self.client.clock.now());
         }
         if !is_final(&error) {
-            self.client.metadata.still_deferred(made.drawn.ino);
+            self.client.metadata.still_deferred(create.reserved.ino);
             return error;
         }
-        let PendingCreate { drawn, dir, name, .. } = made;
-        tracing::warn!(ino = %drawn.ino, %dir, %name, %error, "a new file was refused");
+        let PendingCreate { reserved, dir, name, .. } = create;
+        tracing::warn!(ino = %reserved.ino, %dir, %name, %error, "a new file was refused");
         self.client.pending.refusals.add(&[*dir], &error);
-        self.give_up_making(made, file);
+        self.abandon_create(create, file);
         FsError::new(Code::Io, format!("the new file {name} was refused: {error}"))
     }
 
     /// Abandons a deferred create.
-    fn give_up_making(&self, made: &PendingCreate, file: Option<&Arc<File>>) {
-        let PendingCreate { drawn, dir, name, .. } = made;
-        self.client.metadata.unmade(*dir, name, drawn.ino);
-        self.client.tell_kernel(&Key::touched_by(*dir, name));
-        self.client.pending.creates.remove(drawn.ino);
+    fn abandon_create(&self, create: &PendingCreate, file: Option<&Arc<File>>) {
+        let PendingCreate { reserved, dir, name, .. } = create;
+        self.client.metadata.undo_create(*dir, name, reserved.ino);
+        self.client.invalidate_kernel(&Key::touched_by(*dir, name));
+        self.client.pending.creates.remove(reserved.ino);
         self.client.pending.creates.rewrite_journal();
         if let Some(file) = file {
-            self.dispatcher.step(file, Event::Revoked(drawn.fence));
+            self.dispatcher.step(file, Event::Revoked(reserved.fence));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::State;
 use super::view::View;
-use crate::cache::{Sent, Snapshot};
+use crate::cache::{Snapshot, UploadedRange};
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::inode_state::Held;
 use std::sync::atomic::AtomicU64;
@@ -26,23 +26,23 @@ pub(crate) struct Batch {
 pub(crate) struct Progress {
     pub(crate) running: usize,
     pub(crate) next: u32,
-    pub(crate) done: Vec<Uploaded>,
+    pub(crate) done: Vec<UploadedObject>,
     /// The version number may be unknown to the server.
     pub(crate) void: bool,
 }
 
 /// An object of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Uploaded {
+pub(crate) struct UploadedObject {
     /// The range it holds.
-    pub(crate) sent: Sent,
+    pub(crate) sent: UploadedRange,
     /// Its name.
     pub(crate) name: ObjectName,
 }
 
 /// The part of a batch that a commit takes over.
 #[derive(Debug)]
-pub(crate) struct Taken {
+pub(crate) struct FinishedUploads {
     /// The lease they were written under.
     pub(crate) held: Held,
     /// The version number of the objects, also valid for further ones.
@@ -50,7 +50,7 @@ pub(crate) struct Taken {
     /// The number of the next object.
     pub(crate) next: u32,
     /// The completed uploads.
-    pub(crate) done: Vec<Uploaded>,
+    pub(crate) done: Vec<UploadedObject>,
     /// The running count of uploaded bytes.
     pub(crate) sent: Arc<AtomicU64>,
 }
@@ -85,7 +85,7 @@ impl Batch {
     }
 }
 
-impl Taken {
+impl FinishedUploads {
     /// The extents of the uploads that are unchanged in `snapshot`.
     pub(crate) fn unchanged(&self, snapshot: &Snapshot) -> Vec<Extent> {
         let same = self.done.iter().filter(|uploaded| snapshot.ahead.contains(&uploaded.sent));
@@ -99,7 +99,7 @@ impl Taken {
 
 impl State {
     /// A commit has taken its snapshot, so further uploads belong to the next commit.
-    pub(crate) fn taken_up(&mut self, unit: u64) {
+    pub(crate) fn snapshot_taken(&mut self, unit: u64) {
         self.committing = false;
         self.ahead.committed(unit);
     }
@@ -112,7 +112,10 @@ impl State {
     }
 
     /// Abandons uploads that no commit will reference.
-    pub(crate) fn give_up(&mut self, taken: Option<Taken>) -> Option<Taken> {
+    pub(crate) fn abandon_uploads(
+        &mut self,
+        taken: Option<FinishedUploads>,
+    ) -> Option<FinishedUploads> {
         if let Some(taken) = taken {
             self.uploading.remove(&taken.ver);
         }

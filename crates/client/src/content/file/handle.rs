@@ -29,7 +29,7 @@ pub(crate) struct Handle {
     /// How it was opened.
     pub(crate) flags: OpenFlags,
     /// The credentials of the opener.
-    pub(crate) who: Credentials,
+    pub(crate) creds: Credentials,
     /// The version a handle with `reads=snapshot` stays on.
     pub(crate) snapshot: Option<Arc<View>>,
     /// The file's `losses`, `lock_losses` and `lock_breaks` at open. An increase fails the handle.
@@ -54,14 +54,14 @@ impl Handle {
     pub(crate) fn new(
         file: Arc<File>,
         flags: OpenFlags,
-        who: Credentials,
+        creds: Credentials,
         snapshot: Option<Arc<View>>,
     ) -> Handle {
         let state = file.lock();
         let born = (state.losses, state.lock_losses, state.lock_breaks);
         let recent = Recent { reported: state.failures, ..Recent::default() };
         drop(state);
-        Handle { file, flags, who, snapshot, born, recent: Mutex::new(recent) }
+        Handle { file, flags, creds, snapshot, born, recent: Mutex::new(recent) }
     }
 
     /// The kind of access, which determines how the kernel opens the handle.
@@ -83,7 +83,7 @@ impl Handle {
     /// The view that fills the page cache through this handle. All handles share the pages, so a
     /// mapping sees its snapshot only while no handle reads the newest version through them.
     pub(crate) fn view_of_pages(&self) -> Arc<View> {
-        self.file.gave_pages.store(true, Ordering::SeqCst);
+        self.file.kernel_has_pages.store(true, Ordering::SeqCst);
         let mut state = self.file.lock();
         match &self.snapshot {
             Some(view) if state.mode.mode() != Mode::Cached => {

@@ -42,7 +42,7 @@ pub(crate) struct File {
     /// Notified when the lease or error state changes, or a kernel invalidation completes.
     pub(crate) changed: Notify,
     /// The kernel received pages since a direct handle last invalidated some. Set under the gate.
-    pub(crate) gave_pages: AtomicBool,
+    pub(crate) kernel_has_pages: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -80,11 +80,11 @@ pub(crate) struct State {
     /// How the kernel uses the inode, and for how many handles.
     pub(crate) mode: OpenMode,
     /// Bytes counted against the limit of [`crate::content::kernel::passthrough`].
-    pub(crate) lent: u64,
+    pub(crate) passthrough_bytes: u64,
     /// The user who may have a writable passthrough mapping of the file.
     pub(crate) mapped_by: Option<Credentials>,
     /// Number of kernel invalidations in flight.
-    pub(crate) telling: u32,
+    pub(crate) invalidations: u32,
     /// The size before the invalidations in flight ([`crate::content::kernel::barrier`]).
     pub(crate) shown_size: u64,
     /// Readers wait until the file is on this version or a newer one (the acquire fence of a record
@@ -97,12 +97,12 @@ pub(crate) struct State {
     /// An earlier commit may or may not have happened.
     pub(crate) unsure: bool,
     /// It was logged that the server has no space for the unsaved work.
-    pub(crate) told_full: bool,
+    pub(crate) logged_no_space: bool,
     /// Number of moves of unsaved bytes to the recovery area. Handles opened earlier fail.
     pub(crate) losses: u64,
     /// The lost bytes are still in the working file, and the first attempt to move them to the
     /// recovery area has not ended.
-    pub(crate) saving_aside: bool,
+    pub(crate) moving_to_recovery: bool,
     /// Human-readable reason for the last such move.
     pub(crate) loss_reason: &'static str,
     /// How often the record locks were lost; handles opened before fail.
@@ -144,7 +144,7 @@ impl File {
             lease_queue: Queue::new(()),
             commit_queue: Queue::new(()),
             changed: Notify::new(),
-            gave_pages: AtomicBool::new(false),
+            kernel_has_pages: AtomicBool::new(false),
             state: Mutex::new(State {
                 machine,
                 readers: InodeState::new(Duration::MAX),
@@ -161,17 +161,17 @@ impl File {
                 staged_at: Timestamp::default(),
                 pages: Pages::Of(ver),
                 mode: OpenMode::default(),
-                lent: 0,
+                passthrough_bytes: 0,
                 mapped_by: None,
-                telling: 0,
+                invalidations: 0,
                 shown_size: size,
                 must_reach: 0,
                 linkable: false,
                 refreshing: false,
                 unsure: false,
-                told_full: false,
+                logged_no_space: false,
                 losses: 0,
-                saving_aside: false,
+                moving_to_recovery: false,
                 loss_reason: "the write lease was lost, and the file was changed by others",
                 lock_losses: 0,
                 lock_lost_at: None,
@@ -195,7 +195,7 @@ impl File {
     }
 
     /// The kernel requested pages, so it does not have all of them.
-    pub(crate) fn asked_for_pages(&self) {
+    pub(crate) fn pages_requested(&self) {
         let mut state = self.lock();
         state.pages = state.pages.some();
     }
@@ -213,8 +213,8 @@ impl File {
     }
 
     /// Returns when all kernel invalidations so far are complete. May wait for reads of this file.
-    pub(crate) async fn told(&self) {
-        self.wait_until(|state| state.telling == 0).await;
+    pub(crate) async fn wait_for_invalidations(&self) {
+        self.wait_until(|state| state.invalidations == 0).await;
     }
 
     /// Waits for the next change of the lease, unless `done` says there is no need.
@@ -245,7 +245,7 @@ impl State {
     /// The unsaved bytes are going to the recovery area, so existing handles fail from now on.
     pub(crate) fn lose(&mut self) {
         self.losses += 1;
-        self.saving_aside = true;
+        self.moving_to_recovery = true;
         self.staged = SetAttr::default();
         self.written_at = None;
         self.pages = Pages::Mixed;
@@ -254,7 +254,7 @@ impl State {
     /// Whether the lease is being released, or unsaved bytes are being rescued or moved to the
     /// recovery area. The file can neither get a lease nor follow a newer version until that ends.
     pub(crate) fn in_transit(&self) -> bool {
-        self.machine.in_transit() || self.saving_aside
+        self.machine.in_transit() || self.moving_to_recovery
     }
 
     /// Whether a commit has anything to do.

@@ -42,16 +42,16 @@ impl Pages {
 
 /// The page cache state of inodes that have no `File`.
 #[derive(Debug)]
-pub(crate) struct Remembered {
+pub(crate) struct PageStates {
     inodes: LruCache<Ino, Pages>,
     /// Some entries were evicted.
     lost: bool,
 }
 
-impl Remembered {
-    pub(crate) fn new() -> Remembered {
+impl PageStates {
+    pub(crate) fn new() -> PageStates {
         let inodes = NonZeroUsize::new(REMEMBERED_MAX).map(LruCache::new);
-        Remembered { inodes: inodes.unwrap_or_else(LruCache::unbounded), lost: false }
+        PageStates { inodes: inodes.unwrap_or_else(LruCache::unbounded), lost: false }
     }
 
     pub(crate) fn put(&mut self, ino: Ino, pages: Pages) {
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn unknown_inode_has_mixed_pages_after_an_eviction() {
-        let mut remembered = Remembered::new();
+        let mut remembered = PageStates::new();
         remembered.put(Ino(7), Pages::Mixed);
         remembered.put(Ino(7), Pages::All(3));
         assert_eq!(remembered.take(Ino(7), 9), Pages::All(3));

@@ -16,12 +16,12 @@ use std::sync::Arc;
 
 impl PageCache {
     /// Invalidates the kernel's attributes and its pages from `off` on, in the background.
-    pub(crate) fn tell_kernel(&self, file: &Arc<File>, off: u64) {
-        file.lock().telling += 2;
+    pub(crate) fn invalidate(&self, file: &Arc<File>, off: u64) {
+        file.lock().invalidations += 2;
         let done = || {
             let file = Arc::clone(file);
             Box::new(move || {
-                file.lock().telling -= 1;
+                file.lock().invalidations -= 1;
                 file.changed.notify_waiters();
             })
         };
@@ -35,13 +35,13 @@ impl State {
     /// Whether `attr` cannot be shown yet to programs that have the file open.
     pub(crate) fn is_behind(&self, attr: &Attr) -> bool {
         let ours = self.machine.committable().is_some() || self.machine.is_dirty();
-        let moves = self.telling > 0 || self.view.working.version() != attr.content_ver;
+        let moves = self.invalidations > 0 || self.view.working.version() != attr.content_ver;
         self.open > self.strict && !ours && (moves || self.lags())
     }
 
     /// The file size that matches the kernel's pages.
     pub(crate) fn size_of_pages(&self) -> u64 {
-        let moves = self.telling > 0 || self.lags();
+        let moves = self.invalidations > 0 || self.lags();
         if moves { self.shown_size } else { self.view.working.size() }
     }
 }

@@ -32,9 +32,9 @@ pub(crate) struct Passthrough {
     /// Whether passthrough is enabled. Snapshot reads and read leases rule it out.
     on: AtomicBool,
     /// Maximum total size of files in passthrough mode.
-    most: u64,
+    limit: u64,
     /// Their current total size.
-    lent: AtomicU64,
+    passthrough_bytes: AtomicU64,
     /// Files that a program may modify through a mapping.
     mapped: Mutex<BTreeSet<Ino>>,
 }
@@ -55,8 +55,8 @@ impl Passthrough {
             on: AtomicBool::new(
                 config.passthrough && config.reads == Reads::Follow && !config.rwlock,
             ),
-            most: config.cache_bytes / PASSTHROUGH_PART,
-            lent: AtomicU64::new(0),
+            limit: config.cache_bytes / PASSTHROUGH_PART,
+            passthrough_bytes: AtomicU64::new(0),
             mapped: Mutex::default(),
         })
     }
@@ -73,39 +73,39 @@ impl Passthrough {
             && self.on.load(Ordering::Relaxed)
             && size >= PASSTHROUGH_MIN
             && self.take(size);
-        let asked = available || mode == Mode::Passthrough && kind == OpenKind::Read;
-        let whole = asked && lend(state);
+        let wanted = available || mode == Mode::Passthrough && kind == OpenKind::Read;
+        let whole = wanted && enter_passthrough(state);
         let opened_as = state.mode.open(kind, Env { available, whole });
         match (available, state.mode.mode()) {
             // A file that may still be mapped is counted already.
             (true, Mode::Passthrough) => {
-                self.give_back(std::mem::replace(&mut state.lent, size));
+                self.release_bytes(std::mem::replace(&mut state.passthrough_bytes, size));
             }
-            (true, _) => self.give_back(size),
+            (true, _) => self.release_bytes(size),
             (false, _) => {}
         }
         if opened_as == OpenAs::PassthroughDirect && flags.read && flags.write {
             if let Err(error) = state.view.working.expect_stores() {
                 tracing::warn!(%error, "stores of a mapping may be lost if this daemon is killed");
             }
-            state.mapped_by = Some(handle.who.clone());
+            state.mapped_by = Some(handle.creds.clone());
             self.mapped().insert(handle.file.ino);
         }
         if opened_as == OpenAs::Cached && flags.write {
             // Writes are not buffered in passthrough mode.
-            state.view.working.take_back();
+            state.view.working.leave_passthrough();
         }
-        let opened = self.answer(state, fh, flags, opened_as);
+        let opened = self.open_reply(state, fh, flags, opened_as);
         // Anything that changes the bytes holds the gate exclusively.
         if is_first && gate.is_ok() && kind == OpenKind::Read && opened.keep_cache {
-            self.page_cache.give(&handle.file, state);
+            self.page_cache.preload(&handle.file, state);
         }
         opened
     }
 
     /// Waits briefly for closing handles if only they prevent passthrough: RELEASE follows close(2)
     /// asynchronously, and the next open may be served first.
-    pub(crate) async fn outlast_closing(&self, file: &File) {
+    pub(crate) async fn wait_for_closing_handles(&self, file: &File) {
         let waits = |state: &State| {
             let size = || state.view.working.size();
             state.mode.ends_soon() && size() >= PASSTHROUGH_MIN && self.has_room(size())
@@ -136,7 +136,13 @@ impl Passthrough {
         }
     }
 
-    fn answer(&self, state: &mut State, fh: u64, flags: OpenFlags, opened_as: OpenAs) -> Opened {
+    fn open_reply(
+        &self,
+        state: &mut State,
+        fh: u64,
+        flags: OpenFlags,
+        opened_as: OpenAs,
+    ) -> Opened {
         let backing = match opened_as {
             OpenAs::Passthrough | OpenAs::PassthroughDirect => backing(state),
             OpenAs::Cached | OpenAs::Direct => None,
@@ -162,7 +168,8 @@ impl Passthrough {
             state.pages = state.pages.some();
         }
         let direct_io = matches!(opened_as, OpenAs::Direct | OpenAs::PassthroughDirect);
-        // A reader has nothing to flush, but `outlast_closing` needs every close of a large file.
+        // A reader has nothing to flush, but `wait_for_closing_handles` needs every close of a
+        // large file.
         let flush = flags.write || state.view.working.size() >= PASSTHROUGH_MIN;
         Opened { fh, keep_cache, direct_io, flush, backing }
     }
@@ -173,8 +180,8 @@ impl Passthrough {
         let handle = self.files.handles.get(fh)?;
         let mut state = handle.file.lock();
         let opened_as = state.mode.fall_back(handle.kind());
-        self.give_back(std::mem::take(&mut state.lent));
-        Ok(self.answer(&mut state, fh, handle.flags, opened_as))
+        self.release_bytes(std::mem::take(&mut state.passthrough_bytes));
+        Ok(self.open_reply(&mut state, fh, handle.flags, opened_as))
     }
 
     /// Disables passthrough, except for inodes that already have such handles.
@@ -183,12 +190,12 @@ impl Passthrough {
     }
 
     /// Records that the counted handle `fh` is closed.
-    pub(crate) fn closed_one(&self, file: &File, fh: u64) {
+    pub(crate) fn handle_closed(&self, file: &File, fh: u64) {
         let state = &mut *file.lock();
         state.mode.close(fh);
         // A file that may have a writable mapping stays in the cache.
         if state.mode.mode() == Mode::Idle && state.mapped_by.is_none() {
-            self.give_back(std::mem::take(&mut state.lent));
+            self.release_bytes(std::mem::take(&mut state.passthrough_bytes));
         }
         file.changed.notify_waiters();
     }
@@ -209,7 +216,7 @@ impl Passthrough {
     pub(crate) fn try_end_stores(&self, file: &File) -> bool {
         let state = &mut *file.lock();
         // The kernel opens the working file only after the reply to an open.
-        if state.is_passed() {
+        if state.is_passthrough() {
             return false;
         }
         let has_ended = state.view.working.try_end_stores().unwrap_or_else(|error| {
@@ -218,7 +225,7 @@ impl Passthrough {
         });
         if has_ended {
             state.mapped_by = None;
-            self.give_back(std::mem::take(&mut state.lent));
+            self.release_bytes(std::mem::take(&mut state.passthrough_bytes));
             self.mapped().remove(&file.ino);
         }
         has_ended
@@ -245,47 +252,49 @@ impl Passthrough {
 
     /// Reserves `bytes` of the passthrough limit, if available.
     fn take(&self, bytes: u64) -> bool {
-        let more = |lent: u64| lent.checked_add(bytes).filter(|sum| *sum <= self.most);
-        self.lent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        let more = |passthrough_bytes: u64| {
+            passthrough_bytes.checked_add(bytes).filter(|sum| *sum <= self.limit)
+        };
+        self.passthrough_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
     /// Whether `bytes` of the passthrough limit are available.
     fn has_room(&self, bytes: u64) -> bool {
-        let sum = self.lent.load(Ordering::Relaxed).checked_add(bytes);
-        self.on.load(Ordering::Relaxed) && sum.is_some_and(|sum| sum <= self.most)
+        let sum = self.passthrough_bytes.load(Ordering::Relaxed).checked_add(bytes);
+        self.on.load(Ordering::Relaxed) && sum.is_some_and(|sum| sum <= self.limit)
     }
 
-    fn give_back(&self, bytes: u64) {
-        self.lent.fetch_sub(bytes, Ordering::Relaxed);
+    fn release_bytes(&self, bytes: u64) {
+        self.passthrough_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 
 impl State {
     /// Whether the file is in passthrough mode.
-    pub(crate) fn is_passed(&self) -> bool {
+    pub(crate) fn is_passthrough(&self) -> bool {
         self.mode.mode() == Mode::Passthrough
     }
 
     /// Whether the file is small and a new reader need not wait.
     pub(crate) fn is_quiet(&self) -> bool {
         let small = self.view.working.size() < PASSTHROUGH_MIN;
-        small && !self.is_passed() && self.telling == 0
+        small && !self.is_passthrough() && self.invalidations == 0
     }
 
     /// Whether passthrough readers see parts of an older version.
     pub(crate) fn lags(&self) -> bool {
-        self.is_passed() && !self.view.working.missing(Range::ALL).is_empty()
+        self.is_passthrough() && !self.view.working.missing(Range::ALL).is_empty()
     }
 
     /// Whether passthrough readers, which bypass the page cache, all see version `ver`.
     pub(crate) fn shows(&self, ver: u64) -> bool {
-        self.is_passed() && self.view.working.version() == ver && !self.lags()
+        self.is_passthrough() && self.view.working.version() == ver && !self.lags()
     }
 }
 
 /// Tries to put the working file into passthrough mode.
-fn lend(state: &State) -> bool {
-    state.view.working.lend().unwrap_or_else(|error| {
+fn enter_passthrough(state: &State) -> bool {
+    state.view.working.enter_passthrough().unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot use a cache file for passthrough");
         false
     })

@@ -1,4 +1,5 @@
-//! Preloads small files into the page cache before replying to an open (`docs/internals/design/kernel.md`).
+//! Preloads small files into the page cache before replying to an open
+//! (`docs/internals/design/kernel.md`).
 
 use super::PageCache;
 use crate::cache::ReadOutcome;
@@ -11,10 +12,10 @@ use std::sync::atomic::Ordering;
 impl PageCache {
     /// Stores a small cached file in the page cache before replying to its first open. No read is
     /// in flight then, so none of its pages is locked. Called with the gate held.
-    pub(crate) fn give(&self, file: &File, state: &mut State) {
+    pub(crate) fn preload(&self, file: &File, state: &mut State) {
         let (ver, size) = (state.view.working.version(), state.view.working.size());
         let small = 1..=PAGES_GIVEN_MAX;
-        if state.pages != Pages::Of(ver) || !small.contains(&size) || state.telling > 0 {
+        if state.pages != Pages::Of(ver) || !small.contains(&size) || state.invalidations > 0 {
             return;
         }
         if self.copies.load(Ordering::Relaxed) {
@@ -27,7 +28,7 @@ impl PageCache {
             return;
         }
         if self.client.kernel.give_pages(file.ino, &bytes) {
-            file.gave_pages.store(true, Ordering::SeqCst);
+            file.kernel_has_pages.store(true, Ordering::SeqCst);
             state.pages = Pages::All(ver);
         }
     }

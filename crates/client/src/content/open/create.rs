@@ -1,6 +1,6 @@
 //! Opens new files, whether the server has created them or their create is deferred.
 
-use super::{Counted, Opener, past_pages};
+use super::{OpenGuard, Opener, bypass_page_cache};
 use crate::content::file::File;
 use crate::content::file::pages::Pages;
 use crate::pending::creates::PendingCreate;
@@ -18,7 +18,7 @@ impl Opener {
     /// caller has checked the session lease.
     pub(crate) fn create_deferred(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         dir: Ino,
         name: &Name,
         mode: NewMode,
@@ -28,38 +28,38 @@ impl Opener {
             return None;
         }
         let (creates, now) = (&self.client.pending.creates, self.client.clock.now());
-        self.sender.draw_more();
-        let _making = creates.making();
-        let drawn = creates.draw(now)?;
+        self.sender.reserve_inodes();
+        let _creating = creates.creation_guard();
+        let reserved = creates.take_reserved(now)?;
         let at = self.client.session.server_time();
         let file =
-            Arc::new(PendingCreate::new(drawn, dir, name.clone(), who.clone(), mode, at, now));
+            Arc::new(PendingCreate::new(reserved, dir, name.clone(), creds.clone(), mode, at, now));
         // Registered before the file is visible, so that a recall of the directory finds it.
         creates.add(Arc::clone(&file));
         let child =
-            |dir: &Attr| Some(birth::plain_child(drawn.ino, Kind::File, mode, dir, who, at));
+            |dir: &Attr| Some(birth::plain_child(reserved.ino, Kind::File, mode, dir, creds, at));
         let Some(attr) = self.client.metadata.defer(dir, name, child) else {
-            creates.remove(drawn.ino);
-            creates.put_back(drawn);
+            creates.remove(reserved.ino);
+            creates.put_back(reserved);
             return None;
         };
-        creates.note(&file);
-        self.sender.tell_in_time();
-        let (grant, fence) = (GrantId(drawn.fence.0), drawn.fence);
+        creates.record(&file);
+        self.sender.start_create_timer();
+        let (grant, fence) = (GrantId(reserved.fence.0), reserved.fence);
         let held = Held { grant, fence, hold: LEASE_HOLD_MIN };
-        Some(self.open_new(who, &attr, held, flags).map(|opened| (attr, opened)))
+        Some(self.open_new(creds, &attr, held, flags).map(|opened| (attr, opened)))
     }
 
     /// Opens a file that the server just created for us, with its lease if it gave one.
     pub(crate) async fn open_created(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         attr: &Attr,
         grant: Option<Held>,
         flags: OpenFlags,
     ) -> Result<Opened> {
         if let Some(held) = grant {
-            let opened = self.open_new(who, attr, held, flags);
+            let opened = self.open_new(creds, attr, held, flags);
             // The lease was recalled before the reply to the create arrived.
             let is_gone = self.files.was_released(held.fence);
             if let Some(file) = self.files.find(attr.ino).filter(|_| is_gone) {
@@ -69,37 +69,37 @@ impl Opener {
         }
         let (file, counted) = self.count_new(attr, flags)?;
         if flags.write {
-            self.open_to_write(&file, who, OpenFlags { truncate: false, ..flags }).await?;
+            self.open_to_write(&file, creds, OpenFlags { truncate: false, ..flags }).await?;
         }
-        Ok(self.opened_new(counted, who, flags))
+        Ok(self.opened_new(counted, creds, flags))
     }
 
     /// Opens a new file that no other client can have opened yet, with its lease.
     fn open_new(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         attr: &Attr,
         held: Held,
         flags: OpenFlags,
     ) -> Result<Opened> {
         let (file, counted) = self.count_new(attr, flags)?;
-        self.leases.own(&file, who, held)?;
+        self.leases.record_owner(&file, creds, held)?;
         // No other client can have requested the lease of a file that did not exist.
         file.lock().machine.step(self.client.clock.now(), Event::Wanted);
         self.dispatcher.step(&file, Event::Granted(held));
-        Ok(self.opened_new(counted, who, flags))
+        Ok(self.opened_new(counted, creds, flags))
     }
 
-    fn count_new(&self, attr: &Attr, flags: OpenFlags) -> Result<(Arc<File>, Counted<'_>)> {
+    fn count_new(&self, attr: &Attr, flags: OpenFlags) -> Result<(Arc<File>, OpenGuard<'_>)> {
         let file = self.files.file(attr.ino, attr.content_ver, attr.size)?;
         file.lock().pages = Pages::Of(attr.content_ver);
-        let counted = Counted::new(self, &file, flags)?;
+        let counted = OpenGuard::new(self, &file, flags)?;
         Ok((file, counted))
     }
 
     /// Like [`opened`](Self::opened), for the handle of a new file. Its close may have to send
     /// the deferred create, whatever the access mode.
-    fn opened_new(&self, counted: Counted<'_>, who: &Credentials, flags: OpenFlags) -> Opened {
-        Opened { flush: true, ..self.opened(counted, who, past_pages(flags), None) }
+    fn opened_new(&self, counted: OpenGuard<'_>, creds: &Credentials, flags: OpenFlags) -> Opened {
+        Opened { flush: true, ..self.opened(counted, creds, bypass_page_cache(flags), None) }
     }
 }

@@ -18,7 +18,7 @@ use crate::content::file::handle::Handle;
 use crate::content::file::table::FileTable;
 use crate::content::file::view::View;
 use crate::content::kernel::passthrough::Passthrough;
-use crate::content::lease::{Ask, LeaseManager};
+use crate::content::lease::{LeaseManager, LeaseRequest};
 use crate::content::read::prefetch::Prefetcher;
 use crate::content::read::revalidate::Revalidator;
 use crate::content::services::Services;
@@ -79,7 +79,7 @@ impl Opener {
     /// Implements [`Content::open`](crate::content::Content::open).
     pub(crate) async fn open(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         flags: OpenFlags,
     ) -> Result<Opened> {
@@ -91,46 +91,51 @@ impl Opener {
         let is_known = known.is_some();
         let file = match known {
             Some(file) => file,
-            None => self.revalidator.current(who, ino, false, data_max(flags)).await?,
+            None => self.revalidator.current(creds, ino, false, data_max(flags)).await?,
         };
-        let counted = Counted::new(self, &file, flags)?;
+        let counted = OpenGuard::new(self, &file, flags)?;
         if flags.write {
-            self.open_to_write(&file, who, flags).await?;
+            self.open_to_write(&file, creds, flags).await?;
         } else if flags.truncate {
             // Linux lets a reader truncate that may write (open(2)).
-            self.writer.set_size(who, ino, None, 0).await?;
+            self.writer.set_size(creds, ino, None, 0).await?;
         }
         if flags.read && is_known {
-            self.revalidator.current(who, ino, false, data_max(flags)).await?;
+            self.revalidator.current(creds, ino, false, data_max(flags)).await?;
         }
         if flags.read && self.client.config.rwlock {
-            let ask = ask(who, flags);
-            self.leases.read_lease(&file, &ask).await?;
+            let lease_request = lease_request(creds, flags);
+            self.leases.read_lease(&file, &lease_request).await?;
         }
         let snapshot = self.snapshot(&file, flags).await?;
-        interrupt::wait(file.told()).await?;
+        interrupt::wait(file.wait_for_invalidations()).await?;
         if flags.read {
             self.prefetcher.fetch_early(&file);
         }
         if flags.read && !flags.write {
-            self.passthrough.outlast_closing(&file).await;
+            self.passthrough.wait_for_closing_handles(&file).await;
         }
-        if flags.read && flags.write && file.lock().is_passed() {
+        if flags.read && flags.write && file.lock().is_passthrough() {
             // Once a mapping has stored something, older corruption would be mistaken for a store.
             let working = Arc::clone(&file.view().working);
             off_thread(&self.client, move || working.check(Range::ALL)).await?;
             self.revalidator.refill(&file).await?;
             // The exact changes of a newer version must be distinguishable from mapped stores.
-            self.versions.know_extents(&file, &file.view(), Range::ALL).await?;
+            self.versions.load_extents(&file, &file.view(), Range::ALL).await?;
             // The next daemon needs the checksums too, if this one is killed.
             self.files.persist().await;
         }
-        let flags = if flags.truncate { past_pages(flags) } else { flags };
-        Ok(self.opened(counted, who, flags, snapshot))
+        let flags = if flags.truncate { bypass_page_cache(flags) } else { flags };
+        Ok(self.opened(counted, creds, flags, snapshot))
     }
 
     /// Implements [`Content::open_now`](crate::content::Content::open_now).
-    pub(crate) fn open_now(&self, who: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
+    pub(crate) fn open_now(
+        &self,
+        creds: &Credentials,
+        ino: Ino,
+        flags: OpenFlags,
+    ) -> Option<Opened> {
         let reads = flags.read && !flags.write && !flags.truncate;
         let config = &self.client.config;
         if !reads || config.rwlock || config.reads == Reads::Snapshot {
@@ -145,27 +150,27 @@ impl Opener {
         if !file.is_current(&attr) || !file.lock().is_quiet() {
             return None;
         }
-        let counted = Counted::new(self, &file, flags).ok()?;
+        let counted = OpenGuard::new(self, &file, flags).ok()?;
         self.prefetcher.fetch_early(&file);
-        Some(self.opened(counted, who, flags, None))
+        Some(self.opened(counted, creds, flags, None))
     }
 
     async fn open_to_write(
         &self,
         file: &Arc<File>,
-        who: &Credentials,
+        creds: &Credentials,
         flags: OpenFlags,
     ) -> Result<()> {
         // Readers elsewhere must not wait for the appends to a locked file.
         let append = flags.append && !file.lock().machine.is_locked();
-        let ask = Ask { append, ..ask(who, flags) };
-        if !ask.append {
-            self.leases.update_append_flag(file, &ask).await?;
+        let lease_request = LeaseRequest { append, ..lease_request(creds, flags) };
+        if !lease_request.append {
+            self.leases.update_append_flag(file, &lease_request).await?;
         }
         let lazy = flags.read && !flags.truncate && !flags.append;
         let lazy = lazy && self.client.config.rdwr_lease == RdwrLease::Try;
         if lazy {
-            let attempt = Ask { nonblock: true, ..ask };
+            let attempt = LeaseRequest { nonblock: true, ..lease_request };
             let had = file.lock().machine.committable().is_some();
             return match self.leases.lease(file, &attempt).await {
                 Ok(()) => {
@@ -182,11 +187,14 @@ impl Opener {
         }
         self.dispatcher.step(file, Event::Reused);
         if flags.truncate {
-            let kill_suid = !who.may(Privilege::SetId);
-            self.writer.leave_group(file.ino, || who.clone()).await?;
-            return self.writer.reshape(file, &ask, kill_suid, |working| working.truncate(0)).await;
+            let kill_suid = !creds.may(Privilege::SetId);
+            self.writer.drop_set_gid(file.ino, || creds.clone()).await?;
+            return self
+                .writer
+                .reshape(file, &lease_request, kill_suid, |working| working.truncate(0))
+                .await;
         }
-        self.leases.lease(file, &ask).await
+        self.leases.lease(file, &lease_request).await
     }
 
     /// The version that a reader stays on under `reads=snapshot`. All extents are fetched now,
@@ -197,7 +205,7 @@ impl Opener {
         }
         loop {
             let view = file.view();
-            self.versions.know_extents(file, &view, Range::ALL).await?;
+            self.versions.load_extents(file, &view, Range::ALL).await?;
             let _gate = file.gate.read().await;
             let mut state = file.lock();
             let whole = view.manifest().unknown(Range::ALL).is_none();
@@ -213,8 +221,8 @@ impl Opener {
 
     fn opened(
         &self,
-        counted: Counted<'_>,
-        who: &Credentials,
+        counted: OpenGuard<'_>,
+        creds: &Credentials,
         flags: OpenFlags,
         snapshot: Option<Arc<View>>,
     ) -> Opened {
@@ -222,15 +230,15 @@ impl Opener {
         if file.lock().machine.committable().is_none() {
             self.dispatcher.keep_promise(&file);
         }
-        let handle = Handle::new(Arc::clone(&file), flags, who.clone(), snapshot);
+        let handle = Handle::new(Arc::clone(&file), flags, creds.clone(), snapshot);
         let (fh, handle) = self.files.handles.add(handle);
-        self.files.wakes.opened.end();
+        self.files.wakeups.opened.end();
         self.passthrough.decide(fh, &handle)
     }
 
     /// Implements [`Content::flush`](crate::content::Content::flush).
     pub(crate) async fn flush(&self, fh: u64) -> Result<()> {
-        let settled = self.settle(fh, self.committer.aim_of_close(fh)).await.map(drop);
+        let settled = self.commit_handle(fh, self.committer.close_purpose(fh)).await.map(drop);
         if let Ok(handle) = self.files.handles.get(fh) {
             let mut state = handle.file.lock();
             state.mode.closing(fh);
@@ -242,7 +250,7 @@ impl Opener {
     /// Implements [`Content::fsync`](crate::content::Content::fsync).
     pub(crate) async fn fsync(&self, fh: u64) -> Result<()> {
         // A commit also flushes all earlier changes.
-        if !self.settle(fh, CommitPurpose::Sync).await? {
+        if !self.commit_handle(fh, CommitPurpose::Sync).await? {
             self.client.flush().await?;
         }
         let ino = self.files.handles.get(fh)?.file.ino;
@@ -260,15 +268,15 @@ impl Opener {
     }
 
     /// Commits for a close or fsync. Returns whether a commit was needed.
-    async fn settle(&self, fh: u64, aim: CommitPurpose) -> Result<bool> {
+    async fn commit_handle(&self, fh: u64, purpose: CommitPurpose) -> Result<bool> {
         let handle = self.files.handles.get(fh)?;
         if !handle.flags.write && !handle.file.lock().has_work() {
             return Ok(false);
         }
         // The handle may have other descriptors, for example in a child process, so the guaranteed
         // hold time continues until the kernel releases the handle.
-        let sent = aim.sent();
-        let committed = match self.committer.commit_for(&handle.file, aim).await {
+        let sent = purpose.sent();
+        let committed = match self.committer.commit_for(&handle.file, purpose).await {
             Err(error) if error.code == Code::Interrupted => return Err(error),
             Err(error) => {
                 handle.reported();
@@ -278,7 +286,7 @@ impl Opener {
         };
         if !committed {
             // An empty new file still needs its create.
-            self.committer.tell_to_close(&handle.file, sent).await?;
+            self.committer.send_create_for_close(&handle.file, sent).await?;
         }
         handle.usable(handle.flags.write)?;
         handle.unreported()?;
@@ -294,7 +302,7 @@ impl Opener {
         }
         let flags = handle.flags;
         drop(handle);
-        self.passthrough.closed_one(&file, fh);
+        self.passthrough.handle_closed(&file, fh);
         self.uncount(&file, flags);
         if !file.lock().closing {
             self.committer.clean_up_closed(&file);
@@ -345,13 +353,13 @@ impl Opener {
 
 /// A write-only handle that starts from an empty file bypasses the page cache
 /// (`docs/internals/design/kernel.md`).
-fn past_pages(flags: OpenFlags) -> OpenFlags {
+fn bypass_page_cache(flags: OpenFlags) -> OpenFlags {
     OpenFlags { direct: flags.direct || (flags.write && !flags.read), ..flags }
 }
 
-fn ask(who: &Credentials, flags: OpenFlags) -> Ask {
-    Ask {
-        who: who.clone(),
+fn lease_request(creds: &Credentials, flags: OpenFlags) -> LeaseRequest {
+    LeaseRequest {
+        creds: creds.clone(),
         nonblock: false,
         append: flags.append,
         opened: false,
@@ -364,14 +372,14 @@ fn data_max(flags: OpenFlags) -> u32 {
 }
 
 /// Counts a file as open until this guard is dropped or kept.
-struct Counted<'a> {
+struct OpenGuard<'a> {
     opener: &'a Opener,
     file: Option<Arc<File>>,
     flags: OpenFlags,
 }
 
-impl<'a> Counted<'a> {
-    fn new(opener: &'a Opener, file: &Arc<File>, flags: OpenFlags) -> Result<Counted<'a>> {
+impl<'a> OpenGuard<'a> {
+    fn new(opener: &'a Opener, file: &Arc<File>, flags: OpenFlags) -> Result<OpenGuard<'a>> {
         if file.lock().open == 0 {
             opener.files.reattach(file)?;
         }
@@ -390,7 +398,7 @@ impl<'a> Counted<'a> {
         if flags.read && opener.client.config.rwlock {
             opener.dispatcher.step_reader(file, Event::WriterOpened);
         }
-        Ok(Counted { opener, file: Some(Arc::clone(file)), flags })
+        Ok(OpenGuard { opener, file: Some(Arc::clone(file)), flags })
     }
 
     fn keep(mut self) -> Arc<File> {
@@ -398,7 +406,7 @@ impl<'a> Counted<'a> {
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for OpenGuard<'_> {
     fn drop(&mut self) {
         if let Some(file) = self.file.take() {
             self.opener.uncount(&file, self.flags);

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 /// Maximum size of a request to a file store. Requests do not cross its multiples.
 pub(crate) const PIECE: u64 = 2 * 1024 * 1024;
 /// Concurrent file store requests per fetch.
-const AT_ONCE: usize = 4;
+const CONCURRENCY_MAX: usize = 4;
 /// Maximum attempts per fetch. A retry means that the version changed or that the bytes were
 /// evicted before they were read.
 pub(crate) const ROUNDS: usize = 16;
@@ -56,7 +56,7 @@ impl Fetcher {
         range: Range,
     ) -> Result<()> {
         let mut refetches = 0;
-        let passed = file.lock().is_passed();
+        let passed = file.lock().is_passthrough();
         // A passthrough file is filled completely and in order.
         let range = if passed { Range::ALL } else { range };
         for _ in 0..ROUNDS {
@@ -107,7 +107,7 @@ impl Fetcher {
         let mut pieces = Vec::new();
         for range in claim.ranges() {
             let ver = view.working.version();
-            self.versions.know_extents(file, view, *range).await?;
+            self.versions.load_extents(file, view, *range).await?;
             let manifest = view.manifest();
             // The version changed, or the data arrived with the extents.
             if manifest.ver() != ver || view.working.version() != ver {
@@ -117,7 +117,7 @@ impl Fetcher {
                 pieces.extend(manifest.sources(gap).into_iter().map(|extent| (ver, extent)));
             }
         }
-        if file.lock().is_passed() {
+        if file.lock().is_passthrough() {
             // Most of it overwrites older bytes.
             let grown = view.working.size().saturating_sub(view.working.disk_bytes());
             self.space.make_room_to_fetch(grown).await?;
@@ -138,7 +138,7 @@ impl Fetcher {
     ) -> Result<()> {
         let mut parts = Vec::new();
         for (ver, extent) in pieces {
-            parts.extend(fill_given(view, ver, extent)?);
+            parts.extend(fill_inline(view, ver, extent)?);
         }
         let requests = coalesce(parts);
         if let [parts] = requests.as_slice() {
@@ -152,7 +152,7 @@ impl Fetcher {
         };
         let mut running: JoinSet<Result<Vec<Part>>> = JoinSet::new();
         for parts in requests {
-            if running.len() >= AT_ONCE {
+            if running.len() >= CONCURRENCY_MAX {
                 done(claim, running.join_next().await)?;
             }
             let (fetcher, view) = (self.dispatcher.retain(self), Arc::clone(view));
@@ -203,9 +203,9 @@ impl Fetcher {
             if !matches!(extent.source, Source::Object(..)) {
                 self.fill_parts(view, &mut parts).await?;
             }
-            for part in fill_given(view, ver, extent)? {
+            for part in fill_inline(view, ver, extent)? {
                 parts.push(part);
-                if parts.len() == AT_ONCE {
+                if parts.len() == CONCURRENCY_MAX {
                     self.fill_parts(view, &mut parts).await?;
                 }
             }
@@ -269,7 +269,7 @@ fn coalesce(parts: Vec<Part>) -> Vec<Vec<Part>> {
 }
 
 /// Fills a hole or inline extent. For an object, returns the parts to fetch.
-fn fill_given(view: &View, ver: u64, extent: Extent) -> Result<Vec<Part>> {
+fn fill_inline(view: &View, ver: u64, extent: Extent) -> Result<Vec<Part>> {
     let Extent { range, source } = extent;
     match source {
         Source::Hole => view.working.fill_hole(ver, range)?,

@@ -1,8 +1,8 @@
 //! Reading an open file (PROTOCOL 4.3).
 //!
-//! [`Reader`] serves a read from the working file under the shared gate, so all its bytes are of one
-//! version. On a miss, [`fetch::Fetcher`] fills the cache and the read is repeated. If the cache is
-//! full or has failed, the read bypasses it.
+//! [`Reader`] serves a read from the working file under the shared gate, so all its bytes are of
+//! one version. On a miss, [`fetch::Fetcher`] fills the cache and the read is repeated. If the
+//! cache is full or has failed, the read bypasses it.
 
 pub(super) mod fetch;
 pub(super) mod prefetch;
@@ -82,7 +82,7 @@ impl Reader {
     ) -> Result<Vec<u8>> {
         let handle = self.files.handles.get(fh)?;
         self.page_cache.pages_requested();
-        handle.file.asked_for_pages();
+        handle.file.pages_requested();
         self.read_for(&handle, off, len, true).await
     }
 
@@ -126,7 +126,9 @@ impl Reader {
             match self.fetcher.ensure(&handle.file, &view, whole_pieces(&view, range)).await {
                 Err(e) if e.code == Code::NoSpace => {
                     tracing::debug!(ino = %handle.file.ino, error = %e, "bypassing the cache");
-                    if let Some(bytes) = self.past_the_cache(&handle.file, &view, range).await? {
+                    if let Some(bytes) =
+                        self.read_bypassing_cache(&handle.file, &view, range).await?
+                    {
                         return Ok(bytes);
                     }
                 }
@@ -162,7 +164,7 @@ impl Reader {
 
     /// Reads from the server with unsaved changes overlaid, bypassing a full or failed cache.
     /// `None` if the version changed meanwhile.
-    async fn past_the_cache(
+    async fn read_bypassing_cache(
         &self,
         file: &Arc<File>,
         view: &Arc<View>,
@@ -185,7 +187,7 @@ impl Reader {
         range: Range,
     ) -> Result<Option<Vec<u8>>> {
         let range = range.intersect(Range::new(0, view.working.size()));
-        self.versions.know_extents(file, view, range).await?;
+        self.versions.load_extents(file, view, range).await?;
         let (ver, sources) = {
             let manifest = view.manifest();
             if manifest.unknown(range).is_some() {

@@ -28,7 +28,7 @@ const PER_READ: usize = 2;
 /// Maximum number of prefetched, unread files per directory.
 const AHEAD_MAX: usize = 32;
 /// Maximum number of listing entries scanned per selection.
-const LOOK_MAX: usize = 256;
+const SCAN_MAX: usize = 256;
 /// Minimum batch size; smaller batches are postponed.
 const BATCH_MIN: usize = 4;
 /// Bytes at which a batch ends, because an open of any of its files waits for all of it.
@@ -111,7 +111,7 @@ impl Prefetch {
             reader.next = items.iter().position(|item| item.ino == ino).unwrap_or(0);
         }
         let mut chosen = Vec::new();
-        let last = items.len().min(reader.seen + LOOK_MAX);
+        let last = items.len().min(reader.seen + SCAN_MAX);
         while chosen.len() < count && reader.seen < last {
             let item = &items[reader.next % items.len()];
             (reader.next, reader.seen) = (reader.next + 1, reader.seen + 1);
@@ -177,11 +177,11 @@ impl Prefetcher {
         }
         let ahead = self.prefetch().opened(file.ino);
         if missing || ahead.is_some() {
-            self.fetch_beside(file.ino, ahead);
+            self.prefetch_siblings(file.ino, ahead);
         }
     }
 
-    fn fetch_beside(self: &Arc<Self>, ino: Ino, dir: Option<Ino>) {
+    fn prefetch_siblings(self: &Arc<Self>, ino: Ino, dir: Option<Ino>) {
         let metadata = &self.client.metadata;
         let Some(dir) = dir.or_else(|| metadata.last_dir(ino)) else { return };
         if self.cache.limit() < CACHE_MIN {
@@ -224,7 +224,7 @@ impl Prefetcher {
             left.extend(inos.into_iter().skip(updates.len()));
             for (one, update) in batch.into_iter().zip(updates) {
                 let ino = one.file.ino;
-                if let Err(error) = self.take_in(one, update).await {
+                if let Err(error) = self.apply_prefetched(one, update).await {
                     tracing::debug!(%ino, %error, "cannot prefetch a file");
                 }
             }
@@ -232,13 +232,13 @@ impl Prefetcher {
     }
 
     /// Claims the next batch of files. An open of one of them waits for the batch.
-    fn next_batch(&self, left: &mut VecDeque<Ino>) -> Vec<Fetching> {
+    fn next_batch(&self, left: &mut VecDeque<Ino>) -> Vec<ClaimedFile> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < CONTENTS_MAX
             && bytes < BATCH_BYTES
             && let Some(ino) = left.pop_front()
         {
-            let one = self.begin_to_fetch(ino);
+            let one = self.claim_file(ino);
             bytes += one.as_ref().map_or(0, |one| one.view.working.size());
             batch.extend(one);
         }
@@ -246,16 +246,16 @@ impl Prefetcher {
     }
 
     /// Claims a file. `None` if it is fully cached or another task is fetching it.
-    fn begin_to_fetch(&self, ino: Ino) -> Option<Fetching> {
+    fn claim_file(&self, ino: Ino) -> Option<ClaimedFile> {
         let attr = self.client.metadata.attr(ino)?;
         let file = self.files.file(ino, attr.content_ver, attr.size).ok()?;
         let view = file.view();
         let claim = view.claim(&view.working.missing(Range::ALL))?;
-        Some(Fetching { file, view, claim })
+        Some(ClaimedFile { file, view, claim })
     }
 
-    async fn take_in(&self, one: Fetching, update: Result<Update>) -> Result<()> {
-        let Fetching { file, view, claim } = one;
+    async fn apply_prefetched(&self, one: ClaimedFile, update: Result<Update>) -> Result<()> {
+        let ClaimedFile { file, view, claim } = one;
         self.versions.adopt(&file, update?).await?;
         self.fetcher.fetch(&file, &view, &claim).await
     }
@@ -266,7 +266,7 @@ impl Prefetcher {
 }
 
 /// A file that is being fetched whole, with the claim on its missing ranges.
-struct Fetching {
+struct ClaimedFile {
     file: Arc<File>,
     view: Arc<View>,
     claim: Claim,

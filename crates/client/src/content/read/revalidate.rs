@@ -1,15 +1,15 @@
 //! Keeps files on the server's current version (PROTOCOL 4.3).
 //!
-//! A file is current if it matches attributes cached under a callback promise, or if this client holds
-//! its write lease. Otherwise the server is queried. An open file is revalidated in the background
-//! after every invalidation, by at most one task at a time.
+//! A file is current if it matches attributes cached under a callback promise, or if this client
+//! holds its write lease. Otherwise the server is queried. An open file is revalidated in the
+//! background after every invalidation, by at most one task at a time.
 
 use crate::cache::Cache;
 use crate::client::Client;
 use crate::content::file::File;
 use crate::content::file::table::FileTable;
 use crate::content::read::fetch::Fetcher;
-use crate::content::remote::{Remote, Wanted, system};
+use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
 use crate::content::version::{VersionTracker, have_ver};
 use crate::interrupt;
@@ -50,19 +50,19 @@ impl Revalidator {
     /// most `data_max` bytes or in passthrough mode. `opened`: read permission was checked.
     pub(crate) async fn current(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         opened: bool,
         data_max: u32,
     ) -> Result<Arc<File>> {
-        let file = self.at_current(who, ino, opened, data_max).await?;
+        let file = self.at_current(creds, ino, opened, data_max).await?;
         self.refill(&file).await?;
         Ok(file)
     }
 
     async fn at_current(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         opened: bool,
         data_max: u32,
@@ -89,8 +89,8 @@ impl Revalidator {
                 None => self.cache.get(ino)?,
             };
             let have_ver = working.map_or(0, |working| have_ver(&working, data_max));
-            let wanted = Wanted { have_ver, data_max, from: 0, opened };
-            let update = self.remote.get_content(who, ino, wanted).await?;
+            let wanted = ContentRequest { have_ver, data_max, from: 0, opened };
+            let update = self.remote.get_content(creds, ino, wanted).await?;
             appended = false;
             let file = self.files.file(ino, update.attr.content_ver, update.attr.size)?;
             let in_transit = file.lock().in_transit();
@@ -110,9 +110,9 @@ impl Revalidator {
     pub(crate) async fn follow(&self, file: &Arc<File>) {
         let mut pause = FOLLOW_PAUSE_MIN;
         while begin_refresh(file) {
-            let asked = self.current(&system(), file.ino, true, 0).await;
+            let revalidated = self.current(&system(), file.ino, true, 0).await;
             file.lock().refreshing = false;
-            if let Err(error) = asked {
+            if let Err(error) = revalidated {
                 tracing::debug!(ino = %file.ino, %error, "cannot revalidate a changed file");
                 if matches!(error.code, Code::NotFound | Code::Stale) {
                     return;
@@ -140,9 +140,9 @@ impl Revalidator {
     }
 
     /// Returns when `attr` can be shown. Errors: those of fetching the data; `Interrupted`.
-    pub(crate) async fn follow_up(&self, attr: &Attr) -> Result<()> {
+    pub(crate) async fn advance_to(&self, attr: &Attr) -> Result<()> {
         let file = self.current(&system(), attr.ino, true, 0).await?;
-        interrupt::wait(file.told()).await
+        interrupt::wait(file.wait_for_invalidations()).await
     }
 
     /// Fetches the ranges that a newer version changed in a passthrough file. If there is no space,
@@ -150,7 +150,7 @@ impl Revalidator {
     ///
     /// Errors: those of fetching.
     pub(crate) async fn refill(&self, file: &Arc<File>) -> Result<()> {
-        if !file.lock().is_passed() {
+        if !file.lock().is_passthrough() {
             return Ok(());
         }
         let view = file.view();

@@ -17,7 +17,7 @@ impl Reader {
         if off >= size {
             return Err(FsError::new(Code::NoDevice, format!("offset {off} is past the end")));
         }
-        self.versions.know_extents(&handle.file, &view, rest).await?;
+        self.versions.load_extents(&handle.file, &view, rest).await?;
         let _gate = handle.file.gate.read().await;
         let view = handle.view();
         let rest = Range::new(off, view.working.size());

@@ -77,8 +77,8 @@ fn regression_open_waits_for_the_invalidation_of_the_old_version() {
     run(async {
         let kernel = Arc::new(SlowKernel::default());
         let rig = rig_with_reader(&kernel).await;
-        let who = root();
-        let open = Box::pin(rig.content.open(&who, Ino(7), flags("r")));
+        let creds = root();
+        let open = Box::pin(rig.content.open(&creds, Ino(7), flags("r")));
         assert!(waited(&rig, &kernel, open).await);
     });
 }

@@ -31,7 +31,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-async fn carry_out(rig: &Rig, fh: u64, model: &mut Vec<u8>, step: Step) {
+async fn dispatch(rig: &Rig, fh: u64, model: &mut Vec<u8>, step: Step) {
     let content = &rig.content;
     match step {
         Step::Write(at, len, b) => {
@@ -60,14 +60,14 @@ async fn carry_out(rig: &Rig, fh: u64, model: &mut Vec<u8>, step: Step) {
             content.fsync(fh).await.unwrap();
             assert!(rig.fake.lock().bytes(7) == *model);
         }
-        Step::Recall => give_back(rig).await,
+        Step::Recall => release_bytes(rig).await,
         Step::Reread(at, len) => {
             let from = (at as usize).min(model.len());
             let to = (at as usize + len as usize).min(model.len());
             assert!(content.read(fh, at, len).await.unwrap() == model[from..to]);
         }
         Step::Elsewhere(len, b) => {
-            give_back(rig).await;
+            release_bytes(rig).await;
             *model = vec![b; len];
             rig.publish(7, model);
             let attr = rig.fake.lock().attr(7);
@@ -76,7 +76,7 @@ async fn carry_out(rig: &Rig, fh: u64, model: &mut Vec<u8>, step: Step) {
     }
 }
 
-async fn give_back(rig: &Rig) {
+async fn release_bytes(rig: &Rig) {
     let held = rig.fake.lock().files[&7].held;
     if let Some(fence) = held {
         let recall = dfs_proto::v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0 };
@@ -98,7 +98,7 @@ proptest! {
             let fh = rig.open(7, "rw").await;
             let mut model = Vec::new();
             for step in steps {
-                carry_out(&rig, fh, &mut model, step).await;
+                dispatch(&rig, fh, &mut model, step).await;
             }
             assert!(rig.content.read(fh, 0, 1 << 20).await.unwrap() == model);
             rig.content.flush(fh).await.unwrap();

@@ -4,10 +4,10 @@
 use super::creates::{DIR, alone_at, alone_with, make, stopped_clock};
 use super::rig::{Rig, asked, root, run};
 use crate::client::Client;
-use crate::client::early::{About, EarlyChange};
+use crate::client::early::{ChangeScope, EarlyChange};
 use crate::clock::ManualClock;
-use crate::config::Patience;
-use crate::metadata::Asked;
+use crate::config::RetryPolicy;
+use crate::metadata::RequestStamp;
 use crate::transport::Sent;
 use dfs_core::{Code, Ino, Result};
 use dfs_proto::v1;
@@ -23,7 +23,7 @@ async fn sending() -> Rig {
 }
 
 async fn sending_at(clock: Arc<ManualClock>) -> Rig {
-    let rig = alone_at(clock, |config| config.patience = Patience::Hard).await;
+    let rig = alone_at(clock, |config| config.patience = RetryPolicy::Hard).await;
     rig.fake.lock().roomy = true;
     // The first reply reports free space; the second commit opens the call stream.
     for name in ["first", "second"] {
@@ -241,7 +241,7 @@ fn closed_file_whose_create_is_refused_goes_to_the_recovery_area() {
 struct Change;
 
 impl EarlyChange<v1::RenameRep> for Change {
-    fn told(&self, _: &Client, _: Asked, _: v1::RenameRep) -> Result<()> {
+    fn confirmed(&self, _: &Client, _: RequestStamp, _: v1::RenameRep) -> Result<()> {
         Ok(())
     }
 
@@ -255,7 +255,7 @@ fn regression_rename_is_not_ordered_after_an_unsent_close() {
         let rig = sending().await;
         let (ino, _) = written(&rig, "a", b"content").await;
         let _closing = rig.client.pending.order.begin(ino, Sent::default());
-        let about = About { dirs: vec![DIR], of: ino, follows: ino, follows_within: false };
+        let about = ChangeScope { dirs: vec![DIR], of: ino, follows: ino, follows_within: false };
         let known_here = |_| -> Option<(v1::RenameReq, Change)> { panic!("it has to wait") };
         assert!(!rig.client.acknowledge_early(&root(), about, known_here).await.unwrap());
     });

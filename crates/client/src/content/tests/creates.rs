@@ -5,7 +5,7 @@ use crate::client::ContentHooks;
 use crate::clock::ManualClock;
 use crate::config::Config;
 use crate::metadata::{Key, Listing, Target};
-use crate::pending::creates::TELL_WITHIN;
+use crate::pending::creates::DEFER_MAX;
 use crate::session::Events;
 use dfs_core::attr::{Kind, SetAttr};
 use dfs_core::name::Name;
@@ -27,7 +27,7 @@ async fn alone() -> Rig {
 }
 
 /// The clock stands still. Otherwise a delay of the test would send a new file in the background
-/// (`TELL_WITHIN`), or end the period in which the server is known to have free space.
+/// (`DEFER_MAX`), or end the period in which the server is known to have free space.
 pub(super) async fn alone_with(change: impl FnOnce(&mut Config)) -> Rig {
     alone_at(stopped_clock(), change).await
 }
@@ -39,16 +39,16 @@ pub(super) fn stopped_clock() -> Arc<ManualClock> {
 pub(super) async fn alone_at(clock: Arc<ManualClock>, change: impl FnOnce(&mut Config)) -> Rig {
     let rig = Rig::with_clock(clock, change).await;
     let metadata = &rig.client.metadata;
-    let (asked, mark) = (metadata.asked(), rig.fake.lock().mark());
+    let (stamp, mark) = (metadata.stamp(), rig.fake.lock().mark());
     let dir = birth::blank(DIR, Kind::Directory, Default::default());
-    metadata.store_attr(asked, &mark, dir);
-    metadata.store_listing(asked, Seq(mark.as_of), DIR, Listing::new(0, Arc::default()));
-    metadata.delegated(asked, Seq(mark.as_of), DIR);
+    metadata.store_attr(stamp, &mark, dir);
+    metadata.store_listing(stamp, Seq(mark.as_of), DIR, Listing::new(0, Arc::default()));
+    metadata.delegated(stamp, Seq(mark.as_of), DIR);
     assert!(make(&rig, "first").is_none(), "no inodes are reserved yet");
     rig.until("inodes are reserved", |rig| {
-        match rig.client.pending.creates.draw(Default::default()) {
-            Some(drawn) => {
-                rig.client.pending.creates.put_back(drawn);
+        match rig.client.pending.creates.take_reserved(Default::default()) {
+            Some(reserved) => {
+                rig.client.pending.creates.put_back(reserved);
                 true
             }
             None => false,
@@ -123,7 +123,7 @@ fn deferred_create_is_sent_at_close_on_timeout_and_before_requests() {
             "an empty file's create need not be flushed"
         );
         make(&rig, "open").unwrap();
-        clock.advance(TELL_WITHIN);
+        clock.advance(DEFER_MAX);
         rig.until("the create is confirmed", |rig| rig.client.pending.creates.is_empty()).await;
         let (ino, _) = make(&rig, "asked").unwrap();
         let request = v1::GetContentReq { ino: ino.0, ..Default::default() };
@@ -137,13 +137,13 @@ fn deferred_create_is_not_sent_for_a_data_request_on_another_file() {
     run(async {
         let rig = alone().await;
         rig.fake.lock().put(7, b"another");
-        let ask = async |ino: Ino| {
+        let lease_request = async |ino: Ino| {
             let request = v1::GetContentReq { ino: ino.0, ..Default::default() };
             rig.client.call_about(&[ino], &root(), request).await.unwrap();
             *rig.fake.lock().told_before.last().unwrap()
         };
         let (made, _) = make(&rig, "a").unwrap();
-        assert_eq!((ask(Ino(7)).await, ask(made).await), (0, 1));
+        assert_eq!((lease_request(Ino(7)).await, lease_request(made).await), (0, 1));
     });
 }
 
@@ -204,10 +204,14 @@ fn deferred_file_refused_with_no_space_can_be_removed() {
         let rig = alone().await;
         let (ino, _) = make(&rig, "a").unwrap();
         rig.fake.lock().refuse = Some(Code::NoSpace);
-        assert_eq!(rig.content.sender.remove_untold(ino).await, Ok(true));
+        assert_eq!(rig.content.sender.prepare_removal(ino).await, Ok(true));
         rig.fake.lock().refuse = None;
         assert!(rig.client.pending.creates.is_empty() && rig.client.metadata.attr(ino).is_none());
-        assert_eq!(rig.content.sender.remove_untold(ino).await, Ok(false), "the server removes it");
+        assert_eq!(
+            rig.content.sender.prepare_removal(ino).await,
+            Ok(false),
+            "the server removes it"
+        );
         assert!(rig.fake.lock().names.is_empty());
     });
 }
@@ -220,7 +224,7 @@ fn restart_reclaims_a_deferred_file_and_drops_other_reserved_inodes() {
         let (ino, _) = make(&rig, "a").unwrap();
         let request = rig.client.restarted();
         assert!(request.grants.iter().any(|grant| grant.ino == ino.0 && grant.write));
-        assert!(rig.client.pending.creates.draw(Default::default()).is_none());
+        assert!(rig.client.pending.creates.take_reserved(Default::default()).is_none());
         assert!(make(&rig, "b").is_none());
         ContentHooks::tell(&*rig.content, ino).await.unwrap().unwrap();
         assert_eq!(rig.fake.lock().names, [b"a"]);

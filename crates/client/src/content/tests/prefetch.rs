@@ -11,7 +11,7 @@ async fn with_files(inos: &[u64]) -> Rig {
         let attr = rig.fake.lock().attr(*ino);
         let mark = rig.fake.lock().mark();
         let metadata = &rig.client.metadata;
-        metadata.store_attr(metadata.asked(), &mark, attr);
+        metadata.store_attr(metadata.stamp(), &mark, attr);
     }
     rig
 }
@@ -30,8 +30,8 @@ fn files_fetched_together_cost_few_calls_and_reading_them_none() {
             .fetch_all(all.iter().copied().map(Ino).collect())
             .await
             .unwrap();
-        let asked = rig.fake.lock().asked_together.clone();
-        assert_eq!(asked, [&all[..], &all[4..], &all[8..]], "the rest is requested again");
+        let batches = rig.fake.lock().asked_together.clone();
+        assert_eq!(batches, [&all[..], &all[4..], &all[8..]], "the rest is requested again");
         assert_eq!(rig.calls() - begun, 3, "{:?}", rig.client.rpc.counts());
         for ino in all.iter().filter(|ino| **ino != 103) {
             let fh = rig.open(*ino, "r").await;

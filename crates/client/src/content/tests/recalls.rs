@@ -3,7 +3,7 @@
 use super::rig::{Rig, flags, root, run};
 use crate::client::ContentHooks;
 use crate::content::held;
-use crate::content::lease::Ask;
+use crate::content::lease::LeaseRequest;
 use dfs_core::Ino;
 use dfs_core::inode_state::{Event, Held};
 use dfs_proto::v1;
@@ -24,8 +24,8 @@ fn regression_lease_recalled_before_its_grant_arrives_is_not_held() {
         ContentHooks::recall(&*rig.content, recall);
         rig.promise(7);
         let attr = rig.fake.lock().attr(7);
-        let (who, lease) = (root(), held(&grant));
-        let opened = rig.content.opener.open_created(&who, &attr, Some(lease), flags("w"));
+        let (creds, lease) = (root(), held(&grant));
+        let opened = rig.content.opener.open_created(&creds, &attr, Some(lease), flags("w"));
         let fh = opened.await.unwrap().fh;
         assert_eq!(rig.content.files.find(Ino(7)).unwrap().lock().machine.writable(), None);
         rig.content.write(fh, 0, b"bytes", false).await.unwrap();
@@ -59,10 +59,11 @@ fn regression_reply_to_append_flag_update_is_not_the_awaited_lease() {
         let _fh = rig.create(7).await;
         let file = rig.content.files.find(Ino(7)).unwrap();
         let Held { grant, fence, .. } = file.lock().machine.writable().unwrap();
-        let (who, append) = (root(), true);
-        let ask = Ask { who, nonblock: false, append, opened: true, with_data: false };
+        let (creds, append) = (root(), true);
+        let lease_request =
+            LeaseRequest { creds, nonblock: false, append, opened: true, with_data: false };
         let mut question =
-            std::pin::pin!(rig.content.internals.leases.update_append_flag(&file, &ask));
+            std::pin::pin!(rig.content.internals.leases.update_append_flag(&file, &lease_request));
         tokio::select! {
             biased;
             _ = &mut question => panic!("returned before the reply"),

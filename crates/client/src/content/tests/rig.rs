@@ -4,7 +4,7 @@ use super::fake::Fake;
 use crate::cache::Cache;
 use crate::client::{Client, ContentHooks};
 use crate::clock::{Clock, ManualClock, SystemClock};
-use crate::config::{Address, Config, Patience, RdwrLease, Reads};
+use crate::config::{Address, Config, RdwrLease, Reads, RetryPolicy};
 use crate::content::Content;
 use crate::content::commit::upload::Uploader;
 use crate::content::lease::LeaseManager;
@@ -162,7 +162,7 @@ impl Rig {
             cache_dir: dir.path().join("session"),
             cache_bytes: 256 << 20,
             read_only: false,
-            patience: Patience::Soft(Duration::from_secs(5)),
+            patience: RetryPolicy::Soft(Duration::from_secs(5)),
             strict: false,
             reads: Reads::Follow,
             rdwr_lease: RdwrLease::Try,
@@ -199,19 +199,19 @@ impl Rig {
         let events = Arc::downgrade(&client);
         client.session.run(events as Weak<dyn Events>).unwrap();
         client.session.gate().await.unwrap();
-        client.pending.creates.keep_in(&dir.path().join("deferred")).unwrap();
+        client.pending.creates.open_journal(&dir.path().join("deferred")).unwrap();
         content.rescuer.recover().unwrap();
         Rig { fake, content, client, _dir: dir }
     }
 
     /// Caches the attributes under a callback promise, as a lookup does.
     pub(super) fn promise(&self, ino: u64) {
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let (mark, attr) = {
             let mut store = self.fake.lock();
             (store.mark(), store.attr(ino))
         };
-        self.client.metadata.store_attr(asked, &mark, attr);
+        self.client.metadata.store_attr(stamp, &mark, attr);
     }
 
     /// Simulates a commit by another client: first the invalidation, then the change.

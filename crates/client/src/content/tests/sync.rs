@@ -1,7 +1,7 @@
 //! Tests of the durability that commits request.
 
 use super::rig::{Rig, flags, root, run};
-use crate::content::remote::{Update, Wanted};
+use crate::content::remote::{ContentRequest, Update};
 use crate::types::OpenFlags;
 use crate::vfs::Vfs;
 use dfs_core::{Code, Ino};
@@ -59,7 +59,7 @@ fn older_version_is_adopted_only_after_a_rollback() {
         let rig = Rig::build(|_| {}, |_, fake| fake.lock().put(7, b"older")).await;
         let fh = rig.open(7, "r").await;
         let file = rig.content.files.find(Ino(7)).unwrap();
-        let wanted = Wanted { have_ver: 0, data_max: 100, from: 0, opened: true };
+        let wanted = ContentRequest { have_ver: 0, data_max: 100, from: 0, opened: true };
         let ask = async || rig.content.remote.get_content(&root(), Ino(7), wanted).await;
         let news = ask().await.unwrap();
         rig.publish(7, b"newer");

@@ -6,8 +6,8 @@ use crate::client::Client;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::file::manifest::Manifest;
-use crate::content::lease::Ask;
-use crate::content::remote::{Wanted, system};
+use crate::content::lease::LeaseRequest;
+use crate::content::remote::{ContentRequest, system};
 use crate::interrupt;
 use crate::metadata::Key;
 use dfs_core::access::Privilege;
@@ -59,13 +59,13 @@ impl Writer {
         if len <= INLINE_MAX {
             let bytes = self.reader.read_through(&from, src_off, len as u32).await?;
             self.page_cache.copied();
-            let kill_suid = !to.who.may(Privilege::SetId);
+            let kill_suid = !to.creds.may(Privilege::SetId);
             return Ok(self.write(dst, dst_off, &bytes, kill_suid).await? as u64);
         }
         self.committer.commit(&from.file).await?;
-        let ask = Ask::by(&to);
+        let lease_request = LeaseRequest::for_handle(&to);
         loop {
-            self.leases.lease(&to.file, &ask).await?;
+            self.leases.lease(&to.file, &lease_request).await?;
             self.committer.commit(&to.file).await?;
             let _turn = interrupt::wait(to.file.commit_queue.lock()).await?;
             let _gate = to.file.gate.write().await;
@@ -96,17 +96,21 @@ impl Writer {
             grant: held.grant.0,
             fence: held.fence.0,
         };
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let apply = move |client: &Client, reply: &v1::CommitRep| {
             let attr = convert::need_attr(reply.attr.clone())?;
-            client.metadata.own_attr(asked, &reply.mark.unwrap_or_default(), attr);
+            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
         let touched = vec![Key::Attr(to.ino)];
-        let reply = self.client.change(&by.who, touched, request, apply).await?;
+        let reply = self.client.change(&by.creds, touched, request, apply).await?;
         let attr = convert::need_attr(reply.attr)?;
-        let wanted =
-            Wanted { have_ver: to.view().working.version(), data_max: 0, from: 0, opened: true };
+        let wanted = ContentRequest {
+            have_ver: to.view().working.version(),
+            data_max: 0,
+            from: 0,
+            opened: true,
+        };
         let view = to.view();
         let known = view.manifest().unknown(Range::ALL).is_none();
         let manifest = match known {

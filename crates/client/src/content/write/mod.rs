@@ -1,8 +1,8 @@
 //! Writing an open file: bytes are staged in the working file under the write lease.
 //!
-//! [`Writer`] frees cache space, acquires the lease, and checks the lease again under the gate. A file
-//! is marked as dirty before its bytes change, so the lease is never released over unsaved data.
-//! Written stripes are uploaded early, and a later commit publishes them.
+//! [`Writer`] frees cache space, acquires the lease, and checks the lease again under the gate. A
+//! file is marked as dirty before its bytes change, so the lease is never released over unsaved
+//! data. Written stripes are uploaded early, and a later commit publishes them.
 
 mod clone;
 mod truncate;
@@ -16,7 +16,7 @@ use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::file::table::FileTable;
 use crate::content::kernel::PageCache;
-use crate::content::lease::{Ask, LeaseManager};
+use crate::content::lease::{LeaseManager, LeaseRequest};
 use crate::content::read::Reader;
 use crate::content::read::revalidate::Revalidator;
 use crate::content::remote::Remote;
@@ -175,13 +175,13 @@ impl Writer {
         if flags.direct {
             // Excludes readers, so that the kernel gets no pages to invalidate.
             _alone = file.gate.try_write().ok()?;
-            if file.gave_pages.load(Ordering::SeqCst) {
+            if file.kernel_has_pages.load(Ordering::SeqCst) {
                 return None;
             }
         } else {
             _shared = file.gate.try_read().ok()?;
         }
-        match self.stage(file, off, data, WorkingFile::write_soon, kill_suid) {
+        match self.stage(file, off, data, WorkingFile::write_buffered, kill_suid) {
             Ok(Some(_)) => Some(Ok(data.len())),
             Ok(None) => None,
             Err(e) if e.code == Code::NoSpace => None,
@@ -193,14 +193,14 @@ impl Writer {
     pub(crate) fn wrote(self: &Arc<Self>, fh: u64) {
         let Ok(handle) = self.files.handles.get(fh) else { return };
         let working = Arc::clone(&handle.file.view().working);
-        let Err(error) = working.settle_soon() else { return };
+        let Err(error) = working.apply_buffered() else { return };
         // The next access retries; reads and commits report the error.
         tracing::warn!(path = self.client.metadata.named(handle.file.ino), %error, "cannot apply a buffered write yet");
         if error.code == Code::NoSpace {
             let writer = self.dispatcher.retain(self);
             self.client.runtime.spawn(async move {
-                let room = writer.space.squeeze(JOURNAL_ROOM).await;
-                if let Err(error) = room.and_then(|()| working.settle_soon()) {
+                let room = writer.space.force_room(JOURNAL_ROOM).await;
+                if let Err(error) = room.and_then(|()| working.apply_buffered()) {
                     tracing::warn!(path = writer.client.metadata.named(working.ino()), %error, "cannot apply a buffered write");
                 }
             });
@@ -242,12 +242,12 @@ impl Writer {
         let file = &handle.file;
         self.throttle(file).await?;
         self.space.make_room(data.len() as u64).await?;
-        let ask = Ask::by(handle);
+        let lease_request = LeaseRequest::for_handle(handle);
         let mut squeezed = false;
         loop {
-            self.leases.lease(file, &ask).await?;
-            if ask.append {
-                self.leases.update_append_flag(file, &ask).await?;
+            self.leases.lease(file, &lease_request).await?;
+            if lease_request.append {
+                self.leases.update_append_flag(file, &lease_request).await?;
             }
             handle.usable(true)?;
             let staged = match at {
@@ -271,7 +271,7 @@ impl Writer {
                 Ok(None) => {}
                 Err(e) if e.code == Code::NoSpace && !squeezed => {
                     squeezed = true;
-                    self.space.squeeze(data.len() as u64 + JOURNAL_ROOM).await?;
+                    self.space.force_room(data.len() as u64 + JOURNAL_ROOM).await?;
                 }
                 Err(e) => return Err(e),
             }
@@ -306,7 +306,7 @@ impl Writer {
         }
         let is_first = kill_suid && !state.staged.drop_suid;
         state.staged.drop_suid |= kill_suid;
-        self.dispatcher.changes_now(file, &mut state);
+        self.dispatcher.mark_written(file, &mut state);
         drop(state);
         if is_first {
             // The kernel leaves clearing the bits to us, but uses its cached mode at exec.
@@ -320,9 +320,9 @@ impl Writer {
     /// for another invalidation.
     async fn forget_wrong_pages(&self, handle: &Handle, at: u64) {
         let direct = handle.kind() == OpenKind::Direct;
-        if direct && handle.file.gave_pages.swap(false, Ordering::SeqCst) {
-            self.page_cache.tell_kernel(&handle.file, at);
-            handle.file.told().await;
+        if direct && handle.file.kernel_has_pages.swap(false, Ordering::SeqCst) {
+            self.page_cache.invalidate(&handle.file, at);
+            handle.file.wait_for_invalidations().await;
         }
     }
 
@@ -343,7 +343,7 @@ impl Writer {
             return self.committer.commit(file).await;
         }
         if dirty > bound && file.commit_queue.try_lock().is_ok() {
-            self.dispatcher.carry_out(file, Effect::Commit);
+            self.dispatcher.dispatch(file, Effect::Commit);
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use super::Writer;
 use crate::cache::WorkingFile;
 use crate::client::Client;
 use crate::content::file::File;
-use crate::content::lease::Ask;
+use crate::content::lease::LeaseRequest;
 use crate::content::remote::system;
 use crate::content::space::JOURNAL_ROOM;
 use crate::interrupt;
@@ -24,13 +24,13 @@ impl Writer {
     pub(crate) async fn reshape(
         &self,
         file: &Arc<File>,
-        ask: &Ask,
+        lease_request: &LeaseRequest,
         kill_suid: bool,
         change: impl Fn(&WorkingFile) -> Result<()>,
     ) -> Result<()> {
         let mut squeezed = false;
         loop {
-            self.leases.lease(file, ask).await?;
+            self.leases.lease(file, lease_request).await?;
             let changed = {
                 let _turn = interrupt::wait(file.commit_queue.lock()).await?;
                 let _gate = file.gate.write().await;
@@ -43,7 +43,7 @@ impl Writer {
                 // The disk had no room for the journal.
                 Err(e) if e.code == Code::NoSpace && !squeezed => {
                     squeezed = true;
-                    self.space.squeeze(JOURNAL_ROOM).await?;
+                    self.space.force_room(JOURNAL_ROOM).await?;
                 }
                 changed => return changed,
             }
@@ -54,7 +54,7 @@ impl Writer {
     /// is committed on return (G1). Returns the server's attributes.
     pub(crate) async fn set_size(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         fh: Option<u64>,
         size: u64,
@@ -62,52 +62,54 @@ impl Writer {
         if size > FILE_SIZE_MAX {
             return Err(FsError::from(Code::FileTooBig));
         }
-        let kill_suid = !who.may(Privilege::SetId);
+        let kill_suid = !creds.may(Privilege::SetId);
         if let Some(fh) = fh {
             let handle = self.files.writable_handle(fh)?;
-            self.leave_group(ino, || who.clone()).await?;
-            let ask = Ask::by(&handle);
+            self.drop_set_gid(ino, || creds.clone()).await?;
+            let lease_request = LeaseRequest::for_handle(&handle);
             // Taking the lease again may show that the handle's lock was broken.
-            self.leases.lease(&handle.file, &ask).await?;
+            self.leases.lease(&handle.file, &lease_request).await?;
             handle.usable(true)?;
-            self.reshape(&handle.file, &ask, kill_suid, |working| working.truncate(size)).await?;
+            self.reshape(&handle.file, &lease_request, kill_suid, |working| working.truncate(size))
+                .await?;
             return self.client.attr(ino).await;
         }
         // No lease is possible for an inode that is not a known file or cannot be cached.
         let Some(file) = self.files.known(ino).ok().flatten() else {
-            return self.set_size_remotely(who, ino, size, kill_suid).await;
+            return self.set_size_remotely(creds, ino, size, kill_suid).await;
         };
         {
             // Blocks local lease requests, whose reply could carry the old content.
             let _turn = interrupt::wait(file.lease_queue.lock()).await?;
             if !has_lease(&file) {
-                return self.set_size_remotely(who, ino, size, kill_suid).await;
+                return self.set_size_remotely(creds, ino, size, kill_suid).await;
             }
         }
-        let who = who.clone();
-        self.leave_group(ino, || who.clone()).await?;
-        let ask = Ask { who, nonblock: false, append: false, opened: false, with_data: false };
-        self.reshape(&file, &ask, kill_suid, |working| working.truncate(size)).await?;
+        let creds = creds.clone();
+        self.drop_set_gid(ino, || creds.clone()).await?;
+        let lease_request =
+            LeaseRequest { creds, nonblock: false, append: false, opened: false, with_data: false };
+        self.reshape(&file, &lease_request, kill_suid, |working| working.truncate(size)).await?;
         self.committer.commit(&file).await?;
         self.client.attr(ino).await
     }
 
     async fn set_size_remotely(
         &self,
-        who: &Credentials,
+        creds: &Credentials,
         ino: Ino,
         size: u64,
         drop_suid: bool,
     ) -> Result<Attr> {
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let set = v1::SetAttr { size: Some(size), drop_suid, ..Default::default() };
         let request = v1::SetAttrReq { ino: ino.0, set: Some(set), ..Default::default() };
         let apply = move |client: &Client, reply: &v1::AttrRep| {
             let attr = convert::need_attr(reply.attr.clone())?;
-            client.metadata.own_attr(asked, &reply.mark.unwrap_or_default(), attr);
+            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
-        let reply = self.client.change(who, vec![Key::Attr(ino)], request, apply).await?;
+        let reply = self.client.change(creds, vec![Key::Attr(ino)], request, apply).await?;
         let attr = convert::need_attr(reply.attr)?;
         if let Some(file) = self.files.find(ino).filter(|file| file.lock().open > 0) {
             // Open handles advance immediately, since the caller may read through them.
@@ -116,8 +118,8 @@ impl Writer {
         Ok(attr)
     }
 
-    /// Whether [`leave_group`](Self::leave_group) may have something to do for a handle.
-    pub(crate) fn may_leave_group(&self, fh: u64) -> bool {
+    /// Whether [`drop_set_gid`](Self::drop_set_gid) may have something to do for a handle.
+    pub(crate) fn may_drop_set_gid(&self, fh: u64) -> bool {
         let attr =
             self.files.handles.get(fh).ok().and_then(|h| self.client.metadata.attr(h.file.ino));
         attr.is_some_and(|attr| attr.mode & (S_ISGID | S_IXGRP) == S_ISGID)
@@ -125,30 +127,30 @@ impl Writer {
 
     /// Clears set-group-ID on a file that is not group-executable if the writer is outside the
     /// group (Linux `setattr_should_drop_sgid`). The commit cannot do so, because it does not carry
-    /// the writer's credentials. `who` is called only if needed.
-    pub(crate) async fn leave_group(
+    /// the writer's credentials. `creds` is called only if needed.
+    pub(crate) async fn drop_set_gid(
         &self,
         ino: Ino,
-        who: impl FnOnce() -> Credentials,
+        creds: impl FnOnce() -> Credentials,
     ) -> Result<()> {
         let Some(attr) = self.client.metadata.attr(ino) else { return Ok(()) };
         if attr.mode & (S_ISGID | S_IXGRP) != S_ISGID {
             return Ok(());
         }
-        let who = who();
-        if who.keeps_set_gid(&attr) {
+        let creds = creds();
+        if creds.keeps_set_gid(&attr) {
             return Ok(());
         }
-        let asked = self.client.metadata.asked();
+        let stamp = self.client.metadata.stamp();
         let set = v1::SetAttr { drop_suid: true, ..Default::default() };
         let request =
             v1::SetAttrReq { ino: ino.0, set: Some(set), opened: true, ..Default::default() };
         let apply = move |client: &Client, reply: &v1::AttrRep| {
             let attr = convert::need_attr(reply.attr.clone())?;
-            client.metadata.own_attr(asked, &reply.mark.unwrap_or_default(), attr);
+            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
-        self.client.change(&who, vec![Key::Attr(ino)], request, apply).await?;
+        self.client.change(&creds, vec![Key::Attr(ino)], request, apply).await?;
         self.client.kernel.forget_attr_now(ino);
         Ok(())
     }
@@ -185,9 +187,9 @@ impl Writer {
             true => working.punch(range, how.keep_size),
             false => working.allocate(range, how.keep_size),
         };
-        let kill_suid = !handle.who.may(Privilege::SetId);
-        self.leave_group(handle.file.ino, || handle.who.clone()).await?;
-        self.reshape(&handle.file, &Ask::by(&handle), kill_suid, change).await
+        let kill_suid = !handle.creds.may(Privilege::SetId);
+        self.drop_set_gid(handle.file.ino, || handle.creds.clone()).await?;
+        self.reshape(&handle.file, &LeaseRequest::for_handle(&handle), kill_suid, change).await
     }
 }
 

@@ -3,8 +3,8 @@
 //! from the start, as are the directories created in it.
 
 use crate::metadata::cache::{Cache, Dir};
-use crate::metadata::untold::Effect;
-use crate::metadata::{Asked, Key, Listing, Metadata, Stale};
+use crate::metadata::unconfirmed::Effect;
+use crate::metadata::{Key, Listing, Metadata, RequestStamp, Stale};
 use dfs_core::attr::{Attr, Kind, SetAttr};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
@@ -15,30 +15,30 @@ use std::sync::Arc;
 impl Metadata {
     /// Confirms a mkdir with the attributes of the directory and its parent. If the server did not
     /// delegate it, it is dropped from the cache. Returns what the kernel must invalidate.
-    pub fn told_directory(
+    pub fn confirm_mkdir(
         &self,
-        asked: Asked,
+        stamp: RequestStamp,
         mark: &v1::Mark,
         dir: Attr,
         name: &Name,
         attr: Attr,
     ) -> Stale {
         let now = self.clock.now();
-        self.cache().told_directory(asked, mark, dir, name, attr, now)
+        self.cache().confirm_mkdir(stamp, mark, dir, name, attr, now)
     }
 
     /// Undoes a refused mkdir. Returns what the kernel must invalidate.
-    pub fn unmade_directory(&self, dir: Ino, name: &Name, ino: Ino) -> Stale {
+    pub fn undo_mkdir(&self, dir: Ino, name: &Name, ino: Ino) -> Stale {
         let (now, mut stale) = (self.clock.now(), Stale::default());
         let mut cache = self.cache();
-        cache.let_go(ino, now, &mut stale);
-        cache.unmade(dir, name, ino);
+        cache.drop_directory(ino, now, &mut stale);
+        cache.undo_create(dir, name, ino);
         stale
     }
 
     /// Changes a directory's attributes ahead of the server, if it is delegated and `may` accepts
     /// the current ones. Returns the change's number. Replies about it are ignored until
-    /// [`changed_early`](Self::changed_early) or [`not_changed`](Self::not_changed).
+    /// [`confirm_set_attr`](Self::confirm_set_attr) or [`undo_set_attr`](Self::undo_set_attr).
     pub fn change_early(
         &self,
         dir: Ino,
@@ -50,12 +50,12 @@ impl Metadata {
     }
 
     /// Confirms change `number` with the attributes from the reply.
-    pub fn changed_early(&self, asked: Asked, mark: &v1::Mark, attr: Attr, number: u64) {
-        self.cache().changed_early(asked, mark, attr, number);
+    pub fn confirm_set_attr(&self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64) {
+        self.cache().confirm_set_attr(stamp, mark, attr, number);
     }
 
     /// Undoes change `number`, which the server refused.
-    pub fn not_changed(&self, dir: Ino, number: u64) {
+    pub fn undo_set_attr(&self, dir: Ino, number: u64) {
         let mut cache = self.cache();
         cache.end_change_early(dir, number);
         cache.forget(&Key::Attr(dir));
@@ -67,13 +67,13 @@ impl Cache {
     pub(in crate::metadata) fn found_empty(&mut self, dir: Ino) {
         let known = self.dirs.get_or_insert_mut(dir, Dir::default);
         known.listing = Some(Listing::new(0, Arc::default()));
-        known.delegated = Some(self.untold.delegation());
+        known.delegated = Some(self.unconfirmed.delegation());
     }
 
-    /// See [`Metadata::told_directory`](crate::metadata::Metadata::told_directory).
-    fn told_directory(
+    /// See [`Metadata::confirm_mkdir`](crate::metadata::Metadata::confirm_mkdir).
+    fn confirm_mkdir(
         &mut self,
-        asked: Asked,
+        stamp: RequestStamp,
         mark: &v1::Mark,
         dir: Attr,
         name: &Name,
@@ -81,16 +81,16 @@ impl Cache {
         now: BootTime,
     ) -> Stale {
         let (ino, mut stale) = (attr.ino, Stale::default());
-        self.told(asked, mark, dir, name, attr, 0);
-        let ours = mark.promised_attr && mark.delegated_made && asked.era == self.era;
+        self.confirm_create(stamp, mark, dir, name, attr, 0);
+        let ours = mark.promised_attr && mark.delegated_made && stamp.era == self.era;
         if !ours {
-            self.let_go(ino, now, &mut stale);
+            self.drop_directory(ino, now, &mut stale);
         }
         stale
     }
 
     /// Drops a directory's cached state, promise and delegation.
-    fn let_go(&mut self, dir: Ino, now: BootTime, stale: &mut Stale) {
+    fn drop_directory(&mut self, dir: Ino, now: BootTime, stale: &mut Stale) {
         self.nodes.pop(&dir).iter().for_each(|node| stale.attr(dir, node, now));
         self.pop_dir(dir, now, stale);
     }
@@ -106,22 +106,22 @@ impl Cache {
         if known.kind != Kind::Directory || known.nlink == 0 || !may(known) {
             return None;
         }
-        *self.untold.dirs.entry(dir).or_default() += 1;
+        *self.unconfirmed.dirs.entry(dir).or_default() += 1;
         Some(self.begin_early_change(dir, Effect { links: 0, set, at }))
     }
 
-    fn changed_early(&mut self, asked: Asked, mark: &v1::Mark, attr: Attr, number: u64) {
+    fn confirm_set_attr(&mut self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64) {
         let (as_of, key) = (Seq(mark.as_of), Key::Attr(attr.ino));
         self.end_change_early(attr.ino, number);
         match self.is_deferring(&key) {
             // The local state is newer.
             true => self.changed_here(key, as_of),
-            false => self.own_attr(asked, as_of, mark.promised_attr, attr),
+            false => self.own_attr(stamp, as_of, mark.promised_attr, attr),
         }
     }
 
     fn end_change_early(&mut self, dir: Ino, number: u64) {
-        self.untold.pending.end(dir, number);
+        self.unconfirmed.pending.end(dir, number);
         self.end_early_change(dir);
     }
 }
@@ -143,10 +143,10 @@ mod tests {
         made
     }
 
-    fn told_directory(metadata: &Metadata, dir: Ino, made: &Attr, mark: v1::Mark) -> Stale {
+    fn confirm_mkdir(metadata: &Metadata, dir: Ino, made: &Attr, mark: v1::Mark) -> Stale {
         let attr = plain_attr(dir, Kind::Directory);
         let attr = Attr { attr_ver: 2, dir_ver: 1, nlink: 2, size: 1, ..attr };
-        metadata.told_directory(metadata.asked(), &mark, attr, &name(9), made.clone())
+        metadata.confirm_mkdir(metadata.stamp(), &mark, attr, &name(9), made.clone())
     }
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
         let made = make_with_a_file(&metadata, dir);
         assert_eq!(metadata.attr(dir).unwrap().nlink, links + 1);
         let mark = v1::Mark { delegated_made: true, ..promised(10) };
-        assert!(told_directory(&metadata, dir, &made, mark).is_empty());
+        assert!(confirm_mkdir(&metadata, dir, &made, mark).is_empty());
         assert!(metadata.is_delegated(made.ino) && metadata.is_delegated(dir));
         assert_eq!(metadata.listing(made.ino).unwrap().items.len(), 1);
         assert_eq!(metadata.attr(made.ino).unwrap().size, 1);
@@ -168,16 +168,16 @@ mod tests {
         let (metadata, dir) = delegated();
         let made = make_with_a_file(&metadata, dir);
         let ttl = Duration::from_secs(60);
-        assert!(metadata.lend_attr(made.ino, ttl).is_some());
-        assert!(metadata.lend_name(made.ino, &name(5), Target::Absent, ttl));
-        let stale = told_directory(&metadata, dir, &made, promised(10));
+        assert!(metadata.share_attr(made.ino, ttl).is_some());
+        assert!(metadata.share_name(made.ino, &name(5), Target::Absent, ttl));
+        let stale = confirm_mkdir(&metadata, dir, &made, promised(10));
         assert_eq!((stale.attrs.len(), stale.entries.len()), (1, 1), "the kernel forgets it, too");
         assert!(!metadata.is_delegated(made.ino) && make(&metadata, made.ino, 2).is_none());
         assert_eq!((metadata.attr(made.ino), metadata.name(made.ino, &name(5))), (None, None));
         // The create inside it is confirmed later.
         let attr = Attr { attr_ver: 2, dir_ver: 1, size: 1, ..made };
         let file = plain_attr(Ino(101), Kind::File);
-        metadata.told(metadata.asked(), &promised(11), attr, &name(1), file);
+        metadata.confirm_create(metadata.stamp(), &promised(11), attr, &name(1), file);
         assert_eq!(metadata.attr(Ino(101)).unwrap().ino, Ino(101));
     }
 
@@ -185,7 +185,7 @@ mod tests {
     fn directory_that_was_refused_is_not_known() {
         let (metadata, dir) = delegated();
         let made = make_with_a_file(&metadata, dir);
-        metadata.unmade_directory(dir, &name(9), made.ino);
+        metadata.undo_mkdir(dir, &name(9), made.ino);
         assert_eq!((metadata.name(dir, &name(9)), metadata.attr(made.ino)), (None, None));
         assert!(!metadata.is_delegated(made.ino));
     }
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn early_setattr_stays_visible_across_older_replies() {
         let (metadata, dir) = delegated();
-        let asked = metadata.asked();
+        let stamp = metadata.stamp();
         make(&metadata, dir, 1).unwrap();
         let old = SetAttr { mtime: Some(SetTime::To(at(7))), ..SetAttr::default() };
         let one = metadata.change_early(dir, old, at(50), |_| true).unwrap();
@@ -218,10 +218,10 @@ mod tests {
             Attr { attr_ver, mode, mtime: at(mtime), size: 1, ..attr }
         };
         let file = plain_attr(Ino(101), Kind::File);
-        metadata.told(asked, &promised(10), of_server(2, 0o755, 40), &name(1), file);
-        metadata.changed_early(asked, &promised(11), of_server(3, 0o755, 7), one);
+        metadata.confirm_create(stamp, &promised(10), of_server(2, 0o755, 40), &name(1), file);
+        metadata.confirm_set_attr(stamp, &promised(11), of_server(3, 0o755, 7), one);
         assert_eq!(shown(&metadata, dir), (0o711, 7, 1));
-        metadata.changed_early(asked, &promised(12), of_server(4, 0o711, 7), two);
+        metadata.confirm_set_attr(stamp, &promised(12), of_server(4, 0o711, 7), two);
         assert_eq!(shown(&metadata, dir), (0o711, 7, 1));
         assert!(make(&metadata, dir, 2).is_some());
     }
@@ -231,9 +231,9 @@ mod tests {
         let (metadata, dir) = delegated();
         assert!(metadata.change_early(dir, mode(0o700), at(5), |_| false).is_none());
         let number = metadata.change_early(dir, mode(0o700), at(5), |_| true).unwrap();
-        metadata.not_changed(dir, number);
+        metadata.undo_set_attr(dir, number);
         assert_eq!(metadata.attr(dir), None);
-        metadata.store_attr(metadata.asked(), &promised(9), plain_attr(dir, Kind::Directory));
+        metadata.store_attr(metadata.stamp(), &promised(9), plain_attr(dir, Kind::Directory));
         assert!(make(&metadata, dir, 1).is_some());
     }
 

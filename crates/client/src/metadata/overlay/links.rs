@@ -1,11 +1,12 @@
-//! Links and renames applied ahead of the server (`docs/internals/design/delegated-directories.md`).
+//! Links and renames applied ahead of the server
+//! (`docs/internals/design/delegated-directories.md`).
 //!
 //! The link count changes early only for private files: those created here whose names have always
 //! been in one directory, which has been delegated to this client throughout.
 
 use crate::metadata::cache::Cache;
-use crate::metadata::untold::Effect;
-use crate::metadata::{Asked, Edit, Key, Metadata, Target};
+use crate::metadata::unconfirmed::Effect;
+use crate::metadata::{Edit, Key, Metadata, RequestStamp, Target};
 use dfs_core::attr::{Attr, Kind, SetAttr};
 use dfs_core::limits::LINK_MAX;
 use dfs_core::name::Name;
@@ -29,7 +30,7 @@ pub struct Naming {
 impl Metadata {
     /// Links or renames a non-directory ahead of the server, if the new name is free and `may`
     /// accepts the attributes of directory and file. Returns the change's number. Replies about it
-    /// are ignored until [`confirm_link`](Self::confirm_link) or [`not_named`](Self::not_named).
+    /// are ignored until [`confirm_link`](Self::confirm_link) or [`undo_link`](Self::undo_link).
     pub fn name_early(
         &self,
         naming: &Naming,
@@ -37,36 +38,36 @@ impl Metadata {
         may: impl FnOnce(&Attr, &Attr) -> bool,
     ) -> Option<u64> {
         let number = self.cache().name_early(naming, at, may)?;
-        self.saw(naming.dir, &naming.new, Target::Present(naming.ino));
+        self.record_location(naming.dir, &naming.new, Target::Present(naming.ino));
         Some(number)
     }
 
     /// Confirms the change with the attributes of the directory and file, and the change's number.
     pub fn confirm_link(
         &self,
-        asked: Asked,
+        stamp: RequestStamp,
         mark: &v1::Mark,
         naming: &Naming,
         dir: Attr,
         attr: Attr,
         number: u64,
     ) {
-        self.cache().confirm_link(asked, mark, naming, dir, attr, number);
+        self.cache().confirm_link(stamp, mark, naming, dir, attr, number);
     }
 
     /// Undoes change `number`, which the server refused.
-    pub fn not_named(&self, naming: &Naming, number: u64) {
-        self.cache().not_named(naming, number);
+    pub fn undo_link(&self, naming: &Naming, number: u64) {
+        self.cache().undo_link(naming, number);
     }
 
     /// Marks a file as no longer private, because it gets a name that other clients can find.
-    pub fn leaves_home(&self, ino: Ino) {
-        self.cache().leaves_home(ino);
+    pub fn mark_shared(&self, ino: Ino) {
+        self.cache().mark_shared(ino);
     }
 
     /// Whether the removal of a name is in flight. No file can be created there until it ends.
-    pub fn is_leaving(&self, dir: Ino, name: &Name) -> bool {
-        self.cache().untold.is_removed(dir, name)
+    pub fn is_being_removed(&self, dir: Ino, name: &Name) -> bool {
+        self.cache().unconfirmed.is_removed(dir, name)
     }
 }
 
@@ -78,8 +79,8 @@ impl Cache {
         delegated.is_some_and(|delegation| home == Some((dir, delegation)))
     }
 
-    /// See [`Metadata::leaves_home`](crate::metadata::Metadata::leaves_home).
-    pub(in crate::metadata) fn leaves_home(&mut self, ino: Ino) {
+    /// See [`Metadata::mark_shared`](crate::metadata::Metadata::mark_shared).
+    pub(in crate::metadata) fn mark_shared(&mut self, ino: Ino) {
         if let Some(node) = self.nodes.peek_mut(&ino) {
             node.home = None;
         }
@@ -94,7 +95,8 @@ impl Cache {
     ) -> Option<u64> {
         let Naming { dir, ino, old, new } = naming;
         let (dir, ino) = (*dir, *ino);
-        let free = self.name(dir, new) == Some(Target::Absent) && !self.untold.is_removed(dir, new);
+        let free =
+            self.name(dir, new) == Some(Target::Absent) && !self.unconfirmed.is_removed(dir, new);
         let moves = |name| self.name(dir, name) == Some(Target::Present(ino));
         let possible = free && old.as_ref().is_none_or(moves);
         // A link needs a private file. A rename changes only the ctime that others can see.
@@ -121,11 +123,11 @@ impl Cache {
         };
         if let Some(old) = old {
             self.set_name(dir, old, Some(Target::Absent));
-            self.untold.removed.insert((dir, old.clone()));
+            self.unconfirmed.removed.insert((dir, old.clone()));
         }
         self.set_name(dir, new, Some(Target::Present(ino)));
         self.edit_listing(true, dir, dir_ver, &edit);
-        *self.untold.dirs.entry(dir).or_default() += 1;
+        *self.unconfirmed.dirs.entry(dir).or_default() += 1;
         Some(self.link_early(ino, links, at))
     }
 
@@ -139,13 +141,13 @@ impl Cache {
         if let Some(attr) = self.nodes.get_mut(&ino).and_then(|node| node.attr.as_mut()) {
             effect.apply(attr);
         }
-        self.untold.pending.begin(ino, effect)
+        self.unconfirmed.pending.begin(ino, effect)
     }
 
     /// See [`Metadata::confirm_link`](crate::metadata::Metadata::confirm_link).
     pub(in crate::metadata) fn confirm_link(
         &mut self,
-        asked: Asked,
+        stamp: RequestStamp,
         mark: &v1::Mark,
         naming: &Naming,
         dir: Attr,
@@ -153,46 +155,46 @@ impl Cache {
         number: u64,
     ) {
         if let Some(old) = &naming.old {
-            self.untold.removed.remove(&(dir.ino, old.clone()));
+            self.unconfirmed.removed.remove(&(dir.ino, old.clone()));
             self.changed_here(Key::Name(dir.ino, old.clone()), Seq(mark.as_of));
             if !mark.promised_dir && self.dirs.contains(&dir.ino) {
                 self.set_name(dir.ino, old, None);
             }
         }
-        self.told(asked, mark, dir, &naming.new, attr, number);
+        self.confirm_create(stamp, mark, dir, &naming.new, attr, number);
     }
 
     /// Caches a file's attributes from the reply to change `number`, with later pending changes
     /// overlaid.
-    pub(in crate::metadata) fn settle_attr(
+    pub(in crate::metadata) fn confirm_attr(
         &mut self,
-        asked: Asked,
+        stamp: RequestStamp,
         as_of: Seq,
         promised: bool,
         mut attr: Attr,
         number: u64,
     ) {
         let ino = attr.ino;
-        self.untold.pending.end(ino, number);
-        let later: Vec<Effect> = self.untold.pending.after(ino, number).collect();
+        self.unconfirmed.pending.end(ino, number);
+        let later: Vec<Effect> = self.unconfirmed.pending.after(ino, number).collect();
         if later.is_empty() {
-            return self.own_attr(asked, as_of, promised, attr);
+            return self.own_attr(stamp, as_of, promised, attr);
         }
         self.changed_here(Key::Attr(ino), as_of);
         later.into_iter().for_each(|effect| effect.apply(&mut attr));
         let known = self.nodes.get_mut(&ino).and_then(|node| node.attr.as_mut());
         if let Some(known) = known.filter(|known| known.attr_ver <= attr.attr_ver)
-            && asked.era == self.era
+            && stamp.era == self.era
         {
             *known = attr;
         }
     }
 
-    /// See [`Metadata::not_named`](crate::metadata::Metadata::not_named).
-    pub(in crate::metadata) fn not_named(&mut self, naming: &Naming, number: u64) {
+    /// See [`Metadata::undo_link`](crate::metadata::Metadata::undo_link).
+    pub(in crate::metadata) fn undo_link(&mut self, naming: &Naming, number: u64) {
         let Naming { dir, ino, old, new } = naming;
         if let Some(old) = old {
-            self.untold.removed.remove(&(*dir, old.clone()));
+            self.unconfirmed.removed.remove(&(*dir, old.clone()));
             self.forget(&Key::Name(*dir, old.clone()));
         }
         self.not_linked(*dir, new, *ino, number);
@@ -200,7 +202,7 @@ impl Cache {
 
     /// Undoes a refused link or unlink.
     pub(in crate::metadata) fn not_linked(&mut self, dir: Ino, name: &Name, ino: Ino, number: u64) {
-        self.untold.pending.end(ino, number);
+        self.unconfirmed.pending.end(ino, number);
         self.end_early_change(dir);
         for key in [Key::Name(dir, name.clone()), Key::Attr(dir), Key::Attr(ino)] {
             self.forget(&key);
@@ -227,10 +229,10 @@ mod tests {
     /// A directory delegated at sequence number 1, with a locally created file `1`.
     fn with_a_file() -> Metadata {
         let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::ZERO)));
-        let asked = metadata.asked();
-        metadata.store_attr(asked, &promised(1), plain_attr(DIR, Kind::Directory));
-        metadata.store_listing(asked, Seq(1), DIR, Listing::new(0, Arc::default()));
-        metadata.delegated(asked, Seq(1), DIR);
+        let stamp = metadata.stamp();
+        metadata.store_attr(stamp, &promised(1), plain_attr(DIR, Kind::Directory));
+        metadata.store_listing(stamp, Seq(1), DIR, Listing::new(0, Arc::default()));
+        metadata.delegated(stamp, Seq(1), DIR);
         metadata.defer(DIR, &name(1), |_| Some(plain_attr(FILE, Kind::File))).unwrap();
         metadata
     }
@@ -270,7 +272,7 @@ mod tests {
     #[test]
     fn early_link_and_unlink_stay_visible_across_older_replies() {
         let metadata = with_a_file();
-        let asked = metadata.asked();
+        let stamp = metadata.stamp();
         let link = naming(None, 2);
         let linked = give(&metadata, &link, 50).unwrap();
         let may = |_: &Attr, _: &Attr| true;
@@ -283,35 +285,35 @@ mod tests {
         };
         shown(&metadata, 0);
         // The replies to the create, the link and the unlink, in that order.
-        metadata.told(asked, &mark(10), dir(1, 1), &name(1), file(1, 1));
+        metadata.confirm_create(stamp, &mark(10), dir(1, 1), &name(1), file(1, 1));
         shown(&metadata, 77);
-        metadata.confirm_link(asked, &mark(11), &link, dir(2, 2), file(2, 2), linked);
+        metadata.confirm_link(stamp, &mark(11), &link, dir(2, 2), file(2, 2), linked);
         shown(&metadata, 77);
         let gone = Attr { ctime: at(60), ..file(3, 1) };
-        metadata.confirm_removal(asked, &mark(12), dir(3, 1), &name(1), gone, removed);
+        metadata.confirm_removal(stamp, &mark(12), dir(3, 1), &name(1), gone, removed);
         shown(&metadata, 77);
         assert_eq!(metadata.attr(DIR).unwrap().size, 1);
         // Both names have been used, and are free.
         let back = naming(Some(2), 1);
         let number = give(&metadata, &back, 70).unwrap();
-        assert!(names(&metadata) == [1] && metadata.is_leaving(DIR, &name(2)));
-        metadata.confirm_link(asked, &mark(13), &back, dir(4, 1), file(4, 1), number);
-        assert!(names(&metadata) == [1] && !metadata.is_leaving(DIR, &name(2)));
+        assert!(names(&metadata) == [1] && metadata.is_being_removed(DIR, &name(2)));
+        metadata.confirm_link(stamp, &mark(13), &back, dir(4, 1), file(4, 1), number);
+        assert!(names(&metadata) == [1] && !metadata.is_being_removed(DIR, &name(2)));
         assert_eq!(nlink(&metadata), 1);
     }
 
     #[test]
     fn refused_early_rename_drops_both_names_from_the_cache() {
         let metadata = with_a_file();
-        metadata.told(metadata.asked(), &mark(10), dir(1, 1), &name(1), file(1, 1));
+        metadata.confirm_create(metadata.stamp(), &mark(10), dir(1, 1), &name(1), file(1, 1));
         let naming = naming(Some(1), 2);
         let number = give(&metadata, &naming, 50).unwrap();
-        metadata.not_named(&naming, number);
+        metadata.undo_link(&naming, number);
         for n in [1, 2] {
             assert_eq!(metadata.name(DIR, &name(n)), None);
         }
         assert_eq!((metadata.attr(DIR), metadata.attr(FILE)), (None, None));
-        metadata.store_attr(metadata.asked(), &promised(11), file(1, 1));
+        metadata.store_attr(metadata.stamp(), &promised(11), file(1, 1));
         assert_eq!(nlink(&metadata), 1);
     }
 
@@ -321,11 +323,11 @@ mod tests {
             let what = v1::inval_item::What::Undelegate(DIR.0);
             let items = vec![v1::InvalItem { what: Some(what) }];
             metadata.push(&v1::Inval { seq: 20, items });
-            metadata.delegated(metadata.asked(), Seq(30), DIR);
+            metadata.delegated(metadata.stamp(), Seq(30), DIR);
         };
         let is_named = |before: &dyn Fn(&Metadata)| {
             let metadata = with_a_file();
-            metadata.told(metadata.asked(), &mark(10), dir(1, 1), &name(1), file(1, 1));
+            metadata.confirm_create(metadata.stamp(), &mark(10), dir(1, 1), &name(1), file(1, 1));
             before(&metadata);
             assert!(metadata.is_delegated(DIR));
             assert!(give(&metadata, &naming(None, 1), 50).is_none(), "the name is taken");
@@ -337,7 +339,7 @@ mod tests {
             linked
         };
         assert!(!is_named(&undelegated));
-        assert!(!is_named(&|metadata| metadata.leaves_home(FILE)));
+        assert!(!is_named(&|metadata| metadata.mark_shared(FILE)));
         assert!(is_named(&|_| {}));
         let metadata = with_a_file();
         assert!(metadata.name_early(&naming(None, 2), at(50), |_, _| false).is_none());

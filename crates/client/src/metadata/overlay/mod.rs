@@ -5,7 +5,7 @@ mod directory;
 mod links;
 
 use crate::metadata::cache::{Cache, Node};
-use crate::metadata::{Asked, Edit, Key, Metadata, Target};
+use crate::metadata::{Edit, Key, Metadata, RequestStamp, Target};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
@@ -16,7 +16,7 @@ pub use links::Naming;
 impl Metadata {
     /// Creates a file or directory ahead of the server, if `dir` is delegated and the name is free.
     /// `child` derives the attributes from the directory's, or declines. Replies about it are
-    /// ignored until [`told`](Self::told) or [`unmade`](Self::unmade), or their counterparts for
+    /// ignored until [`Self::confirm_create`] or [`Self::undo_create`], or their counterparts for
     /// directories.
     pub fn defer(
         &self,
@@ -25,7 +25,7 @@ impl Metadata {
         child: impl FnOnce(&Attr) -> Option<Attr>,
     ) -> Option<Attr> {
         let attr = self.cache().defer(dir, name, child)?;
-        self.saw(dir, name, Target::Present(attr.ino));
+        self.record_location(dir, name, Target::Present(attr.ino));
         Some(attr)
     }
 
@@ -35,8 +35,15 @@ impl Metadata {
     }
 
     /// Confirms a deferred create with the attributes of the file and its directory.
-    pub fn told(&self, asked: Asked, mark: &v1::Mark, dir: Attr, name: &Name, attr: Attr) {
-        self.cache().told(asked, mark, dir, name, attr, 0);
+    pub fn confirm_create(
+        &self,
+        stamp: RequestStamp,
+        mark: &v1::Mark,
+        dir: Attr,
+        name: &Name,
+        attr: Attr,
+    ) {
+        self.cache().confirm_create(stamp, mark, dir, name, attr, 0);
     }
 
     /// Keeps a deferred file cached after its create failed temporarily.
@@ -45,8 +52,8 @@ impl Metadata {
     }
 
     /// Undoes a deferred create that the server refused permanently.
-    pub fn unmade(&self, dir: Ino, name: &Name, ino: Ino) {
-        self.cache().unmade(dir, name, ino);
+    pub fn undo_create(&self, dir: Ino, name: &Name, ino: Ino) {
+        self.cache().undo_create(dir, name, ino);
     }
 
     /// Removes a name ahead of the server, if `dir` is delegated, `name` leads to `victim`, and
@@ -69,14 +76,14 @@ impl Metadata {
     /// Confirms a removal with the attributes of the directory and victim, and the change's number.
     pub fn confirm_removal(
         &self,
-        asked: Asked,
+        stamp: RequestStamp,
         mark: &v1::Mark,
         dir: Attr,
         name: &Name,
         gone: Attr,
         number: u64,
     ) {
-        self.cache().confirm_removal(asked, mark, dir, name, gone, number);
+        self.cache().confirm_removal(stamp, mark, dir, name, gone, number);
     }
 
     /// Undoes removal `number`, which the server refused.
@@ -88,11 +95,11 @@ impl Metadata {
 impl Cache {
     /// Records a delegation, unless it has ended since: an `undelegate` that overtook the reply has
     /// raised the listing's sequence number.
-    pub(in crate::metadata) fn delegated(&mut self, asked: Asked, as_of: Seq, dir: Ino) {
-        let valid = asked.era == self.era && self.recent.allows(&Key::Listing(dir), as_of);
+    pub(in crate::metadata) fn delegated(&mut self, stamp: RequestStamp, as_of: Seq, dir: Ino) {
+        let valid = stamp.era == self.era && self.recent.allows(&Key::Listing(dir), as_of);
         let known = self.dirs.get_mut(&dir).filter(|known| valid && known.delegated.is_none());
         if let Some(known) = known {
-            known.delegated = Some(self.untold.delegation());
+            known.delegated = Some(self.unconfirmed.delegation());
         }
     }
 
@@ -112,8 +119,8 @@ impl Cache {
     /// Whether a key has local changes that the server has not confirmed.
     pub(in crate::metadata) fn is_deferring(&self, key: &Key) -> bool {
         let (Key::Attr(ino) | Key::Name(ino, _) | Key::Listing(ino) | Key::Dir(ino)) = key;
-        let any = !self.untold.dirs.is_empty();
-        any && (self.untold.dirs.contains_key(ino) || self.untold.pending.has(*ino))
+        let any = !self.unconfirmed.dirs.is_empty();
+        any && (self.unconfirmed.dirs.contains_key(ino) || self.unconfirmed.pending.has(*ino))
     }
 
     /// See [`Metadata::defer`](crate::metadata::Metadata::defer).
@@ -125,7 +132,7 @@ impl Cache {
     ) -> Option<Attr> {
         if !self.is_ours(dir)
             || self.name(dir, name) != Some(Target::Absent)
-            || self.untold.is_removed(dir, name)
+            || self.unconfirmed.is_removed(dir, name)
         {
             return None;
         }
@@ -144,20 +151,20 @@ impl Cache {
         if directory {
             self.found_empty(attr.ino);
         } else {
-            self.untold.files.insert(attr.ino, attr.clone());
+            self.unconfirmed.files.insert(attr.ino, attr.clone());
             home = self.dirs.peek(&dir).and_then(|known| Some((dir, known.delegated?)));
         }
         self.nodes.put(attr.ino, Node { attr: Some(attr.clone()), home, ..Node::default() });
         self.set_name(dir, name, Some(Target::Present(attr.ino)));
         self.edit_listing(true, dir, dir_ver, &Edit::Added(name.clone(), attr.ino, attr.kind));
-        *self.untold.dirs.entry(dir).or_default() += 1;
+        *self.unconfirmed.dirs.entry(dir).or_default() += 1;
         Some(attr)
     }
 
     /// Whether a directory is delegated and has no attribute change in flight, which a namespace
     /// change could overtake.
     pub(in crate::metadata) fn is_ours(&mut self, dir: Ino) -> bool {
-        !self.untold.pending.has(dir) && self.is_quiet(dir)
+        !self.unconfirmed.pending.has(dir) && self.is_quiet(dir)
     }
 
     /// Whether a directory is delegated and no synchronous request is changing it.
@@ -183,7 +190,7 @@ impl Cache {
         let possible = match directory {
             true => child.size == 0 && self.is_ours(victim),
             false if one_of_many => self.is_private(dir, victim),
-            false => !open && child.nlink == 1 && !self.untold.files.contains_key(&victim),
+            false => !open && child.nlink == 1 && !self.unconfirmed.files.contains_key(&victim),
         };
         let parent = self.nodes.get_mut(&dir).and_then(|node| node.attr.as_mut());
         let parent = parent.filter(|_| possible)?;
@@ -205,26 +212,26 @@ impl Cache {
         };
         self.set_name(dir, name, Some(Target::Absent));
         self.edit_listing(true, dir, dir_ver, &Edit::Removed(name.clone()));
-        *self.untold.dirs.entry(dir).or_default() += 1;
-        self.untold.removed.insert((dir, name.clone()));
+        *self.unconfirmed.dirs.entry(dir).or_default() += 1;
+        self.unconfirmed.removed.insert((dir, name.clone()));
         Some(number)
     }
 
     /// See [`Metadata::confirm_removal`](crate::metadata::Metadata::confirm_removal).
     pub(in crate::metadata) fn confirm_removal(
         &mut self,
-        asked: Asked,
+        stamp: RequestStamp,
         mark: &v1::Mark,
         dir: Attr,
         name: &Name,
         gone: Attr,
         number: u64,
     ) {
-        self.untold.removed.remove(&(dir.ino, name.clone()));
+        self.unconfirmed.removed.remove(&(dir.ino, name.clone()));
         if gone.kind == Kind::Directory {
             self.forget(&Key::Dir(gone.ino));
         }
-        self.told(asked, mark, dir, name, gone, number);
+        self.confirm_create(stamp, mark, dir, name, gone, number);
     }
 
     /// See [`Metadata::undo_removal`](crate::metadata::Metadata::undo_removal).
@@ -235,17 +242,17 @@ impl Cache {
         victim: Ino,
         number: u64,
     ) {
-        self.untold.removed.remove(&(dir, name.clone()));
+        self.unconfirmed.removed.remove(&(dir, name.clone()));
         if number == 0 {
-            return self.unmade(dir, name, victim);
+            return self.undo_create(dir, name, victim);
         }
         self.not_linked(dir, name, victim, number);
     }
 
-    /// See [`Metadata::told`](crate::metadata::Metadata::told).
-    pub(in crate::metadata) fn told(
+    /// See [`Metadata::confirm_create`](crate::metadata::Metadata::confirm_create).
+    pub(in crate::metadata) fn confirm_create(
         &mut self,
-        asked: Asked,
+        stamp: RequestStamp,
         mark: &v1::Mark,
         dir: Attr,
         name: &Name,
@@ -254,7 +261,7 @@ impl Cache {
     ) {
         let (as_of, ino) = (Seq(mark.as_of), dir.ino);
         self.end_deferral(ino, attr.ino);
-        self.settle_attr(asked, as_of, mark.promised_attr, attr, number);
+        self.confirm_attr(stamp, as_of, mark.promised_attr, attr, number);
         self.changed_here(Key::Listing(ino), as_of);
         self.changed_here(Key::Name(ino, name.clone()), as_of);
         if !mark.promised_dir && self.dirs.contains(&ino) {
@@ -263,21 +270,21 @@ impl Cache {
         match self.is_deferring(&Key::Attr(ino)) {
             // The local state is newer.
             true => self.changed_here(Key::Attr(ino), as_of),
-            false => self.own_dir(asked, as_of, mark.promised_dir_attr, dir),
+            false => self.own_dir(stamp, as_of, mark.promised_dir_attr, dir),
         }
     }
 
     /// See [`Metadata::change_deferred`](crate::metadata::Metadata::change_deferred).
     pub(in crate::metadata) fn change_deferred(&mut self, ino: Ino, change: impl Fn(&mut Attr)) {
-        let Some(made) = self.untold.files.get_mut(&ino) else { return };
+        let Some(made) = self.unconfirmed.files.get_mut(&ino) else { return };
         change(made);
         if let Some(attr) = self.nodes.get_mut(&ino).and_then(|node| node.attr.as_mut()) {
             change(attr);
         }
     }
 
-    /// See [`Metadata::unmade`](crate::metadata::Metadata::unmade).
-    pub(in crate::metadata) fn unmade(&mut self, dir: Ino, name: &Name, ino: Ino) {
+    /// See [`Metadata::undo_create`](crate::metadata::Metadata::undo_create).
+    pub(in crate::metadata) fn undo_create(&mut self, dir: Ino, name: &Name, ino: Ino) {
         self.end_deferral(dir, ino);
         self.nodes.pop(&ino);
         [Key::Name(dir, name.clone()), Key::Attr(dir)].iter().for_each(|key| self.forget(key));
@@ -285,22 +292,22 @@ impl Cache {
 
     /// See [`Metadata::still_deferred`](crate::metadata::Metadata::still_deferred).
     pub(in crate::metadata) fn still_deferred(&mut self, ino: Ino) {
-        if let Some(attr) = self.untold.files.get(&ino) {
+        if let Some(attr) = self.unconfirmed.files.get(&ino) {
             self.nodes.get_or_insert_mut(ino, Node::default).attr.get_or_insert(attr.clone());
         }
     }
 
     pub(in crate::metadata) fn end_deferral(&mut self, dir: Ino, ino: Ino) {
-        self.untold.files.remove(&ino);
+        self.unconfirmed.files.remove(&ino);
         self.end_early_change(dir);
     }
 
     /// Decrements the count of a directory's unconfirmed changes.
     pub(in crate::metadata) fn end_early_change(&mut self, dir: Ino) {
-        if let Some(count) = self.untold.dirs.get_mut(&dir) {
+        if let Some(count) = self.unconfirmed.dirs.get_mut(&dir) {
             *count -= 1;
             if *count == 0 {
-                self.untold.dirs.remove(&dir);
+                self.unconfirmed.dirs.remove(&dir);
             }
         }
     }
@@ -318,10 +325,10 @@ pub(in crate::metadata) mod tests {
     /// An empty directory delegated at sequence number 1.
     pub fn delegated() -> (Metadata, Ino) {
         let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::ZERO)));
-        let (asked, dir) = (metadata.asked(), Ino(5));
-        metadata.store_attr(asked, &promised(1), plain_attr(dir, Kind::Directory));
-        metadata.store_listing(asked, Seq(1), dir, Listing::new(0, Arc::default()));
-        metadata.delegated(asked, Seq(1), dir);
+        let (stamp, dir) = (metadata.stamp(), Ino(5));
+        metadata.store_attr(stamp, &promised(1), plain_attr(dir, Kind::Directory));
+        metadata.store_listing(stamp, Seq(1), dir, Listing::new(0, Arc::default()));
+        metadata.delegated(stamp, Seq(1), dir);
         (metadata, dir)
     }
 
@@ -332,7 +339,7 @@ pub(in crate::metadata) mod tests {
     #[test]
     fn deferred_names_override_replies_until_the_last_is_confirmed() {
         let (metadata, dir) = delegated();
-        let asked = metadata.asked();
+        let stamp = metadata.stamp();
         let of_server = metadata.attr(dir).unwrap();
         make(&metadata, dir, 1).unwrap();
         make(&metadata, dir, 2).unwrap();
@@ -340,25 +347,25 @@ pub(in crate::metadata) mod tests {
         assert_eq!((both.dir_ver, both.size), (of_server.dir_ver + 2, of_server.size + 2));
         assert_eq!(metadata.listing(dir).unwrap().items.len(), 2);
         // Replies from before the server received the creates.
-        metadata.store_name(asked, &promised(9), dir, &name(1), Target::Absent);
-        metadata.store_listing(asked, Seq(9), dir, Listing::new(0, Arc::default()));
-        metadata.store_attr(asked, &promised(9), of_server.clone());
+        metadata.store_name(stamp, &promised(9), dir, &name(1), Target::Absent);
+        metadata.store_listing(stamp, Seq(9), dir, Listing::new(0, Arc::default()));
+        metadata.store_attr(stamp, &promised(9), of_server.clone());
         assert_eq!(metadata.name(dir, &name(1)), Some(Target::Present(Ino(101))));
-        let told = |n: u64, as_of: u64| {
+        let confirm_create = |n: u64, as_of: u64| {
             let mut dir = of_server.clone();
             let names = as_of - 9;
             (dir.dir_ver, dir.attr_ver) = (dir.dir_ver + names, dir.attr_ver + names);
             (dir.size, dir.mode) = (dir.size + names, 0o711);
             let attr = Attr { attr_ver: 2, ..plain_attr(Ino(100 + n), Kind::File) };
-            metadata.told(metadata.asked(), &promised(as_of), dir, &name(n), attr);
+            metadata.confirm_create(metadata.stamp(), &promised(as_of), dir, &name(n), attr);
         };
-        told(2, 10);
+        confirm_create(2, 10);
         assert_eq!(metadata.attr(dir).unwrap(), both, "one is unconfirmed");
-        told(1, 11);
+        confirm_create(1, 11);
         let now = metadata.attr(dir).unwrap();
         assert_eq!((now.dir_ver, now.mode), (both.dir_ver, 0o711), "as the server says");
         assert_eq!(metadata.listing(dir).unwrap().items.len(), 2);
-        metadata.store_name(metadata.asked(), &promised(10), dir, &name(1), Target::Absent);
+        metadata.store_name(metadata.stamp(), &promised(10), dir, &name(1), Target::Absent);
         assert_eq!(
             metadata.name(dir, &name(1)),
             Some(Target::Present(Ino(101))),
@@ -369,12 +376,12 @@ pub(in crate::metadata) mod tests {
     #[test]
     fn delegation_that_was_overtaken_by_its_end_does_not_begin() {
         let (metadata, dir) = delegated();
-        let asked = metadata.asked();
+        let stamp = metadata.stamp();
         let items = vec![v1::InvalItem { what: Some(v1::inval_item::What::Undelegate(dir.0)) }];
         metadata.push(&v1::Inval { seq: 7, items });
-        metadata.delegated(asked, Seq(6), dir);
+        metadata.delegated(stamp, Seq(6), dir);
         assert!(!metadata.is_delegated(dir) && make(&metadata, dir, 1).is_none());
-        metadata.delegated(asked, Seq(8), dir);
+        metadata.delegated(stamp, Seq(8), dir);
         assert!(make(&metadata, dir, 1).is_some());
     }
 
@@ -382,7 +389,7 @@ pub(in crate::metadata) mod tests {
     fn refused_create_drops_the_name_and_directory_attributes() {
         let (metadata, dir) = delegated();
         make(&metadata, dir, 1).unwrap();
-        metadata.unmade(dir, &name(1), Ino(101));
+        metadata.undo_create(dir, &name(1), Ino(101));
         assert_eq!((metadata.name(dir, &name(1)), metadata.attr(dir)), (None, None));
         assert_eq!(metadata.attr(Ino(101)), None);
     }
@@ -391,7 +398,7 @@ pub(in crate::metadata) mod tests {
     fn directory_with_deferred_names_is_not_evicted() {
         let (metadata, dir) = delegated();
         make(&metadata, dir, 1).unwrap();
-        assert!(!metadata.give_up(100).dirs.contains(&dir));
+        assert!(!metadata.release_promises(100).dirs.contains(&dir));
         assert!(metadata.is_delegated(dir));
     }
 }

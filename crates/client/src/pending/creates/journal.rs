@@ -79,7 +79,7 @@ impl Journal {
 
 /// Appends the record of a create.
 fn record(generation: u32, file: &PendingCreate, records: &mut Vec<u8>) {
-    let request = file.telling();
+    let request = file.create_request();
     let len = request.encoded_len();
     records.reserve(HEAD + len);
     records.extend(generation.to_le_bytes());

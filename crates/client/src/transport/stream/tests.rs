@@ -47,10 +47,11 @@ impl Calls for Server {
 
 /// Starts a server. Returns its `host:port` and the streams opened on it.
 pub(in crate::transport) async fn serve() -> (String, mpsc::UnboundedReceiver<Opened>) {
-    let (tell, opened) = mpsc::unbounded_channel();
+    let (reply_sender, opened) = mpsc::unbounded_channel();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let server = tonic::transport::Server::builder().add_service(CallsServer::new(Server(tell)));
+    let server =
+        tonic::transport::Server::builder().add_service(CallsServer::new(Server(reply_sender)));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     (address, opened)
 }
@@ -120,8 +121,8 @@ fn abandoned_call_is_removed() {
         assert!(given_up.is_err());
         let mut server = opened.recv().await.unwrap();
         server.next().await;
-        let line = stream.line();
-        assert!(line.waiting().answers.is_empty());
+        let open_stream = stream.open_stream();
+        assert!(open_stream.waiting().answers.is_empty());
     });
 }
 

@@ -4,7 +4,7 @@ mod meta;
 mod session;
 mod stream;
 
-use dfs_client::config::{Address, Config, Patience, RdwrLease, Reads};
+use dfs_client::config::{Address, Config, RdwrLease, Reads, RetryPolicy};
 use dfs_client::kernel::{KernelCache, StaleEntry};
 use dfs_client::vfs::Vfs;
 use dfs_core::range::Range;
@@ -259,7 +259,7 @@ impl State {
 }
 
 /// A client set up against `server`.
-pub fn config(server: Address, cache_dir: PathBuf, patience: Patience) -> Config {
+pub fn config(server: Address, cache_dir: PathBuf, patience: RetryPolicy) -> Config {
     Config {
         server,
         subtree: Vec::new(),
@@ -323,7 +323,7 @@ impl KernelCache for Recorder {
 }
 
 /// Starts a client of `fake`. Also returns its fake kernel and its temporary directory.
-pub async fn tree(fake: &Fake, patience: Patience) -> (Vfs, Arc<Recorder>, TempDir) {
+pub async fn tree(fake: &Fake, patience: RetryPolicy) -> (Vfs, Arc<Recorder>, TempDir) {
     let (dir, kernel) = (tempfile::tempdir().unwrap(), Arc::new(Recorder::default()));
     let config = config(fake.tcp().await, dir.path().join("cache"), patience);
     let vfs = Vfs::start(config, kernel.clone(), tokio::runtime::Handle::current()).await;

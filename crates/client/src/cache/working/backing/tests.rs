@@ -47,19 +47,19 @@ fn passthrough_ends_when_no_process_has_the_file_open() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
-    assert!(file.lend().unwrap());
+    assert!(file.enter_passthrough().unwrap());
     let reader = std::fs::File::open(file.path()).unwrap();
-    file.take_back();
-    assert!(file.is_lent(), "a reader has it open");
+    file.leave_passthrough();
+    assert!(file.is_passthrough(), "a reader has it open");
     drop(reader);
     let registered = file.on_disk().unwrap();
-    file.take_back();
-    assert!(!file.is_lent(), "a duplicate of our descriptor does not count");
+    file.leave_passthrough();
+    assert!(!file.is_passthrough(), "a duplicate of our descriptor does not count");
     drop(registered);
-    assert!(file.lend().unwrap());
+    assert!(file.enter_passthrough().unwrap());
     file.expect_stores().unwrap();
-    file.take_back();
-    assert!(file.is_lent(), "stores are expected");
+    file.leave_passthrough();
+    assert!(file.is_passthrough(), "stores are expected");
 }
 
 #[test]
@@ -67,20 +67,20 @@ fn passthrough_requires_a_complete_file_verified_by_this_daemon() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = cache.open_file(INO, 1, SIZE).unwrap();
-    assert!(!file.lend().unwrap(), "nothing is cached");
+    assert!(!file.enter_passthrough().unwrap(), "nothing is cached");
     file.fill(1, 0, &base()[..1000]).unwrap();
-    assert!(!file.lend().unwrap(), "only a part is cached");
+    assert!(!file.enter_passthrough().unwrap(), "only a part is cached");
     file.fill(1, 0, &base()[..]).unwrap();
-    assert!(file.lend().unwrap() && file.is_lent());
+    assert!(file.enter_passthrough().unwrap() && file.is_passthrough());
     cache.persist().unwrap();
     drop((file, cache));
     let cache = open(dir.path());
     let file = cache.get(INO).unwrap().unwrap();
-    assert!(!file.lend().unwrap(), "not verified since the restart");
+    assert!(!file.enter_passthrough().unwrap(), "not verified since the restart");
     let mut bytes = Vec::new();
     file.read(Range::new(0, 3 * CHECKSUM_BLOCK), &mut bytes).unwrap();
-    assert!(!file.lend().unwrap(), "only a part is verified");
-    assert!(read(&file) == base() && file.lend().unwrap());
+    assert!(!file.enter_passthrough().unwrap(), "only a part is verified");
+    assert!(read(&file) == base() && file.enter_passthrough().unwrap());
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn passthrough_file_has_zeros_on_disk_in_holes() {
     disk.write_all_at(b"rot", 100).unwrap();
     let cache = open(dir.path());
     let file = cache.get(INO).unwrap().unwrap();
-    assert!(file.lend().unwrap());
+    assert!(file.enter_passthrough().unwrap());
     assert!(on_disk(&file) == vec![0; SIZE as usize]);
 }
 
@@ -105,20 +105,20 @@ fn passthrough_file_keeps_old_bytes_until_they_are_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
-    assert!(file.lend().unwrap());
+    assert!(file.enter_passthrough().unwrap());
     file.evict(WHOLE).unwrap();
     assert!(file.missing(WHOLE).is_empty(), "it is not evicted");
     let changed = Range::new(70_000, 71_000);
     file.advance(2, SIZE + 500, &[changed]).unwrap();
     assert!(on_disk(&file) == base(), "the old bytes stay");
-    assert!(!file.lend().unwrap(), "the file is incomplete");
+    assert!(!file.enter_passthrough().unwrap(), "the file is incomplete");
     for gap in file.missing(Range::ALL) {
         let mut newer = base();
         newer.resize(SIZE as usize + 500, 9);
         newer[70_000..71_000].fill(8);
         file.fill(2, gap.start, &newer[gap.start as usize..gap.end as usize]).unwrap();
     }
-    assert!(file.lend().unwrap());
+    assert!(file.enter_passthrough().unwrap());
     let now = on_disk(&file);
     assert!(now.len() as u64 == SIZE + 500 && now[70_000] == 8 && now[SIZE as usize] == 9);
     file.reset(3, 1000).unwrap();
@@ -131,7 +131,7 @@ fn stores_into_a_mapped_file_are_unsaved_work_not_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
-    assert!(file.lend().unwrap());
+    assert!(file.enter_passthrough().unwrap());
     file.expect_stores().unwrap();
     assert!(file.find_stores().unwrap().is_empty());
     let mut want = base();
@@ -167,7 +167,7 @@ fn stores_are_expected_until_the_file_is_unused_and_all_are_found() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
-    assert!(file.lend().unwrap());
+    assert!(file.enter_passthrough().unwrap());
     file.expect_stores().unwrap();
     let program = std::fs::File::open(file.path()).unwrap();
     assert!(!file.try_end_stores().unwrap(), "a program may have it mapped");
@@ -185,7 +185,7 @@ fn stores_next_to_a_range_changed_by_a_newer_version_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
-    assert!(file.lend().unwrap());
+    assert!(file.enter_passthrough().unwrap());
     file.expect_stores().unwrap();
     store(&file, 70_000, b"stored");
     file.advance(2, SIZE, &[Range::new(80_000, 80_010), Range::new(200_000, 200_010)]).unwrap();
@@ -204,7 +204,7 @@ fn stores_that_a_killed_daemon_has_not_seen_are_found_by_the_next() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
-    assert!(file.lend().unwrap());
+    assert!(file.enter_passthrough().unwrap());
     file.expect_stores().unwrap();
     cache.persist().unwrap();
     store(&file, 70_000, b"stored");

@@ -15,15 +15,15 @@ impl Model {
         self.write(SPACE - 1, 1, 6);
     }
 
-    fn write_soon(&mut self, at: u64, len: u64, byte: u8) {
+    fn write_buffered(&mut self, at: u64, len: u64, byte: u8) {
         self.salt = self.salt.wrapping_add(31);
         let bytes = pattern(len, byte ^ self.salt);
-        self.file().write_soon(at, &bytes).unwrap();
+        self.file().write_buffered(at, &bytes).unwrap();
         put(&mut self.view, at, &bytes);
     }
 
     /// Buffers writes, then kills the daemon or applies them.
-    pub(in crate::cache::working::tests) fn soon(
+    pub(in crate::cache::working::tests) fn buffered(
         &mut self,
         writes: Vec<(u64, u64, u8)>,
         ready: bool,
@@ -33,17 +33,17 @@ impl Model {
             self.make_ready();
         }
         let ver = self.file().version();
-        writes.into_iter().for_each(|(at, len, byte)| self.write_soon(at, len, byte));
+        writes.into_iter().for_each(|(at, len, byte)| self.write_buffered(at, len, byte));
         match kill {
             true => self.kill_at(ver),
-            false => self.file().settle_soon().unwrap(),
+            false => self.file().apply_buffered().unwrap(),
         }
         assert_eq!(self.file().size(), self.view.len() as u64);
-        assert!(!self.file().soon.is_waiting());
+        assert!(!self.file().buffered.is_waiting());
     }
 
     fn is_waiting(&self) -> bool {
-        self.file().soon.is_waiting()
+        self.file().buffered.is_waiting()
     }
 }
 
@@ -58,7 +58,7 @@ fn buffered_writes_survive_a_crash_in_order() {
     let mut model = ready();
     let ver = model.file().version();
     for (at, len) in [(BLOCK, BLOCK), (5, 100), (BLOCK + 7, 1), (9 * BLOCK, SLOT_DATA as u64)] {
-        model.write_soon(at, len, 1);
+        model.write_buffered(at, len, 1);
         assert!(model.is_waiting() && model.file().has_work());
     }
     model.kill_at(ver);
@@ -71,7 +71,7 @@ fn buffered_writes_survive_a_crash_in_order() {
 
 #[test]
 fn buffered_writes_are_visible_to_every_access() {
-    let looks: [fn(&mut Model); 6] = [
+    let accesses: [fn(&mut Model); 6] = [
         |model| model.check_bytes(Range::new(0, SPACE)),
         |model| model.commit(None, None),
         |model| model.write(BLOCK + 5, 10, 3),
@@ -82,11 +82,11 @@ fn buffered_writes_are_visible_to_every_access() {
         |model| assert!(model.file().present().covers(Range::new(0, SPACE))),
         |model| drop(model.file().read_ahead(Range::new(0, 5)).unwrap()),
     ];
-    for (n, look) in looks.into_iter().enumerate() {
+    for (n, access) in accesses.into_iter().enumerate() {
         let mut model = ready();
-        model.write_soon(BLOCK, 100, 1);
+        model.write_buffered(BLOCK, 100, 1);
         assert!(model.is_waiting());
-        look(&mut model);
+        access(&mut model);
         assert!(!model.is_waiting(), "access {n}");
         model.check_bytes(Range::new(0, SPACE));
         model.kill_and_compare();
@@ -98,7 +98,7 @@ fn buffered_writes_are_visible_to_every_access() {
 fn waits(before: fn(&mut Model), at: u64, len: u64) -> bool {
     let mut model = ready();
     before(&mut model);
-    model.write_soon(at, len, 1);
+    model.write_buffered(at, len, 1);
     let waits = model.is_waiting();
     model.check_bytes(Range::new(0, SPACE * 2));
     waits
@@ -111,7 +111,10 @@ fn write_is_buffered_only_if_it_cannot_fail() {
     assert!(!waits(|_| {}, SPACE - 1, 2), "the file grows");
     assert!(!waits(|model| model.write(0, BLOCK, 2), 0, BLOCK), "unsaved already");
     assert!(!waits(|model| model.commit(None, None), 0, BLOCK), "nothing is unsaved");
-    assert!(!waits(|model| assert!(model.file().lend().unwrap()), 0, BLOCK), "passthrough mode");
+    assert!(
+        !waits(|model| assert!(model.file().enter_passthrough().unwrap()), 0, BLOCK),
+        "passthrough mode"
+    );
     let punch = |model: &mut Model| {
         let hole = Range::of_len(CHECKSUM_BLOCK, CHECKSUM_BLOCK);
         model.file().punch(hole, true).unwrap();
@@ -135,14 +138,14 @@ fn failed_buffered_write_stays_queued_and_fails_later_operations() {
         let read_only = Descriptor::new(&path, File::open(&path).unwrap());
         std::mem::replace(&mut state.file, Store::Disk(read_only))
     };
-    model.write_soon(BLOCK, BLOCK, 1);
-    assert!(model.file().settle_soon().is_err() && model.is_waiting());
+    model.write_buffered(BLOCK, BLOCK, 1);
+    assert!(model.file().apply_buffered().is_err() && model.is_waiting());
     let mut buf = Vec::new();
     assert!(model.file().read(Range::new(0, 1), &mut buf).is_err());
     assert!(model.file().dirty_snapshot().is_err());
     assert!(model.file().write(0, b"x").is_err());
     model.file().lock().file = good;
-    model.file().settle_soon().unwrap();
+    model.file().apply_buffered().unwrap();
     model.check_bytes(Range::new(0, SPACE));
     model.kill_at(ver);
     model.check_bytes(Range::new(0, SPACE));
@@ -151,12 +154,12 @@ fn failed_buffered_write_stays_queued_and_fails_later_operations() {
 #[test]
 fn buffered_writes_of_a_removed_file_free_their_slots() {
     let mut model = ready();
-    model.write_soon(BLOCK, BLOCK, 1);
+    model.write_buffered(BLOCK, BLOCK, 1);
     model.cache().remove(INO).unwrap();
     assert!(!model.is_waiting());
-    let (_, answered) =
-        crate::cache::write_buffer::Slots::open(&model.cache().shared.folder).unwrap();
-    assert!(answered.is_empty());
+    let (_, acknowledged) =
+        crate::cache::write_buffer::Slots::open(&model.cache().shared.directory).unwrap();
+    assert!(acknowledged.is_empty());
 }
 
 #[test]
@@ -169,8 +172,8 @@ fn concurrent_buffered_writers_lose_nothing() {
             scope.spawn(move || {
                 for n in 0..200u64 {
                     let at = (n * 4 + writer) * 300;
-                    file.write_soon(at, &pattern(300, n as u8 ^ writer as u8)).unwrap();
-                    file.settle_soon().unwrap();
+                    file.write_buffered(at, &pattern(300, n as u8 ^ writer as u8)).unwrap();
+                    file.apply_buffered().unwrap();
                 }
             });
         }

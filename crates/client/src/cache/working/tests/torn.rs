@@ -29,7 +29,7 @@ fn journal_torn_at_every_byte_keeps_what_came_before() {
     let torn_path = model.dir.path().join("torn");
     for cut in 0..=whole.len() {
         std::fs::write(&torn_path, &whole[..cut]).unwrap();
-        let Some(found) = Found::read(&torn_path).unwrap() else {
+        let Some(found) = StoredJournal::read(&torn_path).unwrap() else {
             assert!((cut as u64) < states[0].0 - 25, "header lost at {cut}");
             continue;
         };
@@ -69,9 +69,9 @@ fn journal_with_payloads_torn_at_every_byte_keeps_earlier_records() {
     note();
     file.write(20, &[3; 30]).unwrap();
     note();
-    assert!(file.is_kept());
+    assert!(file.is_data_in_index());
     let whole = std::fs::read(&path).unwrap();
-    let header = Found::read(&path).unwrap().unwrap().header;
+    let header = StoredJournal::read(&path).unwrap().unwrap().header;
     // The tail of an earlier, similar journal remains in the same file.
     let left = {
         let other = Model::new(0);
@@ -82,7 +82,7 @@ fn journal_with_payloads_torn_at_every_byte_keeps_earlier_records() {
     for cut in 0..=whole.len() {
         let torn = [&whole[..cut], left.get(cut..).unwrap_or_default()].concat();
         std::fs::write(&torn_path, torn).unwrap();
-        let Some(found) = Found::read(&torn_path).unwrap() else { continue };
+        let Some(found) = StoredJournal::read(&torn_path).unwrap() else { continue };
         if found.header != header {
             continue;
         }

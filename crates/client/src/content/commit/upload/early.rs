@@ -5,8 +5,8 @@
 //! and the server collects unreferenced objects when their grant or session ends.
 
 use super::Uploader;
-use crate::cache::Sent;
-use crate::content::file::batch::{Batch, Taken, Uploaded};
+use crate::cache::UploadedRange;
+use crate::content::file::batch::{Batch, FinishedUploads, UploadedObject};
 use crate::content::file::{File, State};
 use crate::content::remote::system;
 use crate::content::task::off_thread;
@@ -95,15 +95,15 @@ impl Uploader {
         };
         let name = self.object_name(file.ino, ver, n, stripe.start).await;
         self.client.rpc.create_object(&system(), name, bytes.into()).await?;
-        let sent = Sent { range: stripe, id };
+        let sent = UploadedRange { range: stripe, id };
         batch.sent.fetch_add(stripe.len(), Ordering::Relaxed);
-        batch.progress().done.push(Uploaded { sent, name });
+        batch.progress().done.push(UploadedObject { sent, name });
         Ok(())
     }
 
     /// Waits for the file's uploads in flight and takes them for the commit that starts now. No new
-    /// upload starts until [`taken_up`](State::taken_up).
-    pub(crate) async fn end_uploads(&self, file: &Arc<File>) -> Option<Taken> {
+    /// upload starts until [`snapshot_taken`](State::snapshot_taken).
+    pub(crate) async fn end_uploads(&self, file: &Arc<File>) -> Option<FinishedUploads> {
         let batch = {
             let mut state = file.lock();
             state.committing = true;
@@ -115,7 +115,7 @@ impl Uploader {
         let (ver, held) = (*batch.ver.get()?, batch.held);
         let taken = {
             let progress = batch.progress();
-            (!progress.void).then(|| Taken {
+            (!progress.void).then(|| FinishedUploads {
                 held,
                 ver,
                 next: progress.next,

@@ -29,7 +29,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 /// Number of concurrent object uploads. Each object is held entirely in memory.
-const AT_ONCE: usize = 4;
+const CONCURRENCY_MAX: usize = 4;
 /// Interval between progress reports during a recall.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
@@ -61,7 +61,7 @@ impl Uploader {
     /// Reserves a version number for objects totalling `bytes`.
     async fn reserve_number(&self, file: &Arc<File>, held: Held, bytes: u64) -> Result<u64> {
         // The server grants nothing for a file whose create is still deferred.
-        self.sender.tell(file.ino).await?;
+        self.sender.send_create(file.ino).await?;
         let request = v1::NewUploadReq {
             caller: None,
             ino: file.ino.0,
@@ -106,7 +106,7 @@ impl Uploader {
         let mut n = job.ahead.as_ref().map_or(0, |ahead| ahead.next);
         for piece in &job.pieces {
             let Piece::Object(ranges) = piece else { continue };
-            if running.len() >= AT_ONCE {
+            if running.len() >= CONCURRENCY_MAX {
                 joined(running.join_next().await)?;
             }
             let off = ranges.first().map_or(0, |range| range.start);
@@ -161,8 +161,8 @@ impl Uploader {
             tick.tick().await;
             loop {
                 tick.tick().await;
-                // One object can take minutes on a slow link or in an outage of the file stores. The
-                // upload is alive meanwhile, and the server's hard limit still ends the recall.
+                // One object can take minutes on a slow link or in an outage of the file stores.
+                // The upload is alive meanwhile, and the server's hard limit still ends the recall.
                 client.progress(grant.0, sent.fetch_add(1, Ordering::Relaxed) + 1);
             }
         };

@@ -1,7 +1,7 @@
 //! The table of known files and open handles.
 //!
-//! An inode has at most one [`File`] in the table. A file is dropped for lack of space only if it is
-//! idle and no task refers to it; its page cache state is remembered.
+//! An inode has at most one [`File`] in the table. A file is dropped for lack of space only if it
+//! is idle and no task refers to it; its page cache state is remembered.
 //!
 //! The table's lock is held only briefly. It may be taken under a file's state lock. Under the
 //! table's lock, only the state of a file that no task refers to is locked.
@@ -13,7 +13,7 @@ use crate::cache::Cache;
 use crate::client::Client;
 use crate::content::file::File;
 use crate::content::file::handle::{Handle, Table};
-use crate::content::file::pages::{Pages, Remembered};
+use crate::content::file::pages::{PageStates, Pages};
 use crate::content::file::view::View;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::planted::{Fault, planted};
@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Number of closed files that are remembered with their extents.
 const IDLE_FILES_MAX: usize = 1024;
 /// Number of remembered leases that were released before their grant arrived.
-const DISOWNED_MAX: usize = 256;
+const RELEASED_MAX: usize = 256;
 
 /// The files and open handles of one client.
 pub(crate) struct FileTable {
@@ -36,7 +36,7 @@ pub(crate) struct FileTable {
     /// The open handles.
     pub(crate) handles: Table,
     /// Wakes the background task.
-    pub(crate) wakes: Arc<Wakes>,
+    pub(crate) wakeups: Arc<Wakeups>,
 }
 
 #[derive(Debug)]
@@ -47,16 +47,16 @@ struct Files {
     /// Unlinked files that the next `Tick` drops.
     removed: Vec<Ino>,
     /// Recently released leases that were unknown here; their grant may still arrive.
-    disowned: VecDeque<Fence>,
+    released: VecDeque<Fence>,
     /// The page cache state of files that are not `known`.
-    pages: Remembered,
+    pages: PageStates,
     /// Number of known files at which idle ones are dropped.
     sweep_at: usize,
 }
 
 /// Wake-up signals for the idle background task.
 #[derive(Debug, Default)]
-pub(crate) struct Wakes {
+pub(crate) struct Wakeups {
     /// A deadline was set.
     pub(crate) deadlines: Rest,
     /// A file was opened.
@@ -72,12 +72,12 @@ impl FileTable {
                 known: HashMap::new(),
                 active: BTreeSet::new(),
                 removed: Vec::new(),
-                disowned: VecDeque::new(),
-                pages: Remembered::new(),
+                released: VecDeque::new(),
+                pages: PageStates::new(),
                 sweep_at: IDLE_FILES_MAX,
             }),
             handles: Table::default(),
-            wakes: Arc::default(),
+            wakeups: Arc::default(),
         })
     }
 
@@ -95,7 +95,8 @@ impl FileTable {
         self.lock().known.values().cloned().collect()
     }
 
-    /// The file; one that is not known starts with version `ver` of `size` bytes, or with unsaved work.
+    /// The file; one that is not known starts with version `ver` of `size` bytes, or with unsaved
+    /// work.
     pub(crate) fn file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<File>> {
         if let Some(file) = self.find(ino) {
             return Ok(file);
@@ -166,7 +167,7 @@ impl FileTable {
     /// Schedules an unlinked file for the next deadline check, which drops it.
     pub(crate) fn add_unlinked(&self, ino: Ino) {
         self.lock().removed.push(ino);
-        self.wakes.deadlines.end();
+        self.wakeups.deadlines.end();
     }
 
     /// Takes the files that [`add_unlinked`](Self::add_unlinked) has scheduled.
@@ -177,7 +178,7 @@ impl FileTable {
     /// Adds the file to the periodic deadline checks.
     pub(crate) fn watch(&self, ino: Ino) {
         self.lock().active.insert(ino);
-        self.wakes.deadlines.end();
+        self.wakeups.deadlines.end();
     }
 
     /// Removes the file from the periodic deadline checks.
@@ -201,19 +202,19 @@ impl FileTable {
         let mut files = self.lock();
         let known = files.known.get(&ino).cloned();
         if known.is_none() {
-            files.disowns(fence);
+            files.mark_released(fence);
         }
         known
     }
 
     /// Records the release of a lease whose grant may still arrive.
     pub(crate) fn mark_released(&self, fence: Fence) {
-        self.lock().disowns(fence);
+        self.lock().mark_released(fence);
     }
 
     /// Whether the lease was released before its grant arrived.
     pub(crate) fn was_released(&self, fence: Fence) -> bool {
-        self.lock().disowned.contains(&fence)
+        self.lock().released.contains(&fence)
     }
 
     /// The handle, if it may write.
@@ -273,7 +274,7 @@ impl FileTable {
     /// Writes the cache index. Returns whether there was anything to write.
     pub(crate) async fn persist(&self) -> bool {
         let cache = Arc::clone(&self.cache);
-        let written = self.client.beside(async move { cache.persist() }).await;
+        let written = self.client.spawn_blocking(async move { cache.persist() }).await;
         match written {
             Ok(Ok(wrote)) => return wrote,
             // The failure of the whole cache was logged once.
@@ -287,14 +288,14 @@ impl FileTable {
 
 impl Files {
     /// Records the release of a lease that is not held here.
-    fn disowns(&mut self, fence: Fence) {
+    fn mark_released(&mut self, fence: Fence) {
         if planted(Fault::DisownedLeaseHeld) {
             return;
         }
-        if self.disowned.len() == DISOWNED_MAX {
-            self.disowned.pop_front();
+        if self.released.len() == RELEASED_MAX {
+            self.released.pop_front();
         }
-        self.disowned.push_back(fence);
+        self.released.push_back(fence);
     }
 
     /// Drops idle files if there are too many.

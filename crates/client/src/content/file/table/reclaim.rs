@@ -1,7 +1,7 @@
 //! The state to reclaim after a name server restart (PROTOCOL 2.5).
 
 use super::FileTable;
-use crate::client::Restated;
+use crate::client::ReclaimState;
 use crate::content::file::File;
 use dfs_core::extent::compaction;
 use dfs_core::inode_state::Held;
@@ -10,9 +10,9 @@ use dfs_proto::{convert, v1};
 
 impl FileTable {
     /// Held grants, open inodes, pinned versions and uploads in flight.
-    pub(crate) fn restated(&self) -> Restated {
+    pub(crate) fn reclaim_state(&self) -> ReclaimState {
         let files = self.all();
-        let mut all = Restated::default();
+        let mut all = ReclaimState::default();
         for file in files {
             let mut state = file.lock();
             state.appends_under = None;

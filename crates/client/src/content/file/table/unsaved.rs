@@ -12,9 +12,9 @@ impl FileTable {
     /// Files with work that the server does not have, the oldest first.
     pub(crate) fn unsaved(&self) -> Vec<UnsavedFile> {
         let mut unsaved: BTreeMap<Ino, UnsavedFile> = BTreeMap::new();
-        for made in self.client.pending.creates.all() {
-            let since = self.client.clock.now().since(made.made);
-            unsaved.insert(made.drawn.ino, self.about(made.drawn.ino, since));
+        for create in self.client.pending.creates.all() {
+            let since = self.client.clock.now().since(create.created);
+            unsaved.insert(create.reserved.ino, self.about(create.reserved.ino, since));
         }
         for file in self.all() {
             let state = file.lock();

@@ -9,12 +9,12 @@ use std::os::fd::AsRawFd;
 /// and sends this process a SIGIO, so a daemon that uses passthrough blocks that signal in all
 /// threads.
 #[allow(unsafe_code)]
-pub fn is_ours_alone(file: &File) -> bool {
+pub fn is_exclusively_open(file: &File) -> bool {
     let lease = |kind: libc::c_int| {
         // SAFETY: the descriptor is open, and the call touches no memory of this process.
         let got = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) };
         got == 0
     };
-    let alone = lease(libc::F_WRLCK);
-    alone && lease(libc::F_UNLCK)
+    let exclusive = lease(libc::F_WRLCK);
+    exclusive && lease(libc::F_UNLCK)
 }

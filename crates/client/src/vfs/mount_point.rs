@@ -2,7 +2,7 @@
 //! a hard mount is unreachable they get the last known state, so that they do not hang.
 
 use super::{Entry, Vfs};
-use crate::config::Patience;
+use crate::config::RetryPolicy;
 use crate::metadata::Xattrs;
 use dfs_core::access::Credentials;
 use dfs_core::xattr::{Namespace, namespace};
@@ -12,13 +12,13 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Wait after which the server may be considered unreachable.
-const PATIENT: Duration = Duration::from_millis(250);
+const STALE_AFTER: Duration = Duration::from_millis(250);
 /// Timeout for the initial fetch, after which the mount starts anyway.
-const FIRST_LOOK: Duration = Duration::from_secs(5);
+const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The last known attributes and extended attributes of the root.
 #[derive(Debug, Default)]
-pub(super) struct Seen(Mutex<State>);
+pub(super) struct RootCache(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -26,7 +26,7 @@ struct State {
     xattrs: Option<Arc<Xattrs>>,
 }
 
-impl Seen {
+impl RootCache {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -39,10 +39,10 @@ impl Vfs {
             self.statfs().await?;
             self.getattr_outside().await?;
             let xattrs = self.xattrs(self.root).await?;
-            self.seen.lock().xattrs = Some(xattrs);
+            self.root_cache.lock().xattrs = Some(xattrs);
             Ok::<_, FsError>(())
         };
-        match timeout(FIRST_LOOK, look).await {
+        match timeout(FIRST_FETCH_TIMEOUT, look).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "cannot fetch the root's attributes"),
             Err(_) => tracing::warn!("fetching the root's attributes timed out"),
@@ -52,26 +52,27 @@ impl Vfs {
     /// Attributes of the root.
     pub async fn getattr_outside(&self) -> Result<Entry> {
         let known = || {
-            let entry = self.seen.lock().entry.clone();
+            let entry = self.root_cache.lock().entry.clone();
             entry.map(|entry| Entry { ttl: Duration::ZERO, ..entry })
         };
         let entry = self.or_known(self.getattr(self.root, None), known).await?;
-        self.seen.lock().entry = Some(entry.clone());
+        self.root_cache.lock().entry = Some(entry.clone());
         Ok(entry)
     }
 
-    /// The value of one extended attribute of the root. Errors: those of [`getxattr`](Vfs::getxattr).
+    /// The value of one extended attribute of the root. Errors: those of
+    /// [`getxattr`](Vfs::getxattr).
     pub async fn getxattr_outside(&self, name: &[u8]) -> Result<Vec<u8>> {
         let fresh = async {
             let value = self.getxattr(self.root, name).await;
-            self.seen.lock().xattrs = Some(self.xattrs(self.root).await?);
+            self.root_cache.lock().xattrs = Some(self.xattrs(self.root).await?);
             match value {
                 Err(error) if error.code != Code::NoData => Err(error),
                 value => Ok(value.ok()),
             }
         };
         let known = || {
-            let all = self.seen.lock().xattrs.clone()?;
+            let all = self.root_cache.lock().xattrs.clone()?;
             // The kernel caches ACLs until they are invalidated.
             self.client.kernel.forget_attr(self.root);
             Some(all.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone()))
@@ -80,13 +81,13 @@ impl Vfs {
     }
 
     /// Names of extended attributes of the root. Errors: those of [`listxattr`](Vfs::listxattr).
-    pub async fn listxattr_outside(&self, who: &Credentials) -> Result<Vec<Vec<u8>>> {
+    pub async fn listxattr_outside(&self, creds: &Credentials) -> Result<Vec<Vec<u8>>> {
         let known = || {
-            let all = self.seen.lock().xattrs.clone()?;
+            let all = self.root_cache.lock().xattrs.clone()?;
             let names = all.iter().map(|(name, _)| name.clone());
             Some(names.filter(|name| !matches!(namespace(name), Ok(Namespace::Trusted))).collect())
         };
-        self.or_known(self.listxattr(who, self.root), known).await
+        self.or_known(self.listxattr(creds, self.root), known).await
     }
 
     /// Returns when the session is live or, for the root, when the server is unreachable. The
@@ -106,8 +107,8 @@ impl Vfs {
     ) -> Result<T> {
         let given_up = async {
             loop {
-                sleep(PATIENT).await;
-                if self.client.config.patience == Patience::Hard
+                sleep(STALE_AFTER).await;
+                if self.client.config.patience == RetryPolicy::Hard
                     && self.client.is_away()
                     && let Some(known) = known()
                 {

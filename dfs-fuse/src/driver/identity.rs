@@ -3,43 +3,43 @@
 
 use super::call::Call;
 use crate::{callers, task_status};
-use dfs_client::vfs::{Asker, Vfs};
+use dfs_client::vfs::{Requester, Vfs};
 use dfs_core::access::{Credentials, Privilege};
 use dfs_core::{Ino, Result};
 use std::sync::Arc;
 
 /// The caller of a request, possibly not yet authenticated.
-pub enum Who {
+pub enum CallerIdentity {
     /// The kernel has checked the caller's access to the path.
     Known(Credentials),
     /// The identity depends on the caller's ticket.
-    Unproven(Arc<Vfs>, Asker),
+    Unproven(Arc<Vfs>, Requester),
 }
 
-impl Who {
+impl CallerIdentity {
     /// The credentials, if they are available without waiting.
     pub fn now(&self) -> Option<&Credentials> {
         match self {
-            Who::Known(who) => Some(who),
-            Who::Unproven(..) => None,
+            CallerIdentity::Known(creds) => Some(creds),
+            CallerIdentity::Unproven(..) => None,
         }
     }
 
     /// The credentials, after checking that the caller may reach `inos`.
     pub async fn using(self, inos: &[Ino]) -> Result<Credentials> {
         match self {
-            Who::Known(who) => Ok(who),
-            Who::Unproven(vfs, asker) => Box::pin(vfs.user(asker, inos)).await,
+            CallerIdentity::Known(creds) => Ok(creds),
+            CallerIdentity::Unproven(vfs, requester) => Box::pin(vfs.user(requester, inos)).await,
         }
     }
 
     /// Like `using`, for operations that programs also apply to a mount point without entering it.
-    pub async fn looking_at(self, ino: Ino) -> Result<Credentials> {
+    pub async fn for_mount_point(self, ino: Ino) -> Result<Credentials> {
         match self {
-            Who::Unproven(vfs, asker) if ino == vfs.root() => {
-                Box::pin(vfs.user_outside(asker)).await
+            CallerIdentity::Unproven(vfs, requester) if ino == vfs.root() => {
+                Box::pin(vfs.user_outside(requester)).await
             }
-            who => who.using(&[ino]).await,
+            creds => creds.using(&[ino]).await,
         }
     }
 
@@ -52,19 +52,19 @@ impl Who {
 
 impl Call<'_> {
     /// The calling process.
-    pub fn who(&self) -> Who {
-        self.who_by(callers::credentials)
+    pub fn creds(&self) -> CallerIdentity {
+        self.creds_from(callers::credentials)
     }
 
     /// The calling process with only the IDs that the kernel sends, which is cheap. Sufficient for
     /// reads that the kernel has already authorized.
-    pub fn who_in_short(&self) -> Who {
-        self.who_by(|_, uid, gid| Credentials::new(uid, gid, Vec::new()))
+    pub fn kernel_creds(&self) -> CallerIdentity {
+        self.creds_from(|_, uid, gid| Credentials::new(uid, gid, Vec::new()))
     }
 
     /// The calling process, for what the kernel does not check ([`callers::exactly`]).
-    pub fn exactly_who(&self, decisive: &[Privilege]) -> Who {
-        self.who_by(|tid, uid, gid| callers::exactly(tid, uid, gid, decisive))
+    pub fn exact_creds(&self, decisive: &[Privilege]) -> CallerIdentity {
+        self.creds_from(|tid, uid, gid| callers::exactly(tid, uid, gid, decisive))
     }
 
     /// Whether each user is authenticated by an individual ticket.
@@ -72,14 +72,15 @@ impl Call<'_> {
         self.driver.vfs.client().config.multiuser
     }
 
-    fn who_by(&self, here: impl FnOnce(u32, u32, u32) -> Credentials) -> Who {
+    fn creds_from(&self, here: impl FnOnce(u32, u32, u32) -> Credentials) -> CallerIdentity {
         let (vfs, request) = (&self.driver.vfs, self.request);
         let (tid, (uid, gid)) = (request.pid(), self.ids());
         if !self.is_multiuser() {
-            return Who::Known(vfs.as_the_server_sees(here(tid, uid, gid)));
+            return CallerIdentity::Known(vfs.as_the_server_sees(here(tid, uid, gid)));
         }
-        let ticket_cache = |of: &Asker| task_status::variable(of.tid, of.uid, "KRB5CCNAME");
-        let asker = Asker { tid, uid, gid, ticket_cache };
-        vfs.user_now(&asker).map_or_else(|| Who::Unproven(vfs.clone(), asker), Who::Known)
+        let ticket_cache = |of: &Requester| task_status::variable(of.tid, of.uid, "KRB5CCNAME");
+        let requester = Requester { tid, uid, gid, ticket_cache };
+        vfs.user_now(&requester)
+            .map_or_else(|| CallerIdentity::Unproven(vfs.clone(), requester), CallerIdentity::Known)
     }
 }

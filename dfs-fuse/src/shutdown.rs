@@ -1,10 +1,10 @@
 //! Shuts a mount down: saves all data, and reports what remains unsaved to umount.
 
 use crate::holder::Holder;
-use crate::mounting::{self, Own};
-use crate::note;
+use crate::mounting::{self, OwnMount};
 use crate::notifier::Notifier;
 use crate::registry::CacheLock;
+use crate::utab;
 use dfs_client::vfs::Vfs;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -13,18 +13,18 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 /// After the server is unresponsive for this long, unsaved files are reported to umount.
-const SILENCE_TOLD: Duration = Duration::from_secs(5);
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// Longest wait for an unresponsive server. Unsaved data stays in the cache for the next mount.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 /// Longest wait for a responsive server.
 const SAVING_MAX: Duration = Duration::from_secs(600);
 /// Interval between checks of the server.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of unsaved files listed in a message.
 const NAMED: usize = 5;
 
 /// The end of a mount, reached by unmounting or by a signal.
-pub struct Ending {
+pub struct Shutdown {
     /// The client.
     pub vfs: Arc<Vfs>,
     /// The kernel notifier.
@@ -33,13 +33,13 @@ pub struct Ending {
     pub runtime: Handle,
     mountpoint: PathBuf,
     /// Set once the session serves the kernel.
-    own: OnceLock<Arc<Own>>,
+    own: OnceLock<Arc<OwnMount>>,
     /// Held until everything is saved.
     lock: Mutex<Option<CacheLock>>,
     once: Once,
 }
 
-impl Ending {
+impl Shutdown {
     /// For the mount on `mountpoint`. `lock` is the lock of its cache.
     pub fn for_mount(
         vfs: Arc<Vfs>,
@@ -47,14 +47,14 @@ impl Ending {
         runtime: Handle,
         lock: CacheLock,
         mountpoint: PathBuf,
-    ) -> Ending {
+    ) -> Shutdown {
         let lock = Mutex::new(Some(lock));
         let own = OnceLock::new();
-        Ending { vfs, notifier, runtime, mountpoint, own, lock, once: Once::new() }
+        Shutdown { vfs, notifier, runtime, mountpoint, own, lock, once: Once::new() }
     }
 
     /// Records that the session now serves the kernel.
-    pub fn serves(&self, own: Arc<Own>) {
+    pub fn serves(&self, own: Arc<OwnMount>) {
         // There is one mount in a process.
         let _ = self.own.set(own);
     }
@@ -78,11 +78,11 @@ impl Ending {
 
     /// Restores the lock file and the log whenever the client recreates its cache directory.
     pub fn follow_cache(self: &Arc<Self>) {
-        let ending = Arc::downgrade(self);
+        let shutdown = Arc::downgrade(self);
         self.vfs.on_cache_recreated(move || {
             dfs_logs::reopen();
-            let Some(ending) = ending.upgrade() else { return };
-            if let Some(lock) = &mut *ending.lock.lock().unwrap_or_else(PoisonError::into_inner) {
+            let Some(shutdown) = shutdown.upgrade() else { return };
+            if let Some(lock) = &mut *shutdown.lock.lock().unwrap_or_else(PoisonError::into_inner) {
                 lock.restore();
             }
         });
@@ -94,13 +94,13 @@ impl Ending {
             self.announce(|holder| holder.mountpoint = None);
             self.notifier.close();
             // Run it on the runtime's thread, so that a hung client cannot block this one.
-            let (tell, told) = std::sync::mpsc::channel();
+            let (sender, receiver) = std::sync::mpsc::channel();
             let vfs = self.vfs.clone();
             self.runtime.spawn(async move {
                 vfs.shutdown().await;
-                let _ = tell.send(());
+                let _ = sender.send(());
             });
-            let saved = self.wait_for(&told);
+            let saved = self.wait_for(&receiver);
             match self.left(saved) {
                 None => {
                     self.announce(|holder| holder.left = None);
@@ -111,18 +111,18 @@ impl Ending {
                     self.announce(|holder| holder.left = Some(left));
                 }
             }
-            note::remove(&self.mountpoint);
+            utab::remove(&self.mountpoint);
             drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());
         });
     }
 
     /// Waits for the client to shut down, and returns false on timeout. Reports unsaved files to
     /// umount while the server is unreachable.
-    fn wait_for(&self, told: &Receiver<()>) -> bool {
+    fn wait_for(&self, receiver: &Receiver<()>) -> bool {
         let began = Instant::now();
         let mut silent_since = began;
         loop {
-            if told.recv_timeout(LOOK) != Err(RecvTimeoutError::Timeout) {
+            if receiver.recv_timeout(CHECK_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 return true;
             }
             if !self.vfs.is_away() {
@@ -131,7 +131,7 @@ impl Ending {
             if silent_since.elapsed() >= SILENCE_MAX || began.elapsed() >= SAVING_MAX {
                 return false;
             }
-            if silent_since.elapsed() >= SILENCE_TOLD {
+            if silent_since.elapsed() >= REPORT_AFTER {
                 self.announce(|holder| {
                     holder.left = holder.left.take().or_else(|| self.left(false))
                 });

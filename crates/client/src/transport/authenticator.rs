@@ -1,6 +1,6 @@
 //! Presents the Kerberos tickets of local users to the server.
 
-use super::certificates::{Opened, answer, beside, open};
+use super::certificates::{Opened, answer, on_blocking_thread, open};
 use crate::config::Address;
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Result};
@@ -13,21 +13,21 @@ use tokio::sync::Mutex;
 use tonic::transport::Channel;
 
 /// Presents tickets over a dedicated connection, because a token is bound to its connection.
-pub struct Introducer {
+pub struct TicketAuthenticator {
     server: String,
     connection: Mutex<Option<Opened>>,
 }
 
-impl Introducer {
+impl TicketAuthenticator {
     /// Creates an introducer that connects on first use.
-    pub fn new(server: &Address) -> Introducer {
-        Introducer { server: server.to_string(), connection: Mutex::default() }
+    pub fn new(server: &Address) -> TicketAuthenticator {
+        TicketAuthenticator { server: server.to_string(), connection: Mutex::default() }
     }
 
     /// Fails with the reason if ticket authentication cannot work with this server.
     pub async fn check(&self) -> Result<()> {
         let channel = self.connection().await?.channel;
-        beside(Ticket::is_supported).await?;
+        on_blocking_thread(Ticket::is_supported).await?;
         self.send(channel, Vec::new()).await.map(drop)
     }
 
@@ -35,9 +35,10 @@ impl Introducer {
     /// `Unavailable`; `NotPermitted` without a valid ticket.
     pub(crate) async fn introduce(&self, bearer: Bearer) -> Result<(Credentials, Duration)> {
         let Opened { channel, host, binding } = self.connection().await?;
-        let (token, ticket) = beside(move || Ticket::show(&host, &binding, Some(&bearer))).await?;
+        let (token, ticket) =
+            on_blocking_thread(move || Ticket::show(&host, &binding, Some(&bearer))).await?;
         let IntroduceRep { token, user, lasts_ms, .. } = self.send(channel, token).await?;
-        beside(move || ticket.is_answered(&token)).await?;
+        on_blocking_thread(move || ticket.is_answered(&token)).await?;
         let user = user.ok_or_else(|| FsError::new(Code::Invalid, "reply without a user"))?;
         Ok((credentials_from(&user), Duration::from_millis(lasts_ms)))
     }

@@ -6,11 +6,11 @@
 //! While it is not driven, the server closes it after an unanswered ping or at shutdown. The next
 //! call detects that immediately and takes the normal path; the one after that reopens it.
 
-use super::no_answer;
+use super::timeout_error;
 use crate::config::Address;
 use crate::transport::channel::{call_stream, connect_direct};
-use crate::transport::stream::{CallStream, PendingReply, Place};
-use crate::transport::written::Written;
+use crate::transport::stream::{CallPosition, CallStream, PendingReply};
+use crate::transport::written::WriteCounter;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::one_call;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -37,7 +37,7 @@ const ENTER: Duration = Duration::from_millis(BUDGET_SCALE);
 
 /// A direct connection. Its background thread ends when it is dropped.
 #[derive(Debug)]
-pub(super) struct Line(Arc<Shared>);
+pub(super) struct Connection(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -53,7 +53,7 @@ struct Shared {
 struct State {
     /// Drives the connection; `None` only after the drop.
     runtime: Option<Runtime>,
-    written: Written,
+    written: WriteCounter,
     /// The value that `written` reaches once all calls sent so far are written.
     due: u64,
 }
@@ -70,19 +70,19 @@ struct Thread {
 }
 
 /// Exclusive use of the connection until this is dropped.
-pub(super) struct Turn<'a> {
+pub(super) struct ConnectionGuard<'a> {
     shared: &'a Arc<Shared>,
     state: MutexGuard<'a, State>,
 }
 
-impl Line {
+impl Connection {
     /// Does not connect yet. Fails if runtime or thread cannot be created, or the address is
     /// invalid.
-    pub(super) fn open(server: &Address) -> Result<Line> {
+    pub(super) fn open(server: &Address) -> Result<Connection> {
         let failed =
             |e| FsError::new(Code::Io, format!("cannot set up the direct connection: {e}"));
         let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
-        let written = Written::default();
+        let written = WriteCounter::default();
         let channel = {
             let _inside = runtime.enter();
             connect_direct(server, &written)?
@@ -98,16 +98,16 @@ impl Line {
         let its = Arc::clone(&shared);
         let thread = thread::Builder::new().name("dfs-line".to_owned());
         thread.spawn(move || its.run()).map_err(failed)?;
-        Ok(Line(shared))
+        Ok(Connection(shared))
     }
 
     /// Takes the connection if it is free or becomes free shortly.
-    pub(super) fn enter(&self) -> Option<Turn<'_>> {
+    pub(super) fn enter(&self) -> Option<ConnectionGuard<'_>> {
         let shared = &self.0;
         let begun = Instant::now();
         loop {
             if let Ok(state) = shared.state.try_lock() {
-                return Some(Turn { shared, state });
+                return Some(ConnectionGuard { shared, state });
             }
             if begun.elapsed() > ENTER {
                 return None;
@@ -126,7 +126,7 @@ impl Line {
     }
 }
 
-impl Turn<'_> {
+impl ConnectionGuard<'_> {
     /// The stream of calls.
     pub(super) fn calls(&self) -> &CallStream {
         &self.shared.calls
@@ -137,7 +137,7 @@ impl Turn<'_> {
     pub(super) fn send(
         &mut self,
         request: one_call::Request,
-        after: &[&Place],
+        after: &[&CallPosition],
     ) -> Result<Option<(PendingReply, bool)>, Status> {
         // A call that has its reply is completely written.
         let before = if self.calls().under_way() == 0 { 0 } else { self.state.due };
@@ -153,11 +153,11 @@ impl Turn<'_> {
             Ok(Some((answering, reached.is_ok())))
         });
         self.shared.was_sent();
-        sent.unwrap_or_else(|| Err(no_answer()))
+        sent.unwrap_or_else(|| Err(timeout_error()))
     }
 
     /// Runs the line's runtime until `work` ends. None: it is gone.
-    fn drive<T>(&mut self, work: impl AsyncFnOnce(&CallStream, &Written) -> T) -> Option<T> {
+    fn drive<T>(&mut self, work: impl AsyncFnOnce(&CallStream, &WriteCounter) -> T) -> Option<T> {
         let State { runtime, written, .. } = &*self.state;
         Some(runtime.as_ref()?.block_on(work(&self.shared.calls, written)))
     }
@@ -200,13 +200,13 @@ impl Shared {
             drop(thread);
             // Senders read replies too.
             if hurried || !busy {
-                self.read_answers();
+                self.read_replies();
             }
         }
     }
 
     /// Drives the connection until all replies have arrived or a sender wants it.
-    fn read_answers(&self) {
+    fn read_replies(&self) {
         if self.calls.under_way() == 0 {
             return;
         }
@@ -228,7 +228,7 @@ impl Shared {
     }
 }
 
-impl Drop for Line {
+impl Drop for Connection {
     /// Safe on any thread, including one of a runtime.
     fn drop(&mut self) {
         self.0.thread().closed = true;

@@ -7,21 +7,21 @@ use lru::LruCache;
 use std::num::NonZeroUsize;
 
 /// Number of inodes whose location is remembered.
-const PLACES_MAX: usize = 65_536;
+const LOCATIONS_MAX: usize = 65_536;
 /// Maximum depth of a reconstructed path.
 const DEPTH_MAX: usize = 1024;
 
 /// The last known directory and name of inodes. Renames by other clients are not tracked.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct Locations {
     last: LruCache<Ino, (Ino, Name)>,
     root: Ino,
 }
 
-impl Places {
-    pub(super) fn new() -> Places {
-        let last = NonZeroUsize::new(PLACES_MAX).map_or_else(LruCache::unbounded, LruCache::new);
-        Places { last, root: Ino::ROOT }
+impl Locations {
+    pub(super) fn new() -> Locations {
+        let last = NonZeroUsize::new(LOCATIONS_MAX).map_or_else(LruCache::unbounded, LruCache::new);
+        Locations { last, root: Ino::ROOT }
     }
 
     /// Paths begin at this directory.
@@ -33,7 +33,7 @@ impl Places {
         self.root
     }
 
-    pub(super) fn saw(&mut self, dir: Ino, name: &Name, ino: Ino) {
+    pub(super) fn record_location(&mut self, dir: Ino, name: &Name, ino: Ino) {
         self.last.put(ino, (dir, name.clone()));
     }
 
@@ -70,19 +70,19 @@ mod tests {
     #[test]
     fn path_begins_at_the_root_or_at_what_is_known() {
         let name = |text: &str| Name::new(text.as_bytes()).unwrap();
-        let mut places = Places::new();
-        places.begin_at(Ino(5));
-        assert_eq!(places.path(Ino(9)), b"inode 9");
-        places.saw(Ino(8), &name("f"), Ino(9));
-        assert_eq!(places.path(Ino(9)), b"inode 8/f");
-        places.saw(Ino(5), &name("d"), Ino(8));
-        assert_eq!(places.path(Ino(9)), b"/d/f");
-        places.saw(Ino(5), &name("moved"), Ino(9));
-        assert_eq!(places.path(Ino(9)), b"/moved");
-        assert_eq!(places.name(Ino(9)), Some(name("moved")));
-        assert_eq!(places.name(Ino(5)), None);
+        let mut locations = Locations::new();
+        locations.begin_at(Ino(5));
+        assert_eq!(locations.path(Ino(9)), b"inode 9");
+        locations.record_location(Ino(8), &name("f"), Ino(9));
+        assert_eq!(locations.path(Ino(9)), b"inode 8/f");
+        locations.record_location(Ino(5), &name("d"), Ino(8));
+        assert_eq!(locations.path(Ino(9)), b"/d/f");
+        locations.record_location(Ino(5), &name("moved"), Ino(9));
+        assert_eq!(locations.path(Ino(9)), b"/moved");
+        assert_eq!(locations.name(Ino(9)), Some(name("moved")));
+        assert_eq!(locations.name(Ino(5)), None);
         // Renames by other clients can leave a cycle.
-        places.saw(Ino(8), &name("x"), Ino(8));
-        assert!(places.path(Ino(8)).starts_with(b"inode 8/x/x"));
+        locations.record_location(Ino(8), &name("x"), Ino(8));
+        assert!(locations.path(Ino(8)).starts_with(b"inode 8/x/x"));
     }
 }

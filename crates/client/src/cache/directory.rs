@@ -29,16 +29,16 @@ use std::time::{Duration, Instant};
 /// The subdirectories that always exist.
 const DIRECTORIES: [&str; 5] = ["data", "fresh", "unsaved", "mapped", "recovered"];
 /// Number of subdirectories of `data`.
-pub const DATA_FOLDERS: u64 = 256;
+pub const DATA_DIRS: u64 = 256;
 /// The kernel's boot ID (random(4)).
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Timeout and poll interval for waiting on an exiting daemon.
-const ENDING: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(10);
 
 /// A cache directory that this process has locked.
 #[derive(Debug)]
-pub struct Folder {
+pub struct CacheDir {
     root: PathBuf,
     uuid: [u8; 16],
     verifier: [u8; 16],
@@ -52,7 +52,7 @@ pub struct Folder {
 /// Locks the directory. Waits briefly, because an exiting or killed daemon stops being visible as
 /// running before it releases this lock.
 fn wait_for(lock: &File, root: &Path, path: &Path) -> Result<()> {
-    let until = Instant::now() + ENDING;
+    let until = Instant::now() + EXIT_TIMEOUT;
     loop {
         match lock.try_lock() {
             Ok(()) => return Ok(()),
@@ -66,11 +66,11 @@ fn wait_for(lock: &File, root: &Path, path: &Path) -> Result<()> {
     }
 }
 
-impl Folder {
+impl CacheDir {
     /// Locks the directory, creating it with mode 0700 if necessary.
     ///
     /// Errors: `Busy` if another daemon holds the lock and does not release it in time.
-    pub fn open(root: &Path) -> Result<Folder> {
+    pub fn open(root: &Path) -> Result<CacheDir> {
         make_dir(root)?;
         let path = root.join("lock");
         let lock = open_lock(&path)?;
@@ -86,7 +86,7 @@ impl Folder {
             make_dir(&root.join(name))?;
         }
         let uuid = read_or_make_uuid(&root.join("uuid"))?;
-        Ok(Folder {
+        Ok(CacheDir {
             root: root.to_owned(),
             uuid,
             verifier: random_id()?,
@@ -127,14 +127,14 @@ impl Folder {
         self.root().join("small")
     }
 
-    /// Subdirectory `n` (below [`DATA_FOLDERS`]) for working files; created on demand.
+    /// Subdirectory `n` (below [`DATA_DIRS`]) for working files; created on demand.
     pub fn data_dir(&self, n: u64) -> PathBuf {
         self.root().join("data").join(format!("{n:02x}"))
     }
 
     /// The working file of an inode.
     pub fn data(&self, ino: Ino) -> PathBuf {
-        self.data_dir(ino.0 % DATA_FOLDERS).join(format!("{:016x}", ino.0))
+        self.data_dir(ino.0 % DATA_DIRS).join(format!("{:016x}", ino.0))
     }
 
     /// The directory of journals.
@@ -194,7 +194,7 @@ impl Folder {
 }
 
 /// Recovery from the loss of the directory.
-impl Folder {
+impl CacheDir {
     /// Whether the lock file and the subdirectories are still there.
     pub fn is_intact(&self) -> bool {
         self.has_lock() && DIRECTORIES.iter().all(|name| self.root().join(name).is_dir())
@@ -312,13 +312,13 @@ mod tests {
     #[test]
     fn cache_directory_in_use_is_refused_to_a_second_daemon() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Folder::open(dir.path()).unwrap();
-        let refused = Folder::open(dir.path()).unwrap_err();
+        let first = CacheDir::open(dir.path()).unwrap();
+        let refused = CacheDir::open(dir.path()).unwrap_err();
         assert_eq!(refused.code, Code::Busy);
         assert!(refused.message.contains("another daemon"), "{refused}");
         let (uuid, verifier) = (first.uuid(), first.verifier());
         drop(first);
-        let second = Folder::open(dir.path()).unwrap();
+        let second = CacheDir::open(dir.path()).unwrap();
         assert_eq!(second.uuid(), uuid);
         assert_ne!(second.verifier(), verifier);
     }
@@ -326,10 +326,10 @@ mod tests {
     #[test]
     fn regression_open_waits_for_an_exiting_daemon() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Folder::open(dir.path()).unwrap();
+        let first = CacheDir::open(dir.path()).unwrap();
         let second = std::thread::spawn({
             let root = dir.path().to_owned();
-            move || Folder::open(&root).map(drop)
+            move || CacheDir::open(&root).map(drop)
         });
         // There is no event to wait for: the other thread must keep retrying during this time.
         std::thread::sleep(POLL * 10);
@@ -340,8 +340,8 @@ mod tests {
     #[test]
     fn inode_file_names_round_trip() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
-        let path = folder.data(Ino(0x1234));
+        let directory = CacheDir::open(dir.path()).unwrap();
+        let path = directory.data(Ino(0x1234));
         assert!(path.ends_with("data/34/0000000000001234"));
         assert_eq!(ino_of(path.file_name().unwrap()), Some(Ino(0x1234)));
         assert_eq!(ino_of("0000000000001234.tmp".as_ref()), None);

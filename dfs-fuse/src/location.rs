@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 /// The cache of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct CacheLocation {
     /// The cache directory, which exists.
     pub cache: PathBuf,
     /// Its size limit in bytes.
@@ -24,7 +24,7 @@ pub struct Place {
 }
 
 /// Chooses and creates the cache directory (mode 0700).
-pub fn choose(args: &MountArgs, mountpoint: &Path) -> Result<Place> {
+pub fn choose(args: &MountArgs, mountpoint: &Path) -> Result<CacheLocation> {
     let options = &args.options;
     let cache = match &options.cache {
         Some(cache) => cache.clone(),
@@ -46,7 +46,7 @@ pub fn choose(args: &MountArgs, mountpoint: &Path) -> Result<Place> {
         }
     };
     let log_file = options.log_file.clone().unwrap_or_else(|| cache.join("log/dfs-fuse.log"));
-    Ok(Place { cache, cache_bytes, log_file })
+    Ok(CacheLocation { cache, cache_bytes, log_file })
 }
 
 /// The default cache for a source and mount point, independent of the source's spelling. A cache

@@ -7,12 +7,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// The libmount table of user-space mount options.
-const NOTES: &str = "/run/mount/utab";
+const UTAB: &str = "/run/mount/utab";
 /// `_netdev` makes a service manager unmount before it stops the network.
 const OPTIONS: &str = "helper=fuse.dfs,_netdev";
 
 /// Adds the entry for a mount by root. Without it, umount(8) does not wait for the daemon.
-pub fn leave(source: &str, mountpoint: &Path) {
+pub fn add(source: &str, mountpoint: &Path) {
     if !nix::unistd::geteuid().is_root() || is_there(mountpoint) {
         return;
     }
@@ -32,8 +32,8 @@ pub fn remove(mountpoint: &Path) {
 }
 
 fn is_there(mountpoint: &Path) -> bool {
-    let notes = std::fs::read(NOTES).unwrap_or_default();
-    let mut words = notes.split(|byte| byte.is_ascii_whitespace());
+    let table = std::fs::read(UTAB).unwrap_or_default();
+    let mut words = table.split(|byte| byte.is_ascii_whitespace());
     words.any(|word| {
         let target = word.strip_prefix(b"TARGET=");
         target.is_some_and(|target| Path::new(&mountinfo::unescape(target)) == mountpoint)

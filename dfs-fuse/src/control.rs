@@ -3,7 +3,7 @@
 //! It has its own thread and runtime, so it responds even when the mount hangs. The socket exists
 //! as long as the mount does.
 
-use crate::driver::Insight;
+use crate::driver::Diagnostics;
 use crate::mountinfo;
 use dfs_client::vfs::Vfs;
 use dfs_core::{Code, FsError, Result};
@@ -26,36 +26,36 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
 /// Timeout for reading a request, and for writing its reply.
-const HEARD_WITHIN: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed `accept`.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Maximum request size in bytes. A request may list a million files.
-const QUESTION_MAX: u64 = 32 * 1024 * 1024;
+const REQUEST_MAX: u64 = 32 * 1024 * 1024;
 /// Maximum concurrent requests; further connections wait in the backlog.
-const AT_ONCE: usize = 16;
-/// Maximum concurrent error replies to unauthorized peers, separate from `AT_ONCE`.
-const REFUSED_AT_ONCE: usize = 4;
+const CONCURRENCY_MAX: usize = 16;
+/// Maximum concurrent error replies to unauthorized peers, separate from `CONCURRENCY_MAX`.
+const REFUSALS_CONCURRENCY_MAX: usize = 4;
 /// Maximum bytes read from an unauthorized peer.
 const REFUSED_MAX: u64 = 4096;
 
 /// The state that the control socket reports on.
-pub struct Asked {
+pub struct ControlServer {
     /// The client.
     pub vfs: Arc<Vfs>,
     /// The driver's diagnostics.
-    pub insight: Insight,
+    pub insight: Diagnostics,
     /// Where it is mounted.
     pub mountpoint: PathBuf,
 }
 
 /// Closes the socket when dropped.
-pub struct Listening {
+pub struct ListenerGuard {
     _end: oneshot::Sender<()>,
 }
 
-impl Asked {
+impl ControlServer {
     /// Starts listening. Fails if the mount is not in the mount table, or on a system error.
-    pub fn listen(self) -> io::Result<Listening> {
+    pub fn listen(self) -> io::Result<ListenerGuard> {
         let mounted = mountinfo::find(&self.mountpoint).ok_or(io::ErrorKind::NotFound)?;
         let socket = Socket { device: mounted.device, pid: std::process::id() };
         let listener =
@@ -75,13 +75,13 @@ impl Asked {
                 tracing::warn!(%error, "the control socket has failed");
             }
         })?;
-        Ok(Listening { _end: end })
+        Ok(ListenerGuard { _end: end })
     }
 
     async fn serve(self: Arc<Self>, listener: StdListener) -> io::Result<()> {
         let listener = UnixListener::from_std(listener)?;
-        let places = Arc::new(Semaphore::new(AT_ONCE));
-        let refusals = Arc::new(Semaphore::new(REFUSED_AT_ONCE));
+        let permits = Arc::new(Semaphore::new(CONCURRENCY_MAX));
+        let refusals = Arc::new(Semaphore::new(REFUSALS_CONCURRENCY_MAX));
         loop {
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
@@ -92,46 +92,50 @@ impl Asked {
                     continue;
                 }
             };
-            let may_ask = may_ask(Uid::from_raw(stream.peer_cred()?.uid()), geteuid());
-            let place = match &may_ask {
-                Ok(()) => places.clone().acquire_owned().await.map_err(io::Error::other)?,
+            let authorized = authorize(Uid::from_raw(stream.peer_cred()?.uid()), geteuid());
+            let permit = match &authorized {
+                Ok(()) => permits.clone().acquire_owned().await.map_err(io::Error::other)?,
                 Err(_) => match refusals.clone().try_acquire_owned() {
-                    Ok(place) => place,
+                    Ok(permit) => permit,
                     Err(_) => continue,
                 },
             };
-            let asked = self.clone();
+            let control = self.clone();
             tokio::spawn(async move {
-                if let Err(error) = asked.converse(stream, may_ask).await {
+                if let Err(error) = control.serve_connection(stream, authorized).await {
                     tracing::debug!(%error, "control connection closed early");
                 }
-                drop(place);
+                drop(permit);
             });
         }
     }
 
-    async fn converse(&self, mut stream: UnixStream, may_ask: Result<()>) -> io::Result<()> {
-        let mut question = Vec::new();
-        let most = if may_ask.is_ok() { QUESTION_MAX } else { REFUSED_MAX };
+    async fn serve_connection(
+        &self,
+        mut stream: UnixStream,
+        authorized: Result<()>,
+    ) -> io::Result<()> {
+        let mut request = Vec::new();
+        let most = if authorized.is_ok() { REQUEST_MAX } else { REFUSED_MAX };
         let mut limited = (&mut stream).take(most);
-        timeout(HEARD_WITHIN, limited.read_to_end(&mut question)).await??;
-        let answer = match may_ask {
-            Ok(()) => self.answer(&question).await,
+        timeout(IO_TIMEOUT, limited.read_to_end(&mut request)).await??;
+        let answer = match authorized {
+            Ok(()) => self.handle(&request).await,
             Err(error) => Err(error),
         };
         let reply = match answer {
             Ok(answer) => MountRep { answer: Some(answer), ..MountRep::default() },
             Err(error) => MountRep::refuse(&error),
         };
-        timeout(HEARD_WITHIN, stream.write_all(&to_bytes(&reply))).await??;
+        timeout(IO_TIMEOUT, stream.write_all(&to_bytes(&reply))).await??;
         stream.shutdown().await
     }
 
-    async fn answer(&self, question: &[u8]) -> Result<Answer> {
+    async fn handle(&self, request: &[u8]) -> Result<Answer> {
         let unknown =
             || FsError::new(Code::NotSupported, "this dfs-fuse does not support the request");
         let vfs = self.vfs.clone();
-        Ok(match from_bytes::<MountReq>(question)?.ask.ok_or_else(unknown)? {
+        Ok(match from_bytes::<MountReq>(request)?.ask.ok_or_else(unknown)? {
             Ask::Status(_) => Answer::Status(self.status()),
             Ask::Waiting(_) => Answer::Waiting(self.waiting()),
             Ask::CacheList(_) => Answer::CacheList(vfs.cache_list()),
@@ -161,7 +165,7 @@ impl Asked {
     }
 
     fn waiting(&self) -> WaitingRep {
-        let call = |waiting: crate::waitlist::Waiting| WaitingCall {
+        let call = |waiting: crate::waitlist::WaitingRequest| WaitingCall {
             tid: waiting.tid,
             op: waiting.op.to_owned(),
             ino: waiting.ino.0,
@@ -175,7 +179,7 @@ impl Asked {
 }
 
 /// Whether `uid` may query a daemon that runs as `ours`.
-fn may_ask(uid: Uid, ours: Uid) -> Result<()> {
+fn authorize(uid: Uid, ours: Uid) -> Result<()> {
     match uid.is_root() || uid == ours {
         true => Ok(()),
         false => {
@@ -199,7 +203,7 @@ mod tests {
             (bob, ann, false),
             (ann, root, false),
         ] {
-            assert_eq!(may_ask(uid, ours).is_ok(), may, "{uid} of {ours}");
+            assert_eq!(authorize(uid, ours).is_ok(), may, "{uid} of {ours}");
         }
     }
 }
