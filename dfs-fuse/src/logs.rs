@@ -1,5 +1,6 @@
 //! Log setup.
 
+use crate::compat::current_log_filter;
 use crate::exit::{Failure, Result};
 use std::path::Path;
 use tracing_subscriber::EnvFilter;
@@ -16,5 +17,5 @@ pub fn start(filter: EnvFilter, path: Option<&Path>) -> Result<()> {
 
 /// Parses the value of `log=`. The error text is meant to follow the option's name.
 pub fn filter(text: &str) -> std::result::Result<EnvFilter, String> {
-    dfs_logs::filter(text, OURS)
+    dfs_logs::filter(&current_log_filter(text), OURS)
 }
