@@ -1,8 +1,10 @@
 //! Deprecated names and signatures of earlier releases.
 
 use crate::cache::{Cache, RoomOutcome, WorkingFile};
+use crate::config::Wire;
 use crate::metadata::{Metadata, Naming, ReleasedPromises, RequestStamp, Stale, Target};
 use crate::rpc::Rpc;
+use crate::transport::{reach, secured};
 use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
@@ -11,7 +13,11 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{BootTime, Ino, Result};
 use dfs_proto::v1;
+use hyper_util::rt::TokioIo;
+use std::io;
 use std::time::Duration;
+use tonic::transport::Uri;
+use tower::{Service, service_fn};
 
 /// Declares the old names of one module's items. It is a macro so that the module need not import
 /// this one, which would be an import cycle.
@@ -49,13 +55,28 @@ macro_rules! deprecated_names {
     (transport) => {
         #[deprecated]
         #[doc(hidden)]
-        pub use self::TicketAuthenticator as Introducer;
+        pub use {self::TicketAuthenticator as Introducer, $crate::compat::tcp};
     };
     (vfs) => {
         #[deprecated]
         #[doc(hidden)]
         pub use self::Requester as Asker;
     };
+}
+
+/// A connector that connects to `server`, whatever the URI says.
+pub fn tcp(
+    server: &str,
+) -> impl Service<Uri, Response = TokioIo<Box<dyn Wire>>, Error = io::Error, Future: Send> + Send + use<>
+{
+    let server = server.to_owned();
+    service_fn(move |_: Uri| {
+        let server = server.clone();
+        async move {
+            let stream = reach(&server).await?;
+            Ok(TokioIo::new(secured(&server, stream).await?))
+        }
+    })
 }
 
 #[doc(hidden)]
