@@ -1,4 +1,4 @@
-//! Deprecated names and signatures of earlier releases, for programs and for log filters.
+//! Deprecated names and signatures of earlier releases.
 
 use crate::attr::IdMap;
 use crate::busy_poll::{BusyPoll, RequestGuard};
@@ -127,36 +127,4 @@ impl RecentInodes {
     pub fn told(&self, ino: Ino) {
         self.record_sent(ino);
     }
-}
-
-/// Old paths of modules that log, and their current ones.
-const MOVED: &[(&str, &str)] = &[
-    ("dfs_client::content::commit::create", "dfs_client::content::commit::sender"),
-    ("dfs_client::content::file::closed", "dfs_client::content::orphans"),
-    ("dfs_client::content::read::advance", "dfs_client::content::read::revalidate"),
-    ("dfs_client::content::write::early_upload", "dfs_client::content::commit::upload::early"),
-    ("dfs_client::vfs::outside", "dfs_client::vfs::mount_point"),
-    ("dfs_fuse::asked", "dfs_fuse::control"),
-    ("dfs_fuse::ending", "dfs_fuse::shutdown"),
-    ("dfs_fuse::note", "dfs_fuse::utab"),
-];
-
-/// A `log=` filter with current module paths in place of old ones.
-pub(crate) fn current_log_filter(filter: &str) -> String {
-    let current = |directive: &str| {
-        let target = directive.split(['=', '[']).next().unwrap_or_default().trim();
-        match MOVED.iter().find(|(old, _)| *old == target) {
-            Some((old, new)) => directive.replacen(old, new, 1),
-            None => directive.to_owned(),
-        }
-    };
-    filter.split(',').map(current).collect::<Vec<_>>().join(",")
-}
-
-#[test]
-fn log_filters_of_earlier_releases_select_the_same_code() {
-    let old = "warn, dfs_fuse::asked=debug,dfs_fuse::note,dfs_fuse::notifier=off";
-    let new = "warn, dfs_fuse::control=debug,dfs_fuse::utab,dfs_fuse::notifier=off";
-    assert_eq!(current_log_filter(old), new);
-    assert_eq!(current_log_filter("info"), "info");
 }
