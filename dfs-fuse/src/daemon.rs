@@ -96,7 +96,7 @@ fn serve(
     let vfs = start_client(&runtime, client_config(args, &mountpoint, location), notifier.clone())?;
     let shutdown = Arc::new(Shutdown::for_mount(vfs, notifier, runtime, lock, mountpoint.clone()));
 
-    let (session, diagnostics) = start_session(args, &mountpoint, &location.cache, &shutdown)
+    let (session, insight) = start_session(args, &mountpoint, &location.cache, &shutdown)
         .inspect_err(|_| shutdown.finish())?;
     let connection = session.as_fd().try_clone_to_owned();
     let connection = connection
@@ -108,12 +108,9 @@ fn serve(
     let for_signals = shutdown.clone();
     signals::watch(own.clone(), move || for_signals.finish())
         .map_err(|e| Failure::system(format!("cannot start a thread: {e}")))?;
-    tracing::info!(source, mountpoint = %mountpoint.display(), ?location, "mounted");
-    let control = ControlServer {
-        vfs: shutdown.vfs.clone(),
-        insight: diagnostics,
-        mountpoint: mountpoint.clone(),
-    };
+    tracing::info!(source, mountpoint = %mountpoint.display(), place = ?location, "mounted");
+    let control =
+        ControlServer { vfs: shutdown.vfs.clone(), insight, mountpoint: mountpoint.clone() };
     let listening = control.listen();
     if let Err(error) = &listening {
         tracing::warn!(%error, "cannot open the control socket");
