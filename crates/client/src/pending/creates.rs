@@ -3,7 +3,7 @@
 //! create.
 //!
 //! Every other request waits until the server has received all earlier creates
-//! ([`Client::tell_all`](crate::client::Client::tell_all)). Only commits, each of which carries its
+//! (`Client::send_pending_changes`). Only commits, each of which carries its
 //! own create, may arrive in any order.
 
 mod journal;

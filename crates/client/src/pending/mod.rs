@@ -4,8 +4,7 @@
 //! Invariant: *a change in a delegated directory is acknowledged once it is sent, and reaches the
 //! server before anyone else can observe the directory.* Its effect is overlaid on the cached
 //! metadata (`metadata/overlay`). Every other request waits for all such changes
-//! ([`Client::tell_all`](crate::client::Client::tell_all)), and so does the release of the
-//! delegation.
+//! (`Client::send_pending_changes`), and so does the release of the delegation.
 //!
 //! | Module | State |
 //! |---|---|
