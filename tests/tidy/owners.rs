@@ -21,6 +21,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "hyper_util",
         &[
+            "crates/client/src/compat.rs",
             "crates/client/src/transport/channel.rs",
             "crates/client/src/transport/connector.rs",
             "dfs-server/src/api/http/serving.rs",
@@ -33,7 +34,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "libc",
         &[
-            "crates/client/src/cache/alone.rs",
+            "crates/client/src/cache/exclusive.rs",
             "dfs-fuse/src/driver/",
             "dfs-fuse/src/notifier/sink.rs",
             "proto/src/link/socket.rs",
@@ -47,7 +48,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         &[
             "crates/client/src/cache/mod.rs",
             "crates/client/src/metadata/cache.rs",
-            "crates/client/src/metadata/places.rs",
+            "crates/client/src/metadata/locations.rs",
             "crates/client/src/metadata/prefetch.rs",
             "crates/client/src/content/read/prefetch.rs",
             "crates/client/src/content/file/pages.rs",
@@ -124,7 +125,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/app/server/connections.rs",
             "dfs-server/src/storeserver/reporter.rs",
             "dfs-server/src/storeserver/gossip.rs",
-            "crates/client/src/cache/folder.rs",
+            "crates/client/src/cache/directory.rs",
             "crates/client/src/transport/mod.rs",
             "tests/sim/src/",
         ],
@@ -154,7 +155,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/storage/metadata/rows.rs",
             "crates/core/src/identity.rs",
             "dfs-server/src/storeserver/names.rs",
-            "dfs-fuse/src/place.rs",
+            "dfs-fuse/src/location.rs",
             "crates/cli/src/sync/content.rs",
             "crates/cli/src/sync/home.rs",
             "crates/cli/src/xattrs.rs",
@@ -173,6 +174,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/app/server/connections.rs",
             "dfs-server/src/storeserver/peers.rs",
             "dfs-server/src/storeserver/reporter.rs",
+            "crates/client/src/compat.rs",
             "crates/client/src/rpc/",
             "crates/client/src/session/",
             "crates/client/src/transport/",

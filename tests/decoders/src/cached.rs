@@ -110,8 +110,8 @@ pub const SLOTS: Decoder = Decoder {
     samples: || {
         let write = |cache: &Cache| {
             let file = cache.open_file(FILE, 3, 0)?;
-            file.write_soon(5000, &[8; 100])?;
-            file.write_soon(70_000, &[9; 10])
+            file.write_buffered(5000, &[8; 100])?;
+            file.write_buffered(70_000, &[9; 10])
         };
         let mut slots = file_of(SIZE, SLOTS_FILE, write);
         slots.truncate(SLOT + 200);

@@ -53,7 +53,7 @@ impl Kernel {
     async fn found_all(&self, dir: Ino, page: &[Listed], asked: u64) {
         let found = page.iter().filter_map(|item| Some((&item.name, item.entry.as_ref()?)));
         let found: Vec<_> = found.collect();
-        found.iter().for_each(|(_, entry)| self.arriving.told(entry.attr.ino));
+        found.iter().for_each(|(_, entry)| self.arriving.record_sent(entry.attr.ino));
         super::woken().await;
         let mut cache = self.cache();
         let epoch = cache.epoch;

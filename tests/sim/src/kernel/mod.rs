@@ -82,7 +82,7 @@ impl Kernel {
 
     /// The driver replies with an entry, through which the kernel learns of an inode.
     async fn told(&self, entry: &Entry) {
-        self.arriving.told(entry.attr.ino);
+        self.arriving.record_sent(entry.attr.ino);
         woken().await;
     }
 }
