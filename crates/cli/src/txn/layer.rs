@@ -19,7 +19,7 @@ use dfs_proto::convert::set_attr_to;
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::condition::Expected;
 use dfs_proto::v1::{self, NewContent, Place, Xattr, place};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fmt::Display;
 use std::fs::Metadata;
@@ -42,12 +42,18 @@ pub struct Baseline {
     pub local_time: Timestamp,
 }
 
+/// Copies of files that have several names in the lower layer: one old path of each, by a temporary
+/// name in the top directory of the upper layer.
+pub type LinkedFiles = BTreeMap<PathBuf, PathBuf>;
+
 /// The layers of a command that has ended.
 pub struct Layer<'a> {
     /// What was changed.
     pub upper: &'a Path,
     /// The attributes of `upper` when the command started.
     pub top: Metadata,
+    /// `None` if the kernel wrote `upper`: it does not record which files have several names.
+    pub linked: Option<LinkedFiles>,
     /// The mount that the command began with.
     pub lower: &'a Path,
     /// The directory on the server that `lower` shows.
@@ -67,11 +73,19 @@ impl Layer<'_> {
         let renamed = upper::renamed_directories(self.upper)?;
         let (plan, links, parked) = Default::default();
         let mut walk = Walk { layer: self, plan, links, renamed, parked };
-        walk.park_renamed();
         let (top, now) = (Path::new(""), of_local(self.upper, self.upper.metadata())?);
         let old = Old { path: top.into(), meta: self.top.clone() };
+        walk.unprotect(top, &old);
+        for (name, origin) in self.linked.iter().flatten() {
+            walk.store_linked(name, origin)?;
+        }
+        walk.park_renamed()?;
         walk.update_dir(top, &now, &old, Xattrs::new())?;
         walk.entries(top, Some(top))?;
+        for (name, origin) in self.linked.iter().flatten() {
+            walk.plan.change(&label(origin), self.place(name), What::Remove(true));
+        }
+        walk.protect(top, &now);
         Ok(walk.plan)
     }
 
@@ -116,9 +130,46 @@ impl Walk<'_> {
         self.plan.change(&label(path), self.layer.place(path), what);
     }
 
+    /// Lets the owner change the read-only directory `old`, which is now at `path`: the command may
+    /// have lifted the protection only for a while. The caller restores the mode or removes `old`.
+    fn unprotect(&mut self, path: &Path, old: &Old) {
+        if let Some(mode) = unprotected_mode(&old.meta) {
+            self.set_mode(path, mode);
+        }
+    }
+
+    /// Sets the final mode of a directory if that forbids changing its entries.
+    fn protect(&mut self, path: &Path, new: &Metadata) {
+        if unprotected_mode(new).is_some() {
+            self.set_mode(path, new.mode() & MODE_MASK);
+        }
+    }
+
+    fn set_mode(&mut self, path: &Path, mode: u32) {
+        let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+        self.change(path, What::Set(set_attr_to(&set)));
+    }
+
+    /// Updates a file under all its names, of which the command may have seen only some. The
+    /// temporary `name` keeps the file while the other names change.
+    fn store_linked(&mut self, name: &Path, origin: &Path) -> Result<()> {
+        let upper = self.layer.upper.join(name);
+        let new = of_local(&upper, upper.symlink_metadata())?;
+        let old = self.old(origin)?.filter(|old| upper::original(&upper) == Some(old.meta.ino()));
+        let old = old.ok_or_else(|| conflict(label(origin)))?;
+        for dir in origin.ancestors().skip(1) {
+            self.demand(dir, Expected::Exists(true));
+        }
+        self.store(origin, &upper, &new, Some(old))?;
+        let (file, place) = (self.layer.place(origin), self.layer.place(name));
+        self.plan.change(&label(origin), place.clone(), What::Link(file));
+        self.links.insert((new.dev(), new.ino()), place);
+        Ok(())
+    }
+
     /// Moves renamed directories to temporary names, so that swaps and nested renames need no
     /// order. The names are in the deepest common ancestor that the command did not replace.
-    fn park_renamed(&mut self) {
+    fn park_renamed(&mut self) -> Result<()> {
         let parents =
             || self.renamed.iter().flat_map(|(new, old)| [new, old]).flat_map(|p| p.parent());
         let mut common = PathBuf::new();
@@ -133,18 +184,28 @@ impl Walk<'_> {
         }
         let temporary = || common.join(OsStr::from_bytes(&temporary_name()));
         self.parked = self.renamed.values().map(|old| (old.clone(), temporary())).collect();
+        // The walk later removes each of these directories or restores its mode.
+        let sources = self.parked.keys().flat_map(|old| old.ancestors().take(2));
+        let changed: BTreeSet<PathBuf> = sources.chain([&*common]).map(Into::into).collect();
+        for path in changed {
+            let dir = self.old(&path)?.ok_or_else(|| conflict(label(&path)))?;
+            self.unprotect(&path, &dir);
+        }
         // A directory moves before those that contain it.
         for (old, temporary) in self.parked.clone().iter().rev() {
             self.demand(old, Expected::Exists(true));
             self.change(old, What::MoveToFree(self.layer.place(temporary)));
         }
+        Ok(())
     }
 
     /// `lower` is the old path of the directory; `None` if it starts out empty.
     fn entries(&mut self, path: &Path, lower: Option<&Path>) -> Result<()> {
         for name in names(&self.layer.upper.join(path))? {
-            let lower = lower.map(|dir| dir.join(&name));
-            self.entry(&path.join(name), lower.filter(|old| !self.parked.contains_key(old)))?;
+            let (path, lower) = (path.join(&name), lower.map(|dir| dir.join(&name)));
+            if !self.layer.linked.as_ref().is_some_and(|linked| linked.contains_key(&path)) {
+                self.entry(&path, lower.filter(|old| !self.parked.contains_key(old)))?;
+            }
         }
         Ok(())
     }
@@ -168,7 +229,8 @@ impl Walk<'_> {
             _ if old.meta.file_type() != new.file_type() => true,
             _ if old.meta.is_dir() => false,
             Some(ino) if old.meta.is_file() => ino != old.meta.ino(),
-            // The copy of a file with several names has no mark, but is the same file.
+            _ if self.layer.linked.is_some() => true,
+            // The kernel's copy of a file with several names has no mark, but is the same file.
             _ => !old.meta.is_file() || old.meta.nlink() == 1 || upper::is_copy(&upper),
         };
         if let Some(replaced) = old.take_if(is_replaced) {
@@ -197,7 +259,7 @@ impl Walk<'_> {
         if kind.is_dir() {
             self.directory(path, new, old)
         } else if kind.is_file() {
-            self.store(path, new, old)
+            self.store(path, &upper, new, old)
         } else if kind.is_symlink() {
             let target = of_local(&upper, upper.read_link())?;
             self.change(path, What::MakeLink(target.as_os_str().as_bytes().to_vec().into()));
@@ -214,12 +276,15 @@ impl Walk<'_> {
     fn directory(&mut self, path: &Path, new: &Metadata, old: Option<Old>) -> Result<()> {
         let Some(old) = old else { return self.new_directory(path, new) };
         let is_opaque = upper::is_opaque(&self.layer.upper.join(path));
+        self.unprotect(path, &old);
         if is_opaque {
             self.demand_unchanged(&old)?;
             self.remove_below(path, &old)?;
         }
         self.update_dir(path, new, &old, self.xattrs_of(&old)?)?;
-        self.entries(path, Some(old.path.as_path()).filter(|_| !is_opaque))
+        self.entries(path, Some(old.path.as_path()).filter(|_| !is_opaque))?;
+        self.protect(path, new);
+        Ok(())
     }
 
     /// Sets the mode separately only where needed: that overrides a default ACL of the parent.
@@ -227,10 +292,11 @@ impl Walk<'_> {
         let mode = new.mode() & MODE_MASK;
         let parent = self.layer.upper.join(path).with_file_name("");
         // Creating a directory takes this bit from the parent, not from the mode.
-        let own_setgid = mode & S_ISGID & !of_local(&parent, parent.metadata())?.mode() != 0;
+        let own_setgid = (mode ^ of_local(&parent, parent.metadata())?.mode()) & S_ISGID != 0;
         self.change(path, What::MakeDir(mode | OWNER_ALL));
         let set = SetAttr { mode: own_setgid.then_some(mode | OWNER_ALL), ..different(new, None) };
-        self.set_attributes(path, set, Xattrs::new())?;
+        self.set_attributes(path, set);
+        self.set_xattrs(path, &self.layer.upper.join(path), Xattrs::new())?;
         self.entries(path, None)?;
         // The final mode may forbid adding entries, and adding them moves the time.
         let mode = (mode & OWNER_ALL != OWNER_ALL).then_some(mode);
@@ -241,7 +307,11 @@ impl Walk<'_> {
 
     /// A difference in the attributes is the command's only if the directory is unchanged.
     fn update_dir(&mut self, path: &Path, new: &Metadata, old: &Old, had: Xattrs) -> Result<()> {
-        if self.set_attributes(path, different(new, Some(&old.meta)), had)? {
+        let set = different(new, Some(&old.meta));
+        let mode = set.mode.map(|mode| unprotected_mode(new).unwrap_or(mode));
+        self.set_attributes(path, SetAttr { mode, ..set });
+        let has_new_xattrs = self.set_xattrs(path, &self.layer.upper.join(path), had)?;
+        if has_new_xattrs || set != SetAttr::default() {
             let now = self.old(&old.path)?.ok_or_else(|| conflict(label(&old.path)))?;
             return self.demand_unchanged(&now);
         }
@@ -249,7 +319,14 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn store(&mut self, path: &Path, new: &Metadata, old: Option<Old>) -> Result<()> {
+    /// Stores the file `upper` at `path`.
+    fn store(
+        &mut self,
+        path: &Path,
+        upper: &Path,
+        new: &Metadata,
+        mut old: Option<Old>,
+    ) -> Result<()> {
         let place = self.layer.place(path);
         if let Some(old) = &old {
             self.demand_unchanged(old)?;
@@ -264,34 +341,50 @@ impl Walk<'_> {
             }
             self.links.insert((new.dev(), new.ino()), place.clone());
         }
-        let set = different(new, old.as_ref().map(|old| &old.meta));
-        // Setting a `user.*` attribute needs write permission.
-        let (upper, mode) = (self.layer.upper.join(path), new.mode() & MODE_MASK);
-        let needs_write =
-            old.is_none() && mode & OWNER_WRITE == 0 && !user_xattrs(&upper)?.is_empty();
-        let content = NewContent {
-            mode: Some(if needs_write { mode | OWNER_WRITE } else { mode }),
-            set: Some(set_attr_to(&with_mtime(new, set))),
-            ..NewContent::default()
-        };
-        let data = Content::File(upper, new.len());
-        self.plan.store(&label(path), place, content, data);
-        let had = old.map(|old| self.xattrs_of(&old)).transpose()?.unwrap_or_default();
-        self.set_attributes(path, SetAttr::default(), had)?;
+        // The server stores no data in a file that was read-only when the transaction began.
+        let mut keeps_data = false;
+        if let Some(file) = old.as_ref().filter(|old| is_read_only(&old.meta)) {
+            keeps_data = upper::has_same_data(upper, &self.layer.lower.join(&file.path))?;
+            if !keeps_data && file.meta.nlink() == 1 {
+                self.change(path, What::Remove(true));
+                old = None;
+            }
+        }
+        let had = old.as_ref().map(|old| self.xattrs_of(old)).transpose()?.unwrap_or_default();
+        // Changing a `user.*` attribute needs write permission.
+        let mode = new.mode() & MODE_MASK;
+        let needs_write = mode & OWNER_WRITE == 0 && user_xattrs(upper)? != had;
+        let mut set = different(new, old.as_ref().map(|old| &old.meta));
+        if needs_write && old.is_some() {
+            set.mode = Some(mode | OWNER_WRITE);
+        }
+        if keeps_data {
+            self.set_attributes(path, with_mtime(new, set));
+        } else {
+            let content = NewContent {
+                mode: Some(if needs_write { mode | OWNER_WRITE } else { mode }),
+                set: Some(set_attr_to(&with_mtime(new, set))),
+                ..NewContent::default()
+            };
+            self.plan.store(&label(path), place, content, Content::File(upper.into(), new.len()));
+        }
+        self.set_xattrs(path, upper, had)?;
         if needs_write {
-            let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
-            self.change(path, What::Set(set_attr_to(&set)));
+            self.set_mode(path, mode);
         }
         Ok(())
     }
 
-    /// Applies `set` and the changes of `user.*` attributes. Returns whether there were any.
-    fn set_attributes(&mut self, path: &Path, set: SetAttr, had: Xattrs) -> Result<bool> {
-        let has = user_xattrs(&self.layer.upper.join(path))?;
-        let is_changed = set != SetAttr::default() || has != had;
+    fn set_attributes(&mut self, path: &Path, set: SetAttr) {
         if set != SetAttr::default() {
             self.change(path, What::Set(set_attr_to(&set)));
         }
+    }
+
+    /// Gives `path` the `user.*` attributes of `upper`. Returns whether they differ from `had`.
+    fn set_xattrs(&mut self, path: &Path, upper: &Path, had: Xattrs) -> Result<bool> {
+        let has = user_xattrs(upper)?;
+        let is_changed = has != had;
         for (name, _) in had.iter().filter(|(name, _)| has.iter().all(|(other, _)| other != name)) {
             self.change(path, What::RemoveXattr(name.clone().into()));
         }
@@ -305,6 +398,7 @@ impl Walk<'_> {
     fn remove(&mut self, path: &Path, old: &Old) -> Result<()> {
         self.demand_unchanged(old)?;
         if old.meta.is_dir() {
+            self.unprotect(path, old);
             self.remove_below(path, old)?;
         }
         self.change(path, What::Remove(true));
@@ -330,16 +424,25 @@ impl Walk<'_> {
     }
 
     fn xattrs_of(&self, old: &Old) -> Result<Xattrs> {
-        let lower = self.layer.lower.join(&old.path);
-        of_local(&lower, xattrs::read(&lower))
+        user_xattrs(&self.layer.lower.join(&old.path))
     }
 }
 
-/// The `user.*` attributes of a path in the upper layer, without those of the overlay.
-fn user_xattrs(upper: &Path) -> Result<Xattrs> {
-    let mut all = of_local(upper, xattrs::read(upper))?;
-    all.retain(|(name, _)| !name.starts_with(b"user.overlay."));
+/// The `user.*` attributes of a path, without those of the overlay.
+fn user_xattrs(path: &Path) -> Result<Xattrs> {
+    let mut all = of_local(path, xattrs::read(path))?;
+    all.retain(|(name, _)| !upper::is_mark(name));
     Ok(all)
+}
+
+/// The mode that lets the caller change a directory; `None` if it is unnecessary or cannot be set.
+fn unprotected_mode(dir: &Metadata) -> Option<u32> {
+    let is_protected = !local::is_root() && dir.mode() & OWNER_ALL != OWNER_ALL;
+    (is_protected && dir.uid() == local::user()).then_some(dir.mode() & MODE_MASK | OWNER_ALL)
+}
+
+fn is_read_only(file: &Metadata) -> bool {
+    !local::is_root() && file.mode() & OWNER_WRITE == 0
 }
 
 fn with_mtime(new: &Metadata, set: SetAttr) -> SetAttr {

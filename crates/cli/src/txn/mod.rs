@@ -1,10 +1,11 @@
 //! `dfs txn`: applies a set of changes atomically.
 //!
 //! The changes come from a file (`script`), or from a command that runs in a private overlay
-//! (`private`, `layer`). Either becomes a `Plan` of conditions and changes, sent as one
+//! (`private`, `overlay`, `layer`). Either becomes a `Plan` of conditions and changes, sent as one
 //! transaction.
 
 mod layer;
+mod overlay;
 mod plan;
 mod private;
 mod script;
@@ -20,6 +21,7 @@ use dfs_core::Code;
 use dfs_core::time::Timestamp;
 use dfs_proto::call::Reply;
 use layer::{Baseline, Layer};
+use overlay::Server;
 use plan::{Plan, Refusal};
 use std::ffi::OsString;
 use std::fs::Permissions;
@@ -119,19 +121,20 @@ pub async fn run(command: &[OsString]) -> Result<()> {
     let private = Permissions::from_mode(0o700);
     let made = tempfile::Builder::new().prefix("dfs-txn-").permissions(private).tempdir_in(&above);
     let folder = made.map_err(|error| Failure::of_local(&above, &error))?;
-    let view = private::View::new(at.clone(), folder.path(), command)?;
+    let mut view = private::View::new(at.clone(), folder.path(), command)?;
     let upper = private::upper(folder.path());
     let top = upper::of_local(&upper, upper.metadata())?;
-    // Leave signals from the terminal to the command.
-    let patient = signal(SignalKind::interrupt());
-    let _patient = patient.map_err(|error| Failure::of_system("signals", &error))?;
-    let ended = tokio::task::spawn_blocking(move || view.run()).await;
-    let ended = ended.map_err(|_| Failure::line("cannot wait for the command"))??;
+    let server = view.start_server();
+    let ended = wait_for(view, server.as_ref()).await?;
     if !ended.success() {
+        private::unprotect(&upper);
         return Err(Failure::Ended(code_of(ended)));
     }
     let there = TreePath::new(b"", &there);
-    let done = match (Layer { upper: &upper, top, lower: &at, there, baseline }).changes() {
+    let linked = server.map_or(Ok(None), |server| server.finish());
+    let layer =
+        linked.map(|linked| Layer { upper: &upper, top, linked, lower: &at, there, baseline });
+    let done = match layer.and_then(|layer| layer.changes()) {
         Ok(plan) if plan.is_empty() => Ok(()),
         Ok(plan) => plan.commit(&client).await.map_err(|refusal| {
             match (refusal.error.code, &refusal.label) {
@@ -141,11 +144,29 @@ pub async fn run(command: &[OsString]) -> Result<()> {
         }),
         Err(failure) => Err(failure),
     };
-    done.map_err(|failure| {
+    done.map(|()| private::unprotect(&upper)).map_err(|failure| {
         let kept = folder.keep();
         failure
             .hint(format!("what the command wrote is in {}", text::shown(&private::upper(&kept))))
     })
+}
+
+/// Runs the command of a view. Signals from the terminal are left to the command.
+async fn wait_for(view: private::View, server: Option<&Server>) -> Result<ExitStatus> {
+    let interrupts = signal(SignalKind::interrupt());
+    let mut interrupts = interrupts.map_err(|error| Failure::of_system("signals", &error))?;
+    let mut command = tokio::task::spawn_blocking(move || view.run());
+    let mut is_echo = false;
+    loop {
+        tokio::select! {
+                    ended = &mut command => {
+                        return ended.map_err(|_| Failure::line("cannot wait for the command"))?;
+                    }
+                    Some(()) = interrupts.recv() => {
+         is_echo = !is_echo && server.is_some_and(Server::interrupt);
+        }
+                }
+    }
 }
 
 /// The exit code by shell convention.

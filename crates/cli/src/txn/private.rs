@@ -1,11 +1,17 @@
 //! A private view of a directory for one command: an overlay mount in its own mount namespace. The
 //! command's changes go to the upper layer, and no other process sees them.
+//!
+//! Root uses overlayfs. Other users get a FUSE mount that `overlay` serves, or overlayfs if they
+//! cannot mount FUSE.
 
+use super::overlay::{self, Server};
 use crate::failure::{Failure, Result};
 use crate::{local, mounts, text};
 use clap::Args;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::prctl::set_pdeathsig;
+use nix::sys::signal::Signal;
 use std::ffi::{OsStr, OsString};
 use std::fs::{Permissions, set_permissions};
 use std::io;
@@ -18,6 +24,9 @@ use std::process::{Command, ExitStatus};
 /// The directory and the command of an overlay.
 #[derive(Clone, Debug, Args)]
 pub struct View {
+    /// Mount FUSE if possible
+    #[arg(long)]
+    fuse: bool,
     /// The directory to cover
     at: PathBuf,
     /// The directory that holds the layers
@@ -66,7 +75,17 @@ impl View {
         }
         set_permissions(&top, shown.permissions())
             .map_err(|error| Failure::of_local(&top, &error))?;
-        Ok(View { at, folder: folder.into(), command: command.into() })
+        Ok(View { fuse: false, at, folder: folder.into(), command: command.into() })
+    }
+
+    /// Starts the FUSE server for this view, if it should have one.
+    pub fn start_server(&mut self) -> Option<Server> {
+        if local::is_root() {
+            return None;
+        }
+        let server = Server::start(&self.at, &upper(&self.folder), &work(&self.folder))?;
+        self.fuse = true;
+        Some(server)
     }
 
     /// Runs the command and waits for it. Only a single-threaded process can enter a new namespace,
@@ -74,9 +93,10 @@ impl View {
     pub fn run(&self) -> Result<ExitStatus> {
         let own = std::env::current_exe().map_err(|error| Failure::of_system("dfs", &error))?;
         let mut inside = Command::new(own);
-        inside.args(["txn", "inside"]).args([&self.at, &self.folder]).arg("--").args(&self.command);
+        inside.args(["txn", "inside"]).args(self.fuse.then_some("--fuse"));
+        inside.args([&self.at, &self.folder]).arg("--").args(&self.command);
         let ended = inside.status().map_err(|error| Failure::of_system("dfs", &error));
-        // The kernel leaves a directory that only root could remove. It is absent if the mount
+        // Overlayfs leaves a directory that only root could remove. It is absent if that mount
         // failed.
         let _ = set_permissions(work(&self.folder).join("work"), Permissions::from_mode(0o700));
         ended
@@ -111,6 +131,10 @@ impl View {
         }
         let (nothing, all) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
         mount(nothing, "/", nothing, all, nothing)?;
+        if self.fuse && overlay::connect(&self.at, &work(&self.folder))? {
+            // The command cannot work without the server of its mount.
+            return Ok(set_pdeathsig(Signal::SIGTERM)?);
+        }
         let (source, kind) = (Some(mounts::TXN_VIEW), Some("overlay"));
         let overlay =
             |options: &OsStr| mount(source, &self.at, kind, MsFlags::empty(), Some(options));
@@ -121,6 +145,17 @@ impl View {
             overlay(&options)?;
         }
         Ok(())
+    }
+}
+
+/// Makes the directories of a layer writable, so that it can be removed.
+pub fn unprotect(layer: &Path) {
+    let mut dirs = vec![layer.to_path_buf()];
+    while let Some(dir) = dirs.pop() {
+        let _ = set_permissions(&dir, Permissions::from_mode(0o700));
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        dirs.extend(below.map(|entry| entry.path()));
     }
 }
 

@@ -1,18 +1,22 @@
-//! Reads the upper layer of an overlay, as `overlayfs.rst` of the kernel documentation describes it.
+//! The format of an overlay's upper layer, as `overlayfs.rst` of the kernel documentation describes
+//! it.
 
 use crate::failure::{Failure, Result};
 use crate::local;
-use rustix::fs::lgetxattr;
+use rustix::fs::{CWD, FileType, Mode, XattrFlags, lgetxattr, lsetxattr, mknodat};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::Metadata;
-use std::io;
+use std::fs::{File, Metadata};
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// Most bytes of a mark; a redirect is a path.
 const MARK_MAX: usize = 4096;
+
+/// Bytes that a comparison reads at a time.
+const COMPARED_BYTES: u64 = 1 << 20;
 
 /// Adds the path to an error.
 pub fn of_local<T>(path: &Path, done: io::Result<T>) -> Result<T> {
@@ -38,7 +42,8 @@ pub fn is_opaque(path: &Path) -> bool {
     mark(path, "opaque").is_some_and(|mark| mark == b"y")
 }
 
-/// Whether it was copied from the lower layer. Files with several names lack this mark.
+/// Whether it was copied from the lower layer. The kernel omits this mark from files with several
+/// names.
 pub fn is_copy(path: &Path) -> bool {
     mark(path, "origin").is_some()
 }
@@ -52,6 +57,21 @@ pub fn original(path: &Path) -> Option<u64> {
         u64::from(u32::from_ne_bytes([handle[at], handle[at + 1], handle[at + 2], handle[at + 3]]))
     };
     Some(half(0) << 32 | half(4)).filter(|ino| *ino != 0)
+}
+
+/// Whether a copy still has the data of the lower file.
+pub fn has_same_data(copy: &Path, lower: &Path) -> Result<bool> {
+    let files = (of_local(copy, File::open(copy))?, of_local(lower, File::open(lower))?);
+    let next = |path: &Path, file: &File| {
+        let mut data = Vec::new();
+        of_local(path, file.take(COMPARED_BYTES).read_to_end(&mut data)).map(|_| data)
+    };
+    loop {
+        let (new, old) = (next(copy, &files.0)?, next(lower, &files.1)?);
+        if new != old || new.is_empty() {
+            return Ok(new == old);
+        }
+    }
 }
 
 /// The old path of each renamed directory, by its new path. Both are relative to the layer.
@@ -79,10 +99,50 @@ pub fn renamed_directories(upper: &Path) -> Result<BTreeMap<PathBuf, PathBuf>> {
     Ok(renamed)
 }
 
+/// Whether a `user.*` attribute belongs to the overlay.
+pub fn is_mark(xattr: &[u8]) -> bool {
+    xattr.starts_with(b"user.overlay.")
+}
+
+/// Records that a name was removed.
+pub fn make_whiteout(path: &Path) -> io::Result<()> {
+    Ok(mknodat(CWD, path, FileType::CharacterDevice, Mode::empty(), 0)?)
+}
+
+/// Makes a directory hide the lower directory of its name.
+pub fn mark_opaque(path: &Path) -> io::Result<()> {
+    set_mark(path, "opaque", b"y")
+}
+
+/// Records the inode that it was copied from, for [`original`].
+pub fn mark_copy(path: &Path, ino: u64) -> io::Result<()> {
+    let handle = [(ino >> 32) as u32, ino as u32, 0].map(u32::to_ne_bytes);
+    set_mark(path, "origin", handle.as_flattened())
+}
+
+/// Records the old path of a renamed directory, relative to the layer.
+pub fn mark_renamed(path: &Path, old: &Path) -> io::Result<()> {
+    set_mark(path, "redirect", Path::new("/").join(old).as_os_str().as_bytes())
+}
+
+/// Checks that the file system of a directory can hold whiteouts and marks.
+pub fn probe(dir: &Path) -> io::Result<()> {
+    let probe = tempfile::tempdir_in(dir)?;
+    make_whiteout(&probe.path().join("whiteout"))?;
+    mark_opaque(probe.path())
+}
+
+fn xattr_of_mark(name: &str) -> String {
+    format!("{}.overlay.{name}", if local::is_root() { "trusted" } else { "user" })
+}
+
+fn set_mark(path: &Path, name: &str, value: &[u8]) -> io::Result<()> {
+    Ok(lsetxattr(path, xattr_of_mark(name), value, XattrFlags::empty())?)
+}
+
 fn mark(path: &Path, name: &str) -> Option<Vec<u8>> {
-    let space = if local::is_root() { "trusted" } else { "user" };
     let mut value = vec![0; MARK_MAX];
-    let len = lgetxattr(path, format!("{space}.overlay.{name}"), &mut value[..]).ok()?;
+    let len = lgetxattr(path, xattr_of_mark(name), &mut value[..]).ok()?;
     value.truncate(len);
     Some(value)
 }
