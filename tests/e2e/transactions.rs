@@ -1,5 +1,7 @@
 //! `dfs txn`: a command's changes become visible atomically, or not at all.
 
+mod without_root;
+
 use dfs_tests::mount::Mount;
 use dfs_tests::world::World;
 use dfs_tests::{programs, shell, sizes, wait, world};
@@ -36,6 +38,13 @@ fn require_overlayfs(w: &World) {
     let mounted = mount(kind, &merged, kind, MsFlags::empty(), Some(options.as_str()));
     dfs_fixtures::require(mounted.is_ok(), "a temporary directory that supports overlayfs");
     umount2(&merged, MntFlags::MNT_DETACH).expect("cannot unmount the probe");
+}
+
+/// Sets the mode of `/dev/fuse` in the test's own mount namespace. With 666, as udev sets it, a
+/// user other than root gets the FUSE overlay; with 600, overlayfs.
+fn set_fuse_mode(w: &World, mode: &str) {
+    let script = format!("mknod -m {mode} fuse c 10 229; mount --bind fuse /dev/fuse");
+    shell::script(STEP, &w.folder(&format!("device-{mode}")), &script);
 }
 
 /// Returns a script that writes `number` to all files, recreating some. File 1 is written last.
@@ -187,18 +196,24 @@ fn on_local_disk(w: &World, script: &str) -> String {
 
 #[test]
 fn regression_renames_and_mode_changes_of_others_are_conflicts() {
-    changes_of_others_are_conflicts("");
+    changes_of_others_are_conflicts("", "666");
 }
 
 #[test]
 fn regression_renames_and_mode_changes_are_conflicts_without_root() {
-    changes_of_others_are_conflicts(USER);
+    changes_of_others_are_conflicts(USER, "666");
 }
 
-fn changes_of_others_are_conflicts(user: &'static str) {
-    world::run(LIMIT, move |w| {
+#[test]
+fn regression_renames_and_mode_changes_are_conflicts_without_root_or_fuse() {
+    changes_of_others_are_conflicts(USER, "600");
+}
+
+fn changes_of_others_are_conflicts(user: &'static str, fuse_mode: &'static str) {
+    world::run_apart(LIMIT, move |w| {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
+        set_fuse_mode(w, fuse_mode);
         let cases = [
             ("rm -r out", "mv thesis out/thesis"),
             ("rm -r out", "mv out/a a"),
@@ -230,14 +245,15 @@ fn changes_of_others_are_conflicts(user: &'static str) {
 
 #[test]
 fn unrelated_changes_of_others_are_kept_and_do_not_conflict() {
-    world::run(LIMIT, |w| {
+    world::run_apart(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
         let command =
             "sed -i s/p/q/ page; echo 1 > out/mine; rm out/a; chmod 700 private; mv thesis draft";
         let other = "echo 2 > out/theirs; mv empty out/sub; rm link; chmod 700 spare";
         let expected = on_local_disk(w, &format!("{command}; {other}"));
-        for user in ["", USER] {
+        for (user, fuse_mode) in [("", "660"), (USER, "666"), (USER, "600")] {
+            set_fuse_mode(w, fuse_mode);
             let (output, _) = run_with_other(w, (&a, &b), user, (command, other));
             assert!(output.status.success(), "{user}: {}", shell::describe(&output));
             assert_eq!(shell::script(STEP, &b.at("t"), LISTING), expected, "{user}");
@@ -275,9 +291,10 @@ fn conflicts_are_found_across_a_restart_of_the_server() {
 
 #[test]
 fn regression_directories_are_renamed_in_a_transaction() {
-    world::run(LIMIT, |w| {
+    world::run_apart(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
+        set_fuse_mode(w, "666");
         // Unlike mv(1), this does not fall back to copying.
         let define = "rename() { perl -e 'rename $ARGV[0], $ARGV[1] or die $!' \"$@\"; }";
         for command in [
@@ -290,29 +307,38 @@ fn regression_directories_are_renamed_in_a_transaction() {
             "rename out new; rename new/sub spare/sub; rm -r new",
         ] {
             let command = format!("{define}; {command}");
-            let (output, _) = run_with_other(w, (&a, &b), "", (&command, ""));
-            assert!(output.status.success(), "{command}: {}", shell::describe(&output));
-            for mount in [&a, &b] {
-                let found = shell::script(STEP, &mount.at("t"), LISTING);
-                assert_eq!(found, on_local_disk(w, &command), "{command}");
+            for user in ["", USER] {
+                let (output, _) = run_with_other(w, (&a, &b), user, (&command, ""));
+                assert!(output.status.success(), "{user} {command}: {}", shell::describe(&output));
+                for mount in [&a, &b] {
+                    let found = shell::script(STEP, &mount.at("t"), LISTING);
+                    assert_eq!(found, on_local_disk(w, &command), "{user} {command}");
+                }
             }
         }
-        let (output, _) = run_with_other(w, (&a, &b), "", ("mv out new", "echo 1 > out/theirs"));
-        assert!(output.status.success(), "{}", shell::describe(&output));
-        assert_eq!(fs::read_to_string(b.at("t/new/theirs")).unwrap(), "1\n");
-        // Without root the directory is copied, and the copy lacks the other client's file.
+        for user in ["", USER] {
+            let case = ("mv out new", "echo 1 > out/theirs");
+            let (output, _) = run_with_other(w, (&a, &b), user, case);
+            assert!(output.status.success(), "{user}: {}", shell::describe(&output));
+            assert_eq!(fs::read_to_string(b.at("t/new/theirs")).unwrap(), "1\n");
+        }
+        // Without root and FUSE the directory is copied, and the copy lacks the other client's
+        // file.
+        set_fuse_mode(w, "600");
         let (output, seen) = run_with_other(w, (&a, &b), USER, ("mv out new", ": > out/theirs"));
         assert!(shell::describe(&output).contains("has changed it meanwhile"));
         assert_eq!(shell::script(STEP, &b.at("t"), LISTING), seen);
     });
 }
 
-/// Without root, `rename` of an existing directory fails with `EXDEV`, and mv(1) copies it.
+/// Without root and FUSE, `rename` of an existing directory fails with `EXDEV`, and mv(1) copies
+/// it.
 #[test]
 fn regression_directory_moved_without_root_keeps_its_contents_and_attributes() {
-    world::run(LIMIT, |w| {
+    world::run_apart(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
+        set_fuse_mode(w, "600");
         let (tools, dfs) = (w.folder("tools"), programs::ours("dfs"));
         let (tools, dfs) = (tools.display(), dfs.display());
         let prepare = format!(
