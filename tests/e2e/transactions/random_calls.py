@@ -134,8 +134,13 @@ CALLS = [
     (2, write_mapped, lambda: (open_file(), rng.randrange(256))),
 ]
 
-at_start = [entry.stat(follow_symlinks=False) for entry in walk()]
-read_only_and_linked = {s.st_ino for s in at_start if s.st_nlink > 1 and not s.st_mode & 0o200}
+read_only_and_linked = {}
+for entry in walk():
+    found = entry.stat(follow_symlinks=False)
+    if entry.is_file() and found.st_nlink > 1 and not found.st_mode & stat.S_IWUSR:
+        # The descriptor keeps a local file system from reusing the number.
+        read_only_and_linked[found.st_ino] = os.open(entry.path, os.O_PATH)
+
 for _ in range(int(sys.argv[2])):
     [(_, call, choose)] = rng.choices(CALLS, [weight for weight, _, _ in CALLS])
     arguments = choose()
