@@ -15,7 +15,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/api/grpc/gate.rs",
         ],
     ),
-    ("fuser", &["dfs-fuse/src/"]),
+    ("fuser", &["crates/cli/src/txn/overlay/fuse.rs", "dfs-fuse/src/"]),
     ("globset", &["dfs-server/src/paths/list.rs"]),
     ("http_body", &["proto/src/bulk/receiving.rs", "proto/src/bulk/sending.rs"]),
     (
@@ -76,6 +76,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/client/src/clock.rs",
             "dfs-fuse/src/",
             "crates/cli/src/local.rs",
+            "crates/cli/src/txn/overlay/",
             "crates/cli/src/txn/private.rs",
             "crates/cli/src/sync/eyes.rs",
             "crates/cli/src/sync/host.rs",
@@ -199,6 +200,7 @@ const OWNERS: &[(&str, &[&str])] = &[
 /// of local system calls, or send replies that the FUSE protocol prescribes.
 const ERRNO_READERS: &[&str] = &[
     "dfs-server/src/storage/datadir.rs",
+    "crates/cli/src/txn/overlay/",
     "crates/client/src/cache/disk.rs",
     "dfs-fuse/src/attr.rs",
     "dfs-fuse/src/driver/",
