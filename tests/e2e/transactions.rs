@@ -122,6 +122,20 @@ fn command_that_fails_or_conflicts_changes_nothing() {
 }
 
 #[test]
+fn regression_replacing_a_hard_link_leaves_the_other_names_unchanged() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        require_overlayfs(w);
+        shell::script(STEP, a.path(), "echo old > kept; ln kept removed; ln kept edited");
+        let done = run(&a, "rm removed; echo new > removed; sed -i s/old/new/ edited");
+        assert!(done.status.success(), "{done:?}");
+        for (name, wanted) in [("kept", "old\n"), ("removed", "new\n"), ("edited", "new\n")] {
+            assert_eq!(fs::read_to_string(b.at(name)).unwrap(), wanted, "{name}");
+        }
+    });
+}
+
+#[test]
 fn kills_of_the_server_leave_all_changes_of_a_command_or_none() {
     world::run(sizes::limit(LIMIT), |w| {
         let (server, a, b) = w.two_mounts();

@@ -229,9 +229,9 @@ impl Walk<'_> {
             _ if old.meta.file_type() != new.file_type() => true,
             _ if old.meta.is_dir() => false,
             Some(ino) if old.meta.is_file() => ino != old.meta.ino(),
-            _ if self.layer.linked.is_some() => true,
-            // The kernel's copy of a file with several names has no mark, but is the same file.
-            _ => !old.meta.is_file() || old.meta.nlink() == 1 || upper::is_copy(&upper),
+            // The kernel's copy of a file with several names has no mark, like a new file. Updating
+            // the old inode could overwrite the other names, which the command saw unchanged.
+            _ => true,
         };
         if let Some(replaced) = old.take_if(is_replaced) {
             self.remove(path, &replaced)?;
