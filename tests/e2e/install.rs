@@ -23,7 +23,7 @@ struct System {
     script: PathBuf,
     /// A directory that all users can access.
     open: PathBuf,
-    _others: [SystemOverlay; 2],
+    _others: [SystemOverlay; 3],
 }
 
 impl System {
@@ -32,7 +32,7 @@ impl System {
             covers: ["/usr/local", "/sbin"].map(|folder| SystemOverlay::over(w, folder)),
             script: programs::workspace().join("scripts/install"),
             open: PathBuf::from("/mnt"),
-            _others: ["/etc", "/mnt"].map(|folder| SystemOverlay::over(w, folder)),
+            _others: ["/etc", "/mnt", "/var/cache"].map(|folder| SystemOverlay::over(w, folder)),
         };
         // Hide any existing installation, so that it cannot stand in for the one under test.
         let remove = "rm -f /usr/local/bin/dfs-* /sbin/mount.dfs /sbin/*mount.fuse.dfs";
