@@ -17,8 +17,6 @@ pub mod mapping;
 pub mod mount;
 pub mod network;
 pub mod person;
-#[path = "../../dfs-server/src/storage/metadata/postgres/server.rs"]
-pub mod postgresql;
 pub mod process;
 pub mod programs;
 pub mod register;
@@ -34,5 +32,5 @@ pub mod tree;
 pub mod unwrapped;
 pub mod wait;
 pub mod world;
-#[path = "../../crates/oracle/tests/zookeeper/mod.rs"]
-pub mod zookeeper;
+
+pub use dfs_fixtures::{postgresql, zookeeper};

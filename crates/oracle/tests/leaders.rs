@@ -1,9 +1,7 @@
 //! Leader election against a real ZooKeeper.
 
-#[allow(dead_code, reason = "the end-to-end tests use all of it")]
-mod zookeeper;
-
 use dfs_core::Code;
+use dfs_fixtures::zookeeper;
 use dfs_oracle::{LeaderLookup, ZooKeeper, leader_of};
 use std::sync::Arc;
 use std::sync::mpsc::channel;

@@ -1,6 +1,6 @@
 //! Helper processes that each run one side of an exchange.
 
-use crate::kdc::Kdc;
+use dfs_fixtures::kdc::Kdc;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};

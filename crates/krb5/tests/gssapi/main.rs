@@ -3,14 +3,12 @@
 
 mod ends;
 mod http;
-#[path = "../kdc/mod.rs"]
-mod kdc;
 mod login;
 mod mounts;
 mod site;
 
+use dfs_fixtures::kdc::Kdc;
 use ends::{End, Said, exchange};
-use kdc::Kdc;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 

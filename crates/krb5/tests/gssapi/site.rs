@@ -1,6 +1,6 @@
 //! A server with Kerberos authentication. The workspace's programs must already be built.
 
-use crate::kdc::Kdc;
+use dfs_fixtures::kdc::Kdc;
 use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
