@@ -1,8 +1,10 @@
-//! Time types: a boot-time clock for leases, and wall time for file times only.
+//! Time types: a boot-time clock for leases, and wall time for file times only. Also the parser of
+//! durations in options.
 
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
+use time::UtcDateTime;
 
 /// A reading of this machine's own clock that counts suspend (`CLOCK_BOOTTIME`). Readings of two
 /// machines are never compared (PROTOCOL 1, "Time").
@@ -49,22 +51,19 @@ impl Timestamp {
     pub fn as_nanos(self) -> i128 {
         i128::from(self.seconds) * 1_000_000_000 + i128::from(self.nanos)
     }
-    /// The UTC date and the second within that day, in the proleptic Gregorian calendar, which
-    /// repeats every 400 years. Years start in March here, so that the leap day comes last.
+
+    /// The UTC date in the proleptic Gregorian calendar, and the second within that day.
     pub fn date(self) -> (String, i64) {
-        const DAYS_OF_400_YEARS: i64 = 146_097;
-        // From 0000-03-01 to 1970-01-01.
-        const DAYS_BEFORE: i64 = 719_468;
-        let days = self.seconds.div_euclid(86_400) + DAYS_BEFORE;
-        let day_of_era = days.rem_euclid(DAYS_OF_400_YEARS);
-        let leap_days = day_of_era / 1460 - day_of_era / 36_524 + day_of_era / 146_096;
-        let year_of_era = (day_of_era - leap_days) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let month_from_march = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-        let month = (month_from_march + 2) % 12 + 1;
-        let year = days.div_euclid(DAYS_OF_400_YEARS) * 400 + year_of_era + i64::from(month <= 2);
-        (format!("{year:04}-{month:02}-{day:02}"), self.seconds.rem_euclid(86_400))
+        // The library ends at year 9999, but a file can have any time. The calendar repeats every
+        // 400 years, so only the position within that cycle is converted.
+        const CYCLE_YEARS: i64 = 400;
+        const CYCLE_SECONDS: i64 = 146_097 * DAY_SECONDS;
+        const DAY_SECONDS: i64 = 86_400;
+        let date = UtcDateTime::from_unix_timestamp(self.seconds.rem_euclid(CYCLE_SECONDS))
+            .expect("the years from 1970 to 2369 are in range");
+        let year = i64::from(date.year()) + self.seconds.div_euclid(CYCLE_SECONDS) * CYCLE_YEARS;
+        let (month, day) = (u8::from(date.month()), date.day());
+        (format!("{year:04}-{month:02}-{day:02}"), self.seconds.rem_euclid(DAY_SECONDS))
     }
 }
 
@@ -75,6 +74,16 @@ impl fmt::Display for Timestamp {
         let (hour, minute) = (second / 3600, second / 60 % 60);
         write!(f, "{date}T{hour:02}:{minute:02}:{:02}.{:09}Z", second % 60, self.nanos)
     }
+}
+
+/// Parses a whole number with one of `units`, such as `ms`, `s`, `min` or `h`, in either case. The
+/// unit `""` admits a bare number of seconds. `None` for any other text, or if it does not fit.
+pub fn parse_duration(text: &str, units: &[&str]) -> Option<Duration> {
+    // The library reads `5M` as months and `1 5s` as 15 s, and a sum of terms can make it panic.
+    let text = text.to_ascii_lowercase();
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let implied = if unit.is_empty() { "s" } else { "" };
+    units.contains(&unit).then(|| humantime::parse_duration(&format!("{text}{implied}")).ok())?
 }
 
 #[cfg(test)]
@@ -90,8 +99,34 @@ mod tests {
             (1_777_627_800, "2026-05-01T09:30:00.000000012Z"),
             (4_107_542_399, "2100-02-28T23:59:59.000000012Z"),
             (4_107_542_400, "2100-03-01T00:00:00.000000012Z"),
+            (253_402_300_800, "10000-01-01T00:00:00.000000012Z"),
+            (-62_167_219_200, "0000-01-01T00:00:00.000000012Z"),
+            (-62_167_219_201, "-001-12-31T23:59:59.000000012Z"),
+            (i64::MAX, "292277026596-12-04T15:30:07.000000012Z"),
+            (i64::MIN, "-292277022657-01-27T08:29:52.000000012Z"),
         ] {
             assert_eq!(Timestamp { seconds, nanos: 12 }.to_string(), text);
+        }
+    }
+
+    #[test]
+    fn durations_keep_the_meaning_of_every_released_spelling() {
+        let parse = |text| parse_duration(text, &["", "ms", "s", "sec", "m", "min", "h"]);
+        for (texts, ms) in [
+            (&["0", "00", "0s"][..], 0),
+            (&["500ms"], 500),
+            (&["7", "007", "7s", "7S", "7sec", "7Sec"], 7_000),
+            (&["5m", "5M", "5min", "5MIN"], 300_000),
+            (&["24h", "24H"], 86_400_000),
+        ] {
+            for text in texts {
+                assert_eq!(parse(text), Some(Duration::from_millis(ms)), "{text}");
+            }
+        }
+        let too_long = ["18446744073709551615h", "18446744073709551615s 1000ms"];
+        for wrong in ["", "s", "-1", "+1", "1 5s", "1.5h", "1d", "5\u{e9}"].iter().chain(&too_long)
+        {
+            assert_eq!(parse(wrong), None, "{wrong}");
         }
     }
 }
