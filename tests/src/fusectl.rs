@@ -1,5 +1,6 @@
 //! The kernel's mount table, and the FUSE control files that abort a hung mount.
 
+use dfs_core::mountinfo;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
@@ -19,16 +20,18 @@ pub struct MountLine {
 
 /// Returns the topmost mount at `path`.
 pub fn mounted(path: &Path) -> Option<MountLine> {
-    let text = std::fs::read_to_string("/proc/self/mountinfo").expect("no mountinfo");
-    let wanted = path.to_str().expect("test paths are text");
-    let line = text.lines().rfind(|line| line.split(' ').nth(4) == Some(wanted))?;
-    let (left, right) = line.split_once(" - ")?;
-    let fields: Vec<&str> = left.split(' ').collect();
-    let minor = fields[2].split_once(':')?.1.parse().ok()?;
-    let mut rest = right.split(' ');
-    let kind = rest.next()?.to_owned();
-    let options = format!("{},{}", fields[5], rest.nth(1).unwrap_or_default());
-    Some(MountLine { minor, kind, options })
+    table().split(|byte| *byte == b'\n').rev().find_map(|line| {
+        let mount = mountinfo::parse(line).find(|mount| mount.mountpoint == path)?;
+        let minor = mount.device.split_once(':')?.1.parse().ok()?;
+        // The programs do not need the per-mount options, so `Mounted` omits that field.
+        let own = String::from_utf8_lossy(line.split(|byte| *byte == b' ').nth(5)?);
+        let options = format!("{own},{}", mount.super_options);
+        Some(MountLine { minor, kind: mount.fstype, options })
+    })
+}
+
+fn table() -> Vec<u8> {
+    std::fs::read("/proc/self/mountinfo").expect("no mountinfo")
 }
 
 /// The control files of the FUSE mount at `path`.
@@ -71,13 +74,11 @@ pub fn detach(path: &Path) {
 /// Detaches all dfs mounts from this process's private mount namespace. A copy left here would keep
 /// the file system alive after its owner unmounts it.
 pub(crate) fn leave_others() {
-    let table = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
+    let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
     let parent = nix::unistd::getppid().to_string();
-    assert_ne!(table("self"), table(&parent), "the mount table is not our own");
-    let text = std::fs::read_to_string("/proc/self/mountinfo").expect("no mountinfo");
-    let dfs = text.lines().filter(|line| line.contains(" - fuse.dfs "));
-    for path in dfs.filter_map(|line| line.split(' ').nth(4)) {
+    assert_ne!(namespace("self"), namespace(&parent), "the mount table is not our own");
+    for mount in mountinfo::parse(&table()).filter(|mount| mount.fstype == mountinfo::FSTYPE) {
         // Its owner may have unmounted it already.
-        let _ = umount2(path, MntFlags::MNT_DETACH);
+        let _ = umount2(&mount.mountpoint, MntFlags::MNT_DETACH);
     }
 }

@@ -1,4 +1,7 @@
 //! The table of mounts of a process (proc(5), `/proc/PID/mountinfo`).
+//!
+//! This parser works on bytes, because any user can add a mount point that is not UTF-8. The
+//! `procfs` crate requires UTF-8 and leaves octal escapes in the paths of this table.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -64,4 +67,18 @@ pub fn unescape(field: &[u8]) -> OsString {
         }
     }
     OsString::from_vec(out)
+}
+
+#[test]
+fn paths_may_contain_any_byte() {
+    let table = b"40 22 0:40 /a\\134040 /mnt/\xff\\040-\\012 rw shared:7 - fuse.dfs  rw\n";
+    let expected = Mounted {
+        device: "0:40".into(),
+        root: "/a\\040".into(),
+        mountpoint: OsString::from_vec(b"/mnt/\xff -\n".to_vec()).into(),
+        fstype: FSTYPE.into(),
+        source: OsString::new(),
+        super_options: "rw".into(),
+    };
+    assert_eq!(parse(table).collect::<Vec<_>>(), [expected]);
 }
