@@ -1,0 +1,184 @@
+"""Runs the code blocks of the README and of the install, library and backup guides as written.
+
+Each test follows one page from top to bottom. The commands that it types itself set up what the
+page's prose assumes, or check what the prose promises.
+"""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+from machines import SHARED, STEP_SECONDS, Machine, Network
+from pages import ROOT, Block, Page
+
+INSTALL = "docs/guide/install.md"
+# Larger than the files whose data is stored with the metadata.
+LARGE_FILE = "seq 200000"
+
+
+def installed(network: Network, name: str) -> Machine:
+    """Boot a machine and install dfs from source."""
+    machine = network.boot(name)
+    machine.run(Page(INSTALL).section("From source")[0])
+    return machine
+
+
+def serve_other_machines(guide: Page, server: Machine, client: Machine) -> None:
+    """Start a server with authentication, and mount it on the client."""
+    on_server, on_client = guide.section("Serve other machines")
+    invitation = re.search(r"dfs-invite:\S+", server.run(on_server)[-1])
+    assert invitation
+    assert "dfs login" in client.type("! dfs ls --server server /")
+    client.run(on_client, {"dfs-invite:…": invitation[0]})
+
+
+def test_readme(network: Network) -> None:
+    page = Page("README.md")
+    first_shell, second_shell, fstab = page.section("Quick start")
+    server = network.boot("server")
+    assert "127.0.0.1:7440" in server.run(first_shell)[-1]
+    assert "hello\n" in server.run(second_shell)
+    server.type("! findmnt /mnt/dfs")
+    server.stop_servers()
+
+    laptop = installed(network, "laptop")
+    serve_other_machines(Page(INSTALL), server, laptop)
+    laptop.type(f"umount /mnt/dfs && cat {laptop.file(fstab.text)} >>/etc/fstab && mount -a")
+    assert laptop.type("cat /mnt/dfs/hello.txt") == "hello\n"
+    fstab.passed()
+    page.assert_complete()
+
+
+def test_install_guide(network: Network) -> None:
+    page = Page(INSTALL)
+    from_clone, without_clone = page.section("From source")
+    server, laptop = network.boot("server"), network.boot("laptop")
+    server.run(from_clone)
+    laptop.type("cd /")
+    laptop.run(without_clone)
+
+    serve_other_machines(page, server, laptop)
+    assert laptop.type("stat -c '%U %a' /mnt/dfs") == "root 755\n"
+    laptop.type("echo saved >/mnt/dfs/file && umount /mnt/dfs")
+    server.stop_servers()
+    server.type("scripts/install --uninstall")
+    server.type("test ! -e /usr/local/bin/dfs-server && test -e /srv/dfs/format")
+    page.assert_complete()
+
+
+def compile_rust(block: Block, program: Path) -> None:
+    """Compile a block as the body of `main`, with the library of the debug build."""
+    assert block.language == "rust"
+    build = Path(os.environ["DFS_BIN_DIR"])
+    source = f"fn main() -> Result<(), Box<dyn std::error::Error>> {{\n{block.text}Ok(())\n}}"
+    library = ["--extern", f"dfs_library={build}/libdfs_library.rlib", "-L", f"{build}/deps"]
+    command = ["rustc", "--edition=2024", "-Dwarnings", "-Cstrip=symbols", *library]
+    command += ["-o", str(program), "-"]
+    subprocess.run(command, input=source.encode(), cwd=ROOT, check=True, timeout=STEP_SECONDS)
+
+
+def test_library_guide(network: Network) -> None:
+    page = Page("docs/guide/libraries.md")
+    installed(network, "server").type("dfs-server --data /srv/dfs --listen 0.0.0.0:7440")
+    laptop = network.boot("laptop")
+
+    [rust] = page.section("Rust")
+    compile_rust(rust, network.shared / "rust-example")
+    laptop.type(f"{SHARED}/rust-example")
+    rust.passed()
+
+    [c] = page.section("C")
+    assert laptop.run(c)[-1] == "LINE\n"
+    laptop.type("export DFS_SERVER=server")
+    assert laptop.type("dfs cat /notes.txt /FILE") == "first line\nLINE\n"
+
+    build, example = page.section("Python")
+    laptop.run(build)
+    laptop.type("pip install --quiet --no-compile fsspec pandas pyarrow")
+    laptop.type("mkdir /mnt/dfs && mount -t dfs server:/ /mnt/dfs && cd /mnt/dfs")
+    laptop.type("printf 'a,b\\n1,2\\n' >table.csv && printf 41 >total && mkdir tables")
+    convert = "import pandas; pandas.read_csv('table.csv').to_parquet('tables/all.parquet')"
+    laptop.type(f'python -c "{convert}" && cd && umount /mnt/dfs')
+    assert example.language == "python"
+    assert laptop.type(f"python {laptop.file(example.text, '.py')}") == "a,b\n\n"
+    assert laptop.type("dfs cat /total") == "42"
+    example.passed()
+    page.assert_complete()
+
+
+def attach_backup_disk(machine: Machine, disk: str) -> None:
+    """Mount a directory that outlives the machine at /backup."""
+    machine.type(f"mkdir -p /backup {SHARED}/{disk} && mount --bind {SHARED}/{disk} /backup")
+
+
+def back_up_new_files(page: Page, server: Machine, disk: str) -> None:
+    """Store two files, and run the backup commands before and after the second."""
+    [backup] = page.section("Backup")
+    attach_backup_disk(server, disk)
+    server.type("echo small >/tmp/small && dfs put /tmp/small /small")
+    server.run(backup)
+    server.type(f"{LARGE_FILE} >/tmp/large && dfs put /tmp/large /large")
+    server.run(backup)
+
+
+def assert_restored(client: Machine, server: str) -> None:
+    """Check the files of `back_up_new_files`."""
+    assert client.type(f"dfs cat --server {server} /small") == "small\n"
+    client.type(f"dfs cat --server {server} /large | cmp - <({LARGE_FILE})")
+
+
+def restore_with_authentication(page: Page, network: Network) -> None:
+    """Back up a server with authentication, and try each way to start the restored directory."""
+    [restore], [choices] = page.section("Restore"), page.section("With authentication")
+    server, laptop = installed(network, "server"), installed(network, "laptop")
+    serve_other_machines(Page(INSTALL), server, laptop)
+    laptop.type("umount /mnt/dfs")
+    back_up_new_files(page, server, "secured-backup")
+    server.type("mkdir -p /safe/place && cp -a /srv/dfs/security /safe/place")
+    restore_command, start = restore.commands()
+    for choice, keeps_clients in zip(choices.commands(), [True, False], strict=True):
+        server.stop_servers()
+        server.type("rm -rf /srv/restored")
+        server.type(restore_command)
+        status, refusal = server.attempt(start)
+        assert status != 0
+        assert "security" in refusal
+        server.type(choice)
+        server.type(f"{start} --listen 0.0.0.0:7440")
+        assert_restored(server, "localhost")
+        assert (laptop.attempt("dfs ls --server server /")[0] == 0) == keeps_clients
+    choices.passed()
+    laptop.switch_off()
+
+
+def restore_into_a_cluster(page: Page, network: Network, client: Machine) -> None:
+    """Restore the first backup to a new server with two more file stores."""
+    [cluster] = page.section("Into a cluster")
+    *on_server, on_store = cluster.commands()
+    server = installed(network, "server")
+    attach_backup_disk(server, "backup")
+    for command in on_server:
+        server.type(command)
+    for name in "store1", "store2":
+        installed(network, name).type(on_store.replace("store1", name))
+    client.eventually("dfs health --server server")
+    assert_restored(client, "server")
+    cluster.passed()
+
+
+def test_backup_guide(network: Network) -> None:
+    page = Page("docs/admin/backup.md")
+    server = installed(network, "server")
+    server.type("dfs-server --data /srv/dfs")
+    back_up_new_files(page, server, "backup")
+
+    [restore] = page.section("Restore")
+    spare = installed(network, "spare")
+    attach_backup_disk(spare, "backup")
+    spare.run(restore)
+    assert_restored(spare, "localhost")
+
+    restore_with_authentication(page, network)
+    restore_into_a_cluster(page, network, spare)
+    page.assert_complete()
