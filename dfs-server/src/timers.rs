@@ -93,12 +93,9 @@ impl Timers {
 }
 
 fn duration(text: &str) -> Option<Duration> {
-    let (digits, unit_ms) = match text.strip_suffix("ms") {
-        Some(digits) => (digits, 1),
-        None => (text.strip_suffix('s')?, 1000),
-    };
-    let count = digits.parse::<u32>().ok().filter(|count| *count > 0)?;
-    Some(Duration::from_millis(u64::from(count) * unit_ms))
+    let time = dfs_core::time::parse_duration(text.strip_prefix('+').unwrap_or(text), &["ms", "s"]);
+    // The bound keeps the multiples of a timer from overflowing.
+    time.filter(|time| !time.is_zero() && time.as_secs() <= u64::from(u32::MAX))
 }
 
 #[test]

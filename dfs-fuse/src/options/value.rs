@@ -6,13 +6,6 @@ use std::time::Duration;
 /// Longest time an option may state: a day.
 const SECONDS_MAX: u64 = 24 * 3600;
 
-/// A number and its unit, in lower case. `None` if it does not begin with a number.
-fn number(text: &str) -> Option<(u64, String)> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let count = digits.parse().ok().filter(|_| !digits.starts_with('+'))?;
-    Some((count, text[digits.len()..].to_ascii_lowercase()))
-}
-
 /// A size in bytes, or in powers of 1024 with k, m, g or t (also as GB or GiB), at least `least`.
 pub fn size(text: &str, least: u64) -> Result<u64, String> {
     match dfs_core::size::parse(text) {
@@ -24,17 +17,8 @@ pub fn size(text: &str, least: u64) -> Result<u64, String> {
 
 /// A time in seconds, or with the unit s, m or h, from 1 second to a day.
 pub fn time(text: &str) -> Result<Duration, String> {
-    let seconds = number(text).and_then(|(count, unit)| {
-        let each = match unit.as_str() {
-            "" | "s" | "sec" => 1,
-            "m" | "min" => 60,
-            "h" => 3600,
-            _ => return None,
-        };
-        count.checked_mul(each)
-    });
-    match seconds {
-        Some(seconds) if (1..=SECONDS_MAX).contains(&seconds) => Ok(Duration::from_secs(seconds)),
+    match dfs_core::time::parse_duration(text, &["", "s", "sec", "m", "min", "h"]) {
+        Some(time) if (1..=SECONDS_MAX).contains(&time.as_secs()) => Ok(time),
         _ => Err("is not a time from 1 s to 24 h: write seconds, or as in 5m".to_owned()),
     }
 }

@@ -1,9 +1,9 @@
 //! Moves between a data directory and a real PostgreSQL.
 
 use super::*;
-use crate::storage::metadata::postgres::server::{Server, sql};
 use crate::storage::metadata::suite;
 use dfs_core::Ino;
+use dfs_fixtures::postgresql::{Server, sql};
 
 /// Creates a data directory at leader epoch 3 and commit 40.
 fn file_system(path: &Path) {

@@ -277,10 +277,5 @@ fn objects_in(snapshot: &Snapshot, each: &mut dyn FnMut(ObjectName)) -> Result<(
     })
 }
 
-/// A private PostgreSQL server for tests, if PostgreSQL is installed.
-#[allow(dead_code, reason = "the end-to-end tests use all of it")]
-#[cfg(test)]
-pub(crate) mod server;
-
 #[cfg(test)]
 mod tests;

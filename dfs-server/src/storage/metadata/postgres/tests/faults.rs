@@ -3,9 +3,9 @@
 use super::relay::{Loss, MARK, Relay};
 use super::{commit, inodes, leader};
 use crate::storage::metadata::number_names::SUSPENDED;
-use crate::storage::metadata::postgres::server::{Server, dump, load, sql, until};
 use crate::storage::metadata::{Divergence, Durability, MetaStore, PostgresStore, Read};
 use dfs_core::{Code, Ino, Seq};
+use dfs_fixtures::postgresql::{Server, dump, load, sql, until};
 use std::thread::scope;
 use std::time::Duration;
 

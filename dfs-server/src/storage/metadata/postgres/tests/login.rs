@@ -1,7 +1,7 @@
 //! TLS and passwords.
 
 use crate::storage::metadata::PostgresStore;
-use crate::storage::metadata::postgres::server::{Server, sql};
+use dfs_fixtures::postgresql::{Server, sql};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;

@@ -4,10 +4,10 @@ mod faults;
 mod login;
 mod relay;
 
-use super::server::{Server, sql};
 use super::*;
 use crate::storage::metadata::{self, Read, Recent, SqliteStore, suite};
 use dfs_core::{Code, Ino};
+use dfs_fixtures::postgresql::{Server, sql};
 use relay::Relay;
 use std::sync::atomic::Ordering;
 
