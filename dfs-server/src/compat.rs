@@ -1,32 +1,107 @@
-//! Deprecated module paths of earlier releases, for programs and for log filters.
+//! Deprecated names of earlier releases, for programs and for log filters.
+//!
+//! A module that has kept its path has the aliases for its own items.
 
-pub use crate::api::{grpc as rpc, http};
+/// Defines deprecated methods that call another method, of the same type or of one of its fields.
+macro_rules! forward {
+    ($type:ty: $(fn $old:ident($($arg:ident: $kind:ty),*) -> $result:ty = $($new:ident).+;)+) => {
+        #[doc(hidden)]
+        impl $type {$(
+            #[deprecated]
+            pub fn $old(&self, $($arg: $kind),*) -> $result {
+                self.$($new).+($($arg),*)
+            }
+        )+}
+    };
+    ($type:ty: $(async fn $old:ident($($arg:ident: $kind:ty),*) -> $result:ty = $($new:ident).+;)+) => {
+        #[doc(hidden)]
+        impl $type {$(
+            #[deprecated]
+            pub async fn $old(&self, $($arg: $kind),*) -> $result {
+                self.$($new).+($($arg),*).await
+            }
+        )+}
+    };
+}
+
+mod methods;
+
+pub use crate::api::http;
 pub use crate::app::{cli, server};
-pub use crate::auth::lasting;
 pub use crate::maintenance::import;
 pub use crate::storage::{datadir, disk, metadata as metastore, objects as filestore};
-pub use crate::{
-    auth as security, coordination as oracle, gc as collect, maintenance as care,
-    storeserver as stores,
-};
+pub use crate::{gc as collect, maintenance as care};
 
-/// Old module paths and their current ones.
+#[deprecated]
+#[doc(hidden)]
+pub mod lasting {
+    pub use crate::auth::draining::DrainingStream as Lasting;
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod oracle {
+    pub use crate::coordination::{LeaderLease as Lead, *};
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod rpc {
+    pub use crate::api::grpc::{ClusterState as Sharing, *};
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod security {
+    pub use crate::auth::{
+        Acceptor as Door, AuthenticatedMember as Admitted, Authenticator as Porter,
+        Connection as Guest, HttpUser as Asking, IssuedCertificate as Certified,
+        StandbyMembers as Following, StoreIdentity as Joined, StoreRole as AtStore,
+        TlsFiles as Given, UNAUTHENTICATED as STRANGER, check_directory as check_folder,
+        timestamp as moment, *,
+    };
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod stores {
+    pub use crate::storeserver::{
+        FileStore as Keeper, LeaderDiscovery as Leaders, ReplicaIndex as Copies,
+        execute as carry_out, *,
+    };
+}
+
+/// Old module paths and their current ones. The longest match applies.
 const MOVED: &[(&str, &str)] = &[
     ("care", "maintenance"),
     ("cli", "app::cli"),
+    ("cluster::roster", "cluster::registry"),
     ("collect", "gc"),
     ("datadir", "storage::datadir"),
     ("disk", "storage::disk"),
     ("filestore", "storage::objects"),
     ("http", "api::http"),
     ("import", "maintenance::import"),
-    ("lasting", "auth::lasting"),
+    ("lasting", "auth::draining"),
     ("metastore", "storage::metadata"),
+    ("metastore::sqlite::moment", "storage::metadata::sqlite::snapshot"),
+    ("nameserver::op::standing", "nameserver::op::persistent_lock"),
     ("oracle", "coordination"),
+    ("oracle::lead", "coordination::leader_lease"),
+    ("paths::locks", "paths::timed_locks"),
+    ("paths::standing", "paths::persistent_locks"),
     ("rpc", "api::grpc"),
     ("security", "auth"),
+    ("security::connected", "auth::connections"),
+    ("security::door", "auth::acceptor"),
+    ("security::following", "auth::standby"),
+    ("security::given", "auth::tls_files"),
+    ("security::introduced", "auth::host_users"),
+    ("security::joined", "auth::store_identity"),
+    ("security::news", "auth::member_watch"),
     ("server", "app::server"),
     ("stores", "storeserver"),
+    ("stores::copies", "storeserver::replica_index"),
 ];
 
 /// A `--log` filter with current module paths in place of old ones.
@@ -35,10 +110,13 @@ pub fn current_log_filter(filter: &str) -> String {
     let mut parts = filter.split(CRATE);
     let mut current = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let end = part.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(part.len());
-        let (module, rest) = part.split_at(end);
-        let moved = MOVED.iter().find(|(old, _)| *old == module);
-        current.extend([CRATE, moved.map_or(module, |(_, new)| new), rest]);
+        let continues_name =
+            |rest: &str| rest.starts_with(|c: char| c.is_alphanumeric() || c == '_');
+        let moved = MOVED.iter().filter_map(|(old, new)| Some((*new, part.strip_prefix(old)?)));
+        let longest =
+            moved.filter(|(_, rest)| !continues_name(rest)).min_by_key(|(_, rest)| rest.len());
+        let (module, rest) = longest.unwrap_or(("", part));
+        current.extend([CRATE, module, rest]);
     }
     current
 }
@@ -48,5 +126,7 @@ fn log_filters_of_earlier_releases_select_the_same_code() {
     let old = "warn,dfs_server::stores=debug,dfs_server::rpc::meta,dfs_server::storeserver=off";
     let new = "warn,dfs_server::storeserver=debug,dfs_server::api::grpc::meta,dfs_server::storeserver=off";
     assert_eq!(current_log_filter(old), new);
+    let nested = current_log_filter("dfs_server::security::door=debug,dfs_server::security::peer");
+    assert_eq!(nested, "dfs_server::auth::acceptor=debug,dfs_server::auth::peer");
     assert_eq!(current_log_filter("info"), "info");
 }

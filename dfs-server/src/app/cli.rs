@@ -9,7 +9,7 @@ mod values;
 
 pub use cluster::{Cluster, Role};
 
-use crate::auth::{Given, command};
+use crate::auth::{TlsFiles, command};
 use crate::identity::Abandon;
 use crate::nameserver::RootDir;
 use crate::storage::metadata::Durability;
@@ -70,7 +70,7 @@ pub struct Options {
     /// The root directory of a new file system.
     pub root: RootDir,
     /// Certificates from an external CA.
-    pub given: Given,
+    pub given: TlsFiles,
     /// The audit log.
     pub audit: Option<PathBuf>,
     /// Log filter.

@@ -18,10 +18,10 @@ use connections::{WorkerPool, bind};
 use signals::Signals;
 use standby::Standby;
 
-use crate::api::grpc::{Services, Sharing};
+use crate::api::grpc::{ClusterState, Services};
 use crate::api::http::{self, Encrypted, Http};
 use crate::app::cli::{Cluster, Listen, Options, Role};
-use crate::auth::{Door, Given, Porter, Security, check_folder};
+use crate::auth::{Acceptor, Authenticator, Security, TlsFiles, check_directory};
 use crate::clock::SystemClock;
 use crate::gc::Collector;
 use crate::maintenance::import;
@@ -54,7 +54,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 struct Started {
     server: Arc<NameServer>,
     security: Option<Arc<Security>>,
-    sharing: Option<Sharing>,
+    sharing: Option<ClusterState>,
     collector: Arc<Collector>,
 }
 
@@ -129,7 +129,7 @@ async fn start(
     let opened =
         tokio::task::spawn_blocking(move || open(&cluster, &dir, &checks, objects, settings));
     let server = extend_start(opened).await??;
-    tokio::spawn(server.clone().keep_time());
+    tokio::spawn(server.clone().run_timers());
     admission.apply(&server).await?;
     take_in(options, &server, data).await?;
     let security = security(options, &server, data)?;
@@ -200,13 +200,13 @@ fn security(
     let path = data.path().display();
     if !data.is_secured()? {
         anyhow::ensure!(
-            options.audit.is_none() && options.given == Given::default(),
+            options.audit.is_none() && options.given == TlsFiles::default(),
             "--audit, --tls-cert and --client-ca require authentication, which is disabled: \
              enable it with `dfs-server secure --data {path}`"
         );
         return Ok(None);
     }
-    let folder = check_folder(data)?;
+    let folder = check_directory(data)?;
     let (address, audit) = (address(options), options.audit.clone());
     Ok(Some(Security::open(server.clone(), &folder, &address, &options.given, audit)?))
 }
@@ -225,7 +225,8 @@ async fn serve(
     if let Some(sharing) = sharing {
         services = services.with_stores(sharing);
     }
-    let door = Door::new(security.clone().map(|security| security as Arc<dyn Porter>));
+    let acceptor =
+        Acceptor::new(security.clone().map(|security| security as Arc<dyn Authenticator>));
     let routes = match &security {
         Some(security) => {
             security.watch()?;
@@ -245,7 +246,7 @@ async fn serve(
     if let Some(address) = options.http {
         let listener = bind(address).await?;
         let address = listener.local_addr()?;
-        let encrypted = page(options, address, security.as_ref(), &door)?;
+        let encrypted = page(options, address, security.as_ref(), &acceptor)?;
         let served = http::serve(listener, http.router(address), encrypted, stopped.clone());
         tasks.spawn(served.map(Ok));
     }
@@ -254,14 +255,14 @@ async fn serve(
         if let (Some(security), Listen::Tcp(address)) = (&security, listen) {
             security.announce_owner(*address);
         }
-        crew.listen(&mut tasks, listen, (&door, &routes), &stopped).await?;
+        crew.listen(&mut tasks, listen, (&acceptor, &routes), &stopped).await?;
     }
-    tokio::spawn(server.clone().keep_compact());
+    tokio::spawn(server.clone().run_compaction());
     tokio::spawn(collector.run());
     ballast::adjust(&options.data);
     announce(options, security.is_some());
     until_stopped(&mut tasks, signals).await?;
-    server.farewell();
+    server.close_streams();
     drain(stop, tasks).await;
     Ok(())
 }
@@ -271,7 +272,7 @@ fn page(
     options: &Options,
     address: SocketAddr,
     security: Option<&Arc<Security>>,
-    door: &Door,
+    acceptor: &Acceptor,
 ) -> Result<Option<Encrypted>> {
     let Some(security) = security else {
         anyhow::ensure!(address.ip().is_loopback(), "remote HTTP requires authentication");
@@ -282,7 +283,10 @@ fn page(
         true => (format!("http://{address}"), None),
         false => {
             let tls = security.for_browsers(address, &options.given)?;
-            (format!("https://{}", reached(address)), Some(Encrypted { tls, door: door.clone() }))
+            (
+                format!("https://{}", reached(address)),
+                Some(Encrypted { tls, door: acceptor.clone() }),
+            )
         }
     };
     tracing::info!("`dfs-server token` prints the link to the page at {place}/");

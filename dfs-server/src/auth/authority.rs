@@ -29,7 +29,7 @@ pub const LASTS: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 const SKEW: Duration = Duration::from_secs(24 * 3600);
 
 /// The CA's certificate and signing key.
-pub struct Authority {
+pub struct CertificateAuthority {
     certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -88,7 +88,7 @@ fn failed(error: rcgen::Error) -> FsError {
     FsError::new(Code::Io, format!("certificates: {error}"))
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a CA in a directory. Fails if the directory already has one.
     pub fn make(folder: &Path) -> Result<()> {
         let key = KeyPair::generate().map_err(failed)?;
@@ -98,11 +98,11 @@ impl Authority {
         let certificate = params.self_signed(&key).map_err(failed)?;
         write(&folder.join(KEY), key.serialized_der())?;
         write(&folder.join(CERTIFICATE), certificate.der())?;
-        disk::sync_folder(folder)
+        disk::sync_directory(folder)
     }
 
     /// Loads the CA of a directory.
-    pub fn open(folder: &Path) -> Result<Authority> {
+    pub fn open(folder: &Path) -> Result<CertificateAuthority> {
         let read = |name: &str| {
             let path = folder.join(name);
             fs::read(&path).map_err(|e| disk::failed(format!("read {}", path.display()), &e))
@@ -111,7 +111,7 @@ impl Authority {
         let key = PrivatePkcs8KeyDer::from(read(KEY)?);
         let key = KeyPair::try_from(&key).map_err(failed)?;
         let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(failed)?;
-        Ok(Authority { certificate, issuer })
+        Ok(CertificateAuthority { certificate, issuer })
     }
 
     /// Its certificate.
@@ -210,8 +210,8 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
 #[test]
 fn certificate_identifies_its_role() {
     let folder = tempfile::tempdir().unwrap();
-    Authority::make(folder.path()).unwrap();
-    let authority = Authority::open(folder.path()).unwrap();
+    CertificateAuthority::make(folder.path()).unwrap();
+    let authority = CertificateAuthority::open(folder.path()).unwrap();
     let request = dfs_tls::Key::generate().unwrap().request().unwrap();
     let (key, until) = (key_of(&request).unwrap(), SystemTime::now() + SKEW);
     for kind in [Kind::Client, Kind::Store] {

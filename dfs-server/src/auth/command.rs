@@ -3,8 +3,10 @@
 
 mod arguments;
 
-use super::authority::Authority;
-use super::{ADDRESS, AUDIT, Audit, Members, PAGE, check, invite, joined, machine, missing_path};
+use super::authority::CertificateAuthority;
+use super::{
+    ADDRESS, AUDIT, Audit, Members, PAGE, check, invite, machine, missing_path, store_identity,
+};
 use super::{now, owner, tokens};
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
@@ -26,11 +28,11 @@ pub const HELP: &str = include_str!("../app/cli/help.txt");
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
     data: PathBuf,
-    act: Act,
+    act: Action,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Act {
+enum Action {
     Secure,
     Invite { name: String, rights: Rights, days: u32, address: Option<String> },
     Expect { name: String, rights: Rights },
@@ -50,37 +52,37 @@ impl Command {
     /// Executes the command and returns its output.
     pub fn run(&self) -> Result<String> {
         match &self.act {
-            Act::Secure => secure(&self.data),
-            Act::Invite { name, rights, days, address } => {
+            Action::Secure => secure(&self.data),
+            Action::Invite { name, rights, days, address } => {
                 let folder = self.folder()?;
-                let pin = Pin::of(Authority::open(&folder)?.certificate());
+                let pin = Pin::of(CertificateAuthority::open(&folder)?.certificate());
                 let address = address.clone().or_else(|| recorded(&folder, ADDRESS));
                 let address = address.unwrap_or_else(|| format!("{}:7440", machine::host()));
                 let members = Members::new(&folder);
                 let invited = invite(&members, pin, &address, name, rights.clone(), *days);
                 Ok(format!("{}\n", audited("invite", &folder, name, invited)?))
             }
-            Act::Expect { name, rights } => {
+            Action::Expect { name, rights } => {
                 let folder = self.folder()?;
                 let known =
                     check(rights).and_then(|()| Members::new(&folder).expect(name, rights.clone()));
                 audited("invite", &folder, name, known)?;
                 Ok(format!("{name} can now authenticate with a certificate or a Kerberos ticket\n"))
             }
-            Act::Join(invitation) => joined::join(&self.data, invitation),
-            Act::Clients => listed(&Members::new(&self.folder()?)),
-            Act::Token => {
+            Action::Join(invitation) => store_identity::join(&self.data, invitation),
+            Action::Clients => listed(&Members::new(&self.folder()?)),
+            Action::Token => {
                 let folder = self.folder()?;
                 Ok(format!("{}{}\n", link(&folder)?, tokens::of_operator(&folder)?))
             }
-            Act::UserToken { name, rights, days } => {
+            Action::UserToken { name, rights, days } => {
                 let folder = self.folder()?;
                 let link = link(&folder)?;
                 let name = name.clone().map_or_else(tokens::random_name, Ok)?;
                 let token = tokens::create(&Members::new(&folder), &name, rights.clone(), *days);
                 Ok(format!("{link}{}\n", audited("token", &folder, &name, token)?))
             }
-            Act::Revoke { name } => {
+            Action::Revoke { name } => {
                 let folder = self.folder()?;
                 let revoked = Members::new(&folder).revoke(name);
                 audited("revoke", &folder, name, revoked).map(|()| String::new())
@@ -90,9 +92,9 @@ impl Command {
 
     /// What to print on stderr after it has succeeded: a problem with `--path`.
     pub fn warning(&self) -> Option<String> {
-        let (Act::Invite { rights, .. }
-        | Act::Expect { rights, .. }
-        | Act::UserToken { rights, .. }) = &self.act
+        let (Action::Invite { rights, .. }
+        | Action::Expect { rights, .. }
+        | Action::UserToken { rights, .. }) = &self.act
         else {
             return None;
         };
@@ -146,11 +148,11 @@ fn secure(path: &Path) -> Result<String> {
         fs::remove_dir_all(&new).map_err(failed)?;
     }
     DirBuilder::new().mode(0o700).create(&new).map_err(failed)?;
-    Authority::make(&new)?;
+    CertificateAuthority::make(&new)?;
     Members::new(&new).make()?;
     data.set_secured()?;
     fs::rename(&new, &folder).map_err(failed)?;
-    disk::sync_folder(path)?;
+    disk::sync_directory(path)?;
     Ok(format!(
         "{0} now requires authentication; add a client with `dfs-server invite NAME --data {0}`\n",
         path.display()
@@ -187,7 +189,7 @@ fn listed(members: &Members) -> Result<String> {
             0 => "ended".to_owned(),
             seconds => format!("{} days left", seconds / (24 * 3600)),
         };
-        let state = match (member.is_invited(), member.is_vouched_for()) {
+        let state = match (member.is_invited(), member.is_external()) {
             _ if member.is_token() => format!("HTTP token, {left}"),
             (true, true) => "expected".to_owned(),
             (true, false) => format!("invited, {left}"),

@@ -1,46 +1,46 @@
 //! Authentication and authorization (`docs/admin/security.md`).
 //!
 //! Authentication is enabled when the data directory contains `security`, with a CA (`authority`)
-//! and one file per member (`members`). `door` authenticates each connection and creates its
+//! and one file per member (`members`). `acceptor` authenticates each connection and creates its
 //! [`Peer`], which then authorizes every call. A connection is closed when its member's access ends
 //! or changes. `command` implements the administrative commands.
 //!
-//! File stores have no member list. They are members themselves (`joined`) and serve clients that
+//! File stores have no member list. They are members themselves (`store_identity`) and serve clients that
 //! present a capability signed by the name server (`trust`).
 
+mod acceptor;
 mod audit;
 mod authority;
 mod channel;
 pub mod command;
-mod connected;
-mod door;
-mod following;
-mod given;
-mod introduced;
-mod joined;
-pub mod lasting;
+mod connections;
+pub mod draining;
+mod host_users;
 pub mod machine;
+mod member_watch;
 mod members;
-mod news;
 mod owner;
 mod peer;
 mod resolver;
+mod standby;
+mod store_identity;
+mod tls_files;
 mod tokens;
 mod trust;
 
+pub use acceptor::{Acceptor, Authenticator, Connection, KEEPALIVE, UnauthenticatedSlot};
 pub use audit::Audit;
 pub use channel::{Encrypted, open as open_channel};
-pub use door::{Door, Guest, KEEPALIVE, Porter};
-pub use following::{Following, encrypted};
-pub use given::Given;
-pub use joined::Joined;
 pub use members::{Member, Members};
-pub use peer::{Admitted, AtStore, Peer, STRANGER};
+pub use peer::{AuthenticatedMember, Peer, StoreRole, UNAUTHENTICATED};
+pub use standby::{StandbyMembers, encrypted};
+pub use store_identity::StoreIdentity;
+pub use tls_files::TlsFiles;
 
 use crate::nameserver::NameServer;
 use crate::storage::datadir::{self, DataDir};
-use authority::{Authority, Kind};
-use connected::Known;
+use authority::{CertificateAuthority, Kind};
+use connections::MemberCache;
 use dfs_core::access::{Credentials, Reach, Speaker};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
@@ -48,8 +48,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::backup::SECURED_MARKER;
 use dfs_proto::v1::Rights;
 use dfs_tls::{Invitation, Pin, Secret, Shown, digest};
-use given::ClientCaVerifier;
-use resolver::Present;
+use resolver::CurrentCertificate;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use std::net::SocketAddr;
@@ -57,6 +56,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tls_files::ClientCaVerifier;
 use tokio::task::spawn_blocking;
 use tokio_rustls::TlsAcceptor;
 
@@ -77,23 +77,23 @@ pub struct Security {
     /// The operator's HTTP token.
     token: String,
     /// The owner of the data directory; none if its identity could not be written.
-    owner: Option<Admitted>,
+    owner: Option<AuthenticatedMember>,
     address: String,
-    authority: Arc<Authority>,
+    authority: Arc<CertificateAuthority>,
     audit: Audit,
     tls: Arc<ServerConfig>,
     /// The server's own certificate.
-    own: Arc<Present>,
+    own: Arc<CurrentCertificate>,
     /// Verifies certificates of the server's own CA.
     ours: Option<ClientCaVerifier>,
-    vouchers: Option<ClientCaVerifier>,
-    known: Mutex<Known>,
+    external_ca: Option<ClientCaVerifier>,
+    known: Mutex<MemberCache>,
     /// Held while a member is changed or all members are checked.
     joining: Mutex<()>,
 }
 
 /// The authenticated user of one HTTP request.
-pub struct Asking {
+pub struct HttpUser {
     /// The member name.
     pub name: String,
     /// The credentials that the request acts with.
@@ -103,7 +103,7 @@ pub struct Asking {
 }
 
 /// A certificate for a client.
-pub struct Certified {
+pub struct IssuedCertificate {
     /// The member name.
     pub name: String,
     /// The certificate.
@@ -118,15 +118,15 @@ impl Security {
         server: Arc<NameServer>,
         folder: &Path,
         address: &str,
-        given: &Given,
+        tls_files: &TlsFiles,
         audit: Option<PathBuf>,
     ) -> Result<Arc<Security>> {
-        let authority = Arc::new(Authority::open(folder)?);
-        let vouching = given.roots()?;
-        let own = Present::of_authority(&authority, Kind::NameServer.names())?;
+        let authority = Arc::new(CertificateAuthority::open(folder)?);
+        let external_roots = tls_files.roots()?;
+        let own = CurrentCertificate::of_authority(&authority, Kind::NameServer.names())?;
         let ours = vec![authority.certificate().clone()];
-        let authorities = [&ours[..], &vouching].concat();
-        let tls = resolver::config(own.clone(), given.server.clone(), &authorities)?;
+        let authorities = [&ours[..], &external_roots].concat();
+        let tls = resolver::config(own.clone(), tls_files.server.clone(), &authorities)?;
         let audit = Audit::open(audit)?;
         datadir::replace(folder, ADDRESS, address.as_bytes())?;
         datadir::replace(folder, AUDIT, audit.path().as_os_str().as_bytes())?;
@@ -146,15 +146,15 @@ impl Security {
             tls: Arc::new(tls),
             own,
             ours: ClientCaVerifier::of(ours)?,
-            vouchers: ClientCaVerifier::of(vouching)?,
+            external_ca: ClientCaVerifier::of(external_roots)?,
             known: Mutex::default(),
             joining: Mutex::default(),
         });
-        security.look_again();
+        security.reload_members();
         Ok(security)
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, MemberCache> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -164,12 +164,12 @@ impl Security {
     }
 
     /// The TLS acceptor for HTTPS on `address`.
-    pub fn for_browsers(&self, address: SocketAddr, given: &Given) -> Result<TlsAcceptor> {
+    pub fn for_browsers(&self, address: SocketAddr, tls_files: &TlsFiles) -> Result<TlsAcceptor> {
         let mut names = vec![machine::host(), "localhost".into(), "127.0.0.1".into(), "::1".into()];
         if !address.ip().is_unspecified() {
             names.push(address.ip().to_string());
         }
-        let config = resolver::for_browsers(&self.authority, given.server.clone(), names)?;
+        let config = resolver::for_browsers(&self.authority, tls_files.server.clone(), names)?;
         Ok(Arc::new(config).into())
     }
 
@@ -212,7 +212,7 @@ impl Security {
 
     /// Exchanges an invitation for a certificate. A client that lost the reply may retry with the
     /// same key. `store` says that the caller is a file store.
-    pub fn join(&self, secret: &[u8], request: &[u8], store: bool) -> Result<Certified> {
+    pub fn join(&self, secret: &[u8], request: &[u8], store: bool) -> Result<IssuedCertificate> {
         let joined = self.certify(request, |key| {
             let member = self.members.redeem(&digest(secret), &digest(key.spki()), now())?;
             if member.rights.store != store {
@@ -226,9 +226,9 @@ impl Security {
         });
         if store {
             // Other stores must recognize its certificate as soon as it connects.
-            self.look_again();
+            self.reload_members();
         }
-        self.audit.outcome("join", STRANGER, joined, |certified| certified.name.clone())
+        self.audit.outcome("join", UNAUTHENTICATED, joined, |certified| certified.name.clone())
     }
 
     /// Exchanges a Kerberos ticket, bound to this connection, for a certificate. Also returns the
@@ -238,7 +238,7 @@ impl Security {
         token: &[u8],
         binding: &[u8],
         request: &[u8],
-    ) -> Result<(Certified, Vec<u8>)> {
+    ) -> Result<(IssuedCertificate, Vec<u8>)> {
         let certified = Shown::by(token, binding).map_err(no_program).and_then(|shown| {
             let certified = self.certify(request, |_| {
                 let until = UNIX_EPOCH + Duration::from_secs(shown.until);
@@ -247,24 +247,25 @@ impl Security {
             });
             Ok((certified?, shown.token))
         });
-        self.audit.outcome("ticket", STRANGER, certified, |(certified, _)| certified.name.clone())
+        self.audit
+            .outcome("ticket", UNAUTHENTICATED, certified, |(certified, _)| certified.name.clone())
     }
 
     /// Authenticates an HTTP request by its Kerberos ticket. Also returns the token that
     /// authenticates the server. Blocks on a helper process.
-    pub fn over_http(&self, token: &[u8]) -> Result<(Asking, Vec<u8>)> {
+    pub fn over_http(&self, token: &[u8]) -> Result<(HttpUser, Vec<u8>)> {
         let shown = Shown::over_http(token).map_err(no_program)?;
         let Member { name, rights, .. } = self.member_of(&shown)?;
         let (speaker, reach) = self.reach(&rights)?;
         let who = speaker.admit(machine::user(&shown.user)?, reach);
-        Ok((Asking { name, who, admin: rights.admin }, shown.token))
+        Ok((HttpUser { name, who, admin: rights.admin }, shown.token))
     }
 
     /// Renews a member's certificate.
-    pub fn renew(&self, name: &str, request: &[u8]) -> Result<Certified> {
+    pub fn renew(&self, name: &str, request: &[u8]) -> Result<IssuedCertificate> {
         let renewed = self.certify(request, |_| {
             let member = self.members.get(name)?;
-            if member.is_vouched_for() {
+            if member.is_external() {
                 let text = "your certificate expires with your Kerberos ticket: \
                             `kinit`, then `dfs login --krb5`";
                 return Err(FsError::new(Code::NotPermitted, text));
@@ -279,7 +280,7 @@ impl Security {
         &self,
         request: &[u8],
         find: impl FnOnce(&authority::Key) -> Result<(Member, SystemTime)>,
-    ) -> Result<Certified> {
+    ) -> Result<IssuedCertificate> {
         let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
         let key = authority::key_of(request)?;
         let (mut member, until) = find(&key)?;
@@ -288,24 +289,24 @@ impl Security {
         member.add_certificate(&Pin::of(&certificate), seconds(until), now());
         self.members.put(&member)?;
         let authority = self.authority.certificate().clone();
-        Ok(Certified { name: member.name, certificate, authority })
+        Ok(IssuedCertificate { name: member.name, certificate, authority })
     }
 
     /// Revokes a member's access and closes its connections.
     pub fn revoke(&self, by: &str, name: &str) -> Result<()> {
         self.audit.outcome("revoke", by, self.members.revoke(name), |()| name.into())?;
-        self.look_again();
+        self.reload_members();
         Ok(())
     }
 
     /// The permissions of a member's connection with this certificate. Fails with `NotPermitted`.
-    fn admit(&self, member: Member, pin: &Pin) -> Result<Admitted> {
+    fn admit(&self, member: Member, pin: &Pin) -> Result<AuthenticatedMember> {
         let text = || format!("the certificate of {} has expired", member.name);
         let until = member.until_when(pin, now());
         let until = until.ok_or_else(|| FsError::new(Code::NotPermitted, text()))?;
         let (speaker, reach) = self.reach(&member.rights)?;
         let Member { name, rights, .. } = member;
-        Ok(Admitted { name, rights, pin: *pin, until, speaker, reach })
+        Ok(AuthenticatedMember { name, rights, pin: *pin, until, speaker, reach })
     }
 
     /// The users that a member with these rights may act as, and its access scope.
@@ -327,7 +328,7 @@ impl Security {
 }
 
 /// The `security` directory of a name server's data directory. Fails with `NotFound`.
-pub fn check_folder(data: &DataDir) -> Result<PathBuf> {
+pub fn check_directory(data: &DataDir) -> Result<PathBuf> {
     let (folder, path) = (data.security(), data.path().display());
     let text = if !folder.is_dir() || has_only_backup_marker(data) {
         format!(
@@ -440,7 +441,7 @@ fn seconds(time: SystemTime) -> u64 {
 }
 
 /// Converts Unix seconds to a timestamp.
-pub fn moment(seconds: u64) -> Timestamp {
+pub fn timestamp(seconds: u64) -> Timestamp {
     Timestamp { seconds: seconds as i64, nanos: 0 }
 }
 

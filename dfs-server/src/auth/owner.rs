@@ -3,8 +3,8 @@
 //! Each start replaces it, and only the newest certificate is accepted. It gives no more than the
 //! CA key beside it does.
 
-use super::authority::{self, Authority, Kind};
-use super::{Admitted, Security, channel, seconds};
+use super::authority::{self, CertificateAuthority, Kind};
+use super::{AuthenticatedMember, Security, channel, seconds};
 use crate::storage::datadir;
 use dfs_core::access::{Reach, Speaker};
 use dfs_core::{Code, FsError, Result};
@@ -30,14 +30,14 @@ const REPLY_WAIT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Replaces the identity. Returns what its certificate permits.
-pub fn issue(folder: &Path, authority: &Authority) -> Result<Admitted> {
+pub fn issue(folder: &Path, authority: &CertificateAuthority) -> Result<AuthenticatedMember> {
     let (key, until) = (Key::generate()?, SystemTime::now() + authority::LASTS);
     let public = authority::key_of(&key.request()?)?;
     let certificate = authority.certify((NAME, Kind::Client), &public, until)?;
     let pin = Pin::of(&certificate);
     let identity = Identity::new(SERVER_NAME, authority.certificate().clone(), certificate, key);
     Place::new(folder.join(IDENTITY)).put(&identity)?;
-    Ok(Admitted {
+    Ok(AuthenticatedMember {
         name: NAME.into(),
         rights: Rights { root: true, admin: true, ..Rights::default() },
         pin,

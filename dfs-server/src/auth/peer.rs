@@ -66,7 +66,7 @@ const CHANGES: [&str; 9] = [
     "/dfs.v1.NameServer/Drain",
 ];
 /// Calls that need no authentication.
-const FOR_STRANGERS: [&str; 4] = [
+const FOR_UNAUTHENTICATED: [&str; 4] = [
     "/dfs.v1.Auth/Join",
     "/dfs.v1.Auth/Ticket",
     "/dfs.v1.Auth/WhoAmI",
@@ -74,12 +74,12 @@ const FOR_STRANGERS: [&str; 4] = [
 ];
 
 /// The name of an unauthenticated peer, as in the audit log.
-pub const STRANGER: &str = "a stranger";
+pub const UNAUTHENTICATED: &str = "a stranger";
 
 /// The identity and permissions of a connection's peer.
 #[derive(Debug)]
 pub struct Peer {
-    who: Who,
+    who: PeerKind,
     speaker: Speaker,
     reach: Reach,
     /// The prefix of this peer's client IDs; `None` if authentication is disabled.
@@ -102,7 +102,7 @@ pub struct Peer {
 
 /// A member with a valid certificate, and the permissions derived from it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Admitted {
+pub struct AuthenticatedMember {
     /// The member's name.
     pub name: String,
     /// The member's permissions.
@@ -118,15 +118,15 @@ pub struct Admitted {
 }
 
 #[derive(Debug)]
-enum Who {
+enum PeerKind {
     /// Authentication is disabled.
     Anybody,
     /// An unauthenticated peer, with the reason if its certificate was rejected.
-    Stranger { why: String },
+    Unauthenticated { why: String },
     /// A local user on a Unix socket.
     Local { name: String, admin: bool },
     /// A member with a certificate.
-    Member(Box<Admitted>),
+    Member(Box<AuthenticatedMember>),
     /// The name server of this cluster.
     NameServer,
     /// At a file store: another store with this certificate.
@@ -136,7 +136,7 @@ enum Who {
 }
 
 /// The role of a peer at a file store.
-pub enum AtStore<'a> {
+pub enum StoreRole<'a> {
     /// May do anything: the name server, a member store, or anyone if authentication is disabled.
     Trusted,
     /// A file store with this certificate.
@@ -147,24 +147,24 @@ pub enum AtStore<'a> {
     Nobody,
 }
 
-impl Who {
+impl PeerKind {
     fn name(&self) -> &str {
         match self {
-            Who::Anybody => "",
-            Who::Stranger { .. } => STRANGER,
-            Who::Local { name, .. } => name,
-            Who::Member(member) => &member.name,
-            Who::NameServer => "the name server",
-            Who::Store { name, .. } | Who::Client { name } => name,
+            PeerKind::Anybody => "",
+            PeerKind::Unauthenticated { .. } => UNAUTHENTICATED,
+            PeerKind::Local { name, .. } => name,
+            PeerKind::Member(member) => &member.name,
+            PeerKind::NameServer => "the name server",
+            PeerKind::Store { name, .. } | PeerKind::Client { name } => name,
         }
     }
 }
 
 impl Peer {
-    fn new(who: Who, speaker: Speaker, reach: Reach) -> Peer {
+    fn new(who: PeerKind, speaker: Speaker, reach: Reach) -> Peer {
         let (session, over, ended) = (AtomicU64::new(0), AtomicBool::new(false), Notify::new());
         let (refused, routes) = (AtomicBool::new(false), OnceLock::new());
-        let named = !matches!(who, Who::Anybody);
+        let named = !matches!(who, PeerKind::Anybody);
         let tag =
             named.then(|| digest(who.name().as_bytes())).and_then(|tag| tag.first_chunk().copied());
         let (binding, is_ours, link) = Default::default();
@@ -186,7 +186,7 @@ impl Peer {
 
     /// The peer of a request. A request that bypassed the acceptor is unauthenticated.
     pub fn of(request: &Extensions) -> Arc<Peer> {
-        request.get::<Arc<Peer>>().cloned().unwrap_or_else(|| Peer::stranger(None).into())
+        request.get::<Arc<Peer>>().cloned().unwrap_or_else(|| Peer::unauthenticated(None).into())
     }
 
     /// The services for this peer.
@@ -196,20 +196,20 @@ impl Peer {
 
     /// A fully trusted peer, for a server without authentication.
     pub fn anybody() -> Peer {
-        Peer::new(Who::Anybody, Speaker::Everybody, Reach::default())
+        Peer::new(PeerKind::Anybody, Speaker::Everybody, Reach::default())
     }
 
     /// An unauthenticated peer.
-    pub fn stranger(binding: Option<[u8; 32]>) -> Peer {
+    pub fn unauthenticated(binding: Option<[u8; 32]>) -> Peer {
         Peer { binding, ..Peer::refused(String::new()) }
     }
 
     /// A peer whose certificate is no longer accepted.
     pub fn refused(why: String) -> Peer {
-        Peer::nobody(Who::Stranger { why })
+        Peer::nobody(PeerKind::Unauthenticated { why })
     }
 
-    fn nobody(who: Who) -> Peer {
+    fn nobody(who: PeerKind) -> Peer {
         Peer::new(who, Speaker::One(Credentials::nobody()), Reach::default())
     }
 
@@ -218,51 +218,53 @@ impl Peer {
         let name = format!("uid:{}", who.uid);
         let admin = who.uid == 0 || who.uid == crate::storage::disk::own_user();
         let speaker = if admin { Speaker::Everybody } else { Speaker::One(who) };
-        Peer::new(Who::Local { name, admin }, speaker, Reach::default())
+        Peer::new(PeerKind::Local { name, admin }, speaker, Reach::default())
     }
 
     /// A member with a certificate from the server's CA or an external one.
-    pub fn member(admitted: Admitted, is_ours: bool, binding: Option<[u8; 32]>) -> Peer {
+    pub fn member(admitted: AuthenticatedMember, is_ours: bool, binding: Option<[u8; 32]>) -> Peer {
         let (speaker, reach) = (admitted.speaker.clone(), admitted.reach);
-        Peer { is_ours, binding, ..Peer::new(Who::Member(admitted.into()), speaker, reach) }
+        Peer { is_ours, binding, ..Peer::new(PeerKind::Member(admitted.into()), speaker, reach) }
     }
 
     /// The name server of this cluster.
     pub fn name_server() -> Peer {
-        Peer::nobody(Who::NameServer)
+        Peer::nobody(PeerKind::NameServer)
     }
 
     /// Another file store, as seen by a file store.
     pub fn store(name: String, pin: Pin) -> Peer {
-        Peer::nobody(Who::Store { name, pin })
+        Peer::nobody(PeerKind::Store { name, pin })
     }
 
     /// A client, as seen by a file store.
     pub fn client(name: String) -> Peer {
-        Peer::nobody(Who::Client { name })
+        Peer::nobody(PeerKind::Client { name })
     }
 
     /// The peer's role at a file store.
-    pub fn at_store(&self) -> AtStore<'_> {
+    pub fn at_store(&self) -> StoreRole<'_> {
         match &self.who {
-            Who::Anybody | Who::NameServer | Who::Local { admin: true, .. } => AtStore::Trusted,
-            Who::Member(member) if member.rights.store => AtStore::Trusted,
-            Who::Member(_) | Who::Client { .. } => AtStore::Client(self.name()),
-            Who::Store { pin, .. } => AtStore::Store(*pin),
-            Who::Stranger { .. } | Who::Local { .. } => AtStore::Nobody,
+            PeerKind::Anybody | PeerKind::NameServer | PeerKind::Local { admin: true, .. } => {
+                StoreRole::Trusted
+            }
+            PeerKind::Member(member) if member.rights.store => StoreRole::Trusted,
+            PeerKind::Member(_) | PeerKind::Client { .. } => StoreRole::Client(self.name()),
+            PeerKind::Store { pin, .. } => StoreRole::Store(*pin),
+            PeerKind::Unauthenticated { .. } | PeerKind::Local { .. } => StoreRole::Nobody,
         }
     }
 
     /// Whether the peer is a name server of this cluster.
     pub fn is_name_server(&self) -> bool {
-        matches!(self.who, Who::NameServer)
+        matches!(self.who, PeerKind::NameServer)
     }
 
     /// Whether the peer is a server of this cluster.
     fn is_server(&self) -> bool {
         match &self.who {
-            Who::NameServer | Who::Store { .. } => true,
-            Who::Member(member) => member.rights.store,
+            PeerKind::NameServer | PeerKind::Store { .. } => true,
+            PeerKind::Member(member) => member.rights.store,
             _ => false,
         }
     }
@@ -273,9 +275,9 @@ impl Peer {
     }
 
     /// The member, if the peer has a valid certificate.
-    pub fn admitted(&self) -> Option<&Admitted> {
+    pub fn admitted(&self) -> Option<&AuthenticatedMember> {
         match &self.who {
-            Who::Member(admitted) => Some(admitted),
+            PeerKind::Member(admitted) => Some(admitted),
             _ => None,
         }
     }
@@ -289,41 +291,44 @@ impl Peer {
     /// The peer's permissions.
     pub fn rights(&self) -> Rights {
         match &self.who {
-            Who::Member(member) => member.rights.clone(),
-            Who::Store { .. } => Rights { store: true, ..Rights::default() },
-            Who::Anybody | Who::Stranger { .. } | Who::NameServer | Who::Client { .. } => {
-                Rights::default()
+            PeerKind::Member(member) => member.rights.clone(),
+            PeerKind::Store { .. } => Rights { store: true, ..Rights::default() },
+            PeerKind::Anybody
+            | PeerKind::Unauthenticated { .. }
+            | PeerKind::NameServer
+            | PeerKind::Client { .. } => Rights::default(),
+            PeerKind::Local { admin, .. } => {
+                Rights { admin: *admin, root: *admin, ..Rights::default() }
             }
-            Who::Local { admin, .. } => Rights { admin: *admin, root: *admin, ..Rights::default() },
         }
     }
 
     /// Whether the peer is an administrator or a server.
     pub fn is_admin(&self) -> bool {
         match &self.who {
-            Who::Anybody | Who::NameServer | Who::Store { .. } => true,
-            Who::Stranger { .. } | Who::Client { .. } => false,
-            Who::Local { admin, .. } => *admin,
-            Who::Member(member) => member.rights.admin || member.rights.store,
+            PeerKind::Anybody | PeerKind::NameServer | PeerKind::Store { .. } => true,
+            PeerKind::Unauthenticated { .. } | PeerKind::Client { .. } => false,
+            PeerKind::Local { admin, .. } => *admin,
+            PeerKind::Member(member) => member.rights.admin || member.rights.store,
         }
     }
 
     /// Fails if the peer is unauthenticated.
     pub fn is_known(&self) -> Result<()> {
-        let Who::Stranger { why } = &self.who else { return Ok(()) };
+        let PeerKind::Unauthenticated { why } = &self.who else { return Ok(()) };
         let why = if why.is_empty() { "the server requires authentication" } else { why };
         Err(FsError::new(Code::NotPermitted, format!("{why}: `dfs login INVITATION`")))
     }
 
     /// Whether to audit a refused call. Only the first of an unauthenticated peer is, so that it
     /// cannot fill the disk.
-    pub fn is_to_be_noted(&self) -> bool {
+    pub fn should_audit(&self) -> bool {
         !self.refused.swap(true, Ordering::Relaxed) || self.is_known().is_ok()
     }
 
     /// Fails unless the peer may call the method with this gRPC path.
     pub fn may_call(&self, path: &str) -> Result<()> {
-        if !FOR_STRANGERS.contains(&path) {
+        if !FOR_UNAUTHENTICATED.contains(&path) {
             self.is_known()?;
         }
         let refused = |why| Err(FsError::new(Code::NotPermitted, why));
@@ -368,7 +373,7 @@ impl Peer {
     /// The peer's name at the file stores; `None` if its data must go through this server.
     pub fn at_stores(&self) -> Option<&str> {
         match &self.who {
-            Who::Member(member) if self.is_ours => Some(&member.name),
+            PeerKind::Member(member) if self.is_ours => Some(&member.name),
             _ => None,
         }
     }

@@ -1,8 +1,8 @@
 //! Server TLS configuration. Certificates are reissued or reloaded automatically.
 
-use super::authority::Authority;
+use super::authority::CertificateAuthority;
 use super::channel::Encrypted;
-use super::given;
+use super::tls_files;
 use dfs_core::{Code, FsError, Result};
 use dfs_tls::{Connector, Place, SERVER_NAME, STORE_NAME};
 use rustls::client::ResolvesClientCert;
@@ -21,27 +21,32 @@ const LASTS: Duration = Duration::from_secs(30 * 24 * 3600);
 const LOOK: Duration = Duration::from_secs(60);
 
 /// A certificate with its key, and the time to refresh it.
-type Made = (Arc<CertifiedKey>, SystemTime);
+type CachedCertificate = (Arc<CertifiedKey>, SystemTime);
 
 /// A server's current certificate, refreshed on use.
-pub struct Present {
-    made: Mutex<Made>,
-    make: Box<dyn Fn() -> Result<Made> + Send + Sync>,
+pub struct CurrentCertificate {
+    made: Mutex<CachedCertificate>,
+    make: Box<dyn Fn() -> Result<CachedCertificate> + Send + Sync>,
 }
 
-impl Present {
-    fn new(make: impl Fn() -> Result<Made> + Send + Sync + 'static) -> Result<Present> {
-        Ok(Present { made: Mutex::new(make()?), make: Box::new(make) })
+impl CurrentCertificate {
+    fn new(
+        make: impl Fn() -> Result<CachedCertificate> + Send + Sync + 'static,
+    ) -> Result<CurrentCertificate> {
+        Ok(CurrentCertificate { made: Mutex::new(make()?), make: Box::new(make) })
     }
 
     /// A certificate for `names`, issued by this server's own CA.
-    pub fn of_authority(authority: &Arc<Authority>, names: Vec<String>) -> Result<Arc<Present>> {
+    pub fn of_authority(
+        authority: &Arc<CertificateAuthority>,
+        names: Vec<String>,
+    ) -> Result<Arc<CurrentCertificate>> {
         let authority = authority.clone();
-        Present::new(move || certified(&authority, &names)).map(Arc::new)
+        CurrentCertificate::new(move || certified(&authority, &names)).map(Arc::new)
     }
 
     /// A file store's certificate, reloaded from disk to pick up renewals.
-    pub fn of_store(place: Place) -> Result<Arc<Present>> {
+    pub fn of_store(place: Place) -> Result<Arc<CurrentCertificate>> {
         let read = move || {
             let text = "the certificate of this file store is missing: run `dfs-server join`";
             let found = place.find()?.ok_or_else(|| FsError::new(Code::NotFound, text))?;
@@ -50,7 +55,7 @@ impl Present {
             let key = CertifiedKey::from_der(chain, key, &dfs_tls::provider()).map_err(failed)?;
             Ok((Arc::new(key), SystemTime::now() + LOOK))
         };
-        Present::new(read).map(Arc::new)
+        CurrentCertificate::new(read).map(Arc::new)
     }
 
     /// The connectors to other servers of this CA, using this certificate.
@@ -75,13 +80,13 @@ impl Present {
     }
 }
 
-impl fmt::Debug for Present {
+impl fmt::Debug for CurrentCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Present")
     }
 }
 
-impl ResolvesClientCert for Present {
+impl ResolvesClientCert for CurrentCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.get())
     }
@@ -93,19 +98,22 @@ impl ResolvesClientCert for Present {
 
 #[derive(Debug)]
 struct Resolver {
-    own: Arc<Present>,
-    given: Option<Present>,
+    own: Arc<CurrentCertificate>,
+    tls_files: Option<CurrentCertificate>,
 }
 
 impl Resolver {
     /// Uses the server's own certificate and, optionally, an external one with its key.
-    fn new(own: Arc<Present>, given: Option<(PathBuf, PathBuf)>) -> Result<Resolver> {
+    fn new(
+        own: Arc<CurrentCertificate>,
+        tls_files: Option<(PathBuf, PathBuf)>,
+    ) -> Result<Resolver> {
         let read = |(certificate, key): (PathBuf, PathBuf)| {
-            Present::new(move || {
-                Ok((Arc::new(given::read(&certificate, &key)?), SystemTime::now() + LOOK))
+            CurrentCertificate::new(move || {
+                Ok((Arc::new(tls_files::read(&certificate, &key)?), SystemTime::now() + LOOK))
             })
         };
-        Ok(Resolver { own, given: given.map(read).transpose()? })
+        Ok(Resolver { own, tls_files: tls_files.map(read).transpose()? })
     }
 }
 
@@ -113,8 +121,8 @@ impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         // Invited clients request these fixed names; all others request the host name.
         let is_invited = [Some(SERVER_NAME), Some(STORE_NAME)].contains(&hello.server_name());
-        Some(match &self.given {
-            Some(given) if !is_invited => given.get(),
+        Some(match &self.tls_files {
+            Some(tls_files) if !is_invited => tls_files.get(),
             _ => self.own.get(),
         })
     }
@@ -124,7 +132,7 @@ fn failed(error: impl fmt::Display) -> FsError {
     FsError::new(Code::Io, format!("TLS: {error}"))
 }
 
-fn certified(authority: &Authority, names: &[String]) -> Result<Made> {
+fn certified(authority: &CertificateAuthority, names: &[String]) -> Result<CachedCertificate> {
     let now = SystemTime::now();
     let (certificate, key) = authority.certify_server(now + LASTS, names)?;
     let chain = vec![certificate, authority.certificate().clone()];
@@ -136,8 +144,8 @@ fn certified(authority: &Authority, names: &[String]) -> Result<Made> {
 /// one. Client certificates must be signed by one of `authorities`. A client without one may
 /// connect, in order to redeem an invitation.
 pub fn config(
-    own: Arc<Present>,
-    given: Option<(PathBuf, PathBuf)>,
+    own: Arc<CurrentCertificate>,
+    tls_files: Option<(PathBuf, PathBuf)>,
     authorities: &[CertificateDer<'static>],
 ) -> Result<ServerConfig> {
     let mut roots = RootCertStore::empty();
@@ -149,7 +157,7 @@ pub fn config(
         .allow_unauthenticated()
         .build()
         .map_err(failed)?;
-    let resolver = Resolver::new(own, given)?;
+    let resolver = Resolver::new(own, tls_files)?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(failed)?
@@ -161,11 +169,11 @@ pub fn config(
 
 /// The TLS configuration for HTTPS under these host names, without client certificates.
 pub fn for_browsers(
-    authority: &Arc<Authority>,
-    given: Option<(PathBuf, PathBuf)>,
+    authority: &Arc<CertificateAuthority>,
+    tls_files: Option<(PathBuf, PathBuf)>,
     names: Vec<String>,
 ) -> Result<ServerConfig> {
-    let resolver = Resolver::new(Present::of_authority(authority, names)?, given)?;
+    let resolver = Resolver::new(CurrentCertificate::of_authority(authority, names)?, tls_files)?;
     let mut config = ServerConfig::builder_with_provider(dfs_tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(failed)?
@@ -178,8 +186,8 @@ pub fn for_browsers(
 #[test]
 fn certificate_is_refreshed_when_due_and_kept_on_failure() {
     let folder = tempfile::tempdir().unwrap();
-    Authority::make(folder.path()).unwrap();
-    let authority = Authority::open(folder.path()).unwrap();
+    CertificateAuthority::make(folder.path()).unwrap();
+    let authority = CertificateAuthority::open(folder.path()).unwrap();
     let (answers, asked) = std::sync::mpsc::channel();
     let later = SystemTime::now() + LASTS;
     for until in [Some(SystemTime::UNIX_EPOCH), Some(SystemTime::UNIX_EPOCH), None, Some(later)] {
@@ -187,7 +195,8 @@ fn certificate_is_refreshed_when_due_and_kept_on_failure() {
         answers.send(made.ok_or_else(|| failed("no more"))).unwrap();
     }
     let asked = Mutex::new(asked);
-    let present = Present::new(move || asked.lock().unwrap().try_recv().unwrap()).unwrap();
+    let present =
+        CurrentCertificate::new(move || asked.lock().unwrap().try_recv().unwrap()).unwrap();
     let (second, kept, same) = (present.get(), present.get(), present.get());
     assert!(Arc::ptr_eq(&second, &kept) && Arc::ptr_eq(&kept, &same), "the retry is delayed");
 }

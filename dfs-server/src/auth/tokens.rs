@@ -2,7 +2,7 @@
 //! NAME is a member that stores its SHA-256, so that it is listed, replicated and revoked like any
 //! other member.
 
-use super::{Asking, Members, Security, check, machine, now, random};
+use super::{HttpUser, Members, Security, check, machine, now, random};
 use crate::storage::datadir;
 use dfs_core::{Code, FsError, Result, hex};
 use dfs_proto::v1::Rights;
@@ -52,7 +52,7 @@ impl Security {
     }
 
     /// The caller that a user's token stands for. Waits for the disk. Fails with `NotPermitted`.
-    pub fn user_of_token(&self, token: &str) -> Result<Asking> {
+    pub fn user_of_token(&self, token: &str) -> Result<HttpUser> {
         let refused = |text: &str| FsError::new(Code::NotPermitted, text);
         let member = match self.members.get(token.rsplit_once('.').unwrap_or_default().0) {
             Ok(member) if member.has_token(&digest(token.as_bytes())) => member,
@@ -64,6 +64,6 @@ impl Security {
         }
         let (speaker, reach) = self.reach(&member.rights)?;
         let who = speaker.admit(machine::user(&member.rights.user)?, reach);
-        Ok(Asking { name: member.name, who, admin: false })
+        Ok(HttpUser { name: member.name, who, admin: false })
     }
 }

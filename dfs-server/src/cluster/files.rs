@@ -1,7 +1,7 @@
 //! The whole-file API, for programs that read and write directly at the file stores.
 
 use super::{COPY, Cluster};
-use crate::paths::{DIR_MODE, FILE_MODE, Filter, Place, Seen, Storing};
+use crate::paths::{DIR_MODE, FILE_MODE, Filter, Place, Seen, StoreOptions};
 use crate::storage::objects::ObjectStore;
 use crate::storeserver::names::{Name, object_of, objects_of};
 use dfs_core::attr::Kind;
@@ -74,7 +74,7 @@ impl Cluster {
             let above = Place::Path(names[..names.len() - 1].to_vec());
             self.paths.make_dir(&user, &above, DIR_MODE, true).await?;
         }
-        let how = Storing { mode: FILE_MODE, ..Storing::default() };
+        let how = StoreOptions { mode: FILE_MODE, ..StoreOptions::default() };
         self.paths.adopt(&user, &place, how, (copy.len, extents)).await?;
         self.server.file_arrived(copy.born);
         Ok(())

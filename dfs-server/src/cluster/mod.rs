@@ -11,10 +11,10 @@ mod probe;
 pub mod rebuild;
 mod records;
 mod registration;
+mod registry;
 mod renewal;
 mod repair;
 mod replica_map;
-mod roster;
 mod storage;
 mod surplus;
 mod table;
@@ -151,7 +151,7 @@ impl Cluster {
 
     /// The stores, without allocating a version.
     pub fn known(&self) -> v1::StoresRep {
-        let stores = if self.is_shared() { self.roster().infos() } else { Vec::new() };
+        let stores = if self.is_shared() { self.registry().infos() } else { Vec::new() };
         v1::StoresRep {
             planned: self.plan.stores as u32,
             stores,
@@ -166,25 +166,25 @@ impl Cluster {
     }
 
     /// Runs blocking disk work off the async workers.
-    async fn beside<T: Send + 'static>(
+    async fn spawn_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Cluster) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let me = self.clone();
-        let done = self.server.beside(async move { work(&me) });
+        let done = self.server.spawn_blocking(async move { work(&me) });
         done.await.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?
     }
 
     /// Persists a changed membership for the next leader. A failure is retried at the next check.
-    async fn note_roster(&self) {
+    async fn record_membership(&self) {
         let mut noted = self.noted.lock().await;
         let (stores, absent) = {
-            let roster = self.roster();
-            (roster.addresses(), roster.absent().clone())
+            let registry = self.registry();
+            (registry.addresses(), registry.absent().clone())
         };
         // In this order, a store that is leaving the membership is always in one of the lists.
         for ((key, stores), noted) in
-            [(Key::Absent, absent), (Key::Roster, stores)].into_iter().zip(&mut *noted)
+            [(Key::Absent, absent), (Key::StoreRegistry, stores)].into_iter().zip(&mut *noted)
         {
             if !self.is_shared() || noted.as_ref() == Some(&stores) {
                 continue;
@@ -201,7 +201,7 @@ impl Cluster {
     /// Handles a store's heartbeat.
     pub fn beat(&self, info: v1::StoreInfo) -> v1::HeartBeatRep {
         let now = self.now();
-        let registered = self.roster().seen(info, now);
+        let registered = self.registry().seen(info, now);
         let minver = self.minver.load(Ordering::Acquire);
         let cluster = self.info();
         let identity = Some(identity_to(self.server.identity()));
@@ -214,7 +214,7 @@ impl Cluster {
             let v1::StoreInfo { address, group, weight, draining, .. } = info;
             v1::StoreInfo { address, group, weight, draining, ..v1::StoreInfo::default() }
         };
-        let stores = self.roster().infos().into_iter().map(short);
+        let stores = self.registry().infos().into_iter().map(short);
         self.is_shared().then(|| v1::ClusterInfo {
             id: cluster_of(&self.server.cookie_key()),
             leader: self.leader.load(Ordering::Acquire),
@@ -226,22 +226,22 @@ impl Cluster {
     }
 
     fn knows(&self, store: &str) -> bool {
-        let roster = self.roster();
-        roster.addresses().contains(store) || roster.absent().contains(store)
+        let registry = self.registry();
+        registry.addresses().contains(store) || registry.absent().contains(store)
     }
 
     /// Starts draining a store, or with `undo` lets it accept new data again.
     pub async fn drain(&self, store: &str, undo: bool) -> Result<()> {
         let _alone = self.noted.lock().await;
-        let mut draining = self.roster().draining.clone();
+        let mut draining = self.registry().draining.clone();
         if !draining.remove(store) && !self.knows(store) {
             return Err(FsError::new(Code::NotFound, format!("there is no file store {store}")));
         }
         draining.extend((!undo).then(|| store.to_owned()));
         self.oracle.set_stores(Key::Draining, &draining).await?;
-        self.roster().draining = draining;
+        self.registry().draining = draining;
         if !undo {
-            self.roster().give_up(store);
+            self.registry().give_up(store);
         }
         self.changed.notify_one();
         Ok(())

@@ -33,7 +33,7 @@ impl Replicated for Replicas {
     }
 
     fn space(&self) -> Space {
-        let stores = self.roster().infos();
+        let stores = self.registry().infos();
         let copies = self.plan.replicas.min(stores.len()).max(1) as u64;
         let free = stores.iter().map(|store| store.free_bytes).sum::<u64>() / copies;
         let stored = stores.iter().map(|store| store.stored_bytes).sum::<u64>() / copies;
@@ -97,7 +97,7 @@ impl Replicas {
     async fn read_any(&self, name: ObjectName, part: Option<Range>) -> Result<Bytes> {
         let (text, peers) = (ObjectStore::text(name), self.peers()?);
         let absent = self.absent_count();
-        let (mut candidates, stores) = (self.holders(&text)?, self.roster().stores());
+        let (mut candidates, stores) = (self.holders(&text)?, self.registry().stores());
         for store in ranked(&stores, self.key(name)) {
             if !candidates.contains(&store.address) {
                 candidates.push(store.address.clone());

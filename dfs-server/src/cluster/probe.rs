@@ -48,10 +48,11 @@ pub struct Prober {
 impl Cluster {
     /// The current membership.
     pub fn membership(&self) -> Membership {
-        let roster = self.roster();
-        let registered: BTreeSet<_> = roster.infos().into_iter().map(|info| info.address).collect();
-        let known = &roster.addresses() | roster.absent();
-        let (staying, absent) = (&known - &roster.draining, &known - &registered);
+        let registry = self.registry();
+        let registered: BTreeSet<_> =
+            registry.infos().into_iter().map(|info| info.address).collect();
+        let known = &registry.addresses() | registry.absent();
+        let (staying, absent) = (&known - &registry.draining, &known - &registered);
         let expected = self.plan.stores.max(registered.len() + absent.len());
         let replicas = self.plan.replicas.min(self.plan.stores.max(staying.len()));
         Membership { registered, absent, expected, replicas }

@@ -163,7 +163,7 @@ impl Cluster {
     /// The groups whose records have to be written.
     async fn stale_groups(self: &Arc<Self>, scan: Scan) -> Result<BTreeSet<u64>> {
         let me = self.clone();
-        let looked = self.server.beside(async move {
+        let looked = self.server.spawn_blocking(async move {
             let (mut after, mut parts) = (String::new(), Vec::new());
             loop {
                 let page = me.table.page(&after)?;
@@ -193,7 +193,7 @@ impl Cluster {
 
     async fn record(self: &Arc<Self>, group: u64) -> Result<()> {
         let me = self.clone();
-        let packed = self.server.beside(async move {
+        let packed = self.server.spawn_blocking(async move {
             let mut rows = rows_of(&*me.server.store, me.server.cookie_key(), group)?;
             rows.numbers.insert(EPOCH.into(), me.server.leader_epoch.into());
             Ok::<_, FsError>(metadata::pack(&rows))

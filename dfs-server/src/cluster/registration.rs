@@ -41,12 +41,12 @@ impl Cluster {
         if let Some(recorded) = recorded.filter(|_| !is_embedded) {
             self.check_identity(store, recorded).await?;
         }
-        let known = self.roster().instance(store);
+        let known = self.registry().instance(store);
         if known.is_some_and(|known| known != info.instance) && self.is_same_process(store).await {
             let text = format!("another running file store announces {store}; check --advertise");
             return Err(FsError::new(Code::Invalid, text));
         }
-        self.roster().leave(store);
+        self.registry().leave(store);
         self.table.forget(store)?;
         let (cluster, is_member) = (self.clone(), recorded.is_some() || is_embedded);
         Ok(Registration { cluster, info, is_member, withheld: Vec::new(), highest_born: None })
@@ -100,7 +100,7 @@ impl Registration {
 
     async fn enter_replicas(&mut self) -> Result<()> {
         let (store, copies) = (self.info.address.clone(), std::mem::take(&mut self.withheld));
-        self.cluster.beside(move |cluster| cluster.table.add(&store, &copies)).await
+        self.cluster.spawn_blocking(move |cluster| cluster.table.add(&store, &copies)).await
     }
 
     /// Completes the registration; `highest` is the highest replica version that the store knows.
@@ -125,7 +125,7 @@ impl Registration {
         if is_behind || cluster.leader.load(Ordering::Acquire) == 0 {
             cluster.leader.store(cluster.number().await?, Ordering::Release);
         }
-        cluster.roster().introduce(&self.info);
+        cluster.registry().introduce(&self.info);
         if self.info.quarantined > 0 && cluster.is_shared() {
             // Before the store counts as present: readers must not find its objects missing.
             cluster.await_counts().await;
@@ -137,8 +137,8 @@ impl Registration {
         }
         tracing::info!(store, copies = self.info.copies, "a file store registered");
         let now = cluster.now();
-        cluster.roster().enter(self.info, now);
-        cluster.note_roster().await;
+        cluster.registry().enter(self.info, now);
+        cluster.record_membership().await;
         cluster.changed.notify_one();
         Ok(v1::RegisterRep {
             minver: cluster.minver.load(Ordering::Acquire),

@@ -29,7 +29,7 @@ impl Cluster {
             version
         };
         let Some(version) = version else { return Ok(()) };
-        let count = self.roster().count();
+        let count = self.registry().count();
         if count < self.plan.stores || self.server.is_deletion_suspended() {
             tracing::info!("minver stays: a file store is absent or deletion is suspended");
             return Ok(());

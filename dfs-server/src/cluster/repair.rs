@@ -10,7 +10,7 @@ use super::records::place_of;
 use super::surplus::Surplus;
 use super::table::{Holders, held};
 use crate::nameserver::collect::Holds;
-use crate::storeserver::carry_out;
+use crate::storeserver::execute;
 use crate::storeserver::names::{Name, object_of};
 use crate::timers::timers;
 use dfs_core::collect::Usage;
@@ -64,8 +64,8 @@ impl Cluster {
             if self.is_ready().is_err() {
                 continue;
             }
-            self.roster().stop_waiting();
-            self.note_roster().await;
+            self.registry().stop_waiting();
+            self.record_membership().await;
             if !self.server.is_counted() || self.server.knows_uploads().is_err() {
                 continue;
             }
@@ -100,7 +100,7 @@ impl Cluster {
     /// Forgets the replicas of silent stores; whether there were any.
     fn expire_stores(&self) -> bool {
         let now = self.now();
-        let gone = self.roster().gone(now);
+        let gone = self.registry().gone(now);
         for store in &gone {
             tracing::warn!(store, "a file store timed out; ignoring its replicas");
             self.table.forget(store).unwrap_or_else(|error| log(&error));
@@ -123,7 +123,7 @@ impl Cluster {
     /// See [`Table::page`](super::table::Table::page).
     pub(super) async fn page(self: &Arc<Self>, after: &str) -> Result<Page> {
         let after = after.to_owned();
-        self.beside(move |its| its.table.page(&after)).await
+        self.spawn_blocking(move |its| its.table.page(&after)).await
     }
 
     async fn check_all(self: &Arc<Self>) -> Result<Progress> {
@@ -146,7 +146,7 @@ impl Cluster {
         if names.is_empty() {
             return Ok(progress);
         }
-        let page = self.beside(move |cluster| {
+        let page = self.spawn_blocking(move |cluster| {
             let mut page = BTreeMap::new();
             for name in names {
                 match Name::parse(&name) {
@@ -188,8 +188,8 @@ impl Cluster {
     async fn check(self: &Arc<Self>, page: Page, progress: &mut Progress) -> Result<usize> {
         let (demands, now) = (self.demands(&page).await?, self.now());
         let (stores, is_settled) = {
-            let roster = self.roster();
-            (roster.stores(), roster.is_settled(now) && roster.count() >= self.plan.stores)
+            let registry = self.registry();
+            (registry.stores(), registry.is_settled(now) && registry.count() >= self.plan.stores)
         };
         let (mut orders, mut unwanted) = (Vec::new(), Surplus::default());
         let (full, mut missing) = (self.membership().replicas, 0);
@@ -220,14 +220,14 @@ impl Cluster {
             unwanted.add(holders, repair.moved);
             orders.extend(repair.orders.into_iter().map(|order| (name.clone(), order)));
         }
-        let (wanted, created) = (orders.len(), self.carry_out(orders).await);
+        let (wanted, created) = (orders.len(), self.execute(orders).await);
         progress.created += created;
         progress.pending += wanted - created + Box::pin(self.drop_surplus(unwanted)).await?;
         Ok(missing.saturating_sub(created))
     }
 
     /// Returns how many orders succeeded.
-    async fn carry_out(self: &Arc<Self>, orders: Vec<(String, Order)>) -> usize {
+    async fn execute(self: &Arc<Self>, orders: Vec<(String, Order)>) -> usize {
         let (mut running, mut made) = (JoinSet::new(), 0);
         let mut orders = orders.into_iter();
         loop {
@@ -235,7 +235,7 @@ impl Cluster {
                 && let Some((name, order)) = orders.next()
             {
                 let peers = self.peers.clone();
-                running.spawn(async move { carry_out(&peers, name, order).await });
+                running.spawn(async move { execute(&peers, name, order).await });
             }
             let Some(done) = running.join_next().await else { return made };
             match done {

@@ -3,13 +3,13 @@
 //! This is all that reading and writing objects needs. It never refers to the name server, so the
 //! name server can own it.
 
-use super::roster::Roster;
+use super::registry::StoreRegistry;
 use super::table::Table;
 use super::{Plan, SOON};
 use crate::clock;
 use crate::coordination::{Key, Oracle};
 use crate::storage::objects::ObjectStore;
-use crate::storeserver::{Keeper, Peers};
+use crate::storeserver::{FileStore, Peers};
 use crate::timers::timers;
 use dfs_core::extent::ObjectName;
 use dfs_core::stores::{self, Clock, Draw, key_of};
@@ -23,12 +23,12 @@ pub struct Replicas {
     /// Allocates replica versions.
     pub(super) clock: tokio::sync::Mutex<Clock>,
     pub(super) table: Table,
-    roster: Mutex<Roster>,
+    registry: Mutex<StoreRegistry>,
     time: Arc<dyn clock::Clock>,
     /// Whether this process runs a file store (`--role all`).
     pub(super) has_own_store: bool,
     /// That file store, once it has started.
-    pub(super) own: OnceLock<Arc<Keeper>>,
+    pub(super) own: OnceLock<Arc<FileStore>>,
     connection: OnceLock<Connection>,
 }
 
@@ -47,20 +47,20 @@ impl Replicas {
         time: Arc<dyn clock::Clock>,
     ) -> Result<Arc<Replicas>> {
         let clock = Clock::lead(oracle.get(Key::Maxver).await?);
-        let roster = match plan.is_shared {
-            true => Roster::after(
-                oracle.stores(Key::Roster).await?,
+        let registry = match plan.is_shared {
+            true => StoreRegistry::after(
+                oracle.stores(Key::StoreRegistry).await?,
                 oracle.stores(Key::Absent).await?,
                 oracle.stores(Key::Draining).await?,
             ),
-            false => Roster::default(),
+            false => StoreRegistry::default(),
         };
         Ok(Arc::new(Replicas {
             plan,
             oracle,
             clock: tokio::sync::Mutex::new(clock),
             table: Table::new()?,
-            roster: roster.into(),
+            registry: registry.into(),
             time,
             has_own_store,
             own: OnceLock::new(),
@@ -88,9 +88,9 @@ impl Replicas {
         if !self.is_shared() {
             return 0;
         }
-        let roster = self.roster();
-        let accounted = roster.addresses().union(&roster.draining).count();
-        roster.absent().len().max(self.plan.stores.saturating_sub(accounted))
+        let registry = self.registry();
+        let accounted = registry.addresses().union(&registry.draining).count();
+        registry.absent().len().max(self.plan.stores.saturating_sub(accounted))
     }
 
     /// The coordination service.
@@ -104,18 +104,18 @@ impl Replicas {
     }
 
     /// Sets the file store of this process.
-    pub fn has(&self, own: Arc<Keeper>) {
+    pub fn has(&self, own: Arc<FileStore>) {
         // There is at most one.
         let _ = self.own.set(own);
     }
 
-    pub(super) fn roster(&self) -> MutexGuard<'_, Roster> {
-        self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn registry(&self) -> MutexGuard<'_, StoreRegistry> {
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The stores that are not registered and may hold replicas.
     pub fn absent(&self) -> Vec<String> {
-        self.roster().absent().iter().cloned().collect()
+        self.registry().absent().iter().cloned().collect()
     }
 
     pub(super) fn now(&self) -> BootTime {
@@ -138,8 +138,8 @@ impl Replicas {
 
     /// Fails with `Grace` until the expected stores have registered or the wait has timed out.
     pub(super) fn is_ready(&self) -> Result<()> {
-        let roster = self.roster();
-        let (count, expected) = (roster.count(), roster.expected(self.plan.stores));
+        let registry = self.registry();
+        let (count, expected) = (registry.count(), registry.expected(self.plan.stores));
         let waited = self.connection.get().map(|connection| self.now().since(connection.since));
         if count >= expected || waited.is_some_and(|waited| waited >= timers().store_wait()) {
             return Ok(());
@@ -157,7 +157,7 @@ impl Replicas {
 
     /// All stores that accept new data, in order of preference. Fails like [`Replicas::chain`].
     pub(super) fn with_room(&self, key: stores::Key) -> Result<Vec<String>> {
-        let stores = self.roster().stores();
+        let stores = self.registry().stores();
         let ranked = stores::ranked(&stores, key);
         let with_room = ranked.into_iter().filter(|store| store.weight > 0);
         let with_room: Vec<_> = with_room.map(|store| store.address.clone()).collect();

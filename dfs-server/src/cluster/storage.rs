@@ -36,7 +36,7 @@ impl Cluster {
     /// Identifies the process that registered under an address. `None` for a store of an earlier
     /// release.
     fn target(&self, store: &str) -> Option<v1::StoreTarget> {
-        let instance = self.roster().instance(store)?;
+        let instance = self.registry().instance(store)?;
         Some(v1::StoreTarget { file_system_id: self.server.identity().id.0, instance })
     }
 
@@ -82,7 +82,7 @@ impl Cluster {
         self: &Arc<Self>,
         names: Vec<ObjectName>,
     ) -> Result<Vec<BTreeMap<String, v1::Copy>>> {
-        self.beside(move |cluster| {
+        self.spawn_blocking(move |cluster| {
             let live = |name| {
                 let mut holders = cluster.table.holders(&ObjectStore::text(name))?;
                 holders.retain(|_, copy| !copy.tombstone);
@@ -120,13 +120,13 @@ impl Storage for Arc<Cluster> {
     }
 
     fn is_space_short(&self) -> bool {
-        let stores = self.roster().infos();
+        let stores = self.registry().infos();
         stores.iter().any(|store| !store.draining && is_short(store.stored_bytes, store.free_bytes))
     }
 
     /// Without the metadata records, which the repair loop replaces.
     fn inventory(&self) -> BoxFuture<'_, Result<Vec<(ObjectName, u64)>>> {
-        Box::pin(self.beside(|cluster| {
+        Box::pin(self.spawn_blocking(|cluster| {
             let (mut found, mut after) = (Vec::new(), String::new());
             loop {
                 let page = cluster.table.page(&after)?;
@@ -182,23 +182,23 @@ impl Storage for Arc<Cluster> {
     }
 
     fn found_complete(&self) {
-        let mut roster = self.roster();
-        if self.missing.load(Ordering::Relaxed) == 0 && roster.count() >= self.plan.stores {
-            for store in roster.absent().clone() {
+        let mut registry = self.registry();
+        if self.missing.load(Ordering::Relaxed) == 0 && registry.count() >= self.plan.stores {
+            for store in registry.absent().clone() {
                 tracing::info!(store, "the replicas of an absent file store have been replaced");
-                roster.give_up(&store);
+                registry.give_up(&store);
             }
         }
     }
 
     fn quarantine_totals(&self) -> Result<Totals> {
-        let stores = self.roster().infos();
+        let stores = self.registry().infos();
         let objects = stores.iter().map(|store| store.quarantined).sum();
         Ok(Totals { objects, bytes: stores.iter().map(|store| store.quarantined_bytes).sum() })
     }
 
     fn stores(&self) -> Vec<String> {
-        let stores = self.roster().infos().into_iter();
+        let stores = self.registry().infos().into_iter();
         stores.filter(|store| store.instance != 0).map(|store| store.address).collect()
     }
 

@@ -84,9 +84,9 @@ impl Cluster {
 
     /// Absent stores count as staying: an outage must not lower the number.
     fn required_replicas(&self) -> usize {
-        let roster = self.roster();
-        let live = roster.infos().into_iter().filter(|store| !store.draining).count();
-        let staying = live + roster.absent().difference(&roster.draining).count();
+        let registry = self.registry();
+        let live = registry.infos().into_iter().filter(|store| !store.draining).count();
+        let staying = live + registry.absent().difference(&registry.draining).count();
         let staying = staying.max(self.plan.min_write_replicas);
         let staying = if planted(Fault::DrainToZero) { live } else { staying };
         required_replicas(self.plan.replicas, staying)

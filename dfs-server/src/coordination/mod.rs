@@ -2,9 +2,9 @@
 //! the lists of file stores. A single name server keeps these in its data directory; several share
 //! them in ZooKeeper. Every write is durable when it returns.
 
-mod lead;
+mod leader_lease;
 
-pub use lead::Lead;
+pub use leader_lease::LeaderLease;
 
 use crate::storage::datadir;
 use dfs_core::{Code, FsError, Result};
@@ -21,7 +21,7 @@ pub enum Key {
     /// All versions up to this one may be in use.
     Maxver,
     /// The last known members among the file stores.
-    Roster,
+    StoreRegistry,
     /// The file stores that are being drained.
     Draining,
     /// The file stores that are not registered and may hold replicas.
@@ -36,7 +36,7 @@ impl Key {
         match self {
             Key::Minver => "minver",
             Key::Maxver => "maxver",
-            Key::Roster => "roster",
+            Key::StoreRegistry => "roster",
             Key::Draining => "draining",
             Key::Absent => "absent",
             Key::Identity => "identity",

@@ -19,7 +19,7 @@ mod tests;
 
 pub use storage::{LocalStorage, Storage, is_short};
 
-use crate::identity::Witnesses;
+use crate::identity::IdentityRecords;
 use crate::nameserver::NameServer;
 use crate::storage::objects::Totals;
 use dfs_core::collect::Suspects;
@@ -34,7 +34,7 @@ pub const QUARANTINE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 pub struct Collector {
     server: Arc<NameServer>,
     storage: Arc<dyn Storage>,
-    witnesses: Option<Witnesses>,
+    records: Option<IdentityRecords>,
     retention: Duration,
     state: tokio::sync::Mutex<Suspects>,
     counts: Mutex<Counts>,
@@ -84,16 +84,16 @@ impl Collector {
         Collector::new(server, storage, None, QUARANTINE_RETENTION)
     }
 
-    /// A collector for the objects in `storage`, which publishes checkpoints to `witnesses` and
+    /// A collector for the objects in `storage`, which publishes checkpoints to `records` and
     /// keeps quarantined objects for `retention`.
     pub fn new(
         server: Arc<NameServer>,
         storage: Arc<dyn Storage>,
-        witnesses: Option<Witnesses>,
+        records: Option<IdentityRecords>,
         retention: Duration,
     ) -> Arc<Collector> {
         let (state, counts) = (Default::default(), Mutex::new(Counts::Pending));
-        Arc::new(Collector { server, storage, witnesses, retention, state, counts })
+        Arc::new(Collector { server, storage, records, retention, state, counts })
     }
 
     /// Must complete before clients are served: publishes this start, and on a single server
@@ -187,10 +187,10 @@ impl Collector {
 
     /// A witness that cannot be written keeps an older position, which only weakens detection.
     async fn publish(&self) {
-        let Some(witnesses) = &self.witnesses else { return };
-        let (identity, file) = (self.server.identity(), witnesses.file());
+        let Some(records) = &self.records else { return };
+        let (identity, file) = (self.server.identity(), records.file());
         let local = self.server.blocking(move |_| file.write(identity)).await;
-        if let Err(error) = witnesses.publish_shared(identity).await.and(local) {
+        if let Err(error) = records.publish_shared(identity).await.and(local) {
             tracing::warn!(%error, "cannot record the position of the file system");
         }
     }

@@ -21,24 +21,24 @@ const COORDINATION: &str = "the ZooKeeper path";
 
 /// The places in which a leader publishes its position.
 #[derive(Clone)]
-pub struct Witnesses {
+pub struct IdentityRecords {
     objects: ObjectStore,
     oracle: Oracle,
 }
 
 /// What the witnesses have recorded.
 #[derive(Clone, Debug, Default)]
-pub struct Recorded {
+pub struct RecordedIdentities {
     /// Each record, with a description of its place.
     records: Vec<(String, Identity)>,
     /// A place that a name server has used before, perhaps one that recorded no identity.
     used: Option<String>,
 }
 
-impl Witnesses {
+impl IdentityRecords {
     /// The witnesses of a name server with these local objects and this coordination service.
-    pub fn new(objects: ObjectStore, oracle: Oracle) -> Witnesses {
-        Witnesses { objects, oracle }
+    pub fn new(objects: ObjectStore, oracle: Oracle) -> IdentityRecords {
+        IdentityRecords { objects, oracle }
     }
 
     /// The record in the object directory.
@@ -47,9 +47,9 @@ impl Witnesses {
     }
 
     /// Reads all records.
-    pub async fn read(&self) -> Result<Recorded> {
+    pub async fn read(&self) -> Result<RecordedIdentities> {
         let local = format!("object directory {}", self.objects.dir().display());
-        let mut recorded = Recorded::default();
+        let mut recorded = RecordedIdentities::default();
         recorded.records.extend(self.file().read()?.map(|identity| (local.clone(), identity)));
         let place = match &self.oracle {
             Oracle::Alone(dir) => format!("data directory {}", dir.display()),
@@ -77,7 +77,7 @@ impl Witnesses {
     }
 }
 
-impl Recorded {
+impl RecordedIdentities {
     /// Whether a name server has run with these witnesses before.
     pub fn is_used(&self) -> bool {
         self.used.is_some() || !self.records.is_empty()
@@ -184,7 +184,7 @@ fn mismatch(
 /// metadata files instead.
 pub fn verify_metadata_file(
     data: &DataDir,
-    recorded: &Recorded,
+    recorded: &RecordedIdentities,
     abandon: Option<Abandon>,
 ) -> Result<()> {
     let path = data.meta_db();

@@ -103,7 +103,7 @@ impl Monitor {
             }
             let (monitor, store) = (self.clone(), server.store.clone());
             let storage = Storage::of(server, cluster);
-            let task = server.beside(async move {
+            let task = server.spawn_blocking(async move {
                 let (began, corrupt) = (Instant::now(), monitor.corrupt().clone());
                 let report = scan(&*store, storage, &corrupt).await;
                 let scan = Scan { report, began, took: began.elapsed() };

@@ -9,7 +9,7 @@ use super::contents::Found;
 use super::storage::{Storage, intact};
 use crate::cluster::Prober;
 use crate::nameserver::NameServer;
-use crate::nameserver::moment::Moment;
+use crate::nameserver::moment::Snapshot;
 use crate::storage::metadata::MetaStore;
 use crate::storage::objects::{Depth, Health, ObjectStore, Temp};
 use crate::storeserver::VERIFY_BATCH_MAX;
@@ -28,7 +28,7 @@ pub type Opened = (Box<dyn Read + Send>, Option<String>);
 
 /// A backup in progress. The server keeps its objects until it is dropped.
 pub struct Backup {
-    _moment: Moment,
+    _snapshot: Snapshot,
     storage: Storage,
     metadata: Temp,
     /// With the lengths of their files.
@@ -54,21 +54,21 @@ impl Backup {
         storage: Storage,
         secured: bool,
     ) -> Result<Backup> {
-        server.hear_all().await?;
+        server.recall_delegations().await?;
         // The client recognizes a later rollback by this checkpoint. A server whose disk is full
         // must still be backed up, so the previous checkpoint has to do then.
         if let Err(error) = server.checkpoint().await {
             tracing::warn!(%error, "cannot record a checkpoint for the backup");
         }
         let metadata = server.objects.local().temp();
-        let copy = server.moment(move |store| {
+        let copy = server.snapshot(move |store| {
             let mut names = Vec::new();
             store.copy_to(metadata.path(), &mut |name| names.push(name))?;
             names.sort_unstable();
             names.dedup();
             Ok((metadata, names, metadata_losses(store)?))
         });
-        let (_moment, (metadata, names, damaged)) = copy.await?;
+        let (_snapshot, (metadata, names, damaged)) = copy.await?;
         let others = match secured {
             false => vec![Other::Metadata, Other::Text(layout::FORMAT, layout::FORMAT_OPEN)],
             true => vec![
@@ -78,7 +78,7 @@ impl Backup {
             ],
         };
         let objects = Vec::with_capacity(names.len());
-        let mut backup = Backup { _moment, storage, metadata, objects, others, damaged };
+        let mut backup = Backup { _snapshot, storage, metadata, objects, others, damaged };
         for batch in names.chunks(VERIFY_BATCH_MAX) {
             backup.list(batch).await?;
         }

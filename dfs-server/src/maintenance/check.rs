@@ -4,7 +4,7 @@ use super::contents::{Contents, Found};
 use super::repair::repair;
 use super::storage::Storage;
 use crate::nameserver::NameServer;
-use crate::nameserver::moment::Moment;
+use crate::nameserver::moment::Snapshot;
 use crate::paths;
 use crate::storage::metadata::{MetaStore, Row};
 use crate::storage::objects::Depth;
@@ -29,7 +29,7 @@ pub struct Options {
 
 /// A check of a running server.
 pub struct Check {
-    moment: Moment,
+    snapshot: Snapshot,
     options: Options,
     /// Findings in the metadata, which are reported first.
     first: Option<Vec<Found>>,
@@ -46,7 +46,7 @@ impl Check {
         storage: Storage,
         options: Options,
     ) -> Result<Check> {
-        let (moment, (checked, mut first)) = server.moment(read_rows).await?;
+        let (snapshot, (checked, mut first)) = server.snapshot(read_rows).await?;
         // An unreadable inode looks like a name without one, which a repair would remove.
         let options = Options { repair: options.repair && first.is_empty(), ..options };
         let mut damages = checked.damages;
@@ -63,12 +63,12 @@ impl Check {
         let depth = if options.data { Depth::Content } else { Depth::Footers };
         let mut contents = Contents::new(storage, depth, checked.uses, options.rate);
         contents.repairs_replicas = options.repair_replicas;
-        Ok(Check { moment, options, first: Some(first), contents, inodes: checked.inodes })
+        Ok(Check { snapshot, options, first: Some(first), contents, inodes: checked.inodes })
     }
 
     /// Checks some more and returns the findings; `None` at the end. Blocks on the disk.
     pub async fn next(&mut self) -> Result<Option<Vec<Found>>> {
-        let server = &self.moment.server;
+        let server = &self.snapshot.server;
         let mut found = match self.first.take() {
             Some(first) => first,
             None => match self.contents.next().await? {

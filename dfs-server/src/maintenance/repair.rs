@@ -1,7 +1,7 @@
 //! Lossless repairs. They run as ordinary mutations, so client caches are invalidated.
 
 use crate::nameserver::NameServer;
-use crate::nameserver::guests::Guest;
+use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{Mkdir, Op, Repair};
 use dfs_core::access::Credentials;
@@ -37,29 +37,34 @@ pub async fn repair(server: &Arc<NameServer>, damage: &Damage) -> Result<Option<
         | Damage::Content { .. } => return Ok(None),
     };
     // Repairs run as root regardless of root squashing.
-    let guest = Guest::enter_as_is(server, Credentials::root(), "dfs fsck")?;
+    let session = EphemeralSession::open_unsquashed(server, Credentials::root(), "dfs fsck")?;
     let found_in = match damage {
-        Damage::Unnamed { .. } => lost_found(server, &guest).await?,
+        Damage::Unnamed { .. } => lost_found(server, &session).await?,
         _ => Ino::ROOT,
     };
-    change(server, &guest, Repair { damage: damage.clone(), found_in }).await?;
+    change(server, &session, Repair { damage: damage.clone(), found_in }).await?;
     Ok(Some(done))
 }
 
-async fn change(server: &Arc<NameServer>, guest: &Guest, op: impl Op + 'static) -> Result<()> {
+async fn change(
+    server: &Arc<NameServer>,
+    session: &EphemeralSession,
+    op: impl Op + 'static,
+) -> Result<()> {
     let mutation = Mutation::new(op);
-    guest.ask(|caller| server.mutate(caller, mutation.clone())).await.map(drop)
+    session.retry(|caller| server.mutate(caller, mutation.clone())).await.map(drop)
 }
 
-async fn lost_found(server: &Arc<NameServer>, guest: &Guest) -> Result<Ino> {
+async fn lost_found(server: &Arc<NameServer>, session: &EphemeralSession) -> Result<Ino> {
     let name = Name::new(LOST_FOUND.as_bytes())?;
     let make = Mkdir { dir: Ino::ROOT, name: name.clone(), mode: 0o700.into(), made: None };
-    match change(server, guest, make).await {
+    match change(server, session, make).await {
         Err(error) if error.code != Code::Exists => return Err(error),
         _ => {}
     }
     let name = &name;
-    let found = guest.ask(|caller| async move { server.lookup(&caller, Ino::ROOT, name).await });
+    let found =
+        session.retry(|caller| async move { server.lookup(&caller, Ino::ROOT, name).await });
     let gone = || FsError::new(Code::NotFound, format!("/{LOST_FOUND} was removed"));
     Ok(found.await?.0.ok_or_else(gone)?.ino)
 }

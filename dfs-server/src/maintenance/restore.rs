@@ -85,7 +85,7 @@ pub async fn restore(from: &Path, to: &Path) -> Result<Restored> {
     if is_secured {
         // This directory keeps the result closed if the process dies before `set_secured`.
         make_dir(&data.security()).map_err(cannot("create", &data.security()))?;
-        disk::sync_folder(to)?;
+        disk::sync_directory(to)?;
     }
     data.complete()?;
     if is_secured {
@@ -178,7 +178,7 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
             disk::failed(format_args!("copy {} to {}", old.display(), new.display()), &e)
         })
     })?;
-    folders.iter().try_for_each(|folder| disk::sync_folder(folder))
+    folders.iter().try_for_each(|folder| disk::sync_directory(folder))
 }
 
 /// The copy is writable even if the backup was made read-only.

@@ -12,14 +12,14 @@ const QUEUE: usize = 16_384;
 const AT_ONCE: usize = 1000;
 
 /// The items that one change affected.
-pub type Told = Arc<[Item]>;
+pub type ChangedItems = Arc<[Item]>;
 
 /// A subscription to changes.
-pub struct Listener(Receiver<Told>);
+pub struct Listener(Receiver<ChangedItems>);
 
 impl Listener {
     /// Waits for changes and returns those available. `None` if some were missed.
-    pub async fn next(&mut self) -> Option<Vec<Told>> {
+    pub async fn next(&mut self) -> Option<Vec<ChangedItems>> {
         let mut all = vec![self.0.recv().await.ok()?];
         while all.len() < AT_ONCE {
             match self.0.try_recv() {
@@ -33,7 +33,7 @@ impl Listener {
 }
 
 /// The sending side of the broadcast.
-pub struct Changes(Sender<Told>);
+pub struct Changes(Sender<ChangedItems>);
 
 impl Default for Changes {
     fn default() -> Changes {
@@ -49,8 +49,8 @@ impl Changes {
 
     /// Broadcasts a completed change. Listeners that subscribed while it was in flight receive it
     /// too, because they may have read the previous state.
-    pub(super) fn tell(&self, told: Told) {
+    pub(super) fn broadcast(&self, items: ChangedItems) {
         // An error only means that there are no listeners.
-        let _ = self.0.send(told);
+        let _ = self.0.send(items);
     }
 }

@@ -74,7 +74,7 @@ impl NameServer {
         work: impl FnOnce(&NameServer) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let server = self.clone();
-        let done = self.beside(async move { work(&server) }).await;
+        let done = self.spawn_blocking(async move { work(&server) }).await;
         done.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?
     }
 

@@ -115,7 +115,7 @@ enum Checked {
 
 impl NameServer {
     /// Compacts what was noted until the server is dropped.
-    pub async fn keep_compact(self: Arc<Self>) {
+    pub async fn run_compaction(self: Arc<Self>) {
         let (me, more) = (Arc::downgrade(&self), self.notes.more.clone());
         drop(self);
         let mut is_idle = true;

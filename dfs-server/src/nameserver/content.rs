@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The parameters of a content request.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub struct ContentRequest {
     /// The version that the client has fully cached; 0 if none.
     pub have_ver: u64,
     /// Send the bytes of a file up to this size.
@@ -46,7 +46,7 @@ pub struct HeldObjects {
 
 impl Drop for HeldObjects {
     fn drop(&mut self) {
-        self.server.lock().uploads.let_go(self.reader);
+        self.server.lock().uploads.release(self.reader);
     }
 }
 
@@ -76,7 +76,7 @@ impl NameServer {
         self: &Arc<Self>,
         caller: &Caller,
         ino: Ino,
-        wanted: Wanted,
+        wanted: ContentRequest,
     ) -> Result<Found> {
         self.may_read(caller)?;
         if !wanted.opened {
@@ -85,7 +85,12 @@ impl NameServer {
         self.found(caller, ino, wanted).await
     }
 
-    async fn found(self: &Arc<Self>, caller: &Caller, ino: Ino, wanted: Wanted) -> Result<Found> {
+    async fn found(
+        self: &Arc<Self>,
+        caller: &Caller,
+        ino: Ino,
+        wanted: ContentRequest,
+    ) -> Result<Found> {
         self.reaches(caller, ino)?;
         for _ in 0..REREADS {
             let promised = self.promise_attr(caller, ino);
@@ -125,7 +130,7 @@ impl NameServer {
     ) -> Result<Vec<Result<Found>>> {
         self.may_read(caller)?;
         let data_max = REPLY_DATA_MAX.into();
-        let wanted = Wanted { have_ver: 0, data_max, range: Range::ALL, opened: true };
+        let wanted = ContentRequest { have_ver: 0, data_max, range: Range::ALL, opened: true };
         let (mut contents, mut bytes) = (Vec::new(), 0);
         for ino in inos.into_iter().take(CONTENTS_MAX) {
             let found = self.found(caller, ino, wanted).await;
@@ -149,7 +154,7 @@ fn consistent(
     cx: &Context<'_>,
     view: &dyn Read,
     ino: Ino,
-    wanted: Wanted,
+    wanted: ContentRequest,
 ) -> Result<Option<Content>> {
     let content = resolve::content(cx, view, ino, wanted.range, wanted.opened)?;
     let after = resolve::attr(view, ino)?;

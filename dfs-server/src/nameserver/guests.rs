@@ -17,20 +17,20 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 /// The client ID prefix of an ephemeral session. The ID of a mount is random.
-const GUEST: [u8; 8] = [0; 8];
+const EPHEMERAL_PREFIX: [u8; 8] = [0; 8];
 
 /// Maximum time for retrying a call. It exceeds the grace period after a restart.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_FOR: Duration = Duration::from_secs(30);
 /// Between the end of the grace period and the next tick, the suggested pause is zero.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Whether this client ID belongs to an ephemeral session.
 pub(super) fn is_ephemeral_client(uuid: &[u8; 16]) -> bool {
-    uuid.starts_with(&GUEST)
+    uuid.starts_with(&EPHEMERAL_PREFIX)
 }
 
 /// An ephemeral session for one call. Dropping it releases everything that it holds.
-pub struct Guest {
+pub struct EphemeralSession {
     server: Arc<NameServer>,
     sid: SessionId,
     epoch: Seq,
@@ -39,15 +39,23 @@ pub struct Guest {
     renewing: AbortHandle,
 }
 
-impl Guest {
+impl EphemeralSession {
     /// Opens a session for a user, applying root squash. Administrators see it under `name`.
-    pub fn enter(server: &Arc<NameServer>, who: Credentials, name: &str) -> Result<Guest> {
+    pub fn open(
+        server: &Arc<NameServer>,
+        who: Credentials,
+        name: &str,
+    ) -> Result<EphemeralSession> {
         let who = if server.settings.root_squash { who.squashed() } else { who };
-        Guest::enter_as_is(server, who, name)
+        EphemeralSession::open_unsquashed(server, who, name)
     }
 
-    /// Like `enter` without root squash, for the server's own operations.
-    pub fn enter_as_is(server: &Arc<NameServer>, who: Credentials, name: &str) -> Result<Guest> {
+    /// Like `open` without root squash, for the server's own operations.
+    pub fn open_unsquashed(
+        server: &Arc<NameServer>,
+        who: Credentials,
+        name: &str,
+    ) -> Result<EphemeralSession> {
         let description: String = name.chars().take(DESCRIPTION_MAX).collect();
         server.traffic.program(&description).call();
         let answer = {
@@ -63,7 +71,14 @@ impl Guest {
             _ => return Err(FsError::new(Code::Io, "the session table returned no result")),
         };
         let renewing = tokio::spawn(renew(server.clone(), sid, epoch)).abort_handle();
-        Ok(Guest { server: server.clone(), sid, epoch, who, ops: AtomicU64::new(1), renewing })
+        Ok(EphemeralSession {
+            server: server.clone(),
+            sid,
+            epoch,
+            who,
+            ops: AtomicU64::new(1),
+            renewing,
+        })
     }
 
     /// The caller of this session, with a new operation ID.
@@ -74,11 +89,11 @@ impl Guest {
     }
 
     /// Runs `call`, and retries it on `Grace` and `Retry` for up to 30 s.
-    pub async fn ask<T, Answer: Future<Output = Result<T>>>(
+    pub async fn retry<T, Answer: Future<Output = Result<T>>>(
         &self,
         mut call: impl FnMut(Caller) -> Answer,
     ) -> Result<T> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + RETRY_FOR;
         loop {
             let error = match call(self.caller()).await {
                 Ok(answer) => return Ok(answer),
@@ -94,7 +109,7 @@ impl Guest {
     }
 }
 
-impl Drop for Guest {
+impl Drop for EphemeralSession {
     fn drop(&mut self) {
         self.renewing.abort();
         let now = self.server.clock.now();

@@ -34,7 +34,7 @@ struct Watcher {
     /// Whether the whole subtree is watched.
     recursive: bool,
     /// The versions sent to it. May include inodes that have since left the directory.
-    told: HashMap<Ino, u64>,
+    sent: HashMap<Ino, u64>,
 }
 
 /// The registration of a watcher; removed on drop.
@@ -53,7 +53,7 @@ impl Watchers {
         for item in items {
             let Item::Nlink0 { ino } = item else { continue };
             for watcher in self.lock().values_mut() {
-                watcher.told.remove(ino);
+                watcher.sent.remove(ino);
             }
         }
     }
@@ -61,13 +61,13 @@ impl Watchers {
     /// The watchers that were sent an inode. `above` lists its ancestors, nearest first.
     fn of(&self, ino: Ino, above: &[Ino]) -> Vec<(page::Key, v1::Holder)> {
         let watchers = self.lock();
-        let is_told = |(_, watcher): &(&u64, &Watcher)| match watcher.recursive {
+        let covers = |(_, watcher): &(&u64, &Watcher)| match watcher.recursive {
             true => above.contains(&watcher.root),
             false => above.first() == Some(&watcher.root),
         };
-        let watchers = watchers.iter().filter(is_told);
+        let watchers = watchers.iter().filter(covers);
         let holder = |(number, watcher): (&u64, &Watcher)| {
-            let ver = *watcher.told.get(&ino)?;
+            let ver = *watcher.sent.get(&ino)?;
             let holder = v1::Holder { sid: 0, client: watcher.client.clone(), ver, writes: false };
             // Sorted after all sessions.
             Some(((u64::MAX, *number), holder))
@@ -78,9 +78,9 @@ impl Watchers {
 
 impl Watching {
     /// Records that these attributes are being sent to the watcher.
-    pub fn told<'a>(&self, attrs: impl Iterator<Item = &'a Attr>) {
+    pub fn record_sent<'a>(&self, attrs: impl Iterator<Item = &'a Attr>) {
         if let Some(watcher) = self.server.watchers.lock().get_mut(&self.number) {
-            watcher.told.extend(attrs.map(|attr| (attr.ino, version(attr))));
+            watcher.sent.extend(attrs.map(|attr| (attr.ino, version(attr))));
         }
     }
 }
@@ -95,7 +95,7 @@ impl NameServer {
     /// Registers a watcher of a directory, or of its subtree if `recursive`.
     pub fn watching(self: &Arc<Self>, client: String, root: Ino, recursive: bool) -> Watching {
         let number = self.lock().number();
-        let watcher = Watcher { client, root, recursive, told: HashMap::new() };
+        let watcher = Watcher { client, root, recursive, sent: HashMap::new() };
         self.watchers.lock().insert(number, watcher);
         Watching { server: self.clone(), number }
     }

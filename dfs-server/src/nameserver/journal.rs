@@ -17,13 +17,13 @@ const RETRY: Duration = Duration::from_millis(500);
 /// A journal entry and the action to take once it is durable.
 pub struct Record {
     /// The change to record.
-    pub fact: Fact,
+    pub fact: Entry,
     /// The action to take afterwards.
-    pub then: Then,
+    pub then: Continuation,
 }
 
 /// A fact for the journal.
-pub enum Fact {
+pub enum Entry {
     /// A session was opened, or its row changed.
     Open(OpenSession),
     /// A session was closed.
@@ -35,7 +35,7 @@ pub enum Fact {
 }
 
 /// The action to take once a record is durable.
-pub enum Then {
+pub enum Continuation {
     /// Nothing.
     Nothing,
     /// Notify the grant table that a revocation is durable (K11).
@@ -53,7 +53,7 @@ pub enum Then {
         session: SessionId,
     },
     /// Wake a waiting task.
-    Told(oneshot::Sender<()>),
+    Wake(oneshot::Sender<()>),
 }
 
 /// The records that are not durable yet.
@@ -104,10 +104,10 @@ pub fn rows_of(records: &[Record]) -> Batch {
     batch
 }
 
-fn add_rows(batch: &mut Batch, fact: &Fact) {
+fn add_rows(batch: &mut Batch, fact: &Entry) {
     match fact {
-        Fact::Nothing => {}
-        Fact::Open(s) => {
+        Entry::Nothing => {}
+        Entry::Open(s) => {
             let row = SessionRow {
                 sid: s.sid,
                 epoch: s.epoch.0,
@@ -119,8 +119,8 @@ fn add_rows(batch: &mut Batch, fact: &Fact) {
             };
             op::open_session(batch, row);
         }
-        Fact::Close(sid) => op::close_session(batch, *sid),
-        Fact::Lost(sid, item) => {
+        Entry::Close(sid) => op::close_session(batch, *sid),
+        Entry::Lost(sid, item) => {
             let (ino, fence) = match *item {
                 LostItem::Grant { ino, fence } => (ino, Some(fence)),
                 LostItem::Locks { ino } => (ino, None),
@@ -135,12 +135,12 @@ mod tests {
     use super::*;
 
     fn close(sid: u64) -> Record {
-        Record { fact: Fact::Close(SessionId(sid)), then: Then::Nothing }
+        Record { fact: Entry::Close(SessionId(sid)), then: Continuation::Nothing }
     }
 
     fn sids(records: &[Record]) -> Vec<u64> {
         let sid = |record: &Record| match record.fact {
-            Fact::Close(sid) => sid.0,
+            Entry::Close(sid) => sid.0,
             _ => panic!("only closes here"),
         };
         records.iter().map(sid).collect()

@@ -1,7 +1,7 @@
 //! Acquiring, releasing and rescuing read and write leases (PROTOCOL 4.1, 2.3).
 
 use super::committer::Work;
-use super::content::{Found, Wanted};
+use super::content::{ContentRequest, Found};
 use super::machines::Machines;
 use super::mutation::{Applied, Guard, Mutation};
 use super::{Caller, NameServer, resolve};
@@ -28,7 +28,7 @@ const PUBLISH_WAIT: Duration = Duration::from_secs(1);
 
 /// The parameters of a lease request.
 #[derive(Clone, Copy, Debug)]
-pub struct Wish {
+pub struct LeaseRequest {
     /// The inode.
     pub ino: Ino,
     /// The byte range.
@@ -52,22 +52,27 @@ pub struct Wish {
 impl NameServer {
     /// Acquires a grant, waiting in the queue; dropping the future cancels the request. A writer
     /// also waits for other owners' persistent locks.
-    pub async fn acquire(self: &Arc<Self>, caller: &Caller, wish: Wish) -> Result<Grant> {
-        let until = Instant::now() + wish.wait.min(limits::LEASE_WAIT_MAX);
+    pub async fn acquire(
+        self: &Arc<Self>,
+        caller: &Caller,
+        request: LeaseRequest,
+    ) -> Result<Grant> {
+        let until = Instant::now() + request.wait.min(limits::LEASE_WAIT_MAX);
         loop {
             let wait = until - Instant::now();
-            let grant = self.acquire_ignoring_locks(caller, Wish { wait, ..wish }).await?;
+            let grant =
+                self.acquire_ignoring_locks(caller, LeaseRequest { wait, ..request }).await?;
             // Taking a persistent lock requires the lease, so this check cannot race with one.
-            let free = match wish.mode {
+            let free = match request.mode {
                 Mode::Read => Ok(()),
-                Mode::Write => self.not_locked_by_others(caller, wish.ino),
+                Mode::Write => self.not_locked_by_others(caller, request.ino),
             };
             let Err(refused) = free else { return Ok(grant) };
-            self.end(caller, Guard { ino: wish.ino, grant: grant.id, fence: grant.fence });
-            if wish.nonblock || refused.code != Code::WouldBlock {
+            self.end(caller, Guard { ino: request.ino, grant: grant.id, fence: grant.fence });
+            if request.nonblock || refused.code != Code::WouldBlock {
                 return Err(refused);
             }
-            self.until_unlocked(caller, wish.ino, until).await?;
+            self.until_unlocked(caller, request.ino, until).await?;
         }
     }
 
@@ -80,40 +85,40 @@ impl NameServer {
     pub(super) async fn acquire_ignoring_locks(
         self: &Arc<Self>,
         caller: &Caller,
-        wish: Wish,
+        request: LeaseRequest,
     ) -> Result<Grant> {
-        self.reaches(caller, wish.ino)?;
-        let attr = resolve::attr(&*self.store, wish.ino)?;
+        self.reaches(caller, request.ino)?;
+        let attr = resolve::attr(&*self.store, request.ino)?;
         let cx = self.context(caller);
-        if wish.mode == Mode::Write {
+        if request.mode == Mode::Write {
             self.may_change(caller)?;
         }
-        let want = if wish.mode == Mode::Write { WRITE } else { READ };
-        resolve::demand_open(&cx, &*self.store, &attr, want, wish.opened)?;
+        let want = if request.mode == Mode::Write { WRITE } else { READ };
+        resolve::demand_open(&cx, &*self.store, &attr, want, request.opened)?;
         resolve::demand_file(&attr)?;
         self.lock().admit(self.clock.now(), caller)?;
-        let grant = self.wait_for(caller, wish).await?;
-        if grant.append && self.lock().hub.is_known_to_others(caller.sid, Key::Attr(wish.ino)) {
-            self.tell_of_appender(wish.ino).await;
+        let grant = self.wait_for(caller, request).await?;
+        if grant.append && self.lock().hub.is_known_to_others(caller.sid, Key::Attr(request.ino)) {
+            self.notify_appender(request.ino).await;
         }
         Ok(grant)
     }
 
-    async fn wait_for(self: &Arc<Self>, caller: &Caller, wish: Wish) -> Result<Grant> {
+    async fn wait_for(self: &Arc<Self>, caller: &Caller, request: LeaseRequest) -> Result<Grant> {
         let now = self.clock.now();
         let event = |req| {
             grant::Event::Request(grant::Request {
                 req,
                 session: caller.sid,
-                ino: wish.ino,
-                mode: wish.mode,
-                required: wish.range,
-                desired: wish.range,
-                nonblock: wish.nonblock,
-                deadline: now + wish.wait.min(limits::LEASE_WAIT_MAX),
-                min_hold: wish.min_hold,
-                append: wish.append,
-                passing: wish.passing,
+                ino: request.ino,
+                mode: request.mode,
+                required: request.range,
+                desired: request.range,
+                nonblock: request.nonblock,
+                deadline: now + request.wait.min(limits::LEASE_WAIT_MAX),
+                min_hold: request.min_hold,
+                append: request.append,
+                passing: request.passing,
             })
         };
         self.wait_for_grant(caller, now, event).await
@@ -142,11 +147,12 @@ impl NameServer {
     pub async fn acquire_with_content(
         self: &Arc<Self>,
         caller: &Caller,
-        wish: Wish,
-        wanted: Wanted,
+        request: LeaseRequest,
+        wanted: ContentRequest,
     ) -> Result<(Grant, Found)> {
-        let grant = self.acquire(caller, wish).await?;
-        let found = self.content(caller, wish.ino, Wanted { opened: true, ..wanted }).await?;
+        let grant = self.acquire(caller, request).await?;
+        let found =
+            self.content(caller, request.ino, ContentRequest { opened: true, ..wanted }).await?;
         Ok((grant, found))
     }
 
@@ -156,7 +162,7 @@ impl NameServer {
         if !self.lock().grants.is_appended(caller.sid, ino) {
             return;
         }
-        let wish = Wish {
+        let request = LeaseRequest {
             ino,
             range: Range::ALL,
             mode: Mode::Read,
@@ -167,7 +173,7 @@ impl NameServer {
             passing: true,
             opened: true,
         };
-        match self.wait_for(caller, wish).await {
+        match self.wait_for(caller, request).await {
             Ok(grant) => {
                 let guard = Guard { ino, grant: grant.id, fence: grant.fence };
                 self.end_passing(caller, guard);
@@ -283,7 +289,7 @@ impl NameServer {
         caller: &Caller,
         ino: Ino,
     ) -> Result<Option<v1::Grant>> {
-        let wish = Wish {
+        let request = LeaseRequest {
             ino,
             range: Range::ALL,
             mode: Mode::Write,
@@ -294,7 +300,7 @@ impl NameServer {
             passing: false,
             opened: true,
         };
-        match self.acquire(caller, wish).await {
+        match self.acquire(caller, request).await {
             Ok(granted) => Ok(Some(grant_to(&granted, self.clock.now()))),
             Err(error) if error.code == Code::WouldBlock && !planted(Fault::NewFileRefused) => {
                 Ok(None)
@@ -363,7 +369,7 @@ impl NameServer {
         ino: Ino,
         mut mutation: Mutation,
     ) -> Result<Applied> {
-        let wish = Wish {
+        let request = LeaseRequest {
             ino,
             range: Range::ALL,
             mode: Mode::Write,
@@ -376,7 +382,7 @@ impl NameServer {
             opened: true,
         };
         for _ in 0..LEASE_TRIES {
-            let grant = self.acquire(&caller, wish).await?;
+            let grant = self.acquire(&caller, request).await?;
             let guard = Guard { ino, grant: grant.id, fence: grant.fence };
             mutation.guards = vec![guard];
             let answer = self.mutate(caller.clone(), mutation.clone()).await;

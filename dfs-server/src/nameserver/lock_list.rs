@@ -5,7 +5,7 @@
 //! are leases.
 
 use super::listings::wire_size;
-use super::resolve::STANDING;
+use super::resolve::PERSISTENT_LOCK_XATTR;
 use super::{NameServer, op};
 use crate::storage::metadata::codec;
 use dfs_core::page::{Key, Page, PageRequest};
@@ -43,7 +43,8 @@ impl NameServer {
         let mut parts = Vec::new();
         if types.persistent && self.standing.is_used() {
             let server = self.clone();
-            let read = self.beside(async move { server.persistent_page(Ino(page.start.0)) });
+            let read =
+                self.spawn_blocking(async move { server.persistent_page(Ino(page.start.0)) });
             let interrupted = |_| FsError::new(Code::Io, "listing the locks was interrupted");
             parts.push(read.await.map_err(interrupted)??);
         }
@@ -69,12 +70,13 @@ impl NameServer {
     }
 
     fn persistent_page(&self, first: Ino) -> Result<Page<LockInfo>> {
-        let mut rows = self.store.xattrs_named(STANDING, first, PERSISTENT_FILES_MAX + 1)?;
+        let mut rows =
+            self.store.xattrs_named(PERSISTENT_LOCK_XATTR, first, PERSISTENT_FILES_MAX + 1)?;
         let next = rows.get(PERSISTENT_FILES_MAX).map(|(ino, _)| (ino.0, 0));
         rows.truncate(PERSISTENT_FILES_MAX);
         let mut entries = Vec::new();
         for (ino, row) in rows {
-            entries.extend(persistent_entries(ino, codec::standing::load(&row)?));
+            entries.extend(persistent_entries(ino, codec::persistent_lock::load(&row)?));
         }
         Ok(Page { entries, next })
     }

@@ -7,7 +7,7 @@
 //! during a rename or unlink, so waiting would block unrelated processes. Requests without a mount
 //! wait for the unlock, as they do for writes.
 
-use super::guests::Guest;
+use super::guests::EphemeralSession;
 use super::mutation::{Applied, Mutation};
 use super::op::Op;
 use super::{Caller, NameServer};
@@ -32,16 +32,16 @@ impl NameServer {
     /// persistent locks, then fails with `Busy`.
     pub async fn mutate_when_unlocked(
         self: &Arc<Self>,
-        guest: &Guest,
+        session: &EphemeralSession,
         mutation: Mutation,
     ) -> Result<Applied> {
         let (until, mut retries) = (Instant::now() + LEASE_WAIT_MAX, 0);
         loop {
-            match guest.ask(|caller| self.mutate(caller, mutation.clone())).await {
+            match session.retry(|caller| self.mutate(caller, mutation.clone())).await {
                 Err(error) if error.code == Code::Busy && retries < RETRIES_MAX => retries += 1,
                 done => return done,
             }
-            let (caller, op) = (guest.caller(), &mutation.op);
+            let (caller, op) = (session.caller(), &mutation.op);
             while let Some((ino, _)) = self
                 .dry_run(op.is_large(), &caller, op, |server, caller, op| {
                     server.first_locked(caller, &**op)

@@ -15,7 +15,7 @@ const CLOSING: Duration = Duration::from_millis(250);
 
 /// The parameters of a record lock request.
 #[derive(Clone, Copy, Debug)]
-pub struct Wish {
+pub struct RecordLockRequest {
     /// The inode.
     pub ino: Ino,
     /// The owner, byte range and lock type.
@@ -29,23 +29,27 @@ impl NameServer {
     ///
     /// OFD and flock locks end when the file is closed, but the client learns of that only after
     /// close(2) has returned. A non-blocking request therefore waits briefly for such a lock.
-    pub async fn lock_range(self: &Arc<Self>, caller: &Caller, wish: Wish) -> Result<()> {
-        let refused = match self.take_lock(caller, wish).await {
-            Err(e) if e.code == Code::WouldBlock && self.may_be_over(&wish) => e,
+    pub async fn lock_range(
+        self: &Arc<Self>,
+        caller: &Caller,
+        request: RecordLockRequest,
+    ) -> Result<()> {
+        let refused = match self.take_lock(caller, request).await {
+            Err(e) if e.code == Code::WouldBlock && self.may_be_over(&request) => e,
             answer => return answer,
         };
-        let patient = self.take_lock(caller, Wish { wait: true, ..wish });
+        let patient = self.take_lock(caller, RecordLockRequest { wait: true, ..request });
         match timeout(CLOSING, patient).await {
             Ok(Err(e)) if e.code == Code::Deadlock => Err(refused),
             Ok(answer) => answer,
             // The lock may have been granted just as the timeout fired.
-            Err(_) => self.take_lock(caller, wish).await,
+            Err(_) => self.take_lock(caller, request).await,
         }
     }
 
     /// Whether the conflicting lock may belong to a file that was just closed.
-    fn may_be_over(&self, wish: &Wish) -> bool {
-        let held = self.lock().locks.test(wish.ino, &wish.lock);
+    fn may_be_over(&self, request: &RecordLockRequest) -> bool {
+        let held = self.lock().locks.test(request.ino, &request.lock);
         held.is_some_and(|held| matches!(held.kind, Kind::OpenFile | Kind::Flock))
     }
 
@@ -56,10 +60,14 @@ impl NameServer {
         resolve::demand_content(&self.context(caller), &*self.store, &attr, true)
     }
 
-    async fn take_lock(self: &Arc<Self>, caller: &Caller, wish: Wish) -> Result<()> {
-        self.may_lock(caller, wish.ino)?;
+    async fn take_lock(
+        self: &Arc<Self>,
+        caller: &Caller,
+        request: RecordLockRequest,
+    ) -> Result<()> {
+        self.may_lock(caller, request.ino)?;
         let now = self.clock.now();
-        let Wish { ino, lock, wait } = wish;
+        let RecordLockRequest { ino, lock, wait } = request;
         let waiting = {
             let mut machines = self.lock();
             machines.admit(now, caller)?;

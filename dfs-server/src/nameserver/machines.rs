@@ -9,8 +9,8 @@
 mod sessions;
 
 use super::Caller;
-use super::journal::{Fact, Record, Then};
-use super::mutation::{Guard, Kept, Signal};
+use super::journal::{Continuation, Entry, Record};
+use super::mutation::{GrantedPromises, Guard, Signal};
 use super::outbox::Outboxes;
 use super::replay::Replay;
 use super::reserved::Reserved;
@@ -47,7 +47,7 @@ pub struct Machines {
     pub outboxes: Outboxes,
     seq: Arc<Mutex<Sequencer>>,
     mutations: HashMap<MutationId, oneshot::Sender<Signal>>,
-    kept: HashMap<MutationId, Kept>,
+    kept: HashMap<MutationId, GrantedPromises>,
     requests: HashMap<RequestId, oneshot::Sender<Result<grant::Grant>>>,
     lock_requests: HashMap<RequestId, oneshot::Sender<Result<()>>>,
     /// The journal rows of the open sessions.
@@ -199,7 +199,7 @@ impl Machines {
         m: MutationId,
         origin: SessionId,
         keep: Vec<Key>,
-    ) -> Kept {
+    ) -> GrantedPromises {
         let delegate = self.outboxes.understands(origin, negotiate::DELEGATION);
         self.hub(now, hub::Event::Committed { m, keep, delegate });
         self.kept.remove(&m).unwrap_or_default()
@@ -318,7 +318,7 @@ impl Machines {
         self.replay.admit(caller.sid, caller.op, caller.done_below)
     }
 
-    fn record(&mut self, fact: Fact, then: Then) {
+    fn record(&mut self, fact: Entry, then: Continuation) {
         self.records.push(Record { fact, then });
     }
 
@@ -335,7 +335,7 @@ impl Machines {
             }
             grant::Effect::JournalLost { session, ino, id, fence } => {
                 self.lose(now, session, LostItem::Grant { ino, fence }, queue);
-                self.record(Fact::Nothing, Then::Grant { ino, id });
+                self.record(Entry::Nothing, Continuation::Grant { ino, id });
             }
             // The caller of the release or reclaim reads the table itself.
             grant::Effect::Reclaimed { .. } | grant::Effect::Fenced { .. } => {}
@@ -351,7 +351,7 @@ impl Machines {
             }
             lock::Effect::JournalLost { session, ino } => {
                 self.lose(now, session, LostItem::Locks { ino }, queue);
-                self.record(Fact::Nothing, Then::Locks { ino, session });
+                self.record(Entry::Nothing, Continuation::Locks { ino, session });
             }
         }
     }
@@ -361,7 +361,7 @@ impl Machines {
             hub::Effect::Granted { m } => self.signal(m, Signal::Granted),
             hub::Effect::Ready { m, kept, .. } => self.signal(m, Signal::Ready(kept)),
             hub::Effect::Kept { m, keys, delegated } => {
-                self.kept.insert(m, Kept { keys, delegated });
+                self.kept.insert(m, GrantedPromises { keys, delegated });
             }
             hub::Effect::Send { session, push } => {
                 let as_of = self.as_of();

@@ -57,7 +57,7 @@ use dfs_core::access::Credentials;
 use dfs_core::{BootTime, Code, FsError, Ino, OpId, Result, Seq, SessionId, grant, lock};
 use dfs_proto::v1;
 use dfs_threads::{Rest, Threads};
-use journal::{Fact, Journal, Record, Then, rows_of};
+use journal::{Continuation, Entry, Journal, Record, rows_of};
 use machines::Machines;
 pub use outbox::Message;
 pub use sessions::StoresFor;
@@ -143,7 +143,7 @@ pub struct NameServer {
     committer: Committer,
     machines: Mutex<Machines>,
     /// Total time for which `machines` was locked.
-    ruled: serial::Spent,
+    locked_time: serial::Spent,
     journal: Mutex<Journal>,
     notes: compact::Notes,
     /// The change feed for watchers.
@@ -179,7 +179,7 @@ impl NameServer {
     }
 
     /// Runs work that blocks on a disk off the request threads. Call it within their runtime.
-    pub fn beside<T: Send + 'static>(
+    pub fn spawn_blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
@@ -293,17 +293,17 @@ impl NameServer {
         self.journal.lock().expect("no panic under this lock")
     }
 
-    fn journaled(&self, then: Then) {
+    fn journaled(&self, then: Continuation) {
         let now = self.clock.now();
         match then {
-            Then::Nothing => {}
-            Then::Grant { ino, id } => {
+            Continuation::Nothing => {}
+            Continuation::Grant { ino, id } => {
                 self.lock().grant(now, grant::Event::LostDurable { ino, id });
             }
-            Then::Locks { ino, session } => {
+            Continuation::Locks { ino, session } => {
                 self.lock().lock(now, lock::Event::LostDurable { ino, session });
             }
-            Then::Told(waiter) => {
+            Continuation::Wake(waiter) => {
                 // The waiter may have been cancelled.
                 let _ = waiter.send(());
             }
@@ -313,7 +313,7 @@ impl NameServer {
     /// Waits until everything journaled so far is durable.
     async fn journal_settled(&self) -> Result<()> {
         let (tx, rx) = tokio::sync::oneshot::channel();
-        self.journal(vec![Record { fact: Fact::Nothing, then: Then::Told(tx) }]);
+        self.journal(vec![Record { fact: Entry::Nothing, then: Continuation::Wake(tx) }]);
         rx.await.map_err(|_| FsError::new(Code::Io, "the server is stopping"))
     }
 
@@ -365,6 +365,6 @@ impl Drop for Locked<'_> {
         if self.machines.uploads.take_has_ended() {
             self.server.activity.expect_garbage();
         }
-        self.server.ruled.add(self.since.elapsed());
+        self.server.locked_time.add(self.since.elapsed());
     }
 }

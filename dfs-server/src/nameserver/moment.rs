@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Protects the objects of a metadata snapshot from garbage collection until it is dropped.
-pub struct Moment {
+pub struct Snapshot {
     /// The server that holds the objects.
     pub server: Arc<NameServer>,
     reader: u64,
 }
 
-impl Drop for Moment {
+impl Drop for Snapshot {
     fn drop(&mut self) {
-        self.server.lock().uploads.let_go(self.reader);
+        self.server.lock().uploads.release(self.reader);
     }
 }
 
@@ -34,27 +34,27 @@ impl NameServer {
 
     /// Reads a snapshot of the store on a blocking thread. The objects that `read` finds stay
     /// readable while the returned guard exists.
-    pub async fn moment<T: Send + 'static>(
+    pub async fn snapshot<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&dyn MetaStore) -> Result<T> + Send + 'static,
-    ) -> Result<(Moment, T)> {
-        let moment = {
+    ) -> Result<(Snapshot, T)> {
+        let snapshot = {
             let mut machines = self.lock();
             let reader = machines.number();
             machines.uploads.hold_all(reader);
-            Moment { server: self.clone(), reader }
+            Snapshot { server: self.clone(), reader }
         };
         let store = self.store.clone();
-        let found = self.beside(async move { read(&*store) }).await;
+        let found = self.spawn_blocking(async move { read(&*store) }).await;
         let found =
             found.map_err(|_| FsError::new(Code::Io, "the metadata read was interrupted"))??;
-        self.lock().uploads.hold_all(moment.reader);
-        Ok((moment, found))
+        self.lock().uploads.hold_all(snapshot.reader);
+        Ok((snapshot, found))
     }
 
     /// Recalls all directory delegations, so that their pending changes arrive. Fails with `Grace`
     /// while clients reclaim their state after a restart.
-    pub async fn hear_all(self: &Arc<Self>) -> Result<()> {
+    pub async fn recall_delegations(self: &Arc<Self>) -> Result<()> {
         let delegations = {
             let machines = self.lock();
             if machines.sessions.in_grace() {

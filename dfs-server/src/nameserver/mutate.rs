@@ -3,10 +3,10 @@
 //! Each mutation runs in its own task. A client disconnect does not interrupt it, and a
 //! retransmitted request attaches to it (PROTOCOL 2.7).
 
-use super::changes::Told;
+use super::changes::ChangedItems;
 use super::committer::{AnswerKey, Done, Turn, Work};
 use super::lookups::FIRST_PAGE;
-use super::mutation::{Applied, Guard, Kept, Mutation, Signal};
+use super::mutation::{Applied, GrantedPromises, Guard, Mutation, Signal};
 use super::op::{Op, Outcome, Verdict};
 use super::replay::Arrival;
 use super::{Caller, NameServer};
@@ -51,18 +51,18 @@ impl NameServer {
             machines.admit(self.clock.now(), &caller)?;
             machines.replay.arrive(caller.sid, op)?
         };
-        let asked_before = match arrival {
+        let may_be_repeat = match arrival {
             Arrival::Attach(answer) => {
                 let outcome = answer.await.map_err(|_| stopping())??;
                 return Ok(self.unpromised(outcome));
             }
             Arrival::Answered(answer) => return answer.map(|outcome| self.unpromised(outcome)),
-            Arrival::Run { asked_before } => asked_before,
+            Arrival::Run { may_be_repeat } => may_be_repeat,
         };
         let server = self.clone();
         let task = tokio::spawn(async move {
             let sid = caller.sid;
-            let answer = server.run_once(caller, mutation, asked_before).await;
+            let answer = server.run_once(caller, mutation, may_be_repeat).await;
             let plain = answer.as_ref().map(|applied| applied.outcome.clone());
             let stored = answer.as_ref().is_ok_and(|applied| applied.changed);
             server.lock().replay.finish(sid, op, &plain.map_err(FsError::clone), stored);
@@ -79,7 +79,7 @@ impl NameServer {
     }
 
     fn unpromised(&self, outcome: Outcome) -> Applied {
-        let (as_of, kept) = (self.lock().as_of(), Kept::default());
+        let (as_of, kept) = (self.lock().as_of(), GrantedPromises::default());
         Applied { outcome, as_of, kept, changed: false, again: true }
     }
 
@@ -87,19 +87,19 @@ impl NameServer {
         self: &Arc<Self>,
         caller: Caller,
         mutation: Mutation,
-        asked_before: bool,
+        may_be_repeat: bool,
     ) -> Result<Applied> {
-        if asked_before
+        if may_be_repeat
             && !planted(Fault::AnswerForgotten)
             && let Some(stored) = self.store.answer(caller.sid, caller.op)?
         {
             return Ok(Applied { changed: true, ..self.unpromised(Outcome::decode(&stored)?) });
         }
         let Some(drawn) = mutation.drawn else {
-            return self.carry_out(&caller, &mutation).await;
+            return self.execute(&caller, &mutation).await;
         };
         self.use_number(&caller, drawn)?;
-        let done = self.carry_out(&caller, &mutation).await;
+        let done = self.execute(&caller, &mutation).await;
         if done.is_err() {
             // The inode number is still unused, so the client may retry with it.
             self.lock().reserved.add(caller.sid, drawn.0, drawn.1);
@@ -107,7 +107,7 @@ impl NameServer {
         done
     }
 
-    async fn carry_out(self: &Arc<Self>, caller: &Caller, mutation: &Mutation) -> Result<Applied> {
+    async fn execute(self: &Arc<Self>, caller: &Caller, mutation: &Mutation) -> Result<Applied> {
         for _ in 0..REPLANS {
             if let Some(answer) = self.attempt(caller, mutation).await? {
                 return Ok(answer);
@@ -162,7 +162,7 @@ impl NameServer {
             self.check_room(&*mutation.op)?;
         }
         self.lock().holds(caller, &mutation.guards)?;
-        let told: Told = items.as_slice().into();
+        let changed: ChangedItems = items.as_slice().into();
         let ready = {
             let mut machines = self.lock();
             machines.push(self.clock.now(), running.m, items, mutation.open.clone())
@@ -173,15 +173,15 @@ impl NameServer {
         turn.take().await;
         let done = done.await.map_err(|_| stopping())?;
         // Also after an error, which can leave the outcome unknown.
-        self.recent.record(&told, self.clock.wall());
+        self.recent.record(&changed, self.clock.wall());
         let done = done?;
         let applied = self.applied(running, done)?;
-        self.watchers.forget(&told);
-        self.changes.tell(told);
+        self.watchers.forget(&changed);
+        self.changes.broadcast(changed);
         for &dir in &applied.outcome.moved_from {
             // Sent after the commit, so an acknowledging client's kernel has seen the new name.
             let item = hub::Item::DirNames { dir, names: Vec::new() };
-            self.tell(caller.sid, Vec::new(), item).await?;
+            self.invalidate(caller.sid, Vec::new(), item).await?;
         }
         Ok(Some(applied))
     }
@@ -199,7 +199,7 @@ impl NameServer {
             return step(self, caller, input);
         }
         let (server, caller, input) = (self.clone(), caller.clone(), input.clone());
-        let task = self.beside(async move { step(&server, &caller, &input) });
+        let task = self.spawn_blocking(async move { step(&server, &caller, &input) });
         task.await.unwrap_or_else(|_| Err(stopping()))
     }
 
@@ -294,7 +294,7 @@ impl NameServer {
     /// Recalls a directory's delegation, and returns when the delegate has sent its changes or its
     /// session has lapsed. Must not be called with an intent held.
     pub(super) async fn end_delegation(self: &Arc<Self>, dir: Ino) -> Result<()> {
-        self.tell(NOBODY, Vec::new(), hub::Item::Undelegate { dir }).await?;
+        self.invalidate(NOBODY, Vec::new(), hub::Item::Undelegate { dir }).await?;
         self.note_delegations(&[dir]);
         Ok(())
     }
@@ -307,15 +307,15 @@ impl NameServer {
     }
 
     /// Notifies the clients that cache a file that it has an appender (`Promised.appended`).
-    pub(super) async fn tell_of_appender(self: &Arc<Self>, ino: Ino) {
+    pub(super) async fn notify_appender(self: &Arc<Self>, ino: Ino) {
         let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
-        if let Err(error) = self.tell(NOBODY, intents, hub::Item::Attr { ino }).await {
+        if let Err(error) = self.invalidate(NOBODY, intents, hub::Item::Attr { ino }).await {
             tracing::debug!(%ino, %error, "cannot notify clients of an appender");
         }
     }
 
     /// Invalidates an unchanged item at all clients but `origin`, and waits for their acks.
-    async fn tell(
+    async fn invalidate(
         self: &Arc<Self>,
         origin: SessionId,
         intents: Vec<(IntentKey, Hold)>,
@@ -323,8 +323,8 @@ impl NameServer {
     ) -> Result<()> {
         let (running, granted) = Running::begin(self.clone(), origin, intents);
         granted.await.map_err(|_| stopping())?;
-        let told = self.lock().push(self.clock.now(), running.m, vec![item], Vec::new());
-        told.await.map_err(|_| stopping())?;
+        let acked = self.lock().push(self.clock.now(), running.m, vec![item], Vec::new());
+        acked.await.map_err(|_| stopping())?;
         running.committed(Vec::new());
         Ok(())
     }
@@ -367,7 +367,7 @@ impl Running {
         (Running { server, origin, m, ended: false }, granted)
     }
 
-    fn committed(mut self, keep: Vec<Key>) -> (Kept, Seq) {
+    fn committed(mut self, keep: Vec<Key>) -> (GrantedPromises, Seq) {
         self.ended = true;
         let mut machines = self.server.lock();
         let kept = machines.committed(self.server.clock.now(), self.m, self.origin, keep);
@@ -395,11 +395,11 @@ impl Committing {
     fn begin(server: &Arc<NameServer>, sid: SessionId, guards: &[Guard]) -> Committing {
         let ids = guards.iter().map(|guard| guard.grant).collect();
         let committing = Committing { server: server.clone(), sid, ids };
-        committing.tell(true);
+        committing.report(true);
         committing
     }
 
-    fn tell(&self, begins: bool) {
+    fn report(&self, begins: bool) {
         for &id in &self.ids {
             let event = grant::Event::Commits { session: self.sid, id, begins };
             self.server.lock().grant(self.server.clock.now(), event);
@@ -409,7 +409,7 @@ impl Committing {
 
 impl Drop for Committing {
     fn drop(&mut self) {
-        self.tell(false);
+        self.report(false);
     }
 }
 

@@ -52,7 +52,7 @@ pub struct Applied {
     /// The sequence number as of which the outcome is valid.
     pub as_of: Seq,
     /// Promises the caller has.
-    pub kept: Kept,
+    pub kept: GrantedPromises,
     /// Whether something changed, in which case the outcome is stored.
     pub changed: bool,
     /// Whether this is a replay of an earlier execution.
@@ -69,9 +69,13 @@ pub enum Signal {
 
 /// What the origin of a change was promised.
 #[derive(Clone, Debug, Default)]
-pub struct Kept {
+pub struct GrantedPromises {
     /// The keys for which it has a callback promise.
     pub keys: Vec<Key>,
     /// Directories that are delegated to it.
     pub delegated: Vec<Ino>,
 }
+
+#[deprecated]
+#[doc(hidden)]
+pub type Kept = GrantedPromises;

@@ -122,7 +122,7 @@ impl NameServer {
         if !is_ready && !resolve::searches_all(&self.context(caller)) {
             let server = self.clone();
             // It is cancelled only when the server stops.
-            let _ = self.beside(async move { server.index_names() }).await;
+            let _ = self.spawn_blocking(async move { server.index_names() }).await;
         }
     }
 

@@ -76,7 +76,7 @@ impl NameServer {
             roomy: AtomicBool::new(false),
             committer,
             machines: Mutex::new(Machines::new(seq, leader_epoch)),
-            ruled: Default::default(),
+            locked_time: Default::default(),
             journal: Mutex::default(),
             notes: Default::default(),
             changes: Default::default(),

@@ -20,10 +20,10 @@ const KEPT: usize = 4 * REPLAY_SLOTS;
 /// What to do with an operation that arrives.
 #[derive(Debug)]
 pub enum Arrival {
-    /// Run it. If `asked_before`, check for a stored reply first.
+    /// Run it. If `may_be_repeat`, check for a stored reply first.
     Run {
         /// Whether the number may have been used before.
-        asked_before: bool,
+        may_be_repeat: bool,
     },
     /// It is already running; the receiver gets its reply.
     Attach(oneshot::Receiver<Answer>),
@@ -81,9 +81,9 @@ impl Replay {
             return Err(FsError::new(Code::Retry(Duration::from_millis(20)), text));
         }
         slots.running.insert(op, Vec::new());
-        let asked_before = slots.highest.is_none_or(|highest| op <= highest);
+        let may_be_repeat = slots.highest.is_none_or(|highest| op <= highest);
         slots.highest = slots.highest.map(|highest| highest.max(op));
-        Ok(Arrival::Run { asked_before })
+        Ok(Arrival::Run { may_be_repeat })
     }
 
     /// Registers a new session, which has sent no operations yet.
@@ -135,17 +135,17 @@ mod tests {
     #[test]
     fn replay_second_arrival_gets_the_first_answer() {
         let (mut replay, op) = (opened(), OpId(7));
-        assert!(matches!(replay.arrive(SID, op).unwrap(), Arrival::Run { asked_before: false }));
+        assert!(matches!(replay.arrive(SID, op).unwrap(), Arrival::Run { may_be_repeat: false }));
         let Arrival::Attach(mut rx) = replay.arrive(SID, op).unwrap() else {
             panic!("the operation runs")
         };
         let outcome = Outcome { created: true, ..Outcome::default() };
         replay.finish(SID, op, &Ok(outcome.clone()), true);
         assert_eq!(rx.try_recv().unwrap().unwrap(), outcome);
-        assert!(matches!(replay.arrive(SID, op).unwrap(), Arrival::Run { asked_before: true }));
+        assert!(matches!(replay.arrive(SID, op).unwrap(), Arrival::Run { may_be_repeat: true }));
         assert!(matches!(
             replay.arrive(SID, OpId(8)).unwrap(),
-            Arrival::Run { asked_before: false }
+            Arrival::Run { may_be_repeat: false }
         ));
     }
 
@@ -175,7 +175,7 @@ mod tests {
         let mut replay = Replay::default();
         for op in [OpId(5), OpId(6)] {
             let arrival = replay.arrive(SID, op).unwrap();
-            assert!(matches!(arrival, Arrival::Run { asked_before: true }));
+            assert!(matches!(arrival, Arrival::Run { may_be_repeat: true }));
         }
     }
 

@@ -120,7 +120,7 @@ impl NameServer {
         if given || self.lock().reserved.take(caller.sid, ino, fence) {
             return Ok(());
         }
-        Err(not_drawn(caller.sid, ino))
+        Err(not_preallocated(caller.sid, ino))
     }
 
     fn check_made_ahead(&self) -> Result<()> {
@@ -178,7 +178,7 @@ impl NameServer {
     /// activated. `left_in` is the directory in which a previous daemon created the file.
     fn grant_to_maker(&self, caller: &Caller, guard: Guard, left_in: Option<Ino>) -> Result<bool> {
         if guard.ino < self.first_ino && !self.could_hold(caller, guard.ino, true)? {
-            return Err(not_drawn(caller.sid, guard.ino));
+            return Err(not_preallocated(caller.sid, guard.ino));
         }
         let now = self.clock.now();
         let mut machines = self.lock();
@@ -209,11 +209,11 @@ impl NameServer {
         if machines.has_grant(caller.sid, guard) {
             return Ok(true);
         }
-        Err(not_drawn(caller.sid, guard.ino))
+        Err(not_preallocated(caller.sid, guard.ino))
     }
 }
 
-fn not_drawn(sid: SessionId, ino: Ino) -> FsError {
+fn not_preallocated(sid: SessionId, ino: Ino) -> FsError {
     FsError::new(Code::Fenced, format!("inode {ino} was not allocated to session {sid}"))
 }
 

@@ -25,6 +25,6 @@ impl NameServer {
     /// The total time since the start in each serialized section: the state machines for leases,
     /// promises and locks; and commits, including their disk waits.
     pub fn serial(&self) -> [(&'static str, Duration); 2] {
-        [("rules", self.ruled.total()), ("commits", self.committer.spent())]
+        [("rules", self.locked_time.total()), ("commits", self.committer.spent())]
     }
 }

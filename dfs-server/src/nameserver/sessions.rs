@@ -74,7 +74,7 @@ impl NameServer {
                         .into_iter()
                         .map(Into::into)
                         .collect(),
-                    limits: Some(told_limits()),
+                    limits: Some(advertised_limits()),
                     reclaim,
                     resumed,
                     server_time: Some(time_to(self.clock.wall())),
@@ -223,12 +223,12 @@ impl NameServer {
     }
 
     /// Ends every control stream, when the server stops.
-    pub fn farewell(&self) {
+    pub fn close_streams(&self) {
         self.lock().outboxes.shutdown();
     }
 }
 
-fn told_limits() -> v1::Limits {
+fn advertised_limits() -> v1::Limits {
     v1::Limits {
         inline_max_bytes: limits::INLINE_MAX as u32,
         message_max_bytes: limits::MESSAGE_MAX as u32,

@@ -4,10 +4,10 @@
 //! The locks themselves are metadata rows. Memory holds only a fixed pool of slots, selected by
 //! inode number, that serialize requests and wake waiters.
 
-use super::guests::Guest;
-use super::leases::Wish;
+use super::guests::EphemeralSession;
+use super::leases::LeaseRequest;
 use super::mutation::{Guard, Mutation};
-use super::op::{self, EVER_STOOD, Stand};
+use super::op::{self, PERSISTENT_LOCKS_USED_KEY, SetPersistentLock};
 use super::{Caller, NameServer};
 use crate::request_memory::before_lock_wait;
 use crate::storage::metadata::MetaStore;
@@ -24,7 +24,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout_at};
 
 /// Minimum wait for the lease. A client that has closed the file releases it within this time.
-const IDLE_BACK: Duration = Duration::from_secs(1);
+const LEASE_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// A fixed pool of slots that serialize persistent lock requests by inode number.
 pub(super) struct Pool {
@@ -44,7 +44,10 @@ impl Pool {
     /// A pool for `size` concurrent requests.
     pub fn new(size: usize, store: &dyn MetaStore) -> Result<Pool> {
         let turns = (0..size.max(1)).map(|_| Turn::default()).collect();
-        Ok(Pool { turns, ever: AtomicBool::new(store.number(EVER_STOOD)?.is_some()) })
+        Ok(Pool {
+            turns,
+            ever: AtomicBool::new(store.number(PERSISTENT_LOCKS_USED_KEY)?.is_some()),
+        })
     }
 
     /// Whether this file system has ever had a persistent lock.
@@ -60,22 +63,22 @@ impl Pool {
 impl NameServer {
     /// Takes a persistent lock, reentrantly for the same owner. Waits at most `wait` for writers
     /// and conflicting holders. A `WouldBlock` error names the holder.
-    pub async fn stand(
+    pub async fn lock_persistent(
         self: &Arc<Self>,
-        guest: &Guest,
+        session: &EphemeralSession,
         ino: Ino,
         write: bool,
         wait: Duration,
     ) -> Result<()> {
         let until = Instant::now() + wait.min(LEASE_WAIT_MAX);
-        let owner = self.owner(&guest.caller());
+        let owner = self.owner(&session.caller());
         // Must be set before the first lock exists.
         self.standing.ever.store(true, Ordering::SeqCst);
         loop {
             let mut freed = pin!(self.standing.of(ino).freed.notified());
             freed.as_mut().enable();
-            let stand = Stand { ino, owner: owner.clone(), write: Some(write) };
-            let refused = match self.stand_once(guest, stand, until).await {
+            let change = SetPersistentLock { ino, owner: owner.clone(), write: Some(write) };
+            let refused = match self.try_lock(session, change, until).await {
                 Err(error) if error.code == Code::WouldBlock => error,
                 done => return done,
             };
@@ -86,19 +89,19 @@ impl NameServer {
         }
     }
 
-    async fn stand_once(
+    async fn try_lock(
         self: &Arc<Self>,
-        guest: &Guest,
-        stand: Stand,
+        session: &EphemeralSession,
+        change: SetPersistentLock,
         until: Instant,
     ) -> Result<()> {
-        let ino = stand.ino;
-        let wish = Wish {
+        let ino = change.ino;
+        let request = LeaseRequest {
             ino,
             range: Range::ALL,
             mode: Mode::Write,
             nonblock: false,
-            wait: until.saturating_duration_since(Instant::now()).max(IDLE_BACK),
+            wait: until.saturating_duration_since(Instant::now()).max(LEASE_WAIT_MIN),
             min_hold: Duration::ZERO,
             append: false,
             passing: false,
@@ -106,42 +109,50 @@ impl NameServer {
             opened: true,
         };
         // With the lease held, earlier writers have committed and later ones will see the lock.
-        let lease =
-            guest.ask(|caller| async move { self.acquire_ignoring_locks(&caller, wish).await });
+        let lease = session
+            .retry(|caller| async move { self.acquire_ignoring_locks(&caller, request).await });
         let lease = lease.await?;
         let guard = Guard { ino, grant: lease.id, fence: lease.fence };
-        let mutation = Mutation { guards: vec![guard], ..Mutation::new(stand) };
+        let mutation = Mutation { guards: vec![guard], ..Mutation::new(change) };
         let done = {
             let _turn = self.standing.of(ino).call.lock().await;
-            guest.ask(|caller| self.mutate(caller, mutation.clone())).await
+            session.retry(|caller| self.mutate(caller, mutation.clone())).await
         };
-        self.end(&guest.caller(), guard);
+        self.end(&session.caller(), guard);
         done.map(drop)
     }
 
     /// Releases a lock. Fails with `Fenced` if this owner has none.
-    pub async fn unstand(self: &Arc<Self>, guest: &Guest, ino: Ino) -> Result<()> {
-        let stand = Stand { ino, owner: self.owner(&guest.caller()), write: None };
-        let (mutation, turn) = (Mutation::new(stand), self.standing.of(ino));
+    pub async fn unlock_persistent(
+        self: &Arc<Self>,
+        session: &EphemeralSession,
+        ino: Ino,
+    ) -> Result<()> {
+        let change = SetPersistentLock { ino, owner: self.owner(&session.caller()), write: None };
+        let (mutation, turn) = (Mutation::new(change), self.standing.of(ino));
         let _turn = turn.call.lock().await;
-        guest.ask(|caller| self.mutate(caller, mutation.clone())).await?;
+        session.retry(|caller| self.mutate(caller, mutation.clone())).await?;
         turn.freed.notify_waiters();
         Ok(())
     }
 
     /// Removes all persistent locks of a file, wakes the waiters and returns the former holders.
     /// Fails with `Invalid` if the file has none.
-    pub async fn break_locks(self: &Arc<Self>, guest: &Guest, ino: Ino) -> Result<Holders> {
+    pub async fn break_locks(
+        self: &Arc<Self>,
+        session: &EphemeralSession,
+        ino: Ino,
+    ) -> Result<Holders> {
         let (mutation, turn) = (Mutation::new(op::BreakLocks { ino }), self.standing.of(ino));
         let _turn = turn.call.lock().await;
         let holders = op::holders(&*self.store, ino)?;
-        guest.ask(|caller| self.mutate(caller, mutation.clone())).await?;
+        session.retry(|caller| self.mutate(caller, mutation.clone())).await?;
         turn.freed.notify_waiters();
         Ok(holders)
     }
 
     /// The holders of a file's lock. Fails with `Stale`.
-    pub fn standing(&self, caller: &Caller, ino: Ino) -> Result<Holders> {
+    pub fn persistent_holders(&self, caller: &Caller, ino: Ino) -> Result<Holders> {
         self.reaches(caller, ino)?;
         op::holders(&*self.store, ino)
     }
@@ -152,7 +163,9 @@ impl NameServer {
             return Ok(());
         }
         let holders = op::holders(&*self.store, ino)?;
-        holders.against(&self.owner(caller)).map_or(Ok(()), |other| Err(op::in_the_way(ino, other)))
+        holders
+            .against(&self.owner(caller))
+            .map_or(Ok(()), |other| Err(op::lock_conflict(ino, other)))
     }
 
     /// Waits until no other owner has locked the file. Fails with `Busy` on timeout.

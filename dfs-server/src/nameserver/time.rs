@@ -14,7 +14,7 @@ const ORPHAN_CHECK: Duration = Duration::from_secs(1);
 
 impl NameServer {
     /// Runs the timers until the server is dropped.
-    pub async fn keep_time(self: Arc<Self>) {
+    pub async fn run_timers(self: Arc<Self>) {
         let (me, rest) = (Arc::downgrade(&self), self.rest.clone());
         drop(self);
         let mut checked = Instant::now();

@@ -34,7 +34,7 @@ pub struct Uploads {
     /// The versions that path API clients are uploading to the file stores, with the start time.
     written: BTreeMap<u64, BootTime>,
     /// For each snapshot reader, the first version number allocated after its snapshot.
-    moments: HashMap<u64, u64>,
+    snapshots: HashMap<u64, u64>,
 }
 
 impl Uploads {
@@ -144,8 +144,8 @@ impl Uploads {
     /// Holds all objects for a snapshot reader. A second call, after the metadata was read, narrows
     /// the hold to the objects that exist by then.
     pub fn hold_all(&mut self, reader: u64) {
-        let first = !self.moments.contains_key(&reader);
-        self.moments.insert(reader, if first { u64::MAX } else { self.next });
+        let first = !self.snapshots.contains_key(&reader);
+        self.snapshots.insert(reader, if first { u64::MAX } else { self.next });
     }
 
     /// Records that a path API client will upload a file under this version.
@@ -164,7 +164,7 @@ impl Uploads {
         if self.written.contains_key(&name.born) {
             return true;
         }
-        if self.moments.values().any(|later| name.born < *later) {
+        if self.snapshots.values().any(|later| name.born < *later) {
             return true;
         }
         let mut kept = self.pinned.values().chain(self.held.values());
@@ -177,9 +177,9 @@ impl Uploads {
     }
 
     /// Releases everything that a reader holds.
-    pub fn let_go(&mut self, reader: u64) {
+    pub fn release(&mut self, reader: u64) {
         self.held.remove(&reader);
-        self.moments.remove(&reader);
+        self.snapshots.remove(&reader);
     }
 }
 
@@ -199,7 +199,7 @@ impl Default for Uploads {
             pinned: HashMap::new(),
             held: HashMap::new(),
             written: BTreeMap::new(),
-            moments: HashMap::new(),
+            snapshots: HashMap::new(),
         }
     }
 }
@@ -244,7 +244,7 @@ mod tests {
         uploads.begin(8, A, None);
         uploads.hold_all(1);
         assert!(uploads.is_pinned(born(8)) && !uploads.is_pinned(born(9)));
-        uploads.let_go(1);
+        uploads.release(1);
         assert!(!uploads.is_pinned(born(7)));
     }
 

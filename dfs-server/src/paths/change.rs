@@ -1,7 +1,7 @@
 //! Creating, renaming and removing entries.
 
 use super::{Paths, Place, User};
-use crate::nameserver::guests::Guest;
+use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op;
 use dfs_core::attr::{Attr, Kind, NewMode, SetAttr};
@@ -21,30 +21,36 @@ impl Paths {
         mode: u32,
         parents: bool,
     ) -> Result<Attr> {
-        let guest = self.guest(user)?;
+        let session = self.session(user)?;
         if parents && let Place::Path(path) = place {
-            let mut at = self.find(&guest, &Place::Path(Vec::new())).await?;
+            let mut at = self.find(&session, &Place::Path(Vec::new())).await?;
             for name in path {
-                at = self.enter_or_make(&guest, at.ino, name, mode).await?;
+                at = self.enter_or_make(&session, at.ino, name, mode).await?;
             }
             return Ok(at);
         }
         if matches!(place, Place::Path(path) if path.is_empty()) {
             return Err(FsError::new(Code::Exists, "the root directory already exists"));
         }
-        let (dir, name, _) = self.entry(&guest, place).await?;
-        self.make_one(&guest, dir.ino, &name, mode).await
+        let (dir, name, _) = self.entry(&session, place).await?;
+        self.make_one(&session, dir.ino, &name, mode).await
     }
 
-    async fn enter_or_make(&self, guest: &Guest, dir: Ino, name: &Name, mode: u32) -> Result<Attr> {
+    async fn enter_or_make(
+        &self,
+        session: &EphemeralSession,
+        dir: Ino,
+        name: &Name,
+        mode: u32,
+    ) -> Result<Attr> {
         let look = async || {
             let found =
-                guest.ask(|caller| async move { self.server.lookup(&caller, dir, name).await });
+                session.retry(|caller| async move { self.server.lookup(&caller, dir, name).await });
             found.await.map(|(found, _)| found)
         };
         let found = match look().await? {
             Some(found) => found,
-            None => match self.make_one(guest, dir, name, mode).await {
+            None => match self.make_one(session, dir, name, mode).await {
                 // Another client created it first.
                 Err(error) if error.code == Code::Exists => look().await?.ok_or(error)?,
                 made => made?,
@@ -56,26 +62,32 @@ impl Paths {
         Err(FsError::new(Code::NotDirectory, format!("'{name}' is not a directory")))
     }
 
-    async fn make_one(&self, guest: &Guest, dir: Ino, name: &Name, mode: u32) -> Result<Attr> {
+    async fn make_one(
+        &self,
+        session: &EphemeralSession,
+        dir: Ino,
+        name: &Name,
+        mode: u32,
+    ) -> Result<Attr> {
         let mode = NewMode { mode, umask: 0 };
         let mkdir = op::Mkdir { dir, name: name.clone(), mode, made: None };
-        self.change(guest, Mutation::new(mkdir)).await
+        self.change(session, Mutation::new(mkdir)).await
     }
 
     /// Creates a symbolic link. Errors: `Exists`, `NotFound`, `AccessDenied`, `NameTooLong`.
     pub async fn make_link(&self, user: &User, place: &Place, target: Vec<u8>) -> Result<Attr> {
-        let guest = self.guest(user)?;
-        let (dir, name, _) = self.entry(&guest, place).await?;
+        let session = self.session(user)?;
+        let (dir, name, _) = self.entry(&session, place).await?;
         let symlink = op::Symlink { dir: dir.ino, name, target };
-        self.change(&guest, Mutation::new(symlink)).await
+        self.change(&session, Mutation::new(symlink)).await
     }
 
     /// Creates a hard link. Errors: those of link(2).
     pub async fn link(&self, user: &User, file: &Place, place: &Place) -> Result<Attr> {
-        let guest = self.guest(user)?;
-        let ino = self.find(&guest, file).await?.ino;
-        let (dir, name, _) = self.entry(&guest, place).await?;
-        self.change(&guest, Mutation::new(op::Link { ino, dir: dir.ino, name, at: None })).await
+        let session = self.session(user)?;
+        let ino = self.find(&session, file).await?.ino;
+        let (dir, name, _) = self.entry(&session, place).await?;
+        self.change(&session, Mutation::new(op::Link { ino, dir: dir.ino, name, at: None })).await
     }
 
     /// Sets an extended attribute. Errors: those of setxattr(2).
@@ -85,19 +97,19 @@ impl Paths {
         place: &Place,
         (name, value): (Vec<u8>, Vec<u8>),
     ) -> Result<Attr> {
-        let guest = self.guest(user)?;
-        let ino = self.find(&guest, place).await?.ino;
+        let session = self.session(user)?;
+        let ino = self.find(&session, place).await?.ino;
         let set = op::SetXattr { ino, name, value, mode: op::XattrMode::Any };
-        self.change(&guest, Mutation::new(set)).await
+        self.change(&session, Mutation::new(set)).await
     }
 
     /// Changes permissions, owner or times. Errors: `NotFound`, `NotPermitted`, `AccessDenied`, `Invalid`
     /// for a size.
     pub async fn set(&self, user: &User, place: &Place, set: SetAttr) -> Result<Attr> {
-        let guest = self.guest(user)?;
-        let ino = self.find(&guest, place).await?.ino;
+        let session = self.session(user)?;
+        let ino = self.find(&session, place).await?.ino;
         let set = op::SetAttributes { ino, set, opened: false, at: None };
-        self.change(&guest, Mutation::new(set)).await
+        self.change(&session, Mutation::new(set)).await
     }
 
     /// Renames, replacing an existing target unless `noreplace`. Errors: those of rename(2).
@@ -108,9 +120,9 @@ impl Paths {
         to: &Place,
         noreplace: bool,
     ) -> Result<Attr> {
-        let guest = self.guest(user)?;
+        let session = self.session(user)?;
         let ((from_dir, from_name, _), (to_dir, to_name, _)) =
-            (self.entry(&guest, from).await?, self.entry(&guest, to).await?);
+            (self.entry(&session, from).await?, self.entry(&session, to).await?);
         let rename = op::Rename {
             from_dir: from_dir.ino,
             from_name,
@@ -121,7 +133,7 @@ impl Paths {
             whiteout: false,
             at: None,
         };
-        let applied = self.server.mutate_when_unlocked(&guest, Mutation::new(rename)).await?;
+        let applied = self.server.mutate_when_unlocked(&session, Mutation::new(rename)).await?;
         applied.outcome.object.ok_or_else(|| FsError::new(Code::Io, "rename returned no inode"))
     }
 
@@ -129,22 +141,22 @@ impl Paths {
     /// whole tree. Returns the number of entries removed. Errors: `NotFound`, `NotEmpty`,
     /// `AccessDenied`, `Busy` if a writer keeps the lease.
     pub async fn remove(&self, user: &User, place: &Place, recursive: bool) -> Result<u64> {
-        let guest = self.guest(user)?;
-        let (dir, name, found) = self.entry(&guest, place).await?;
+        let session = self.session(user)?;
+        let (dir, name, found) = self.entry(&session, place).await?;
         let missing = || FsError::new(Code::NotFound, "the path does not exist");
         let mut way = vec![(dir.ino, name, found.ok_or_else(missing)?)];
         let mut removed = 0;
         while let Some((dir, name, attr)) = way.last() {
             let (dir, name, attr) = (*dir, name.clone(), attr.clone());
             if attr.kind == Kind::Directory && recursive {
-                let (files, left) = self.remove_files(&guest, attr.ino).await?;
+                let (files, left) = self.remove_files(&session, attr.ino).await?;
                 removed += files;
                 if let Some(directory) = left {
                     way.push(directory);
                     continue;
                 }
             }
-            match self.remove_one(&guest, dir, name, &attr).await {
+            match self.remove_one(&session, dir, name, &attr).await {
                 // Another client created an entry in it meanwhile.
                 Err(error) if error.code == Code::NotEmpty && recursive => continue,
                 // Another client removed this descendant first.
@@ -160,10 +172,14 @@ impl Paths {
     }
 
     /// Removes non-directories up to the first subdirectory. Returns their count and that entry.
-    async fn remove_files(&self, guest: &Guest, dir: Ino) -> Result<(u64, Option<Found>)> {
+    async fn remove_files(
+        &self,
+        session: &EphemeralSession,
+        dir: Ino,
+    ) -> Result<(u64, Option<Found>)> {
         let (mut removed, mut cookie) = (0, 0);
         loop {
-            let page = guest.ask(|caller| async move {
+            let page = session.retry(|caller| async move {
                 self.server.list(&caller, dir, cookie, AT_ONCE, true).await
             });
             let (page, _) = page.await?;
@@ -176,7 +192,7 @@ impl Paths {
                 if attr.kind == Kind::Directory {
                     return Ok((removed, Some((dir, entry.name, attr))));
                 }
-                match self.remove_one(guest, dir, entry.name, &attr).await {
+                match self.remove_one(session, dir, entry.name, &attr).await {
                     Err(error) if error.code == Code::NotFound => {}
                     done => {
                         done?;
@@ -190,29 +206,44 @@ impl Paths {
         }
     }
 
-    async fn remove_one(&self, guest: &Guest, dir: Ino, name: Name, attr: &Attr) -> Result<()> {
+    async fn remove_one(
+        &self,
+        session: &EphemeralSession,
+        dir: Ino,
+        name: Name,
+        attr: &Attr,
+    ) -> Result<()> {
         if attr.kind == Kind::Directory {
             let rmdir = op::Rmdir { dir, name, at: None };
-            return self.change(guest, Mutation::new(rmdir)).await.map(drop);
+            return self.change(session, Mutation::new(rmdir)).await.map(drop);
         }
         let unlink = Mutation::new(op::Unlink { dir, name, at: None });
-        self.unlink(guest, attr, unlink).await
+        self.unlink(session, attr, unlink).await
     }
 
     /// Removes a non-directory. For a regular file, first waits for its writers.
-    pub(super) async fn unlink(&self, guest: &Guest, attr: &Attr, unlink: Mutation) -> Result<()> {
+    pub(super) async fn unlink(
+        &self,
+        session: &EphemeralSession,
+        attr: &Attr,
+        unlink: Mutation,
+    ) -> Result<()> {
         if attr.kind != Kind::File {
-            return self.change(guest, unlink).await.map(drop);
+            return self.change(session, unlink).await.map(drop);
         }
         let ino = attr.ino;
         let removed =
-            guest.ask(|caller| self.server.mutate_under_lease(caller, ino, unlink.clone()));
+            session.retry(|caller| self.server.mutate_under_lease(caller, ino, unlink.clone()));
         removed.await.map(drop)
     }
 
     /// Executes a change and returns the attributes of its inode.
-    pub(super) async fn change(&self, guest: &Guest, mutation: Mutation) -> Result<Attr> {
-        let applied = guest.ask(|caller| self.server.mutate(caller, mutation.clone())).await?;
+    pub(super) async fn change(
+        &self,
+        session: &EphemeralSession,
+        mutation: Mutation,
+    ) -> Result<Attr> {
+        let applied = session.retry(|caller| self.server.mutate(caller, mutation.clone())).await?;
         let nothing = || FsError::new(Code::Io, "the change returned no attributes");
         applied.outcome.object.ok_or_else(nothing)
     }

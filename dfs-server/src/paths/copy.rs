@@ -1,7 +1,7 @@
 //! Server-side copies, which share the stored data.
 
 use super::{Paths, Place, User};
-use crate::nameserver::guests::Guest;
+use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{CopyFile, CopyTo, Symlink};
 use dfs_core::attr::{Attr, Kind};
@@ -21,11 +21,11 @@ impl Paths {
         to: &Place,
         noreplace: bool,
     ) -> Result<Attr> {
-        let guest = self.guest(user)?;
+        let session = self.session(user)?;
         for _ in 0..TRIES {
-            match self.try_copy(&guest, from, to, noreplace).await {
+            match self.try_copy(&session, from, to, noreplace).await {
                 Err(error) if error.code == Code::Exists && !noreplace => {
-                    let found = self.find(&guest, to).await;
+                    let found = self.find(&session, to).await;
                     if found.is_ok_and(|found| found.kind != Kind::File) {
                         return Err(error);
                     }
@@ -38,29 +38,29 @@ impl Paths {
 
     async fn try_copy(
         &self,
-        guest: &Guest,
+        session: &EphemeralSession,
         from: &Place,
         to: &Place,
         noreplace: bool,
     ) -> Result<Attr> {
-        let source = self.find(guest, from).await?;
-        let (dir, name, found) = self.entry(guest, to).await?;
+        let source = self.find(session, from).await?;
+        let (dir, name, found) = self.entry(session, to).await?;
         let refuse = |code, text| Err(FsError::new(code, text));
         match (source.kind, found) {
             (Kind::File, None) => {
                 let to = CopyTo::New(dir.ino, name);
-                self.change(guest, Mutation::new(CopyFile { src: source.ino, to })).await
+                self.change(session, Mutation::new(CopyFile { src: source.ino, to })).await
             }
             (Kind::Symlink, None) => {
                 let link = Symlink { dir: dir.ino, name, target: source.link_target };
-                self.change(guest, Mutation::new(link)).await
+                self.change(session, Mutation::new(link)).await
             }
             (Kind::Directory, _) => refuse(Code::IsDirectory, "the source is a directory"),
             (Kind::File, Some(found)) if found.kind == Kind::File && !noreplace => {
                 let ino = found.ino;
                 let copy = Mutation::new(CopyFile { src: source.ino, to: CopyTo::Old(ino) });
-                let copied = guest
-                    .ask(|caller| self.server.mutate_under_lease(caller, ino, copy.clone()))
+                let copied = session
+                    .retry(|caller| self.server.mutate_under_lease(caller, ino, copy.clone()))
                     .await?;
                 let nothing = || FsError::new(Code::Io, "the change returned no attributes");
                 copied.outcome.object.ok_or_else(nothing)

@@ -28,8 +28,8 @@ impl Paths {
     /// Removes a file (after waiting for its writers), a link or an empty directory, if it still
     /// matches `seen`. Errors: `StaleVersion` if not, and those of [`Paths::remove`].
     pub async fn remove_seen(&self, user: &User, place: &Place, seen: Seen) -> Result<()> {
-        let guest = self.guest(user)?;
-        let (dir, name, found) = self.entry(&guest, place).await?;
+        let session = self.session(user)?;
+        let (dir, name, found) = self.entry(&session, place).await?;
         let dir = dir.ino;
         let missing = || FsError::new(Code::NotFound, "the path does not exist");
         let found = found.ok_or_else(missing)?;
@@ -37,11 +37,11 @@ impl Paths {
         if found.kind == Kind::Directory {
             let op = op::Rmdir { dir, name: name.clone(), at: None };
             let removal = Exactly { op, dir, name, ino, version };
-            return self.change(&guest, Mutation::new(removal)).await.map(drop);
+            return self.change(&session, Mutation::new(removal)).await.map(drop);
         }
         let op = op::Unlink { dir, name: name.clone(), at: None };
         let removal = Mutation::new(Exactly { op, dir, name, ino, version });
-        self.unlink(&guest, &found, removal).await
+        self.unlink(&session, &found, removal).await
     }
 
     /// The identity of the file system, after a new checkpoint if one is requested, and the last
@@ -63,11 +63,11 @@ impl Paths {
         recursive: bool,
         precondition: Precondition<'_>,
     ) -> Result<()> {
-        let guest = self.guest(user)?;
+        let session = self.session(user)?;
         for _ in 0..REREADS {
-            let (dir, _, found) = self.entry(&guest, place).await?;
+            let (dir, _, found) = self.entry(&session, place).await?;
             let found = found.ok_or_else(not_found)?;
-            self.server.access(&guest.caller(), dir.ino, WRITE | EXEC)?;
+            self.server.access(&session.caller(), dir.ino, WRITE | EXEC)?;
             precondition(Some(&found))?;
             if recursive && found.kind == Kind::Directory {
                 return self.remove(user, place, true).await.map(drop);
@@ -83,13 +83,13 @@ impl Paths {
 
     /// The attributes `user.*` of a file or a directory, by name. Errors: `NotFound`, `AccessDenied`.
     pub async fn user_xattrs(&self, user: &User, place: &Place) -> Result<Xattrs> {
-        let guest = self.guest(user)?;
-        let ino = self.find(&guest, place).await?.ino;
-        self.xattrs_of(&guest, ino).await
+        let session = self.session(user)?;
+        let ino = self.find(&session, place).await?.ino;
+        self.xattrs_of(&session, ino).await
     }
 
-    async fn xattrs_of(&self, guest: &super::Guest, ino: Ino) -> Result<Xattrs> {
-        let found = guest.ask(|caller| async move {
+    async fn xattrs_of(&self, session: &super::EphemeralSession, ino: Ino) -> Result<Xattrs> {
+        let found = session.retry(|caller| async move {
             self.server.access(&caller, ino, READ)?;
             self.server.extended_attributes(&caller, ino).await
         });
@@ -109,20 +109,20 @@ impl Paths {
             let text = format!("{} is not a user.* attribute", name.escape_ascii());
             return Err(FsError::new(Code::Invalid, text));
         }
-        let guest = self.guest(user)?;
-        let mut attr = self.find(&guest, place).await?;
-        let (ino, old) = (attr.ino, self.xattrs_of(&guest, attr.ino).await?);
+        let session = self.session(user)?;
+        let mut attr = self.find(&session, place).await?;
+        let (ino, old) = (attr.ino, self.xattrs_of(&session, attr.ino).await?);
         // Remove first, to free space for the new attributes.
         for (name, _) in &old {
             if !wanted.iter().any(|(other, _)| other == name) {
                 let remove = op::RemoveXattr { ino, name: name.clone() };
-                attr = self.change(&guest, Mutation::new(remove)).await?;
+                attr = self.change(&session, Mutation::new(remove)).await?;
             }
         }
         for (name, value) in wanted {
             if !old.iter().any(|(other, before)| *other == name && *before == value) {
                 let set = op::SetXattr { ino, name, value, mode: XattrMode::Any };
-                attr = self.change(&guest, Mutation::new(set)).await?;
+                attr = self.change(&session, Mutation::new(set)).await?;
             }
         }
         Ok(attr)

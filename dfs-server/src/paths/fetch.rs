@@ -1,8 +1,8 @@
 //! Reads one consistent version of a file.
 
 use super::{Paths, Piece, Place, User};
-use crate::nameserver::content::{HeldObjects, Wanted};
-use crate::nameserver::guests::Guest;
+use crate::nameserver::content::{ContentRequest, HeldObjects};
+use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::reads::{REREADS, busy};
 use dfs_core::attr::Attr;
 use dfs_core::extent::{Extent, ObjectName, Source, plan};
@@ -52,13 +52,13 @@ impl Paths {
         place: &Place,
         part: impl Fn(&Attr) -> Range,
     ) -> Result<Fetched> {
-        let guest = self.guest(user)?;
+        let session = self.session(user)?;
         let attr = match (lock, place) {
             // The holder of a lock has the file open.
-            (Some(_), Place::File(ino)) => self.reread(&guest, *ino).await?,
-            _ => self.find(&guest, place).await?,
+            (Some(_), Place::File(ino)) => self.reread(&session, *ino).await?,
+            _ => self.find(&session, place).await?,
         };
-        let version = self.version(&guest, attr, part).await?;
+        let version = self.version(&session, attr, part).await?;
         let (attr, (send, pieces)) = (version.attr.clone(), mpsc::channel(QUEUE));
         let (paths, lock) = (self.clone(), lock.map(|lock| (lock, user.clone())));
         // The task ends at the end of the file or when the receiver is dropped.
@@ -67,7 +67,7 @@ impl Paths {
                 // The receiver may be gone.
                 let _ = send.send(Err(error)).await;
             }
-            drop((version.held, guest));
+            drop((version.held, session));
         });
         Ok(Fetched { attr, pieces })
     }
@@ -79,28 +79,29 @@ impl Paths {
         place: &Place,
         off: u64,
     ) -> Result<(Attr, Vec<Extent>)> {
-        let guest = self.guest(user)?;
-        let attr = self.find(&guest, place).await?;
-        let version = self.version(&guest, attr, |attr| Range::new(off.min(attr.size), attr.size));
+        let session = self.session(user)?;
+        let attr = self.find(&session, place).await?;
+        let version =
+            self.version(&session, attr, |attr| Range::new(off.min(attr.size), attr.size));
         let Version { attr, extents, .. } = version.await?;
         Ok((attr, extents))
     }
 
     async fn version(
         &self,
-        guest: &Guest,
+        session: &EphemeralSession,
         mut attr: Attr,
         part: impl Fn(&Attr) -> Range,
     ) -> Result<Version> {
         for _ in 0..REREADS {
             let range = part(&attr).intersect(Range::new(0, attr.size));
-            let extents = self.extents(guest, &attr, range).await?;
+            let extents = self.extents(session, &attr, range).await?;
             let objects = extents.iter().flatten().filter_map(|extent| match extent.source {
                 Source::Object(name, _) => Some(name),
                 Source::Inline(_) | Source::Hole => None,
             });
             let held = self.server.hold_objects(objects.collect());
-            let now = self.reread(guest, attr.ino).await?;
+            let now = self.reread(session, attr.ino).await?;
             match extents {
                 // The version is still current, so its objects existed when they were held.
                 Some(extents) if now.content_ver == attr.content_ver => {
@@ -115,15 +116,17 @@ impl Paths {
     /// All extents of a range of this version; `None`: there is a newer one.
     async fn extents(
         &self,
-        guest: &Guest,
+        session: &EphemeralSession,
         attr: &Attr,
         mut range: Range,
     ) -> Result<Option<Vec<Extent>>> {
         let mut extents = Vec::new();
         loop {
-            let wanted = Wanted { have_ver: 0, data_max: 0, range, opened: !extents.is_empty() };
-            let found = guest
-                .ask(|caller| async move { self.server.content(&caller, attr.ino, wanted).await });
+            let wanted =
+                ContentRequest { have_ver: 0, data_max: 0, range, opened: !extents.is_empty() };
+            let found = session.retry(|caller| async move {
+                self.server.content(&caller, attr.ino, wanted).await
+            });
             let found = found.await?;
             if found.attr.content_ver != attr.content_ver {
                 return Ok(None);

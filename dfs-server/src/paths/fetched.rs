@@ -1,7 +1,7 @@
 //! Callbacks that notify a path API client when a file that it has fetched changes.
 
 use super::{Paths, Place, User};
-use crate::nameserver::changes::Told as Changed;
+use crate::nameserver::changes::ChangedItems;
 use dfs_core::attr::Attr;
 use dfs_core::hub::Item;
 use dfs_core::{Code, Ino, Result};
@@ -51,7 +51,7 @@ impl Known {
     }
 
     /// The fetched files that these changes affect; all of them if changes were missed.
-    fn touched(&self, changed: Option<&[Changed]>) -> BTreeSet<Ino> {
+    fn touched(&self, changed: Option<&[ChangedItems]>) -> BTreeSet<Ino> {
         let files = self.files();
         let Some(changed) = changed else { return files.iter().map(|(ino, _)| *ino).collect() };
         let about = changed.iter().flat_map(|items| items.iter()).filter_map(|item| match item {
@@ -70,7 +70,7 @@ impl Paths {
         user: &User,
         known: Arc<Known>,
     ) -> Result<mpsc::Receiver<Result<Vec<Callback>>>> {
-        let guest = self.guest(user)?;
+        let session = self.session(user)?;
         let (send, told) = mpsc::channel(QUEUE);
         let paths = self.clone();
         // The task ends when the receiver is dropped.
@@ -81,7 +81,7 @@ impl Paths {
             loop {
                 let mut told = Vec::new();
                 for ino in files {
-                    let now = match paths.find(&guest, &Place::File(ino)).await {
+                    let now = match paths.find(&session, &Place::File(ino)).await {
                         Ok(attr) => Some(attr).filter(|attr| attr.nlink > 0),
                         Err(error) if matches!(error.code, Code::NotFound | Code::AccessDenied) => {
                             None

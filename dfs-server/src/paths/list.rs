@@ -1,7 +1,7 @@
 //! Paginated listings of a directory or a subtree.
 
 use super::{Paths, Place, User};
-use crate::nameserver::guests::Guest;
+use crate::nameserver::guests::EphemeralSession;
 use crate::storage::metadata::Dentry;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::limits::{GLOB_MAX, PAGE_PATH_BYTES, READDIR_PAGE};
@@ -93,12 +93,12 @@ impl Paths {
         limit: usize,
         after: Vec<Step>,
     ) -> Result<Page> {
-        let guest = self.guest(user)?;
+        let session = self.session(user)?;
         let limit = if limit == 0 { READDIR_PAGE } else { limit.min(READDIR_PAGE) };
         let supplied = |step| Level { is_supplied: true, ..Level::new(step) };
         let mut way: Vec<Level> = after.into_iter().map(supplied).collect();
         if way.is_empty() {
-            let dir = self.find(&guest, place).await?.ino;
+            let dir = self.find(&session, place).await?.ino;
             way.push(Level::new(Step { dir, name: Vec::new(), cookie: 0 }));
         }
         let (mut page, mut seen, mut bytes) = (Page::default(), 0, 0);
@@ -107,7 +107,7 @@ impl Paths {
             let depth = way.len();
             let Some(level) = way.last_mut() else { return Ok(page) };
             if level.entries.is_empty() && !level.end {
-                match self.more(&guest, level, limit).await {
+                match self.more(&session, level, limit).await {
                     Ok(()) => {}
                     Err(error) if depth > 1 => {
                         // A directory that was removed counts as empty.
@@ -141,13 +141,19 @@ impl Paths {
         Ok(page)
     }
 
-    async fn more(&self, guest: &Guest, level: &mut Level, limit: usize) -> Result<()> {
+    async fn more(
+        &self,
+        session: &EphemeralSession,
+        level: &mut Level,
+        limit: usize,
+    ) -> Result<()> {
         let Step { dir, cookie, .. } = level.step;
         if std::mem::take(&mut level.is_supplied) {
-            self.find(guest, &Place::File(dir)).await?;
+            self.find(session, &Place::File(dir)).await?;
         }
-        let read = guest
-            .ask(|caller| async move { self.server.list(&caller, dir, cookie, limit, true).await });
+        let read = session.retry(|caller| async move {
+            self.server.list(&caller, dir, cookie, limit, true).await
+        });
         let (read, _) = read.await?;
         (level.entries, level.end) = (read.entries.into(), read.end);
         Ok(())

@@ -11,12 +11,12 @@ mod exact;
 mod fetch;
 mod fetched;
 mod list;
-mod locks;
 mod names;
-mod standing;
+mod persistent_locks;
 mod store;
 mod strict;
 mod table;
+mod timed_locks;
 mod transaction;
 mod watch;
 
@@ -24,24 +24,28 @@ pub use exact::{Seen, Xattrs};
 pub use fetch::Fetched;
 pub use fetched::{Callback, Known};
 pub use list::{Filter, Page, Step};
-pub use locks::Kept;
 pub use names::paths_to;
-pub use store::{Source, Storing};
+pub use store::{Source, StoreOptions};
+pub use timed_locks::TimedLock;
 pub use transaction::{Budget, Part, Parts};
-pub use watch::{Found, Told};
+pub use watch::{Found, WatchEvent};
 
 pub use crate::nameserver::resolve::Place;
 
+#[deprecated]
+#[doc(hidden)]
+pub use {StoreOptions as Storing, TimedLock as Kept, WatchEvent as Told};
+
 use crate::nameserver::NameServer;
-use crate::nameserver::guests::Guest;
+use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::resolve::no_directory;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
-use locks::Locks;
 use std::sync::Arc;
+use timed_locks::Locks;
 
 /// The caller of a path API operation.
 #[derive(Clone, Debug)]
@@ -95,37 +99,42 @@ impl Paths {
         &self.server
     }
 
-    fn guest(&self, user: &User) -> Result<Guest> {
-        let enter = if self.own { Guest::enter_as_is } else { Guest::enter };
+    fn session(&self, user: &User) -> Result<EphemeralSession> {
+        let enter =
+            if self.own { EphemeralSession::open_unsquashed } else { EphemeralSession::open };
         enter(&self.server, user.who.clone(), &user.client)
     }
 
     /// The attributes of a file or directory. Errors: `NotFound`, `AccessDenied`, `NotDirectory`.
     pub async fn stat(&self, user: &User, place: &Place) -> Result<Attr> {
-        self.find(&self.guest(user)?, place).await
+        self.find(&self.session(user)?, place).await
     }
 
     /// Resolves a place that a request has supplied.
-    async fn find(&self, guest: &Guest, place: &Place) -> Result<Attr> {
+    async fn find(&self, session: &EphemeralSession, place: &Place) -> Result<Attr> {
         match place {
-            Place::Path(path) => self.look(guest, path).await?.ok_or_else(not_found),
+            Place::Path(path) => self.look(session, path).await?.ok_or_else(not_found),
             Place::File(ino) => {
-                let attr = self.reread(guest, *ino).await?;
-                self.server.demand_path(&guest.caller(), &attr).await.map_err(stale_is_missing)?;
+                let attr = self.reread(session, *ino).await?;
+                self.server
+                    .demand_path(&session.caller(), &attr)
+                    .await
+                    .map_err(stale_is_missing)?;
                 Ok(attr)
             }
         }
     }
 
     /// The current attributes of an inode that the caller is known to have access to.
-    async fn reread(&self, guest: &Guest, ino: Ino) -> Result<Attr> {
-        let found = guest.ask(|caller| async move { self.server.attributes(&caller, ino).await });
+    async fn reread(&self, session: &EphemeralSession, ino: Ino) -> Result<Attr> {
+        let found =
+            session.retry(|caller| async move { self.server.attributes(&caller, ino).await });
         Ok(found.await.map_err(stale_is_missing)?.0)
     }
 
-    async fn look(&self, guest: &Guest, path: &[Name]) -> Result<Option<Attr>> {
-        guest
-            .ask(|caller| async move {
+    async fn look(&self, session: &EphemeralSession, path: &[Name]) -> Result<Option<Attr>> {
+        session
+            .retry(|caller| async move {
                 let root = caller.who.reach.root;
                 self.server.lookup_path(&caller, root, path).await
             })
@@ -133,14 +142,18 @@ impl Paths {
     }
 
     /// The parent directory, the last component, and its inode if it exists.
-    async fn entry(&self, guest: &Guest, place: &Place) -> Result<(Attr, Name, Option<Attr>)> {
+    async fn entry(
+        &self,
+        session: &EphemeralSession,
+        place: &Place,
+    ) -> Result<(Attr, Name, Option<Attr>)> {
         let (name, above) = place.split()?;
-        let dir = self.look(guest, above).await?.ok_or_else(no_directory)?;
+        let dir = self.look(session, above).await?.ok_or_else(no_directory)?;
         if dir.kind != Kind::Directory {
             return Err(FsError::new(Code::NotDirectory, "the parent is not a directory"));
         }
         let found =
-            guest.ask(|caller| async move { self.server.lookup(&caller, dir.ino, name).await });
+            session.retry(|caller| async move { self.server.lookup(&caller, dir.ino, name).await });
         let (found, _) = found.await?;
         Ok((dir, name.clone(), found))
     }

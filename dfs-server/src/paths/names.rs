@@ -11,15 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 impl Paths {
     /// The paths of these inodes that the user may see. Scans every directory entry.
     pub async fn names(&self, user: &User, inos: BTreeSet<Ino>) -> Result<Vec<(Place, Attr)>> {
-        let guest = self.guest(user)?;
+        let session = self.session(user)?;
         let (store, root) = (self.server.store.clone(), user.who.reach.root);
-        let read = self.server.beside(async move { paths_to(&*store, inos, root) });
+        let read = self.server.spawn_blocking(async move { paths_to(&*store, inos, root) });
         let paths =
             read.await.map_err(|_| FsError::new(Code::Io, "the scan was interrupted"))??;
         let mut seen = Vec::new();
         for (ino, path) in paths {
             let place = Place::Path(path);
-            match self.find(&guest, &place).await {
+            match self.find(&session, &place).await {
                 Ok(attr) if attr.ino == ino => seen.push((place, attr)),
                 // It was renamed meanwhile, or the user may not access it.
                 Ok(_) => {}

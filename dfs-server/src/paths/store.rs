@@ -1,8 +1,8 @@
 //! Writes a whole file: the data is uploaded first and then committed atomically.
 
 use super::{Paths, Piece, Place, Precondition, User};
-use crate::nameserver::guests::Guest;
-use crate::nameserver::leases::Wish;
+use crate::nameserver::guests::EphemeralSession;
+use crate::nameserver::leases::LeaseRequest;
 use crate::nameserver::mutation::{Guard, Mutation};
 use crate::nameserver::op::{Commit, MakeFile};
 use crate::request_memory::receive;
@@ -28,7 +28,7 @@ const UNTIL_DONE: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Options for storing a file.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Storing {
+pub struct StoreOptions {
     /// Permissions, if it is new.
     pub mode: u32,
     /// The modification time; `None` means now.
@@ -68,7 +68,7 @@ impl Paths {
         &self,
         user: &User,
         place: &Place,
-        how: Storing,
+        how: StoreOptions,
         source: &mut impl Source,
     ) -> Result<Attr> {
         self.store_if(user, place, (how, None), source).await
@@ -79,18 +79,18 @@ impl Paths {
         &self,
         user: &User,
         place: &Place,
-        (how, precondition): (Storing, Option<Precondition<'_>>),
+        (how, precondition): (StoreOptions, Option<Precondition<'_>>),
         source: &mut impl Source,
     ) -> Result<Attr> {
         let lease = how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
-        let own = lease.is_none().then(|| self.guest(user)).transpose()?;
-        let guest = lease.as_ref().map(|lease| &lease.guest).or(own.as_ref());
-        let guest = guest.ok_or_else(|| FsError::new(Code::Io, "the upload has no session"))?;
-        let target = self.target((guest, user), place, how).await?;
+        let own = lease.is_none().then(|| self.session(user)).transpose()?;
+        let session = lease.as_ref().map(|lease| &lease.session).or(own.as_ref());
+        let session = session.ok_or_else(|| FsError::new(Code::Io, "the upload has no session"))?;
+        let target = self.target((session, user), place, how).await?;
         if let Some(precondition) = precondition {
-            precondition(self.present(guest, place, &target).await?.as_ref())?;
+            precondition(self.present(session, place, &target).await?.as_ref())?;
         }
-        let mut upload = Upload::new(self, guest, target.guard.ino);
+        let mut upload = Upload::new(self, session, target.guard.ino);
         let link = source.link();
         while let Some(piece) = receive(&link, source.next()).await?? {
             upload.take(piece).await?;
@@ -98,13 +98,13 @@ impl Paths {
         }
         let (size, extents) = upload.finish().await?;
         let (ver, guard) = (upload.ver, target.guard);
-        let stored = self.commit(guest, target, how, (size, extents)).await?;
+        let stored = self.commit(session, target, how, (size, extents)).await?;
         if let Some(ver) = ver {
-            self.server.upload_done(guest.caller().sid, ver);
+            self.server.upload_done(session.caller().sid, ver);
         }
         if how.lock.is_none() {
             // Fails only if the lease was revoked since the commit.
-            let _ = self.server.release(&guest.caller(), guard);
+            let _ = self.server.release(&session.caller(), guard);
         }
         Ok(stored)
     }
@@ -115,28 +115,28 @@ impl Paths {
         &self,
         user: &User,
         place: &Place,
-        how: Storing,
+        how: StoreOptions,
         content: (u64, Vec<Extent>),
     ) -> Result<Attr> {
-        let guest = self.guest(user)?;
-        let target = self.target((&guest, user), place, how).await?;
+        let session = self.session(user)?;
+        let target = self.target((&session, user), place, how).await?;
         let guard = target.guard;
-        let stored = self.commit(&guest, target, how, content).await?;
+        let stored = self.commit(&session, target, how, content).await?;
         // Fails only if the lease was revoked since the commit.
-        let _ = self.server.release(&guest.caller(), guard);
+        let _ = self.server.release(&session.caller(), guard);
         Ok(stored)
     }
 
     async fn target(
         &self,
-        (guest, user): (&Guest, &User),
+        (session, user): (&EphemeralSession, &User),
         place: &Place,
-        how: Storing,
+        how: StoreOptions,
     ) -> Result<Target> {
         let (dir, found) = match place {
-            Place::File(_) => (None, Some(self.find(guest, place).await?)),
+            Place::File(_) => (None, Some(self.find(session, place).await?)),
             Place::Path(_) => {
-                let (dir, name, found) = self.entry(guest, place).await?;
+                let (dir, name, found) = self.entry(session, place).await?;
                 (Some((dir.ino, name)), found)
             }
         };
@@ -148,13 +148,13 @@ impl Paths {
             if how.lock.is_some() {
                 return Err(FsError::new(Code::Invalid, "the lock belongs to another file"));
             }
-            return self.new_file(guest, dir).await;
+            return self.new_file(session, dir).await;
         };
         let guard = match how.lock {
             Some(lock) => self.lease_of(lock, user, Some(found.ino))?.guard,
-            None => self.lease(guest, found.ino).await?,
+            None => self.lease(session, found.ino).await?,
         };
-        let version = self.reread(guest, found.ino).await?.content_ver;
+        let version = self.reread(session, found.ino).await?.content_ver;
         let by_name = matches!(place, Place::Path(_));
         if how.if_version.is_some_and(|wanted| wanted != version || (wanted == 0 && by_name)) {
             return wrong(format!("the file has version {version}"));
@@ -164,11 +164,16 @@ impl Paths {
 
     /// What a store is about to replace. Fails with `StaleVersion` if another file has taken the
     /// name during the wait for the lease.
-    async fn present(&self, guest: &Guest, place: &Place, target: &Target) -> Result<Option<Attr>> {
+    async fn present(
+        &self,
+        session: &EphemeralSession,
+        place: &Place,
+        target: &Target,
+    ) -> Result<Option<Attr>> {
         if target.new.is_some() {
             return Ok(None);
         }
-        match self.find(guest, place).await {
+        match self.find(session, place).await {
             Ok(attr) if attr.ino == target.guard.ino => Ok(Some(attr)),
             Err(error) if error.code != Code::NotFound => Err(error),
             _ => Err(FsError::new(Code::StaleVersion, "the file was replaced or removed")),
@@ -177,8 +182,8 @@ impl Paths {
 
     /// Acquires the write lease, after its holder has committed its writes. Errors: `AccessDenied`;
     /// `Busy` on timeout.
-    pub(super) async fn lease(&self, guest: &Guest, ino: Ino) -> Result<Guard> {
-        let wish = Wish {
+    pub(super) async fn lease(&self, session: &EphemeralSession, ino: Ino) -> Result<Guard> {
+        let request = LeaseRequest {
             ino,
             range: Range::ALL,
             mode: Mode::Write,
@@ -189,30 +194,35 @@ impl Paths {
             passing: false,
             opened: false,
         };
-        let grant =
-            guest.ask(|caller| async move { self.server.acquire(&caller, wish).await }).await?;
+        let grant = session
+            .retry(|caller| async move { self.server.acquire(&caller, request).await })
+            .await?;
         Ok(Guard { ino, grant: grant.id, fence: grant.fence })
     }
 
-    async fn new_file(&self, guest: &Guest, place: Option<(Ino, Name)>) -> Result<Target> {
+    async fn new_file(
+        &self,
+        session: &EphemeralSession,
+        place: Option<(Ino, Name)>,
+    ) -> Result<Target> {
         if let Some((dir, _)) = &place {
             // Check now, so that a denial does not come after the whole upload.
-            self.server.access(&guest.caller(), *dir, WRITE | EXEC)?;
+            self.server.access(&session.caller(), *dir, WRITE | EXEC)?;
         }
         let drawn =
-            guest.ask(|caller| async move { self.server.reserve(&caller, 1).await }).await?;
+            session.retry(|caller| async move { self.server.reserve(&caller, 1).await }).await?;
         let guard = Guard { ino: drawn.ino, grant: GrantId(drawn.fence.0), fence: drawn.fence };
         Ok(Target { guard, base_ver: 0, new: place })
     }
 
     async fn commit(
         &self,
-        guest: &Guest,
+        session: &EphemeralSession,
         target: Target,
-        how: Storing,
+        how: StoreOptions,
         (size, extents): (u64, Vec<Extent>),
     ) -> Result<Attr> {
-        let (Target { guard, base_ver, new }, who) = (target, guest.caller().who);
+        let (Target { guard, base_ver, new }, who) = (target, session.caller().who);
         let set = SetAttr {
             mtime: how.mtime.map(SetTime::To),
             drop_suid: !who.may(Privilege::SetId),
@@ -232,7 +242,7 @@ impl Paths {
         let stored = match new {
             None => {
                 let mutation = Mutation { guards: vec![guard], ..Mutation::new(commit) };
-                self.change(guest, mutation).await?
+                self.change(session, mutation).await?
             }
             Some((dir, name)) => {
                 let make = MakeFile {
@@ -249,7 +259,7 @@ impl Paths {
                     async move { self.server.make_received(&caller, guard, make, false).await }
                 };
                 let nothing = || FsError::new(Code::Io, "the change returned no attributes");
-                guest.ask(make).await?.outcome.object.ok_or_else(nothing)?
+                session.retry(make).await?.outcome.object.ok_or_else(nothing)?
             }
         };
         self.server.touched(guard.ino, &extents);
@@ -261,7 +271,7 @@ impl Paths {
 /// Buffers uploaded data and writes it as one object per stripe.
 pub(super) struct Upload<'a> {
     paths: &'a Paths,
-    guest: &'a Guest,
+    session: &'a EphemeralSession,
     /// The inode number in the names of its objects.
     ino: Ino,
     /// The version that they are written for.
@@ -275,10 +285,10 @@ pub(super) struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    pub fn new(paths: &'a Paths, guest: &'a Guest, ino: Ino) -> Upload<'a> {
+    pub fn new(paths: &'a Paths, session: &'a EphemeralSession, ino: Ino) -> Upload<'a> {
         Upload {
             paths,
-            guest,
+            session,
             ino,
             ver: None,
             stripe: BytesMut::new(),
@@ -353,7 +363,8 @@ impl<'a> Upload<'a> {
         let born = match self.ver {
             Some(ver) => ver,
             None => {
-                let new = self.paths.server.reserve_version(self.guest.caller().sid, None).await?;
+                let new =
+                    self.paths.server.reserve_version(self.session.caller().sid, None).await?;
                 *self.ver.insert(new)
             }
         };

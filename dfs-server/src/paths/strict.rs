@@ -6,9 +6,9 @@
 use super::store::Upload;
 use super::{Paths, Piece};
 use crate::nameserver::Caller;
-use crate::nameserver::content::Wanted;
-use crate::nameserver::guests::Guest;
-use crate::nameserver::leases::Wish;
+use crate::nameserver::content::ContentRequest;
+use crate::nameserver::guests::EphemeralSession;
+use crate::nameserver::leases::LeaseRequest;
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op::Write;
 use bytes::Bytes;
@@ -27,13 +27,13 @@ impl Paths {
     /// `Invalid` if the range is too long, `Busy` if a writer keeps the lease.
     pub async fn read_range(&self, caller: &Caller, ino: Ino, range: Range) -> Result<Vec<u8>> {
         check_len(range.len())?;
-        let guest = self.guest_of(caller, ino)?;
-        self.token(&guest, ino, (Mode::Read, range)).await?;
+        let session = self.session_of(caller, ino)?;
+        self.token(&session, ino, (Mode::Read, range)).await?;
         let (mut extents, mut rest) = (Vec::new(), range);
         let size = loop {
-            let wanted = Wanted { have_ver: 0, data_max: 0, range: rest, opened: true };
-            let found =
-                guest.ask(|caller| async move { self.server.content(&caller, ino, wanted).await });
+            let wanted = ContentRequest { have_ver: 0, data_max: 0, range: rest, opened: true };
+            let found = session
+                .retry(|caller| async move { self.server.content(&caller, ino, wanted).await });
             let found = found.await?;
             let missing = || FsError::new(Code::Io, "the reply has no extents");
             let content = found.content.ok_or_else(missing)?;
@@ -71,33 +71,38 @@ impl Paths {
     ) -> Result<Applied> {
         let len = data.len() as u64;
         check_len(len)?;
-        let guest = self.guest_of(&caller, ino)?;
-        let mut upload = Upload::new(self, &guest, ino);
+        let session = self.session_of(&caller, ino)?;
+        let mut upload = Upload::new(self, &session, ino);
         upload.take(Piece::Data(data, None)).await?;
         let (_, stored) = upload.finish().await?;
         let range = at.map_or(Range::ALL, |at| Range::of_len(at, len));
-        self.token(&guest, ino, (Mode::Write, range)).await?;
+        self.token(&session, ino, (Mode::Write, range)).await?;
         let write = Write { ino, at, len, stored: stored.clone() };
         let applied =
             self.server.mutate(caller, Mutation { told: tell, ..Mutation::new(write) }).await?;
-        upload.ver.into_iter().for_each(|ver| self.server.upload_done(guest.caller().sid, ver));
+        upload.ver.into_iter().for_each(|ver| self.server.upload_done(session.caller().sid, ver));
         let at = match at {
             Some(at) => at,
-            None => self.reread(&guest, ino).await?.size.saturating_sub(len),
+            None => self.reread(&session, ino).await?.size.saturating_sub(len),
         };
         self.server.touched(ino, &extent::share(&stored, Range::new(0, len), at, STRIPE_UNIT));
         Ok(applied)
     }
 
-    fn guest_of(&self, caller: &Caller, ino: Ino) -> Result<Guest> {
+    fn session_of(&self, caller: &Caller, ino: Ino) -> Result<EphemeralSession> {
         self.server.reaches(caller, ino)?;
         let name = self.server.description(caller.sid);
-        Guest::enter_as_is(&self.server, caller.who.clone(), &name)
+        EphemeralSession::open_unsquashed(&self.server, caller.who.clone(), &name)
     }
 
     /// Acquires a lease on the range. It ends with the ephemeral session.
-    async fn token(&self, guest: &Guest, ino: Ino, (mode, range): (Mode, Range)) -> Result<()> {
-        let wish = Wish {
+    async fn token(
+        &self,
+        session: &EphemeralSession,
+        ino: Ino,
+        (mode, range): (Mode, Range),
+    ) -> Result<()> {
+        let request = LeaseRequest {
             ino,
             range,
             mode,
@@ -108,7 +113,10 @@ impl Paths {
             passing: false,
             opened: true,
         };
-        guest.ask(|caller| async move { self.server.acquire(&caller, wish).await }).await.map(drop)
+        session
+            .retry(|caller| async move { self.server.acquire(&caller, request).await })
+            .await
+            .map(drop)
     }
 }
 

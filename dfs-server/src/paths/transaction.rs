@@ -2,7 +2,7 @@
 
 use super::store::Upload;
 use super::{Paths, Piece, Place, User};
-use crate::nameserver::guests::Guest;
+use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::mutation::{Guard, Mutation};
 use crate::nameserver::op::{Change, Condition, Content, Transaction};
 use crate::request_memory::receive;
@@ -105,8 +105,8 @@ impl Paths {
     /// index of a failed condition; those of the source and of each change; `Busy` if a writer
     /// keeps a lease.
     pub async fn transact(&self, user: &User, parts: &mut impl Parts) -> Result<u64> {
-        let guest = self.guest(user)?;
-        let mut gathered = Gathered::new(self, &guest).await?;
+        let session = self.session(user)?;
+        let mut gathered = Gathered::new(self, &session).await?;
         let link = parts.link();
         while let Some(part) = receive(&link, parts.next()).await?? {
             gathered.take(part).await?;
@@ -116,19 +116,19 @@ impl Paths {
         let places = conditions.iter().map(|condition| &condition.place);
         let mut places = places.chain(changes.iter().flat_map(Change::places));
         if places.any(|place| matches!(place, Place::File(_))) {
-            self.server.prepare_path_checks(&guest.caller()).await;
+            self.server.prepare_path_checks(&session.caller()).await;
         }
-        self.carry_out(&guest, conditions.into(), changes.into(), parts).await?;
-        let last = self.server.reserve_version(guest.caller().sid, None).await?;
+        self.execute(&session, conditions.into(), changes.into(), parts).await?;
+        let last = self.server.reserve_version(session.caller().sid, None).await?;
         for ver in upload.ver.into_iter().chain([last]) {
-            self.server.upload_done(guest.caller().sid, ver);
+            self.server.upload_done(session.caller().sid, ver);
         }
         Ok(last)
     }
 
-    async fn carry_out(
+    async fn execute(
         &self,
-        guest: &Guest,
+        session: &EphemeralSession,
         conditions: Arc<[Condition]>,
         changes: Arc<[Change]>,
         parts: &mut impl Parts,
@@ -142,16 +142,16 @@ impl Paths {
             let (conditions, changes) = (conditions.clone(), changes.clone());
             let recent = self.server.recent.clone();
             let transaction = Transaction { conditions, changes, leased, recent };
-            let written = self.server.written_by(&guest.caller(), &transaction).await?;
+            let written = self.server.written_by(&session.caller(), &transaction).await?;
             if written.iter().all(|ino| leases.contains_key(ino)) {
                 let guards = leases.values().copied().collect();
                 let mutation = Mutation { guards, ..Mutation::new(transaction.clone()) };
-                let done = Box::pin(self.server.mutate_when_unlocked(guest, mutation)).await;
+                let done = Box::pin(self.server.mutate_when_unlocked(session, mutation)).await;
                 match done {
                     // A path now refers to another file, or a lease was revoked.
                     Err(error) if error.code == Code::Fenced => leases.clear(),
                     Err(error) => {
-                        let caller = guest.caller();
+                        let caller = session.caller();
                         let part = self.server.failed_part(&caller, transaction, error.clone());
                         if let Some(n) = part.await {
                             parts.failed_at(n);
@@ -164,7 +164,7 @@ impl Paths {
             // Lock order: ascending inode number, as for every taker of several leases.
             for ino in written {
                 if let Entry::Vacant(free) = leases.entry(ino) {
-                    free.insert(self.lease(guest, ino).await?);
+                    free.insert(self.lease(session, ino).await?);
                 }
             }
         }
@@ -197,10 +197,10 @@ struct Due {
 }
 
 impl<'a> Gathered<'a> {
-    async fn new(paths: &'a Paths, guest: &'a Guest) -> Result<Gathered<'a>> {
+    async fn new(paths: &'a Paths, session: &'a EphemeralSession) -> Result<Gathered<'a>> {
         // This number only names the objects; no file ever gets it.
-        let drawn = guest.ask(|caller| async move { paths.server.reserve(&caller, 1).await });
-        let upload = Upload::new(paths, guest, drawn.await?.ino);
+        let drawn = session.retry(|caller| async move { paths.server.reserve(&caller, 1).await });
+        let upload = Upload::new(paths, session, drawn.await?.ino);
         Ok(Gathered {
             conditions: Vec::new(),
             changes: Vec::new(),

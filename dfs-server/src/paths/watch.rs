@@ -5,8 +5,8 @@
 
 use super::table::{Placed, Table};
 use super::{Paths, Place, User};
-use crate::nameserver::changes::Told as Changed;
-use crate::nameserver::guests::Guest;
+use crate::nameserver::changes::ChangedItems;
+use crate::nameserver::guests::EphemeralSession;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::hub::Item;
 use dfs_core::limits::{PAGE_PATH_BYTES, READDIR_PAGE};
@@ -23,7 +23,7 @@ pub type Found = (Vec<u8>, Attr);
 
 /// One message to a watcher.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct WatchEvent {
     /// A new full listing starts here; discard all earlier state.
     pub begins: bool,
     /// Paths that were removed, with their subtrees. Apply these before `found`.
@@ -42,39 +42,39 @@ impl Paths {
         user: &User,
         place: &Place,
         recursive: bool,
-    ) -> Result<mpsc::Receiver<Result<Told>>> {
-        let guest = self.guest(user)?;
-        let root = self.find(&guest, place).await?;
+    ) -> Result<mpsc::Receiver<Result<WatchEvent>>> {
+        let session = self.session(user)?;
+        let root = self.find(&session, place).await?;
         if root.kind != Kind::Directory {
             return Err(FsError::new(Code::NotDirectory, "only a directory can be watched"));
         }
-        let (send, told) = mpsc::channel(QUEUE);
+        let (send, event) = mpsc::channel(QUEUE);
         let paths = self.clone();
         // The task ends when the receiver is dropped.
         tokio::spawn(async move {
-            let (table, told) = (Table::new(root.ino), Told::default());
-            let (guest, send) = (&guest, &send);
+            let (table, event) = (Table::new(root.ino), WatchEvent::default());
+            let (session, send) = (&session, &send);
             let (paths, root) = (&paths, root.ino);
-            let mut watch = Watch { paths, guest, send, root, recursive, table, told, bytes: 0 };
+            let mut watch = Watch { paths, session, send, root, recursive, table, event, bytes: 0 };
             if let Err(error) = watch.run().await {
                 // The receiver may be gone.
                 let _ = send.send(Err(error)).await;
             }
         });
-        Ok(told)
+        Ok(event)
     }
 }
 
 struct Watch<'a> {
     paths: &'a Paths,
-    guest: &'a Guest,
-    send: &'a mpsc::Sender<Result<Told>>,
+    session: &'a EphemeralSession,
+    send: &'a mpsc::Sender<Result<WatchEvent>>,
     root: Ino,
     recursive: bool,
-    /// The state that was sent or is pending in `told`.
+    /// The state that was sent or is pending in `event`.
     table: Table,
-    told: Told,
-    /// Length of the paths in `told`.
+    event: WatchEvent,
+    /// Length of the paths in `event`.
     bytes: usize,
 }
 
@@ -85,37 +85,38 @@ impl Watch<'_> {
         loop {
             // Subscribe before reading, so that concurrent changes are not missed.
             let mut changes = self.paths.server.changes.listen();
-            (self.table, self.told) = (Table::new(root), Told { begins: true, ..Told::default() });
+            (self.table, self.event) =
+                (Table::new(root), WatchEvent { begins: true, ..WatchEvent::default() });
             self.list(root).await?;
-            self.told.complete = true;
-            self.tell().await?;
+            self.event.complete = true;
+            self.send_event().await?;
             loop {
                 let changed = tokio::select! {
                     changed = changes.next() => changed,
                     () = self.send.closed() => return Err(left()),
                 };
                 let Some(changed) = changed else { break };
-                self.look_again(&changed).await?;
+                self.refresh(&changed).await?;
             }
         }
     }
 
-    async fn tell(&mut self) -> Result<()> {
-        let told = std::mem::take(&mut self.told);
+    async fn send_event(&mut self) -> Result<()> {
+        let event = std::mem::take(&mut self.event);
         self.bytes = 0;
-        if told == Told::default() {
+        if event == WatchEvent::default() {
             return Ok(());
         }
-        self.send.send(Ok(told)).await.map_err(|_| left())
+        self.send.send(Ok(event)).await.map_err(|_| left())
     }
 
     /// Reports the contents of a new directory, recursively if requested.
     async fn list(&mut self, dir: Ino) -> Result<()> {
-        let (server, guest, mut left) = (&self.paths.server, self.guest, vec![dir]);
+        let (server, session, mut left) = (&self.paths.server, self.session, vec![dir]);
         while let Some(dir) = left.pop() {
             let (mut cookie, mut end) = (0, false);
             while !end {
-                let page = guest.ask(|caller| async move {
+                let page = session.retry(|caller| async move {
                     server.list(&caller, dir, cookie, READDIR_PAGE, true).await
                 });
                 let page = match page.await {
@@ -142,7 +143,7 @@ impl Watch<'_> {
     }
 
     /// Looks up again everything that the changes affected.
-    async fn look_again(&mut self, changed: &[Changed]) -> Result<()> {
+    async fn refresh(&mut self, changed: &[ChangedItems]) -> Result<()> {
         let mut names = BTreeSet::new();
         for item in changed.iter().flat_map(|items| items.iter()) {
             match item {
@@ -156,9 +157,10 @@ impl Watch<'_> {
                 Item::DirNames { .. } | Item::DirAll { .. } | Item::Undelegate { .. } => {}
             }
         }
-        let (server, guest) = (&self.paths.server, self.guest);
+        let (server, session) = (&self.paths.server, self.session);
         for (dir, name) in &names {
-            let look = guest.ask(|caller| async move { server.lookup(&caller, *dir, name).await });
+            let look =
+                session.retry(|caller| async move { server.lookup(&caller, *dir, name).await });
             let attr = match look.await {
                 Ok((attr, _)) => attr,
                 Err(error) if is_hidden(&error) => None,
@@ -168,7 +170,7 @@ impl Watch<'_> {
                 self.list(new).await?;
             }
         }
-        self.tell().await
+        self.send_event().await
     }
 
     /// Records the target of an entry. Returns a new directory whose contents must be listed.
@@ -176,22 +178,22 @@ impl Watch<'_> {
         let mut gone = Vec::new();
         let to = attr.as_ref().map(|attr| (attr.ino, attr.kind == Kind::Directory));
         let placed = self.table.set(dir, name, to, &mut gone);
-        let found = self.told.found.len();
+        let found = self.event.found.len();
         if found >= READDIR_PAGE || self.bytes >= PAGE_PATH_BYTES || (found > 0 && !gone.is_empty())
         {
-            self.tell().await?;
+            self.send_event().await?;
         }
         for path in gone {
             if self.bytes >= PAGE_PATH_BYTES {
-                self.tell().await?;
+                self.send_event().await?;
             }
             self.bytes += path.len();
-            self.told.gone.push(path);
+            self.event.gone.push(path);
         }
         let (Some(Placed { path, is_new }), Some(attr)) = (placed, attr) else { return Ok(None) };
         let new = (is_new && self.recursive).then_some(attr.ino);
         self.bytes += path.len();
-        self.told.found.push((path, attr));
+        self.event.found.push((path, attr));
         Ok(new)
     }
 }

@@ -63,7 +63,7 @@ impl DataDir {
     /// `AccessDenied`, `ReadOnly`, `NoSpace` (less than [`FREE_MIN`]), `NotSupported` (a newer
     /// format), `Invalid` (foreign files) or `Io`.
     pub fn open(path: &Path) -> Result<DataDir> {
-        make_folder(path)?;
+        make_directory(path)?;
         let lock = lock(path)?;
         let space = Space::of(path)?;
         // An existing directory must open on a full disk: only a running server can delete files.
@@ -113,7 +113,7 @@ impl DataDir {
     /// Locks an empty directory, which the caller fills and then [completes](DataDir::complete).
     /// Fails as [`open`](DataDir::open), and with `NotEmpty`.
     pub fn begin(path: &Path) -> Result<DataDir> {
-        make_folder(path)?;
+        make_directory(path)?;
         for entry in fs::read_dir(path).map_err(|e| refused(path, "list it", &e))? {
             let name = entry.map_err(|e| refused(path, "list it", &e))?.file_name();
             if name != LOST_FOUND {
@@ -186,11 +186,11 @@ fn refused(path: &Path, attempt: &str, err: &io::Error) -> FsError {
     FsError::new(code, format!("data directory {}: cannot {attempt}: {err}", path.display()))
 }
 
-fn make_folder(path: &Path) -> Result<()> {
+fn make_directory(path: &Path) -> Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Ok(()) => {
             let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
-            disk::sync_folder(parent.unwrap_or(Path::new(".")))
+            disk::sync_directory(parent.unwrap_or(Path::new(".")))
         }
         Err(err) if err.kind() == io::ErrorKind::AlreadyExists => {
             let meta = fs::metadata(path).map_err(|e| refused(path, "stat it", &e))?;
@@ -361,7 +361,7 @@ pub(crate) fn replace(path: &Path, name: &str, bytes: &[u8]) -> Result<()> {
         })
         .and_then(|()| fs::rename(&temp, path.join(name)))
         .map_err(|e| refused(path, &format!("write its file '{name}'"), &e))?;
-    disk::sync_folder(path)
+    disk::sync_directory(path)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! A store obeys only a name server of the file system that its object directory records. The
 //! check precedes everything that a name server can cause: registration, `minver`, and trust.
 
-use super::Keeper;
+use super::FileStore;
 use crate::storage::identity::{Abandon, IdentityFile};
 use crate::storage::objects::Entry;
 use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
@@ -32,8 +32,8 @@ fn at_beginning(id: u64) -> Option<Identity> {
     (id != 0).then_some(Identity { id: FileSystemId(id), position: Position::default() })
 }
 
-impl Keeper {
-    /// Lets this store give up a file system. Must precede [`take_stock`](Keeper::take_stock).
+impl FileStore {
+    /// Lets this store give up a file system. Must precede [`load_index`](Keeper::take_stock).
     pub fn allow_abandon(&self, abandon: Option<Abandon>) {
         self.binding().abandon = abandon;
     }
@@ -41,7 +41,7 @@ impl Keeper {
     /// Loads the recorded identity.
     pub(super) fn bind(&self) -> Result<()> {
         let (in_file, in_index) =
-            (IdentityFile::of(&self.objects).read()?, at_beginning(self.circle.id()));
+            (IdentityFile::of(&self.objects).read()?, at_beginning(self.cluster_view.id()));
         if in_file.zip(in_index).is_some_and(|(file, index)| file.id != index.id) {
             tracing::warn!("the replica index is of another file system and is rebuilt");
             self.clear_index()?;
@@ -70,7 +70,7 @@ impl Keeper {
         }
         let flag = Abandon(Some(recorded.id));
         if self.binding().abandon == Some(flag) && leader.is_some() {
-            self.beside(Keeper::abandon_file_system).await?;
+            self.spawn_blocking(FileStore::abandon_file_system).await?;
             self.binding().recorded = None;
             return Ok(());
         }
@@ -93,7 +93,8 @@ impl Keeper {
         };
         let Some(leader) = leader.filter(is_news) else { return Ok(()) };
         if !self.is_embedded() {
-            let written = self.beside(move |store| IdentityFile::of(&store.objects).write(leader));
+            let written =
+                self.spawn_blocking(move |store| IdentityFile::of(&store.objects).write(leader));
             match written.await {
                 // A store with a full disk must still register, in order to delete.
                 Err(error) if error.code == Code::NoSpace => {}
@@ -133,7 +134,7 @@ impl Keeper {
 
     fn clear_index(&self) -> Result<()> {
         self.copies.clear()?;
-        self.circle.clear(&self.address);
+        self.cluster_view.clear(&self.address);
         Ok(())
     }
 

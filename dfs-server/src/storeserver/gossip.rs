@@ -2,7 +2,7 @@
 //! and tombstones with a random peer, so the stores converge even without a leader.
 
 use super::names::Name;
-use super::{Copies, Keeper};
+use super::{FileStore, ReplicaIndex};
 use crate::clock::{Clock, SystemClock};
 use dfs_core::stores::{GONE, Members, Store, Told};
 use dfs_core::{BootTime, Code, FsError, Result};
@@ -27,7 +27,7 @@ const ANSWER: Duration = Duration::from_secs(5);
 const CLUSTER: &str = "cluster";
 
 /// A store's view of the cluster membership.
-pub struct Circle(Mutex<Known>);
+pub struct ClusterView(Mutex<Known>);
 
 struct Known {
     /// As last reported by a leader; `id` is 0 if none has reported yet.
@@ -45,15 +45,15 @@ fn stores_of(info: &ClusterInfo) -> Vec<Store> {
     info.stores.iter().map(store_from).collect()
 }
 
-impl Circle {
+impl ClusterView {
     /// Loads the membership that the previous process of this store persisted.
-    pub fn open(address: &str, copies: &Copies) -> Circle {
+    pub fn open(address: &str, copies: &ReplicaIndex) -> ClusterView {
         let noted =
             copies.noted(CLUSTER).inspect_err(|error| tracing::error!(%error, "cannot load peers"));
         let info = ClusterInfo::decode(&noted.unwrap_or_default()[..]).unwrap_or_default();
         let mut members = Members::new(address);
         members.list(stores_of(&info), now());
-        Circle(Mutex::new(Known { info, members, led: now() }))
+        ClusterView(Mutex::new(Known { info, members, led: now() }))
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
@@ -73,7 +73,7 @@ impl Circle {
 
     /// The live stores, the replication factor and the stripe width; `None` while there is a
     /// leader.
-    pub fn left_alone(&self) -> Option<(Vec<Store>, usize, u32)> {
+    pub fn leaderless_view(&self) -> Option<(Vec<Store>, usize, u32)> {
         let known = self.lock();
         let is_left = known.info.id != 0 && now().since(known.led) >= GONE;
         let ClusterInfo { replicas, width, .. } = known.info;
@@ -86,12 +86,12 @@ impl Circle {
     }
 }
 
-impl Keeper {
+impl FileStore {
     /// Records a leader's reply. `info` is `None` from an earlier release or a server without other
     /// stores.
     pub(super) async fn led(self: &Arc<Self>, info: Option<ClusterInfo>) -> Result<()> {
         let is_new = {
-            let mut known = self.circle.lock();
+            let mut known = self.cluster_view.lock();
             known.led = now();
             let Some(info) = &info else { return Ok(()) };
             known.members.list(stores_of(info), now());
@@ -100,7 +100,7 @@ impl Keeper {
             is_new
         };
         let Some(info) = info.filter(|_| is_new) else { return Ok(()) };
-        self.beside(move |its| {
+        self.spawn_blocking(move |its| {
             its.copies.follow(info.leader)?;
             its.copies.note(CLUSTER, &info.encode_to_vec())
         })
@@ -109,7 +109,7 @@ impl Keeper {
 
     /// What the first reply of a full listing says about this store and its cluster.
     pub fn describe(&self) -> Result<ListCopiesRep> {
-        let mut cluster = self.circle.lock().info.clone();
+        let mut cluster = self.cluster_view.lock().info.clone();
         // The object directory still names the file system if the replica index was lost.
         cluster.id = self.identity().map_or(cluster.id, |identity| identity.id.0);
         let cluster = Some(cluster);
@@ -124,7 +124,7 @@ impl Keeper {
         loop {
             // Without randomness the same peer is always picked, which still works.
             let random = SysRng.try_next_u32().unwrap_or_default() as usize;
-            let other = self.circle.lock().members.other(random).map(str::to_owned);
+            let other = self.cluster_view.lock().members.other(random).map(str::to_owned);
             sleep(if other.is_some() { EVERY } else { ALONE }).await;
             let Some(other) = other else { continue };
             if let Err(error) = self.talk(&other).await {
@@ -135,7 +135,7 @@ impl Keeper {
 
     async fn talk(self: &Arc<Self>, other: &str) -> Result<()> {
         let mut store = FileStoreClient::new(self.peers.to(other)?);
-        let request = self.beside(|its| its.tell()).await?;
+        let request = self.spawn_blocking(|its| its.message()).await?;
         let (minver, own) = (request.minver, request.digest);
         let rep = answer(ANSWER, store.gossip(request.clone())).await?;
         self.hear((rep.leader, rep.minver), rep.members).await?;
@@ -144,18 +144,19 @@ impl Keeper {
             return Ok(());
         }
         let differing = self.copies.digest().differing(&rep.parts);
-        let (parts, deleted) = self.beside(move |its| its.copies.deleted(&differing)).await?;
+        let (parts, deleted) =
+            self.spawn_blocking(move |its| its.copies.deleted(&differing)).await?;
         tracing::debug!(store = other, own, parts = parts.len(), "deletions differ");
         let parts = parts.into_iter().map(|part| part as u32).collect();
         let request = GossipReq { parts, deleted, members: Vec::new(), ..request };
         let rep = answer(ANSWER, store.gossip(request)).await?;
-        self.beside(move |its| its.bury(&rep.deleted)).await.map(drop)
+        self.spawn_blocking(move |its| its.bury(&rep.deleted)).await.map(drop)
     }
 
     /// Builds this store's gossip message.
-    fn tell(&self) -> Result<GossipReq> {
+    fn message(&self) -> Result<GossipReq> {
         let (cluster, told) = {
-            let mut known = self.circle.lock();
+            let mut known = self.cluster_view.lock();
             (known.info.id, known.members.tell(now()))
         };
         Ok(GossipReq {
@@ -174,8 +175,8 @@ impl Keeper {
         members: Vec<StoreBeat>,
     ) -> Result<()> {
         let told = members.into_iter().filter_map(beat_from).collect();
-        self.circle.lock().members.merge(told, now());
-        self.beside(move |its| {
+        self.cluster_view.lock().members.merge(told, now());
+        self.spawn_blocking(move |its| {
             if leader > its.copies.leader()? {
                 its.copies.follow(leader)?;
             }
@@ -186,7 +187,7 @@ impl Keeper {
 
     /// See `FileStore.Gossip`. Fails with `Invalid` if the sender belongs to another cluster.
     pub async fn gossip(self: &Arc<Self>, req: GossipReq) -> Result<GossipRep> {
-        let own = self.circle.lock().info.id;
+        let own = self.cluster_view.lock().info.id;
         if own == 0 || own != req.cluster {
             let text = format!("{} is not a store of this cluster", self.address);
             return Err(FsError::new(Code::Invalid, text));
@@ -195,9 +196,9 @@ impl Keeper {
             Name::parse(&deleted.name)?;
         }
         self.hear((req.leader, req.minver), req.members).await?;
-        self.beside(move |its| {
+        self.spawn_blocking(move |its| {
             its.bury(&req.deleted)?;
-            let GossipReq { leader, minver, members, digest, .. } = its.tell()?;
+            let GossipReq { leader, minver, members, digest, .. } = its.message()?;
             let (mut parts, mut deleted) = (Vec::new(), Vec::new());
             if !req.parts.is_empty() {
                 let wanted: Vec<_> = req.parts.iter().map(|part| *part as usize).collect();

@@ -7,7 +7,6 @@
 //! `substitute` re-replicates while there is no leader.
 
 mod binding;
-mod copies;
 mod deletions;
 mod gossip;
 mod guard;
@@ -16,19 +15,20 @@ mod order;
 mod peers;
 mod quarantine;
 mod receive;
+mod replica_index;
 mod reporter;
 mod scrub;
 mod send;
 mod substitute;
 mod verify;
 
-pub use copies::Copies;
-use copies::PAGE;
-use gossip::Circle;
+use gossip::ClusterView;
 pub use guard::Guard;
-pub use order::carry_out;
+pub use order::execute;
 pub use peers::Peers;
-pub use reporter::{Leaders, Reporter};
+use replica_index::PAGE;
+pub use replica_index::ReplicaIndex;
+pub use reporter::{LeaderDiscovery, Reporter};
 pub use verify::VERIFY_BATCH_MAX;
 
 use crate::auth::Peer;
@@ -46,37 +46,37 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 /// A file store: its objects, its replica index and its connections to the cluster.
-pub struct Keeper {
+pub struct FileStore {
     /// Its advertised address.
     pub address: String,
     /// Its objects.
     pub objects: ObjectStore,
-    copies: Copies,
+    copies: ReplicaIndex,
     peers: Peers,
     reporter: Reporter,
-    circle: Circle,
+    cluster_view: ClusterView,
     binding: Mutex<binding::Binding>,
     threads: Threads,
 }
 
-impl Keeper {
+impl FileStore {
     /// Creates a store for `objects`, indexed by `copies`, that reports through `reporter`.
     pub fn new(
         address: String,
         objects: ObjectStore,
-        copies: Copies,
+        copies: ReplicaIndex,
         reporter: Reporter,
         threads: Threads,
-    ) -> Arc<Keeper> {
-        let circle = Circle::open(&address, &copies);
+    ) -> Arc<FileStore> {
+        let cluster_view = ClusterView::open(&address, &copies);
         let peers = reporter.peers().clone();
-        Arc::new(Keeper {
+        Arc::new(FileStore {
             address,
             objects,
             copies,
             peers,
             reporter,
-            circle,
+            cluster_view,
             binding: Mutex::default(),
             threads,
         })
@@ -110,7 +110,7 @@ impl Keeper {
     }
 
     /// Loads the identity of this store, and indexes the objects that the index lacks.
-    pub fn take_stock(&self) -> Result<()> {
+    pub fn load_index(&self) -> Result<()> {
         // The store of a name server shares that server's identity record.
         if !self.is_embedded() {
             self.bind()?;
@@ -151,7 +151,7 @@ impl Keeper {
             let mut after = String::new();
             loop {
                 let from = std::mem::take(&mut after);
-                let page = me.beside(move |its| its.copies.page(&from)).await;
+                let page = me.spawn_blocking(move |its| its.copies.page(&from)).await;
                 let last = page.as_ref().ok().and_then(|page| page.last());
                 let last = last.map(|copy| copy.name.clone());
                 if tx.send(page).await.is_err() {
@@ -166,7 +166,7 @@ impl Keeper {
 
     /// The replicas and tombstones for these names.
     pub async fn some(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> {
-        self.beside(move |its| {
+        self.spawn_blocking(move |its| {
             let known = names.iter().map(|name| its.copies.get(&Name::parse(name)?));
             known.filter_map(Result::transpose).collect()
         })
@@ -174,9 +174,9 @@ impl Keeper {
     }
 
     /// Runs blocking disk work off the async workers.
-    pub async fn beside<T: Send + 'static>(
+    pub async fn spawn_blocking<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce(&Keeper) -> Result<T> + Send + 'static,
+        work: impl FnOnce(&FileStore) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let me = self.clone();
         let done = self.threads.blocking(&Handle::current(), async move { work(&me) });
@@ -187,20 +187,20 @@ impl Keeper {
     pub async fn note(self: &Arc<Self>, name: ObjectName, version: u64, len: u64) -> Result<()> {
         let copy = copy_of(name, version.max(self.copies.minver()?), len);
         self.put(&copy, false).await?;
-        self.reporter.tell(copy);
+        self.reporter.report(copy);
         Ok(())
     }
 
-    /// See [`Copies::put`].
+    /// See [`ReplicaIndex::put`].
     async fn put(self: &Arc<Self>, copy: &v1::Copy, is_new: bool) -> Result<()> {
         let copy = copy.clone();
-        self.beside(move |its| its.copies.put(&copy, is_new)).await
+        self.spawn_blocking(move |its| its.copies.put(&copy, is_new)).await
     }
 
     /// Removes a replica that is not newer than `version` and records a tombstone, which spreads to
     /// all stores. Returns whether there was a replica. For `born`, see `v1::Copy`.
     pub async fn delete(self: &Arc<Self>, name: Name, version: u64, born: u64) -> Result<bool> {
-        self.beside(move |its| {
+        self.spawn_blocking(move |its| {
             let has = its.copies.get(&name)?.filter(|copy| !copy.tombstone);
             let (version, born) = match (version, has) {
                 // The tombstone must last as long as any replica that may have been renewed.
@@ -228,7 +228,7 @@ impl Keeper {
         buried
             .into_iter()
             .map(|(tombstone, had)| {
-                self.reporter.tell(tombstone);
+                self.reporter.report(tombstone);
                 had.as_ref().map_or(Ok(()), |copy| self.remove(copy)).map(|()| had.is_some())
             })
             .collect()
@@ -243,7 +243,7 @@ impl Keeper {
         target: Option<v1::StoreTarget>,
     ) -> Result<()> {
         self.check_target(target.as_ref())?;
-        self.beside(move |its| {
+        self.spawn_blocking(move |its| {
             its.check_leader(leader)?;
             if leader != 0 && target.is_none() {
                 // A leader of an earlier release deletes whatever its metadata does not mention.
@@ -305,7 +305,7 @@ impl Keeper {
         copies: Vec<v1::Copy>,
         version: u64,
     ) -> Result<Vec<String>> {
-        self.beside(move |its| {
+        self.spawn_blocking(move |its| {
             let there: Vec<_> = copies.into_iter().filter(|copy| its.is_there(copy)).collect();
             its.copies.bump(&there, version)
         })
@@ -326,17 +326,17 @@ impl Keeper {
     /// error.
     pub async fn copy(self: &Arc<Self>, name: Name, from: &str, version: u64) -> Result<()> {
         let wanted = name.clone();
-        let has = self.beside(move |its| {
+        let has = self.spawn_blocking(move |its| {
             let has = its.copies.get(&wanted)?.filter(|has| !has.tombstone);
             Ok(has.filter(|has| has.version >= version.max(1) && its.is_there(has)))
         });
         if let Some(has) = has.await? {
-            self.reporter.tell(has);
+            self.reporter.report(has);
             return Ok(());
         }
         let copy = self.pull(name, from, version).await?;
         self.put(&copy, false).await?;
-        self.reporter.tell(copy);
+        self.reporter.report(copy);
         Ok(())
     }
 
@@ -345,7 +345,7 @@ impl Keeper {
         let name = Name::Object(object);
         let mut last = FsError::new(Code::BadChecksum, format!("{name} is corrupt"));
         // If the name server cannot be asked, try all live stores.
-        let found = self.reporter.find(object).await.unwrap_or_else(|_| self.circle.alive());
+        let found = self.reporter.find(object).await.unwrap_or_else(|_| self.cluster_view.alive());
         for store in found {
             if store == self.address {
                 continue;
@@ -359,7 +359,7 @@ impl Keeper {
                     tracing::warn!(%name, from = store, "a corrupt replica was repaired");
                     // It may have been removed meanwhile.
                     return self
-                        .beside(move |its| match its.copies.get(&name)? {
+                        .spawn_blocking(move |its| match its.copies.get(&name)? {
                             Some(copy) if !copy.tombstone => Ok(()),
                             _ => its.objects.remove(object).map(drop),
                         })
@@ -379,7 +379,7 @@ impl Keeper {
         let header = reading
             .header
             .ok_or_else(|| FsError::new(Code::Io, format!("{from} sent no header for {name}")))?;
-        let mut put = receive::Writing::start(self, name, header.len, header.version)?;
+        let mut put = receive::ReplicaWriter::start(self, name, header.len, header.version)?;
         let mut piece = first;
         while let Some(data) = piece {
             let crc = crc32c::crc32c(&data);

@@ -12,7 +12,7 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Executes an order and waits for it. Fails with `Unavailable` or the store's error.
-pub async fn carry_out(peers: &Peers, name: String, order: Order) -> Result<()> {
+pub async fn execute(peers: &Peers, name: String, order: Order) -> Result<()> {
     match order {
         Order::Copy { from, to, version } => {
             let mut store = FileStoreClient::new(peers.to(&to)?);

@@ -1,7 +1,7 @@
 //! `FileStore.Quarantine`: the name server's requests about replicas that are out of service.
 
 use super::names::Name;
-use super::{Keeper, copy_of, now_s};
+use super::{FileStore, copy_of, now_s};
 use crate::storage::objects::QuarantineEntry;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// Most objects in a listing.
 const PAGE: usize = 50_000;
 
-impl Keeper {
+impl FileStore {
     /// Executes a request. Fails with `Stale` if it is meant for another store, `StaleLeader` if a
     /// newer leader is known, or `Invalid`.
     pub async fn quarantine(self: &Arc<Self>, request: QuarantineReq) -> Result<QuarantineRep> {
@@ -20,7 +20,7 @@ impl Keeper {
         self.check_target(Some(request.target.as_ref().ok_or_else(missing)?))?;
         let key = |object: &QuarantinedObject| Ok((object_from(object.name)?, object.since_s));
         let keys = request.objects.iter().map(key).collect::<Result<Vec<_>>>()?;
-        self.beside(move |store| {
+        self.spawn_blocking(move |store| {
             let mut reply = QuarantineRep::default();
             match request.action() {
                 QuarantineAction::Unspecified => return Ok(reply),

@@ -1,7 +1,7 @@
 //! Writes an object or a whole file locally while forwarding it along the chain.
 
 use super::names::{Name, object_of};
-use super::{Keeper, copy_of, cut_off};
+use super::{FileStore, copy_of, cut_off};
 use bytes::{Bytes, BytesMut};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Code, FsError, Result};
@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Chunks that may wait for the disk or for the next store.
 const QUEUE: usize = 4;
 
-impl Keeper {
+impl FileStore {
     /// Receives `first` and the stream, and returns once the data is durable on the whole chain.
     pub async fn receive(
         self: &Arc<Self>,
@@ -33,7 +33,7 @@ impl Keeper {
         self.reporter.make_room(self, header.len).await;
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);
-        let mut writing = Writing::start(self, name, header.len, version)?;
+        let mut writing = ReplicaWriter::start(self, name, header.len, version)?;
         let chain: Vec<_> =
             header.chain.iter().filter(|to| **to != self.address).cloned().collect();
         let mut next = chain.split_first().map(|(to, _)| self.pass_on(to)).transpose()?;
@@ -74,7 +74,7 @@ impl Keeper {
         match is_new {
             true => self.reporter.tell_new(self, copy).await,
             false => {
-                self.reporter.tell(copy);
+                self.reporter.report(copy);
                 Ok(())
             }
         }
@@ -89,29 +89,34 @@ impl Keeper {
 }
 
 /// A replica that is being written on a separate thread.
-pub struct Writing {
+pub struct ReplicaWriter {
     chunks: Option<mpsc::Sender<(Bytes, u32)>>,
     disk: JoinHandle<Result<v1::Copy>>,
 }
 
-impl Writing {
+impl ReplicaWriter {
     /// Starts writing `len` bytes. For a file, 0 means the length of the stream.
-    pub fn start(keeper: &Arc<Keeper>, name: Name, len: u64, version: u64) -> Result<Writing> {
+    pub fn start(
+        file_store: &Arc<FileStore>,
+        name: Name,
+        len: u64,
+        version: u64,
+    ) -> Result<ReplicaWriter> {
         if matches!(name, Name::Object(_)) && !(1..=STRIPE_UNIT).contains(&len) {
             return Err(FsError::new(Code::Invalid, format!("invalid object length {len}")));
         }
         let (chunks, rx) = mpsc::channel(QUEUE);
-        let (threads, keeper) = (keeper.threads, keeper.clone());
+        let (threads, file_store) = (file_store.threads, file_store.clone());
         let disk = threads.blocking(&Handle::current(), async move {
             match name {
                 Name::Object(name) => {
-                    write_object(&keeper, name, len, rx).await?;
+                    write_object(&file_store, name, len, rx).await?;
                     Ok(copy_of(name, version, len))
                 }
-                Name::File(path) => write_file(&keeper, path, len, version, rx).await,
+                Name::File(path) => write_file(&file_store, path, len, version, rx).await,
             }
         });
-        Ok(Writing { chunks: Some(chunks), disk })
+        Ok(ReplicaWriter { chunks: Some(chunks), disk })
     }
 
     /// Queues the next bytes. Returns false if the disk write has failed.
@@ -130,12 +135,12 @@ impl Writing {
 }
 
 async fn write_object(
-    keeper: &Keeper,
+    file_store: &FileStore,
     name: dfs_core::extent::ObjectName,
     len: u64,
     mut chunks: mpsc::Receiver<(Bytes, u32)>,
 ) -> Result<()> {
-    let mut writer = keeper.objects.create(name, len)?;
+    let mut writer = file_store.objects.create(name, len)?;
     while let Some((data, crc)) = chunks.recv().await {
         writer.write(&data, crc)?;
     }
@@ -144,7 +149,7 @@ async fn write_object(
 
 /// Writes a whole file as the same objects that a mount would create.
 async fn write_file(
-    keeper: &Keeper,
+    file_store: &FileStore,
     path: String,
     announced: u64,
     born: u64,
@@ -155,12 +160,12 @@ async fn write_file(
         let bytes = std::mem::take(part);
         let object = object_of(&path, born, n);
         n += 1;
-        let mut writer = keeper.objects.create(object, bytes.len() as u64)?;
+        let mut writer = file_store.objects.create(object, bytes.len() as u64)?;
         writer.write(&bytes, crc32c::crc32c(&bytes))?;
         writer.finish()?;
         let copy = copy_of(object, born, bytes.len() as u64);
-        keeper.copies.put(&copy, false)?;
-        keeper.reporter.tell(copy);
+        file_store.copies.put(&copy, false)?;
+        file_store.reporter.report(copy);
         Ok(())
     };
     while let Some((mut data, crc)) = chunks.recv().await {

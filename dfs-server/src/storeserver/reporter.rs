@@ -2,7 +2,7 @@
 //! heartbeats.
 
 use super::binding::leader_identity;
-use super::{Guard, Keeper, Peers};
+use super::{FileStore, Guard, Peers};
 use crate::timers::timers;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
@@ -38,18 +38,18 @@ const NEWS_MAX: usize = 100_000;
 pub struct Reporter(Arc<Inner>);
 
 /// How the leader is found.
-pub enum Leaders {
+pub enum LeaderDiscovery {
     /// By trying these addresses.
     Listed(Vec<String>),
     /// By asking ZooKeeper.
     Asked(LeaderLookup),
 }
 
-impl Leaders {
+impl LeaderDiscovery {
     async fn candidates(&self) -> Result<Vec<String>> {
         match self {
-            Leaders::Listed(names) => Ok(names.clone()),
-            Leaders::Asked(lookup) => {
+            LeaderDiscovery::Listed(names) => Ok(names.clone()),
+            LeaderDiscovery::Asked(lookup) => {
                 let failed = |error: &FsError| tracing::warn!(%error, "waiting for ZooKeeper");
                 Ok(lookup.leader().await.inspect_err(failed)?.into_iter().collect())
             }
@@ -58,17 +58,17 @@ impl Leaders {
 }
 
 struct Inner {
-    leaders: Leaders,
+    leaders: LeaderDiscovery,
     /// This store's address and failure domain.
     store: v1::StoreInfo,
     peers: Peers,
     guard: Guard,
-    news: Mutex<News>,
+    news: Mutex<PendingReport>,
     more: Notify,
 }
 
 #[derive(Default)]
-struct News {
+struct PendingReport {
     /// The name server that answered last.
     leader: Option<String>,
     copies: VecDeque<v1::Copy>,
@@ -79,7 +79,7 @@ struct News {
 
 impl Reporter {
     /// Creates a reporter for `store` that reaches the leader through `peers`.
-    pub fn new(leaders: Leaders, store: v1::StoreInfo, peers: Peers) -> Reporter {
+    pub fn new(leaders: LeaderDiscovery, store: v1::StoreInfo, peers: Peers) -> Reporter {
         let (guard, news, more) = Default::default();
         let instance = SysRng.try_next_u64().unwrap_or_else(|_| std::process::id().into()).max(1);
         let store = v1::StoreInfo { instance, ..store };
@@ -93,7 +93,7 @@ impl Reporter {
 
     /// Whether the only possible name server is at this address.
     pub fn reports_only_to(&self, address: &str) -> bool {
-        matches!(&self.0.leaders, Leaders::Listed(names) if *names == [address])
+        matches!(&self.0.leaders, LeaderDiscovery::Listed(names) if *names == [address])
     }
 
     /// The connections to other servers.
@@ -111,12 +111,12 @@ impl Reporter {
         self.news().leader.clone()
     }
 
-    fn news(&self) -> std::sync::MutexGuard<'_, News> {
+    fn news(&self) -> std::sync::MutexGuard<'_, PendingReport> {
         self.0.news.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues a report of a new replica or tombstone.
-    pub fn tell(&self, copy: v1::Copy) {
+    pub fn report(&self, copy: v1::Copy) {
         let mut news = self.news();
         news.is_lost |= news.copies.len() >= NEWS_MAX;
         if !news.is_lost {
@@ -155,7 +155,7 @@ impl Reporter {
     }
 
     /// All extents of a file, from a single version.
-    pub async fn where_is(&self, path: &str) -> Result<v1::DoReadRep> {
+    pub async fn locate(&self, path: &str) -> Result<v1::DoReadRep> {
         let mut all = v1::DoReadRep::default();
         loop {
             let off = all.extents.last().map_or(0, |extent| extent.off + extent.len);
@@ -200,23 +200,23 @@ impl Reporter {
 
     /// Reports a new file, so that it gets its directory entry. If no leader replies, the next
     /// registration does.
-    pub(super) async fn tell_new(&self, keeper: &Keeper, copy: v1::Copy) -> Result<()> {
+    pub(super) async fn tell_new(&self, file_store: &FileStore, copy: v1::Copy) -> Result<()> {
         let name = copy.name.clone();
         match self.add(copy, true).await {
-            Ok(()) => keeper.copies.named(&name),
+            Ok(()) => file_store.copies.named(&name),
             Err(error) if error.code == Code::Unavailable => Ok(()),
             Err(error) => {
-                keeper.copies.named(&name)?;
+                file_store.copies.named(&name)?;
                 Err(error)
             }
         }
     }
 
     /// Registers and reports until the process ends.
-    pub(super) async fn run(self, keeper: Arc<Keeper>) {
+    pub(super) async fn run(self, file_store: Arc<FileStore>) {
         let mut refusal = None;
         loop {
-            match Box::pin(self.register(&keeper)).await {
+            match Box::pin(self.register(&file_store)).await {
                 Err(error) if error.code == Code::Invalid => {
                     if refusal.as_ref() != Some(&error) {
                         tracing::error!(%error, "cannot register with the name server");
@@ -230,7 +230,7 @@ impl Reporter {
                     refusal = None;
                     tracing::info!("registered with the name server");
                     self.news().is_registered = true;
-                    let error = self.go_on(&keeper).await;
+                    let error = self.go_on(&file_store).await;
                     tracing::info!(why = %error, "registering with the name server again");
                 }
                 Err(error) if error.code == Code::NotPermitted => {
@@ -242,41 +242,41 @@ impl Reporter {
         }
     }
 
-    async fn register(&self, keeper: &Arc<Keeper>) -> Result<()> {
+    async fn register(&self, file_store: &Arc<FileStore>) -> Result<()> {
         {
             let mut news = self.news();
-            *news = News { leader: news.leader.take(), ..News::default() };
+            *news = PendingReport { leader: news.leader.take(), ..PendingReport::default() };
         }
-        let minver = self.hear(keeper).await?.minver;
-        let recorded = keeper.identity().map(identity_to);
+        let minver = self.hear(file_store).await?.minver;
+        let recorded = file_store.identity().map(identity_to);
         if recorded.is_some() {
             // First, so that the name server does not count on replicas that leave service.
-            keeper.beside(move |its| its.raise(minver)).await?;
+            file_store.spawn_blocking(move |its| its.raise(minver)).await?;
         }
-        let store = Some(self.beat(keeper).await?);
-        let highest = keeper.beside(|its| its.copies.highest()).await?;
+        let store = Some(self.beat(file_store).await?);
+        let highest = file_store.spawn_blocking(|its| its.copies.highest()).await?;
         let first = v1::RegisterReq { store, highest, identity: recorded, copies: Vec::new() };
         let rep = self.ask(REGISTER, |mut names| {
-            let all = all_of(keeper, first.clone());
+            let all = all_of(file_store, first.clone());
             async move { names.register_files_and_tombstones(all).await }
         });
         let v1::RegisterRep { minver, cluster, trust, identity, .. } = rep.await?;
         let leader = leader_identity(identity, cluster.as_ref());
-        keeper.admit_leader(leader).await?;
-        keeper.record_leader(leader).await?;
-        self.0.guard.told(trust);
-        keeper.led(cluster).await?;
-        for copy in keeper.copies.unnamed()? {
-            self.tell_new(keeper, copy).await?;
+        file_store.admit_leader(leader).await?;
+        file_store.record_leader(leader).await?;
+        self.0.guard.update(trust);
+        file_store.led(cluster).await?;
+        for copy in file_store.copies.unnamed()? {
+            self.tell_new(file_store, copy).await?;
         }
-        if keeper.beside(move |its| its.raise(minver)).await? {
+        if file_store.spawn_blocking(move |its| its.raise(minver)).await? {
             return Err(FsError::new(Code::Stale, "replicas were quarantined while registering"));
         }
         Ok(())
     }
 
-    async fn beat(&self, keeper: &Arc<Keeper>) -> Result<v1::StoreInfo> {
-        let counted = keeper.beside(|its| {
+    async fn beat(&self, file_store: &Arc<FileStore>) -> Result<v1::StoreInfo> {
+        let counted = file_store.spawn_blocking(|its| {
             Ok((its.copies.totals()?, its.objects.room()?, its.objects.quarantine_totals()?))
         });
         let ((copies, stored_bytes), free_bytes, quarantine) = counted.await?;
@@ -293,40 +293,44 @@ impl Reporter {
     }
 
     /// Has the name server collect garbage if `bytes` more do not fit on this store.
-    pub(super) async fn make_room(&self, keeper: &Arc<Keeper>, bytes: u64) {
-        if keeper.objects.room().is_ok_and(|room| room < bytes) {
+    pub(super) async fn make_room(&self, file_store: &Arc<FileStore>, bytes: u64) {
+        if file_store.objects.room().is_ok_and(|room| room < bytes) {
             // Without a reply the write fails for lack of space, as it would have anyway.
-            let _ = Box::pin(self.heartbeat(keeper, true)).await;
+            let _ = Box::pin(self.heartbeat(file_store, true)).await;
         }
     }
 
     /// Sends a heartbeat and returns the reply.
-    pub(super) async fn hear(&self, keeper: &Arc<Keeper>) -> Result<v1::HeartBeatRep> {
-        self.heartbeat(keeper, false).await
+    pub(super) async fn hear(&self, file_store: &Arc<FileStore>) -> Result<v1::HeartBeatRep> {
+        self.heartbeat(file_store, false).await
     }
 
     /// Fails with `Invalid` if the name server is of another file system.
-    async fn heartbeat(&self, keeper: &Arc<Keeper>, needs_space: bool) -> Result<v1::HeartBeatRep> {
-        let request = v1::HeartBeatReq { store: Some(self.beat(keeper).await?), needs_space };
+    async fn heartbeat(
+        &self,
+        file_store: &Arc<FileStore>,
+        needs_space: bool,
+    ) -> Result<v1::HeartBeatRep> {
+        let request = v1::HeartBeatReq { store: Some(self.beat(file_store).await?), needs_space };
         let rep = self.ask(if needs_space { RECLAIM } else { ANSWER }, |mut names| {
             let request = request.clone();
             async move { names.heart_beat(request).await }
         });
         let mut rep = rep.await?;
-        keeper.admit_leader(leader_identity(rep.identity, rep.cluster.as_ref())).await?;
-        self.0.guard.told(rep.trust.take());
+        file_store.admit_leader(leader_identity(rep.identity, rep.cluster.as_ref())).await?;
+        self.0.guard.update(rep.trust.take());
         Ok(rep)
     }
 
     /// Sends reports and heartbeats until the store must register again, and returns the reason.
-    async fn go_on(&self, keeper: &Arc<Keeper>) -> FsError {
+    async fn go_on(&self, file_store: &Arc<FileStore>) -> FsError {
         loop {
-            match self.hear(keeper).await {
+            match self.hear(file_store).await {
                 Ok(rep) if rep.registered => {
                     let heard = async {
-                        keeper.record_leader(leader_identity(rep.identity, None)).await?;
-                        keeper.led(rep.cluster).await?;
-                        keeper.beside(move |its| its.raise(rep.minver)).await
+                        file_store.record_leader(leader_identity(rep.identity, None)).await?;
+                        file_store.led(rep.cluster).await?;
+                        file_store.spawn_blocking(move |its| its.raise(rep.minver)).await
                     };
                     if let Err(error) = heard.await {
                         tracing::error!(%error, "cannot record the reply of the name server");
@@ -336,7 +340,7 @@ impl Reporter {
                 Err(error) => return error,
             }
             // A name server in the same process does not fail on its own.
-            let interval = if keeper.is_embedded() { timers().store_wait() / 2 } else { BEAT };
+            let interval = if file_store.is_embedded() { timers().store_wait() / 2 } else { BEAT };
             // Times out when the next heartbeat is due.
             let told = timeout(interval, async {
                 loop {
@@ -363,7 +367,7 @@ impl Reporter {
     }
 }
 
-impl Keeper {
+impl FileStore {
     /// The usage of this store, and whether it is registered with a leader.
     pub async fn status(self: &Arc<Self>) -> Result<(v1::StoreInfo, bool)> {
         let usage = self.reporter.beat(self).await?;
@@ -373,9 +377,9 @@ impl Keeper {
 
 /// The registration stream: the store's identity, then all replicas. After a read error the stream
 /// never ends, because unlisted replicas would count as lost.
-fn all_of(keeper: &Arc<Keeper>, first: v1::RegisterReq) -> ReceiverStream<v1::RegisterReq> {
+fn all_of(file_store: &Arc<FileStore>, first: v1::RegisterReq) -> ReceiverStream<v1::RegisterReq> {
     let (tx, rx) = mpsc::channel(1);
-    let mut pages = keeper.pages();
+    let mut pages = file_store.pages();
     tokio::spawn(async move {
         let mut first = Some(first);
         while let Some(page) = pages.recv().await {

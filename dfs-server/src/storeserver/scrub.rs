@@ -1,7 +1,7 @@
 //! Background scrubbing: finds corrupt replicas before a reader does and repairs them from intact
 //! ones.
 
-use super::Keeper;
+use super::FileStore;
 use super::names::Name;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
@@ -20,12 +20,12 @@ const CORRUPT_MAX: usize = 10_000;
 /// The key under which the scrub position is persisted.
 const PLACE: &str = "scrubbed";
 
-impl Keeper {
+impl FileStore {
     /// Scrubs all replicas repeatedly until the process ends.
     pub(super) async fn keep_scrubbing(self: &Arc<Self>) {
         let mut hurt = Vec::new();
         // A store that never had peers removes objects differently and has no source for repairs.
-        while self.circle.alive().is_empty() {
+        while self.cluster_view.alive().is_empty() {
             sleep(AGAIN).await;
         }
         loop {
@@ -45,10 +45,10 @@ impl Keeper {
 
     /// Scrubs from the persisted position to the end.
     async fn scrub(self: &Arc<Self>, hurt: &mut Vec<ObjectName>) -> Result<()> {
-        let (_, all) = self.beside(|its| its.copies.totals()).await?;
+        let (_, all) = self.spawn_blocking(|its| its.copies.totals()).await?;
         let rate = RATE.max(all / ROUND.as_secs());
         loop {
-            let page = self.beside(|its| {
+            let page = self.spawn_blocking(|its| {
                 let after = String::from_utf8(its.copies.noted(PLACE)?).unwrap_or_default();
                 its.copies.page(&after)
             });
@@ -60,7 +60,7 @@ impl Keeper {
                 sleep(Duration::from_secs_f64(copy.len as f64 / rate as f64)).await;
             }
             let is_over = last.is_empty();
-            self.beside(move |its| its.copies.note(PLACE, last.as_bytes())).await?;
+            self.spawn_blocking(move |its| its.copies.note(PLACE, last.as_bytes())).await?;
             if is_over {
                 return Ok(());
             }
@@ -68,7 +68,7 @@ impl Keeper {
     }
 
     async fn look_at(self: &Arc<Self>, name: ObjectName, hurt: &mut Vec<ObjectName>) {
-        let looked = self.beside(move |its| {
+        let looked = self.spawn_blocking(move |its| {
             let is_here = its.copies.get(&Name::Object(name))?.is_some_and(|copy| !copy.tombstone);
             if is_here { its.objects.verify(name) } else { Ok(()) }
         });

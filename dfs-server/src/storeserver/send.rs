@@ -1,7 +1,7 @@
 //! Serves reads by name: a local object, or a whole file from whichever stores hold its data.
 
 use super::names::Name;
-use super::{Keeper, part_of};
+use super::{FileStore, part_of};
 use bytes::Bytes;
 use dfs_core::extent::{Extent, ObjectName, Source, plan};
 use dfs_core::limits::CHUNK;
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 /// The reply stream of a read.
 pub type To = mpsc::Sender<ReadObjectRep>;
 
-impl Keeper {
+impl FileStore {
     /// Sends a header and then `len` bytes from `off`; 0 means to the end.
     pub async fn send(self: &Arc<Self>, name: &Name, off: u64, len: u64, to: &To) -> Result<()> {
         let part = |whole: u64| match len {
@@ -35,7 +35,7 @@ impl Keeper {
             }
             (Name::Object(_), None) => Err(absent(name)),
             // Only the name server knows whether the file has changed since.
-            (Name::File(path), copy) => match self.reporter.where_is(path).await {
+            (Name::File(path), copy) => match self.reporter.locate(path).await {
                 Ok(file) => {
                     head(to, file.version, file.size).await;
                     let extents = extents_from(file.extents)?;

@@ -2,7 +2,7 @@
 //! themselves. They reach the same result as a leader, because both use `dfs_core::stores`.
 
 use super::names::Name;
-use super::{Keeper, carry_out};
+use super::{FileStore, execute};
 use dfs_core::Result;
 use dfs_core::stores::{Holders, Order, Store, repair};
 use dfs_proto::convert::held_from;
@@ -17,14 +17,14 @@ use tokio::time::sleep;
 /// The interval between checks for a missing leader.
 const EVERY: Duration = Duration::from_secs(5);
 
-impl Keeper {
+impl FileStore {
     /// Runs leaderless repair until the process ends.
     pub(super) async fn keep_substituting(self: &Arc<Self>) {
         // The live stores at the last complete pass.
         let mut done = Vec::new();
         loop {
             sleep(EVERY).await;
-            let Some((stores, replicas, width)) = self.circle.left_alone() else {
+            let Some((stores, replicas, width)) = self.cluster_view.leaderless_view() else {
                 done.clear();
                 continue;
             };
@@ -67,10 +67,10 @@ impl Keeper {
                 for order in repair(stores, key, &holders, replicas, true).orders {
                     // Only the store chosen as the source acts.
                     if matches!(&order, Order::Copy { from, .. } if *from == self.address) {
-                        if self.circle.left_alone().is_none() {
+                        if self.cluster_view.leaderless_view().is_none() {
                             return Ok(made);
                         }
-                        carry_out(&self.peers, name.clone(), order).await?;
+                        execute(&self.peers, name.clone(), order).await?;
                         made += 1;
                     }
                 }

@@ -1,6 +1,6 @@
 //! `FileStore.Verify`: checks replicas on request, and rewrites corrupt ones from another store.
 
-use super::Keeper;
+use super::FileStore;
 use super::names::Name;
 use crate::storage::objects::{Depth, Health};
 use dfs_core::extent::ObjectName;
@@ -17,7 +17,7 @@ pub const VERIFY_BATCH_MAX: usize = 256;
 /// Longest time for another store to verify one replica.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Keeper {
+impl FileStore {
     /// Reports the state of each requested replica, after any repair. Fails with `Invalid`, or with
     /// the error of a repair.
     pub async fn verify(self: &Arc<Self>, request: VerifyReq) -> Result<VerifyRep> {
@@ -30,7 +30,7 @@ impl Keeper {
         let depth = if request.data { Depth::Content } else { Depth::Footers };
         if !request.repair_from.is_empty() {
             for &object in &objects {
-                let health = self.beside(move |store| store.examine(object, depth)).await?;
+                let health = self.spawn_blocking(move |store| store.examine(object, depth)).await?;
                 if health.is_some_and(|health| !health.is_intact()) {
                     // The writer replaces only a file that fails verification.
                     Box::pin(self.pull(Name::Object(object), &request.repair_from, 0)).await?;
@@ -39,7 +39,7 @@ impl Keeper {
                 }
             }
         }
-        let replicas = self.beside(move |store| {
+        let replicas = self.spawn_blocking(move |store| {
             objects.into_iter().map(|object| Ok(state(store.examine(object, depth)?))).collect()
         });
         Ok(VerifyRep { fail: None, replicas: replicas.await? })

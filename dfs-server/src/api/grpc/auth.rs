@@ -1,7 +1,7 @@
 //! The `Auth` service: certificates, invitations and membership.
 
 use super::{NOBODY, Services};
-use crate::auth::{self, Certified, Member, Security, moment};
+use crate::auth::{self, IssuedCertificate, Member, Security, timestamp};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::{credentials_to, time_to};
 use dfs_proto::v1::auth_server::Auth;
@@ -23,7 +23,7 @@ fn no_certificate() -> FsError {
     FsError::new(Code::NotPermitted, "the connection has no client certificate")
 }
 
-fn certificate_rep(certified: Certified) -> CertificateRep {
+fn certificate_rep(certified: IssuedCertificate) -> CertificateRep {
     CertificateRep {
         fail: None,
         certificate: certified.certificate.to_vec().into(),
@@ -37,7 +37,7 @@ fn member_to(member: &Member) -> v1::Member {
         name: member.name.clone(),
         rights: Some(member.rights.clone()),
         invited: member.is_invited(),
-        until: Some(time_to(moment(member.until()))),
+        until: Some(time_to(timestamp(member.until()))),
     }
 }
 
@@ -45,7 +45,7 @@ fn member_to(member: &Member) -> v1::Member {
 impl Auth for Services {
     async fn who_am_i(&self, _: Request<WhoAmIReq>) -> Answer<WhoAmIRep> {
         self.answer("who_am_i", NOBODY, async {
-            let until = self.peer.admitted().map(|admitted| time_to(moment(admitted.until)));
+            let until = self.peer.admitted().map(|admitted| time_to(timestamp(admitted.until)));
             let (name, rights) = (self.peer.name().into(), Some(self.peer.rights()));
             Ok(WhoAmIRep { fail: None, name, rights, until })
         })

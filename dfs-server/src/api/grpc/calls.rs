@@ -78,7 +78,7 @@ impl Incoming {
             self.held += 1;
             self.after.entry(call.after).or_default().push((call, memory));
         } else {
-            self.carry_out((call, memory));
+            self.execute((call, memory));
         }
     }
 
@@ -89,11 +89,11 @@ impl Incoming {
         {
             let call = next.remove();
             self.held -= 1;
-            self.carry_out(call);
+            self.execute(call);
         }
     }
 
-    fn carry_out(&self, (call, memory): Received) {
+    fn execute(&self, (call, memory): Received) {
         let services = Arc::clone(&self.services);
         let answer = async move {
             let _memory = memory;
@@ -111,7 +111,7 @@ impl Incoming {
                 self.under_way.remove(&answer.id);
                 let next = self.after.remove(&answer.id).unwrap_or_default();
                 self.held -= next.len();
-                next.into_iter().for_each(|call| self.carry_out(call));
+                next.into_iter().for_each(|call| self.execute(call));
                 self.next_in_turn();
                 Poll::Ready(Some(answer))
             }

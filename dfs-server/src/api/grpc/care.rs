@@ -57,7 +57,7 @@ impl Services {
         self.metrics.rpc(verb);
         let (tx, rx) = mpsc::channel(QUEUE);
         let (work, mut stopped) = (work(self.clone(), Replies(tx.clone())), self.stopped.clone());
-        self.server.beside(async move {
+        self.server.spawn_blocking(async move {
             let ended = tokio::select! {
                 ended = work => ended,
                 _ = stopped.wait_for(|stop| *stop) => {

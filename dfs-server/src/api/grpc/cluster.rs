@@ -1,6 +1,6 @@
 //! The `NameServer` service: reports from file stores, and replica lookup for clients.
 
-use super::{NOBODY, Services, Sharing};
+use super::{ClusterState, NOBODY, Services};
 use crate::storeserver::names::Name;
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
@@ -105,7 +105,7 @@ impl NameServer for Services {
             let names = req.into_inner().objects.into_iter().map(|name| object_from(Some(name)));
             let names = names.collect::<Result<Vec<_>>>()?;
             let find = |name: &ObjectName| {
-                let find = |sharing: &Sharing| sharing.cluster.find(*name);
+                let find = |sharing: &ClusterState| sharing.cluster.find(*name);
                 Ok(Holders { stores: self.sharing.as_ref().map_or(Ok(Vec::new()), find)? })
             };
             let found = names.iter().map(find).collect::<Result<_>>()?;

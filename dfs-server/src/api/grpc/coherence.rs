@@ -1,8 +1,8 @@
 //! The `Coherence` service: leases, content, commits, record locks.
 
 use super::{Services, attr_of, mark, mark_of, name_of};
-use crate::nameserver::content::{Found, Wanted};
-use crate::nameserver::leases::{self, Wish, grant_to, guard};
+use crate::nameserver::content::{ContentRequest, Found};
+use crate::nameserver::leases::{self, LeaseRequest, grant_to, guard};
 use crate::nameserver::locks::{self, held_to};
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op;
@@ -91,7 +91,7 @@ impl Services {
             0 => limits::LEASE_WAIT_MAX,
             ms => Duration::from_millis(ms.into()),
         };
-        let wish = Wish {
+        let request = LeaseRequest {
             ino: ino_from(req.ino),
             range: range::Range::ALL,
             mode: if req.write { Mode::Write } else { Mode::Read },
@@ -106,13 +106,13 @@ impl Services {
             passing: false,
             opened: req.opened,
         };
-        let wanted = Wanted {
+        let wanted = ContentRequest {
             have_ver: req.have_ver,
             data_max: req.data_max_bytes.min(limits::REPLY_DATA_MAX).into(),
             range: range::Range::ALL,
             opened: true,
         };
-        let (grant, found) = self.server.acquire_with_content(&caller, wish, wanted).await?;
+        let (grant, found) = self.server.acquire_with_content(&caller, request, wanted).await?;
         Ok(AcquireRep {
             fail: None,
             grant: Some(grant_to(&grant, self.server.clock.now())),
@@ -210,7 +210,9 @@ impl Services {
         let lock = record_lock(caller.sid, req.owner, req.kind(), req.exclusive, span)?;
         let lock = RecordLock { pid: req.pid, one_client: req.one_client, ..lock };
         let ino = ino_from(req.ino);
-        self.server.lock_range(&caller, locks::Wish { ino, lock, wait: req.wait }).await?;
+        self.server
+            .lock_range(&caller, locks::RecordLockRequest { ino, lock, wait: req.wait })
+            .await?;
         let (attr, promised) = self.server.attributes(&caller, ino).await?;
         Ok(LockRep { fail: None, attr: Some(attr_to(&attr)), mark: Some(mark(promised)) })
     }
@@ -221,7 +223,7 @@ impl Coherence for Services {
     async fn get_content(&self, req: Request<GetContentReq>) -> Answer<ContentRep> {
         let req = req.into_inner();
         self.answer("getcontent", req.identity(), async {
-            let wanted = Wanted {
+            let wanted = ContentRequest {
                 have_ver: req.have_ver,
                 data_max: req.data_max_bytes.min(limits::REPLY_DATA_MAX).into(),
                 range: range_from(req.range),

@@ -129,7 +129,7 @@ impl FileStore for Services {
     }
 
     async fn delete(&self, req: Request<DeleteCopyReq>) -> Answer<DeleteCopyRep> {
-        let work = async { file_store::delete(self.keeper()?, req.into_inner()).await };
+        let work = async { file_store::delete(self.admin_store()?, req.into_inner()).await };
         self.answer("file_delete", NOBODY, work).await
     }
 
@@ -140,7 +140,7 @@ impl FileStore for Services {
         req: Request<ListCopiesReq>,
     ) -> Answer<Self::ListFilesAndTombstonesStream> {
         self.count("file_list", 0);
-        Ok(match self.keeper() {
+        Ok(match self.admin_store() {
             Ok(keeper) => file_store::listed(keeper, req.into_inner()),
             Err(error) => {
                 let (tx, rx) = mpsc::channel(1);
@@ -152,27 +152,27 @@ impl FileStore for Services {
     }
 
     async fn copy_file(&self, req: Request<CopyFileReq>) -> Answer<CopyFileRep> {
-        let work = async { file_store::copy(self.keeper()?, req.into_inner()).await };
+        let work = async { file_store::copy(self.admin_store()?, req.into_inner()).await };
         self.answer("file_copy", NOBODY, Box::pin(work)).await
     }
 
     async fn verify(&self, req: Request<VerifyReq>) -> Answer<VerifyRep> {
-        let work = async { self.keeper()?.verify(req.into_inner()).await };
+        let work = async { self.admin_store()?.verify(req.into_inner()).await };
         self.answer("file_verify", NOBODY, Box::pin(work)).await
     }
 
     async fn quarantine(&self, req: Request<QuarantineReq>) -> Answer<QuarantineRep> {
-        let work = async { self.keeper()?.quarantine(req.into_inner()).await };
+        let work = async { self.admin_store()?.quarantine(req.into_inner()).await };
         self.answer("file_quarantine", NOBODY, Box::pin(work)).await
     }
 
     async fn gossip(&self, req: Request<GossipReq>) -> Answer<GossipRep> {
-        let work = async { self.keeper()?.gossip(req.into_inner()).await };
+        let work = async { self.admin_store()?.gossip(req.into_inner()).await };
         self.answer("file_gossip", NOBODY, Box::pin(work)).await
     }
 
     async fn bump_version(&self, req: Request<BumpVersionReq>) -> Answer<BumpVersionRep> {
-        let work = async { file_store::bump(self.keeper()?, req.into_inner()).await };
+        let work = async { file_store::bump(self.admin_store()?, req.into_inner()).await };
         self.answer("file_bump", NOBODY, work).await
     }
 }

@@ -4,7 +4,7 @@ use super::bounded::Bounded;
 use super::fields::FieldLimit;
 use crate::auth::Peer;
 use crate::request_memory::RequestMemory;
-use crate::storeserver::Keeper;
+use crate::storeserver::FileStore;
 use crate::storeserver::names::Name;
 use dfs_core::limits::{MESSAGE_MAX, STRIPE_UNIT};
 use dfs_core::stores::Right;
@@ -12,7 +12,7 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::bulk::{Handed, Passing, Sending};
 use dfs_proto::call::Reply;
 use dfs_proto::convert::object_from;
-use dfs_proto::v1::file_store_server::{FileStore, FileStoreServer};
+use dfs_proto::v1::file_store_server::{self, FileStoreServer};
 use dfs_proto::v1::*;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -27,7 +27,7 @@ const QUEUE: usize = 4;
 
 /// The gRPC service of a process that runs only a file store.
 #[derive(Clone)]
-pub struct StoreService(pub Arc<Keeper>);
+pub struct StoreService(pub Arc<FileStore>);
 
 fn answer<R: Reply>(op: &'static str, done: Result<R>) -> Answer<R> {
     Ok(Response::new(done.unwrap_or_else(|error| {
@@ -47,22 +47,22 @@ impl StoreService {
 }
 
 /// Fails unless the peer may write the object or file that the header names.
-pub fn may_create(keeper: &Keeper, peer: &Peer, header: &ObjectHeader) -> Result<()> {
+pub fn may_create(store: &FileStore, peer: &Peer, header: &ObjectHeader) -> Result<()> {
     let name = match header.path.as_str() {
         "" => Name::Object(object_from(header.name)?),
         path => Name::parse(path)?,
     };
-    keeper.guard().admit(peer, Right::Create, &name.to_string(), &header.capability)
+    store.guard().admit(peer, Right::Create, &name.to_string(), &header.capability)
 }
 
 /// Checks the peer's capability and streams the data in a body that bypasses the generated code.
 pub fn sent(
-    keeper: &Arc<Keeper>,
+    store: &Arc<FileStore>,
     peer: Arc<Peer>,
     req: ReadObjectReq,
 ) -> Response<tokio_stream::Empty<std::result::Result<ReadObjectRep, Status>>> {
     let (tx, rx) = mpsc::channel(QUEUE);
-    let keeper = keeper.clone();
+    let store = store.clone();
     // Ends at the end of the data or when the client disconnects.
     tokio::spawn(async move {
         let done = async {
@@ -74,8 +74,8 @@ pub fn sent(
                 "" => Name::Object(object_from(req.name)?),
                 path => Name::parse(path)?,
             };
-            keeper.guard().admit(&peer, Right::Read, &name.to_string(), &req.capability)?;
-            keeper.send(&name, req.off, req.len, &tx).await
+            store.guard().admit(&peer, Right::Read, &name.to_string(), &req.capability)?;
+            store.send(&name, req.off, req.len, &tx).await
         };
         if let Err(error) = done.await {
             super::log_refusal("file_read", 0, &error);
@@ -90,22 +90,22 @@ pub fn sent(
 
 /// Streams all of a store's replicas and tombstones, or those of the requested names.
 pub fn listed(
-    keeper: &Arc<Keeper>,
+    store: &Arc<FileStore>,
     req: ListCopiesReq,
 ) -> Response<ReceiverStream<std::result::Result<ListCopiesRep, Status>>> {
     let (tx, rx) = mpsc::channel(QUEUE);
-    let keeper = keeper.clone();
+    let store = store.clone();
     tokio::spawn(async move {
         let mut first = match req.names.is_empty() {
-            true => Some(keeper.beside(|its| its.describe()).await),
+            true => Some(store.spawn_blocking(|its| its.describe()).await),
             false => None,
         };
         let mut pages = match req.names.is_empty() {
-            true => keeper.pages(),
+            true => store.pages(),
             false => {
                 let (only, pages) = mpsc::channel(1);
                 // The queue is new and holds one page.
-                let _ = only.try_send(keeper.some(req.names).await);
+                let _ = only.try_send(store.some(req.names).await);
                 pages
             }
         };
@@ -122,7 +122,7 @@ pub fn listed(
 }
 
 #[tonic::async_trait]
-impl FileStore for StoreService {
+impl file_store_server::FileStore for StoreService {
     async fn create(&self, req: Request<Streaming<CreateObjectReq>>) -> Answer<CreateObjectRep> {
         let peer = Peer::of(req.extensions());
         let body = req.extensions().get::<Handed>().cloned().unwrap_or_default();
@@ -179,24 +179,24 @@ impl FileStore for StoreService {
 }
 
 /// See `FileStore.Delete`.
-pub async fn delete(keeper: &Arc<Keeper>, req: DeleteCopyReq) -> Result<DeleteCopyRep> {
+pub async fn delete(store: &Arc<FileStore>, req: DeleteCopyReq) -> Result<DeleteCopyRep> {
     if !req.unused.is_empty() {
         let names = req.unused.iter().map(|name| Name::parse(name)).collect::<Result<_>>()?;
-        keeper.drop_unused(names, req.leader, req.target).await?;
+        store.drop_unused(names, req.leader, req.target).await?;
         return Ok(DeleteCopyRep { fail: None, removed: true });
     }
-    let removed = keeper.delete(Name::parse(&req.name)?, req.version, req.born).await?;
+    let removed = store.delete(Name::parse(&req.name)?, req.version, req.born).await?;
     Ok(DeleteCopyRep { fail: None, removed })
 }
 
 /// See `FileStore.CopyFile`.
-pub async fn copy(keeper: &Arc<Keeper>, req: CopyFileReq) -> Result<CopyFileRep> {
-    keeper.copy(Name::parse(&req.name)?, &req.from, req.version).await?;
+pub async fn copy(store: &Arc<FileStore>, req: CopyFileReq) -> Result<CopyFileRep> {
+    store.copy(Name::parse(&req.name)?, &req.from, req.version).await?;
     Ok(CopyFileRep::default())
 }
 
 /// See `FileStore.BumpVersion`.
-pub async fn bump(keeper: &Arc<Keeper>, req: BumpVersionReq) -> Result<BumpVersionRep> {
-    let names = keeper.bump(req.copies, req.version).await?;
+pub async fn bump(store: &Arc<FileStore>, req: BumpVersionReq) -> Result<BumpVersionRep> {
+    let names = store.bump(req.copies, req.version).await?;
     Ok(BumpVersionRep { fail: None, names })
 }

@@ -2,7 +2,7 @@
 //! instances, bound to its peer.
 
 use super::{Services, StoreService};
-use crate::auth::{AtStore, Peer};
+use crate::auth::{Peer, StoreRole};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response};
@@ -33,7 +33,7 @@ impl StoreService {
                 let may = match (peer.may_call(path), peer.at_store()) {
                     (Err(error), _) => Err(error),
                     // The handler checks the client's capability once it knows the object.
-                    (Ok(()), AtStore::Client(_)) => Ok(()),
+                    (Ok(()), StoreRole::Client(_)) => Ok(()),
                     (Ok(()), _) => Box::pin(keeper.serves_server(&peer)).await,
                 };
                 match may {
@@ -54,7 +54,7 @@ async fn answer(
     let path = request.uri().path();
     if let Err(error) = peer.may_call(path) {
         if let Some(security) = &services.security
-            && peer.is_to_be_noted()
+            && peer.should_audit()
         {
             security.audit().note("refused", peer.name(), path);
         }

@@ -14,7 +14,7 @@ impl Locks for Services {
         let LockIdReq { user, file_id, write, wait_ms } = req.into_inner();
         let done = Box::pin(async {
             let wait = Duration::from_millis(wait_ms.into());
-            self.paths.stand(&self.user(user), Ino(file_id), write, wait).await?;
+            self.paths.lock_persistent(&self.user(user), Ino(file_id), write, wait).await?;
             Ok(LockIdRep::default())
         });
         self.answer("locks.lock", NOBODY, done).await
@@ -23,7 +23,7 @@ impl Locks for Services {
     async fn unlock(&self, req: Request<UnlockIdReq>) -> Result<Response<UnlockIdRep>, Status> {
         let UnlockIdReq { user, file_id } = req.into_inner();
         let done = Box::pin(async {
-            self.paths.unstand(&self.user(user), Ino(file_id)).await?;
+            self.paths.unlock_persistent(&self.user(user), Ino(file_id)).await?;
             Ok(UnlockIdRep::default())
         });
         self.answer("locks.unlock", NOBODY, done).await
@@ -32,7 +32,7 @@ impl Locks for Services {
     async fn holders(&self, req: Request<HoldersReq>) -> Result<Response<HoldersRep>, Status> {
         let HoldersReq { user, file_id } = req.into_inner();
         let done = Box::pin(async {
-            let holders = self.paths.standing(&self.user(user), Ino(file_id)).await?;
+            let holders = self.paths.persistent_holders(&self.user(user), Ino(file_id)).await?;
             let holders = holders.0.into_iter().map(holder_to).collect();
             Ok(HoldersRep { fail: None, holders })
         });

@@ -25,7 +25,7 @@ mod transaction;
 pub use super::log_refusal;
 use crate::auth::{Peer, Security};
 use crate::cluster::Cluster;
-use crate::coordination::Lead;
+use crate::coordination::LeaderLease;
 use crate::gc::Collector;
 use crate::maintenance::availability::Monitor;
 use crate::metrics::Metrics;
@@ -34,7 +34,7 @@ use crate::nameserver::reads::Promised;
 use crate::nameserver::{Caller, NameServer};
 use crate::paths::Paths;
 use crate::request_memory::RequestMemory;
-use crate::storeserver::Keeper;
+use crate::storeserver::FileStore;
 use bounded::Bounded;
 use bytes::Bytes;
 use dfs_core::attr::Attr;
@@ -61,13 +61,13 @@ const NOBODY: (u64, u64) = (0, 0);
 
 /// The cluster state of a name server.
 #[derive(Clone)]
-pub struct Sharing {
+pub struct ClusterState {
     /// All file stores.
     pub cluster: Arc<Cluster>,
     /// The file store of this process, if any.
-    pub keeper: Option<Arc<Keeper>>,
+    pub keeper: Option<Arc<FileStore>>,
     /// The leadership lease, if another name server can take over.
-    pub lead: Option<Arc<Lead>>,
+    pub lead: Option<Arc<LeaderLease>>,
 }
 
 /// The state shared by all services.
@@ -84,7 +84,7 @@ pub struct Services {
     /// Scans the replicas for health reports.
     pub monitor: Arc<Monitor>,
     /// Set if the server is part of a cluster.
-    sharing: Option<Sharing>,
+    sharing: Option<ClusterState>,
     /// Set if authentication is enabled.
     security: Option<Arc<Security>>,
     /// The peer of the connection.
@@ -118,31 +118,31 @@ impl Services {
     }
 
     /// Adds the cluster state.
-    pub fn with_stores(self, sharing: Sharing) -> Services {
+    pub fn with_stores(self, sharing: ClusterState) -> Services {
         Services { sharing: Some(sharing), ..self }
     }
 
     /// The file store of this process, which does its own authorization.
-    fn own_store(&self) -> Result<&Arc<Keeper>> {
+    fn own_store(&self) -> Result<&Arc<FileStore>> {
         let keeper = self.sharing()?.keeper.as_ref();
         keeper.ok_or_else(|| FsError::new(Code::NotSupported, "this server has no file store"))
     }
 
     /// The file store, for administrators and servers, who bypass file permissions.
-    fn keeper(&self) -> Result<&Arc<Keeper>> {
+    fn admin_store(&self) -> Result<&Arc<FileStore>> {
         self.cluster()?;
         self.own_store()
     }
 
     /// The cluster state, for administrators and servers.
-    fn cluster(&self) -> Result<&Sharing> {
+    fn cluster(&self) -> Result<&ClusterState> {
         match self.peer.is_admin() {
             true => self.sharing(),
             false => Err(FsError::new(Code::NotPermitted, "for operators and other servers only")),
         }
     }
 
-    fn sharing(&self) -> Result<&Sharing> {
+    fn sharing(&self) -> Result<&ClusterState> {
         let text = "this server has no file stores because it does not listen on TCP";
         self.sharing.as_ref().ok_or_else(|| FsError::new(Code::NotSupported, text))
     }
@@ -244,7 +244,7 @@ impl Services {
         let done = work.instrument(span.clone()).await.and_then(|reply| {
             // If the lease has lapsed, another leader may have contradicted this reply.
             let lead = self.sharing.as_ref().and_then(|sharing| sharing.lead.as_ref());
-            match lead.is_none_or(|lead| lead.is_sure()) {
+            match lead.is_none_or(|lead| lead.is_valid()) {
                 true => Ok(reply),
                 false => Err(FsError::new(Code::StaleLeader, "leadership may have been lost")),
             }

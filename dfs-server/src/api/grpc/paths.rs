@@ -71,13 +71,13 @@ fn fetch_rep(piece: Piece) -> FetchRep {
     }
 }
 
-fn table_rep(told: paths::Told) -> TableRep {
+fn table_rep(event: paths::WatchEvent) -> TableRep {
     TableRep {
         fail: None,
-        begins: told.begins,
-        nodes: told.found.into_iter().map(|(path, attr)| node(&path, &Some(attr))).collect(),
-        gone: told.gone.iter().map(|path| node(path, &None)).collect(),
-        complete: told.complete,
+        begins: event.begins,
+        nodes: event.found.into_iter().map(|(path, attr)| node(&path, &Some(attr))).collect(),
+        gone: event.gone.iter().map(|path| node(path, &None)).collect(),
+        complete: event.complete,
     }
 }
 
@@ -195,7 +195,7 @@ impl Services {
         let missing = || FsError::new(Code::Invalid, "the first message has no header");
         let header = first.header.take().ok_or_else(missing)?;
         let (user, place) = (self.user(header.user), place_from(header.place)?);
-        let how = paths::Storing {
+        let how = paths::StoreOptions {
             mode: header.mode.unwrap_or(FILE_MODE),
             mtime: header.mtime.map(|at| time_from(Some(at))).transpose()?,
             if_version: header.if_version,
@@ -348,30 +348,30 @@ impl Paths for Services {
         let watch = async {
             let (user, place) = (self.user(req.user), place_from(req.place)?);
             let root = self.paths.stat(&user, &place).await?.ino;
-            let told = self.paths.watch(&user, &place, !req.flat).await?;
-            Ok((told, self.server.watching(user.client, root, !req.flat)))
+            let event = self.paths.watch(&user, &place, !req.flat).await?;
+            Ok((event, self.server.watching(user.client, root, !req.flat)))
         };
-        let told = match watch.await {
-            Ok((told, watching)) => {
-                let note = move |told: &Result<paths::Told>| {
-                    watching.told(told.iter().flat_map(|t| &t.found).map(|(_, attr)| attr));
+        let event = match watch.await {
+            Ok((event, watching)) => {
+                let note = move |event: &Result<paths::WatchEvent>| {
+                    watching.record_sent(event.iter().flat_map(|t| &t.found).map(|(_, attr)| attr));
                 };
-                ReceiverStream::new(told).inspect(note).left_stream()
+                ReceiverStream::new(event).inspect(note).left_stream()
             }
             Err(error) => {
                 super::log_refusal("paths.watch_table", 0, &error);
                 futures_util::stream::iter([Err(error)]).right_stream()
             }
         };
-        let rep = |told: Result<paths::Told>| {
-            Ok(told.map_or_else(|error| TableRep::refuse(&error), table_rep))
+        let rep = |event: Result<paths::WatchEvent>| {
+            Ok(event.map_or_else(|error| TableRep::refuse(&error), table_rep))
         };
         let mut stopped = self.stopped.clone();
         let stop = async move {
             // The sender lives until the server stops.
             let _ = stopped.wait_for(|stop| *stop).await;
         };
-        Ok(Response::new(told.map(rep).take_until(Box::pin(stop)).boxed()))
+        Ok(Response::new(event.map(rep).take_until(Box::pin(stop)).boxed()))
     }
 
     async fn user_xattrs(&self, req: Request<UserXattrsReq>) -> Answer<UserXattrsRep> {

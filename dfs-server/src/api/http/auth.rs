@@ -6,7 +6,7 @@ use super::answer::{Answer, Refusal, json_of, json_with};
 use super::document::document;
 use super::origin::Origin;
 use super::url::Query;
-use crate::auth::{self, Asking, Member, Security};
+use crate::auth::{self, HttpUser, Member, Security};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Request, State};
@@ -72,7 +72,7 @@ pub async fn admit(
     }
 }
 
-async fn user_of_token(http: &Http, token: Arc<str>) -> dfs_core::Result<Asking> {
+async fn user_of_token(http: &Http, token: Arc<str>) -> dfs_core::Result<HttpUser> {
     auth::ask(http.security.as_ref(), move |its| its.user_of_token(&token)).await
 }
 
@@ -92,7 +92,7 @@ async fn by_ticket(
     let (user, proof) = match auth::ask(Some(security), |its| its.over_http(&ticket?)).await {
         Ok(shown) => shown,
         Err(error) => {
-            security.audit().note("refused", auth::STRANGER, &error.to_string());
+            security.audit().note("refused", auth::UNAUTHENTICATED, &error.to_string());
             return Refusal::new(StatusCode::UNAUTHORIZED, error.code, error.message)
                 .into_response();
         }
@@ -106,7 +106,7 @@ async fn by_ticket(
     response
 }
 
-async fn as_user(http: &Http, routes: &Router<Http>, user: Asking, request: Request) -> Response {
+async fn as_user(http: &Http, routes: &Router<Http>, user: HttpUser, request: Request) -> Response {
     let path = request.uri().path();
     if let Err(error) = may_ask(&user, request.method(), path) {
         if let Some(security) = &http.security {
@@ -119,10 +119,10 @@ async fn as_user(http: &Http, routes: &Router<Http>, user: Asking, request: Requ
 }
 
 /// Restricts the operator paths to administrators. File permissions govern all other paths.
-fn may_ask(asking: &Asking, method: &Method, path: &str) -> dfs_core::Result<()> {
+fn may_ask(caller: &HttpUser, method: &Method, path: &str) -> dfs_core::Result<()> {
     let why = match is_for_operators(path) {
-        true if !asking.admin => "for operators only: `dfs-server invite NAME --certified --admin`",
-        true if asking.who.reach.read_only && !method.is_safe() => "this operator is read-only",
+        true if !caller.admin => "for operators only: `dfs-server invite NAME --certified --admin`",
+        true if caller.who.reach.read_only && !method.is_safe() => "this operator is read-only",
         _ => return Ok(()),
     };
     Err(FsError::new(Code::NotPermitted, why))
@@ -273,7 +273,7 @@ fn each_route_is_public_or_restricted_to_operators() {
         let may = |admin, read_only, method| {
             let mut who = Credentials::root();
             who.reach.read_only = read_only;
-            may_ask(&Asking { name: String::new(), who, admin }, &method, path).is_ok()
+            may_ask(&HttpUser { name: String::new(), who, admin }, &method, path).is_ok()
         };
         assert_eq!(may(false, false, Method::GET), for_all, "a user: {path}");
         assert_eq!(may(true, true, Method::POST), for_all, "a read-only operator: {path}");

@@ -6,7 +6,7 @@ use super::conditions::{Preconditions, Validators, Verdict, part};
 use super::url::{At, Query};
 use super::{locks, sessions};
 use crate::api::log_refusal;
-use crate::paths::{self, FILE_MODE, Fetched, Piece, Place, Precondition, Storing};
+use crate::paths::{self, FILE_MODE, Fetched, Piece, Place, Precondition, StoreOptions};
 use axum::body::{Body, BodyDataStream};
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -213,7 +213,8 @@ async fn store(
     }
     let is_new = matches!(place, Place::Path(_))
         && http.paths.stat(&http.user, place).await.is_err_and(|e| e.code == Code::NotFound);
-    let how = Storing { mode: FILE_MODE, lock: locks::token(headers)?, ..Storing::default() };
+    let how =
+        StoreOptions { mode: FILE_MODE, lock: locks::token(headers)?, ..StoreOptions::default() };
     let preconditions = Preconditions::of(&Method::PUT, headers);
     let check = |current: Option<&Attr>| preconditions.check(current);
     let check = (!preconditions.is_empty()).then_some(&check as Precondition<'_>);

@@ -90,7 +90,7 @@ fn check(origin: Origin, request: &Request) -> Answer<()> {
 }
 
 /// Whether the request is same-origin or user-initiated. A link on another site is neither.
-pub fn is_asked_here(headers: &HeaderMap) -> bool {
+pub fn is_same_origin(headers: &HeaderMap) -> bool {
     let site = headers.get("sec-fetch-site");
     site.is_none_or(|site| site == "same-origin" || site == "none")
 }

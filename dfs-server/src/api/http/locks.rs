@@ -4,9 +4,9 @@
 use super::Http;
 use super::answer::{Answer, Refusal, json_of};
 use super::client_name;
-use super::guard::is_asked_here;
+use super::guard::is_same_origin;
 use super::url::Query;
-use crate::paths::{Fetched, Kept, Place, User};
+use crate::paths::{Fetched, Place, TimedLock, User};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
 use axum::response::IntoResponse;
@@ -31,7 +31,7 @@ pub fn token(headers: &HeaderMap) -> Answer<Option<Token>> {
 }
 
 /// The response headers that describe a lock.
-pub fn headers(lock: Kept) -> [(HeaderName, String); 2] {
+pub fn headers(lock: TimedLock) -> [(HeaderName, String); 2] {
     [(LOCK_TOKEN, lock.token.to_string()), (LOCK_TERM, lock.term.as_secs().to_string())]
 }
 
@@ -42,11 +42,11 @@ pub async fn fetch(
     place: &Place,
     (query, headers): (&Query, &HeaderMap),
     part: impl Fn(&Attr) -> Range,
-) -> Answer<(Fetched, Option<Kept>)> {
+) -> Answer<(Fetched, Option<TimedLock>)> {
     let term = Duration::from_secs(query.number("term")? as u64);
     match query.text("mode")? {
         "" | "r" => Ok((http.paths.fetch(user, place, part).await?, None)),
-        "w" if !is_asked_here(headers) => {
+        "w" if !is_same_origin(headers) => {
             let text = "cross-origin requests cannot lock a file";
             Err(Refusal::new(StatusCode::FORBIDDEN, Code::AccessDenied, text))
         }
@@ -63,7 +63,7 @@ pub async fn fetch(
 pub async fn unlock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
     let query = query.only(&["client"])?;
     match number(&uri) {
-        Ok(ino) => http.paths.unstand(&client_name::user(&http, &query)?, ino).await?,
+        Ok(ino) => http.paths.unlock_persistent(&client_name::user(&http, &query)?, ino).await?,
         Err(_) => http.paths.unlock(&http.user, last(&uri).parse()?)?,
     }
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -82,14 +82,14 @@ pub async fn lock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
         _ => Duration::from_secs(query.number("wait")? as u64),
     };
     let user = client_name::user(&http, &query)?;
-    Box::pin(http.paths.stand(&user, number(&uri)?, write, wait)).await?;
+    Box::pin(http.paths.lock_persistent(&user, number(&uri)?, write, wait)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Lists the holders of an inode's persistent lock.
 pub async fn holders(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
     query.only(&[])?;
-    let holders = http.paths.standing(&http.user, number(&uri)?).await?;
+    let holders = http.paths.persistent_holders(&http.user, number(&uri)?).await?;
     let holder = |Holder { owner, write, count }| {
         json!({
             "uid": owner.uid,

@@ -28,7 +28,7 @@ mod url;
 pub use operators::metrics_router;
 pub use serving::{Encrypted, serve};
 
-use crate::auth::{Asking, Security};
+use crate::auth::{HttpUser, Security};
 use crate::cluster::Cluster;
 use crate::maintenance::availability::Monitor;
 use crate::metrics::Metrics;
@@ -110,9 +110,9 @@ impl Http {
     }
 
     /// The state for one request of an authenticated user.
-    fn of(&self, asking: Asking) -> Http {
-        let user = User { who: asking.who, client: format!("HTTP {}", asking.name) };
-        Http { user, name: Some(asking.name.into()), ..self.clone() }
+    fn of(&self, caller: HttpUser) -> Http {
+        let user = User { who: caller.who, client: format!("HTTP {}", caller.name) };
+        Http { user, name: Some(caller.name.into()), ..self.clone() }
     }
 
     /// The router for a listener on `address`, which uses TLS unless it is a loopback address.

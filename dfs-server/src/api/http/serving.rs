@@ -1,6 +1,6 @@
 //! Accepts HTTP/1 connections, with TLS on non-loopback addresses.
 
-use crate::auth::Door;
+use crate::auth::Acceptor;
 use axum::Router;
 use dfs_core::limits::HANDSHAKE_MAX;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -29,7 +29,7 @@ pub struct Encrypted {
     /// Performs the handshake.
     pub tls: TlsAcceptor,
     /// Limits the connections per address.
-    pub door: Door,
+    pub door: Acceptor,
 }
 
 impl Encrypted {
@@ -39,7 +39,7 @@ impl Encrypted {
         router: Router,
         stopped: watch::Receiver<bool>,
     ) {
-        let Some(_counted) = self.door.stranger(address) else {
+        let Some(_counted) = self.door.unauthenticated(address) else {
             return tracing::debug!(%address, "too many HTTP connections");
         };
         match timeout(HANDSHAKE_MAX, self.tls.accept(conn)).await {

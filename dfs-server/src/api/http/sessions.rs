@@ -8,7 +8,7 @@ use super::conditions::etag;
 use super::directories::{below, node};
 use super::serving::over;
 use super::url::{At, Query};
-use crate::paths::{Callback, Known, Place, Told, User};
+use crate::paths::{Callback, Known, Place, User, WatchEvent};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::header;
@@ -67,18 +67,18 @@ pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> A
     let query = query.only(&["client", "recursive"])?;
     let recursive = query.text("recursive")?.is_empty() || query.flag("recursive")?;
     let Some(client) = named(&query)? else {
-        let told = http.paths.watch(&http.user, &place, recursive).await?;
+        let update = http.paths.watch(&http.user, &place, recursive).await?;
         let (above, mut live) = (place.path(), false);
-        return events(&http, told, move |told| of_table(&above, &mut live, &told));
+        return events(&http, update, move |update| of_table(&above, &mut live, &update));
     };
     if place != Place::Path(Vec::new()) {
         return Err(Refusal::invalid("the parameter 'client' cannot be combined with a path"));
     }
     let user = client_name::user(&http, &query)?;
-    let (told, mut begun) =
+    let (update, mut begun) =
         (http.paths.watch_known(&user, http.sessions.of(&http, client))?, false);
-    events(&http, told, move |told: Vec<Callback>| {
-        let mut text: String = told.iter().map(of_file).collect();
+    events(&http, update, move |update: Vec<Callback>| {
+        let mut text: String = update.iter().map(of_file).collect();
         if !std::mem::replace(&mut begun, true) {
             text += &event("ready", &json!({}));
         }
@@ -89,20 +89,20 @@ pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> A
 /// An event stream. It ends when the client disconnects, an error is sent or the server stops.
 fn events<T: Send + 'static>(
     http: &Http,
-    told: mpsc::Receiver<Result<T>>,
+    update: mpsc::Receiver<Result<T>>,
     write: impl FnMut(T) -> String + Send + 'static,
 ) -> Answer {
     let stream = http.sessions.streams.clone().try_acquire_owned().map_err(|_| {
         FsError::new(Code::Unavailable, format!("the limit of {STREAMS} change streams is reached"))
     })?;
-    let state = (told, write, http.clone(), Some(stream));
-    let body = unfold(state, async |(mut told, mut write, mut http, mut stream)| {
+    let state = (update, write, http.clone(), Some(stream));
+    let body = unfold(state, async |(mut update, mut write, mut http, mut stream)| {
         stream.as_ref()?;
         let mut text = tokio::select! {
-            told = timeout(BEAT, told.recv()) => match told {
+            update = timeout(BEAT, update.recv()) => match update {
                 Err(_) => ":\n\n".to_owned(),
                 Ok(None) => return None,
-                Ok(Some(Ok(told))) => write(told),
+                Ok(Some(Ok(update))) => write(update),
                 Ok(Some(Err(error))) => {
                     stream = None;
                     event("refused", &json!({"message": error.to_string()}))
@@ -113,7 +113,7 @@ fn events<T: Send + 'static>(
         if let Err(error) = auth::recheck(&http).await {
             (text, stream) = (event("refused", &json!({"message": error.to_string()})), None);
         }
-        Some((Ok::<_, FsError>(text), (told, write, http, stream)))
+        Some((Ok::<_, FsError>(text), (update, write, http, stream)))
     });
     let kind = [(header::CONTENT_TYPE, "text/event-stream")];
     let response: Response = (kind, Body::from_stream(body)).into_response();
@@ -125,18 +125,18 @@ fn event(name: &str, data: &Value) -> String {
 }
 
 /// The events for changes below a directory. The initial table yields only `ready`.
-fn of_table(above: &[u8], live: &mut bool, told: &Told) -> String {
-    *live &= !told.begins;
+fn of_table(above: &[u8], live: &mut bool, update: &WatchEvent) -> String {
+    *live &= !update.begins;
     let mut text = String::new();
     if *live {
-        for path in &told.gone {
+        for path in &update.gone {
             text += &event("removed", &node(&below(above, path), None));
         }
-        for (path, attr) in &told.found {
+        for (path, attr) in &update.found {
             text += &event("changed", &node(&below(above, path), Some(attr)));
         }
     }
-    if told.complete {
+    if update.complete {
         *live = true;
         text += &event("ready", &json!({}));
     }

@@ -2,7 +2,7 @@
 
 use super::values::{self, address, number, owner};
 use super::{Cluster, Command, DEFAULT_LISTEN, Listen, Options, cluster};
-use crate::auth::{Given, command};
+use crate::auth::{TlsFiles, command};
 use crate::cluster::rebuild;
 use crate::gc::QUARANTINE_RETENTION;
 use crate::nameserver::RootDir;
@@ -259,7 +259,10 @@ impl Arguments {
                 .map_or_else(Credentials::nobody, |(uid, gid)| Credentials::new(uid, gid, vec![])),
             root_squash: access.root_squash,
             root,
-            given: Given { server: access.tls_cert.zip(access.tls_key), clients: access.client_ca },
+            given: TlsFiles {
+                server: access.tls_cert.zip(access.tls_key),
+                clients: access.client_ca,
+            },
             audit: logging.audit.map(PathBuf::from),
             log: logging.log,
             log_file: logging.log_file,

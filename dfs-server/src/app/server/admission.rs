@@ -3,7 +3,7 @@
 use crate::app::cli::Options;
 use crate::cluster::{Cluster, Replicas, storage};
 use crate::gc::Collector;
-use crate::identity::{self, Abandon, Recorded, Witnesses};
+use crate::identity::{self, Abandon, IdentityRecords, RecordedIdentities};
 use crate::nameserver::NameServer;
 use crate::storage::datadir::DataDir;
 use crate::storage::metadata::MetaStore;
@@ -13,8 +13,8 @@ use std::sync::{Arc, OnceLock};
 
 /// Decides whether a new leader may start on its metadata.
 pub struct Admission {
-    witnesses: Witnesses,
-    recorded: Recorded,
+    records: IdentityRecords,
+    recorded: RecordedIdentities,
     abandon: Option<Abandon>,
     /// The reason to suspend deletion, if a check has found one.
     suspend: OnceLock<String>,
@@ -28,12 +28,12 @@ impl Admission {
         objects: &ObjectStore,
         replicas: &Replicas,
     ) -> Result<Arc<Admission>> {
-        let witnesses = Witnesses::new(objects.clone(), replicas.oracle().clone());
-        let (recorded, abandon) = (witnesses.read().await?, options.abandon);
+        let records = IdentityRecords::new(objects.clone(), replicas.oracle().clone());
+        let (recorded, abandon) = (records.read().await?, options.abandon);
         if options.cluster.metadata.is_none() {
             identity::verify_metadata_file(data, &recorded, abandon)?;
         }
-        Ok(Arc::new(Admission { witnesses, recorded, abandon, suspend: OnceLock::new() }))
+        Ok(Arc::new(Admission { records, recorded, abandon, suspend: OnceLock::new() }))
     }
 
     /// Refuses metadata of another file system. Must precede any change to `store`.
@@ -63,8 +63,8 @@ impl Admission {
         server: &Arc<NameServer>,
         cluster: Option<&Arc<Cluster>>,
     ) -> Result<Arc<Collector>> {
-        let (storage, witnesses) = (storage(server, cluster), Some(self.witnesses.clone()));
-        let collector = Collector::new(server.clone(), storage, witnesses, options.quarantine);
+        let (storage, records) = (storage(server, cluster), Some(self.records.clone()));
+        let collector = Collector::new(server.clone(), storage, records, options.quarantine);
         Box::pin(collector.prepare()).await.map(|()| collector)
     }
 }

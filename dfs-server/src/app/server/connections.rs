@@ -4,7 +4,7 @@
 //! State that calls share is behind locks.
 
 use crate::app::cli::Listen;
-use crate::auth::{Door, Guest, KEEPALIVE};
+use crate::auth::{Acceptor, Connection, KEEPALIVE};
 use anyhow::{Context as _, Result};
 use dfs_core::limits::{CALLS_PER_CONNECTION, SERVER_CONNECTION_WINDOW, STREAM_WINDOW};
 use dfs_proto::link::PING_TIMEOUT_DISABLED;
@@ -92,10 +92,10 @@ impl WorkerPool {
         &self,
         tasks: &mut JoinSet<Result<()>>,
         listen: &Listen,
-        (door, routes): (&Door, &Routes),
+        (acceptor, routes): (&Acceptor, &Routes),
         stopped: &watch::Receiver<bool>,
     ) -> Result<()> {
-        let (door, over) = (door.clone(), until(stopped.clone()));
+        let (acceptor, over) = (acceptor.clone(), until(stopped.clone()));
         match listen {
             Listen::Tcp(address) => {
                 let listener = bind(*address).await?;
@@ -103,10 +103,10 @@ impl WorkerPool {
                 tasks.spawn(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
                     let meet = |(stream, address): (TcpStream, SocketAddr)| {
-                        let (door, stream) = (door.clone(), stream.into_std());
+                        let (acceptor, stream) = (acceptor.clone(), stream.into_std());
                         async move {
                             let stream = TcpStream::from_std(stream.ok()?).ok()?;
-                            door.meet(stream, address.ip().to_canonical()).await
+                            acceptor.accept(stream, address.ip().to_canonical()).await
                         }
                     };
                     take(accept, meet, lines, over).await;
@@ -115,7 +115,7 @@ impl WorkerPool {
             }
             Listen::Unix(path) => {
                 let listener = bind_unix(path)?;
-                if door.asks() {
+                if acceptor.authenticates() {
                     // Any user may connect: the kernel identifies the peer, which acts as that
                     // user.
                     let all = Permissions::from_mode(0o666);
@@ -127,9 +127,9 @@ impl WorkerPool {
                 tasks.spawn(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
                     let meet = |(stream, _): (UnixStream, _)| {
-                        let (door, stream) = (door.clone(), stream.into_std());
+                        let (acceptor, stream) = (acceptor.clone(), stream.into_std());
                         async move {
-                            door.meet_local(UnixStream::from_std(stream.ok()?).ok()?).await
+                            acceptor.accept_local(UnixStream::from_std(stream.ok()?).ok()?).await
                         }
                     };
                     take(accept, meet, lines, over).await;
@@ -165,7 +165,7 @@ impl WorkerPool {
 /// The connection queue of a worker.
 struct Line {
     runtime: Handle,
-    let_in: mpsc::Sender<io::Result<Guest>>,
+    let_in: mpsc::Sender<io::Result<Connection>>,
 }
 
 /// Picks the worker for each connection. Every worker is picked once per round, which separates a
@@ -195,7 +195,7 @@ async fn take<S, M>(
     lines: Vec<Line>,
     over: impl Future<Output = ()>,
 ) where
-    M: Future<Output = Option<Guest>> + Send + 'static,
+    M: Future<Output = Option<Connection>> + Send + 'static,
 {
     let mut turns = Turns { count: lines.len(), left: Vec::new() };
     let mut over = pin!(over);
@@ -209,9 +209,9 @@ async fn take<S, M>(
                 let (met, line) = (meet(connection), &lines[turns.next()]);
                 let let_in = line.let_in.clone();
                 line.runtime.spawn(async move {
-                    if let Some(guest) = met.await {
+                    if let Some(connection) = met.await {
                         // Fails only if the server is stopping.
-                        let _ = let_in.send(Ok(guest)).await;
+                        let _ = let_in.send(Ok(connection)).await;
                     }
                 });
             }

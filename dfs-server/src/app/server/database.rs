@@ -3,7 +3,7 @@
 use super::{DRAIN, extend_start, roles};
 use crate::app::cli::Options;
 use crate::coordination::Oracle;
-use crate::identity::{Recorded, Witnesses};
+use crate::identity::{IdentityRecords, RecordedIdentities};
 use crate::maintenance::moving;
 use crate::storage::metadata::{Divergence, PostgresControl, PostgresStore};
 use crate::storage::objects::ObjectStore;
@@ -44,10 +44,10 @@ pub async fn wait_until_available(options: &Options, objects: &ObjectStore) -> R
 
 /// What the witnesses of a standby have recorded. A failure only postpones the check until this
 /// server leads.
-async fn recorded(options: &Options, objects: &ObjectStore) -> Recorded {
-    let Some(cluster) = &options.cluster.oracle else { return Recorded::default() };
+async fn recorded(options: &Options, objects: &ObjectStore) -> RecordedIdentities {
+    let Some(cluster) = &options.cluster.oracle else { return RecordedIdentities::default() };
     let oracle = Oracle::Shared(Arc::new(roles::zookeeper(cluster).await));
-    Box::pin(Witnesses::new(objects.clone(), oracle).read()).await.unwrap_or_default()
+    Box::pin(IdentityRecords::new(objects.clone(), oracle).read()).await.unwrap_or_default()
 }
 
 /// Opens the database, and restarts or ends the process if the database ever diverges from it.

@@ -2,18 +2,20 @@
 
 use super::connections::{WorkerPool, bind};
 use super::{Signals, Standby, address, advertise, announce, ballast, drain, until_stopped};
-use crate::api::grpc::{Sharing, StoreService};
+use crate::api::grpc::{ClusterState, StoreService};
 use crate::api::http;
 use crate::app::cli::{Options, Role};
-use crate::auth::{Audit, Door, Following, Joined, Porter, Security, machine};
+use crate::auth::{
+    Acceptor, Audit, Authenticator, Security, StandbyMembers, StoreIdentity, machine,
+};
 use crate::clock::{Clock, SystemClock};
 use crate::cluster::{Cluster, Replicas};
-use crate::coordination::{Lead, Oracle};
+use crate::coordination::{LeaderLease, Oracle};
 use crate::metrics;
 use crate::nameserver::NameServer;
 use crate::storage::datadir::DataDir;
 use crate::storage::objects::ObjectStore;
-use crate::storeserver::{Copies, Keeper, Leaders, Peers, Reporter};
+use crate::storeserver::{FileStore, LeaderDiscovery, Peers, ReplicaIndex, Reporter};
 use anyhow::Result;
 use dfs_core::{Code, FsError};
 use dfs_oracle::{Access, LeaderLookup, ZooKeeper};
@@ -54,17 +56,17 @@ fn keeper(
     options: &Options,
     data: &DataDir,
     objects: ObjectStore,
-    leaders: Leaders,
+    leaders: LeaderDiscovery,
     peers: Peers,
-) -> Result<Arc<Keeper>> {
+) -> Result<Arc<FileStore>> {
     let address = address(options);
-    let (group, copies) = (options.cluster.group.clone(), Copies::open(&data.copies())?);
+    let (group, copies) = (options.cluster.group.clone(), ReplicaIndex::open(&data.copies())?);
     let store = StoreInfo { address: address.clone(), group, ..StoreInfo::default() };
     let reporter = Reporter::new(leaders, store, peers);
-    let keeper = Keeper::new(address, objects, copies, reporter, Threads::Many);
+    let keeper = FileStore::new(address, objects, copies, reporter, Threads::Many);
     keeper.allow_abandon(options.abandon);
     if options.cluster.role == Role::Store || options.cluster.plan.is_shared {
-        keeper.take_stock()?;
+        keeper.load_index()?;
     }
     Ok(keeper)
 }
@@ -79,11 +81,11 @@ pub async fn store(
 ) -> Result<()> {
     anyhow::ensure!(!address(options).is_empty(), "a file store must listen on HOST:PORT");
     let leaders = match &options.cluster.oracle {
-        Some(cluster) => Leaders::Asked(LeaderLookup::new(cluster)),
-        None => Leaders::Listed(options.cluster.names.clone()),
+        Some(cluster) => LeaderDiscovery::Asked(LeaderLookup::new(cluster)),
+        None => LeaderDiscovery::Listed(options.cluster.names.clone()),
     };
     let joined = match data.is_secured()? {
-        true => Some(Joined::open(data, Audit::open(options.audit.clone())?)?),
+        true => Some(StoreIdentity::open(data, Audit::open(options.audit.clone())?)?),
         false => None,
     };
     let encrypted = joined.as_ref().map(|joined| joined.encrypted()).transpose()?;
@@ -91,14 +93,14 @@ pub async fn store(
     let (mut tasks, (stop, stopped)) = (JoinSet::new(), watch::channel(false));
     let service = StoreService(keeper.clone());
     let routes = if joined.is_some() { service.guarded() } else { service.routes() };
-    let door = Door::new(joined.clone().map(|joined| joined as Arc<dyn Porter>));
+    let acceptor = Acceptor::new(joined.clone().map(|joined| joined as Arc<dyn Authenticator>));
     if let Some(address) = options.metrics {
         let keeper = keeper.clone();
         let router = http::metrics_router(move || store_metrics(keeper.clone()));
         tasks.spawn(http::serve(bind(address).await?, router, None, stopped.clone()).map(Ok));
     }
     for listen in &options.listen {
-        crew.listen(&mut tasks, listen, (&door, &routes), &stopped).await?;
+        crew.listen(&mut tasks, listen, (&acceptor, &routes), &stopped).await?;
     }
     if let Some(joined) = &joined {
         tokio::spawn(keep_certified(joined.clone(), keeper.clone()));
@@ -111,13 +113,13 @@ pub async fn store(
     Ok(())
 }
 
-async fn store_metrics(keeper: Arc<Keeper>) -> dfs_core::Result<String> {
+async fn store_metrics(keeper: Arc<FileStore>) -> dfs_core::Result<String> {
     let (store, is_registered) = keeper.status().await?;
     Ok(metrics::store_text(&store, is_registered))
 }
 
 /// Renews the certificate of a file store whenever it is due.
-async fn keep_certified(joined: Arc<Joined>, keeper: Arc<Keeper>) {
+async fn keep_certified(joined: Arc<StoreIdentity>, keeper: Arc<FileStore>) {
     loop {
         if let Some(names) = keeper.leader() {
             match joined.renew(&names).await {
@@ -149,7 +151,7 @@ pub async fn zookeeper(cluster: &str) -> ZooKeeper {
 /// The leader's coordination service and leadership lease.
 pub struct Leadership {
     oracle: Oracle,
-    lead: Option<Arc<Lead>>,
+    lead: Option<Arc<LeaderLease>>,
 }
 
 /// Waits until this name server is the leader. Returns immediately without `--oracle`.
@@ -159,7 +161,7 @@ pub async fn lead(options: &Options, data: &DataDir, standby: &Standby) -> Resul
     };
     let (service, clock) = (address(options), Arc::new(SystemClock));
     anyhow::ensure!(!service.is_empty(), "a name server must listen on HOST:PORT");
-    let (following, host) = (Following::of(data)?, machine::host());
+    let (following, host) = (StandbyMembers::of(data)?, machine::host());
     let stands_by = |leader: &str| {
         println!("dfs-server stands by on {service}, {leader} leads");
         tracing::info!(leader, "standing by for the leader");
@@ -176,7 +178,7 @@ pub async fn lead(options: &Options, data: &DataDir, standby: &Standby) -> Resul
         let asked = clock.now();
         match led {
             Ok(()) if zookeeper.leads().await.unwrap_or(false) => {
-                let lead = Arc::new(Lead::new(zookeeper.clone(), clock, asked));
+                let lead = Arc::new(LeaderLease::new(zookeeper.clone(), clock, asked));
                 let watched = lead.clone();
                 tokio::spawn(async move {
                     watched.lost().await;
@@ -192,7 +194,11 @@ pub async fn lead(options: &Options, data: &DataDir, standby: &Standby) -> Resul
 }
 
 /// Keeps a copy of the leader's member list.
-async fn follow(zookeeper: &ZooKeeper, own: &str, following: Option<&Following>) -> Infallible {
+async fn follow(
+    zookeeper: &ZooKeeper,
+    own: &str,
+    following: Option<&StandbyMembers>,
+) -> Infallible {
     let Some(following) = following else { return pending().await };
     loop {
         if let Ok(Some(leader)) = zookeeper.leader().await
@@ -246,7 +252,7 @@ pub async fn sharing(
     security: Option<&Security>,
     Leadership { lead, .. }: Leadership,
     replicas: Arc<Replicas>,
-) -> Result<Option<Sharing>> {
+) -> Result<Option<ClusterState>> {
     let address = address(options);
     if address.is_empty() {
         anyhow::ensure!(
@@ -259,7 +265,7 @@ pub async fn sharing(
     let cluster = Cluster::lead(server.clone(), replicas, address.clone(), peers.clone()).await?;
     let mut own = None;
     if options.cluster.role == Role::All {
-        let leaders = Leaders::Listed(vec![address]);
+        let leaders = LeaderDiscovery::Listed(vec![address]);
         let objects = server.objects.local().clone();
         let keeper = keeper(options, data, objects, leaders, peers)?;
         cluster.has(keeper.clone());
@@ -270,5 +276,5 @@ pub async fn sharing(
         tokio::spawn(cluster.clone().keep());
         tokio::spawn(cluster.clone().keep_records());
     }
-    Ok(Some(Sharing { cluster, keeper: own, lead }))
+    Ok(Some(ClusterState { cluster, keeper: own, lead }))
 }

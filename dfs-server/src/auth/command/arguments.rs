@@ -1,6 +1,6 @@
 //! The syntax and the help text of the commands that manage authentication.
 
-use super::{Act, Command};
+use super::{Action, Command};
 use clap::{Arg, Args, FromArgMatches, Subcommand};
 use dfs_core::FsError;
 use dfs_proto::v1::Rights;
@@ -112,14 +112,14 @@ impl Arguments {
     /// Validates the values and their combination.
     pub fn into_command(self) -> Result<Command, String> {
         let (act, Data { data }) = match self {
-            Arguments::Secure(data) => (Act::Secure, data),
+            Arguments::Secure(data) => (Action::Secure, data),
             Arguments::Invite(invite) => (invite.act()?, invite.data),
             Arguments::Join { invitation, data } => {
-                (Act::Join(invitation.parse().map_err(|error: FsError| error.message)?), data)
+                (Action::Join(invitation.parse().map_err(|error: FsError| error.message)?), data)
             }
             Arguments::Token { name, scope, data } => (token(name, &scope)?, data),
-            Arguments::Clients(data) => (Act::Clients, data),
-            Arguments::Revoke { name, data } => (Act::Revoke { name }, data),
+            Arguments::Clients(data) => (Action::Clients, data),
+            Arguments::Revoke { name, data } => (Action::Revoke { name }, data),
         };
         let data = data.or_else(|| Some(PathBuf::from(DEFAULT_DATA)).filter(|path| path.is_dir()));
         Ok(Command { data: data.ok_or("--data DIR is missing, see dfs-server --help")?, act })
@@ -140,7 +140,7 @@ impl Scope {
 }
 
 impl Invite {
-    fn act(&self) -> Result<Act, String> {
+    fn act(&self) -> Result<Action, String> {
         let Invite { host, root, admin, store, certified, .. } = *self;
         let (rights, days) = self.scope.validate()?;
         let (name, address) = (self.name.clone(), non_empty("--address", &self.address)?);
@@ -153,21 +153,21 @@ impl Invite {
                 "--days and --address apply to an invitation, which --certified does not create"
             }
             true if store => "a file store joins with an invitation: leave out --certified",
-            true => return Ok(Act::Expect { name, rights }),
-            false => return Ok(Act::Invite { name, rights, days, address }),
+            true => return Ok(Action::Expect { name, rights }),
+            false => return Ok(Action::Invite { name, rights, days, address }),
         };
         Err(conflict.into())
     }
 }
 
-fn token(name: Option<String>, scope: &Scope) -> Result<Act, String> {
+fn token(name: Option<String>, scope: &Scope) -> Result<Action, String> {
     let (rights, days) = scope.validate()?;
     if !rights.user.is_empty() {
-        return Ok(Act::UserToken { name, rights, days });
+        return Ok(Action::UserToken { name, rights, days });
     }
     match name.is_some() || days > 0 || rights != Rights::default() {
         true => Err("only a user's token has a name or limits: add --as USER".into()),
-        false => Ok(Act::Token),
+        false => Ok(Action::Token),
     }
 }
 

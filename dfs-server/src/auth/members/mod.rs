@@ -2,7 +2,7 @@
 //! token or file store that may authenticate. Administrative commands write the files while the
 //! server runs, and each write replaces a file atomically.
 
-use super::news::News;
+use super::member_watch::MemberWatch;
 use crate::storage::datadir;
 use crate::storage::disk;
 use bytes::Bytes;
@@ -38,7 +38,7 @@ pub struct Member {
     /// The hosts that have presented this user's ticket, with its expiry.
     machines: BTreeMap<String, u64>,
     /// The invitation; `None` for an externally authenticated member.
-    invitation: Option<Invited>,
+    invitation: Option<InvitationRecord>,
     /// Access was revoked, even if a KDC or an external CA still authenticates the member.
     revoked: bool,
     /// SHA-256 of its HTTP token. Its invitation then has no secret and holds the expiry.
@@ -49,7 +49,7 @@ pub struct Member {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-struct Invited {
+struct InvitationRecord {
     /// SHA-256 of the secret.
     secret: String,
     until: u64,
@@ -59,7 +59,7 @@ struct Invited {
 
 impl Member {
     /// Whether the member is authenticated externally, by a KDC or another CA.
-    pub fn is_vouched_for(&self) -> bool {
+    pub fn is_external(&self) -> bool {
         self.invitation.is_none()
     }
 
@@ -112,7 +112,7 @@ impl Member {
     pub fn add_certificate(&mut self, pin: &Pin, until: u64, now: u64) {
         self.certificates.retain(|(_, until)| *until > now);
         self.certificates.push((pin.to_string(), until));
-        let most = if self.is_vouched_for() { OF_OTHERS } else { CERTIFICATES };
+        let most = if self.is_external() { OF_OTHERS } else { CERTIFICATES };
         let old = self.certificates.len().saturating_sub(most);
         self.certificates.drain(..old);
     }
@@ -153,7 +153,7 @@ impl Member {
         let certificate = |value: &Value| Some((text(&value[0])?, value[1].as_u64()?));
         let invited = |value: &Value| {
             let (secret, until) = (text(&value["secret"])?, value["until"].as_u64()?);
-            Some(Invited { secret, until, key: text(&value["key"]) })
+            Some(InvitationRecord { secret, until, key: text(&value["key"]) })
         };
         Some(Member {
             name: name.into(),
@@ -192,8 +192,8 @@ impl Members {
     }
 
     /// Begins to watch for changes.
-    pub fn news(&self) -> News {
-        News::of(&self.0)
+    pub fn news(&self) -> MemberWatch {
+        MemberWatch::of(&self.0)
     }
 
     /// All members that are not revoked, sorted by name.
@@ -269,7 +269,7 @@ impl Members {
             fs::remove_file(&path)
                 .map_err(|e| disk::failed(format!("remove {}", path.display()), &e))?;
         }
-        disk::sync_folder(&self.0)
+        disk::sync_directory(&self.0)
     }
 
     /// Writes a member's record.
@@ -284,7 +284,7 @@ impl Members {
     /// Revokes a member. Fails with `NotFound`.
     pub fn revoke(&self, name: &str) -> Result<()> {
         match self.find(name) {
-            Ok(Some(member)) if !member.revoked && member.is_vouched_for() => {
+            Ok(Some(member)) if !member.revoked && member.is_external() => {
                 // Keep a tombstone, or the next login would create the member again.
                 let Member { name, rights, .. } = member;
                 return self.put(&Member { name, rights, revoked: true, ..Member::default() });
@@ -299,12 +299,12 @@ impl Members {
         }
         fs::remove_file(self.0.join(file_name(name)))
             .map_err(|e| disk::failed(format!("remove {name}"), &e))?;
-        disk::sync_folder(&self.0)
+        disk::sync_directory(&self.0)
     }
 
     /// Records an invitation. Fails with `Exists` if the name is in use, or `Invalid`.
     pub fn invite(&self, secret: &[u8; 32], name: &str, rights: Rights, until: u64) -> Result<()> {
-        let invitation = Some(Invited { secret: text(secret), until, key: None });
+        let invitation = Some(InvitationRecord { secret: text(secret), until, key: None });
         self.add(Member { name: name.into(), rights, invitation, ..Member::default() })
     }
 
@@ -317,7 +317,7 @@ impl Members {
         until: u64,
     ) -> Result<()> {
         // An earlier release takes it for an invitation that nobody can redeem.
-        let invitation = Some(Invited { secret: String::new(), until, key: None });
+        let invitation = Some(InvitationRecord { secret: String::new(), until, key: None });
         let token = Some(text(token));
         self.add(Member { name: name.into(), rights, invitation, token, ..Member::default() })
     }
@@ -372,7 +372,7 @@ impl Members {
             Some(member) if member.revoked => {
                 refused("was revoked: `dfs-server invite NAME --certified` restores access")
             }
-            Some(member) if !member.is_vouched_for() => {
+            Some(member) if !member.is_external() => {
                 refused("was invited and must use the certificate from that invitation")
             }
             Some(member) => Ok(member),

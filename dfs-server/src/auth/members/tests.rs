@@ -32,7 +32,7 @@ fn invitation_is_valid_for_one_key_until_it_expires() {
 
 #[test]
 fn member_may_use_its_last_certificates() {
-    let invitation = Some(Invited { secret: String::new(), until: 0, key: None });
+    let invitation = Some(InvitationRecord { secret: String::new(), until: 0, key: None });
     let mut member = Member { invitation, ..Member::default() };
     for number in 0..6 {
         member.add_certificate(&Pin([number; 32]), 100 + u64::from(number), 10);

@@ -2,7 +2,7 @@
 //! the next run removes what a failed or killed run has left.
 
 use crate::storage::datadir::{self, DataDir, FORMAT_FILE, META, OBJECTS};
-use crate::storage::disk::{failed, sync_folder};
+use crate::storage::disk::{failed, sync_directory};
 use dfs_core::data_folder::LOCK;
 use dfs_core::{Code, FsError, Result};
 use std::fs::{self, DirBuilder, File};
@@ -56,7 +56,7 @@ impl Target {
             self.0.set_secured()?;
         }
         fs::remove_file(path.join(MARKER)).map_err(|e| failed(format!("remove {MARKER}"), &e))?;
-        sync_folder(path)
+        sync_directory(path)
     }
 }
 

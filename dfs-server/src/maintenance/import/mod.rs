@@ -8,8 +8,8 @@ mod note;
 mod source;
 
 use crate::nameserver::NameServer;
-use crate::nameserver::guests::Guest;
-use crate::paths::{Filter, Paths, Place, Storing, User};
+use crate::nameserver::guests::EphemeralSession;
+use crate::paths::{Filter, Paths, Place, StoreOptions, User};
 use crate::storage::datadir::DataDir;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind, SetTime};
@@ -47,8 +47,9 @@ pub async fn run(server: &Arc<NameServer>, data: &DataDir, wanted: Option<&Path>
     data.note_import(&note.encode())?;
     tracing::info!("importing the files of {}", note.source.display());
     let files = import.all(&note.source).await?;
-    let guest = Guest::enter_as_is(server, import.user.who.clone(), &import.user.client)?;
-    server.flush_for(&guest.caller()).await?;
+    let session =
+        EphemeralSession::open_unsquashed(server, import.user.who.clone(), &import.user.client)?;
+    server.flush_for(&session.caller()).await?;
     note.done = true;
     data.note_import(&note.encode())?;
     tracing::info!(files, "imported the files of {}", note.source.display());
@@ -158,7 +159,7 @@ impl Import {
     /// The entries of a source directory, each with its existing counterpart.
     async fn offers(&self, from: PathBuf, to: Vec<Name>) -> Result<Vec<Offer>> {
         let dir = from.clone();
-        let items = self.paths.server().beside(async move { source::inside(&dir) });
+        let items = self.paths.server().spawn_blocking(async move { source::inside(&dir) });
         let cut = |_| FsError::new(Code::Io, "reading a directory was interrupted");
         let (items, mut there) = (items.await.map_err(cut)??, self.inside(&to).await?);
         let offer = |item: Item| {
@@ -220,7 +221,7 @@ impl Import {
                 Some(SetTime::To(mtime)) => Some(mtime),
                 _ => None,
             };
-            let how = Storing { mode: 0o600, mtime, set, ..Storing::default() };
+            let how = StoreOptions { mode: 0o600, mtime, set, ..StoreOptions::default() };
             let mut content = Content::new(server, offer.from.clone(), meta.len());
             Box::pin(self.paths.store(&self.user, place, how, &mut content)).await?;
         }

@@ -105,7 +105,7 @@ impl Source for Content {
             return Ok(None);
         }
         let (path, file, expected) = (self.path.clone(), self.file.take(), self.left.min(PIECE));
-        let read = self.server.beside(async move {
+        let read = self.server.spawn_blocking(async move {
             let read = || -> io::Result<_> {
                 let file = file.map_or_else(|| File::open(&path), Ok)?;
                 // One extra byte, so that detecting the end needs no reallocation.

@@ -15,7 +15,7 @@ use std::thread::ThreadId;
 
 /// A recorded call to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
+enum DiskCall {
     Commit(Durability),
     Flush,
 }
@@ -23,7 +23,7 @@ enum Asked {
 #[derive(Default)]
 struct Disk {
     store: MemoryStore,
-    asked: Mutex<Vec<Asked>>,
+    calls: Mutex<Vec<DiskCall>>,
     /// If set, every call fails with this code.
     broken: Mutex<Option<Code>>,
     /// How long a commit takes.
@@ -33,18 +33,18 @@ struct Disk {
 }
 
 impl Disk {
-    fn note(&self, asked: Asked) -> Result<()> {
+    fn note(&self, calls: DiskCall) -> Result<()> {
         match *self.broken.lock().unwrap() {
             Some(code) => Err(FsError::from(code)),
             None => {
-                self.asked.lock().unwrap().push(asked);
+                self.calls.lock().unwrap().push(calls);
                 Ok(())
             }
         }
     }
 
-    fn last(&self) -> Option<Asked> {
-        self.asked.lock().unwrap().last().copied()
+    fn last(&self) -> Option<DiskCall> {
+        self.calls.lock().unwrap().last().copied()
     }
 
     fn break_with(&self, code: Option<Code>) {
@@ -92,13 +92,13 @@ impl MetaStore for Disk {
         self.store.inodes()
     }
     fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, durability: Durability) -> Result<()> {
-        self.note(Asked::Commit(durability))?;
+        self.note(DiskCall::Commit(durability))?;
         // Simulated disk latency.
         std::thread::sleep(*self.pause.lock().unwrap());
         self.store.commit(epoch, seq, batch, durability)
     }
     fn flush(&self) -> Result<()> {
-        self.note(Asked::Flush)
+        self.note(DiskCall::Flush)
     }
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
         self.store.each_object(each)
@@ -152,7 +152,7 @@ fn start(durability: Durability) -> Setting {
 
 impl Setting {
     /// Runs the work, and returns the last call to the store at the time it completed.
-    fn run(&self, work: Work) -> Result<Option<Asked>> {
+    fn run(&self, work: Work) -> Result<Option<DiskCall>> {
         let (answer, answered) = sync_channel(1);
         let disk = Arc::clone(&self.disk);
         self.committer.submit(work, move |done| {
@@ -197,13 +197,13 @@ fn relaxed_change_is_durable_when_flush_completes() {
     let setting = start(Durability::Relaxed);
     for round in 0..20 {
         let before = setting.run(rows(round)).unwrap();
-        assert_eq!(before, Some(Asked::Commit(Durability::Relaxed)));
-        assert_eq!(setting.run(Work::Flush).unwrap(), Some(Asked::Flush));
+        assert_eq!(before, Some(DiskCall::Commit(Durability::Relaxed)));
+        assert_eq!(setting.run(Work::Flush).unwrap(), Some(DiskCall::Flush));
     }
     // Nothing new: no flush is due.
-    let asked = setting.disk.asked.lock().unwrap().len();
+    let calls = setting.disk.calls.lock().unwrap().len();
     setting.run(Work::Flush).unwrap();
-    assert_eq!(setting.disk.asked.lock().unwrap().len(), asked);
+    assert_eq!(setting.disk.calls.lock().unwrap().len(), calls);
 }
 
 #[test]
@@ -217,27 +217,27 @@ fn failed_relaxed_flush_is_reported_and_retried() {
     setting.run(rows(3)).unwrap();
     setting.disk.break_with(Some(Code::Io));
     // The 10 ms background flush may have run before the disk failed.
-    let flushed = setting.disk.last() == Some(Asked::Flush);
+    let flushed = setting.disk.last() == Some(DiskCall::Flush);
     assert!(flushed || setting.run(Work::Flush).is_err());
     setting.disk.break_with(None);
     setting.run(Work::Flush).unwrap();
-    assert_eq!(setting.disk.last(), Some(Asked::Flush));
+    assert_eq!(setting.disk.last(), Some(DiskCall::Flush));
 }
 
 #[test]
 fn relaxed_numbers_are_durable_before_they_are_allocated() {
     let setting = start(Durability::Relaxed);
-    let strict = Some(Asked::Commit(Durability::Strict));
+    let strict = Some(DiskCall::Commit(Durability::Strict));
     assert_eq!(setting.run(Work::Version).unwrap(), strict);
-    let asked = setting.disk.asked.lock().unwrap().len();
+    let calls = setting.disk.calls.lock().unwrap().len();
     setting.run(Work::Version).unwrap();
-    assert_eq!(setting.disk.asked.lock().unwrap().len(), asked, "one record is for many numbers");
+    assert_eq!(setting.disk.calls.lock().unwrap().len(), calls, "one record is for many numbers");
 }
 
 #[test]
 fn strict_change_is_durable_when_it_completes() {
     let setting = start(Durability::Strict);
-    let strict = Some(Asked::Commit(Durability::Strict));
+    let strict = Some(DiskCall::Commit(Durability::Strict));
     assert_eq!(setting.run(rows(1)).unwrap(), strict);
     assert_eq!(setting.run(Work::Flush).unwrap(), strict, "it needs no flush");
 }
@@ -311,7 +311,7 @@ fn inline_relaxed_commit_is_flushed_soon() {
             waited(&setting.committer, rows(round));
         }
         let end = Instant::now() + Duration::from_secs(60);
-        while setting.disk.last() != Some(Asked::Flush) {
+        while setting.disk.last() != Some(DiskCall::Flush) {
             assert!(Instant::now() < end, "no flush in round {round}");
             std::thread::yield_now();
         }
@@ -347,7 +347,7 @@ fn relaxed_commit_waits_for_the_disk_only_on_sync() {
                 answer: None,
                 rows: Default::default(),
             };
-            assert_eq!(setting.run(work).unwrap(), Some(Asked::Commit(want)), "{later}");
+            assert_eq!(setting.run(work).unwrap(), Some(DiskCall::Commit(want)), "{later}");
         }
     }
 }
@@ -377,14 +377,14 @@ fn strict_namespace_change_is_durable_before_the_reply() {
     ];
     for op in changes {
         let verb = op.verb();
-        assert_eq!(run(&setting, op), Some(Asked::Commit(Durability::Strict)), "{verb}");
+        assert_eq!(run(&setting, op), Some(DiskCall::Commit(Durability::Strict)), "{verb}");
     }
     // Allocating a number forces no flush, but the 10 ms background flush may precede it.
     let setting = with_root(Durability::Relaxed);
     setting.run(Work::Version).unwrap();
     let alone = (0..100).any(|n| {
         run(&setting, Arc::new(op::Mkdir { dir, name: name(&n.to_string()), mode, made: None }));
-        setting.run(Work::Version).unwrap() == Some(Asked::Commit(Durability::Relaxed))
+        setting.run(Work::Version).unwrap() == Some(DiskCall::Commit(Durability::Relaxed))
     });
     assert!(alone, "a number waited for a flush");
 }

@@ -2,7 +2,7 @@
 
 use super::{Effect, Machines};
 use crate::nameserver::guests;
-use crate::nameserver::journal::{Fact, Then};
+use crate::nameserver::journal::{Continuation, Entry};
 use dfs_core::session::{self, LostItem};
 use dfs_core::{BootTime, SessionId, grant, hub, lock};
 use std::collections::VecDeque;
@@ -19,7 +19,7 @@ impl Machines {
             session::Effect::JournalClose { sid, reason } => self.closed(sid, reason),
             session::Effect::JournalLost { sid, item } if self.is_remembered(sid) => {
                 tracing::warn!(session = %sid, ?item, "revoked from a session");
-                self.record(Fact::Lost(sid, item), Then::Nothing);
+                self.record(Entry::Lost(sid, item), Continuation::Nothing);
             }
             session::Effect::JournalLost { .. } => {}
             session::Effect::Lapsed { sid } => {
@@ -82,7 +82,7 @@ impl Machines {
         if !guests::is_ephemeral_client(&session.uuid) {
             self.reserved.inherit(sid, session.uuid);
             self.rows.insert(sid, session.clone());
-            self.record(Fact::Open(session), Then::Nothing);
+            self.record(Entry::Open(session), Continuation::Nothing);
             self.queue_hub(now, hub::Event::Activate { session: sid }, queue);
         }
     }
@@ -97,7 +97,7 @@ impl Machines {
             let dirs = delegations.filter_map(|(dir, holder)| (holder == sid).then_some(dir));
             self.reserved.leave(sid, row.uuid, dirs);
         }
-        self.record(Fact::Close(sid), Then::Nothing);
+        self.record(Entry::Close(sid), Continuation::Nothing);
     }
 
     /// Ends the grace period and starts accepting changes.
@@ -129,7 +129,7 @@ impl Machines {
         change(row);
         if *row != before {
             let row = row.clone();
-            self.record(Fact::Open(row), Then::Nothing);
+            self.record(Entry::Open(row), Continuation::Nothing);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::intents::Intents;
 use super::{Context, Flush, Op, Outcome, Txn, Verdict, holders};
-use crate::nameserver::resolve::STANDING;
+use crate::nameserver::resolve::PERSISTENT_LOCK_XATTR;
 use crate::storage::metadata::Read;
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::{Code, FsError, Ino, Result};
@@ -41,7 +41,7 @@ impl Op for BreakLocks {
     }
 
     fn effect(&self, _: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        txn.batch.xattrs.insert((self.ino, STANDING.to_vec()), None);
+        txn.batch.xattrs.insert((self.ino, PERSISTENT_LOCK_XATTR.to_vec()), None);
         Ok(Outcome::default())
     }
 }

@@ -22,6 +22,7 @@ mod mkdir;
 mod mknod;
 mod node;
 mod outcome;
+mod persistent_lock;
 mod removexattr;
 mod rename;
 mod repair;
@@ -30,7 +31,6 @@ mod rules;
 mod session;
 mod setattr;
 mod setxattr;
-mod standing;
 mod symlink;
 #[cfg(test)]
 pub(in crate::nameserver) mod tests;
@@ -54,6 +54,7 @@ pub use make_file::MakeFile;
 pub use mkdir::Mkdir;
 pub use mknod::Mknod;
 pub use node::root;
+pub use persistent_lock::{PERSISTENT_LOCKS_USED_KEY, SetPersistentLock, holders, lock_conflict};
 pub use removexattr::RemoveXattr;
 pub use rename::Rename;
 pub use repair::Repair;
@@ -61,13 +62,19 @@ pub use rmdir::Rmdir;
 pub use session::{close_session, keep_answer, open_session, record_loss};
 pub use setattr::SetAttributes;
 pub use setxattr::{SetXattr, XattrMode};
-pub use standing::{EVER_STOOD, Stand, holders, in_the_way};
 pub use symlink::Symlink;
 pub use transaction::{Change, Condition, Content, Expected, Transaction};
 pub use truncate::Truncate;
 pub use unlink::Unlink;
 pub use unnamed::{CreateUnnamed, LinkUnnamed};
 pub use write::Write;
+
+#[deprecated]
+#[doc(hidden)]
+pub use {
+    PERSISTENT_LOCKS_USED_KEY as EVER_STOOD, SetPersistentLock as Stand,
+    lock_conflict as in_the_way,
+};
 
 use crate::nameserver::resolve::Context;
 use crate::storage::metadata::{Batch, Overlay, Read};

@@ -38,7 +38,7 @@ impl SetXattr {
     /// `Exists` or `NoData` by the mode; `NoSpace` if the inode would have too many or too large
     /// attributes.
     fn check_others(&self, view: &dyn Read) -> Result<()> {
-        let all = resolve::given(view, self.ino)?;
+        let all = resolve::visible_xattrs(view, self.ino)?;
         let exists = all.iter().any(|(name, _)| *name == self.name);
         let wrong = match self.mode {
             XattrMode::Create | XattrMode::Never if exists => Some(Code::Exists),

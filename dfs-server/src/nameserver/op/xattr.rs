@@ -62,7 +62,7 @@ pub(super) fn put(
         return Ok(());
     }
     txn.batch.xattrs.insert((attr.ino, name.to_vec()), value);
-    attr.has_xattrs = !resolve::given(&txn.view(), attr.ino)?.is_empty();
+    attr.has_xattrs = !resolve::visible_xattrs(&txn.view(), attr.ino)?.is_empty();
     Ok(())
 }
 

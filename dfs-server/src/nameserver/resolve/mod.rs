@@ -18,6 +18,10 @@ pub use list::{Page, list};
 pub use number::{demand_path, demand_session_path, searches_all};
 pub use place::{Place, no_directory};
 
+#[deprecated]
+#[doc(hidden)]
+pub use {PERSISTENT_LOCK_XATTR as STANDING, visible_xattrs as given};
+
 use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::{
     self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials, EXEC, Openers, READ, WRITE,
@@ -55,16 +59,16 @@ pub fn attr(view: &dyn Read, ino: Ino) -> Result<Attr> {
 /// The attributes and all extended attributes of an inode, without a permission check. The client's
 /// kernel decides which caller sees which (xattr(7)). Fails with `Stale`.
 pub fn xattrs(view: &dyn Read, ino: Ino) -> Result<(Attr, Xattrs)> {
-    Ok((attr(view, ino)?, given(view, ino)?))
+    Ok((attr(view, ino)?, visible_xattrs(view, ino)?))
 }
 
 /// The name of the row with a file's persistent lock holders. It is not a valid xattr name.
-pub const STANDING: &[u8] = b"dfs.standing";
+pub const PERSISTENT_LOCK_XATTR: &[u8] = b"dfs.standing";
 
 /// The extended attributes of an inode, without the persistent lock row.
-pub fn given(view: &dyn Read, ino: Ino) -> Result<Xattrs> {
+pub fn visible_xattrs(view: &dyn Read, ino: Ino) -> Result<Xattrs> {
     let mut all = view.xattrs(ino)?;
-    all.retain(|(name, _)| name != STANDING);
+    all.retain(|(name, _)| name != PERSISTENT_LOCK_XATTR);
     Ok(all)
 }
 

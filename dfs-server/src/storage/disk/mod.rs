@@ -28,7 +28,7 @@ fn code_of(err: &io::Error) -> Code {
 
 /// Makes changes to the entries of `folder` durable. Syncing a file does not sync its directory
 /// entry (fsync(2)).
-pub(crate) fn sync_folder(folder: &Path) -> Result<()> {
+pub(crate) fn sync_directory(folder: &Path) -> Result<()> {
     File::open(folder)
         .and_then(|f| f.sync_all())
         .map_err(|e| failed(format_args!("sync directory {}", folder.display()), &e))

@@ -5,7 +5,7 @@ pub const INO_LIMIT: &str = "ino_limit";
 /// Content versions below this one may be in use.
 pub const VER_LIMIT: &str = "maxver";
 /// Set once the first persistent lock has been taken.
-pub const EVER_STOOD: &str = "standing";
+pub const PERSISTENT_LOCKS_USED_KEY: &str = "standing";
 /// The last leader epoch whose reference counts were complete.
 pub const COUNTED_EPOCH: &str = "counted_epoch";
 /// 1 while deletion is suspended.

@@ -51,7 +51,7 @@ pub fn salvage(path: &Path, numbers: &[(&'static str, u64)]) -> Result<String> {
     // All connections are closed, so both databases are single files.
     remove(&[with_suffix(path, "-wal")])?;
     fs::rename(&new, path).map_err(|e| disk::failed("install the salvaged database", &e))?;
-    disk::sync_folder(directory_of(path))?;
+    disk::sync_directory(directory_of(path))?;
     remove(&logged::paths(path))?;
     Ok(format!(
         "{report}the previous files are in {}\nstart the server and run `dfs fsck`; nothing is \
@@ -77,8 +77,8 @@ fn keep_copy(path: &Path) -> Result<PathBuf> {
     };
     copy()
         .map_err(|e| disk::failed(format_args!("copy the metadata to {}", kept.display()), &e))?;
-    disk::sync_folder(&kept)?;
-    disk::sync_folder(directory_of(path))?;
+    disk::sync_directory(&kept)?;
+    disk::sync_directory(directory_of(path))?;
     Ok(kept)
 }
 

@@ -121,9 +121,9 @@ impl ObjectStore {
             return Err(FsError::new(Code::Io, text));
         }
         let temp = dir.join(TEMP);
-        make_folder(&temp)?;
+        make_directory(&temp)?;
         let repair = remove_temps(&temp)?;
-        disk::sync_folder(dir)?;
+        disk::sync_directory(dir)?;
         let inner = Inner {
             dir: dir.to_path_buf(),
             options,
@@ -183,7 +183,7 @@ impl ObjectStore {
         }
         leaves.sort_unstable();
         leaves.dedup();
-        leaves.into_iter().try_for_each(|leaf| disk::sync_folder(&self.leaf_path(leaf)))
+        leaves.into_iter().try_for_each(|leaf| disk::sync_directory(&self.leaf_path(leaf)))
     }
 
     /// Bytes available for new objects. Fails with `Io`.
@@ -214,17 +214,17 @@ impl ObjectStore {
         let path = self.leaf_path(leaf);
         let above = path.parent().expect("a leaf is two levels down");
         if !folders[name::beside(leaf)].contains(&true) {
-            make_folder(above)?;
-            disk::sync_folder(&self.inner.dir)?;
+            make_directory(above)?;
+            disk::sync_directory(&self.inner.dir)?;
         }
-        make_folder(&path)?;
-        disk::sync_folder(above)?;
+        make_directory(&path)?;
+        disk::sync_directory(above)?;
         folders[usize::from(leaf)] = true;
         Ok(())
     }
 }
 
-fn make_folder(path: &Path) -> Result<()> {
+fn make_directory(path: &Path) -> Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Err(err) if err.kind() != io::ErrorKind::AlreadyExists => {
             Err(disk::failed(format_args!("create {}", path.display()), &err))

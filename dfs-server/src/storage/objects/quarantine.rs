@@ -4,7 +4,7 @@
 //! each is in exactly one place after a crash.
 
 use super::read::Sealed;
-use super::{ObjectStore, make_folder, name};
+use super::{ObjectStore, make_directory, name};
 use crate::storage::disk;
 use dfs_core::Result;
 use dfs_core::extent::ObjectName;
@@ -60,7 +60,7 @@ impl ObjectStore {
     pub fn quarantine(&self, name: ObjectName, now_s: i64) -> Result<()> {
         let mut totals = self.quarantine_lock();
         *totals = None;
-        make_folder(&self.inner.dir.join(QUARANTINE))?;
+        make_directory(&self.inner.dir.join(QUARANTINE))?;
         let moved = fs::rename(self.path_of(name), self.quarantine_path(name, now_s));
         found(moved, "quarantine", name).map(drop)
     }
@@ -82,7 +82,7 @@ impl ObjectStore {
         let mut totals = self.quarantine_lock();
         *totals = None;
         let restored = found(fs::rename(from, self.path_of(name)), "restore", name)?;
-        disk::sync_folder(&self.leaf_path(leaf)).map(|()| restored)
+        disk::sync_directory(&self.leaf_path(leaf)).map(|()| restored)
     }
 
     /// Deletes a quarantined object; false if it is not in quarantine.

@@ -164,7 +164,7 @@ impl Writer {
         store.ensure_leaf(leaf)?;
         let sealed = self.seal()?;
         if strict {
-            return disk::sync_folder(&store.leaf_path(leaf));
+            return disk::sync_directory(&store.leaf_path(leaf));
         }
         let full = {
             let unsynced = &store.inner.unsynced;

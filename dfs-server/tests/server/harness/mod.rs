@@ -84,7 +84,7 @@ impl Running {
                 .await
                 .unwrap();
         });
-        let tasks = vec![serve, tokio::spawn(server.clone().keep_time())];
+        let tasks = vec![serve, tokio::spawn(server.clone().run_timers())];
         Running {
             url,
             server: Some(server),

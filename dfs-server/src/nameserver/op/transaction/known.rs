@@ -57,7 +57,7 @@ impl Known {
     }
 
     /// Adds the invalidations of one operation.
-    pub fn tells(&mut self, items: Vec<Item>) {
+    pub fn add_items(&mut self, items: Vec<Item>) {
         for item in items.into_iter().filter(|item| !is_new(item.ino())) {
             match item {
                 Item::DirNames { dir, names } => self.names.entry(dir).or_default().extend(names),

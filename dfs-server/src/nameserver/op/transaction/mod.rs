@@ -95,7 +95,7 @@ impl Transaction {
         for place in change.places() {
             known.relies_on(cx, &txn.view(), place);
         }
-        let outcome = carry_out(&*change.op(cx, &txn.view())?, cx, txn, known)?;
+        let outcome = execute(&*change.op(cx, &txn.view())?, cx, txn, known)?;
         let Some(object) = outcome.object else { return Ok(()) };
         if outcome.created {
             made.insert(object.ino);
@@ -103,7 +103,7 @@ impl Transaction {
         match change {
             Change::Store { content, .. } if outcome.created => {
                 let commit = content.commit(cx, &object, true);
-                carry_out(&commit, cx, txn, known).map(drop)
+                execute(&commit, cx, txn, known).map(drop)
             }
             Change::Store { .. } if !made.contains(&object.ino) => {
                 known.written.insert(object.ino);
@@ -114,17 +114,12 @@ impl Transaction {
     }
 }
 
-fn carry_out(
-    op: &dyn Op,
-    cx: &Context<'_>,
-    txn: &mut Txn<'_>,
-    known: &mut Known,
-) -> Result<Outcome> {
+fn execute(op: &dyn Op, cx: &Context<'_>, txn: &mut Txn<'_>, known: &mut Known) -> Result<Outcome> {
     known.touches(op.intents(cx, &txn.view())?);
     match op.check(cx, &txn.view())? {
         Verdict::Done(outcome) => Ok(outcome),
         Verdict::Change(items) => {
-            known.tells(items);
+            known.add_items(items);
             known.displaced.extend(op.displaced(cx, &txn.view())?);
             let outcome = op.effect(cx, txn)?;
             known.moved_from.extend(&outcome.moved_from);

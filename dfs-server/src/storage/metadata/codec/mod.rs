@@ -5,7 +5,7 @@
 
 pub(crate) mod attr;
 mod count;
-pub(crate) mod standing;
+pub(crate) mod persistent_lock;
 pub(super) mod stripe;
 
 use super::rows::{Dentry, Inode, LostRow, SessionRow, Stripe};

@@ -61,7 +61,7 @@ struct Shared<S> {
     applying: Mutex<()>,
     log: Mutex<Log>,
     state: RwLock<State>,
-    wish: Mutex<Wish>,
+    wish: Mutex<LeaseRequest>,
     wished: Condvar,
     /// A write or sync has failed, so the on-disk state is unknown (fsync(2), "EIO").
     broken: AtomicBool,
@@ -93,14 +93,14 @@ impl State {
 
 /// Pending work for the background thread.
 #[derive(Default)]
-struct Wish {
+struct LeaseRequest {
     /// When the oldest pending rows were committed.
     rows_since: Option<Instant>,
     now: bool,
     closed: bool,
 }
 
-impl Wish {
+impl LeaseRequest {
     /// Records that all pending rows are being applied.
     fn done(&mut self) {
         (self.rows_since, self.now) = (None, false);
@@ -153,7 +153,7 @@ impl<S: MetaStore> Shared<S> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wish(&self) -> MutexGuard<'_, Wish> {
+    fn wish(&self) -> MutexGuard<'_, LeaseRequest> {
         self.wish.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -341,7 +341,7 @@ impl<S: MetaStore> Shared<S> {
 
     /// Sleeps after a failure, until the retry is due or the store shuts down.
     fn pause(&self) {
-        let open = |wish: &mut Wish| !wish.closed;
+        let open = |wish: &mut LeaseRequest| !wish.closed;
         let waited = self.wished.wait_timeout_while(self.wish(), RETRY, open);
         let mut wish = waited.unwrap_or_else(PoisonError::into_inner).0;
         wish.now = true;

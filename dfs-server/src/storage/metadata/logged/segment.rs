@@ -61,7 +61,7 @@ impl Log {
             make_room(&files[n], room).map_err(failed)
         };
         let rooms = [make(0)?, make(1)?];
-        disk::sync_folder(directory_of(base))?;
+        disk::sync_directory(directory_of(base))?;
         Ok(Log {
             direct: [0, 1].map(|n: usize| disk::open_durable(&paths[n]).ok()),
             paths,

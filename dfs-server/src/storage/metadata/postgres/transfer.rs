@@ -11,7 +11,7 @@ use super::schema::{self, Contents};
 use super::{PostgresStore, table};
 use crate::storage::disk::Space;
 use crate::storage::metadata::codec::stripe;
-use crate::storage::metadata::number_names::{COUNTED_EPOCH, EVER_STOOD, MOVED};
+use crate::storage::metadata::number_names::{COUNTED_EPOCH, MOVED, PERSISTENT_LOCKS_USED_KEY};
 use crate::storage::metadata::{Batch, Durability, MetaStore, Read, Row, SqliteStore};
 use dfs_core::extent::{Extent, ObjectName};
 use dfs_core::{Code, FsError, Ino, Result, Seq};
@@ -179,7 +179,7 @@ async fn begin_import(connection: &Connection, key: [u8; 16]) -> Result<Position
 
 fn read_all(source: &SqliteStore, rows: &mut Batcher) -> Result<()> {
     // A persistent lock is a row of the same table, which `has_xattrs` does not announce.
-    let may_be_locked = source.number(EVER_STOOD)?.is_some();
+    let may_be_locked = source.number(PERSISTENT_LOCKS_USED_KEY)?.is_some();
     let mut add = |row: Row| {
         if let Row::Inode(inode) = &row
             && (inode.attr.has_xattrs || may_be_locked)

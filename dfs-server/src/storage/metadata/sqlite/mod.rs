@@ -30,11 +30,11 @@ mod connect;
 #[cfg(test)]
 mod corruption_tests;
 mod counts;
-mod moment;
 mod open;
 mod read;
 pub(super) mod salvage;
 pub(super) mod schema;
+mod snapshot;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -141,11 +141,11 @@ impl Readers {
         Readers { state, returned: Condvar::new() }
     }
 
-    fn lend(&self) -> Lent<'_> {
+    fn lend(&self) -> PooledReader<'_> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             if let Some(connection) = state.idle.pop() {
-                return Lent { connection: Some(connection), readers: self };
+                return PooledReader { connection: Some(connection), readers: self };
             }
             state.waiting += 1;
             state = self.returned.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -155,12 +155,12 @@ impl Readers {
 }
 
 /// A connection borrowed from the pool; returned on drop.
-struct Lent<'a> {
+struct PooledReader<'a> {
     connection: Option<Connection>,
     readers: &'a Readers,
 }
 
-impl Deref for Lent<'_> {
+impl Deref for PooledReader<'_> {
     type Target = Connection;
 
     fn deref(&self) -> &Connection {
@@ -168,7 +168,7 @@ impl Deref for Lent<'_> {
     }
 }
 
-impl Drop for Lent<'_> {
+impl Drop for PooledReader<'_> {
     fn drop(&mut self) {
         let mut state = self.readers.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.idle.extend(self.connection.take());

@@ -23,7 +23,9 @@ impl SqliteStore {
         check_or_make(&writer, path)?;
         set_up_writer(&writer).map_err(|e| failed("set up the write connection", &e))?;
         // Make the directory entries of the database and its WAL durable.
-        disk::sync_folder(path.parent().filter(|p| *p != Path::new("")).unwrap_or(Path::new(".")))?;
+        disk::sync_directory(
+            path.parent().filter(|p| *p != Path::new("")).unwrap_or(Path::new(".")),
+        )?;
         let mut readers = Vec::with_capacity(READERS);
         for _ in 0..READERS {
             readers.push(connect_reader(path)?);

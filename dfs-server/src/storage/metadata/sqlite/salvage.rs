@@ -4,7 +4,7 @@ use super::connect::connect;
 use super::open::check_or_make;
 use super::schema::{Leader, loaded, stored};
 use super::tables::{self, Table, bind_columns};
-use super::{failed, moment, read};
+use super::{failed, read, snapshot};
 use dfs_core::{Code, FsError, Result};
 use rusqlite::{Connection, Row, params};
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ const INO_MARGIN: u64 = 1 << 24;
 pub(in crate::storage::metadata) fn check(path: &Path) -> Result<Vec<String>> {
     let (conn, mut found) = (connect(path, CACHE_KIB)?, Vec::new());
     check_or_make(&conn, path)?;
-    moment::walk(&conn, &mut |row| found.extend(row.err().map(|error| error.message)))?;
+    snapshot::walk(&conn, &mut |row| found.extend(row.err().map(|error| error.message)))?;
     Ok(found)
 }
 

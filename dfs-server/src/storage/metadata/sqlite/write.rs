@@ -1,7 +1,7 @@
 //! Commits, on the one write connection.
 
 use super::schema::{self, Leader, kind_number, runs, stored};
-use super::{SqliteStore, Transaction, counts, failed, moment, read, tables};
+use super::{SqliteStore, Transaction, counts, failed, read, snapshot, tables};
 use crate::storage::disk;
 use crate::storage::metadata::codec::stripe;
 use crate::storage::metadata::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row};
@@ -134,11 +134,11 @@ impl MetaStore for SqliteStore {
     }
 
     fn each_row(&self, each: &mut dyn FnMut(Result<Row>)) -> Result<()> {
-        moment::each_row(self, each)
+        snapshot::each_row(self, each)
     }
 
     fn copy_to(&self, path: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
-        moment::copy(self, path, each)
+        snapshot::copy(self, path, each)
     }
 }
 

@@ -5,8 +5,8 @@
 
 use super::authority::{Kind, subject_of};
 use super::channel::{self, Encrypted};
-use super::resolver::{self, Present};
-use super::{Audit, Peer, Porter};
+use super::resolver::{self, CurrentCertificate};
+use super::{Audit, Authenticator, Peer};
 use crate::storage::datadir::DataDir;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
@@ -22,17 +22,17 @@ use std::time::{Duration, SystemTime};
 const ANSWER: Duration = Duration::from_secs(10);
 
 /// The identity and TLS configuration of a file store that has joined a cluster.
-pub struct Joined {
+pub struct StoreIdentity {
     place: Place,
-    own: Arc<Present>,
+    own: Arc<CurrentCertificate>,
     authority: CertificateDer<'static>,
     tls: Arc<ServerConfig>,
     audit: Audit,
 }
 
-impl Joined {
+impl StoreIdentity {
     /// Loads the identity of a data directory. Fails with `NotFound` if it never joined.
-    pub fn open(data: &DataDir, audit: Audit) -> Result<Arc<Joined>> {
+    pub fn open(data: &DataDir, audit: Audit) -> Result<Arc<StoreIdentity>> {
         let place = || Place::new(data.security());
         let text = || {
             format!(
@@ -42,10 +42,10 @@ impl Joined {
             )
         };
         let identity = place().find()?.ok_or_else(|| FsError::new(Code::NotFound, text()))?;
-        let own = Present::of_store(place())?;
+        let own = CurrentCertificate::of_store(place())?;
         let authority = identity.authority;
         let tls = resolver::config(own.clone(), None, std::slice::from_ref(&authority))?;
-        Ok(Arc::new(Joined { place: place(), own, authority, tls: Arc::new(tls), audit }))
+        Ok(Arc::new(StoreIdentity { place: place(), own, authority, tls: Arc::new(tls), audit }))
     }
 
     /// The connectors to the other servers.
@@ -67,7 +67,7 @@ impl Joined {
     }
 }
 
-impl Porter for Joined {
+impl Authenticator for StoreIdentity {
     fn tls(&self) -> Arc<ServerConfig> {
         self.tls.clone()
     }

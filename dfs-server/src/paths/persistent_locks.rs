@@ -9,29 +9,35 @@ impl Paths {
     /// Takes an exclusive (`write`) or shared lock, waiting for conflicts to end. Errors:
     /// `NotFound`, `AccessDenied`; after `wait`, `WouldBlock`, or `Busy` if the file is being
     /// written.
-    pub async fn stand(&self, user: &User, ino: Ino, write: bool, wait: Duration) -> Result<()> {
-        let guest = self.guest(user)?;
-        self.find(&guest, &Place::File(ino)).await?;
-        self.server.stand(&guest, ino, write, wait).await
+    pub async fn lock_persistent(
+        &self,
+        user: &User,
+        ino: Ino,
+        write: bool,
+        wait: Duration,
+    ) -> Result<()> {
+        let session = self.session(user)?;
+        self.find(&session, &Place::File(ino)).await?;
+        self.server.lock_persistent(&session, ino, write, wait).await
     }
 
     /// Releases one lock of this user and client. Errors: `Fenced` if there is none.
-    pub async fn unstand(&self, user: &User, ino: Ino) -> Result<()> {
-        self.server.unstand(&self.guest(user)?, ino).await
+    pub async fn unlock_persistent(&self, user: &User, ino: Ino) -> Result<()> {
+        self.server.unlock_persistent(&self.session(user)?, ino).await
     }
 
     /// Removes all persistent locks of a file and returns their holders. The caller must have
     /// checked that the user is an administrator. Errors: `NotFound`; `Invalid` without a lock.
     pub async fn break_locks(&self, user: &User, place: &Place) -> Result<Holders> {
-        let guest = self.guest(user)?;
-        let ino = self.find(&guest, place).await?.ino;
-        self.server.break_locks(&guest, ino).await
+        let session = self.session(user)?;
+        let ino = self.find(&session, place).await?.ino;
+        self.server.break_locks(&session, ino).await
     }
 
     /// The holders of a file's lock. Errors: `NotFound`.
-    pub async fn standing(&self, user: &User, ino: Ino) -> Result<Holders> {
-        let guest = self.guest(user)?;
-        self.find(&guest, &Place::File(ino)).await?;
-        self.server.standing(&guest.caller(), ino)
+    pub async fn persistent_holders(&self, user: &User, ino: Ino) -> Result<Holders> {
+        let session = self.session(user)?;
+        self.find(&session, &Place::File(ino)).await?;
+        self.server.persistent_holders(&session.caller(), ino)
     }
 }

@@ -4,7 +4,7 @@
 //! This is stored in the user's member record, so it survives restarts, is replicated to standbys
 //! and ends with `revoke`.
 
-use super::{Admitted, Member, Security, machine, no_program, now};
+use super::{AuthenticatedMember, Member, Security, machine, no_program, now};
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Result};
 use dfs_tls::{Shown, Ticket};
@@ -47,11 +47,16 @@ impl Security {
 
     /// Verifies a ticket that a host presents on a connection with this binding. Blocks on a helper
     /// process. Fails with `NotPermitted`.
-    pub fn introduce(&self, by: &Admitted, token: &[u8], binding: &[u8]) -> Result<Introduction> {
+    pub fn introduce(
+        &self,
+        by: &AuthenticatedMember,
+        token: &[u8],
+        binding: &[u8],
+    ) -> Result<Introduction> {
         let introduced = Shown::by(token, binding).map_err(no_program).and_then(|shown| {
             let user = self.note_user(by, &shown)?;
             if !self.users_of(&by.name).contains(&user) {
-                self.look_again();
+                self.reload_members();
             }
             let lasts = Duration::from_secs(shown.until.saturating_sub(now()));
             Ok(Introduction { user, lasts, token: shown.token })
@@ -69,7 +74,7 @@ impl Security {
         self.members.enter_principal(&shown.principal, &shown.user)
     }
 
-    fn note_user(&self, by: &Admitted, shown: &Shown) -> Result<Credentials> {
+    fn note_user(&self, by: &AuthenticatedMember, shown: &Shown) -> Result<Credentials> {
         let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
         let mut member = self.member_of(shown)?;
         let (own, host) = (&member.rights, &by.rights);

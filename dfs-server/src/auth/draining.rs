@@ -11,16 +11,16 @@ use tonic::transport::server::Connected;
 /// soon as a write fails. This wrapper discards failed writes instead, so the peer's death shows
 /// only after all its bytes were read.
 #[derive(Debug)]
-pub struct Lasting<S> {
+pub struct DrainingStream<S> {
     stream: S,
     /// A write has failed.
     gone: bool,
 }
 
-impl<S> Lasting<S> {
+impl<S> DrainingStream<S> {
     /// Wraps a connection.
-    pub fn new(stream: S) -> Lasting<S> {
-        Lasting { stream, gone: false }
+    pub fn new(stream: S) -> DrainingStream<S> {
+        DrainingStream { stream, gone: false }
     }
 
     /// Replaces a write error with `instead` and marks the peer as gone.
@@ -33,7 +33,7 @@ impl<S> Lasting<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Lasting<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for DrainingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -43,7 +43,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Lasting<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Lasting<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for DrainingStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -86,7 +86,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Lasting<S> {
     }
 }
 
-impl<S: Connected> Connected for Lasting<S> {
+impl<S: Connected> Connected for DrainingStream<S> {
     type ConnectInfo = S::ConnectInfo;
 
     fn connect_info(&self) -> Self::ConnectInfo {
@@ -96,14 +96,14 @@ impl<S: Connected> Connected for Lasting<S> {
 
 #[cfg(test)]
 mod tests {
-    use super::Lasting;
+    use super::DrainingStream;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::UnixStream;
 
     #[tokio::test]
     async fn lasting_connection_is_read_to_its_end_after_its_peer_died() {
         let (mut peer, stream) = UnixStream::pair().unwrap();
-        let mut stream = Lasting::new(stream);
+        let mut stream = DrainingStream::new(stream);
         peer.write_all(b"the last words").await.unwrap();
         stream.write_all(b"never read").await.unwrap();
         drop(peer);

@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 /// The certificate files named on the command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Given {
+pub struct TlsFiles {
     /// The server's certificate followed by its intermediates, and its private key.
     pub server: Option<(PathBuf, PathBuf)>,
     /// The CAs that are trusted to identify clients.
     pub clients: Option<PathBuf>,
 }
 
-impl Given {
+impl TlsFiles {
     /// Reads the client CAs.
     pub fn roots(&self) -> Result<Vec<CertificateDer<'static>>> {
         self.clients.as_deref().map_or(Ok(Vec::new()), certificates)

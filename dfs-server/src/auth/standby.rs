@@ -1,10 +1,10 @@
 //! Replicates the leader's member list to a standby name server, so that it admits the same clients
 //! after a failover. Both have the same CA.
 
-use super::authority::{Authority, Kind};
+use super::authority::{CertificateAuthority, Kind};
 use super::channel::{self, Encrypted};
-use super::resolver::Present;
-use super::{Members, check_folder};
+use super::resolver::CurrentCertificate;
+use super::{Members, check_directory};
 use crate::storage::datadir::DataDir;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
@@ -17,20 +17,20 @@ use std::time::Duration;
 const ANSWER: Duration = Duration::from_secs(5);
 
 /// A standby's replica of the member list.
-pub struct Following {
+pub struct StandbyMembers {
     members: Members,
     encrypted: Encrypted,
 }
 
-impl Following {
+impl StandbyMembers {
     /// The replica in a data directory; `None` if authentication is disabled.
-    pub fn of(data: &DataDir) -> Result<Option<Following>> {
+    pub fn of(data: &DataDir) -> Result<Option<StandbyMembers>> {
         if !data.is_secured()? {
             return Ok(None);
         }
-        let folder = check_folder(data)?;
+        let folder = check_directory(data)?;
         let (members, encrypted) = (Members::new(&folder), encrypted(&folder)?);
-        Ok(Some(Following { members, encrypted }))
+        Ok(Some(StandbyMembers { members, encrypted }))
     }
 
     /// Copies the member list from the leader at `host:port`. Fails with `Unavailable`,
@@ -48,7 +48,7 @@ impl Following {
 
 /// The connectors to other servers, from the CA in a `security` directory.
 pub fn encrypted(folder: &Path) -> Result<Encrypted> {
-    let authority = Arc::new(Authority::open(folder)?);
-    let own = Present::of_authority(&authority, Kind::NameServer.names())?;
+    let authority = Arc::new(CertificateAuthority::open(folder)?);
+    let own = CurrentCertificate::of_authority(&authority, Kind::NameServer.names())?;
     own.encrypted(authority.certificate())
 }

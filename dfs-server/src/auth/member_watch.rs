@@ -8,11 +8,11 @@ use std::time::Duration;
 
 /// An inotify watch for added, replaced and removed files. If inotify is unavailable, waits time
 /// out.
-pub struct News(Option<Inotify>);
+pub struct MemberWatch(Option<Inotify>);
 
-impl News {
+impl MemberWatch {
     /// Starts watching a directory.
-    pub fn of(folder: &Path) -> News {
+    pub fn of(folder: &Path) -> MemberWatch {
         let watching = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK);
         let watching = watching.and_then(|inotify| {
             let changes = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_DELETE;
@@ -21,7 +21,7 @@ impl News {
         if let Err(error) = &watching {
             tracing::warn!(%error, "cannot watch the member list; revocations will be delayed");
         }
-        News(watching.ok())
+        MemberWatch(watching.ok())
     }
 
     /// Waits for the next change, at most for `most`.
@@ -37,7 +37,7 @@ impl News {
 #[test]
 fn added_and_removed_files_wake_the_watcher() {
     let folder = tempfile::tempdir().unwrap();
-    let (news, begun) = (News::of(folder.path()), std::time::Instant::now());
+    let (news, begun) = (MemberWatch::of(folder.path()), std::time::Instant::now());
     let (new, file) = (folder.path().join("a.new"), folder.path().join("a"));
     std::fs::write(&new, "").unwrap();
     std::fs::rename(&new, &file).unwrap();

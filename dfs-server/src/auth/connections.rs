@@ -1,9 +1,9 @@
 //! Admits connections by certificate, and closes them when access is revoked or expires.
 
 use super::authority::{self, Kind};
-use super::introduced::HostUsers;
+use super::host_users::HostUsers;
 use super::trust::RevocationList;
-use super::{Admitted, Audit, Peer, Porter, Security, machine, now, owner};
+use super::{Audit, AuthenticatedMember, Authenticator, Peer, Security, machine, now, owner};
 use crate::storage::disk;
 use dfs_core::{Code, FsError, Result};
 use dfs_tls::Pin;
@@ -16,7 +16,7 @@ use std::time::Duration;
 const LOOK: Duration = Duration::from_secs(60);
 /// State derived from the member list and the open connections.
 #[derive(Default)]
-pub struct Known {
+pub struct MemberCache {
     /// The connected members.
     pub peers: Vec<Weak<Peer>>,
     /// The SHA-256 fingerprints of the file stores' certificates.
@@ -29,7 +29,7 @@ pub struct Known {
 
 impl Security {
     /// Authenticates the first certificate of a chain. Fails with `NotPermitted`.
-    fn whose(&self, chain: &[CertificateDer<'_>]) -> Result<Admitted> {
+    fn whose(&self, chain: &[CertificateDer<'_>]) -> Result<AuthenticatedMember> {
         let text = "the connection has no client certificate";
         let certificate = chain.first().ok_or_else(|| FsError::new(Code::NotPermitted, text))?;
         let (name, until) = authority::subject_of(certificate)?;
@@ -39,12 +39,13 @@ impl Security {
             let current = self.owner.clone().filter(|owner| owner.pin == pin);
             return current.ok_or_else(|| revoked(text.into()));
         }
-        let is_vouched_for = || self.vouchers.as_ref().is_some_and(|vouchers| vouchers.know(chain));
+        let is_external =
+            || self.external_ca.as_ref().is_some_and(|external_ca| external_ca.know(chain));
         match self.members.get(&name) {
             Ok(member) if member.until_when(&pin, now()).is_some() => {
                 return self.admit(member, &pin);
             }
-            _ if is_vouched_for() => {}
+            _ if is_external() => {}
             Err(error) if error.code != Code::NotPermitted => return Err(error),
             // The handshake has verified the certificate, and only members get one.
             Err(_) => return Err(revoked(format!("the access of '{name}' was revoked"))),
@@ -70,7 +71,7 @@ impl Security {
         let (news, security) = (self.members.news(), Arc::downgrade(self));
         let watch = move || {
             while let Some(security) = security.upgrade() {
-                security.look_again();
+                security.reload_members();
                 drop(security);
                 news.wait(LOOK);
             }
@@ -79,7 +80,7 @@ impl Security {
     }
 
     /// Reloads the members, and closes connections whose access has ended or changed.
-    pub fn look_again(&self) {
+    pub fn reload_members(&self) {
         // Serialized, so that an older check cannot overwrite a newer one.
         let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
         match self.members.all() {
@@ -114,7 +115,7 @@ fn revoked(text: String) -> FsError {
     FsError::new(Code::NotPermitted, text)
 }
 
-impl Porter for Security {
+impl Authenticator for Security {
     fn tls(&self) -> Arc<ServerConfig> {
         self.tls.clone()
     }

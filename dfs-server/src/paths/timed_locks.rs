@@ -1,7 +1,7 @@
 //! Timed locks: write leases that a path API client keeps between calls, in a live session.
 
 use super::{Fetched, Paths, Place, User};
-use crate::nameserver::guests::Guest;
+use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::mutation::Guard;
 use dfs_core::attr::Attr;
 use dfs_core::file_lock::{FileLocks, Token};
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The write lease of a file and its session. Released on drop.
 pub(super) struct Lease {
     /// The session.
-    pub guest: Guest,
+    pub session: EphemeralSession,
     /// The grant.
     pub guard: Guard,
 }
@@ -24,7 +24,7 @@ pub(super) struct Locks(Mutex<FileLocks<Arc<Lease>>>);
 
 /// A timed lock as reported to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct TimedLock {
     /// The token that identifies the lock.
     pub token: Token,
     /// The lock expires if it is unused for this long.
@@ -52,21 +52,21 @@ impl Paths {
         place: &Place,
         (lock, term): (Option<Token>, Duration),
         part: impl Fn(&Attr) -> Range,
-    ) -> Result<(Fetched, Kept)> {
+    ) -> Result<(Fetched, TimedLock)> {
         let token = match lock {
             Some(token) => {
                 let ino = match place {
                     Place::File(ino) => *ino,
-                    Place::Path(_) => self.find(&self.guest(user)?, place).await?.ino,
+                    Place::Path(_) => self.find(&self.session(user)?, place).await?.ino,
                 };
                 self.lease_of(token, user, Some(ino))?;
                 token
             }
             None => {
-                let guest = self.guest(user)?;
-                let ino = self.find(&guest, place).await?.ino;
-                let guard = self.lease(&guest, ino).await?;
-                self.keep(user, Lease { guest, guard }, term)?
+                let session = self.session(user)?;
+                let ino = self.find(&session, place).await?.ino;
+                let guard = self.lease(&session, ino).await?;
+                self.keep(user, Lease { session, guard }, term)?
             }
         };
         // Use the inode number: the path may refer to another file by now.
@@ -74,7 +74,7 @@ impl Paths {
         match self.fetch_under(Some(token), user, &Place::File(ino), part).await {
             Ok(fetched) => {
                 let term = self.locks.table().term(token).map_or(Duration::ZERO, |(term, _)| term);
-                Ok((fetched, Kept { token, term }))
+                Ok((fetched, TimedLock { token, term }))
             }
             Err(error) => {
                 if lock.is_none() {
@@ -124,7 +124,7 @@ impl Paths {
         let now = self.server.clock.now();
         let lease = self.locks.table().give_back(now, token, user.who.uid)?;
         // Release now, even if an upload still uses it. It may already have been revoked.
-        let _ = self.server.release(&lease.guest.caller(), lease.guard);
+        let _ = self.server.release(&lease.session.caller(), lease.guard);
         Ok(())
     }
 }

@@ -19,34 +19,34 @@ const EVERY: Duration = Duration::from_millis(500);
 type Check = Box<dyn Fn() -> BoxFuture<'static, Result<bool>> + Send + Sync>;
 
 /// Tracks for how long the leadership is certain.
-pub struct Lead {
+pub struct LeaderLease {
     leads: Check,
     clock: Arc<dyn Clock>,
     /// No other server can lead before this time, in nanoseconds of the clock.
     until: AtomicU64,
 }
 
-impl Lead {
+impl LeaderLease {
     /// The coordination service keeps the session of a silent leader for at least this long.
     pub const SESSION: Duration = SESSION;
 
     /// The lease of a session whose leadership was confirmed by a request sent at `asked`.
-    pub fn new(zookeeper: Arc<ZooKeeper>, clock: Arc<dyn Clock>, asked: BootTime) -> Lead {
+    pub fn new(zookeeper: Arc<ZooKeeper>, clock: Arc<dyn Clock>, asked: BootTime) -> LeaderLease {
         let leads = move || {
             let zookeeper = zookeeper.clone();
             Box::pin(async move { zookeeper.leads().await }) as _
         };
-        Lead::checked_by(Box::new(leads), clock, asked)
+        LeaderLease::checked_by(Box::new(leads), clock, asked)
     }
 
     /// As [`new`](Lead::new), with another coordination service.
-    pub fn checked_by(leads: Check, clock: Arc<dyn Clock>, asked: BootTime) -> Lead {
+    pub fn checked_by(leads: Check, clock: Arc<dyn Clock>, asked: BootTime) -> LeaderLease {
         let until = AtomicU64::new(nanos(asked) + SURE.as_nanos() as u64);
-        Lead { leads, clock, until }
+        LeaderLease { leads, clock, until }
     }
 
     /// Whether no other server can be the leader. Checked before every reply.
-    pub fn is_sure(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         nanos(self.clock.now()) < self.until.load(Ordering::Acquire)
     }
 
@@ -63,7 +63,7 @@ impl Lead {
                     tracing::warn!(%error, "cannot confirm the leadership of this server")
                 }
             }
-            if !self.is_sure() {
+            if !self.is_valid() {
                 return;
             }
             sleep(EVERY).await;

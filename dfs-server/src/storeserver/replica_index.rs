@@ -30,7 +30,7 @@ const COLUMNS: &str = "name, version, tombstone, len, born";
 pub const PAGE: usize = 4096;
 
 /// The replica index, in SQLite.
-pub struct Copies {
+pub struct ReplicaIndex {
     table: Mutex<Connection>,
     /// The digest of all tombstones. Lock order: `table`, then `digest`.
     digest: Mutex<Digest>,
@@ -46,14 +46,14 @@ fn copy_of(row: &Row<'_>) -> rusqlite::Result<v1::Copy> {
     })
 }
 
-impl Copies {
+impl ReplicaIndex {
     /// Opens the index at `path`, creating it if missing.
-    pub fn open(path: &Path) -> Result<Copies> {
+    pub fn open(path: &Path) -> Result<ReplicaIndex> {
         let open = || {
             let table = Connection::open(path).map_err(failed)?;
             table.execute_batch(SCHEMA).map_err(failed)?;
             let digest = Mutex::new(deletions::open(&table)?);
-            Ok(Copies { table: Mutex::new(table), digest })
+            Ok(ReplicaIndex { table: Mutex::new(table), digest })
         };
         open().map_err(|FsError { code, message }| {
             let hint = "if the file is corrupt, remove it: the store rebuilds it from its objects";
@@ -305,9 +305,10 @@ mod tests {
     #[test]
     fn deleted_and_obsolete_replicas_cannot_return() {
         let folder = tempfile::tempdir().unwrap();
-        let open = || Copies::open(&folder.path().join("copies.db")).unwrap();
+        let open = || ReplicaIndex::open(&folder.path().join("copies.db")).unwrap();
         let copies = open();
-        let put = |copies: &Copies, copy: v1::Copy| copies.put(&copy, false).map_err(|e| e.code);
+        let put =
+            |copies: &ReplicaIndex, copy: v1::Copy| copies.put(&copy, false).map_err(|e| e.code);
         put(&copies, copy("/a", 5)).unwrap();
         let gone = |name, version| v1::Copy { tombstone: true, len: 0, ..copy(name, version) };
         let deleted = copies.delete(&[gone("/a", 6), gone("/never", 6)]).unwrap();
@@ -346,7 +347,7 @@ mod tests {
                       INSERT INTO number VALUES ('minver', 3);";
         old.execute_batch(schema).unwrap();
         drop(old);
-        let copies = Copies::open(&path).unwrap();
+        let copies = ReplicaIndex::open(&path).unwrap();
         let (_, deleted) = copies.deleted(&copies.digest().differing(&[])).unwrap();
         let gone = v1::Copy { tombstone: true, len: 0, ..copy("/gone", 6) };
         assert_eq!((deleted, copies.minver().unwrap()), (vec![gone], 3));
@@ -358,7 +359,7 @@ mod tests {
     #[test]
     fn files_are_pending_until_they_have_a_directory_entry() {
         let folder = tempfile::tempdir().unwrap();
-        let copies = Copies::open(&folder.path().join("copies.db")).unwrap();
+        let copies = ReplicaIndex::open(&folder.path().join("copies.db")).unwrap();
         copies.put(&copy("/a", 1), true).unwrap();
         copies.put(&copy("1.2.3", 1), false).unwrap();
         assert_eq!(copies.unnamed().unwrap(), [copy("/a", 1)]);

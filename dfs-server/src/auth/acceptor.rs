@@ -1,7 +1,7 @@
 //! The connection acceptor: performs the TLS handshake and authenticates the peer.
 
 use super::{Audit, Peer, machine};
-use crate::auth::lasting::Lasting;
+use crate::auth::draining::DrainingStream;
 use dfs_core::access::Credentials;
 use dfs_core::limits::{HANDSHAKE_MAX, STRANGER_MAX, STRANGERS_PER_ADDRESS};
 use dfs_core::{Code, FsError, Result};
@@ -29,7 +29,7 @@ const TLS: u8 = 0x16;
 pub const KEEPALIVE: Duration = Duration::from_secs(20);
 
 /// Authenticates peers by their certificates.
-pub trait Porter: Send + Sync {
+pub trait Authenticator: Send + Sync {
     /// The TLS configuration.
     fn tls(&self) -> Arc<ServerConfig>;
 
@@ -43,14 +43,14 @@ pub trait Porter: Send + Sync {
 
 /// Accepts connections and limits the unauthenticated ones per address.
 #[derive(Clone)]
-pub struct Door {
-    porter: Option<Arc<dyn Porter>>,
-    strangers: Arc<Mutex<HashMap<IpAddr, usize>>>,
+pub struct Acceptor {
+    authenticator: Option<Arc<dyn Authenticator>>,
+    unauthenticated: Arc<Mutex<HashMap<IpAddr, usize>>>,
 }
 
 /// A connection with its peer.
-pub struct Guest {
-    stream: Watched<Lasting<Box<dyn Wire>>>,
+pub struct Connection {
+    stream: Watched<DrainingStream<Box<dyn Wire>>>,
     peer: Arc<Peer>,
     /// Completes when the connection must close; `None` if it never has to.
     leave: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -62,61 +62,61 @@ trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
 
 /// Counts an unauthenticated connection against its address until dropped.
-pub struct Stranger(Arc<Mutex<HashMap<IpAddr, usize>>>, IpAddr);
+pub struct UnauthenticatedSlot(Arc<Mutex<HashMap<IpAddr, usize>>>, IpAddr);
 
-impl Drop for Stranger {
+impl Drop for UnauthenticatedSlot {
     fn drop(&mut self) {
-        let mut strangers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = strangers.get_mut(&self.1) {
+        let mut unauthenticated = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = unauthenticated.get_mut(&self.1) {
             *count -= 1;
             if *count == 0 {
-                strangers.remove(&self.1);
+                unauthenticated.remove(&self.1);
             }
         }
     }
 }
 
-impl Door {
-    /// Creates an acceptor. Authentication is enabled if `porter` is set.
-    pub fn new(porter: Option<Arc<dyn Porter>>) -> Door {
-        Door { porter, strangers: Arc::default() }
+impl Acceptor {
+    /// Creates an acceptor. Authentication is enabled if `authenticator` is set.
+    pub fn new(authenticator: Option<Arc<dyn Authenticator>>) -> Acceptor {
+        Acceptor { authenticator, unauthenticated: Arc::default() }
     }
 
     /// Whether authentication is enabled.
-    pub fn asks(&self) -> bool {
-        self.porter.is_some()
+    pub fn authenticates(&self) -> bool {
+        self.authenticator.is_some()
     }
 
     /// Identifies a local process by its socket credentials; `None` if it has disconnected.
-    pub async fn meet_local(&self, stream: UnixStream) -> Option<Guest> {
-        if self.porter.is_none() {
-            return Some(Guest::new(Box::new(stream), None, Peer::anybody().into(), None));
+    pub async fn accept_local(&self, stream: UnixStream) -> Option<Connection> {
+        if self.authenticator.is_none() {
+            return Some(Connection::new(Box::new(stream), None, Peer::anybody().into(), None));
         }
         let uid = stream.peer_cred().ok()?.uid();
         let who =
             tokio::task::spawn_blocking(move || machine::user(&uid.to_string())).await.ok()?;
         let who = who.unwrap_or_else(|_| Credentials::new(uid, uid, Vec::new()));
-        Some(Guest::new(Box::new(stream), None, Peer::local(who).into(), None))
+        Some(Connection::new(Box::new(stream), None, Peer::local(who).into(), None))
     }
 
     /// Authenticates a TCP peer; `None` if the handshake fails or its address is over the limit.
-    pub async fn meet(&self, stream: TcpStream, address: IpAddr) -> Option<Guest> {
+    pub async fn accept(&self, stream: TcpStream, address: IpAddr) -> Option<Connection> {
         // Avoids a 40 ms wait for a delayed ACK on small replies. Fails if the peer has
         // disconnected.
         stream.set_nodelay(true).ok()?;
         let socket = Some(stream.as_raw_fd());
-        let Some(porter) = &self.porter else {
-            return Some(Guest::new(Box::new(stream), socket, Peer::anybody().into(), None));
+        let Some(authenticator) = &self.authenticator else {
+            return Some(Connection::new(Box::new(stream), socket, Peer::anybody().into(), None));
         };
-        let audit = porter.audit();
-        let Some(stranger) = self.stranger(address) else {
+        let audit = authenticator.audit();
+        let Some(slot) = self.unauthenticated(address) else {
             audit.note("refused", &address.to_string(), "too many unauthenticated connections");
             return None;
         };
-        match timeout(HANDSHAKE_MAX, self.greet(porter, stream, address)).await {
+        match timeout(HANDSHAKE_MAX, self.greet(authenticator, stream, address)).await {
             Ok(Ok((stream, peer))) => {
-                let stranger = peer.is_known().is_err().then_some(stranger);
-                Some(Guest::new(stream, socket, peer, stranger))
+                let slot = peer.is_known().is_err().then_some(slot);
+                Some(Connection::new(stream, socket, peer, slot))
             }
             Ok(Err(error)) => {
                 audit.note("refused", &address.to_string(), &error.message);
@@ -130,18 +130,19 @@ impl Door {
     }
 
     /// Counts an unauthenticated connection; `None` if its address has too many.
-    pub fn stranger(&self, address: IpAddr) -> Option<Stranger> {
-        let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = strangers.entry(address).or_default();
+    pub fn unauthenticated(&self, address: IpAddr) -> Option<UnauthenticatedSlot> {
+        let mut unauthenticated =
+            self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = unauthenticated.entry(address).or_default();
         (*count < STRANGERS_PER_ADDRESS).then(|| {
             *count += 1;
-            Stranger(self.strangers.clone(), address)
+            UnauthenticatedSlot(self.unauthenticated.clone(), address)
         })
     }
 
     async fn greet(
         &self,
-        porter: &Arc<dyn Porter>,
+        authenticator: &Arc<dyn Authenticator>,
         stream: TcpStream,
         address: IpAddr,
     ) -> Result<(Box<dyn Wire>, Arc<Peer>)> {
@@ -150,53 +151,53 @@ impl Door {
         stream.peek(&mut first).await.map_err(gone)?;
         if first != [TLS] {
             // An old or uninvited client: accept plain HTTP/2, so that it gets a readable error.
-            return Ok((Box::new(stream), Peer::stranger(None).into()));
+            return Ok((Box::new(stream), Peer::unauthenticated(None).into()));
         }
-        let stream = TlsAcceptor::from(porter.tls()).accept(stream).await.map_err(gone)?;
+        let stream = TlsAcceptor::from(authenticator.tls()).accept(stream).await.map_err(gone)?;
         let binding = stream.get_ref().1.export_keying_material([0; 32], BINDING, None).ok();
         let Some(chain) = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec) else {
-            return Ok((Box::new(stream), Peer::stranger(binding).into()));
+            return Ok((Box::new(stream), Peer::unauthenticated(binding).into()));
         };
-        let its = porter.clone();
+        let its = authenticator.clone();
         let known = tokio::task::spawn_blocking(move || its.know(&chain, binding));
         match known.await.map_err(|e| FsError::new(Code::Io, e.to_string()))? {
             // A server with a file store of its own calls itself.
             Ok(peer) if peer.is_name_server() => Ok((Box::new(stream), peer)),
             Ok(peer) => {
-                porter.audit().note("login", peer.name(), &format!("from {address}"));
+                authenticator.audit().note("login", peer.name(), &format!("from {address}"));
                 Ok((Box::new(stream), peer))
             }
             // Keep the connection, so that the client's calls get the reason.
             Err(error) => {
-                porter.audit().note("refused", &address.to_string(), &error.message);
+                authenticator.audit().note("refused", &address.to_string(), &error.message);
                 Ok((Box::new(stream), Peer::refused(error.message).into()))
             }
         }
     }
 }
 
-impl Guest {
+impl Connection {
     fn new(
         stream: Box<dyn Wire>,
         socket: Option<RawFd>,
         peer: Arc<Peer>,
-        stranger: Option<Stranger>,
-    ) -> Guest {
-        let stays = stranger.is_none() && peer.admitted().is_none();
+        slot: Option<UnauthenticatedSlot>,
+    ) -> Connection {
+        let stays = slot.is_none() && peer.admitted().is_none();
         let own = peer.clone();
         let leave = async move {
-            if stranger.is_some() && timeout(STRANGER_MAX, own.ended()).await.is_err() {
+            if slot.is_some() && timeout(STRANGER_MAX, own.ended()).await.is_err() {
                 own.end();
             }
             own.ended().await;
         };
         let leave = (!stays).then(|| Box::pin(leave) as Pin<Box<_>>);
-        let stream = Watched::server(Lasting::new(stream), socket, &peer.link, KEEPALIVE);
-        Guest { stream, peer, leave }
+        let stream = Watched::server(DrainingStream::new(stream), socket, &peer.link, KEEPALIVE);
+        Connection { stream, peer, leave }
     }
 }
 
-impl Connected for Guest {
+impl Connected for Connection {
     type ConnectInfo = Arc<Peer>;
 
     fn connect_info(&self) -> Arc<Peer> {
@@ -204,7 +205,7 @@ impl Connected for Guest {
     }
 }
 
-impl AsyncRead for Guest {
+impl AsyncRead for Connection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -222,7 +223,7 @@ impl AsyncRead for Guest {
     }
 }
 
-impl AsyncWrite for Guest {
+impl AsyncWrite for Connection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

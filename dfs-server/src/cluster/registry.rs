@@ -19,7 +19,7 @@ struct Member {
 
 /// The registered, awaited, absent and draining file stores.
 #[derive(Default)]
-pub struct Roster {
+pub struct StoreRegistry {
     members: BTreeMap<String, Member>,
     /// Members under the previous leader that have not registered yet.
     awaited: BTreeSet<String>,
@@ -33,15 +33,15 @@ pub struct Roster {
     changed: BootTime,
 }
 
-impl Roster {
+impl StoreRegistry {
     /// The membership of a new leader, from the lists that its predecessor persisted.
     pub fn after(
         awaited: BTreeSet<String>,
         mut absent: BTreeSet<String>,
         draining: BTreeSet<String>,
-    ) -> Roster {
+    ) -> StoreRegistry {
         absent.extend(awaited.iter().cloned());
-        Roster { awaited, absent, draining, ..Roster::default() }
+        StoreRegistry { awaited, absent, draining, ..StoreRegistry::default() }
     }
 
     /// The stores that are not registered and may hold replicas.
@@ -159,21 +159,25 @@ fn silent_stores_expire_and_weights_follow_free_space() {
         free_bytes: free_bytes * STRIPE_UNIT,
         ..StoreInfo::default()
     };
-    let mut roster = Roster::default();
-    assert!(!roster.seen(info("a", 1), at(0)));
-    roster.enter(info("a", 800), at(0));
-    roster.enter(info("b", 200), at(0));
-    roster.enter(info("c", 0), at(0));
-    let weights = |roster: &Roster| roster.stores().iter().map(|s| s.weight).collect::<Vec<_>>();
-    assert_eq!(weights(&roster), [8, 2, 0]);
-    roster.draining.insert("a".into());
-    assert_eq!(weights(&roster), [0, 2, 0]);
-    assert!(roster.seen(info("a", 800), at(20)));
-    assert!(!roster.is_settled(at(299)) && roster.is_settled(at(300)));
-    assert_eq!((roster.gone(at(31)), roster.count()), (vec!["b".to_owned(), "c".to_owned()], 1));
-    assert!(!roster.is_settled(at(300)), "two stores expired");
-    roster.leave("a");
-    assert_eq!(Vec::from_iter(roster.absent()), ["b", "c"], "drained is not absent");
-    roster.enter(info("b", 200), at(301));
-    assert_eq!(Vec::from_iter(roster.absent()), ["c"]);
+    let mut registry = StoreRegistry::default();
+    assert!(!registry.seen(info("a", 1), at(0)));
+    registry.enter(info("a", 800), at(0));
+    registry.enter(info("b", 200), at(0));
+    registry.enter(info("c", 0), at(0));
+    let weights =
+        |registry: &StoreRegistry| registry.stores().iter().map(|s| s.weight).collect::<Vec<_>>();
+    assert_eq!(weights(&registry), [8, 2, 0]);
+    registry.draining.insert("a".into());
+    assert_eq!(weights(&registry), [0, 2, 0]);
+    assert!(registry.seen(info("a", 800), at(20)));
+    assert!(!registry.is_settled(at(299)) && registry.is_settled(at(300)));
+    assert_eq!(
+        (registry.gone(at(31)), registry.count()),
+        (vec!["b".to_owned(), "c".to_owned()], 1)
+    );
+    assert!(!registry.is_settled(at(300)), "two stores expired");
+    registry.leave("a");
+    assert_eq!(Vec::from_iter(registry.absent()), ["b", "c"], "drained is not absent");
+    registry.enter(info("b", 200), at(301));
+    assert_eq!(Vec::from_iter(registry.absent()), ["c"]);
 }

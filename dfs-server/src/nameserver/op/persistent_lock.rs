@@ -3,8 +3,8 @@
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict};
-use crate::nameserver::resolve::{self, STANDING};
-pub use crate::storage::metadata::number_names::EVER_STOOD;
+use crate::nameserver::resolve::{self, PERSISTENT_LOCK_XATTR};
+pub use crate::storage::metadata::number_names::PERSISTENT_LOCKS_USED_KEY;
 use crate::storage::metadata::{Read, codec};
 use dfs_core::access::{READ, WRITE};
 use dfs_core::hub::{Hold, IntentKey};
@@ -14,7 +14,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 /// Takes or releases a persistent lock. Fails with `WouldBlock` on a conflict, or with `Fenced` if
 /// the owner has no lock to release.
 #[derive(Clone, Debug)]
-pub struct Stand {
+pub struct SetPersistentLock {
     /// The file.
     pub ino: Ino,
     /// The lock owner.
@@ -26,17 +26,17 @@ pub struct Stand {
 /// The holders of a file's persistent lock.
 pub fn holders(view: &dyn Read, ino: Ino) -> Result<Holders> {
     let rows = view.xattrs(ino)?;
-    let row = rows.iter().find(|(name, _)| name == STANDING);
-    row.map_or(Ok(Holders::default()), |(_, row)| codec::standing::load(row))
+    let row = rows.iter().find(|(name, _)| name == PERSISTENT_LOCK_XATTR);
+    row.map_or(Ok(Holders::default()), |(_, row)| codec::persistent_lock::load(row))
 }
 
-impl Stand {
+impl SetPersistentLock {
     /// The holders after the operation.
     fn changed(&self, view: &dyn Read) -> Result<Holders> {
         let mut holders = holders(view, self.ino)?;
         match self.write {
             Some(write) => {
-                holders.take(&self.owner, write).map_err(|other| in_the_way(self.ino, other))?
+                holders.take(&self.owner, write).map_err(|other| lock_conflict(self.ino, other))?
             }
             None if holders.give_back(&self.owner) => {}
             None => {
@@ -53,12 +53,12 @@ impl Stand {
 }
 
 /// The error for a request that conflicts with the lock of `other`.
-pub fn in_the_way(ino: Ino, other: &Holder) -> FsError {
+pub fn lock_conflict(ino: Ino, other: &Holder) -> FsError {
     let Owner { uid, client } = &other.owner;
     FsError::new(Code::WouldBlock, format!("file {ino} is locked by '{client}' of user {uid}"))
 }
 
-impl Op for Stand {
+impl Op for SetPersistentLock {
     fn verb(&self) -> &'static str {
         if self.write.is_some() { "lock_file" } else { "unlock_file" }
     }
@@ -83,10 +83,10 @@ impl Op for Stand {
 
     fn effect(&self, _: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
         let holders = self.changed(&txn.view())?;
-        let row = (!holders.0.is_empty()).then(|| codec::standing::store(holders));
-        txn.batch.xattrs.insert((self.ino, STANDING.to_vec()), row);
-        if txn.view().number(EVER_STOOD)?.is_none() {
-            txn.batch.numbers.insert(EVER_STOOD.into(), 1);
+        let row = (!holders.0.is_empty()).then(|| codec::persistent_lock::store(holders));
+        txn.batch.xattrs.insert((self.ino, PERSISTENT_LOCK_XATTR.to_vec()), row);
+        if txn.view().number(PERSISTENT_LOCKS_USED_KEY)?.is_none() {
+            txn.batch.numbers.insert(PERSISTENT_LOCKS_USED_KEY.into(), 1);
         }
         Ok(Outcome::default())
     }
