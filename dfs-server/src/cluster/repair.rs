@@ -9,7 +9,7 @@ use super::Cluster;
 use super::records::place_of;
 use super::surplus::Surplus;
 use super::table::{Holders, held};
-use crate::nameserver::collect::Holds;
+use crate::nameserver::data::references::Holds;
 use crate::storeserver::execute;
 use crate::storeserver::names::{Name, object_of};
 use crate::timers::timers;

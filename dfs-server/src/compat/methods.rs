@@ -2,10 +2,9 @@
 
 use crate::auth::{Acceptor, Connection, Member, Peer, Security, UnauthenticatedSlot};
 use crate::coordination::LeaderLease;
-use crate::nameserver::Caller;
-use crate::nameserver::NameServer;
-use crate::nameserver::guests::EphemeralSession;
-use crate::nameserver::holders::Watching;
+use crate::nameserver::coherence::holders::Watching;
+use crate::nameserver::session::ephemeral::EphemeralSession;
+use crate::nameserver::{Caller, NameServer};
 use crate::paths::{Paths, User};
 use crate::storeserver::{FileStore, Guard, Reporter};
 use dfs_core::access::Credentials;

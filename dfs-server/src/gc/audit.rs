@@ -2,8 +2,8 @@
 //! metadata.
 
 use super::{Collector, Counts, Report, Request, quarantine};
-use crate::nameserver::collect::COUNTS_MAX;
 use crate::nameserver::committer::CountEdit;
+use crate::nameserver::data::references::COUNTS_MAX;
 use crate::storage::metadata::Reference;
 use crate::timers::timers;
 use dfs_core::collect::{Finding, Suspects, judge};

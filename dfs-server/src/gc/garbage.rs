@@ -4,8 +4,8 @@
 //! reference is durable, and after its count and all holds were read again.
 
 use super::Collector;
-use crate::nameserver::collect::COUNTS_MAX;
 use crate::nameserver::committer::CountEdit;
+use crate::nameserver::data::references::COUNTS_MAX;
 use crate::storage::objects::Totals;
 use crate::timers::timers;
 use dfs_core::Result;

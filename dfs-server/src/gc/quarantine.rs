@@ -2,7 +2,7 @@
 
 use super::Storage;
 use crate::nameserver::NameServer;
-use crate::nameserver::collect::COUNTS_MAX;
+use crate::nameserver::data::references::COUNTS_MAX;
 use crate::storage::objects::Totals;
 use dfs_core::Result;
 use dfs_core::collect::{Quarantined, Release, release};

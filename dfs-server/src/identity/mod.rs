@@ -5,13 +5,12 @@
 //! leader epoch is raised, so a name server never fences or changes another file system.
 
 use crate::coordination::{Key, Oracle};
-use crate::nameserver::history;
+use crate::nameserver::namespace::history;
 use crate::storage::datadir::{self, DataDir};
-use crate::storage::disk;
-use crate::storage::identity as file;
 pub use crate::storage::identity::{Abandon, IdentityFile};
 use crate::storage::metadata::MetaStore;
 use crate::storage::objects::{Entry, ObjectStore};
+use crate::storage::{disk, identity as file};
 use dfs_core::identity::{FileSystemId, Identity, Verdict};
 use dfs_core::{Code, FsError, Result};
 use std::collections::BTreeSet;

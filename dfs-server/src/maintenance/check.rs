@@ -4,7 +4,7 @@ use super::contents::{Contents, Found};
 use super::repair::repair;
 use super::storage::Storage;
 use crate::nameserver::NameServer;
-use crate::nameserver::moment::Snapshot;
+use crate::nameserver::data::snapshot::Snapshot;
 use crate::paths;
 use crate::storage::metadata::{MetaStore, Row};
 use crate::storage::objects::Depth;

@@ -1,9 +1,9 @@
 //! Lossless repairs. They run as ordinary mutations, so client caches are invalidated.
 
 use crate::nameserver::NameServer;
-use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{Mkdir, Op, Repair};
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::access::Credentials;
 use dfs_core::fsck::Damage;
 use dfs_core::name::Name;

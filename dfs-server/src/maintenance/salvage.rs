@@ -1,6 +1,6 @@
 //! `dfs-server salvage`: the way out when the metadata of a data directory is corrupt.
 
-use crate::nameserver::history::SUSPENDED;
+use crate::nameserver::namespace::history::SUSPENDED;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::metadata;
 use dfs_core::Result;

@@ -7,47 +7,21 @@
 //! A change is committed only after other clients have invalidated what it affects. Session state
 //! is journaled in the order in which it was decided.
 
-pub mod activity;
-pub mod changes;
-pub mod collect;
+pub(crate) mod coherence;
 pub mod committer;
-mod compact;
-pub mod content;
-mod delegations;
-mod duplicate;
-pub mod guests;
-pub mod history;
-pub mod holders;
-mod journal;
-pub mod leases;
-mod line;
-mod listings;
-pub mod lock_list;
-mod locked_names;
+mod compat;
+pub(crate) mod data;
 pub mod locks;
-mod lookups;
-mod machines;
-pub mod moment;
-pub mod mutate;
 pub mod mutation;
-pub mod numbers;
+pub(crate) mod namespace;
 pub mod op;
-mod outbox;
-mod reach;
-pub mod reads;
-pub mod recent;
-mod reclaim;
-pub mod recovery;
-mod reliance;
-mod replay;
-mod reserved;
 pub mod resolve;
-mod serial;
-pub mod sessions;
-mod standing;
-mod time;
-pub mod traffic;
-mod uploads;
+pub(crate) mod session;
+mod startup;
+mod state;
+
+#[doc(hidden)]
+pub use compat::*;
 
 use crate::clock::Clock;
 use crate::storage::metadata::{Durability, MetaStore};
@@ -57,10 +31,10 @@ use dfs_core::access::Credentials;
 use dfs_core::{BootTime, Code, FsError, Ino, OpId, Result, Seq, SessionId, grant, lock};
 use dfs_proto::v1;
 use dfs_threads::{Rest, Threads};
-use journal::{Continuation, Entry, Journal, Record, rows_of};
-use machines::Machines;
-pub use outbox::Message;
-pub use sessions::StoresFor;
+pub use session::control::StoresFor;
+use state::journal::{Continuation, Entry, Journal, Record, rows_of};
+use state::machines::Machines;
+pub use state::outbox::Message;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
@@ -143,24 +117,24 @@ pub struct NameServer {
     committer: Committer,
     machines: Mutex<Machines>,
     /// Total time for which `machines` was locked.
-    locked_time: serial::Spent,
+    locked_time: committer::serial::Spent,
     journal: Mutex<Journal>,
-    notes: compact::Notes,
+    notes: data::compact::Notes,
     /// The change feed for watchers.
-    pub changes: changes::Changes,
+    pub changes: coherence::changes::Changes,
     /// When names and attributes last changed.
-    pub recent: Arc<recent::RecentChanges>,
-    watchers: holders::Watchers,
+    pub recent: Arc<op::recent::RecentChanges>,
+    watchers: coherence::holders::Watchers,
     /// Per-client request statistics.
-    pub traffic: traffic::Traffic,
-    delegations: OnceLock<Mutex<delegations::Delegations>>,
+    pub traffic: session::traffic::Traffic,
+    delegations: OnceLock<Mutex<coherence::delegations::Delegations>>,
     /// Wakes the garbage collector.
-    pub activity: Arc<activity::Activity>,
-    history: history::History,
+    pub activity: Arc<committer::activity::Activity>,
+    history: namespace::history::History,
     /// Whether the reference counts cover all stripes; false until the first recount.
     counted: AtomicBool,
-    standing: standing::Pool,
-    lookups: lookups::Lookups,
+    standing: locks::persistent::Pool,
+    lookups: namespace::lookups::Lookups,
     /// Whether the server before this start recorded lookups.
     has_lookups: bool,
     /// Whether the index from inodes to their names is known to exist.

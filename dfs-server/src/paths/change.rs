@@ -1,9 +1,9 @@
 //! Creating, renaming and removing entries.
 
 use super::{Paths, Place, User};
-use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op;
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::{Attr, Kind, NewMode, SetAttr};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};

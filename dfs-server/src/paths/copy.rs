@@ -1,9 +1,9 @@
 //! Server-side copies, which share the stored data.
 
 use super::{Paths, Place, User};
-use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{CopyFile, CopyTo, Symlink};
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Code, FsError, Result};
 

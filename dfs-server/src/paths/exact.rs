@@ -2,8 +2,8 @@
 
 use super::{Paths, Place, Precondition, User, not_found};
 use crate::nameserver::mutation::Mutation;
+use crate::nameserver::namespace::reads::{REREADS, busy};
 use crate::nameserver::op::{self, Exactly, XattrMode};
-use crate::nameserver::reads::{REREADS, busy};
 use dfs_core::access::{EXEC, READ, WRITE};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::identity::Identity;

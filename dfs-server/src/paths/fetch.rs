@@ -1,9 +1,9 @@
 //! Reads one consistent version of a file.
 
 use super::{Paths, Piece, Place, User};
-use crate::nameserver::content::{ContentRequest, HeldObjects};
-use crate::nameserver::guests::EphemeralSession;
-use crate::nameserver::reads::{REREADS, busy};
+use crate::nameserver::data::content::{ContentRequest, HeldObjects};
+use crate::nameserver::namespace::reads::{REREADS, busy};
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::Attr;
 use dfs_core::extent::{Extent, ObjectName, Source, plan};
 use dfs_core::file_lock::Token;

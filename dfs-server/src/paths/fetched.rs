@@ -1,7 +1,7 @@
 //! Callbacks that notify a path API client when a file that it has fetched changes.
 
 use super::{Paths, Place, User};
-use crate::nameserver::changes::ChangedItems;
+use crate::nameserver::coherence::changes::ChangedItems;
 use dfs_core::attr::Attr;
 use dfs_core::hub::Item;
 use dfs_core::{Code, Ino, Result};

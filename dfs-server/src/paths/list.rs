@@ -1,7 +1,7 @@
 //! Paginated listings of a directory or a subtree.
 
 use super::{Paths, Place, User};
-use crate::nameserver::guests::EphemeralSession;
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::storage::metadata::Dentry;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::limits::{GLOB_MAX, PAGE_PATH_BYTES, READDIR_PAGE};

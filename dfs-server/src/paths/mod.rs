@@ -37,8 +37,8 @@ pub use crate::nameserver::resolve::Place;
 pub use {StoreOptions as Storing, TimedLock as Kept, WatchEvent as Told};
 
 use crate::nameserver::NameServer;
-use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::resolve::no_directory;
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};

@@ -1,10 +1,10 @@
 //! Writes a whole file: the data is uploaded first and then committed atomically.
 
 use super::{Paths, Piece, Place, Precondition, User};
-use crate::nameserver::guests::EphemeralSession;
-use crate::nameserver::leases::LeaseRequest;
+use crate::nameserver::locks::leases::LeaseRequest;
 use crate::nameserver::mutation::{Guard, Mutation};
 use crate::nameserver::op::{Commit, MakeFile};
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::request_memory::receive;
 use bytes::{Bytes, BytesMut};
 use dfs_core::access::{EXEC, Privilege, WRITE};

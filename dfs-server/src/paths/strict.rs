@@ -6,11 +6,11 @@
 use super::store::Upload;
 use super::{Paths, Piece};
 use crate::nameserver::Caller;
-use crate::nameserver::content::ContentRequest;
-use crate::nameserver::guests::EphemeralSession;
-use crate::nameserver::leases::LeaseRequest;
+use crate::nameserver::data::content::ContentRequest;
+use crate::nameserver::locks::leases::LeaseRequest;
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op::Write;
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use bytes::Bytes;
 use dfs_core::extent::{self, Source, plan};
 use dfs_core::grant::Mode;

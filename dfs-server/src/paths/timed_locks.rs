@@ -1,8 +1,8 @@
 //! Timed locks: write leases that a path API client keeps between calls, in a live session.
 
 use super::{Fetched, Paths, Place, User};
-use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::mutation::Guard;
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::Attr;
 use dfs_core::file_lock::{FileLocks, Token};
 use dfs_core::range::Range;

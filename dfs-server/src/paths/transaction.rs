@@ -2,9 +2,9 @@
 
 use super::store::Upload;
 use super::{Paths, Piece, Place, User};
-use crate::nameserver::guests::EphemeralSession;
 use crate::nameserver::mutation::{Guard, Mutation};
 use crate::nameserver::op::{Change, Condition, Content, Transaction};
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::request_memory::receive;
 use bytes::{Bytes, BytesMut};
 use dfs_core::extent::{self, Extent, Source};

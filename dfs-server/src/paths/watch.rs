@@ -5,8 +5,8 @@
 
 use super::table::{Placed, Table};
 use super::{Paths, Place, User};
-use crate::nameserver::changes::ChangedItems;
-use crate::nameserver::guests::EphemeralSession;
+use crate::nameserver::coherence::changes::ChangedItems;
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::hub::Item;
 use dfs_core::limits::{PAGE_PATH_BYTES, READDIR_PAGE};

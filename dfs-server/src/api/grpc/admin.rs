@@ -2,7 +2,7 @@
 
 use super::paths::place_from;
 use super::{NOBODY, Services};
-use crate::nameserver::lock_list::LockTypes;
+use crate::nameserver::locks::list::LockTypes;
 use crate::paths::Place;
 use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::page::{Key, Page, PageRequest};

@@ -3,7 +3,7 @@
 use super::Services;
 use super::paths::place_from;
 use crate::auth::Audit;
-use crate::nameserver::lock_list::holder_to;
+use crate::nameserver::locks::list::holder_to;
 use dfs_core::standing::{Holder, Holders};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::{BreakLocksRep, BreakLocksReq};

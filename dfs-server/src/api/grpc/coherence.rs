@@ -1,13 +1,12 @@
 //! The `Coherence` service: leases, content, commits, record locks.
 
 use super::{Services, attr_of, mark, mark_of, name_of};
-use crate::nameserver::content::{ContentRequest, Found};
-use crate::nameserver::leases::{self, LeaseRequest, grant_to, guard};
-use crate::nameserver::locks::{self, held_to};
+use crate::nameserver::data::content::{ContentRequest, Found};
+use crate::nameserver::locks::leases::{self, LeaseRequest, grant_to, guard};
+use crate::nameserver::locks::record::{self, held_to};
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op;
-use dfs_core::attr::NewMode;
-use dfs_core::attr::SetTime;
+use dfs_core::attr::{NewMode, SetTime};
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::grant::Mode;
 use dfs_core::lock::{Owner, RecordLock, range_of};
@@ -211,7 +210,7 @@ impl Services {
         let lock = RecordLock { pid: req.pid, one_client: req.one_client, ..lock };
         let ino = ino_from(req.ino);
         self.server
-            .lock_range(&caller, locks::RecordLockRequest { ino, lock, wait: req.wait })
+            .lock_range(&caller, record::RecordLockRequest { ino, lock, wait: req.wait })
             .await?;
         let (attr, promised) = self.server.attributes(&caller, ino).await?;
         Ok(LockRep { fail: None, attr: Some(attr_to(&attr)), mark: Some(mark(promised)) })

@@ -1,7 +1,7 @@
 //! The `Locks` service: persistent locks.
 
 use super::{NOBODY, Services};
-use crate::nameserver::lock_list::holder_to;
+use crate::nameserver::locks::list::holder_to;
 use dfs_core::Ino;
 use dfs_proto::v1::locks_server::Locks;
 use dfs_proto::v1::*;

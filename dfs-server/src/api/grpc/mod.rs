@@ -30,7 +30,7 @@ use crate::gc::Collector;
 use crate::maintenance::availability::Monitor;
 use crate::metrics::Metrics;
 use crate::nameserver::mutation::Applied;
-use crate::nameserver::reads::Promised;
+use crate::nameserver::namespace::reads::Promised;
 use crate::nameserver::{Caller, NameServer};
 use crate::paths::Paths;
 use crate::request_memory::RequestMemory;

@@ -2,13 +2,12 @@
 
 use super::{NOBODY, Services, attr_of};
 use crate::auth::Peer;
-use crate::nameserver::traffic::Counts;
+use crate::nameserver::session::traffic::Counts;
 use crate::paths::{self, DIR_MODE, FILE_MODE, Fetched, Filter, Piece};
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::file_lock::Token;
-use dfs_core::limits::DESCRIPTION_MAX;
-use dfs_core::limits::READDIR_PAGE;
+use dfs_core::limits::{DESCRIPTION_MAX, READDIR_PAGE};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::convert::{identity_to, ino_from, range_from, set_attr_from, time_from};

@@ -4,7 +4,7 @@ use super::Http;
 use super::answer::{Answer, json_text};
 use super::url::Query;
 use crate::api::log_refusal;
-use crate::nameserver::lock_list::LockTypes;
+use crate::nameserver::locks::list::LockTypes;
 use axum::body::Body;
 use axum::extract::State;
 use dfs_core::page::{Key, PageRequest};

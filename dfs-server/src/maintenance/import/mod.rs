@@ -8,7 +8,7 @@ mod note;
 mod source;
 
 use crate::nameserver::NameServer;
-use crate::nameserver::guests::EphemeralSession;
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::paths::{Filter, Paths, Place, StoreOptions, User};
 use crate::storage::datadir::DataDir;
 use dfs_core::access::Credentials;

@@ -8,21 +8,24 @@
 //! no other request is runnable, which saves a thread handoff. It stops doing so while the disk is
 //! slow (`docs/internals/design/durability.md`).
 
+pub mod activity;
 mod batches;
 mod counts;
+pub mod numbers;
+pub(super) mod serial;
 
-use super::activity::Activity;
-use super::numbers::Numbers;
 use super::op::{Op, Outcome};
-use super::serial::Spent;
 use crate::clock::Clock;
 use crate::storage::metadata::{Batch, Durability, MetaStore};
+use activity::Activity;
 use batches::Batches;
 pub use counts::CountEdit;
 use dfs_core::access::Credentials;
 use dfs_core::seq::Sequencer;
 use dfs_core::{OpId, Result, SessionId};
 use dfs_threads::{Service, Threads};
+use numbers::Numbers;
+use serial::Spent;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;

@@ -23,6 +23,7 @@ mod mknod;
 mod node;
 mod outcome;
 mod persistent_lock;
+pub mod recent;
 mod removexattr;
 mod rename;
 mod repair;

@@ -1,6 +1,6 @@
 //! The preconditions of a transaction.
 
-use crate::nameserver::recent::{Key, RecentChanges};
+use crate::nameserver::op::recent::{Key, RecentChanges};
 use crate::nameserver::resolve::{self, Context, Place};
 use crate::storage::metadata::Read;
 use dfs_core::attr::{Attr, Kind};

@@ -10,8 +10,8 @@ mod known;
 pub use change::{Change, Content};
 pub use condition::{Condition, Expected};
 
+use super::recent::RecentChanges;
 use super::{Allocate, Context, Flush, FreeOrphan, Op, Outcome, Txn, Verdict};
-use crate::nameserver::recent::RecentChanges;
 use crate::storage::metadata::{Batch, Read};
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::time::Timestamp;

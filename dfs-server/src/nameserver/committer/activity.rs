@@ -1,0 +1,97 @@
+//! Tells the garbage collector when there is work, so that an idle server stays asleep.
+
+use crate::storage::metadata::Batch;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// Longest time that a write waits for the collector before it fails for lack of space.
+const RECLAIM_WAIT: Duration = Duration::from_secs(3);
+
+/// Flags that the commit path sets and the collector clears.
+#[derive(Debug, Default)]
+pub struct Activity {
+    /// The tree has changed since the last checkpoint.
+    changed: AtomicBool,
+    /// Objects may have become garbage since the last collection.
+    garbage: AtomicBool,
+    /// An audit is wanted soon.
+    audit: AtomicBool,
+    /// The number of requests for space; the collector is the only receiver.
+    requested: watch::Sender<u64>,
+    /// The number of those requests that the collector has served.
+    served: watch::Sender<u64>,
+    wake: Notify,
+}
+
+impl Activity {
+    /// Records a committed batch.
+    pub(crate) fn committed(&self, batch: &Batch) {
+        if !batch.inodes.is_empty() || !batch.stripes.is_empty() {
+            self.set(&self.changed);
+        }
+        if batch.counts.values().flatten().any(|count| count.is_garbage()) {
+            self.expect_garbage();
+        }
+    }
+
+    /// Requests a collection.
+    pub fn expect_garbage(&self) {
+        self.set(&self.garbage);
+    }
+
+    /// Requests an audit.
+    pub fn request_audit(&self) {
+        self.set(&self.audit);
+    }
+
+    /// Has the collector delete all garbage now, whatever its age, and waits for that.
+    pub async fn reclaim_space(&self) {
+        let mut request = 0;
+        self.requested.send_modify(|count| {
+            *count += 1;
+            request = *count;
+        });
+        if self.requested.receiver_count() > 0 {
+            let mut served = self.served.subscribe();
+            // After a timeout the write fails for lack of space, as it would have anyway.
+            let _ = tokio::time::timeout(RECLAIM_WAIT, served.wait_for(|n| *n >= request)).await;
+        }
+    }
+
+    /// Receives the number of requests for space.
+    pub fn space_requests(&self) -> watch::Receiver<u64> {
+        self.requested.subscribe()
+    }
+
+    /// Ends the wait of the first `count` requests for space.
+    pub fn serve_space_requests(&self, count: u64) {
+        self.served.send_replace(count);
+    }
+
+    /// Whether an audit was requested since the last call.
+    pub fn take_audit(&self) -> bool {
+        self.audit.swap(false, Ordering::AcqRel)
+    }
+
+    fn set(&self, flag: &AtomicBool) {
+        if !flag.swap(true, Ordering::AcqRel) {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Waits until a flag has been set.
+    pub async fn wait(&self) {
+        self.wake.notified().await;
+    }
+
+    /// Whether the tree has changed since the last call.
+    pub fn take_changed(&self) -> bool {
+        self.changed.swap(false, Ordering::AcqRel)
+    }
+
+    /// Whether a collection was requested since the last call.
+    pub fn take_garbage(&self) -> bool {
+        self.garbage.swap(false, Ordering::AcqRel)
+    }
+}

@@ -1,0 +1,73 @@
+//! The name server's modules of earlier releases.
+
+#[deprecated]
+#[doc(hidden)]
+pub mod changes {
+    pub use crate::nameserver::coherence::changes::{ChangedItems as Told, Changes, Listener};
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod collect {}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod content {
+    pub use crate::nameserver::data::content::{ContentRequest as Wanted, Found, HeldObjects};
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod guests {
+    pub use crate::nameserver::session::ephemeral::EphemeralSession as Guest;
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod holders {
+    pub use crate::nameserver::coherence::holders::{Watchers, Watching};
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod leases {
+    pub use crate::nameserver::locks::leases::{LeaseRequest as Wish, grant_to, guard};
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod moment {
+    pub use crate::nameserver::data::snapshot::Snapshot as Moment;
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod mutate {}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod numbers {
+    pub use crate::nameserver::committer::numbers::Numbers;
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod reads {
+    pub use crate::nameserver::namespace::reads::Promised;
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod recovery {}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod sessions {
+    pub use crate::nameserver::session::control::StoresFor;
+}
+
+#[deprecated]
+#[doc(hidden)]
+pub mod traffic {
+    pub use crate::nameserver::session::traffic::{Counts, Traffic};
+}

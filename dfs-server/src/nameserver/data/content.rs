@@ -1,0 +1,172 @@
+//! Reads a file's extents and, for small files, its data; holds the objects that they refer to.
+
+use crate::nameserver::namespace::reads::{Promised, REREADS, busy};
+use crate::nameserver::resolve::{self, Content, Context};
+use crate::nameserver::{Caller, NameServer};
+use crate::storage::metadata::Read;
+use dfs_core::attr::Attr;
+use dfs_core::extent::{ObjectName, Source};
+use dfs_core::limits::{CONTENTS_MAX, REPLY_DATA_MAX};
+use dfs_core::range::Range;
+use dfs_core::{Code, Ino, Result};
+use std::sync::Arc;
+
+/// The parameters of a content request.
+#[derive(Clone, Copy, Debug)]
+pub struct ContentRequest {
+    /// The version that the client has fully cached; 0 if none.
+    pub have_ver: u64,
+    /// Send the bytes of a file up to this size.
+    pub data_max: u64,
+    /// Return the extents in this range.
+    pub range: Range,
+    /// Permission was checked when the handle was opened.
+    pub opened: bool,
+}
+
+/// The content of one version.
+#[derive(Clone, Debug)]
+pub struct Found {
+    /// Attributes of that version.
+    pub attr: Attr,
+    /// The extents; `None` if the client already has them.
+    pub content: Option<Content>,
+    /// The whole file, if requested, small enough, and not already inline in the extents.
+    pub data: Option<Vec<u8>>,
+    /// The callback promises that were granted.
+    pub promised: Promised,
+}
+
+/// Protects objects from garbage collection until it is dropped.
+pub struct HeldObjects {
+    server: Arc<NameServer>,
+    reader: u64,
+}
+
+impl Drop for HeldObjects {
+    fn drop(&mut self) {
+        self.server.lock().uploads.release(self.reader);
+    }
+}
+
+impl NameServer {
+    /// Holds the objects of a version that is about to be read, even if the version is replaced.
+    /// Objects that were already collected are not restored.
+    pub fn hold_objects(self: &Arc<Self>, objects: Vec<ObjectName>) -> HeldObjects {
+        let mut machines = self.lock();
+        let reader = machines.number();
+        machines.uploads.hold(reader, objects);
+        HeldObjects { server: self.clone(), reader }
+    }
+
+    /// Allocates the name of object `count` of a version, whose bytes begin at `off` of the file.
+    pub fn object_name(&self, ino: Ino, born: u64, count: u32, off: u64) -> Result<ObjectName> {
+        let n = match self.objects.stripes() {
+            None => count,
+            Some(stripes) => stripes.of_file(&self.store.xattrs(ino)?).number(count, off),
+        };
+        let name = ObjectName { ino, born, n };
+        self.note_stored(name);
+        Ok(name)
+    }
+
+    /// Reads extents and, if they are small, bytes of exactly one version (PROTOCOL 0.1 G4).
+    pub async fn content(
+        self: &Arc<Self>,
+        caller: &Caller,
+        ino: Ino,
+        wanted: ContentRequest,
+    ) -> Result<Found> {
+        self.may_read(caller)?;
+        if !wanted.opened {
+            self.publish(caller, ino).await;
+        }
+        self.found(caller, ino, wanted).await
+    }
+
+    async fn found(
+        self: &Arc<Self>,
+        caller: &Caller,
+        ino: Ino,
+        wanted: ContentRequest,
+    ) -> Result<Found> {
+        self.reaches(caller, ino)?;
+        for _ in 0..REREADS {
+            let promised = self.promise_attr(caller, ino);
+            let found = consistent(&self.context(caller), &*self.store, ino, wanted)?;
+            let Some(content) = found else { continue };
+            let attr = content.attr.clone();
+            if wanted.have_ver != 0 && wanted.have_ver == attr.content_ver {
+                return Ok(Found { attr, content: None, data: None, promised });
+            }
+            let is_asked = attr.size <= wanted.data_max && wanted.range == Range::ALL;
+            if !is_asked || content.more || !names_objects(&content) {
+                return Ok(Found { attr, content: Some(content), data: None, promised });
+            }
+            let all = Range::new(0, attr.size);
+            let data = match self.objects.read_extents(&content.extents, all).await {
+                Err(error) if error.code == Code::NotFound => {
+                    if resolve::attr(&*self.store, ino)?.content_ver != attr.content_ver {
+                        // The version was replaced and its objects collected while they were read.
+                        continue;
+                    }
+                    // The objects are lost. The client's own read will report which.
+                    None
+                }
+                bytes => Some(bytes?),
+            };
+            return Ok(Found { attr, content: Some(content), data, promised });
+        }
+        Err(busy("file"))
+    }
+
+    /// Like [`content`](NameServer::content), for several whole files: as many as fit into one
+    /// reply, but at least one.
+    pub async fn contents(
+        self: &Arc<Self>,
+        caller: &Caller,
+        inos: Vec<Ino>,
+    ) -> Result<Vec<Result<Found>>> {
+        self.may_read(caller)?;
+        let data_max = REPLY_DATA_MAX.into();
+        let wanted = ContentRequest { have_ver: 0, data_max, range: Range::ALL, opened: true };
+        let (mut contents, mut bytes) = (Vec::new(), 0);
+        for ino in inos.into_iter().take(CONTENTS_MAX) {
+            let found = self.found(caller, ino, wanted).await;
+            bytes += found.as_ref().map_or(0, |found| found.attr.size);
+            contents.push(found);
+            if bytes >= data_max {
+                break;
+            }
+        }
+        Ok(contents)
+    }
+}
+
+/// Whether any data is in objects rather than inline.
+fn names_objects(content: &Content) -> bool {
+    content.extents.iter().any(|extent| matches!(extent.source, Source::Object(..)))
+}
+
+/// Extents and attributes of one version; `None`: a commit came between the reads.
+fn consistent(
+    cx: &Context<'_>,
+    view: &dyn Read,
+    ino: Ino,
+    wanted: ContentRequest,
+) -> Result<Option<Content>> {
+    let content = resolve::content(cx, view, ino, wanted.range, wanted.opened)?;
+    let after = resolve::attr(view, ino)?;
+    Ok((after.content_ver == content.attr.content_ver).then_some(content))
+}
+
+/// The objects that make up a file now.
+pub(crate) fn objects_of(view: &dyn Read, ino: Ino) -> Result<Vec<ObjectName>> {
+    let stripes = view.stripes(ino, 0, u64::MAX)?;
+    let extents = stripes.into_iter().flat_map(|(_, stripe)| stripe);
+    let objects = extents.filter_map(|extent| match extent.source {
+        Source::Object(name, _) => Some(name),
+        Source::Inline(_) | Source::Hole => None,
+    });
+    Ok(objects.collect())
+}

@@ -1,0 +1,13 @@
+//! File data: reads, uploads, the write path, compaction, snapshots and object references.
+//!
+//! An object is immutable. It is protected from garbage collection by its upload until a commit
+//! refers to it, then by its reference count, and also by every reader that holds it.
+//!
+//! A writer takes the lease, uploads objects and commits their extents. `compact` later rewrites
+//! fragmented stripes. A reader gets the extents of exactly one version from `content`. The garbage
+//! collector asks `references` what holds an object.
+
+pub(crate) mod compact;
+pub(crate) mod content;
+pub(crate) mod references;
+pub(crate) mod snapshot;

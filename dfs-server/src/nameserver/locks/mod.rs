@@ -1,0 +1,19 @@
+//! All lock types: leases, record locks and persistent locks, and one listing of them.
+//!
+//! Leases and record locks are in the state machines and end with their session. Timed locks and
+//! range tokens are leases of ephemeral sessions. Persistent locks are rows of the metadata store.
+//! Taking one requires the file's write lease, and a write lease is granted only while no other
+//! owner has one.
+//!
+//! A request is checked, queued in its table, and completed when the holders have released or
+//! lapsed. Dropping its future cancels it. Several leases are taken in ascending inode order.
+
+pub(crate) mod leases;
+pub(crate) mod list;
+pub(crate) mod pages;
+pub(crate) mod persistent;
+pub(crate) mod record;
+
+#[deprecated]
+#[doc(hidden)]
+pub use record::{RecordLockRequest as Wish, held_to};

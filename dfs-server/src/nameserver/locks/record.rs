@@ -1,0 +1,123 @@
+//! Record locks across clients (PROTOCOL 4.6): fcntl ranges, and flock.
+
+use crate::nameserver::state::machines::Machines;
+use crate::nameserver::{Caller, NameServer, resolve};
+use dfs_core::lock::{self, Kind, Owner, RecordLock};
+use dfs_core::range::Range;
+use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::{convert, v1};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Maximum delay between the last close(2) of a file and the release of its locks here.
+const CLOSING: Duration = Duration::from_millis(250);
+
+/// The parameters of a record lock request.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordLockRequest {
+    /// The inode.
+    pub ino: Ino,
+    /// The owner, byte range and lock type.
+    pub lock: RecordLock,
+    /// Wait if the lock is held.
+    pub wait: bool,
+}
+
+impl NameServer {
+    /// Takes a lock, queueing if `wait` is set. Dropping the future cancels the request.
+    ///
+    /// OFD and flock locks end when the file is closed, but the client learns of that only after
+    /// close(2) has returned. A non-blocking request therefore waits briefly for such a lock.
+    pub async fn lock_range(
+        self: &Arc<Self>,
+        caller: &Caller,
+        request: RecordLockRequest,
+    ) -> Result<()> {
+        let refused = match self.take_lock(caller, request).await {
+            Err(e) if e.code == Code::WouldBlock && self.may_be_over(&request) => e,
+            answer => return answer,
+        };
+        let patient = self.take_lock(caller, RecordLockRequest { wait: true, ..request });
+        match timeout(CLOSING, patient).await {
+            Ok(Err(e)) if e.code == Code::Deadlock => Err(refused),
+            Ok(answer) => answer,
+            // The lock may have been granted just as the timeout fired.
+            Err(_) => self.take_lock(caller, request).await,
+        }
+    }
+
+    /// Whether the conflicting lock may belong to a file that was just closed.
+    fn may_be_over(&self, request: &RecordLockRequest) -> bool {
+        let held = self.lock().locks.test(request.ino, &request.lock);
+        held.is_some_and(|held| matches!(held.kind, Kind::OpenFile | Kind::Flock))
+    }
+
+    /// Rejects a caller that could not have opened the file.
+    fn may_lock(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        self.reaches(caller, ino)?;
+        let attr = resolve::attr(&*self.store, ino)?;
+        resolve::demand_content(&self.context(caller), &*self.store, &attr, true)
+    }
+
+    async fn take_lock(
+        self: &Arc<Self>,
+        caller: &Caller,
+        request: RecordLockRequest,
+    ) -> Result<()> {
+        self.may_lock(caller, request.ino)?;
+        let now = self.clock.now();
+        let RecordLockRequest { ino, lock, wait } = request;
+        let waiting = {
+            let mut machines = self.lock();
+            machines.admit(now, caller)?;
+            machines.request_lock(now, |req| lock::Event::Lock { req, ino, lock, wait })
+        };
+        let cancel = |m: &mut Machines, now, req| m.lock(now, lock::Event::Cancel { req });
+        self.wait_in_queue(waiting, cancel).await
+    }
+
+    /// Releases the owner's locks of this kind in a range.
+    pub async fn unlock_range(
+        &self,
+        caller: &Caller,
+        ino: Ino,
+        (owner, kind): (Owner, Kind),
+        range: Range,
+    ) -> Result<()> {
+        let now = self.clock.now();
+        let (_, answer) = {
+            let mut machines = self.lock();
+            machines.admit(now, caller)?;
+            machines.request_lock(now, |req| lock::Event::Unlock { req, ino, owner, kind, range })
+        };
+        answer.await.map_err(|_| FsError::new(Code::SessionExpired, "the session ended"))?
+    }
+
+    /// Returns a lock that conflicts with this one, if any.
+    pub fn test_lock(
+        &self,
+        caller: &Caller,
+        ino: Ino,
+        lock: &RecordLock,
+    ) -> Result<Option<RecordLock>> {
+        self.may_read(caller)?;
+        if self.store.inode(ino)?.is_some() {
+            self.may_lock(caller, ino)?;
+        }
+        Ok(self.lock().locks.test(ino, lock))
+    }
+}
+
+/// Converts a held lock to its wire form.
+pub fn held_to(lock: &RecordLock) -> v1::HeldLock {
+    v1::HeldLock {
+        sid: lock.owner.session.0,
+        owner: lock.owner.owner,
+        pid: lock.pid,
+        exclusive: lock.exclusive,
+        start: lock.range.start,
+        end: lock::last_byte(lock.range),
+        kind: convert::lock_kind_to(lock.kind).into(),
+    }
+}

@@ -1,0 +1,287 @@
+//! Access checks for inodes that a caller refers to by number.
+//!
+//! Inode numbers can be guessed, so each one is checked twice. It must lie below the caller's root,
+//! or be unlinked and open in its session. And the caller needs a path to it that it may search, or
+//! an earlier lookup in its session (`lookups`). A client that may act as root on the whole tree is
+//! exempt: it could look up anything.
+//!
+//! An ephemeral session gets its numbers from the server's own lookups, so it is checked only where
+//! a request supplies one ([`NameServer::demand_path`]).
+
+use crate::nameserver::data::content::objects_of;
+use crate::nameserver::mutation::Mutation;
+use crate::nameserver::resolve::{self, Context};
+use crate::nameserver::{Caller, NameServer};
+use crate::storage::metadata::Inode;
+use dfs_core::access::{Credentials, Openers, WRITE};
+use dfs_core::attr::{Attr, Kind};
+use dfs_core::extent::ObjectName;
+use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::name::Name;
+use dfs_core::{Code, FsError, Ino, Result, SessionId};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The placeholder inode of the intent on the whole tree.
+const NO_INODE: Ino = Ino(0);
+
+impl Caller {
+    /// Whether the lookups of its session are recorded and checked.
+    fn is_tracked(&self) -> bool {
+        !self.is_ephemeral && !self.who.reads_all()
+    }
+}
+
+impl NameServer {
+    /// Refuses an inode outside the caller's root with `Stale`, as if it was removed, and one
+    /// behind a directory that the caller may not search with `AccessDenied`.
+    pub fn reaches(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        self.demand_below_root(caller, ino)?;
+        self.demand_lookup(caller, ino)
+    }
+
+    /// Applies [`reaches`](NameServer::reaches) to every inode that a change touches.
+    pub(crate) fn reaches_all(
+        &self,
+        caller: &Caller,
+        mutation: &Mutation,
+        intents: &[(IntentKey, Hold)],
+    ) -> Result<()> {
+        // Intents are sorted, so those of one inode are adjacent.
+        for keys in intents.chunk_by(|(one, _), (next, _)| one.ino() == next.ino()) {
+            let ino = keys[0].0.ino();
+            self.demand_below_root(caller, ino)?;
+            let is_new = mutation.drawn.is_some_and(|(new, _)| new == ino);
+            match self.demand_lookup(caller, ino) {
+                // The operation itself checks the directory of a name.
+                Err(_) if is_new || self.is_named_by(intents, ino) => {}
+                checked => checked?,
+            }
+        }
+        Ok(())
+    }
+
+    fn is_named_by(&self, intents: &[(IntentKey, Hold)], ino: Ino) -> bool {
+        intents.iter().any(|(key, _)| match key {
+            IntentKey::Name(dir, name) => self.named(*dir, name) == Some(ino),
+            _ => false,
+        })
+    }
+
+    fn demand_below_root(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        let root = caller.who.reach.root;
+        if caller.who.reach.is_whole()
+            || ino == root
+            || ino == NO_INODE
+            || self.is_reached(caller, root, ino)?
+        {
+            return Ok(());
+        }
+        Err(FsError::new(Code::Stale, format!("inode {ino} does not exist below inode {root}")))
+    }
+
+    /// Demands an earlier lookup, a lease or a path, which then counts as a lookup.
+    fn demand_lookup(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        if !caller.is_tracked() || ino == caller.who.reach.root || ino == NO_INODE {
+            return Ok(());
+        }
+        let was_looked_up = |ino| self.lookups.contains(&*self.store, caller.sid, ino);
+        if was_looked_up(ino)? || self.has_lease(caller, ino) {
+            return Ok(());
+        }
+        let attr = resolve::attr(&*self.store, ino)?;
+        self.index_names();
+        resolve::demand_session_path(&self.context(caller), &*self.store, &attr, was_looked_up)?;
+        self.record_lookup(caller, ino)
+    }
+
+    /// Checks a number that a request without a session has supplied. Fails with `AccessDenied`,
+    /// and with `Stale` for an unlinked inode.
+    pub async fn demand_path(self: &Arc<Self>, caller: &Caller, attr: &Attr) -> Result<()> {
+        if self.has_lease(caller, attr.ino) {
+            return Ok(());
+        }
+        if attr.kind != Kind::Directory {
+            self.prepare_path_checks(caller).await;
+        }
+        resolve::demand_path(&self.context(caller), &*self.store, attr)
+    }
+
+    /// Checks a number for the calling user of a client that may also act as others.
+    pub async fn demand_path_of_user(self: &Arc<Self>, caller: &Caller, ino: Ino) -> Result<()> {
+        match caller.who.openers {
+            // `reaches` has checked it for these users.
+            Openers::Among(_) => Ok(()),
+            _ => self.demand_path(caller, &resolve::attr(&*self.store, ino)?).await,
+        }
+    }
+
+    /// Builds the index of names on the blocking pool, if checks of this caller need it.
+    pub async fn prepare_path_checks(self: &Arc<Self>, caller: &Caller) {
+        let is_ready = self.has_name_index.load(Ordering::Relaxed);
+        if !is_ready && !resolve::searches_all(&self.context(caller)) {
+            let server = self.clone();
+            // It is cancelled only when the server stops.
+            let _ = self.spawn_blocking(async move { server.index_names() }).await;
+        }
+    }
+
+    /// Builds the index from inodes to their names, which may take long the first time. Without
+    /// it, for example on a full disk, the checks are slow but correct.
+    pub fn index_names(&self) {
+        if self.has_name_index.load(Ordering::Relaxed) {
+            return;
+        }
+        match self.store.index_names() {
+            Ok(()) => self.has_name_index.store(true, Ordering::Relaxed),
+            Err(error) => tracing::warn!(%error, "cannot build the index of names"),
+        }
+    }
+
+    fn has_lease(&self, caller: &Caller, ino: Ino) -> bool {
+        self.lock().grants.holders(ino).any(|grant| grant.session == caller.sid)
+    }
+
+    /// Lets the caller's session use the number of an inode from now on.
+    pub(crate) fn record_lookup(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        // Callers that named the session of another member share the number 0.
+        let has_session = caller.sid != SessionId(0);
+        if caller.is_tracked()
+            && has_session
+            && self.lookups.insert(&*self.store, caller.sid, ino)?
+        {
+            self.save_lookups();
+        }
+        Ok(())
+    }
+
+    /// Whether the caller's session could have had an inode open before this start.
+    pub(crate) fn could_have_open(&self, caller: &Caller, ino: Ino) -> Result<bool> {
+        if !caller.is_tracked() {
+            return Ok(true);
+        }
+        let Some(Inode { attr, .. }) = self.store.inode(ino)? else {
+            return Ok(ino < self.first_ino);
+        };
+        // The session's holds are not restored yet, so an unlinked file is below no root.
+        let below = if attr.nlink == 0 { Ok(()) } else { self.demand_below_root(caller, ino) };
+        // An earlier release recorded no lookups, and open files must survive the upgrade.
+        let is_upgraded = !self.has_lookups && caller.epoch.epoch() < self.leader_epoch;
+        is_permitted(below.and_then(|()| match is_upgraded {
+            true => self.record_lookup(caller, ino),
+            false => self.demand_lookup(caller, ino),
+        }))
+    }
+
+    /// Refuses a read-only caller, and asks any caller to retry while the database is unavailable.
+    pub(crate) fn may_change(&self, caller: &Caller) -> Result<()> {
+        self.store.check_available()?;
+        match caller.who.reach.read_only {
+            true => Err(FsError::new(Code::ReadOnly, "this client may only read")),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks that the caller may read an object for file `ino`. Copied files share objects.
+    pub fn may_fetch(&self, caller: &Caller, ino: Ino, name: ObjectName) -> Result<()> {
+        self.may_read(caller)?;
+        if caller.who.reads_all() {
+            return Ok(());
+        }
+        let has_content = |ino| {
+            self.reaches(caller, ino)?;
+            let attr = resolve::attr(&*self.store, ino)?;
+            resolve::demand_content(&self.context(caller), &*self.store, &attr, true)
+        };
+        has_content(ino)?;
+        let reads_origin = name.ino == ino || has_content(name.ino).is_ok();
+        if reads_origin || objects_of(&*self.store, ino)?.contains(&name) {
+            return Ok(());
+        }
+        Err(FsError::new(Code::Stale, format!("{name:?} is not an object of inode {ino}")))
+    }
+
+    /// Whether a previous run could have granted the caller a write lease (if `write`) or a read
+    /// lease or lock. Grants are not recorded, and a lease is all that a commit needs.
+    pub(crate) fn could_hold(&self, caller: &Caller, ino: Ino, write: bool) -> Result<bool> {
+        if write && caller.who.reach.read_only {
+            return Ok(false);
+        }
+        if caller.who.reads_all() {
+            return Ok(true);
+        }
+        let Some(Inode { attr, .. }) = self.store.inode(ino)? else {
+            // Created in a delegated directory and not yet sent to the server.
+            return Ok(caller.who.openers == Openers::Anybody && ino < self.first_ino);
+        };
+        let cx = self.context(caller);
+        let permitted = match write {
+            true => resolve::demand_open(&cx, &*self.store, &attr, WRITE, true),
+            false => resolve::demand_content(&cx, &*self.store, &attr, true),
+        };
+        Ok(is_permitted(permitted)? && self.could_have_open(caller, ino)?)
+    }
+
+    /// Whether the client ID of a session starts with `tag`.
+    pub fn has_client(&self, sid: SessionId, tag: &[u8]) -> bool {
+        self.lock().rows.get(&sid).is_some_and(|row| row.uuid.starts_with(tag))
+    }
+
+    /// The number of sessions whose client ID starts with `tag`.
+    pub fn clients(&self, tag: &[u8]) -> usize {
+        self.lock().rows.values().filter(|row| row.uuid.starts_with(tag)).count()
+    }
+
+    /// Resolves the root directory to which a client is confined. May be slow the first time.
+    pub fn confine(&self, path: &[Name]) -> Result<Ino> {
+        let root = Credentials::root();
+        let cx = Context { who: &root, cookie_key: &self.cookie_key };
+        let found = resolve::lookup_path(&cx, &*self.store, Ino::ROOT, path)?;
+        let dir = found.filter(|attr| attr.kind == Kind::Directory);
+        let missing = || {
+            let path = resolve::Place::Path(path.to_vec());
+            let text = format!("the client's root directory {path} does not exist");
+            FsError::new(Code::NotPermitted, text)
+        };
+        let dir = dir.ok_or_else(missing)?;
+        self.index_names();
+        Ok(dir.ino)
+    }
+
+    fn is_reached(&self, caller: &Caller, root: Ino, ino: Ino) -> Result<bool> {
+        // The inode does not exist; the operation itself reports that.
+        let Some(row) = self.store.inode(ino)? else { return Ok(true) };
+        if row.attr.nlink == 0 {
+            return Ok(self.lock().hub.holders(ino).any(|sid| sid == caller.sid));
+        }
+        if row.attr.kind == Kind::Directory {
+            return self.is_below(root, ino);
+        }
+        for name in self.store.names_of(ino)? {
+            if self.is_below(root, name.dir)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a directory is `root` or below it.
+    fn is_below(&self, root: Ino, mut dir: Ino) -> Result<bool> {
+        while dir != root {
+            let Some(row) = self.store.inode(dir)? else { return Ok(false) };
+            if row.attr.parent == dir {
+                return Ok(false);
+            }
+            dir = row.attr.parent;
+        }
+        Ok(true)
+    }
+}
+
+/// Separates a refusal from a failure.
+fn is_permitted(checked: Result<()>) -> Result<bool> {
+    match checked {
+        Err(error) if matches!(error.code, Code::Stale | Code::AccessDenied) => Ok(false),
+        other => other.map(|()| true),
+    }
+}

@@ -1,0 +1,16 @@
+//! The namespace: reads and changes of names and attributes, and access to inodes by number.
+//!
+//! Every change passes through `mutate` and executes exactly once (I10). An inode number from a
+//! client is used only after `access` has checked it.
+//!
+//! A read (`reads`) checks the session and the access, registers a promise, and then reads the
+//! store. A change takes its intents, is checked by its operation and by `lock_check`, invalidates
+//! other clients, and is queued for the committer. `history` records the position of the metadata,
+//! so that a rollback is detected.
+
+pub(crate) mod access;
+pub(crate) mod history;
+pub(crate) mod lock_check;
+pub(crate) mod lookups;
+pub(crate) mod mutate;
+pub(crate) mod reads;

@@ -1,0 +1,394 @@
+//! The core state machines behind one lock, and the routing of their effects (PROTOCOL 9.6).
+//!
+//! A machine never calls another: its effects are queued here and executed after the step. Journal
+//! entries leave as [`Record`]s to be committed in order, replies to waiting requests go through
+//! oneshot channels, and messages for a client go to its outbox.
+//!
+//! Lock order: this lock, then the sequencer's. Nothing here blocks or waits.
+
+mod sessions;
+
+use super::journal::{Continuation, Entry, Record};
+use super::outbox::Outboxes;
+use super::preallocated::Reserved;
+use super::replay::Replay;
+use super::uploads::Uploads;
+use crate::nameserver::Caller;
+use crate::nameserver::mutation::{GrantedPromises, Guard, Signal};
+use crate::timers::timers;
+use dfs_core::grant::{self, GrantTable};
+use dfs_core::hub::{self, Hub, Key, MutationId};
+use dfs_core::lock::{self, LockTable};
+use dfs_core::range::Range;
+use dfs_core::seq::Sequencer;
+use dfs_core::session::{self, LostItem, SessionTable};
+use dfs_core::{BootTime, FsError, Ino, RequestId, Result, Seq, SessionId, negotiate};
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use tokio::sync::oneshot;
+
+/// All state machines of the name server.
+pub struct Machines {
+    /// Session liveness.
+    pub sessions: SessionTable,
+    /// Read and write leases.
+    pub grants: GrantTable,
+    /// Callback promises and invalidations.
+    pub hub: Hub,
+    /// Record locks.
+    pub locks: LockTable,
+    /// Uploads of objects that are not committed yet.
+    pub uploads: Uploads,
+    /// Inode numbers preallocated to clients.
+    pub reserved: Reserved,
+    /// Operations in flight, for duplicate detection.
+    pub replay: Replay,
+    /// Outgoing message queues of the clients.
+    pub outboxes: Outboxes,
+    seq: Arc<Mutex<Sequencer>>,
+    mutations: HashMap<MutationId, oneshot::Sender<Signal>>,
+    kept: HashMap<MutationId, GrantedPromises>,
+    requests: HashMap<RequestId, oneshot::Sender<Result<grant::Grant>>>,
+    lock_requests: HashMap<RequestId, oneshot::Sender<Result<()>>>,
+    /// The journal rows of the open sessions.
+    pub rows: HashMap<SessionId, session::OpenSession>,
+    /// To be journaled, in order.
+    pub records: Vec<Record>,
+    /// Orphans to free.
+    pub orphans: Vec<Ino>,
+    next_number: u64,
+    /// When the grace period ended; `None` while sessions may still reclaim.
+    pub open_since: Option<BootTime>,
+}
+
+/// An effect of any machine.
+enum Effect {
+    Session(session::Effect),
+    Grant(grant::Effect),
+    Hub(hub::Effect),
+    Lock(lock::Effect),
+}
+
+impl Machines {
+    /// Empty machines.
+    pub fn new(seq: Arc<Mutex<Sequencer>>, leader_epoch: u16) -> Machines {
+        let pushes_above = Seq::start_of(leader_epoch).0;
+        Machines {
+            sessions: SessionTable::new(session::Config {
+                term: timers().session_term(),
+                grace: timers().session_term(),
+                ..session::Config::default()
+            }),
+            grants: GrantTable::new(),
+            hub: Hub::new(hub::Config { pushes_above, ..hub::Config::default() }),
+            locks: LockTable::new(lock::Config::default()),
+            uploads: Uploads::default(),
+            reserved: Reserved::default(),
+            replay: Replay::default(),
+            outboxes: Outboxes::default(),
+            seq,
+            mutations: HashMap::new(),
+            kept: HashMap::new(),
+            requests: HashMap::new(),
+            lock_requests: HashMap::new(),
+            rows: HashMap::new(),
+            records: Vec::new(),
+            orphans: Vec::new(),
+            next_number: 0,
+            open_since: None,
+        }
+    }
+
+    /// Allocates a unique ID for a mutation or request.
+    pub fn number(&mut self) -> u64 {
+        self.next_number += 1;
+        self.next_number
+    }
+
+    /// The last sequence number allocated. A reply built from now on is valid as of it.
+    pub fn as_of(&self) -> Seq {
+        self.seq.lock().expect("no panic under this lock").last()
+    }
+
+    /// Steps the session table and returns the reply to the event.
+    pub fn session(&mut self, now: BootTime, event: session::Event) -> Option<session::Effect> {
+        let effects = self.with_seq(|m, seq| m.sessions.step(now, event, seq));
+        self.run(now, effects.into_iter().map(Effect::Session))
+    }
+
+    /// Steps the grant table.
+    pub fn grant(&mut self, now: BootTime, event: grant::Event) {
+        let effects = self.with_seq(|m, seq| m.grants.step(now, event, seq));
+        self.run(now, effects.into_iter().map(Effect::Grant));
+    }
+
+    /// Steps the callback manager.
+    pub fn hub(&mut self, now: BootTime, event: hub::Event) {
+        let effects = self.with_seq(|m, seq| m.hub.step(now, event, seq));
+        self.run(now, effects.into_iter().map(Effect::Hub));
+    }
+
+    /// Steps the lock table.
+    pub fn lock(&mut self, now: BootTime, event: lock::Event) {
+        let effects = self.locks.step(now, event);
+        self.run(now, effects.into_iter().map(Effect::Lock));
+    }
+
+    /// Fires the expired timers of every machine.
+    pub fn tick(&mut self, now: BootTime) {
+        let due = |deadline: Option<BootTime>| deadline.is_some_and(|at| at <= now);
+        if due(self.sessions.next_deadline()) {
+            self.session(now, session::Event::Tick);
+        }
+        if due(self.grants.next_deadline()) {
+            self.grant(now, grant::Event::Tick);
+        }
+        if due(self.hub.next_deadline()) {
+            self.hub(now, hub::Event::Tick);
+        }
+    }
+
+    /// The earliest timer deadline.
+    pub fn next_deadline(&self) -> Option<BootTime> {
+        let next =
+            [self.sessions.next_deadline(), self.grants.next_deadline(), self.hub.next_deadline()];
+        next.into_iter().flatten().min()
+    }
+
+    /// After contact with a session, frees the orphans that no client can still have open.
+    pub fn heard(&mut self, now: BootTime) {
+        if self.hub.has_orphans()
+            && let Some(until) = self.sessions.heard_until(now)
+        {
+            self.hub(now, hub::Event::Heard { until });
+        }
+    }
+
+    /// Begins a mutation. The receiver is signalled when its intents are held.
+    pub fn begin(
+        &mut self,
+        now: BootTime,
+        origin: SessionId,
+        intents: Vec<(hub::IntentKey, hub::Hold)>,
+    ) -> (MutationId, oneshot::Receiver<Signal>) {
+        let m = MutationId(self.number());
+        let (tx, rx) = oneshot::channel();
+        self.mutations.insert(m, tx);
+        self.hub(now, hub::Event::Begin { m, origin, intents });
+        (m, rx)
+    }
+
+    /// Sends invalidations. The receiver is signalled when no client serves the old state.
+    pub fn push(
+        &mut self,
+        now: BootTime,
+        m: MutationId,
+        items: Vec<hub::Item>,
+        origin_open: Vec<Ino>,
+    ) -> oneshot::Receiver<Signal> {
+        let (tx, rx) = oneshot::channel();
+        self.mutations.insert(m, tx);
+        self.hub(now, hub::Event::Push { m, items, origin_open });
+        rx
+    }
+
+    /// Marks a mutation as durable, and returns which promises of `keep` its origin received.
+    pub fn committed(
+        &mut self,
+        now: BootTime,
+        m: MutationId,
+        origin: SessionId,
+        keep: Vec<Key>,
+    ) -> GrantedPromises {
+        let delegate = self.outboxes.understands(origin, negotiate::DELEGATION);
+        self.hub(now, hub::Event::Committed { m, keep, delegate });
+        self.kept.remove(&m).unwrap_or_default()
+    }
+
+    /// Whether the session holds exactly this grant.
+    pub fn has_grant(&self, sid: SessionId, guard: Guard) -> bool {
+        let own =
+            |g: grant::Grant| g.session == sid && g.id == guard.grant && g.fence == guard.fence;
+        self.grants.holders(guard.ino).any(own)
+    }
+
+    /// `Fenced` unless the caller may commit under all of these grants.
+    pub fn holds(&self, caller: &Caller, guards: &[Guard]) -> Result<()> {
+        guards.iter().try_for_each(|guard| {
+            let Guard { ino, grant, fence } = *guard;
+            self.grants.check_commit(caller.sid, ino, grant, fence, Range::ALL)
+        })
+    }
+
+    /// Allocates `count` consecutive sequence numbers and returns the first.
+    pub fn draw(&mut self, count: u32) -> Seq {
+        self.with_seq(|_, seq| {
+            let first = seq.next();
+            for _ in 1..count {
+                seq.next();
+            }
+            first
+        })
+    }
+
+    /// Aborts a mutation.
+    pub fn abort(&mut self, now: BootTime, m: MutationId) {
+        self.mutations.remove(&m);
+        self.hub(now, hub::Event::Abort { m });
+    }
+
+    /// Requests a grant. The receiver gets the result.
+    pub fn request(
+        &mut self,
+        now: BootTime,
+        event: impl FnOnce(RequestId) -> grant::Event,
+    ) -> (RequestId, oneshot::Receiver<Result<grant::Grant>>) {
+        let req = RequestId(self.number());
+        let (tx, rx) = oneshot::channel();
+        self.requests.insert(req, tx);
+        self.grant(now, event(req));
+        (req, rx)
+    }
+
+    /// Requests a record lock. The receiver gets the result.
+    pub fn request_lock(
+        &mut self,
+        now: BootTime,
+        event: impl FnOnce(RequestId) -> lock::Event,
+    ) -> (RequestId, oneshot::Receiver<Result<()>>) {
+        let req = RequestId(self.number());
+        let (tx, rx) = oneshot::channel();
+        self.lock_requests.insert(req, tx);
+        self.lock(now, event(req));
+        (req, rx)
+    }
+
+    fn with_seq<R>(&mut self, step: impl FnOnce(&mut Machines, &mut Sequencer) -> R) -> R {
+        let seq = self.seq.clone();
+        let mut seq = seq.lock().expect("no panic under this lock");
+        step(self, &mut seq)
+    }
+
+    /// Executes effects in order, followed by the effects of the steps that they trigger. Returns
+    /// the reply to a session event.
+    fn run(
+        &mut self,
+        now: BootTime,
+        effects: impl Iterator<Item = Effect>,
+    ) -> Option<session::Effect> {
+        let mut queue: VecDeque<Effect> = effects.collect();
+        let mut answer = None;
+        while let Some(effect) = queue.pop_front() {
+            match effect {
+                Effect::Session(effect) => {
+                    if let Some(reply) = self.session_effect(now, effect, &mut queue) {
+                        answer = Some(reply);
+                    }
+                }
+                Effect::Grant(effect) => self.grant_effect(now, effect, &mut queue),
+                Effect::Hub(effect) => self.hub_effect(effect),
+                Effect::Lock(effect) => self.lock_effect(now, effect, &mut queue),
+            }
+        }
+        answer
+    }
+
+    fn queue_grant(&mut self, now: BootTime, event: grant::Event, queue: &mut VecDeque<Effect>) {
+        let effects = self.with_seq(|m, seq| m.grants.step(now, event, seq));
+        queue.extend(effects.into_iter().map(Effect::Grant));
+    }
+
+    fn queue_hub(&mut self, now: BootTime, event: hub::Event, queue: &mut VecDeque<Effect>) {
+        let effects = self.with_seq(|m, seq| m.hub.step(now, event, seq));
+        queue.extend(effects.into_iter().map(Effect::Hub));
+    }
+
+    fn queue_lock(&mut self, now: BootTime, event: lock::Event, queue: &mut VecDeque<Effect>) {
+        queue.extend(self.locks.step(now, event).into_iter().map(Effect::Lock));
+    }
+
+    /// Whether the session is journaled. Ephemeral sessions are not, as they cannot reconnect.
+    pub fn is_remembered(&self, sid: SessionId) -> bool {
+        self.rows.contains_key(&sid)
+    }
+
+    /// Checks that the session is live and that its client still awaits this call's reply.
+    pub fn admit(&mut self, now: BootTime, caller: &Caller) -> Result<()> {
+        self.sessions.check(caller.sid, caller.epoch, now)?;
+        self.replay.admit(caller.sid, caller.op, caller.done_below)
+    }
+
+    fn record(&mut self, fact: Entry, then: Continuation) {
+        self.records.push(Record { fact, then });
+    }
+
+    fn grant_effect(&mut self, now: BootTime, effect: grant::Effect, queue: &mut VecDeque<Effect>) {
+        match effect {
+            grant::Effect::Granted { req, grant, .. } => self.answer_grant(req, Ok(grant)),
+            grant::Effect::Denied { req, error } => self.answer_grant(req, Err(error)),
+            grant::Effect::Recall { session, ino, id, fence, hold } => {
+                self.outboxes.recall(session, ino, id, fence, hold);
+            }
+            grant::Effect::Revoked { session, ino, id, fence } => {
+                self.uploads.grant_ended(fence);
+                self.outboxes.revoked(session, ino, id, fence);
+            }
+            grant::Effect::JournalLost { session, ino, id, fence } => {
+                self.lose(now, session, LostItem::Grant { ino, fence }, queue);
+                self.record(Entry::Nothing, Continuation::Grant { ino, id });
+            }
+            // The caller of the release or reclaim reads the table itself.
+            grant::Effect::Reclaimed { .. } | grant::Effect::Fenced { .. } => {}
+            grant::Effect::Dropped { fence, .. } => self.uploads.grant_ended(fence),
+        }
+    }
+
+    fn lock_effect(&mut self, now: BootTime, effect: lock::Effect, queue: &mut VecDeque<Effect>) {
+        match effect {
+            lock::Effect::Granted { req } => self.answer_lock(req, Ok(())),
+            lock::Effect::Denied { req, denial } => {
+                self.answer_lock(req, Err(FsError::from(denial.code())));
+            }
+            lock::Effect::JournalLost { session, ino } => {
+                self.lose(now, session, LostItem::Locks { ino }, queue);
+                self.record(Entry::Nothing, Continuation::Locks { ino, session });
+            }
+        }
+    }
+
+    fn hub_effect(&mut self, effect: hub::Effect) {
+        match effect {
+            hub::Effect::Granted { m } => self.signal(m, Signal::Granted),
+            hub::Effect::Ready { m, kept, .. } => self.signal(m, Signal::Ready(kept)),
+            hub::Effect::Kept { m, keys, delegated } => {
+                self.kept.insert(m, GrantedPromises { keys, delegated });
+            }
+            hub::Effect::Send { session, push } => {
+                let as_of = self.as_of();
+                self.outboxes.push(session, push, as_of);
+            }
+            hub::Effect::OrphanFree { ino } => self.orphans.push(ino),
+            hub::Effect::Unpinned { ino, ver } => self.uploads.unpinned(ino, ver),
+        }
+    }
+
+    fn signal(&mut self, m: MutationId, signal: Signal) {
+        if let Some(waiter) = self.mutations.remove(&m) {
+            // A mutation whose task ended is aborted by its guard.
+            let _ = waiter.send(signal);
+        }
+    }
+
+    fn answer_grant(&mut self, req: RequestId, answer: Result<grant::Grant, FsError>) {
+        if let Some(waiter) = self.requests.remove(&req) {
+            // A request whose caller is gone is cancelled by its guard.
+            let _ = waiter.send(answer);
+        }
+    }
+
+    fn answer_lock(&mut self, req: RequestId, answer: Result<(), FsError>) {
+        if let Some(waiter) = self.lock_requests.remove(&req) {
+            let _ = waiter.send(answer);
+        }
+    }
+}
