@@ -25,6 +25,7 @@ macro_rules! forward {
 }
 
 mod methods;
+mod nameserver;
 
 pub use crate::api::http;
 pub use crate::app::{cli, server};
@@ -105,7 +106,7 @@ const MOVED: &[(&str, &str)] = &[
     ("nameserver::reads", "nameserver::namespace::reads"),
     ("nameserver::reclaim", "nameserver::session::reclaim"),
     ("nameserver::recovery", "nameserver::startup"),
-    ("nameserver::reliance", "nameserver::coherence::queries"),
+    ("nameserver::reliance", "nameserver::coherence"),
     ("nameserver::replay", "nameserver::state::replay"),
     ("nameserver::reserved", "nameserver::state::preallocated"),
     ("nameserver::serial", "nameserver::committer::serial"),

@@ -262,7 +262,7 @@ async fn serve(
     ballast::adjust(&options.data);
     announce(options, security.is_some());
     until_stopped(&mut tasks, signals).await?;
-    server.close_streams();
+    server.sessions.close_streams();
     drain(stop, tasks).await;
     Ok(())
 }

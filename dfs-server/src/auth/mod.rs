@@ -206,7 +206,7 @@ impl Security {
     /// A warning if the root directory of an invitation does not exist. May take long.
     pub fn path_warning(&self, rights: &Rights) -> Option<String> {
         let names = path_of(rights).ok().filter(|names| !names.is_empty())?;
-        let missing = self.server.confine(&names).is_err_and(|error| error.code != Code::Io);
+        let missing = self.server.access.confine(&names).is_err_and(|error| error.code != Code::Io);
         missing.then(|| missing_path(&rights.path))
     }
 
@@ -319,10 +319,10 @@ impl Security {
         };
         if speaker != Speaker::Everybody {
             // Here rather than in the first request that needs it: this thread may block.
-            self.server.index_names();
+            self.server.access.index_names();
         }
         let names = path_of(rights)?;
-        let root = if names.is_empty() { Ino::ROOT } else { self.server.confine(&names)? };
+        let root = if names.is_empty() { Ino::ROOT } else { self.server.access.confine(&names)? };
         Ok((speaker, Reach { root, read_only: *read_only }))
     }
 }

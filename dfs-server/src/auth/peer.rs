@@ -355,7 +355,7 @@ impl Peer {
     /// Fails if the peer is unauthenticated or has too many sessions.
     pub fn may_establish(&self, server: &NameServer) -> Result<()> {
         self.is_known()?;
-        if self.tag.is_some_and(|tag| server.clients(&tag) >= SESSIONS_PER_MEMBER) {
+        if self.tag.is_some_and(|tag| server.sessions.clients(&tag) >= SESSIONS_PER_MEMBER) {
             let text = format!("{} has {SESSIONS_PER_MEMBER} sessions already", self.name());
             return Err(FsError::new(Code::Busy, text));
         }
@@ -432,7 +432,7 @@ impl Peer {
         if self.session.load(Ordering::Relaxed) == sid.0 {
             return true;
         }
-        let is_own = server.has_client(sid, &tag);
+        let is_own = server.sessions.has_client(sid, &tag);
         if is_own {
             self.session.store(sid.0, Ordering::Relaxed);
         }

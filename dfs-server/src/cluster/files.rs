@@ -42,7 +42,7 @@ impl Cluster {
         }
         let version = self.number().await?;
         let stores = self.chain(key_of(object_of(&path, 0, 0), 1))?;
-        self.server.expect_file(version);
+        self.server.uploads.expect_file(version);
         Ok(v1::DoCreateRep { stores, version, ..v1::DoCreateRep::default() })
     }
 
@@ -51,7 +51,7 @@ impl Cluster {
         self.table.add(store, std::slice::from_ref(&copy))?;
         self.note_recent(&copy.name);
         if let Some(object) = ObjectStore::named(&copy.name).filter(|_| !copy.tombstone) {
-            self.server.note_stored(object);
+            self.server.uploads.note_stored(object);
         }
         if !is_new {
             return Ok(());
@@ -76,7 +76,7 @@ impl Cluster {
         }
         let how = StoreOptions { mode: FILE_MODE, ..StoreOptions::default() };
         self.paths.adopt(&user, &place, how, (copy.len, extents)).await?;
-        self.server.file_arrived(copy.born);
+        self.server.uploads.file_arrived(copy.born);
         Ok(())
     }
 

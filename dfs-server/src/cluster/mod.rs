@@ -204,7 +204,7 @@ impl Cluster {
         let registered = self.registry().seen(info, now);
         let minver = self.minver.load(Ordering::Acquire);
         let cluster = self.info();
-        let identity = Some(identity_to(self.server.identity()));
+        let identity = Some(identity_to(self.server.history.identity()));
         v1::HeartBeatRep { registered, minver, cluster, identity, ..v1::HeartBeatRep::default() }
     }
 

@@ -119,7 +119,7 @@ impl Cluster {
                     }
                 }
             }
-            if self.server.is_deletion_suspended() {
+            if self.server.history.is_deletion_suspended() {
                 self.records.lock().clear();
                 // Once this history is accepted, any record may be of the abandoned one.
                 scan = Some(Scan::All);
@@ -134,7 +134,7 @@ impl Cluster {
                     scan = None;
                 }
                 while let Some(group) = groups.first().copied()
-                    && !self.server.is_deletion_suspended()
+                    && !self.server.history.is_deletion_suspended()
                 {
                     self.record(group).await?;
                     groups.remove(&group);

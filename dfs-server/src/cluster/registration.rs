@@ -53,14 +53,14 @@ impl Cluster {
     }
 
     async fn check_identity(&self, store: &str, recorded: Identity) -> Result<()> {
-        match self.server.blocking(move |server| server.check_identity(recorded)).await? {
+        match self.server.blocking(move |server| server.history.check_identity(recorded)).await? {
             Verdict::Same => Ok(()),
             Verdict::Behind => {
                 let reason = rolled_back(&format!("file store {store}"), recorded);
-                self.server.suspend_deletion(&reason).await
+                self.server.history.suspend_deletion(&reason).await
             }
             Verdict::Foreign => {
-                let (id, own) = (recorded.id, self.server.identity().id);
+                let (id, own) = (recorded.id, self.server.history.identity().id);
                 let text = format!("file store {store} belongs to file system {id}, not {own}");
                 Err(FsError::new(Code::Invalid, text))
             }
@@ -69,7 +69,7 @@ impl Cluster {
 
     /// Waits for the first recount after an upgrade or a rebuild.
     async fn await_counts(&self) {
-        while !self.server.is_counted() {
+        while !self.server.references.is_counted() {
             tokio::time::sleep(SOON).await;
         }
     }
@@ -86,7 +86,7 @@ impl Registration {
         if !self.is_member && !objects.is_empty() {
             // A store without a recorded ID belongs here if this file system knows its objects.
             self.cluster.await_counts().await;
-            let holds = self.cluster.server.holds(objects).await?;
+            let holds = self.cluster.server.references.holds(objects).await?;
             self.is_member = holds
                 .iter()
                 .any(|holds| holds.count.is_some() || holds.usage == Usage::UploadEnded)
@@ -112,14 +112,16 @@ impl Registration {
                 "file store {store} has no recorded file system ID, and file system {} refers to \
                  none of its objects. Check that the name server uses the right metadata. To give \
                  up the data of this store instead, start it with `{}`",
-                cluster.server.identity().id,
+                cluster.server.history.identity().id,
                 Abandon(None)
             );
             return Err(FsError::new(Code::Invalid, text));
         }
         self.enter_replicas().await?;
-        if let Some(floor) = self.highest_born.filter(|_| cluster.server.is_deletion_suspended()) {
-            cluster.server.skip_versions(floor).await?;
+        if let Some(floor) =
+            self.highest_born.filter(|_| cluster.server.history.is_deletion_suspended())
+        {
+            cluster.server.uploads.skip_versions(floor).await?;
         }
         let is_behind = cluster.clock.lock().await.saw(highest);
         if is_behind || cluster.leader.load(Ordering::Acquire) == 0 {
@@ -143,7 +145,7 @@ impl Registration {
         Ok(v1::RegisterRep {
             minver: cluster.minver.load(Ordering::Acquire),
             cluster: cluster.info(),
-            identity: Some(identity_to(cluster.server.identity())),
+            identity: Some(identity_to(cluster.server.history.identity())),
             ..v1::RegisterRep::default()
         })
     }

@@ -30,7 +30,7 @@ impl Cluster {
         };
         let Some(version) = version else { return Ok(()) };
         let count = self.registry().count();
-        if count < self.plan.stores || self.server.is_deletion_suspended() {
+        if count < self.plan.stores || self.server.history.is_deletion_suspended() {
             tracing::info!("minver stays: a file store is absent or deletion is suspended");
             return Ok(());
         }
@@ -42,7 +42,7 @@ impl Cluster {
             self.changed.notify_one();
             return Ok(());
         }
-        let unseen = self.server.holds(unseen.into_iter().collect()).await?;
+        let unseen = self.server.references.holds(unseen.into_iter().collect()).await?;
         let released = unseen.iter().filter(|holds| !holds.is_referenced()).count();
         if !renewal.is_whole(referenced - released) {
             tracing::warn!("minver stays: referenced objects have no available replica");

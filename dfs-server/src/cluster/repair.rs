@@ -66,7 +66,8 @@ impl Cluster {
             }
             self.registry().stop_waiting();
             self.record_membership().await;
-            if !self.server.is_counted() || self.server.knows_uploads().is_err() {
+            if !self.server.references.is_counted() || self.server.uploads.knows_uploads().is_err()
+            {
                 continue;
             }
             if full_pass_due <= Instant::now() {
@@ -170,11 +171,16 @@ impl Cluster {
             Name::File(path) => Some(object_of(&path, newest(&held(holders))?.born, 0)),
         };
         let objects: Vec<_> = page.iter().map(object).collect();
-        let mut holds =
-            self.server.holds(objects.iter().flatten().copied().collect()).await?.into_iter();
+        let mut holds = self
+            .server
+            .references
+            .holds(objects.iter().flatten().copied().collect())
+            .await?
+            .into_iter();
         let demand = |object, holds: Holds| {
             // An external database can roll back to a state that refers to queued garbage.
-            let may_return = holds.count.is_some() && self.server.has_external_metadata();
+            let may_return =
+                holds.count.is_some() && self.server.references.has_external_metadata();
             let is_used = holds.is_referenced() || holds.usage == Usage::Held || may_return;
             let is_needed = self.records.is_old(object).map_or(is_used, |is_old| !is_old);
             Demand { is_needed, is_referenced: holds.is_referenced() }
@@ -203,7 +209,7 @@ impl Cluster {
                     }
                 }
                 (Name::Object(object), _) if self.records.is_old(*object) == Some(true) => {
-                    if !self.server.is_deletion_suspended() {
+                    if !self.server.history.is_deletion_suspended() {
                         unwanted.add_obsolete(name, holders);
                     }
                     continue;

@@ -37,7 +37,7 @@ impl Cluster {
     /// release.
     fn target(&self, store: &str) -> Option<v1::StoreTarget> {
         let instance = self.registry().instance(store)?;
-        Some(v1::StoreTarget { file_system_id: self.server.identity().id.0, instance })
+        Some(v1::StoreTarget { file_system_id: self.server.history.identity().id.0, instance })
     }
 
     /// Whether the process at an address is the one that registered under it. A store that

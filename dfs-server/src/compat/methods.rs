@@ -37,7 +37,8 @@ forward! { Reporter: fn tell(copy: v1::Copy) -> () = report; }
 forward! { Reporter: async fn where_is(path: &str) -> Result<v1::DoReadRep> = locate; }
 
 forward! { Paths:
-    async fn stand(user: &User, ino: Ino, write: bool, wait: Duration) -> Result<()> = lock_persistent;
+    async fn stand(user: &User, ino: Ino, write: bool, wait: Duration)
+        -> Result<()> = lock_persistent;
     async fn unstand(user: &User, ino: Ino) -> Result<()> = unlock_persistent;
     async fn standing(user: &User, ino: Ino) -> Result<Holders> = persistent_holders;
 }

@@ -50,7 +50,7 @@ impl Collector {
             }
         })?;
         // Counts of metadata from an earlier release or an import are incomplete, not wrong.
-        let is_first = !self.server.is_counted();
+        let is_first = !self.server.references.is_counted();
         let wrong = if is_first { 0 } else { differences.len() };
         if wrong > 0 && !repair {
             tracing::error!(wrong, "reference counts disagree with a recount; collection stops");
@@ -59,10 +59,10 @@ impl Collector {
         }
         // Differences stay right although other commits have followed the snapshot.
         for differences in differences.chunks(COUNTS_MAX) {
-            self.server.edit_counts(CountEdit::Correct(differences.to_vec())).await?;
+            self.server.references.edit_counts(CountEdit::Correct(differences.to_vec())).await?;
         }
         if is_first {
-            self.server.set_counted().await?;
+            self.server.references.set_counted().await?;
             tracing::info!(objects = referenced.len(), "reference counts were computed");
         }
         if std::mem::replace(&mut *self.lock_counts(), Counts::Verified) != Counts::Verified {
@@ -77,10 +77,12 @@ impl Collector {
         let mut inventory = self.storage.inventory().await?;
         inventory.sort_unstable();
         let mut report = Report { kept: inventory.len() as u64, ..Report::default() };
-        let (mut abandoned, mut unexplained) = (self.server.take_ended_uploads(), Vec::new());
+        let (mut abandoned, mut unexplained) =
+            (self.server.uploads.take_ended_uploads(), Vec::new());
         let is_referenced = |name: &ObjectName| census.referenced.binary_search(name).is_ok();
         let others: Vec<_> = inventory.iter().filter(|(name, _)| !is_referenced(name)).collect();
-        let holds = self.server.holds(others.iter().map(|(name, _)| *name).collect()).await?;
+        let holds =
+            self.server.references.holds(others.iter().map(|(name, _)| *name).collect()).await?;
         for ((name, bytes), holds) in others.into_iter().zip(holds) {
             match judge(holds.usage, holds.count) {
                 Finding::Explained => {}
@@ -137,7 +139,14 @@ impl Collector {
         inventory: &[(ObjectName, u64)],
     ) -> Result<()> {
         referenced.retain(|name| inventory.binary_search_by_key(name, |(name, _)| *name).is_err());
-        if !self.server.holds(referenced).await?.iter().any(|holds| holds.is_referenced()) {
+        if !self
+            .server
+            .references
+            .holds(referenced)
+            .await?
+            .iter()
+            .any(|holds| holds.is_referenced())
+        {
             self.storage.found_complete();
         }
         Ok(())

@@ -33,7 +33,7 @@ impl Pass {
 impl Collector {
     /// How long garbage waits. An external database can roll back to a state that refers to it.
     pub(super) fn garbage_delay(&self) -> Duration {
-        match self.server.has_external_metadata() {
+        match self.server.references.has_external_metadata() {
             true => timers().external_garbage_delay(),
             false => Duration::ZERO,
         }
@@ -43,7 +43,7 @@ impl Collector {
     /// before its upload ended is ahead of this in the committer's queue.
     pub(super) async fn queue_abandoned(&self, names: &[ObjectName]) -> Result<()> {
         for names in names.chunks(COUNTS_MAX) {
-            self.server.edit_counts(CountEdit::Abandon(names.to_vec())).await?;
+            self.server.references.edit_counts(CountEdit::Abandon(names.to_vec())).await?;
         }
         Ok(())
     }
@@ -72,7 +72,7 @@ impl Collector {
         let sizes = self.storage.sizes(names.clone()).await?;
         let (now_s, mut due) = (self.server.clock.wall().seconds, Vec::new());
         for (((name, count), holds), bytes) in
-            page.into_iter().zip(self.server.holds(names).await?).zip(sizes)
+            page.into_iter().zip(self.server.references.holds(names).await?).zip(sizes)
         {
             let remaining = count.remaining(delay, now_s);
             match remaining.is_zero() && holds.usage != Usage::Held && self.may_delete() {
@@ -96,7 +96,7 @@ impl Collector {
     /// Deletes those of these sorted objects that are still garbage, and returns them.
     async fn delete(&self, names: Vec<ObjectName>) -> Result<Vec<ObjectName>> {
         self.checkpoint().await?;
-        let holds = self.server.holds(names.clone()).await?;
+        let holds = self.server.references.holds(names.clone()).await?;
         if !self.may_delete() {
             return Ok(Vec::new());
         }
@@ -104,7 +104,7 @@ impl Collector {
             holds.usage != Usage::Held && holds.count.is_some_and(|count| count.is_garbage())
         });
         let deleted = self.storage.delete(free.map(|(name, _)| name).collect()).await?;
-        self.server.edit_counts(CountEdit::Forget(deleted.clone())).await?;
+        self.server.references.edit_counts(CountEdit::Forget(deleted.clone())).await?;
         Ok(deleted)
     }
 }

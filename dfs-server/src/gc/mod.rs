@@ -104,12 +104,12 @@ impl Collector {
             // A cluster does the rest for each store when it registers.
             return Ok(());
         }
-        let is_suspended = self.server.is_deletion_suspended();
+        let is_suspended = self.server.history.is_deletion_suspended();
         if is_suspended {
             let stored = self.storage.inventory().await?.into_iter().map(|(name, _)| name);
             let quarantined = self.storage.quarantined("").await?.into_iter().map(|e| e.0.name);
             let highest = stored.chain(quarantined).map(|name| name.born).max();
-            self.server.skip_versions(highest.unwrap_or(0)).await?;
+            self.server.uploads.skip_versions(highest.unwrap_or(0)).await?;
         }
         if self.quarantine_totals()?.objects > 0 {
             // A failed recount is reported by `dfs health`; the existing counts still help.
@@ -140,7 +140,7 @@ impl Collector {
 
     /// Why nothing may be deleted until an administrator acts, with the remedy.
     pub fn obstacle(&self) -> Option<(String, &'static str)> {
-        if self.server.is_deletion_suspended() {
+        if self.server.history.is_deletion_suspended() {
             let remedy =
                 "put the right metadata in place if it is not, then run `dfs gc --accept-history`";
             return Some(("the metadata was rolled back or replaced".into(), remedy));
@@ -162,11 +162,11 @@ impl Collector {
     }
 
     fn may_delete(&self) -> bool {
-        !self.server.is_deletion_suspended() && self.counts() == Counts::Verified
+        !self.server.history.is_deletion_suspended() && self.counts() == Counts::Verified
     }
 
     fn is_ready(&self) -> Result<()> {
-        self.server.knows_uploads().and_then(|()| self.storage.is_ready())
+        self.server.uploads.knows_uploads().and_then(|()| self.storage.is_ready())
     }
 
     fn lock_counts(&self) -> MutexGuard<'_, Counts> {
@@ -176,7 +176,7 @@ impl Collector {
     /// Makes all commits durable, and tells the witnesses. A leader that was fenced fails here,
     /// before it deletes anything.
     async fn checkpoint(&self) -> Result<()> {
-        match self.server.checkpoint().await {
+        match self.server.history.checkpoint().await {
             Ok(_) => self.publish().await,
             // A full disk must not prevent the deletions that free it.
             Err(error) if error.code == dfs_core::Code::NoSpace => self.server.flush().await?,
@@ -188,7 +188,7 @@ impl Collector {
     /// A witness that cannot be written keeps an older position, which only weakens detection.
     async fn publish(&self) {
         let Some(records) = &self.records else { return };
-        let (identity, file) = (self.server.identity(), records.file());
+        let (identity, file) = (self.server.history.identity(), records.file());
         let local = self.server.blocking(move |_| file.write(identity)).await;
         if let Err(error) = records.publish_shared(identity).await.and(local) {
             tracing::warn!(%error, "cannot record the position of the file system");

@@ -31,9 +31,9 @@ pub async fn review(
     for page in storage.quarantined(store).await?.chunks(COUNTS_MAX) {
         let names: Vec<_> = page.iter().map(|(entry, _)| entry.name).collect();
         let lacking = storage.lack_replicas(names.clone()).await?;
-        let holds = server.holds(names).await?;
+        let holds = server.references.holds(names).await?;
         // A store that registers can reveal a rollback at any time.
-        let retention = retention.filter(|_| !server.is_deletion_suspended());
+        let retention = retention.filter(|_| !server.history.is_deletion_suspended());
         let (mut restore, mut purge) = (Vec::new(), Vec::new());
         for ((&(entry, age), holds), lacks_replicas) in page.iter().zip(holds).zip(lacking) {
             let replica = Quarantined { is_referenced: holds.is_referenced(), lacks_replicas, age };
@@ -52,7 +52,7 @@ pub async fn review(
         }
         if !dry_run && !purge.is_empty() {
             // Fails if another leader has taken over.
-            server.checkpoint().await.map(drop).or_else(|error| match error.code {
+            server.history.checkpoint().await.map(drop).or_else(|error| match error.code {
                 dfs_core::Code::NoSpace => Ok(()),
                 _ => Err(error),
             })?;

@@ -77,7 +77,7 @@ impl Collector {
             self.checkpoint().await?;
         }
         self.is_ready()?;
-        self.queue_abandoned(&self.server.take_ended_uploads()).await?;
+        self.queue_abandoned(&self.server.uploads.take_ended_uploads()).await?;
         let is_short = schedule.garbage.is_some() && self.storage.is_space_short();
         if !self.may_delete() {
             // Whatever allows deletion again requests a collection.

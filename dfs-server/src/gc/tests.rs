@@ -70,9 +70,9 @@ impl Fixture {
 
     /// Stores an object under an upload, and ends the upload without a commit.
     async fn abandon_upload(&self) -> ObjectName {
-        let born = self.server.reserve_version(SessionId(1), None).await.unwrap();
+        let born = self.server.uploads.reserve_version(SessionId(1), None).await.unwrap();
         self.store(name(born));
-        self.server.upload_done(SessionId(1), born);
+        self.server.uploads.upload_done(SessionId(1), born);
         name(born)
     }
 
@@ -92,11 +92,11 @@ impl Fixture {
 #[tokio::test]
 async fn collector_removes_only_objects_without_references_or_holds() {
     let fixture = Fixture::start(uncounted(&[1]), false);
-    let live = name(fixture.server.reserve_version(SessionId(1), None).await.unwrap());
+    let live = name(fixture.server.uploads.reserve_version(SessionId(1), None).await.unwrap());
     let (referenced, unexplained) = (name(1), name(2));
     [referenced, unexplained, live].into_iter().for_each(|name| fixture.store(name));
     let (abandoned, read) = (fixture.abandon_upload().await, fixture.abandon_upload().await);
-    let reader = fixture.server.hold_objects(vec![read]);
+    let reader = fixture.server.files.hold_objects(vec![read]);
     let dry = fixture.collect(Request { dry_run: true, ..COLLECT }).await;
     assert!(dry.removed.objects == 1 && fixture.has(abandoned));
     assert_eq!(fixture.collect(PURGE).await.removed.objects, 1);
@@ -128,11 +128,11 @@ async fn wrong_count_stops_collection_until_it_is_repaired() {
 async fn counts_are_recomputed_only_after_another_writer_has_led() {
     let store = uncounted(&[1]);
     let first = Fixture::start(store.clone(), false);
-    assert!(!first.server.is_counted());
+    assert!(!first.server.references.is_counted());
     first.collector.recount(false).await.unwrap();
-    assert!(Fixture::start(store.clone(), false).server.is_counted());
+    assert!(Fixture::start(store.clone(), false).server.references.is_counted());
     store.raise_epoch().unwrap();
-    assert!(!Fixture::start(store, false).server.is_counted());
+    assert!(!Fixture::start(store, false).server.references.is_counted());
 }
 
 #[tokio::test]
@@ -141,13 +141,13 @@ async fn suspension_keeps_garbage_and_quarantine_until_the_history_is_accepted()
     fixture.store(name(2));
     fixture.objects.quarantine(name(2), 0).unwrap();
     let garbage = fixture.abandon_upload().await;
-    fixture.server.suspend_deletion("a test").await.unwrap();
+    fixture.server.history.suspend_deletion("a test").await.unwrap();
     let report = fixture.collect(PURGE).await;
     assert_eq!(
         (report.removed.objects, report.purged.objects, report.quarantined.objects),
         (0, 0, 1)
     );
-    fixture.server.accept_history().await.unwrap();
+    fixture.server.history.accept_history().await.unwrap();
     let report = fixture.collect(COLLECT).await;
     assert_eq!((report.removed.objects, report.purged.objects), (1, 1));
     assert!(!fixture.has(garbage));
@@ -199,10 +199,10 @@ async fn versions_start_above_those_of_a_lost_history() {
     let fixture = Fixture::start(uncounted(&[]), false);
     let lost = name(i64::MAX as u64 - (1 << 40));
     fixture.store(lost);
-    fixture.server.suspend_deletion("a test").await.unwrap();
+    fixture.server.history.suspend_deletion("a test").await.unwrap();
     fixture.collector.prepare().await.unwrap();
     assert!(fixture.abandon_upload().await.born > lost.born);
-    fixture.server.accept_history().await.unwrap();
+    fixture.server.history.accept_history().await.unwrap();
     assert_eq!(fixture.collect(COLLECT).await.removed.objects, 1);
     assert!(fixture.has(lost), "it is not an upload of this server");
 }

@@ -54,10 +54,10 @@ impl Backup {
         storage: Storage,
         secured: bool,
     ) -> Result<Backup> {
-        server.recall_delegations().await?;
+        server.coherence.recall_delegations().await?;
         // The client recognizes a later rollback by this checkpoint. A server whose disk is full
         // must still be backed up, so the previous checkpoint has to do then.
-        if let Err(error) = server.checkpoint().await {
+        if let Err(error) = server.history.checkpoint().await {
             tracing::warn!(%error, "cannot record a checkpoint for the backup");
         }
         let metadata = server.objects.local().temp();

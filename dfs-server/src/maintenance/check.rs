@@ -51,7 +51,7 @@ impl Check {
         let options = Options { repair: options.repair && first.is_empty(), ..options };
         let mut damages = checked.damages;
         for ino in checked.removed {
-            if server.is_forgotten(ino).await? {
+            if server.references.is_forgotten(ino).await? {
                 damages.push(Damage::Removed { ino });
             }
         }

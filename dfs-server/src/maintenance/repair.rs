@@ -52,7 +52,7 @@ async fn change(
     op: impl Op + 'static,
 ) -> Result<()> {
     let mutation = Mutation::new(op);
-    session.retry(|caller| server.mutate(caller, mutation.clone())).await.map(drop)
+    session.retry(|caller| server.mutator.mutate(caller, mutation.clone())).await.map(drop)
 }
 
 async fn lost_found(server: &Arc<NameServer>, session: &EphemeralSession) -> Result<Ino> {
@@ -64,7 +64,7 @@ async fn lost_found(server: &Arc<NameServer>, session: &EphemeralSession) -> Res
     }
     let name = &name;
     let found =
-        session.retry(|caller| async move { server.lookup(&caller, Ino::ROOT, name).await });
+        session.retry(|caller| async move { server.reader.lookup(&caller, Ino::ROOT, name).await });
     let gone = || FsError::new(Code::NotFound, format!("/{LOST_FOUND} was removed"));
     Ok(found.await?.0.ok_or_else(gone)?.ino)
 }

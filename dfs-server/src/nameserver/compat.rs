@@ -31,7 +31,8 @@ pub mod holders {
 #[deprecated]
 #[doc(hidden)]
 pub mod leases {
-    pub use crate::nameserver::locks::leases::{LeaseRequest as Wish, grant_to, guard};
+    pub use crate::nameserver::locks::leases::{grant_to, guard};
+    pub use crate::nameserver::locks::request::LeaseRequest as Wish;
 }
 
 #[deprecated]
@@ -53,7 +54,7 @@ pub mod numbers {
 #[deprecated]
 #[doc(hidden)]
 pub mod reads {
-    pub use crate::nameserver::namespace::reads::Promised;
+    pub use crate::nameserver::coherence::promises::Promised;
 }
 
 #[deprecated]

@@ -1,8 +1,18 @@
 //! The name server: owns sessions, the namespace, leases, locks and callback promises.
 //!
-//! The state machines of `dfs-core` make all decisions, behind one lock in [`machines`]; this
-//! directory executes them. Changes flow through [`mutate`] to the [`committer`], reads through
-//! [`reads`], and leases through [`leases`].
+//! The state machines of `dfs-core` make all decisions, behind one lock; this directory executes
+//! them. [`NameServer`] only assembles the components. Each owns its private state and holds the
+//! components that it calls, which are in the same or an earlier row of this table.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`resolve`], [`op`], [`committer`] | permission checks, one file per change, group commit |
+//! | `state` | the state machines, their lock and their journal |
+//! | `coherence` | callback promises, invalidations, delegations and watchers |
+//! | `namespace` | reads, the mutation pipeline and access checks |
+//! | `session` | the sessions of mounts, and ephemeral sessions |
+//! | [`locks`] | leases, record locks and persistent locks |
+//! | `data` | reads and writes of file data, uploads, compaction and snapshots |
 //!
 //! A change is committed only after other clients have invalidated what it affects. Session state
 //! is journaled in the order in which it was decided.
@@ -15,6 +25,7 @@ pub mod locks;
 pub mod mutation;
 pub(crate) mod namespace;
 pub mod op;
+pub(crate) mod replies;
 pub mod resolve;
 pub(crate) mod session;
 mod startup;
@@ -26,20 +37,37 @@ pub use compat::*;
 use crate::clock::Clock;
 use crate::storage::metadata::{Durability, MetaStore};
 use crate::storage::objects::Objects;
-use committer::{Committer, Work};
+use coherence::Coherence;
+use coherence::changes::Changes;
+use committer::Work;
+use committer::activity::Activity;
+use data::compact::Compactor;
+use data::content::FileReader;
+use data::references::References;
+use data::uploads::UploadManager;
+use data::write::Writer;
 use dfs_core::access::Credentials;
-use dfs_core::{BootTime, Code, FsError, Ino, OpId, Result, Seq, SessionId, grant, lock};
+use dfs_core::hub::Key;
+use dfs_core::name::Name;
+use dfs_core::{BootTime, Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use dfs_proto::v1;
-use dfs_threads::{Rest, Threads};
+use dfs_threads::Threads;
+use locks::leases::Leases;
+use locks::list::LockList;
+use locks::persistent::PersistentLocks;
+use locks::record::RecordLocks;
+use namespace::access::Access;
+use namespace::history::History;
+use namespace::mutate::Mutator;
+use namespace::reads::Reader;
+use session::Sessions;
 pub use session::control::StoresFor;
-use state::journal::{Continuation, Entry, Journal, Record, rows_of};
-use state::machines::Machines;
+use session::traffic::Traffic;
+use state::State;
 pub use state::outbox::Message;
-use std::ops::{Deref, DerefMut};
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
-use std::time::Instant;
-use tokio::runtime::Handle;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// The session, operation ID and credentials of a request.
@@ -95,7 +123,7 @@ impl Default for RootDir {
     }
 }
 
-/// The one active name server.
+/// The one active name server: the components that serve its requests.
 pub struct NameServer {
     /// Durable metadata.
     pub store: Arc<dyn MetaStore>,
@@ -105,65 +133,40 @@ pub struct NameServer {
     pub leader_epoch: u16,
     /// Clocks.
     pub clock: Arc<dyn Clock>,
-    started: BootTime,
-    settings: Settings,
-    cookie_key: [u8; 16],
-    /// Lower content versions were allocated before this start.
-    first_version: u64,
-    /// Lower inode numbers were allocated before this start.
-    first_ino: Ino,
-    /// See [`NameServer::is_roomy`].
-    roomy: AtomicBool,
-    committer: Committer,
-    machines: Mutex<Machines>,
-    /// Total time for which `machines` was locked.
-    locked_time: committer::serial::Spent,
-    journal: Mutex<Journal>,
-    notes: data::compact::Notes,
     /// The change feed for watchers.
-    pub changes: coherence::changes::Changes,
-    /// When names and attributes last changed.
-    pub recent: Arc<op::recent::RecentChanges>,
-    watchers: coherence::holders::Watchers,
+    pub changes: Changes,
     /// Per-client request statistics.
-    pub traffic: session::traffic::Traffic,
-    delegations: OnceLock<Mutex<coherence::delegations::Delegations>>,
+    pub traffic: Traffic,
     /// Wakes the garbage collector.
-    pub activity: Arc<committer::activity::Activity>,
-    history: namespace::history::History,
-    /// Whether the reference counts cover all stripes; false until the first recount.
-    counted: AtomicBool,
-    standing: locks::persistent::Pool,
-    lookups: namespace::lookups::Lookups,
-    /// Whether the server before this start recorded lookups.
-    has_lookups: bool,
-    /// Whether the index from inodes to their names is known to exist.
-    has_name_index: AtomicBool,
-    /// Wakes the timer task.
-    rest: Arc<Rest>,
-    me: Weak<NameServer>,
+    pub activity: Arc<Activity>,
+    /// The sessions of mounts.
+    pub sessions: Arc<Sessions>,
+    /// Callback promises, delegations and watchers.
+    pub coherence: Arc<Coherence>,
+    /// The position of the metadata, and the suspension of deletion.
+    pub history: Arc<History>,
+    /// The listings of locks.
+    pub lock_list: Arc<LockList>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) mutator: Arc<Mutator>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) record_locks: Arc<RecordLocks>,
+    pub(crate) persistent_locks: Arc<PersistentLocks>,
+    pub(crate) files: Arc<FileReader>,
+    pub(crate) uploads: Arc<UploadManager>,
+    pub(crate) compactor: Arc<Compactor>,
+    pub(crate) references: Arc<References>,
+    pub(crate) writer: Arc<Writer>,
+    state: Arc<State>,
+    started: BootTime,
 }
 
 impl NameServer {
-    /// Locks the state machines. Their records are queued for the journal before the lock is
-    /// released, so the journal has them in decision order.
-    fn lock(&self) -> Locked<'_> {
-        let machines = self.machines.lock().expect("no panic under this lock");
-        Locked { machines, server: self, since: Instant::now() }
-    }
-
-    /// Runs work that blocks on a disk off the request threads. Call it within their runtime.
-    pub fn spawn_blocking<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> JoinHandle<T> {
-        self.settings.threads.blocking(&Handle::current(), work)
-    }
-
     /// Converts the caller of a request from its wire form, applying root squash.
     pub fn caller(&self, caller: &v1::Caller) -> Caller {
         let mut who = dfs_proto::convert::credentials_from(caller);
-        if self.settings.root_squash {
+        if self.state.settings.root_squash {
             who = who.squashed();
         }
         Caller {
@@ -178,7 +181,7 @@ impl NameServer {
 
     /// Totals of the file system (statvfs(3)).
     pub fn statfs(&self, caller: &Caller) -> Result<v1::StatFsRep> {
-        self.may_read(caller)?;
+        self.state.may_read(caller)?;
         let space = self.objects.space()?;
         Ok(v1::StatFsRep {
             fail: None,
@@ -191,13 +194,7 @@ impl NameServer {
 
     /// The hash key for directory cookies.
     pub fn cookie_key(&self) -> [u8; 16] {
-        self.cookie_key
-    }
-
-    /// The inode that a directory entry refers to; `None` if it is missing or unreadable.
-    pub fn named(&self, dir: Ino, name: &dfs_core::name::Name) -> Option<Ino> {
-        let found = resolve::entry(&self.cookie_key, &*self.store, dir, name);
-        found.ok().flatten().map(|entry| entry.ino)
+        self.state.cookie_key
     }
 
     /// Milliseconds since it was started.
@@ -208,19 +205,19 @@ impl NameServer {
     /// The status report of the server.
     pub fn status(&self) -> Result<v1::StatusRep> {
         let space = self.objects.space()?;
-        let recovering = self.lock().sessions.in_grace();
+        let recovering = self.state.lock().sessions.in_grace();
         Ok(v1::StatusRep {
             fail: None,
             version: env!("CARGO_PKG_VERSION").into(),
             up_ms: self.up_ms(),
             leader_epoch: self.leader_epoch.into(),
-            relaxed: self.settings.durability == Durability::Relaxed,
-            root_squash: self.settings.root_squash,
+            relaxed: self.state.settings.durability == Durability::Relaxed,
+            root_squash: self.state.settings.root_squash,
             recovering,
             total_bytes: space.total,
-            available_bytes: space.available.saturating_sub(self.settings.reserve_bytes),
+            available_bytes: space.available.saturating_sub(self.state.settings.reserve_bytes),
             inodes: self.store.inodes()?,
-            file_system_id: self.identity().id.0,
+            file_system_id: self.history.identity().id.0,
             ..v1::StatusRep::default()
         })
     }
@@ -232,113 +229,92 @@ impl NameServer {
         }
     }
 
-    /// Fires expired timers and writes the journal.
-    pub fn tick(&self) {
-        self.lock().tick(self.clock.now());
-        self.write_journal();
-    }
-
-    /// Appends records to the journal.
-    fn journal(&self, records: Vec<Record>) {
-        if !records.is_empty() {
-            self.pending().add(records);
-            self.write_journal();
-        }
-    }
-
-    /// Commits the waiting journal records, unless a batch is in flight.
-    fn write_journal(&self) {
-        let Some(records) = self.pending().take(self.clock.now()) else { return };
-        let me = self.me.clone();
-        self.committer.submit(Work::Rows(rows_of(&records)), move |done| {
-            let Some(server) = me.upgrade() else { return };
-            if let Err(error) = done {
-                tracing::error!(%error, "session records could not be journaled, trying again");
-                server.pending().failed(server.clock.now(), records);
-                return server.rest.end();
-            }
-            server.pending().committed();
-            records.into_iter().for_each(|record| server.journaled(record.then));
-            server.write_journal();
-        });
-    }
-
-    fn pending(&self) -> MutexGuard<'_, Journal> {
-        self.journal.lock().expect("no panic under this lock")
-    }
-
-    fn journaled(&self, then: Continuation) {
-        let now = self.clock.now();
-        match then {
-            Continuation::Nothing => {}
-            Continuation::Grant { ino, id } => {
-                self.lock().grant(now, grant::Event::LostDurable { ino, id });
-            }
-            Continuation::Locks { ino, session } => {
-                self.lock().lock(now, lock::Event::LostDurable { ino, session });
-            }
-            Continuation::Wake(waiter) => {
-                // The waiter may have been cancelled.
-                let _ = waiter.send(());
-            }
-        }
-    }
-
-    /// Waits until everything journaled so far is durable.
-    async fn journal_settled(&self) -> Result<()> {
-        let (tx, rx) = tokio::sync::oneshot::channel();
-        self.journal(vec![Record { fact: Entry::Nothing, then: Continuation::Wake(tx) }]);
-        rx.await.map_err(|_| FsError::new(Code::Io, "the server is stopping"))
-    }
-
     /// Returns when every change acknowledged so far is durable.
     pub async fn flush_for(&self, caller: &Caller) -> Result<()> {
-        self.may_read(caller)?;
-        self.commit_work(Work::Flush).await.map(drop)
+        self.state.may_read(caller)?;
+        self.state.commit_work(Work::Flush).await.map(drop)
     }
 
-    /// Commits internal work, which has no client operation ID.
-    async fn commit_work(&self, work: Work) -> Result<committer::Done> {
-        let (tx, rx) = tokio::sync::oneshot::channel();
-        let turn = self.committer.enqueue(work, move |done| {
-            // The receiver is gone if the server is stopping.
-            let _ = tx.send(done);
-        });
-        turn.take().await;
-        rx.await.unwrap_or_else(|_| Err(FsError::new(Code::Io, "the server is stopping")))
+    /// Runs work that waits for a disk or a database on a blocking thread.
+    pub async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&NameServer) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let server = self.clone();
+        let done = self.spawn_blocking(async move { work(&server) }).await;
+        done.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?
     }
-}
 
-/// The lock guard of the state machines. Dropping it dispatches their pending output.
-struct Locked<'a> {
-    machines: MutexGuard<'a, Machines>,
-    server: &'a NameServer,
-    since: Instant,
-}
-
-impl Deref for Locked<'_> {
-    type Target = Machines;
-    fn deref(&self) -> &Machines {
-        &self.machines
+    /// Runs work that blocks on a disk off the request threads. Call it within their runtime.
+    pub fn spawn_blocking<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.state.spawn_blocking(work)
     }
-}
 
-impl DerefMut for Locked<'_> {
-    fn deref_mut(&mut self) -> &mut Machines {
-        &mut self.machines
+    /// The client's description of itself; empty if the session is gone.
+    pub fn description(&self, sid: SessionId) -> String {
+        self.state.description(sid)
     }
-}
 
-impl Drop for Locked<'_> {
-    fn drop(&mut self) {
-        self.server.rest.end();
-        self.server.journal(std::mem::take(&mut self.machines.records));
-        for ino in std::mem::take(&mut self.machines.orphans) {
-            self.server.free_orphan(ino);
-        }
-        if self.machines.uploads.take_has_ended() {
-            self.server.activity.expect_garbage();
-        }
-        self.server.locked_time.add(self.since.elapsed());
+    /// The inode that a directory entry refers to; `None` if it is missing or unreadable.
+    pub fn named(&self, dir: Ino, name: &Name) -> Option<Ino> {
+        self.state.named(dir, name)
+    }
+
+    /// Makes every change that was queued before durable.
+    pub async fn flush(&self) -> Result<()> {
+        self.state.flush().await
+    }
+
+    /// Removes an unlinked inode that is no longer open. After a failure, the next start retries.
+    pub fn free_orphan(&self, ino: Ino) {
+        self.state.free_orphan(ino);
+    }
+
+    /// Collects garbage until `has_room`, for a few seconds at most.
+    pub async fn reclaim_until(&self, has_room: impl Fn() -> bool) {
+        self.state.reclaim_until(has_room).await;
+    }
+
+    /// The total time since the start under the lock of the state machines, and in commits.
+    pub fn serial(&self) -> [(&'static str, Duration); 2] {
+        self.state.serial()
+    }
+
+    /// Fires expired timers and writes the journal.
+    pub fn tick(&self) {
+        self.state.tick();
+    }
+
+    /// Runs the timers until the server is dropped.
+    pub fn run_timers(self: Arc<Self>) -> impl Future<Output = ()> + Send {
+        self.state.clone().run_timers()
+    }
+
+    /// Compacts stripes until the server is dropped.
+    pub fn run_compaction(self: Arc<Self>) -> impl Future<Output = ()> + Send {
+        self.compactor.clone().run_compaction()
+    }
+
+    /// Starts recording delegations in this file, and restores those of the previous run. Call this
+    /// before serving any client.
+    pub fn remember_delegations(&self, path: &Path) -> Result<()> {
+        self.coherence.remember_delegations(path)
+    }
+
+    /// For simulations: whether the server would wait for the session before a change (I7).
+    pub fn counts_on(&self, sid: SessionId, epoch: Seq) -> bool {
+        self.coherence.counts_on(sid, epoch)
+    }
+
+    /// For simulations: the first of these keys that could change without an invalidation (I6).
+    pub fn first_unpromised(
+        &self,
+        sid: SessionId,
+        keys: impl IntoIterator<Item = Key>,
+    ) -> Result<Option<Key>> {
+        self.coherence.first_unpromised(sid, keys)
     }
 }

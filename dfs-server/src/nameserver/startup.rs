@@ -1,25 +1,51 @@
 //! Starts a name server: raises the leader epoch, loads the journaled sessions, creates the root
 //! directory, and starts the committer (PROTOCOL 2.5, 6.6).
 
-use super::committer::activity::Activity;
+use super::coherence::Coherence;
+use super::coherence::changes::Changes;
+use super::committer::Setup;
 use super::committer::numbers::Numbers;
-use super::committer::{Committer, Setup};
-use super::locks::persistent::Pool;
-use super::namespace::history::History;
-use super::op::recent::RecentChanges;
-use super::state::machines::Machines;
+use super::data::compact::Compactor;
+use super::data::content::FileReader;
+use super::data::references::References;
+use super::data::uploads::UploadManager;
+use super::data::write::Writer;
+use super::locks::leases::Leases;
+use super::locks::list::LockList;
+use super::locks::persistent::PersistentLocks;
+use super::locks::record::RecordLocks;
+use super::locks::slots::LockSlots;
+use super::namespace::access::Access;
+use super::namespace::history::{self, History};
+use super::namespace::lock_check::LockCheck;
+use super::namespace::mutate::Mutator;
+use super::namespace::reads::Reader;
+use super::op::PERSISTENT_LOCKS_USED_KEY;
+use super::session::Sessions;
+use super::session::traffic::Traffic;
+use super::state::State;
 use super::{NameServer, RootDir, Settings};
 use crate::clock::Clock;
-pub use crate::storage::metadata::number_names::COUNTED_EPOCH;
-use crate::storage::metadata::number_names::RECORDS_LOOKUPS;
+use crate::storage::metadata::number_names::{COUNTED_EPOCH, RECORDS_LOOKUPS};
 use crate::storage::metadata::{Batch, Durability, MetaStore, Recovered};
 use crate::storage::objects::{ObjectStore, Objects};
+use dfs_core::identity::Position;
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, OpenSession};
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result, Seq, hub};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
+
+/// What the components need to know about this start.
+struct Start {
+    now: Timestamp,
+    /// The first checkpoint.
+    position: Position,
+    /// Whether the reference counts are complete.
+    counted: bool,
+    /// Whether the previous server recorded lookups.
+    has_lookups: bool,
+}
 
 impl NameServer {
     /// As [`start_with`](NameServer::start_with), with all objects on the local disk.
@@ -45,57 +71,66 @@ impl NameServer {
         let now = clock.wall();
         let seq = Arc::new(Mutex::new(Sequencer::of_start(leader_epoch, now.as_nanos() as u64)));
         let has_lookups = store.number(RECORDS_LOOKUPS)?.is_some();
-        let (history, counted) = first_commit(&*store, leader_epoch, &seq, now, settings.root)?;
-        let activity = Arc::<Activity>::default();
-        let numbers = Numbers::load(&*store, now)?;
-        let (first_version, first_ino) = (numbers.next_version(), numbers.next_ino());
-        let committer = Committer::start(Setup {
-            store: store.clone(),
-            numbers,
-            seq: seq.clone(),
-            clock: clock.clone(),
+        let (position, counted) = first_commit(&*store, leader_epoch, &seq, now, settings.root)?;
+        let setup = Setup {
+            numbers: Numbers::load(&*store, now)?,
+            store,
+            seq,
+            clock,
             epoch: leader_epoch,
             cookie_key: recovered.cookie_key,
             durability: settings.durability,
             threads: settings.threads,
-            activity: activity.clone(),
-        });
-        let committer = committer
-            .map_err(|e| crate::storage::disk::failed("start the committing thread", &e))?;
-        let standing = Pool::new(settings.lock_pool, &*store)?;
-        let server = Arc::new_cyclic(|me| NameServer {
-            store,
-            objects,
-            leader_epoch,
-            started: clock.now(),
-            clock,
-            settings,
-            cookie_key: recovered.cookie_key,
-            first_version,
-            first_ino,
-            roomy: AtomicBool::new(false),
-            committer,
-            machines: Mutex::new(Machines::new(seq, leader_epoch)),
-            locked_time: Default::default(),
-            journal: Mutex::default(),
-            notes: Default::default(),
-            changes: Default::default(),
-            recent: Arc::new(RecentChanges::new(now)),
-            watchers: Default::default(),
-            traffic: Default::default(),
-            delegations: Default::default(),
-            activity,
-            history,
-            counted: counted.into(),
-            standing,
-            lookups: Default::default(),
-            has_lookups,
-            has_name_index: AtomicBool::new(false),
-            rest: Default::default(),
-            me: me.clone(),
-        });
+            activity: Arc::default(),
+        };
+        let state = State::start(setup, objects, settings)?;
+        let server = NameServer::assemble(state, Start { now, position, counted, has_lookups })?;
         server.load(recovered);
-        Ok(server)
+        Ok(Arc::new(server))
+    }
+
+    /// Creates the components, each after those that it calls.
+    fn assemble(state: Arc<State>, start: Start) -> Result<NameServer> {
+        let has_locks = state.store.number(PERSISTENT_LOCKS_USED_KEY)?.is_some();
+        let changes = Changes::default();
+        let coherence = Arc::new(Coherence::new(state.clone(), changes.clone(), start.now));
+        let access = Arc::new(Access::new(&state, start.has_lookups));
+        let lock_check = Arc::new(LockCheck::new(&state, has_locks));
+        let mutator = Arc::new(Mutator::new(&state, &coherence, &access, &lock_check));
+        let slots = Arc::new(LockSlots::new(lock_check.clone(), state.settings.lock_pool));
+        let reader = Arc::new(Reader::new(&state, &coherence, &access));
+        let leases = Arc::new(Leases::new(&state, &coherence, &access, &lock_check, &slots));
+        let persistent_locks =
+            Arc::new(PersistentLocks::new(&state, &access, &lock_check, &mutator, &slots, &leases));
+        let uploads = Arc::new(UploadManager::new(&state));
+        let compactor = Arc::new(Compactor::new(&state, &uploads));
+        let writer = Arc::new(Writer::new(&mutator, &leases));
+        Ok(NameServer {
+            store: state.store.clone(),
+            objects: state.objects.clone(),
+            leader_epoch: state.leader_epoch,
+            clock: state.clock.clone(),
+            changes,
+            traffic: Traffic::default(),
+            activity: state.activity.clone(),
+            started: state.clock.now(),
+            history: Arc::new(History::new(state.clone(), start.position)?),
+            sessions: Arc::new(Sessions::new(&state, &access)),
+            record_locks: Arc::new(RecordLocks::new(&state, &access)),
+            lock_list: Arc::new(LockList::new(&state, &lock_check)),
+            files: Arc::new(FileReader::new(&state, &coherence, &access, &leases)),
+            references: Arc::new(References::new(&state, &coherence, &uploads, start.counted)),
+            coherence,
+            access,
+            reader,
+            mutator,
+            leases,
+            persistent_locks,
+            uploads,
+            compactor,
+            writer,
+            state,
+        })
     }
 
     fn load(&self, recovered: Recovered) {
@@ -107,8 +142,8 @@ impl NameServer {
             "metadata is loaded"
         );
         let now = self.clock.now();
-        let mut machines = self.lock();
-        machines.uploads.disown_up_to(self.first_version - 1);
+        let mut machines = self.state.lock();
+        machines.uploads.disown_up_to(self.state.first_version - 1);
         let sessions = open_sessions(&recovered);
         machines.rows = sessions.iter().map(|s| (s.sid, s.clone())).collect();
         machines.session(now, session::Event::Load { sessions });
@@ -147,7 +182,7 @@ fn first_commit(
     seq: &Mutex<Sequencer>,
     now: Timestamp,
     root: RootDir,
-) -> Result<(History, bool)> {
+) -> Result<(Position, bool)> {
     let mut batch = Batch::default();
     let is_new = store.inodes()? == 0;
     if store.inode(Ino::ROOT)?.is_none() {
@@ -158,7 +193,7 @@ fn first_commit(
     batch.numbers.insert(COUNTED_EPOCH.into(), if counted { epoch.into() } else { u64::MAX });
     batch.numbers.insert(RECORDS_LOOKUPS.into(), 1);
     let first = seq.lock().expect("no panic under this lock").next();
-    let history = History::begin(store, (now.as_nanos() as u64).max(1), first, &mut batch)?;
+    let position = history::begin((now.as_nanos() as u64).max(1), first, &mut batch);
     store.commit(epoch, first, &batch, Durability::Strict)?;
-    Ok((history, counted))
+    Ok((position, counted))
 }

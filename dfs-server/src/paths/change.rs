@@ -44,8 +44,8 @@ impl Paths {
         mode: u32,
     ) -> Result<Attr> {
         let look = async || {
-            let found =
-                session.retry(|caller| async move { self.server.lookup(&caller, dir, name).await });
+            let found = session
+                .retry(|caller| async move { self.server.reader.lookup(&caller, dir, name).await });
             found.await.map(|(found, _)| found)
         };
         let found = match look().await? {
@@ -133,7 +133,11 @@ impl Paths {
             whiteout: false,
             at: None,
         };
-        let applied = self.server.mutate_when_unlocked(&session, Mutation::new(rename)).await?;
+        let applied = self
+            .server
+            .persistent_locks
+            .mutate_when_unlocked(&session, Mutation::new(rename))
+            .await?;
         applied.outcome.object.ok_or_else(|| FsError::new(Code::Io, "rename returned no inode"))
     }
 
@@ -180,7 +184,7 @@ impl Paths {
         let (mut removed, mut cookie) = (0, 0);
         loop {
             let page = session.retry(|caller| async move {
-                self.server.list(&caller, dir, cookie, AT_ONCE, true).await
+                self.server.reader.list(&caller, dir, cookie, AT_ONCE, true).await
             });
             let (page, _) = page.await?;
             for (entry, attr) in page.entries {
@@ -232,8 +236,8 @@ impl Paths {
             return self.change(session, unlink).await.map(drop);
         }
         let ino = attr.ino;
-        let removed =
-            session.retry(|caller| self.server.mutate_under_lease(caller, ino, unlink.clone()));
+        let removed = session
+            .retry(|caller| self.server.writer.mutate_under_lease(caller, ino, unlink.clone()));
         removed.await.map(drop)
     }
 
@@ -243,7 +247,8 @@ impl Paths {
         session: &EphemeralSession,
         mutation: Mutation,
     ) -> Result<Attr> {
-        let applied = session.retry(|caller| self.server.mutate(caller, mutation.clone())).await?;
+        let applied =
+            session.retry(|caller| self.server.mutator.mutate(caller, mutation.clone())).await?;
         let nothing = || FsError::new(Code::Io, "the change returned no attributes");
         applied.outcome.object.ok_or_else(nothing)
     }

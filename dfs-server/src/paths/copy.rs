@@ -60,7 +60,9 @@ impl Paths {
                 let ino = found.ino;
                 let copy = Mutation::new(CopyFile { src: source.ino, to: CopyTo::Old(ino) });
                 let copied = session
-                    .retry(|caller| self.server.mutate_under_lease(caller, ino, copy.clone()))
+                    .retry(|caller| {
+                        self.server.writer.mutate_under_lease(caller, ino, copy.clone())
+                    })
                     .await?;
                 let nothing = || FsError::new(Code::Io, "the change returned no attributes");
                 copied.outcome.object.ok_or_else(nothing)

@@ -2,8 +2,8 @@
 
 use super::{Paths, Place, Precondition, User, not_found};
 use crate::nameserver::mutation::Mutation;
-use crate::nameserver::namespace::reads::{REREADS, busy};
 use crate::nameserver::op::{self, Exactly, XattrMode};
+use crate::nameserver::replies::{REREADS, busy};
 use dfs_core::access::{EXEC, READ, WRITE};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::identity::Identity;
@@ -48,10 +48,13 @@ impl Paths {
     /// checkpoint of an earlier or the current `start`.
     pub async fn history(&self, start: u64, checkpoint: bool) -> Result<(Identity, Option<u64>)> {
         let identity = match checkpoint {
-            true => self.server.checkpoint().await?,
-            false => self.server.identity(),
+            true => self.server.history.checkpoint().await?,
+            false => self.server.history.identity(),
         };
-        Ok((identity, self.server.blocking(move |server| server.last_checkpoint(start)).await?))
+        Ok((
+            identity,
+            self.server.blocking(move |server| server.history.last_checkpoint(start)).await?,
+        ))
     }
 
     /// As [`Paths::remove`], if `precondition` accepts what is removed. For a recursive removal that
@@ -67,7 +70,7 @@ impl Paths {
         for _ in 0..REREADS {
             let (dir, _, found) = self.entry(&session, place).await?;
             let found = found.ok_or_else(not_found)?;
-            self.server.access(&session.caller(), dir.ino, WRITE | EXEC)?;
+            self.server.reader.access(&session.caller(), dir.ino, WRITE | EXEC)?;
             precondition(Some(&found))?;
             if recursive && found.kind == Kind::Directory {
                 return self.remove(user, place, true).await.map(drop);
@@ -90,8 +93,8 @@ impl Paths {
 
     async fn xattrs_of(&self, session: &super::EphemeralSession, ino: Ino) -> Result<Xattrs> {
         let found = session.retry(|caller| async move {
-            self.server.access(&caller, ino, READ)?;
-            self.server.extended_attributes(&caller, ino).await
+            self.server.reader.access(&caller, ino, READ)?;
+            self.server.reader.extended_attributes(&caller, ino).await
         });
         let ((_, all), _) = found.await?;
         Ok(all.into_iter().filter(|(name, _)| name.starts_with(USER)).collect())

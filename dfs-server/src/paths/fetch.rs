@@ -2,7 +2,7 @@
 
 use super::{Paths, Piece, Place, User};
 use crate::nameserver::data::content::{ContentRequest, HeldObjects};
-use crate::nameserver::namespace::reads::{REREADS, busy};
+use crate::nameserver::replies::{REREADS, busy};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::Attr;
 use dfs_core::extent::{Extent, ObjectName, Source, plan};
@@ -100,7 +100,7 @@ impl Paths {
                 Source::Object(name, _) => Some(name),
                 Source::Inline(_) | Source::Hole => None,
             });
-            let held = self.server.hold_objects(objects.collect());
+            let held = self.server.files.hold_objects(objects.collect());
             let now = self.reread(session, attr.ino).await?;
             match extents {
                 // The version is still current, so its objects existed when they were held.
@@ -125,7 +125,7 @@ impl Paths {
             let wanted =
                 ContentRequest { have_ver: 0, data_max: 0, range, opened: !extents.is_empty() };
             let found = session.retry(|caller| async move {
-                self.server.content(&caller, attr.ino, wanted).await
+                self.server.files.content(&caller, attr.ino, wanted).await
             });
             let found = found.await?;
             if found.attr.content_ver != attr.content_ver {

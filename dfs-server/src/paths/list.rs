@@ -152,7 +152,7 @@ impl Paths {
             self.find(session, &Place::File(dir)).await?;
         }
         let read = session.retry(|caller| async move {
-            self.server.list(&caller, dir, cookie, limit, true).await
+            self.server.reader.list(&caller, dir, cookie, limit, true).await
         });
         let (read, _) = read.await?;
         (level.entries, level.end) = (read.entries.into(), read.end);

@@ -117,6 +117,7 @@ impl Paths {
             Place::File(ino) => {
                 let attr = self.reread(session, *ino).await?;
                 self.server
+                    .access
                     .demand_path(&session.caller(), &attr)
                     .await
                     .map_err(stale_is_missing)?;
@@ -127,8 +128,8 @@ impl Paths {
 
     /// The current attributes of an inode that the caller is known to have access to.
     async fn reread(&self, session: &EphemeralSession, ino: Ino) -> Result<Attr> {
-        let found =
-            session.retry(|caller| async move { self.server.attributes(&caller, ino).await });
+        let found = session
+            .retry(|caller| async move { self.server.reader.attributes(&caller, ino).await });
         Ok(found.await.map_err(stale_is_missing)?.0)
     }
 
@@ -136,7 +137,7 @@ impl Paths {
         session
             .retry(|caller| async move {
                 let root = caller.who.reach.root;
-                self.server.lookup_path(&caller, root, path).await
+                self.server.reader.lookup_path(&caller, root, path).await
             })
             .await
     }
@@ -152,8 +153,8 @@ impl Paths {
         if dir.kind != Kind::Directory {
             return Err(FsError::new(Code::NotDirectory, "the parent is not a directory"));
         }
-        let found =
-            session.retry(|caller| async move { self.server.lookup(&caller, dir.ino, name).await });
+        let found = session
+            .retry(|caller| async move { self.server.reader.lookup(&caller, dir.ino, name).await });
         let (found, _) = found.await?;
         Ok((dir, name.clone(), found))
     }

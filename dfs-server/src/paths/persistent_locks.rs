@@ -18,12 +18,12 @@ impl Paths {
     ) -> Result<()> {
         let session = self.session(user)?;
         self.find(&session, &Place::File(ino)).await?;
-        self.server.lock_persistent(&session, ino, write, wait).await
+        self.server.persistent_locks.lock_persistent(&session, ino, write, wait).await
     }
 
     /// Releases one lock of this user and client. Errors: `Fenced` if there is none.
     pub async fn unlock_persistent(&self, user: &User, ino: Ino) -> Result<()> {
-        self.server.unlock_persistent(&self.session(user)?, ino).await
+        self.server.persistent_locks.unlock_persistent(&self.session(user)?, ino).await
     }
 
     /// Removes all persistent locks of a file and returns their holders. The caller must have
@@ -31,13 +31,13 @@ impl Paths {
     pub async fn break_locks(&self, user: &User, place: &Place) -> Result<Holders> {
         let session = self.session(user)?;
         let ino = self.find(&session, place).await?.ino;
-        self.server.break_locks(&session, ino).await
+        self.server.persistent_locks.break_locks(&session, ino).await
     }
 
     /// The holders of a file's lock. Errors: `NotFound`.
     pub async fn persistent_holders(&self, user: &User, ino: Ino) -> Result<Holders> {
         let session = self.session(user)?;
         self.find(&session, &Place::File(ino)).await?;
-        self.server.persistent_holders(&session.caller(), ino)
+        self.server.persistent_locks.persistent_holders(&session.caller(), ino)
     }
 }

@@ -1,7 +1,7 @@
 //! Writes a whole file: the data is uploaded first and then committed atomically.
 
 use super::{Paths, Piece, Place, Precondition, User};
-use crate::nameserver::locks::leases::LeaseRequest;
+use crate::nameserver::locks::request::LeaseRequest;
 use crate::nameserver::mutation::{Guard, Mutation};
 use crate::nameserver::op::{Commit, MakeFile};
 use crate::nameserver::session::ephemeral::EphemeralSession;
@@ -11,20 +11,16 @@ use dfs_core::access::{EXEC, Privilege, WRITE};
 use dfs_core::attr::{Attr, Kind, NewMode, SetAttr, SetTime};
 use dfs_core::extent::{self, Extent};
 use dfs_core::file_lock::Token;
-use dfs_core::grant::Mode;
-use dfs_core::limits::{FILE_SIZE_MAX, INLINE_MAX, LEASE_WAIT_MAX, STRIPE_UNIT};
+use dfs_core::limits::{FILE_SIZE_MAX, INLINE_MAX, STRIPE_UNIT};
 use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, GrantId, Ino, Result};
 use dfs_proto::link::Link;
-use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// Shorter holes are stored as zeros, so that a file is not cut into many objects.
 const HOLE_MIN: u64 = 64 * 1024;
-/// The minimum hold time of an upload's lease; longer than any upload takes.
-const UNTIL_DONE: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Options for storing a file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -100,11 +96,11 @@ impl Paths {
         let (ver, guard) = (upload.ver, target.guard);
         let stored = self.commit(session, target, how, (size, extents)).await?;
         if let Some(ver) = ver {
-            self.server.upload_done(session.caller().sid, ver);
+            self.server.uploads.upload_done(session.caller().sid, ver);
         }
         if how.lock.is_none() {
             // Fails only if the lease was revoked since the commit.
-            let _ = self.server.release(&session.caller(), guard);
+            let _ = self.server.leases.release(&session.caller(), guard);
         }
         Ok(stored)
     }
@@ -123,7 +119,7 @@ impl Paths {
         let guard = target.guard;
         let stored = self.commit(&session, target, how, content).await?;
         // Fails only if the lease was revoked since the commit.
-        let _ = self.server.release(&session.caller(), guard);
+        let _ = self.server.leases.release(&session.caller(), guard);
         Ok(stored)
     }
 
@@ -183,19 +179,9 @@ impl Paths {
     /// Acquires the write lease, after its holder has committed its writes. Errors: `AccessDenied`;
     /// `Busy` on timeout.
     pub(super) async fn lease(&self, session: &EphemeralSession, ino: Ino) -> Result<Guard> {
-        let request = LeaseRequest {
-            ino,
-            range: Range::ALL,
-            mode: Mode::Write,
-            nonblock: false,
-            wait: LEASE_WAIT_MAX,
-            min_hold: UNTIL_DONE,
-            append: false,
-            passing: false,
-            opened: false,
-        };
+        let request = LeaseRequest::for_upload(ino);
         let grant = session
-            .retry(|caller| async move { self.server.acquire(&caller, request).await })
+            .retry(|caller| async move { self.server.leases.acquire(&caller, request).await })
             .await?;
         Ok(Guard { ino, grant: grant.id, fence: grant.fence })
     }
@@ -207,10 +193,11 @@ impl Paths {
     ) -> Result<Target> {
         if let Some((dir, _)) = &place {
             // Check now, so that a denial does not come after the whole upload.
-            self.server.access(&session.caller(), *dir, WRITE | EXEC)?;
+            self.server.reader.access(&session.caller(), *dir, WRITE | EXEC)?;
         }
-        let drawn =
-            session.retry(|caller| async move { self.server.reserve(&caller, 1).await }).await?;
+        let drawn = session
+            .retry(|caller| async move { self.server.mutator.reserve(&caller, 1).await })
+            .await?;
         let guard = Guard { ino: drawn.ino, grant: GrantId(drawn.fence.0), fence: drawn.fence };
         Ok(Target { guard, base_ver: 0, new: place })
     }
@@ -256,13 +243,13 @@ impl Paths {
                 };
                 let make = |caller| {
                     let make = make.clone();
-                    async move { self.server.make_received(&caller, guard, make, false).await }
+                    async move { self.server.mutator.make_received(&caller, guard, make, false).await }
                 };
                 let nothing = || FsError::new(Code::Io, "the change returned no attributes");
                 session.retry(make).await?.outcome.object.ok_or_else(nothing)?
             }
         };
-        self.server.touched(guard.ino, &extents);
+        self.server.compactor.touched(guard.ino, &extents);
         debug_assert_eq!(stored.kind, Kind::File);
         Ok(stored)
     }
@@ -363,15 +350,19 @@ impl<'a> Upload<'a> {
         let born = match self.ver {
             Some(ver) => ver,
             None => {
-                let new =
-                    self.paths.server.reserve_version(self.session.caller().sid, None).await?;
+                let new = self
+                    .paths
+                    .server
+                    .uploads
+                    .reserve_version(self.session.caller().sid, None)
+                    .await?;
                 *self.ver.insert(new)
             }
         };
         let count = self.extents.len() as u32;
-        let name = self.paths.server.object_name(self.ino, born, count, range.start)?;
+        let name = self.paths.server.uploads.object_name(self.ino, born, count, range.start)?;
         self.written().await?;
-        self.paths.server.make_room(range.len()).await;
+        self.paths.server.uploads.make_room(range.len()).await;
         let objects = self.paths.server.objects.clone();
         self.writing = Some(tokio::spawn(async move { objects.write(name, bytes).await }));
         self.extents.push(Extent { range, source: extent::Source::Object(name, 0) });

@@ -7,17 +7,16 @@ use super::store::Upload;
 use super::{Paths, Piece};
 use crate::nameserver::Caller;
 use crate::nameserver::data::content::ContentRequest;
-use crate::nameserver::locks::leases::LeaseRequest;
+use crate::nameserver::locks::request::LeaseRequest;
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op::Write;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use bytes::Bytes;
 use dfs_core::extent::{self, Source, plan};
 use dfs_core::grant::Mode;
-use dfs_core::limits::{LEASE_WAIT_MAX, STRIPE_UNIT};
+use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
-use std::time::Duration;
 
 /// Maximum number of bytes in one call.
 const LEN_MAX: u64 = 4 << 20;
@@ -32,8 +31,9 @@ impl Paths {
         let (mut extents, mut rest) = (Vec::new(), range);
         let size = loop {
             let wanted = ContentRequest { have_ver: 0, data_max: 0, range: rest, opened: true };
-            let found = session
-                .retry(|caller| async move { self.server.content(&caller, ino, wanted).await });
+            let found = session.retry(|caller| async move {
+                self.server.files.content(&caller, ino, wanted).await
+            });
             let found = found.await?;
             let missing = || FsError::new(Code::Io, "the reply has no extents");
             let content = found.content.ok_or_else(missing)?;
@@ -78,19 +78,27 @@ impl Paths {
         let range = at.map_or(Range::ALL, |at| Range::of_len(at, len));
         self.token(&session, ino, (Mode::Write, range)).await?;
         let write = Write { ino, at, len, stored: stored.clone() };
-        let applied =
-            self.server.mutate(caller, Mutation { told: tell, ..Mutation::new(write) }).await?;
-        upload.ver.into_iter().for_each(|ver| self.server.upload_done(session.caller().sid, ver));
+        let applied = self
+            .server
+            .mutator
+            .mutate(caller, Mutation { told: tell, ..Mutation::new(write) })
+            .await?;
+        upload
+            .ver
+            .into_iter()
+            .for_each(|ver| self.server.uploads.upload_done(session.caller().sid, ver));
         let at = match at {
             Some(at) => at,
             None => self.reread(&session, ino).await?.size.saturating_sub(len),
         };
-        self.server.touched(ino, &extent::share(&stored, Range::new(0, len), at, STRIPE_UNIT));
+        self.server
+            .compactor
+            .touched(ino, &extent::share(&stored, Range::new(0, len), at, STRIPE_UNIT));
         Ok(applied)
     }
 
     fn session_of(&self, caller: &Caller, ino: Ino) -> Result<EphemeralSession> {
-        self.server.reaches(caller, ino)?;
+        self.server.access.reaches(caller, ino)?;
         let name = self.server.description(caller.sid);
         EphemeralSession::open_unsquashed(&self.server, caller.who.clone(), &name)
     }
@@ -102,19 +110,9 @@ impl Paths {
         ino: Ino,
         (mode, range): (Mode, Range),
     ) -> Result<()> {
-        let request = LeaseRequest {
-            ino,
-            range,
-            mode,
-            nonblock: false,
-            wait: LEASE_WAIT_MAX,
-            min_hold: Duration::ZERO,
-            append: false,
-            passing: false,
-            opened: true,
-        };
+        let request = LeaseRequest::for_range(ino, mode, range);
         session
-            .retry(|caller| async move { self.server.acquire(&caller, request).await })
+            .retry(|caller| async move { self.server.leases.acquire(&caller, request).await })
             .await
             .map(drop)
     }

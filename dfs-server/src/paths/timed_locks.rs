@@ -124,7 +124,7 @@ impl Paths {
         let now = self.server.clock.now();
         let lease = self.locks.table().give_back(now, token, user.who.uid)?;
         // Release now, even if an upload still uses it. It may already have been revoked.
-        let _ = self.server.release(&lease.session.caller(), lease.guard);
+        let _ = self.server.leases.release(&lease.session.caller(), lease.guard);
         Ok(())
     }
 }

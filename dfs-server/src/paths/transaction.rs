@@ -116,12 +116,12 @@ impl Paths {
         let places = conditions.iter().map(|condition| &condition.place);
         let mut places = places.chain(changes.iter().flat_map(Change::places));
         if places.any(|place| matches!(place, Place::File(_))) {
-            self.server.prepare_path_checks(&session.caller()).await;
+            self.server.access.prepare_path_checks(&session.caller()).await;
         }
         self.execute(&session, conditions.into(), changes.into(), parts).await?;
-        let last = self.server.reserve_version(session.caller().sid, None).await?;
+        let last = self.server.uploads.reserve_version(session.caller().sid, None).await?;
         for ver in upload.ver.into_iter().chain([last]) {
-            self.server.upload_done(session.caller().sid, ver);
+            self.server.uploads.upload_done(session.caller().sid, ver);
         }
         Ok(last)
     }
@@ -140,19 +140,22 @@ impl Paths {
         for _ in 0..TRIES {
             let leased = leases.keys().copied().collect();
             let (conditions, changes) = (conditions.clone(), changes.clone());
-            let recent = self.server.recent.clone();
+            let recent = self.server.coherence.recent.clone();
             let transaction = Transaction { conditions, changes, leased, recent };
-            let written = self.server.written_by(&session.caller(), &transaction).await?;
+            let written = self.server.mutator.written_by(&session.caller(), &transaction).await?;
             if written.iter().all(|ino| leases.contains_key(ino)) {
                 let guards = leases.values().copied().collect();
                 let mutation = Mutation { guards, ..Mutation::new(transaction.clone()) };
-                let done = Box::pin(self.server.mutate_when_unlocked(session, mutation)).await;
+                let done =
+                    Box::pin(self.server.persistent_locks.mutate_when_unlocked(session, mutation))
+                        .await;
                 match done {
                     // A path now refers to another file, or a lease was revoked.
                     Err(error) if error.code == Code::Fenced => leases.clear(),
                     Err(error) => {
                         let caller = session.caller();
-                        let part = self.server.failed_part(&caller, transaction, error.clone());
+                        let part =
+                            self.server.mutator.failed_part(&caller, transaction, error.clone());
                         if let Some(n) = part.await {
                             parts.failed_at(n);
                         }
@@ -199,7 +202,8 @@ struct Due {
 impl<'a> Gathered<'a> {
     async fn new(paths: &'a Paths, session: &'a EphemeralSession) -> Result<Gathered<'a>> {
         // This number only names the objects; no file ever gets it.
-        let drawn = session.retry(|caller| async move { paths.server.reserve(&caller, 1).await });
+        let drawn =
+            session.retry(|caller| async move { paths.server.mutator.reserve(&caller, 1).await });
         let upload = Upload::new(paths, session, drawn.await?.ino);
         Ok(Gathered {
             conditions: Vec::new(),

@@ -117,7 +117,7 @@ impl Watch<'_> {
             let (mut cookie, mut end) = (0, false);
             while !end {
                 let page = session.retry(|caller| async move {
-                    server.list(&caller, dir, cookie, READDIR_PAGE, true).await
+                    server.reader.list(&caller, dir, cookie, READDIR_PAGE, true).await
                 });
                 let page = match page.await {
                     Ok((page, _)) => page,
@@ -159,8 +159,8 @@ impl Watch<'_> {
         }
         let (server, session) = (&self.paths.server, self.session);
         for (dir, name) in &names {
-            let look =
-                session.retry(|caller| async move { server.lookup(&caller, *dir, name).await });
+            let look = session
+                .retry(|caller| async move { server.reader.lookup(&caller, *dir, name).await });
             let attr = match look.await {
                 Ok((attr, _)) => attr,
                 Err(error) if is_hidden(&error) => None,

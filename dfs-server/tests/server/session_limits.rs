@@ -165,9 +165,13 @@ fn pages_of_sessions_grants_and_holders_omit_and_repeat_nothing() {
             mounts.push((client, control));
         }
         let server = running.server.as_ref().unwrap();
-        assert_pages_add_up(3, |page| server.session_page(page), |session| session.sid);
-        assert_pages_add_up(6, |page| server.grant_page(page), |grant| (grant.ino, grant.sid));
-        let holders = |page| server.who_has(Ino(inos[0]), Ino::ROOT, page).unwrap().1;
+        assert_pages_add_up(3, |page| server.sessions.session_page(page), |session| session.sid);
+        assert_pages_add_up(
+            6,
+            |page| server.lock_list.grant_page(page),
+            |grant| (grant.ino, grant.sid),
+        );
+        let holders = |page| server.coherence.who_has(Ino(inos[0]), Ino::ROOT, page).unwrap().1;
         assert_pages_add_up(3, holders, |holder| holder.sid);
     });
 }

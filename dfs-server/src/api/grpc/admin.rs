@@ -20,7 +20,7 @@ impl Admin for Services {
     async fn sessions(&self, req: Request<SessionsReq>) -> Answer<SessionsRep> {
         self.metrics.rpc("sessions");
         let cursor = req.into_inner().page;
-        let Page { entries, next } = self.server.session_page(page_from(cursor));
+        let Page { entries, next } = self.server.sessions.session_page(page_from(cursor));
         let next = next_to(cursor, next).map_err(|error| status::malformed(&error))?;
         Ok(Response::new(SessionsRep { sessions: entries, next }))
     }
@@ -28,7 +28,7 @@ impl Admin for Services {
     async fn grants(&self, req: Request<GrantsReq>) -> Answer<GrantsRep> {
         self.metrics.rpc("grants");
         let cursor = req.into_inner().page;
-        let Page { entries, next } = self.server.grant_page(page_from(cursor));
+        let Page { entries, next } = self.server.lock_list.grant_page(page_from(cursor));
         let next = next_to(cursor, next).map_err(|error| status::malformed(&error))?;
         Ok(Response::new(GrantsRep { grants: entries, next }))
     }
@@ -38,8 +38,8 @@ impl Admin for Services {
         let LocksReq { page: cursor, persistent, leases, ino } = req.into_inner();
         let types = LockTypes { persistent, leases };
         let page = match ino {
-            0 => self.server.list_locks(types, page_from(cursor)).await,
-            ino => self.server.blockers(Ino(ino)).map(|mut entries| {
+            0 => self.server.lock_list.list_locks(types, page_from(cursor)).await,
+            ino => self.server.lock_list.blockers(Ino(ino)).map(|mut entries| {
                 entries.retain(|lock| types.includes(lock));
                 Page { entries, next: None }
             }),
@@ -84,10 +84,12 @@ impl Admin for Services {
             };
             above.pop();
             let dir = self.paths.stat(&user, &Place::Path(above)).await?;
-            let (ver, page) = self.server.who_has(found.ino, dir.ino, page_from(req.page))?;
+            let (ver, page) =
+                self.server.coherence.who_has(found.ino, dir.ino, page_from(req.page))?;
             let next = next_to(req.page, page.next)?;
             let is_first = req.page.unwrap_or_default() == Cursor::default();
-            let locks = if is_first { self.server.blockers(found.ino)? } else { Vec::new() };
+            let locks =
+                if is_first { self.server.lock_list.blockers(found.ino)? } else { Vec::new() };
             let persistent_locks = locks.into_iter().filter_map(|lock| lock.persistent).collect();
             Ok(WhoHasRep { fail: None, ver, holders: page.entries, next, persistent_locks })
         })
@@ -96,7 +98,7 @@ impl Admin for Services {
 
     async fn traffic(&self, _: Request<TrafficReq>) -> Answer<TrafficRep> {
         self.metrics.rpc("traffic");
-        let clients = self.server.traffic.all(&self.server.session_list());
+        let clients = self.server.traffic.all(&self.server.sessions.session_list());
         Ok(Response::new(TrafficRep { up_ms: self.server.up_ms(), clients }))
     }
 

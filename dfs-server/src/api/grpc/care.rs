@@ -166,7 +166,7 @@ impl Services {
         self.is_for(req.user)?;
         let CleanReq { dry_run, purge_quarantine, accept_history, .. } = req;
         if accept_history && !dry_run {
-            self.server.accept_history().await?;
+            self.server.history.accept_history().await?;
         }
         let request = gc::Request { dry_run, purge_quarantine };
         let report = Box::pin(self.collector.collect_now(request)).await?;

@@ -111,7 +111,7 @@ impl NameServer for Services {
             let found = names.iter().map(find).collect::<Result<_>>()?;
             let absent = absent().max(before);
             // A reader with outdated extents must not wait for an object that was collected.
-            let is_collected = absent > 0 && self.server.are_collected(names).await?;
+            let is_collected = absent > 0 && self.server.references.are_collected(names).await?;
             Ok(FindRep { fail: None, found, absent: if is_collected { 0 } else { absent } })
         };
         self.answer("find_objects", NOBODY, work).await
@@ -122,11 +122,11 @@ impl NameServer for Services {
         let work = async {
             let (caller, name) = (self.caller(&req), object_from(req.name)?);
             let capability = if req.create {
-                self.server.may_upload(&caller, name)?;
+                self.server.uploads.may_upload(&caller, name)?;
                 self.capability(Right::Create, to_create(name))
             } else {
                 let file = if req.file == 0 { name.ino } else { ino_from(req.file) };
-                self.server.may_fetch(&caller, file, name)?;
+                self.server.access.may_fetch(&caller, file, name)?;
                 self.capability(Right::Read, to_read(file, name))
             };
             Ok(AllowRep { fail: None, capability })

@@ -2,13 +2,13 @@
 
 use super::{Services, attr_of, mark, mark_of, name_of};
 use crate::nameserver::data::content::{ContentRequest, Found};
-use crate::nameserver::locks::leases::{self, LeaseRequest, grant_to, guard};
+use crate::nameserver::locks::leases::{self, grant_to, guard};
 use crate::nameserver::locks::record::{self, held_to};
+use crate::nameserver::locks::request::LeaseRequest;
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op;
 use dfs_core::attr::{NewMode, SetTime};
 use dfs_core::extent::{Extent, ObjectName, Source};
-use dfs_core::grant::Mode;
 use dfs_core::lock::{Owner, RecordLock, range_of};
 use dfs_core::stores::{Right, to_create};
 use dfs_core::{Code, Fence, FsError, Result, SessionId, limits, range};
@@ -90,28 +90,19 @@ impl Services {
             0 => limits::LEASE_WAIT_MAX,
             ms => Duration::from_millis(ms.into()),
         };
-        let request = LeaseRequest {
-            ino: ino_from(req.ino),
-            range: range::Range::ALL,
-            mode: if req.write { Mode::Write } else { Mode::Read },
-            nonblock: req.nonblock,
-            wait,
-            min_hold: match (req.write, req.append) {
-                (true, true) => limits::LEASE_HOLD_MIN_APPEND,
-                (true, false) => limits::LEASE_HOLD_MIN,
-                (false, _) => Duration::ZERO,
-            },
-            append: req.write && req.append,
-            passing: false,
-            opened: req.opened,
+        let kind = match req.write {
+            true => LeaseRequest::cached_write(ino_from(req.ino), req.append),
+            false => LeaseRequest::read(ino_from(req.ino)),
         };
+        let request = LeaseRequest { nonblock: req.nonblock, wait, opened: req.opened, ..kind };
         let wanted = ContentRequest {
             have_ver: req.have_ver,
             data_max: req.data_max_bytes.min(limits::REPLY_DATA_MAX).into(),
             range: range::Range::ALL,
             opened: true,
         };
-        let (grant, found) = self.server.acquire_with_content(&caller, request, wanted).await?;
+        let (grant, found) =
+            self.server.files.acquire_with_content(&caller, request, wanted).await?;
         Ok(AcquireRep {
             fail: None,
             grant: Some(grant_to(&grant, self.server.clock.now())),
@@ -125,10 +116,10 @@ impl Services {
         let extents = extents_from(req.extents)?;
         let inline = extents.iter().map(Extent::inline_len).sum();
         self.server.traffic.session(caller.sid).written(inline);
-        let check = |(name, end)| self.server.check_object(&caller, name, guard.ino, end);
+        let check = |(name, end)| self.server.uploads.check_object(&caller, name, guard.ino, end);
         if let Err(error) = named(&extents).into_iter().try_for_each(check) {
             // A retried commit finds its upload ended: return the cached reply.
-            let answered = self.server.answered(&caller)?;
+            let answered = self.server.mutator.answered(&caller)?;
             return answered.map(|applied| commit_rep(&applied, false)).ok_or(error);
         }
         let mut set = set_attr_from(req.set)?;
@@ -150,7 +141,7 @@ impl Services {
         let applied = match req.create {
             None => {
                 let mutation = Mutation { guards: vec![guard], ..Mutation::new(commit) };
-                self.server.mutate(caller.clone(), mutation).await?
+                self.server.mutator.mutate(caller.clone(), mutation).await?
             }
             Some(file) => {
                 let left_over = file.left_over;
@@ -163,17 +154,17 @@ impl Services {
                     changed_at: file.changed_at.map(|at| time_from(Some(at))).transpose()?,
                     commit,
                 };
-                self.server.make_file(&caller, guard, make, left_over).await?
+                self.server.mutator.make_file(&caller, guard, make, left_over).await?
             }
         };
-        self.server.upload_done(caller.sid, req.upload_ver);
-        self.server.touched(guard.ino, &extents);
-        self.server.truncated(guard.ino, req.min_size);
+        self.server.uploads.upload_done(caller.sid, req.upload_ver);
+        self.server.compactor.touched(guard.ino, &extents);
+        self.server.compactor.truncated(guard.ino, req.min_size);
         if req.release {
             // Fails only if the grant was revoked since the commit.
-            let _ = self.server.release(&caller, guard);
+            let _ = self.server.leases.release(&caller, guard);
         }
-        Ok(commit_rep(&applied, self.server.is_roomy()))
+        Ok(commit_rep(&applied, self.server.mutator.is_roomy()))
     }
 
     async fn write_range(&self, mut req: WriteRangeReq) -> Result<CommitRep> {
@@ -184,7 +175,7 @@ impl Services {
         self.server.traffic.session(caller.sid).written(data.len() as u64);
         let data = (data, req.tell);
         let applied = self.paths.write_range(caller, ino_from(req.ino), req.off, data).await?;
-        Ok(commit_rep(&applied, self.server.is_roomy()))
+        Ok(commit_rep(&applied, self.server.mutator.is_roomy()))
     }
 
     async fn copy(&self, req: CloneReq) -> Result<CommitRep> {
@@ -198,9 +189,9 @@ impl Services {
         };
         let guard = guard(req.dst, req.grant, req.fence);
         let mutation = Mutation { guards: vec![guard], ..Mutation::new(clone) };
-        let applied = self.server.mutate(self.caller(&req), mutation).await?;
-        self.server.replaced(guard.ino, range::Range::of_len(req.dst_off, req.len));
-        Ok(commit_rep(&applied, self.server.is_roomy()))
+        let applied = self.server.mutator.mutate(self.caller(&req), mutation).await?;
+        self.server.compactor.replaced(guard.ino, range::Range::of_len(req.dst_off, req.len));
+        Ok(commit_rep(&applied, self.server.mutator.is_roomy()))
     }
 
     async fn lock_file(&self, req: LockReq) -> Result<LockRep> {
@@ -210,9 +201,10 @@ impl Services {
         let lock = RecordLock { pid: req.pid, one_client: req.one_client, ..lock };
         let ino = ino_from(req.ino);
         self.server
+            .record_locks
             .lock_range(&caller, record::RecordLockRequest { ino, lock, wait: req.wait })
             .await?;
-        let (attr, promised) = self.server.attributes(&caller, ino).await?;
+        let (attr, promised) = self.server.reader.attributes(&caller, ino).await?;
         Ok(LockRep { fail: None, attr: Some(attr_to(&attr)), mark: Some(mark(promised)) })
     }
 }
@@ -229,7 +221,7 @@ impl Coherence for Services {
                 opened: req.opened,
             };
             let caller = self.caller(&req);
-            let found = self.server.content(&caller, ino_from(req.ino), wanted).await?;
+            let found = self.server.files.content(&caller, ino_from(req.ino), wanted).await?;
             Ok(self.content_for(caller.sid, found))
         })
         .await
@@ -240,7 +232,7 @@ impl Coherence for Services {
         self.answer("getcontents", req.identity(), async {
             let inos = req.inos.iter().map(|ino| ino_from(*ino)).collect();
             let caller = self.caller(&req);
-            let found = self.server.contents(&caller, inos).await?;
+            let found = self.server.files.contents(&caller, inos).await?;
             let rep = |found: Result<Found>| match found {
                 Ok(found) => self.content_for(caller.sid, found),
                 Err(error) => ContentRep::refuse(&error),
@@ -258,7 +250,7 @@ impl Coherence for Services {
     async fn release(&self, req: Request<ReleaseReq>) -> Answer<ReleaseRep> {
         let req = req.into_inner();
         self.answer("release", req.identity(), async {
-            self.server.release(&self.caller(&req), guard(req.ino, req.grant, req.fence))?;
+            self.server.leases.release(&self.caller(&req), guard(req.ino, req.grant, req.fence))?;
             Ok(ReleaseRep::default())
         })
         .await
@@ -269,8 +261,8 @@ impl Coherence for Services {
         self.answer("rescue", req.identity(), async {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
             let fence = Fence(req.fence);
-            let grant = self.server.rescue(&caller, ino, req.base_ver, fence).await?;
-            let (attr, promised) = self.server.attributes(&caller, ino).await?;
+            let grant = self.server.leases.rescue(&caller, ino, req.base_ver, fence).await?;
+            let (attr, promised) = self.server.reader.attributes(&caller, ino).await?;
             let found = Found { attr, content: None, data: None, promised };
             Ok(AcquireRep {
                 fail: None,
@@ -286,7 +278,7 @@ impl Coherence for Services {
         self.answer("newupload", req.identity(), async {
             let guard = guard(req.ino, req.grant, req.fence);
             let caller = self.caller(&req);
-            let ver = self.server.new_upload(&caller, guard, req.size_hint_bytes).await?;
+            let ver = self.server.uploads.new_upload(&caller, guard, req.size_hint_bytes).await?;
             let named = ObjectName { ino: ino_from(req.ino), born: ver, n: 0 };
             let at_stores = self.server.objects.is_shared();
             let capability = at_stores.then(|| self.capability(Right::Create, to_create(named)));
@@ -298,7 +290,7 @@ impl Coherence for Services {
     async fn reserve(&self, req: Request<ReserveReq>) -> Answer<ReserveRep> {
         let req = req.into_inner();
         self.answer("reserve", req.identity(), async {
-            let drawn = self.server.reserve(&self.caller(&req), req.count).await?;
+            let drawn = self.server.mutator.reserve(&self.caller(&req), req.count).await?;
             Ok(ReserveRep {
                 fail: None,
                 count: drawn.count,
@@ -349,7 +341,10 @@ impl Coherence for Services {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
             let span = (req.start, req.end);
             let lock = record_lock(caller.sid, req.owner, req.kind(), false, span)?;
-            self.server.unlock_range(&caller, ino, (lock.owner, lock.kind), lock.range).await?;
+            self.server
+                .record_locks
+                .unlock_range(&caller, ino, (lock.owner, lock.kind), lock.range)
+                .await?;
             Ok(UnlockRep::default())
         })
         .await
@@ -362,7 +357,7 @@ impl Coherence for Services {
             let span = (req.start, req.end);
             let lock = record_lock(caller.sid, req.owner, req.kind(), req.exclusive, span)?;
             let lock = RecordLock { one_client: req.one_client, ..lock };
-            let held = self.server.test_lock(&caller, ino, &lock)?;
+            let held = self.server.record_locks.test_lock(&caller, ino, &lock)?;
             Ok(TestLockRep { fail: None, held: held.as_ref().map(held_to) })
         })
         .await

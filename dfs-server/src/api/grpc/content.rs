@@ -43,9 +43,9 @@ impl Services {
         if header.len == 0 || header.len > STRIPE_UNIT {
             return Err(invalid(format!("invalid object length {}", header.len)));
         }
-        self.server.may_upload(&caller, name)?;
-        self.server.note_stored(name);
-        self.server.make_room(header.len).await;
+        self.server.uploads.may_upload(&caller, name)?;
+        self.server.uploads.note_stored(name);
+        self.server.uploads.make_room(header.len).await;
         let counts = self.server.traffic.session(caller.sid);
         counts.call();
         let (tx, rx) = mpsc::channel(QUEUE);
@@ -69,7 +69,7 @@ impl Services {
         let caller = self.caller(&req);
         let name = object_from(req.name)?;
         let file = if req.file == 0 { name.ino } else { ino_from(req.file) };
-        self.server.may_fetch(&caller, file, name)?;
+        self.server.access.may_fetch(&caller, file, name)?;
         let (off, len) = (req.off, req.len);
         if !(1..=STRIPE_UNIT).contains(&len) {
             return Err(invalid(format!("invalid read of {len} bytes at {off}")));

@@ -57,14 +57,14 @@ impl Services {
         let applied = match set.size.take() {
             Some(size) => {
                 let mutation = Mutation::new(op::Truncate { ino, size, set, opened });
-                let applied = self.server.mutate_under_lease(caller, ino, mutation).await?;
-                self.server.truncated(ino, size);
+                let applied = self.server.writer.mutate_under_lease(caller, ino, mutation).await?;
+                self.server.compactor.truncated(ino, size);
                 applied
             }
             None => {
                 let mutation =
                     Mutation::new(op::SetAttributes { ino, set, opened, at: shown_at(req.at)? });
-                self.server.mutate(caller, mutation).await?
+                self.server.mutator.mutate(caller, mutation).await?
             }
         };
         Ok(attr_rep(&applied))
@@ -79,13 +79,13 @@ impl Services {
             let (name, exclusive) = (name_of(&req.name)?, req.exclusive);
             Mutation::new(op::Create { dir, name, mode, exclusive })
         };
-        let applied = self.server.mutate(caller.clone(), mutation).await?;
+        let applied = self.server.mutator.mutate(caller.clone(), mutation).await?;
         let outcome = &applied.outcome;
         let is_first = !applied.again || planted(Fault::NewFileRefused);
         let grant = match &outcome.object {
             // On a retry, other clients may already know the file, so no lease is granted.
             Some(new) if req.lease && outcome.created && is_first => {
-                self.server.lease_of_new(&caller, new.ino).await?
+                self.server.leases.lease_of_new(&caller, new.ino).await?
             }
             _ => None,
         };
@@ -106,14 +106,14 @@ impl Services {
         let mode = NewMode { mode: req.mode, umask: req.umask };
         let mkdir = op::Mkdir { dir: ino_from(req.dir), name: name_of(&req.name)?, mode, made };
         let mutation = Mutation { drawn, ..Mutation::new(mkdir) };
-        let applied = self.server.mutate(caller, mutation).await?;
-        Ok(EntryRep { roomy: self.server.is_roomy(), ..entry_rep(&applied) })
+        let applied = self.server.mutator.mutate(caller, mutation).await?;
+        Ok(EntryRep { roomy: self.server.mutator.is_roomy(), ..entry_rep(&applied) })
     }
 
     async fn page(&self, req: &ReadDirReq, cookie: u64) -> Result<ReadDirRep> {
         let (caller, dir) = (self.caller(req), ino_from(req.dir));
         let (page, promised) =
-            self.server.list(&caller, dir, cookie, READDIR_PAGE, req.want_attrs).await?;
+            self.server.reader.list(&caller, dir, cookie, READDIR_PAGE, req.want_attrs).await?;
         let entry =
             |(dentry, attr): (crate::storage::metadata::Dentry, Option<dfs_core::attr::Attr>)| {
                 DirEntry {
@@ -141,7 +141,7 @@ impl Meta for Services {
         self.answer("lookup", req.identity(), async {
             let name = name_of(&req.name)?;
             let (attr, promised) =
-                self.server.lookup(&self.caller(&req), ino_from(req.dir), &name).await?;
+                self.server.reader.lookup(&self.caller(&req), ino_from(req.dir), &name).await?;
             let (mark, attr) = (Some(mark(promised)), attr_of(&attr));
             Ok(EntryRep { mark, attr, ..EntryRep::default() })
         })
@@ -157,7 +157,7 @@ impl Meta for Services {
             }
             let path = req.components.iter().map(|c| name_of(c)).collect::<Result<Vec<_>>>()?;
             let (caller, dir) = (self.caller(&req), ino_from(req.dir));
-            let attr = self.server.lookup_path(&caller, dir, &path).await?;
+            let attr = self.server.reader.lookup_path(&caller, dir, &path).await?;
             Ok(EntryRep { attr: attr_of(&attr), ..EntryRep::default() })
         })
         .await
@@ -167,7 +167,7 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("getattr", req.identity(), async {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
-            let (attr, promised) = self.server.attributes(&caller, ino).await?;
+            let (attr, promised) = self.server.reader.attributes(&caller, ino).await?;
             Ok(AttrRep { fail: None, mark: Some(mark(promised)), attr: Some(attr_to(&attr)) })
         })
         .await
@@ -223,7 +223,9 @@ impl Meta for Services {
                 kind: kind_from(req.kind)?,
                 rdev: req.rdev,
             };
-            Ok(entry_rep(&self.server.mutate(self.caller(&req), Mutation::new(mknod)).await?))
+            Ok(entry_rep(
+                &self.server.mutator.mutate(self.caller(&req), Mutation::new(mknod)).await?,
+            ))
         })
         .await
     }
@@ -233,7 +235,9 @@ impl Meta for Services {
         self.answer("symlink", req.identity(), async {
             let (name, target) = (name_of(&req.name)?, req.target.to_vec());
             let symlink = op::Symlink { dir: ino_from(req.dir), name, target };
-            Ok(entry_rep(&self.server.mutate(self.caller(&req), Mutation::new(symlink)).await?))
+            Ok(entry_rep(
+                &self.server.mutator.mutate(self.caller(&req), Mutation::new(symlink)).await?,
+            ))
         })
         .await
     }
@@ -248,7 +252,7 @@ impl Meta for Services {
                 true => Mutation::new(op::LinkUnnamed(link)),
                 false => Mutation::new(link),
             };
-            Ok(entry_rep(&self.server.mutate(self.caller(&req), mutation).await?))
+            Ok(entry_rep(&self.server.mutator.mutate(self.caller(&req), mutation).await?))
         })
         .await
     }
@@ -259,7 +263,7 @@ impl Meta for Services {
             let at = shown_at(req.at)?;
             let unlink = op::Unlink { dir: ino_from(req.dir), name: name_of(&req.name)?, at };
             let mutation = opening(unlink, req.open.clone());
-            Ok(remove_rep(&self.server.mutate(self.caller(&req), mutation).await?))
+            Ok(remove_rep(&self.server.mutator.mutate(self.caller(&req), mutation).await?))
         })
         .await
     }
@@ -269,7 +273,9 @@ impl Meta for Services {
         self.answer("rmdir", req.identity(), async {
             let at = shown_at(req.at)?;
             let rmdir = op::Rmdir { dir: ino_from(req.dir), name: name_of(&req.name)?, at };
-            Ok(remove_rep(&self.server.mutate(self.caller(&req), Mutation::new(rmdir)).await?))
+            Ok(remove_rep(
+                &self.server.mutator.mutate(self.caller(&req), Mutation::new(rmdir)).await?,
+            ))
         })
         .await
     }
@@ -288,7 +294,7 @@ impl Meta for Services {
                 at: shown_at(req.at)?,
             };
             let mutation = opening(rename, req.open.clone());
-            let applied = self.server.mutate(self.caller(&req), mutation).await?;
+            let applied = self.server.mutator.mutate(self.caller(&req), mutation).await?;
             Ok(RenameRep {
                 fail: None,
                 mark: Some(mark_of(&applied)),
@@ -306,7 +312,7 @@ impl Meta for Services {
         self.answer("getxattrs", req.identity(), async {
             let caller = self.caller(&req);
             let ((attr, xattrs), promised) =
-                self.server.extended_attributes(&caller, ino_from(req.ino)).await?;
+                self.server.reader.extended_attributes(&caller, ino_from(req.ino)).await?;
             let xattr = |(name, value): (Vec<u8>, Vec<u8>)| Xattr {
                 name: name.into(),
                 value: value.into(),
@@ -338,7 +344,7 @@ impl Meta for Services {
                 value: xattr.value.to_vec(),
                 mode,
             };
-            Ok(attr_rep(&self.server.mutate(self.caller(&req), Mutation::new(set)).await?))
+            Ok(attr_rep(&self.server.mutator.mutate(self.caller(&req), Mutation::new(set)).await?))
         })
         .await
     }
@@ -347,7 +353,9 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("removexattr", req.identity(), async {
             let remove = op::RemoveXattr { ino: ino_from(req.ino), name: req.name.to_vec() };
-            Ok(attr_rep(&self.server.mutate(self.caller(&req), Mutation::new(remove)).await?))
+            Ok(attr_rep(
+                &self.server.mutator.mutate(self.caller(&req), Mutation::new(remove)).await?,
+            ))
         })
         .await
     }
@@ -362,8 +370,8 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("access", req.identity(), async {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
-            self.server.access(&caller, ino, req.mask & 7)?;
-            self.server.demand_path_of_user(&caller, ino).await?;
+            self.server.reader.access(&caller, ino, req.mask & 7)?;
+            self.server.access.demand_path_of_user(&caller, ino).await?;
             Ok(AccessRep::default())
         })
         .await

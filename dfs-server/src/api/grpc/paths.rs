@@ -348,7 +348,7 @@ impl Paths for Services {
             let (user, place) = (self.user(req.user), place_from(req.place)?);
             let root = self.paths.stat(&user, &place).await?.ino;
             let event = self.paths.watch(&user, &place, !req.flat).await?;
-            Ok((event, self.server.watching(user.client, root, !req.flat)))
+            Ok((event, self.server.coherence.watching(user.client, root, !req.flat)))
         };
         let event = match watch.await {
             Ok((event, watching)) => {

@@ -40,7 +40,7 @@ impl Services {
             (Some(_), Some(_)) => StoresFor::Guarded,
             (Some(_), None) => StoresFor::Nobody,
         };
-        self.server.attach(attach, self.peer.is_squashed(), stores)
+        self.server.sessions.attach(attach, self.peer.is_squashed(), stores)
     }
 
     /// Processes the client's control messages until the stream ends.
@@ -53,14 +53,14 @@ impl Services {
                 break;
             }
             if matches!(kind, from_client::Kind::Renew(_)) {
-                self.server.save_lookups();
+                self.server.access.save_lookups();
             }
-            if let Err(error) = self.server.from_client(sid, epoch, kind) {
+            if let Err(error) = self.server.sessions.from_client(sid, epoch, kind) {
                 tracing::debug!(session = %sid, %error, "control stream refused");
                 break;
             }
         }
-        self.server.detached(sid, number);
+        self.server.sessions.detached(sid, number);
     }
 }
 
@@ -79,7 +79,7 @@ impl Session for Services {
             if self.security.is_some() {
                 req.description = format!("{}: {}", self.peer.name(), req.description);
             }
-            let session = self.server.establish(req).await?;
+            let session = self.server.sessions.establish(req).await?;
             let acts_as = self.peer.acts_as().map(credentials_to);
             Ok(EstablishRep { root: self.peer.root().0, acts_as, ..session })
         })
@@ -109,13 +109,14 @@ impl Session for Services {
     async fn reclaim(&self, req: Request<ReclaimReq>) -> Answer<ReclaimRep> {
         let req = req.into_inner();
         let caller = self.caller(&req);
-        self.answer("reclaim", req.identity(), async { self.server.reclaim(&caller, req) }).await
+        self.answer("reclaim", req.identity(), async { self.server.sessions.reclaim(&caller, req) })
+            .await
     }
 
     async fn reclaim_done(&self, req: Request<ReclaimDoneReq>) -> Answer<ReclaimDoneRep> {
         let req = req.into_inner();
         self.answer("reclaim_done", req.identity(), async {
-            self.server.reclaim_done(&self.caller(&req), req.leader_epoch)?;
+            self.server.sessions.reclaim_done(&self.caller(&req), req.leader_epoch)?;
             Ok(ReclaimDoneRep::default())
         })
         .await
@@ -124,7 +125,7 @@ impl Session for Services {
     async fn close(&self, req: Request<CloseReq>) -> Answer<CloseRep> {
         let req = req.into_inner();
         self.answer("close", req.identity(), async {
-            self.server.close(&self.caller(&req)).await?;
+            self.server.sessions.close(&self.caller(&req)).await?;
             Ok(CloseRep::default())
         })
         .await

@@ -126,7 +126,7 @@ impl Transactions for Services {
             let user = self.user(incoming.read().await?);
             let version = self.paths.transact(&user, &mut incoming).await?;
             let server = self.paths.server();
-            let time = Some(time_to(server.recent.mark(server.clock.wall())));
+            let time = Some(time_to(server.coherence.recent.mark(server.clock.wall())));
             Ok(TransactRep { fail: None, version, time, failed_part: None })
         });
         let mut reply = self.answer("transactions.transact", NOBODY, done).await?;

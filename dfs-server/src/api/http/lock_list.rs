@@ -44,7 +44,8 @@ struct Listing {
 impl Listing {
     async fn page(&mut self) -> Result<Option<String>> {
         let Some(start) = self.next.take() else { return Ok(None) };
-        let page = self.http.server.list_locks(self.types, PageRequest::at(start)).await?;
+        let page =
+            self.http.server.lock_list.list_locks(self.types, PageRequest::at(start)).await?;
         let (paths, mut text) = (self.paths(&page.entries).await, String::new());
         for lock in &page.entries {
             let mut entry = json::lock(lock);

@@ -26,7 +26,7 @@ const SCAN_WAIT: Duration = Duration::from_secs(2);
 /// Lists the sessions.
 pub async fn sessions(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
-    Ok(json_list(move |page| http.server.session_page(page), json::session))
+    Ok(json_list(move |page| http.server.sessions.session_page(page), json::session))
 }
 
 /// Lists the leases and the number of their waiters.
@@ -37,7 +37,7 @@ pub async fn leases(State(http): State<Http>, query: Query) -> Answer {
         let client = server.description(SessionId(info.sid));
         json::lease(info, Some(&client))
     };
-    Ok(json_list(move |page| http.server.grant_page(page), lease))
+    Ok(json_list(move |page| http.server.lock_list.grant_page(page), lease))
 }
 
 /// One JSON array. Each page is fetched when the reader has taken the previous one.
@@ -64,13 +64,13 @@ fn json_list<T>(
 pub async fn status(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
     let status = StatusRep { secured: http.security.is_some(), ..http.server.status()? };
-    Ok(json_of(&json::status(&status, Some(http.server.session_list().len()))))
+    Ok(json_of(&json::status(&status, Some(http.server.sessions.session_list().len()))))
 }
 
 /// Returns the metrics in the Prometheus text format.
 pub async fn metrics(State(http): State<Http>) -> Response {
     let stores = http.cluster.as_ref().map(|cluster| cluster.known()).unwrap_or_default();
-    let (sessions, serial) = (http.server.session_list(), http.server.serial().into());
+    let (sessions, serial) = (http.server.sessions.session_list(), http.server.serial().into());
     let cluster = http.cluster.as_ref().filter(|cluster| cluster.is_shared());
     let scan = http.monitor.scan(&http.server, cluster, SCAN_WAIT).await;
     let seen = Seen { sessions, serial, stores, scan };

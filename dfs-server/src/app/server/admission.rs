@@ -51,7 +51,7 @@ impl Admission {
     /// Suspends deletion if a check calls for it. Must precede the start of the cluster's tasks.
     pub async fn apply(&self, server: &NameServer) -> Result<()> {
         match self.suspend.get() {
-            Some(reason) => server.suspend_deletion(reason).await,
+            Some(reason) => server.history.suspend_deletion(reason).await,
             None => Ok(()),
         }
     }

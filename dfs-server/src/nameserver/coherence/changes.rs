@@ -33,6 +33,7 @@ impl Listener {
 }
 
 /// The sending side of the broadcast.
+#[derive(Clone)]
 pub struct Changes(Sender<ChangedItems>);
 
 impl Default for Changes {
@@ -49,7 +50,7 @@ impl Changes {
 
     /// Broadcasts a completed change. Listeners that subscribed while it was in flight receive it
     /// too, because they may have read the previous state.
-    pub(crate) fn broadcast(&self, items: ChangedItems) {
+    pub(super) fn broadcast(&self, items: ChangedItems) {
         // An error only means that there are no listeners.
         let _ = self.0.send(items);
     }

@@ -8,8 +8,8 @@
 //! survive a crash but may be stale after a power loss. A delegation that ends on its own stays in
 //! the file until the next rewrite, which at worst causes a needless recall.
 
-use crate::nameserver::NameServer;
-use crate::nameserver::namespace::mutate::NOBODY;
+use super::Coherence;
+use crate::nameserver::state::NOBODY;
 use crate::storage::disk;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Ino, Result, SessionId, hub};
@@ -23,7 +23,7 @@ use std::sync::{Mutex, PoisonError};
 const KNOWN_MAX: usize = 8192;
 
 /// The append-only file of directory delegations.
-pub(crate) struct Delegations {
+pub(super) struct Delegations {
     path: PathBuf,
     file: File,
     /// The contents of the file.
@@ -77,7 +77,7 @@ fn record(sid: SessionId, dir: Ino) -> [u8; 16] {
     record
 }
 
-impl NameServer {
+impl Coherence {
     /// Starts recording delegations in this file, and restores those of the previous run, which
     /// remain reserved for their sessions. Call this before serving any client.
     pub fn remember_delegations(&self, path: &Path) -> Result<()> {
@@ -89,12 +89,12 @@ impl NameServer {
         }
         let mut of: BTreeMap<SessionId, Vec<Ino>> = BTreeMap::new();
         {
-            let mut machines = self.lock();
+            let mut machines = self.state.lock();
             // A session that has already lapsed does not lapse again, so readers would wait forever.
             present.retain(|_, sid| machines.rows.get(sid).is_some_and(|row| !row.absent));
             present.iter().for_each(|(dir, sid)| of.entry(*sid).or_default().push(*dir));
             for (session, dirs) in of {
-                machines.hub(self.clock.now(), hub::Event::WasDelegated { session, dirs });
+                machines.hub(self.state.clock.now(), hub::Event::WasDelegated { session, dirs });
             }
         }
         delegations.rewrite(present).map_err(failed)?;
@@ -110,13 +110,13 @@ impl NameServer {
         let mut delegations = delegations.lock().unwrap_or_else(PoisonError::into_inner);
         // Read under the `delegations` lock, so that the last record reflects the latest state.
         let present: Vec<_> = {
-            let machines = self.lock();
+            let machines = self.state.lock();
             let holder = |dir: &Ino| machines.hub.delegate_of(*dir).unwrap_or(NOBODY);
             dirs.iter().map(|dir| (*dir, holder(dir))).collect()
         };
         let mut noted = delegations.append(&present);
         if delegations.known.len() > delegations.rewrite_at {
-            let present = self.lock().hub.delegations().into_iter().collect();
+            let present = self.state.lock().hub.delegations().into_iter().collect();
             noted = noted.and_then(|()| delegations.rewrite(present));
         }
         if let Err(error) = noted {

@@ -4,9 +4,9 @@
 //! a holder always has the current version. Watchers have no promises; the versions sent to them
 //! are recorded here.
 
-use crate::nameserver::locks::pages::wire_size;
-use crate::nameserver::namespace::reads::{REREADS, busy};
-use crate::nameserver::{NameServer, resolve};
+use super::Coherence;
+use crate::nameserver::replies::{REREADS, busy, wire_size};
+use crate::nameserver::resolve;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::grant::Mode;
 use dfs_core::hub::{Item, Key};
@@ -38,7 +38,7 @@ struct Watcher {
 
 /// The registration of a watcher; removed on drop.
 pub struct Watching {
-    server: Arc<NameServer>,
+    watchers: Arc<Watchers>,
     number: u64,
 }
 
@@ -48,7 +48,7 @@ impl Watchers {
     }
 
     /// Forgets unlinked inodes, which can no longer be queried.
-    pub(crate) fn forget(&self, items: &[Item]) {
+    pub(super) fn forget(&self, items: &[Item]) {
         for item in items {
             let Item::Nlink0 { ino } = item else { continue };
             for watcher in self.lock().values_mut() {
@@ -78,7 +78,7 @@ impl Watchers {
 impl Watching {
     /// Records that these attributes are being sent to the watcher.
     pub fn record_sent<'a>(&self, attrs: impl Iterator<Item = &'a Attr>) {
-        if let Some(watcher) = self.server.watchers.lock().get_mut(&self.number) {
+        if let Some(watcher) = self.watchers.lock().get_mut(&self.number) {
             watcher.sent.extend(attrs.map(|attr| (attr.ino, version(attr))));
         }
     }
@@ -86,17 +86,17 @@ impl Watching {
 
 impl Drop for Watching {
     fn drop(&mut self) {
-        self.server.watchers.lock().remove(&self.number);
+        self.watchers.lock().remove(&self.number);
     }
 }
 
-impl NameServer {
+impl Coherence {
     /// Registers a watcher of a directory, or of its subtree if `recursive`.
-    pub fn watching(self: &Arc<Self>, client: String, root: Ino, recursive: bool) -> Watching {
-        let number = self.lock().number();
+    pub fn watching(&self, client: String, root: Ino, recursive: bool) -> Watching {
+        let number = self.state.lock().number();
         let watcher = Watcher { client, root, recursive, sent: HashMap::new() };
         self.watchers.lock().insert(number, watcher);
-        Watching { server: self.clone(), number }
+        Watching { watchers: self.watchers.clone(), number }
     }
 
     /// The current version of an inode that was found in `dir`, and a page of its holders.
@@ -108,13 +108,13 @@ impl NameServer {
     ) -> Result<(u64, Page<v1::Holder>)> {
         let mut above = vec![dir];
         while let Some(dir) = above.last().copied().filter(|dir| *dir != Ino::ROOT) {
-            above.push(resolve::attr(&*self.store, dir)?.parent);
+            above.push(resolve::attr(&*self.state.store, dir)?.parent);
         }
         for _ in 0..REREADS {
-            let ver = version(&resolve::attr(&*self.store, ino)?);
+            let ver = version(&resolve::attr(&*self.state.store, ino)?);
             let mounts = self.mounts_with(ino, ver).into_iter().map(|h| ((h.sid, h.ver), h));
             let holders = page.select(mounts.chain(self.watchers.of(ino, &above)), wire_size);
-            if version(&resolve::attr(&*self.store, ino)?) == ver {
+            if version(&resolve::attr(&*self.state.store, ino)?) == ver {
                 return Ok((ver, holders));
             }
         }
@@ -123,7 +123,7 @@ impl NameServer {
 
     /// The mounts that cache an inode at its current version `ver`, or still read an older one.
     fn mounts_with(&self, ino: Ino, ver: u64) -> Vec<v1::Holder> {
-        let machines = self.lock();
+        let machines = self.state.lock();
         let promised = machines.hub.promised_to(Key::Attr(ino)).map(|sid| (sid, ver));
         let old = machines.hub.pins(ino).map(|(old, sid)| (sid, old));
         let mut holders: BTreeMap<(SessionId, u64), bool> =

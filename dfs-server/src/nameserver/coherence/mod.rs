@@ -12,4 +12,71 @@
 pub(crate) mod changes;
 pub(crate) mod delegations;
 pub(crate) mod holders;
-pub(crate) mod queries;
+pub(crate) mod invalidation;
+pub(crate) mod promises;
+
+use super::op::recent::RecentChanges;
+use super::state::State;
+use changes::{ChangedItems, Changes};
+use delegations::Delegations;
+use dfs_core::hub::Key;
+use dfs_core::time::Timestamp;
+use dfs_core::{Result, Seq, SessionId};
+use holders::Watchers;
+use std::sync::{Arc, Mutex, OnceLock};
+
+/// Keeps the caches of clients coherent.
+pub struct Coherence {
+    state: Arc<State>,
+    /// When names and attributes last changed.
+    pub recent: Arc<RecentChanges>,
+    changes: Changes,
+    watchers: Arc<Watchers>,
+    delegations: OnceLock<Mutex<Delegations>>,
+}
+
+impl Coherence {
+    /// The callback manager of a server that starts at `now` and broadcasts to `changes`.
+    pub(super) fn new(state: Arc<State>, changes: Changes, now: Timestamp) -> Coherence {
+        let recent = Arc::new(RecentChanges::new(now));
+        Coherence { state, recent, changes, watchers: Arc::default(), delegations: OnceLock::new() }
+    }
+
+    /// Sends a completed change to the watchers.
+    pub(super) fn announce(&self, changed: ChangedItems) {
+        self.watchers.forget(&changed);
+        self.changes.broadcast(changed);
+    }
+
+    /// Whether the server would wait for the session's acknowledgement before changing something
+    /// promised to it (I7). Has no side effects.
+    pub fn counts_on(&self, sid: SessionId, epoch: Seq) -> bool {
+        let now = self.state.clock.now();
+        let machines = self.state.inspect();
+        machines.sessions.check_read(sid, epoch, now).is_ok()
+    }
+
+    /// The first of these keys that could change without an invalidation to the session (I6). Has
+    /// no side effects. Fails as the metadata store does.
+    pub fn first_unpromised(
+        &self,
+        sid: SessionId,
+        keys: impl IntoIterator<Item = Key>,
+    ) -> Result<Option<Key>> {
+        let machines = self.state.inspect();
+        // Nothing changes during the grace period, and an in-flight change grants its promises only
+        // when it ends.
+        if machines.sessions.in_grace() || machines.hub.totals().mutations > 0 {
+            return Ok(None);
+        }
+        for key in keys.into_iter().filter(|key| !machines.hub.promised(sid, *key)) {
+            let (Key::Attr(ino) | Key::Dir(ino)) = key;
+            // An unlinked or not yet created inode can be changed only by a client that has it
+            // open.
+            if self.state.store.inode(ino)?.is_some_and(|inode| inode.attr.nlink > 0) {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+}

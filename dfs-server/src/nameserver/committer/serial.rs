@@ -1,7 +1,6 @@
 //! Measures the time spent in serialized sections. Each can use at most one second per second,
 //! regardless of the number of threads and processors.
 
-use crate::nameserver::NameServer;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -18,13 +17,5 @@ impl Spent {
     /// The total so far.
     pub fn total(&self) -> Duration {
         Duration::from_nanos(self.0.load(Ordering::Relaxed))
-    }
-}
-
-impl NameServer {
-    /// The total time since the start in each serialized section: the state machines for leases,
-    /// promises and locks; and commits, including their disk waits.
-    pub fn serial(&self) -> [(&'static str, Duration); 2] {
-        [("rules", self.locked_time.total()), ("commits", self.committer.spent())]
     }
 }

@@ -2,14 +2,15 @@
 //! module schedules it and copies the data. Content and versions do not change, so clients are not
 //! notified.
 
-use crate::nameserver::NameServer;
+use super::uploads::UploadManager;
 use crate::nameserver::committer::Work;
 use crate::nameserver::op::Compact;
+use crate::nameserver::state::State;
 use crate::storage::objects::Objects;
 use dfs_core::access::Credentials;
 use dfs_core::extent::compaction::{self, Compaction, ObjectUsage, Reason};
 use dfs_core::extent::{Extent, ObjectName, Source};
-use dfs_core::limits::STRIPE_UNIT;
+use dfs_core::limits::{self, STRIPE_UNIT};
 use dfs_core::range::Range;
 use dfs_core::{BootTime, Code, Ino, Result, SessionId};
 use std::collections::BTreeMap;
@@ -34,7 +35,7 @@ type StripeKey = (Ino, u64);
 
 /// Stripes that were written recently.
 #[derive(Default)]
-pub struct Notes {
+struct Notes {
     stripes: Mutex<BTreeMap<StripeKey, Note>>,
     more: Arc<Notify>,
 }
@@ -51,7 +52,7 @@ struct Note {
 impl Notes {
     /// Records that these ranges of a file changed. Stripes inside a range were replaced as a whole,
     /// so only its first and last stripe can need compaction.
-    pub fn touched(&self, ino: Ino, ranges: impl IntoIterator<Item = Range>, now: BootTime) {
+    fn touched(&self, ino: Ino, ranges: impl IntoIterator<Item = Range>, now: BootTime) {
         let mut notes = self.lock();
         for range in ranges {
             for offset in [range.start, range.end.saturating_sub(1)] {
@@ -113,8 +114,22 @@ enum Checked {
     Rewritten,
 }
 
-impl NameServer {
-    /// Compacts what was noted until the server is dropped.
+/// Rewrites stripes that recent commits have fragmented.
+pub struct Compactor {
+    state: Arc<State>,
+    uploads: Arc<UploadManager>,
+    notes: Notes,
+}
+
+impl Compactor {
+    pub(in crate::nameserver) fn new(
+        state: &Arc<State>,
+        uploads: &Arc<UploadManager>,
+    ) -> Compactor {
+        Compactor { state: state.clone(), uploads: uploads.clone(), notes: Notes::default() }
+    }
+
+    /// Compacts what was noted until the compactor is dropped.
     pub async fn run_compaction(self: Arc<Self>) {
         let (me, more) = (Arc::downgrade(&self), self.notes.more.clone());
         drop(self);
@@ -124,28 +139,28 @@ impl NameServer {
                 more.notified().await;
             }
             sleep(EVERY).await;
-            let Some(server) = me.upgrade() else { return };
-            for key in server.notes.due(server.clock.now()) {
-                let note = server.notes.begin(key, server.clock.now());
-                let outcome = server.check_stripe(key, note).await.unwrap_or_else(|error| {
+            let Some(this) = me.upgrade() else { return };
+            for key in this.notes.due(this.state.clock.now()) {
+                let note = this.notes.begin(key, this.state.clock.now());
+                let outcome = this.check_stripe(key, note).await.unwrap_or_else(|error| {
                     // Written again or removed meanwhile: the next commit notes it again.
                     if !matches!(error.code, Code::StaleVersion | Code::NotFound | Code::Stale) {
                         tracing::warn!(inode = %key.0, index = key.1, %error, "compaction failed");
                     }
                     Checked::Done
                 });
-                server.notes.end(key, outcome, server.clock.now());
+                this.notes.end(key, outcome, this.state.clock.now());
                 tokio::task::consume_budget().await;
             }
-            is_idle = server.notes.lock().is_empty();
+            is_idle = this.notes.lock().is_empty();
         }
     }
 
-    async fn check_stripe(self: &Arc<Self>, key: StripeKey, note: Note) -> Result<Checked> {
-        let Some((_, stripe)) = self.store.stripes(key.0, key.1, key.1)?.pop() else {
+    async fn check_stripe(&self, key: StripeKey, note: Note) -> Result<Checked> {
+        let Some((_, stripe)) = self.state.store.stripes(key.0, key.1, key.1)?.pop() else {
             return Ok(Checked::Done);
         };
-        let now = self.clock.now();
+        let now = self.state.clock.now();
         let rewrite = match now < note.cooldown_until {
             true => None,
             false => compaction::rewrite(&stripe, &self.usage(&stripe)?),
@@ -170,40 +185,57 @@ impl NameServer {
                 *own.entry(name).or_default() += 1;
             }
         }
-        let counts = self.store.counts(&Vec::from_iter(own.keys().copied()))?;
+        let counts = self.state.store.counts(&Vec::from_iter(own.keys().copied()))?;
         let mut usage = BTreeMap::new();
         for ((name, own), count) in own.into_iter().zip(counts) {
-            let len = self.objects.stored_len(name)?.unwrap_or(0);
+            let len = self.state.objects.stored_len(name)?.unwrap_or(0);
             let shared = count.is_some_and(|count| count.refs > own);
             usage.insert(name, ObjectUsage { len, shared });
         }
         Ok(usage)
     }
 
-    async fn compact(self: &Arc<Self>, key: StripeKey, compaction: Compaction) -> Result<()> {
+    async fn compact(&self, key: StripeKey, compaction: Compaction) -> Result<()> {
         tracing::debug!(inode = %key.0, index = key.1, reason = ?compaction.reason, "compacting");
-        let born = self.reserve_version(SessionId::default(), None).await?;
+        let born = self.uploads.reserve_version(SessionId::default(), None).await?;
         let result = self.copy_and_replace(key, born, compaction.extents).await;
-        self.upload_done(SessionId::default(), born);
+        self.uploads.upload_done(SessionId::default(), born);
         result
     }
 
     async fn copy_and_replace(
-        self: &Arc<Self>,
+        &self,
         (ino, index): StripeKey,
         born: u64,
         extents: Vec<Extent>,
     ) -> Result<()> {
-        let object = self.object_name(ino, born, 0, index * STRIPE_UNIT)?;
-        let bytes = concatenate(&self.objects, &extents).await?;
-        self.objects.write(object, bytes.into()).await?;
+        let object = self.uploads.object_name(ino, born, 0, index * STRIPE_UNIT)?;
+        let bytes = concatenate(&self.state.objects, &extents).await?;
+        self.state.objects.write(object, bytes.into()).await?;
         let work = Work::Op {
             rows: Default::default(),
             op: Arc::new(Compact { ino, index, read: extents, object }),
             who: Credentials::root(),
             answer: None,
         };
-        self.commit_work(work).await.map(|_| ())
+        self.state.commit_work(work).await.map(|_| ())
+    }
+
+    /// Schedules a compaction check for the parts of a file that a commit changed.
+    pub fn touched(&self, ino: Ino, extents: &[Extent]) {
+        self.notes.touched(ino, extents.iter().map(|extent| extent.range), self.state.clock.now());
+    }
+
+    /// Schedules a compaction check after a truncation to `size`.
+    pub fn truncated(&self, ino: Ino, size: u64) {
+        if !size.is_multiple_of(limits::STRIPE_UNIT) {
+            self.replaced(ino, Range::of_len(size, 1));
+        }
+    }
+
+    /// Schedules a compaction check for a range that a clone replaced.
+    pub fn replaced(&self, ino: Ino, range: Range) {
+        self.notes.touched(ino, [range], self.state.clock.now());
     }
 }
 

@@ -1,11 +1,18 @@
 //! Reads a file's extents and, for small files, its data; holds the objects that they refer to.
 
-use crate::nameserver::namespace::reads::{Promised, REREADS, busy};
+use crate::nameserver::Caller;
+use crate::nameserver::coherence::Coherence;
+use crate::nameserver::coherence::promises::Promised;
+use crate::nameserver::locks::leases::Leases;
+use crate::nameserver::locks::request::LeaseRequest;
+use crate::nameserver::namespace::access::Access;
+use crate::nameserver::replies::{REREADS, busy};
 use crate::nameserver::resolve::{self, Content, Context};
-use crate::nameserver::{Caller, NameServer};
+use crate::nameserver::state::State;
 use crate::storage::metadata::Read;
 use dfs_core::attr::Attr;
 use dfs_core::extent::{ObjectName, Source};
+use dfs_core::grant::Grant;
 use dfs_core::limits::{CONTENTS_MAX, REPLY_DATA_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, Ino, Result};
@@ -39,61 +46,67 @@ pub struct Found {
 
 /// Protects objects from garbage collection until it is dropped.
 pub struct HeldObjects {
-    server: Arc<NameServer>,
+    state: Arc<State>,
     reader: u64,
 }
 
 impl Drop for HeldObjects {
     fn drop(&mut self) {
-        self.server.lock().uploads.release(self.reader);
+        self.state.lock().uploads.release(self.reader);
     }
 }
 
-impl NameServer {
-    /// Holds the objects of a version that is about to be read, even if the version is replaced.
-    /// Objects that were already collected are not restored.
-    pub fn hold_objects(self: &Arc<Self>, objects: Vec<ObjectName>) -> HeldObjects {
-        let mut machines = self.lock();
-        let reader = machines.number();
-        machines.uploads.hold(reader, objects);
-        HeldObjects { server: self.clone(), reader }
+/// Reads the extents and data of files.
+pub struct FileReader {
+    state: Arc<State>,
+    coherence: Arc<Coherence>,
+    access: Arc<Access>,
+    leases: Arc<Leases>,
+}
+
+impl FileReader {
+    pub(in crate::nameserver) fn new(
+        state: &Arc<State>,
+        coherence: &Arc<Coherence>,
+        access: &Arc<Access>,
+        leases: &Arc<Leases>,
+    ) -> FileReader {
+        FileReader {
+            state: state.clone(),
+            coherence: coherence.clone(),
+            access: access.clone(),
+            leases: leases.clone(),
+        }
     }
 
-    /// Allocates the name of object `count` of a version, whose bytes begin at `off` of the file.
-    pub fn object_name(&self, ino: Ino, born: u64, count: u32, off: u64) -> Result<ObjectName> {
-        let n = match self.objects.stripes() {
-            None => count,
-            Some(stripes) => stripes.of_file(&self.store.xattrs(ino)?).number(count, off),
-        };
-        let name = ObjectName { ino, born, n };
-        self.note_stored(name);
-        Ok(name)
+    /// Holds the objects of a version that is about to be read, even if the version is replaced.
+    /// Objects that were already collected are not restored.
+    pub fn hold_objects(&self, objects: Vec<ObjectName>) -> HeldObjects {
+        let mut machines = self.state.lock();
+        let reader = machines.number();
+        machines.uploads.hold(reader, objects);
+        HeldObjects { state: self.state.clone(), reader }
     }
 
     /// Reads extents and, if they are small, bytes of exactly one version (PROTOCOL 0.1 G4).
     pub async fn content(
-        self: &Arc<Self>,
+        &self,
         caller: &Caller,
         ino: Ino,
         wanted: ContentRequest,
     ) -> Result<Found> {
-        self.may_read(caller)?;
+        self.state.may_read(caller)?;
         if !wanted.opened {
-            self.publish(caller, ino).await;
+            self.leases.publish(caller, ino).await;
         }
         self.found(caller, ino, wanted).await
     }
 
-    async fn found(
-        self: &Arc<Self>,
-        caller: &Caller,
-        ino: Ino,
-        wanted: ContentRequest,
-    ) -> Result<Found> {
-        self.reaches(caller, ino)?;
+    async fn found(&self, caller: &Caller, ino: Ino, wanted: ContentRequest) -> Result<Found> {
+        self.access.reaches(caller, ino)?;
         for _ in 0..REREADS {
-            let promised = self.promise_attr(caller, ino);
-            let found = consistent(&self.context(caller), &*self.store, ino, wanted)?;
+            let promised = self.coherence.promise_attr(caller, ino);
+            let found = consistent(&self.state.context(caller), &*self.state.store, ino, wanted)?;
             let Some(content) = found else { continue };
             let attr = content.attr.clone();
             if wanted.have_ver != 0 && wanted.have_ver == attr.content_ver {
@@ -104,9 +117,9 @@ impl NameServer {
                 return Ok(Found { attr, content: Some(content), data: None, promised });
             }
             let all = Range::new(0, attr.size);
-            let data = match self.objects.read_extents(&content.extents, all).await {
+            let data = match self.state.objects.read_extents(&content.extents, all).await {
                 Err(error) if error.code == Code::NotFound => {
-                    if resolve::attr(&*self.store, ino)?.content_ver != attr.content_ver {
+                    if resolve::attr(&*self.state.store, ino)?.content_ver != attr.content_ver {
                         // The version was replaced and its objects collected while they were read.
                         continue;
                     }
@@ -120,14 +133,10 @@ impl NameServer {
         Err(busy("file"))
     }
 
-    /// Like [`content`](NameServer::content), for several whole files: as many as fit into one
+    /// Like [`content`](FileReader::content), for several whole files: as many as fit into one
     /// reply, but at least one.
-    pub async fn contents(
-        self: &Arc<Self>,
-        caller: &Caller,
-        inos: Vec<Ino>,
-    ) -> Result<Vec<Result<Found>>> {
-        self.may_read(caller)?;
+    pub async fn contents(&self, caller: &Caller, inos: Vec<Ino>) -> Result<Vec<Result<Found>>> {
+        self.state.may_read(caller)?;
         let data_max = REPLY_DATA_MAX.into();
         let wanted = ContentRequest { have_ver: 0, data_max, range: Range::ALL, opened: true };
         let (mut contents, mut bytes) = (Vec::new(), 0);
@@ -140,6 +149,19 @@ impl NameServer {
             }
         }
         Ok(contents)
+    }
+
+    /// Takes a grant together with the content it is based on.
+    pub async fn acquire_with_content(
+        &self,
+        caller: &Caller,
+        request: LeaseRequest,
+        wanted: ContentRequest,
+    ) -> Result<(Grant, Found)> {
+        let grant = self.leases.acquire(caller, request).await?;
+        let found =
+            self.content(caller, request.ino, ContentRequest { opened: true, ..wanted }).await?;
+        Ok((grant, found))
     }
 }
 
@@ -158,15 +180,4 @@ fn consistent(
     let content = resolve::content(cx, view, ino, wanted.range, wanted.opened)?;
     let after = resolve::attr(view, ino)?;
     Ok((after.content_ver == content.attr.content_ver).then_some(content))
-}
-
-/// The objects that make up a file now.
-pub(crate) fn objects_of(view: &dyn Read, ino: Ino) -> Result<Vec<ObjectName>> {
-    let stripes = view.stripes(ino, 0, u64::MAX)?;
-    let extents = stripes.into_iter().flat_map(|(_, stripe)| stripe);
-    let objects = extents.filter_map(|extent| match extent.source {
-        Source::Object(name, _) => Some(name),
-        Source::Inline(_) | Source::Hole => None,
-    });
-    Ok(objects.collect())
 }

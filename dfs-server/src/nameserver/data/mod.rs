@@ -11,3 +11,5 @@ pub(crate) mod compact;
 pub(crate) mod content;
 pub(crate) mod references;
 pub(crate) mod snapshot;
+pub(crate) mod uploads;
+pub(crate) mod write;

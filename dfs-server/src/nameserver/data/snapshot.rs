@@ -6,7 +6,6 @@ use crate::storage::metadata::MetaStore;
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Protects the objects of a metadata snapshot from garbage collection until it is dropped.
 pub struct Snapshot {
@@ -17,14 +16,14 @@ pub struct Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        self.server.lock().uploads.release(self.reader);
+        self.server.state.lock().uploads.release(self.reader);
     }
 }
 
 impl NameServer {
     /// Checks that the caller may read everything: only root and the server's own user may.
     pub fn may_read_all(&self, who: &Credentials) -> Result<()> {
-        let is_squashed = who.uid == 0 && self.settings.root_squash;
+        let is_squashed = who.uid == 0 && self.state.settings.root_squash;
         if !is_squashed && (who.uid == 0 || who.uid == disk::own_user()) {
             return Ok(());
         }
@@ -39,33 +38,16 @@ impl NameServer {
         read: impl FnOnce(&dyn MetaStore) -> Result<T> + Send + 'static,
     ) -> Result<(Snapshot, T)> {
         let snapshot = {
-            let mut machines = self.lock();
+            let mut machines = self.state.lock();
             let reader = machines.number();
             machines.uploads.hold_all(reader);
             Snapshot { server: self.clone(), reader }
         };
         let store = self.store.clone();
-        let found = self.spawn_blocking(async move { read(&*store) }).await;
+        let found = self.state.spawn_blocking(async move { read(&*store) }).await;
         let found =
             found.map_err(|_| FsError::new(Code::Io, "the metadata read was interrupted"))??;
-        self.lock().uploads.hold_all(snapshot.reader);
+        self.state.lock().uploads.hold_all(snapshot.reader);
         Ok((snapshot, found))
-    }
-
-    /// Recalls all directory delegations, so that their pending changes arrive. Fails with `Grace`
-    /// while clients reclaim their state after a restart.
-    pub async fn recall_delegations(self: &Arc<Self>) -> Result<()> {
-        let delegations = {
-            let machines = self.lock();
-            if machines.sessions.in_grace() {
-                let text = "clients are still resending changes from before the restart";
-                return Err(FsError::new(Code::Grace(Duration::from_secs(1)), text));
-            }
-            machines.hub.delegations()
-        };
-        for (dir, _) in delegations {
-            self.end_delegation(dir).await?;
-        }
-        Ok(())
     }
 }

@@ -4,9 +4,11 @@
 //! there may be millions, so a page reads a bounded number of them. Timed locks and range tokens
 //! are leases.
 
-use super::pages::wire_size;
+use crate::nameserver::namespace::lock_check::LockCheck;
+use crate::nameserver::op;
+use crate::nameserver::replies::wire_size;
 use crate::nameserver::resolve::PERSISTENT_LOCK_XATTR;
-use crate::nameserver::{NameServer, op};
+use crate::nameserver::state::State;
 use crate::storage::metadata::codec;
 use dfs_core::page::{Key, Page, PageRequest};
 use dfs_core::standing::{Holder, Holders};
@@ -33,7 +35,17 @@ impl LockTypes {
     }
 }
 
-impl NameServer {
+/// Lists the locks of all types.
+pub struct LockList {
+    pub(super) state: Arc<State>,
+    lock_check: Arc<LockCheck>,
+}
+
+impl LockList {
+    pub(in crate::nameserver) fn new(state: &Arc<State>, lock_check: &Arc<LockCheck>) -> LockList {
+        LockList { state: state.clone(), lock_check: lock_check.clone() }
+    }
+
     /// A page of the locks, sorted by inode. All locks of an inode are on the same page.
     pub async fn list_locks(
         self: &Arc<Self>,
@@ -41,10 +53,10 @@ impl NameServer {
         page: PageRequest,
     ) -> Result<Page<LockInfo>> {
         let mut parts = Vec::new();
-        if types.persistent && self.standing.is_used() {
-            let server = self.clone();
+        if types.persistent && self.lock_check.is_used() {
+            let this = self.clone();
             let read =
-                self.spawn_blocking(async move { server.persistent_page(Ino(page.start.0)) });
+                self.state.spawn_blocking(async move { this.persistent_page(Ino(page.start.0)) });
             let interrupted = |_| FsError::new(Code::Io, "listing the locks was interrupted");
             parts.push(read.await.map_err(interrupted)??);
         }
@@ -58,8 +70,8 @@ impl NameServer {
     /// The locks of all types that are held on an inode, and the record locks that wait for it.
     pub fn blockers(&self, ino: Ino) -> Result<Vec<LockInfo>> {
         let mut locks = Vec::new();
-        if self.standing.is_used() {
-            locks.extend(persistent_entries(ino, op::holders(&*self.store, ino)?));
+        if self.lock_check.is_used() {
+            locks.extend(persistent_entries(ino, op::holders(&*self.state.store, ino)?));
         }
         // The smallest page has the entries of one inode.
         let page = PageRequest { start: (ino.0, 0), max_bytes: 0 };
@@ -70,8 +82,11 @@ impl NameServer {
     }
 
     fn persistent_page(&self, first: Ino) -> Result<Page<LockInfo>> {
-        let mut rows =
-            self.store.xattrs_named(PERSISTENT_LOCK_XATTR, first, PERSISTENT_FILES_MAX + 1)?;
+        let mut rows = self.state.store.xattrs_named(
+            PERSISTENT_LOCK_XATTR,
+            first,
+            PERSISTENT_FILES_MAX + 1,
+        )?;
         let next = rows.get(PERSISTENT_FILES_MAX).map(|(ino, _)| (ino.0, 0));
         rows.truncate(PERSISTENT_FILES_MAX);
         let mut entries = Vec::new();
@@ -92,7 +107,7 @@ impl NameServer {
         }
         let entries = leases.into_iter().map(|lease| LockInfo {
             ino: lease.ino,
-            client: self.description(SessionId(lease.sid)),
+            client: self.state.description(SessionId(lease.sid)),
             lease: Some(lease),
             ..LockInfo::default()
         });

@@ -13,6 +13,8 @@ pub(crate) mod list;
 pub(crate) mod pages;
 pub(crate) mod persistent;
 pub(crate) mod record;
+pub(crate) mod request;
+pub(crate) mod slots;
 
 #[deprecated]
 #[doc(hidden)]

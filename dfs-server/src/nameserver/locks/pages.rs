@@ -1,32 +1,17 @@
-//! The lists of sessions, grants and record locks that operators see, page by page.
+//! The lists of grants and record locks that operators see, page by page.
 
 use super::leases::grant_to;
+use super::list::LockList;
 use super::record::held_to;
-use crate::nameserver::NameServer;
-use crate::nameserver::state::machines::Machines;
+use crate::nameserver::replies::wire_size;
 use dfs_core::Ino;
 use dfs_core::page::{Page, PageRequest};
-use dfs_core::session::{SessionInfo, State};
 use dfs_proto::v1;
-use prost::Message;
 
-impl NameServer {
-    /// All sessions, by number.
-    pub fn session_list(&self) -> Vec<v1::SessionInfo> {
-        let machines = self.lock();
-        machines.sessions.sessions().map(|session| session_to(&machines, &session)).collect()
-    }
-
-    /// A page of the sessions, by number.
-    pub fn session_page(&self, page: PageRequest) -> Page<v1::SessionInfo> {
-        let machines = self.lock();
-        let sessions = machines.sessions.sessions().skip_while(|s| s.sid.0 < page.start.0);
-        page.select(sessions.map(|s| ((s.sid.0, 0), session_to(&machines, &s))), wire_size)
-    }
-
+impl LockList {
     /// A page of the grants, by inode and number.
     pub fn grant_page(&self, page: PageRequest) -> Page<v1::GrantInfo> {
-        let (now, machines) = (self.clock.now(), self.lock());
+        let (now, machines) = (self.state.clock.now(), self.state.lock());
         let grants = machines.grants.grants_from(Ino(page.start.0)).map(|g| {
             let info = v1::GrantInfo {
                 ino: g.grant.ino.0,
@@ -43,7 +28,7 @@ impl NameServer {
     /// A page of the record locks, by inode. The holders and waiters of an inode share a page;
     /// `LOCKS_PER_INODE` of them with the longest descriptions take 9 MiB.
     pub fn lock_page(&self, page: PageRequest) -> Page<v1::LockInfo> {
-        let (now, machines) = (self.clock.now(), self.lock());
+        let (now, machines) = (self.state.clock.now(), self.state.lock());
         let locks = machines.locks.locks_from(Ino(page.start.0)).map(|(ino, lock, since)| {
             let info = v1::LockInfo {
                 ino: ino.0,
@@ -55,20 +40,5 @@ impl NameServer {
             ((ino.0, 0), info)
         });
         page.select(locks, wire_size)
-    }
-}
-
-/// The bytes that an entry adds to a reply.
-pub(crate) fn wire_size(entry: &impl Message) -> usize {
-    prost::encoding::message::encoded_len(1, entry)
-}
-
-fn session_to(machines: &Machines, session: &SessionInfo<'_>) -> v1::SessionInfo {
-    v1::SessionInfo {
-        sid: session.sid.0,
-        state: State::name(session.state).into(),
-        description: session.description.into(),
-        promises: machines.hub.promises(session.sid) as u64,
-        unacked: machines.hub.unacked(session.sid) as u64,
     }
 }

@@ -1,81 +1,77 @@
 //! The interaction of persistent locks and leases: a locker waits for the file's writers, and a
 //! writer waits for other owners' locks.
 //!
-//! The locks themselves are metadata rows. Memory holds only a fixed pool of slots, selected by
-//! inode number, that serialize requests and wake waiters.
+//! The locks themselves are metadata rows.
 
-use super::leases::LeaseRequest;
-use crate::nameserver::mutation::{Guard, Mutation};
-use crate::nameserver::op::{self, PERSISTENT_LOCKS_USED_KEY, SetPersistentLock};
+use super::leases::Leases;
+use super::request::LeaseRequest;
+use super::slots::LockSlots;
+use crate::nameserver::Caller;
+use crate::nameserver::mutation::{Applied, Guard, Mutation};
+use crate::nameserver::namespace::access::Access;
+use crate::nameserver::namespace::lock_check::LockCheck;
+use crate::nameserver::namespace::mutate::Mutator;
+use crate::nameserver::op::{self, SetPersistentLock};
 use crate::nameserver::session::ephemeral::EphemeralSession;
-use crate::nameserver::{Caller, NameServer};
+use crate::nameserver::state::State;
 use crate::request_memory::before_lock_wait;
-use crate::storage::metadata::MetaStore;
-use dfs_core::grant::Mode;
 use dfs_core::limits::LEASE_WAIT_MAX;
-use dfs_core::range::Range;
-use dfs_core::standing::{Holders, Owner};
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::standing::Holders;
+use dfs_core::{Code, Ino, Result};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout_at};
+
+/// How often a request is repeated when other owners keep locking its files.
+const RETRIES_MAX: usize = 16;
 
 /// Minimum wait for the lease. A client that has closed the file releases it within this time.
 const LEASE_WAIT_MIN: Duration = Duration::from_secs(1);
 
-/// A fixed pool of slots that serialize persistent lock requests by inode number.
-pub(crate) struct Pool {
-    turns: Box<[Turn]>,
-    /// Whether any lock was ever taken. If not, lock checks are skipped.
-    ever: AtomicBool,
+/// Takes, releases and breaks persistent locks.
+pub struct PersistentLocks {
+    state: Arc<State>,
+    access: Arc<Access>,
+    lock_check: Arc<LockCheck>,
+    mutator: Arc<Mutator>,
+    slots: Arc<LockSlots>,
+    leases: Arc<Leases>,
 }
 
-#[derive(Default)]
-struct Turn {
-    call: Mutex<()>,
-    /// Notified when a lock is released.
-    freed: Notify,
-}
-
-impl Pool {
-    /// A pool for `size` concurrent requests.
-    pub fn new(size: usize, store: &dyn MetaStore) -> Result<Pool> {
-        let turns = (0..size.max(1)).map(|_| Turn::default()).collect();
-        Ok(Pool {
-            turns,
-            ever: AtomicBool::new(store.number(PERSISTENT_LOCKS_USED_KEY)?.is_some()),
-        })
+impl PersistentLocks {
+    pub(in crate::nameserver) fn new(
+        state: &Arc<State>,
+        access: &Arc<Access>,
+        lock_check: &Arc<LockCheck>,
+        mutator: &Arc<Mutator>,
+        slots: &Arc<LockSlots>,
+        leases: &Arc<Leases>,
+    ) -> PersistentLocks {
+        PersistentLocks {
+            state: state.clone(),
+            access: access.clone(),
+            lock_check: lock_check.clone(),
+            mutator: mutator.clone(),
+            slots: slots.clone(),
+            leases: leases.clone(),
+        }
     }
 
-    /// Whether this file system has ever had a persistent lock.
-    pub fn is_used(&self) -> bool {
-        self.ever.load(Ordering::SeqCst)
-    }
-
-    fn of(&self, ino: Ino) -> &Turn {
-        &self.turns[ino.0 as usize % self.turns.len()]
-    }
-}
-
-impl NameServer {
     /// Takes a persistent lock, reentrantly for the same owner. Waits at most `wait` for writers
     /// and conflicting holders. A `WouldBlock` error names the holder.
     pub async fn lock_persistent(
-        self: &Arc<Self>,
+        &self,
         session: &EphemeralSession,
         ino: Ino,
         write: bool,
         wait: Duration,
     ) -> Result<()> {
         let until = Instant::now() + wait.min(LEASE_WAIT_MAX);
-        let owner = self.owner(&session.caller());
-        // Must be set before the first lock exists.
-        self.standing.ever.store(true, Ordering::SeqCst);
+        let owner = self.lock_check.owner(&session.caller());
+        self.lock_check.set_used();
         loop {
-            let mut freed = pin!(self.standing.of(ino).freed.notified());
+            let mut freed = pin!(self.slots.of(ino).freed.notified());
             freed.as_mut().enable();
             let change = SetPersistentLock { ino, owner: owner.clone(), write: Some(write) };
             let refused = match self.try_lock(session, change, until).await {
@@ -90,106 +86,77 @@ impl NameServer {
     }
 
     async fn try_lock(
-        self: &Arc<Self>,
+        &self,
         session: &EphemeralSession,
         change: SetPersistentLock,
         until: Instant,
     ) -> Result<()> {
         let ino = change.ino;
-        let request = LeaseRequest {
-            ino,
-            range: Range::ALL,
-            mode: Mode::Write,
-            nonblock: false,
-            wait: until.saturating_duration_since(Instant::now()).max(LEASE_WAIT_MIN),
-            min_hold: Duration::ZERO,
-            append: false,
-            passing: false,
-            // The operation checks the caller's permissions itself.
-            opened: true,
-        };
+        let wait = until.saturating_duration_since(Instant::now()).max(LEASE_WAIT_MIN);
+        let request = LeaseRequest::for_persistent_lock(ino, wait);
         // With the lease held, earlier writers have committed and later ones will see the lock.
-        let lease = session
-            .retry(|caller| async move { self.acquire_ignoring_locks(&caller, request).await });
+        let lease = session.retry(|caller| async move {
+            self.leases.acquire_ignoring_locks(&caller, request).await
+        });
         let lease = lease.await?;
         let guard = Guard { ino, grant: lease.id, fence: lease.fence };
         let mutation = Mutation { guards: vec![guard], ..Mutation::new(change) };
         let done = {
-            let _turn = self.standing.of(ino).call.lock().await;
-            session.retry(|caller| self.mutate(caller, mutation.clone())).await
+            let _slot = self.slots.of(ino).call.lock().await;
+            session.retry(|caller| self.mutator.mutate(caller, mutation.clone())).await
         };
-        self.end(&session.caller(), guard);
+        self.leases.end(&session.caller(), guard);
         done.map(drop)
     }
 
     /// Releases a lock. Fails with `Fenced` if this owner has none.
-    pub async fn unlock_persistent(
-        self: &Arc<Self>,
-        session: &EphemeralSession,
-        ino: Ino,
-    ) -> Result<()> {
-        let change = SetPersistentLock { ino, owner: self.owner(&session.caller()), write: None };
-        let (mutation, turn) = (Mutation::new(change), self.standing.of(ino));
-        let _turn = turn.call.lock().await;
-        session.retry(|caller| self.mutate(caller, mutation.clone())).await?;
-        turn.freed.notify_waiters();
+    pub async fn unlock_persistent(&self, session: &EphemeralSession, ino: Ino) -> Result<()> {
+        let change =
+            SetPersistentLock { ino, owner: self.lock_check.owner(&session.caller()), write: None };
+        let (mutation, slot) = (Mutation::new(change), self.slots.of(ino));
+        let _slot = slot.call.lock().await;
+        session.retry(|caller| self.mutator.mutate(caller, mutation.clone())).await?;
+        slot.freed.notify_waiters();
         Ok(())
     }
 
     /// Removes all persistent locks of a file, wakes the waiters and returns the former holders.
     /// Fails with `Invalid` if the file has none.
-    pub async fn break_locks(
-        self: &Arc<Self>,
-        session: &EphemeralSession,
-        ino: Ino,
-    ) -> Result<Holders> {
-        let (mutation, turn) = (Mutation::new(op::BreakLocks { ino }), self.standing.of(ino));
-        let _turn = turn.call.lock().await;
-        let holders = op::holders(&*self.store, ino)?;
-        session.retry(|caller| self.mutate(caller, mutation.clone())).await?;
-        turn.freed.notify_waiters();
+    pub async fn break_locks(&self, session: &EphemeralSession, ino: Ino) -> Result<Holders> {
+        let (mutation, slot) = (Mutation::new(op::BreakLocks { ino }), self.slots.of(ino));
+        let _slot = slot.call.lock().await;
+        let holders = op::holders(&*self.state.store, ino)?;
+        session.retry(|caller| self.mutator.mutate(caller, mutation.clone())).await?;
+        slot.freed.notify_waiters();
         Ok(holders)
     }
 
     /// The holders of a file's lock. Fails with `Stale`.
     pub fn persistent_holders(&self, caller: &Caller, ino: Ino) -> Result<Holders> {
-        self.reaches(caller, ino)?;
-        op::holders(&*self.store, ino)
+        self.access.reaches(caller, ino)?;
+        op::holders(&*self.state.store, ino)
     }
 
-    /// Fails with `WouldBlock`, naming the holder, if another owner has locked the file.
-    pub(crate) fn not_locked_by_others(&self, caller: &Caller, ino: Ino) -> Result<()> {
-        if !self.standing.ever.load(Ordering::SeqCst) {
-            return Ok(());
-        }
-        let holders = op::holders(&*self.store, ino)?;
-        holders
-            .against(&self.owner(caller))
-            .map_or(Ok(()), |other| Err(op::lock_conflict(ino, other)))
-    }
-
-    /// Waits until no other owner has locked the file. Fails with `Busy` on timeout.
-    pub(crate) async fn until_unlocked(
+    /// Executes a mutation that may remove or replace files. Waits up to `LEASE_WAIT_MAX` for their
+    /// persistent locks, then fails with `Busy`.
+    pub async fn mutate_when_unlocked(
         &self,
-        caller: &Caller,
-        ino: Ino,
-        until: Instant,
-    ) -> Result<()> {
+        session: &EphemeralSession,
+        mutation: Mutation,
+    ) -> Result<Applied> {
+        let (until, mut retries) = (Instant::now() + LEASE_WAIT_MAX, 0);
         loop {
-            let mut freed = pin!(self.standing.of(ino).freed.notified());
-            freed.as_mut().enable();
-            match self.not_locked_by_others(caller, ino) {
-                Err(other) if other.code == Code::WouldBlock => {
-                    before_lock_wait()?;
-                    let late = |_| FsError::new(Code::Busy, other.message);
-                    timeout_at(until, freed).await.map_err(late)?;
+            match session.retry(|caller| self.mutator.mutate(caller, mutation.clone())).await {
+                Err(error) if error.code == Code::Busy && retries < RETRIES_MAX => retries += 1,
+                done => return done,
+            }
+            let (caller, op) = (session.caller(), &mutation.op);
+            while let Some(ino) = self.mutator.blocked_by_lock(&caller, op).await? {
+                self.slots.until_unlocked(&caller, ino, until).await?;
+                if Instant::now() >= until {
+                    break;
                 }
-                free => return free,
             }
         }
-    }
-
-    fn owner(&self, caller: &Caller) -> Owner {
-        Owner { uid: caller.who.uid, client: self.description(caller.sid) }
     }
 }

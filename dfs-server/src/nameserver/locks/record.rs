@@ -1,7 +1,9 @@
 //! Record locks across clients (PROTOCOL 4.6): fcntl ranges, and flock.
 
+use crate::nameserver::namespace::access::Access;
+use crate::nameserver::state::State;
 use crate::nameserver::state::machines::Machines;
-use crate::nameserver::{Caller, NameServer, resolve};
+use crate::nameserver::{Caller, resolve};
 use dfs_core::lock::{self, Kind, Owner, RecordLock};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -24,16 +26,22 @@ pub struct RecordLockRequest {
     pub wait: bool,
 }
 
-impl NameServer {
+/// Grants and releases fcntl and flock locks.
+pub struct RecordLocks {
+    state: Arc<State>,
+    access: Arc<Access>,
+}
+
+impl RecordLocks {
+    pub(in crate::nameserver) fn new(state: &Arc<State>, access: &Arc<Access>) -> RecordLocks {
+        RecordLocks { state: state.clone(), access: access.clone() }
+    }
+
     /// Takes a lock, queueing if `wait` is set. Dropping the future cancels the request.
     ///
     /// OFD and flock locks end when the file is closed, but the client learns of that only after
     /// close(2) has returned. A non-blocking request therefore waits briefly for such a lock.
-    pub async fn lock_range(
-        self: &Arc<Self>,
-        caller: &Caller,
-        request: RecordLockRequest,
-    ) -> Result<()> {
+    pub async fn lock_range(&self, caller: &Caller, request: RecordLockRequest) -> Result<()> {
         let refused = match self.take_lock(caller, request).await {
             Err(e) if e.code == Code::WouldBlock && self.may_be_over(&request) => e,
             answer => return answer,
@@ -49,32 +57,28 @@ impl NameServer {
 
     /// Whether the conflicting lock may belong to a file that was just closed.
     fn may_be_over(&self, request: &RecordLockRequest) -> bool {
-        let held = self.lock().locks.test(request.ino, &request.lock);
+        let held = self.state.lock().locks.test(request.ino, &request.lock);
         held.is_some_and(|held| matches!(held.kind, Kind::OpenFile | Kind::Flock))
     }
 
     /// Rejects a caller that could not have opened the file.
     fn may_lock(&self, caller: &Caller, ino: Ino) -> Result<()> {
-        self.reaches(caller, ino)?;
-        let attr = resolve::attr(&*self.store, ino)?;
-        resolve::demand_content(&self.context(caller), &*self.store, &attr, true)
+        self.access.reaches(caller, ino)?;
+        let attr = resolve::attr(&*self.state.store, ino)?;
+        resolve::demand_content(&self.state.context(caller), &*self.state.store, &attr, true)
     }
 
-    async fn take_lock(
-        self: &Arc<Self>,
-        caller: &Caller,
-        request: RecordLockRequest,
-    ) -> Result<()> {
+    async fn take_lock(&self, caller: &Caller, request: RecordLockRequest) -> Result<()> {
         self.may_lock(caller, request.ino)?;
-        let now = self.clock.now();
+        let now = self.state.clock.now();
         let RecordLockRequest { ino, lock, wait } = request;
         let waiting = {
-            let mut machines = self.lock();
+            let mut machines = self.state.lock();
             machines.admit(now, caller)?;
             machines.request_lock(now, |req| lock::Event::Lock { req, ino, lock, wait })
         };
         let cancel = |m: &mut Machines, now, req| m.lock(now, lock::Event::Cancel { req });
-        self.wait_in_queue(waiting, cancel).await
+        self.state.wait_in_queue(waiting, cancel).await
     }
 
     /// Releases the owner's locks of this kind in a range.
@@ -85,9 +89,9 @@ impl NameServer {
         (owner, kind): (Owner, Kind),
         range: Range,
     ) -> Result<()> {
-        let now = self.clock.now();
+        let now = self.state.clock.now();
         let (_, answer) = {
-            let mut machines = self.lock();
+            let mut machines = self.state.lock();
             machines.admit(now, caller)?;
             machines.request_lock(now, |req| lock::Event::Unlock { req, ino, owner, kind, range })
         };
@@ -101,11 +105,11 @@ impl NameServer {
         ino: Ino,
         lock: &RecordLock,
     ) -> Result<Option<RecordLock>> {
-        self.may_read(caller)?;
-        if self.store.inode(ino)?.is_some() {
+        self.state.may_read(caller)?;
+        if self.state.store.inode(ino)?.is_some() {
             self.may_lock(caller, ino)?;
         }
-        Ok(self.lock().locks.test(ino, lock))
+        Ok(self.state.lock().locks.test(ino, lock))
     }
 }
 

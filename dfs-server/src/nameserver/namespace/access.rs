@@ -6,12 +6,15 @@
 //! exempt: it could look up anything.
 //!
 //! An ephemeral session gets its numbers from the server's own lookups, so it is checked only where
-//! a request supplies one ([`NameServer::demand_path`]).
+//! a request supplies one ([`Access::demand_path`]).
 
-use crate::nameserver::data::content::objects_of;
+use super::lookups::{Lookups, Saving};
+use crate::nameserver::Caller;
+use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Mutation;
-use crate::nameserver::resolve::{self, Context};
-use crate::nameserver::{Caller, NameServer};
+use crate::nameserver::resolve::{self, Context, objects_of};
+use crate::nameserver::state::State;
+use crate::nameserver::state::machines::Machines;
 use crate::storage::metadata::Inode;
 use dfs_core::access::{Credentials, Openers, WRITE};
 use dfs_core::attr::{Attr, Kind};
@@ -20,7 +23,7 @@ use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result, SessionId};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The placeholder inode of the intent on the whole tree.
 const NO_INODE: Ino = Ino(0);
@@ -32,7 +35,26 @@ impl Caller {
     }
 }
 
-impl NameServer {
+/// Decides which inodes a caller may use, and records the lookups of sessions.
+pub struct Access {
+    state: Arc<State>,
+    lookups: Lookups,
+    /// Whether the server before this start recorded lookups.
+    has_lookups: bool,
+    /// Whether the index from inodes to their names is known to exist.
+    has_name_index: AtomicBool,
+}
+
+impl Access {
+    pub(in crate::nameserver) fn new(state: &Arc<State>, has_lookups: bool) -> Access {
+        Access {
+            state: state.clone(),
+            lookups: Lookups::default(),
+            has_lookups,
+            has_name_index: AtomicBool::new(false),
+        }
+    }
+
     /// Refuses an inode outside the caller's root with `Stale`, as if it was removed, and one
     /// behind a directory that the caller may not search with `AccessDenied`.
     pub fn reaches(&self, caller: &Caller, ino: Ino) -> Result<()> {
@@ -40,7 +62,7 @@ impl NameServer {
         self.demand_lookup(caller, ino)
     }
 
-    /// Applies [`reaches`](NameServer::reaches) to every inode that a change touches.
+    /// Applies [`reaches`](Access::reaches) to every inode that a change touches.
     pub(crate) fn reaches_all(
         &self,
         caller: &Caller,
@@ -63,7 +85,7 @@ impl NameServer {
 
     fn is_named_by(&self, intents: &[(IntentKey, Hold)], ino: Ino) -> bool {
         intents.iter().any(|(key, _)| match key {
-            IntentKey::Name(dir, name) => self.named(*dir, name) == Some(ino),
+            IntentKey::Name(dir, name) => self.state.named(*dir, name) == Some(ino),
             _ => false,
         })
     }
@@ -85,13 +107,18 @@ impl NameServer {
         if !caller.is_tracked() || ino == caller.who.reach.root || ino == NO_INODE {
             return Ok(());
         }
-        let was_looked_up = |ino| self.lookups.contains(&*self.store, caller.sid, ino);
+        let was_looked_up = |ino| self.lookups.contains(&*self.state.store, caller.sid, ino);
         if was_looked_up(ino)? || self.has_lease(caller, ino) {
             return Ok(());
         }
-        let attr = resolve::attr(&*self.store, ino)?;
+        let attr = resolve::attr(&*self.state.store, ino)?;
         self.index_names();
-        resolve::demand_session_path(&self.context(caller), &*self.store, &attr, was_looked_up)?;
+        resolve::demand_session_path(
+            &self.state.context(caller),
+            &*self.state.store,
+            &attr,
+            was_looked_up,
+        )?;
         self.record_lookup(caller, ino)
     }
 
@@ -104,7 +131,7 @@ impl NameServer {
         if attr.kind != Kind::Directory {
             self.prepare_path_checks(caller).await;
         }
-        resolve::demand_path(&self.context(caller), &*self.store, attr)
+        resolve::demand_path(&self.state.context(caller), &*self.state.store, attr)
     }
 
     /// Checks a number for the calling user of a client that may also act as others.
@@ -112,17 +139,17 @@ impl NameServer {
         match caller.who.openers {
             // `reaches` has checked it for these users.
             Openers::Among(_) => Ok(()),
-            _ => self.demand_path(caller, &resolve::attr(&*self.store, ino)?).await,
+            _ => self.demand_path(caller, &resolve::attr(&*self.state.store, ino)?).await,
         }
     }
 
     /// Builds the index of names on the blocking pool, if checks of this caller need it.
     pub async fn prepare_path_checks(self: &Arc<Self>, caller: &Caller) {
         let is_ready = self.has_name_index.load(Ordering::Relaxed);
-        if !is_ready && !resolve::searches_all(&self.context(caller)) {
-            let server = self.clone();
+        if !is_ready && !resolve::searches_all(&self.state.context(caller)) {
+            let this = self.clone();
             // It is cancelled only when the server stops.
-            let _ = self.spawn_blocking(async move { server.index_names() }).await;
+            let _ = self.state.spawn_blocking(async move { this.index_names() }).await;
         }
     }
 
@@ -132,14 +159,14 @@ impl NameServer {
         if self.has_name_index.load(Ordering::Relaxed) {
             return;
         }
-        match self.store.index_names() {
+        match self.state.store.index_names() {
             Ok(()) => self.has_name_index.store(true, Ordering::Relaxed),
             Err(error) => tracing::warn!(%error, "cannot build the index of names"),
         }
     }
 
     fn has_lease(&self, caller: &Caller, ino: Ino) -> bool {
-        self.lock().grants.holders(ino).any(|grant| grant.session == caller.sid)
+        self.state.lock().grants.holders(ino).any(|grant| grant.session == caller.sid)
     }
 
     /// Lets the caller's session use the number of an inode from now on.
@@ -148,7 +175,7 @@ impl NameServer {
         let has_session = caller.sid != SessionId(0);
         if caller.is_tracked()
             && has_session
-            && self.lookups.insert(&*self.store, caller.sid, ino)?
+            && self.lookups.insert(&*self.state.store, caller.sid, ino)?
         {
             self.save_lookups();
         }
@@ -160,42 +187,33 @@ impl NameServer {
         if !caller.is_tracked() {
             return Ok(true);
         }
-        let Some(Inode { attr, .. }) = self.store.inode(ino)? else {
-            return Ok(ino < self.first_ino);
+        let Some(Inode { attr, .. }) = self.state.store.inode(ino)? else {
+            return Ok(ino < self.state.first_ino);
         };
         // The session's holds are not restored yet, so an unlinked file is below no root.
         let below = if attr.nlink == 0 { Ok(()) } else { self.demand_below_root(caller, ino) };
         // An earlier release recorded no lookups, and open files must survive the upgrade.
-        let is_upgraded = !self.has_lookups && caller.epoch.epoch() < self.leader_epoch;
+        let is_upgraded = !self.has_lookups && caller.epoch.epoch() < self.state.leader_epoch;
         is_permitted(below.and_then(|()| match is_upgraded {
             true => self.record_lookup(caller, ino),
             false => self.demand_lookup(caller, ino),
         }))
     }
 
-    /// Refuses a read-only caller, and asks any caller to retry while the database is unavailable.
-    pub(crate) fn may_change(&self, caller: &Caller) -> Result<()> {
-        self.store.check_available()?;
-        match caller.who.reach.read_only {
-            true => Err(FsError::new(Code::ReadOnly, "this client may only read")),
-            false => Ok(()),
-        }
-    }
-
     /// Checks that the caller may read an object for file `ino`. Copied files share objects.
     pub fn may_fetch(&self, caller: &Caller, ino: Ino, name: ObjectName) -> Result<()> {
-        self.may_read(caller)?;
+        self.state.may_read(caller)?;
         if caller.who.reads_all() {
             return Ok(());
         }
         let has_content = |ino| {
             self.reaches(caller, ino)?;
-            let attr = resolve::attr(&*self.store, ino)?;
-            resolve::demand_content(&self.context(caller), &*self.store, &attr, true)
+            let attr = resolve::attr(&*self.state.store, ino)?;
+            resolve::demand_content(&self.state.context(caller), &*self.state.store, &attr, true)
         };
         has_content(ino)?;
         let reads_origin = name.ino == ino || has_content(name.ino).is_ok();
-        if reads_origin || objects_of(&*self.store, ino)?.contains(&name) {
+        if reads_origin || objects_of(&*self.state.store, ino)?.contains(&name) {
             return Ok(());
         }
         Err(FsError::new(Code::Stale, format!("{name:?} is not an object of inode {ino}")))
@@ -210,33 +228,23 @@ impl NameServer {
         if caller.who.reads_all() {
             return Ok(true);
         }
-        let Some(Inode { attr, .. }) = self.store.inode(ino)? else {
+        let Some(Inode { attr, .. }) = self.state.store.inode(ino)? else {
             // Created in a delegated directory and not yet sent to the server.
-            return Ok(caller.who.openers == Openers::Anybody && ino < self.first_ino);
+            return Ok(caller.who.openers == Openers::Anybody && ino < self.state.first_ino);
         };
-        let cx = self.context(caller);
+        let cx = self.state.context(caller);
         let permitted = match write {
-            true => resolve::demand_open(&cx, &*self.store, &attr, WRITE, true),
-            false => resolve::demand_content(&cx, &*self.store, &attr, true),
+            true => resolve::demand_open(&cx, &*self.state.store, &attr, WRITE, true),
+            false => resolve::demand_content(&cx, &*self.state.store, &attr, true),
         };
         Ok(is_permitted(permitted)? && self.could_have_open(caller, ino)?)
-    }
-
-    /// Whether the client ID of a session starts with `tag`.
-    pub fn has_client(&self, sid: SessionId, tag: &[u8]) -> bool {
-        self.lock().rows.get(&sid).is_some_and(|row| row.uuid.starts_with(tag))
-    }
-
-    /// The number of sessions whose client ID starts with `tag`.
-    pub fn clients(&self, tag: &[u8]) -> usize {
-        self.lock().rows.values().filter(|row| row.uuid.starts_with(tag)).count()
     }
 
     /// Resolves the root directory to which a client is confined. May be slow the first time.
     pub fn confine(&self, path: &[Name]) -> Result<Ino> {
         let root = Credentials::root();
-        let cx = Context { who: &root, cookie_key: &self.cookie_key };
-        let found = resolve::lookup_path(&cx, &*self.store, Ino::ROOT, path)?;
+        let cx = Context { who: &root, cookie_key: &self.state.cookie_key };
+        let found = resolve::lookup_path(&cx, &*self.state.store, Ino::ROOT, path)?;
         let dir = found.filter(|attr| attr.kind == Kind::Directory);
         let missing = || {
             let path = resolve::Place::Path(path.to_vec());
@@ -250,14 +258,14 @@ impl NameServer {
 
     fn is_reached(&self, caller: &Caller, root: Ino, ino: Ino) -> Result<bool> {
         // The inode does not exist; the operation itself reports that.
-        let Some(row) = self.store.inode(ino)? else { return Ok(true) };
+        let Some(row) = self.state.store.inode(ino)? else { return Ok(true) };
         if row.attr.nlink == 0 {
-            return Ok(self.lock().hub.holders(ino).any(|sid| sid == caller.sid));
+            return Ok(self.state.lock().hub.holders(ino).any(|sid| sid == caller.sid));
         }
         if row.attr.kind == Kind::Directory {
             return self.is_below(root, ino);
         }
-        for name in self.store.names_of(ino)? {
+        for name in self.state.store.names_of(ino)? {
             if self.is_below(root, name.dir)? {
                 return Ok(true);
             }
@@ -268,13 +276,27 @@ impl NameServer {
     /// Whether a directory is `root` or below it.
     fn is_below(&self, root: Ino, mut dir: Ino) -> Result<bool> {
         while dir != root {
-            let Some(row) = self.store.inode(dir)? else { return Ok(false) };
+            let Some(row) = self.state.store.inode(dir)? else { return Ok(false) };
             if row.attr.parent == dir {
                 return Ok(false);
             }
             dir = row.attr.parent;
         }
         Ok(true)
+    }
+
+    /// Commits the lookups that are only in memory, without waiting.
+    pub fn save_lookups(&self) {
+        let machines = self.state.lock();
+        let saving = self.lookups.begin_save(&machines);
+        if !saving.is_empty() {
+            self.state.committer.submit(Work::Rows(saving.rows()), |done| saving.end(done.is_ok()));
+        }
+    }
+
+    /// Takes the unsaved lookups for a commit that the caller queues before it unlocks `machines`.
+    pub(super) fn begin_save(&self, machines: &Machines) -> Saving {
+        self.lookups.begin_save(machines)
     }
 }
 

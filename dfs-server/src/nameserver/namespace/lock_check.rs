@@ -7,19 +7,26 @@
 //! during a rename or unlink, so waiting would block unrelated processes. Requests without a mount
 //! wait for the unlock, as they do for writes.
 
-use crate::nameserver::mutation::{Applied, Mutation};
-use crate::nameserver::op::Op;
-use crate::nameserver::session::ephemeral::EphemeralSession;
-use crate::nameserver::{Caller, NameServer};
-use dfs_core::limits::LEASE_WAIT_MAX;
+use crate::nameserver::Caller;
+use crate::nameserver::op::{self, Op};
+use crate::nameserver::state::State;
+use dfs_core::standing::Owner;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
-use tokio::time::Instant;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-/// How often a request is repeated when other owners keep locking its files.
-const RETRIES_MAX: usize = 16;
+/// Checks requests against the persistent locks in the metadata store.
+pub struct LockCheck {
+    state: Arc<State>,
+    /// Whether any lock was ever taken. If not, the checks are skipped.
+    used: AtomicBool,
+}
 
-impl NameServer {
+impl LockCheck {
+    pub(in crate::nameserver) fn new(state: &Arc<State>, used: bool) -> LockCheck {
+        LockCheck { state: state.clone(), used: used.into() }
+    }
+
     /// Fails with `Busy` if `op` removes or replaces a file that another owner has locked.
     pub(crate) fn check_displaced(&self, caller: &Caller, op: &dyn Op) -> Result<()> {
         match self.first_locked(caller, op)? {
@@ -28,45 +35,47 @@ impl NameServer {
         }
     }
 
-    /// Executes a mutation that may remove or replace files. Waits up to `LEASE_WAIT_MAX` for their
-    /// persistent locks, then fails with `Busy`.
-    pub async fn mutate_when_unlocked(
-        self: &Arc<Self>,
-        session: &EphemeralSession,
-        mutation: Mutation,
-    ) -> Result<Applied> {
-        let (until, mut retries) = (Instant::now() + LEASE_WAIT_MAX, 0);
-        loop {
-            match session.retry(|caller| self.mutate(caller, mutation.clone())).await {
-                Err(error) if error.code == Code::Busy && retries < RETRIES_MAX => retries += 1,
-                done => return done,
-            }
-            let (caller, op) = (session.caller(), &mutation.op);
-            while let Some((ino, _)) = self
-                .dry_run(op.is_large(), &caller, op, |server, caller, op| {
-                    server.first_locked(caller, &**op)
-                })
-                .await?
-            {
-                self.until_unlocked(&caller, ino, until).await?;
-                if Instant::now() >= until {
-                    break;
-                }
-            }
-        }
-    }
-
     /// The first file that `op` displaces and another owner has locked, with the conflict.
-    fn first_locked(&self, caller: &Caller, op: &dyn Op) -> Result<Option<(Ino, FsError)>> {
-        if !self.standing.is_used() {
+    pub(super) fn first_locked(
+        &self,
+        caller: &Caller,
+        op: &dyn Op,
+    ) -> Result<Option<(Ino, FsError)>> {
+        if !self.is_used() {
             return Ok(None);
         }
-        for ino in op.displaced(&self.context(caller), &*self.store)? {
+        for ino in op.displaced(&self.state.context(caller), &*self.state.store)? {
             match self.not_locked_by_others(caller, ino) {
                 Err(error) if error.code == Code::WouldBlock => return Ok(Some((ino, error))),
                 checked => checked?,
             }
         }
         Ok(None)
+    }
+
+    /// Whether this file system has ever had a persistent lock.
+    pub fn is_used(&self) -> bool {
+        self.used.load(Ordering::SeqCst)
+    }
+
+    /// Enables the checks. Must be called before the first lock exists.
+    pub fn set_used(&self) {
+        self.used.store(true, Ordering::SeqCst);
+    }
+
+    /// Fails with `WouldBlock`, naming the holder, if another owner has locked the file.
+    pub fn not_locked_by_others(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        if !self.is_used() {
+            return Ok(());
+        }
+        let holders = op::holders(&*self.state.store, ino)?;
+        holders
+            .against(&self.owner(caller))
+            .map_or(Ok(()), |other| Err(op::lock_conflict(ino, other)))
+    }
+
+    /// The caller as the owner of a persistent lock.
+    pub fn owner(&self, caller: &Caller) -> Owner {
+        Owner { uid: caller.who.uid, client: self.state.description(caller.sid) }
     }
 }

@@ -8,8 +8,6 @@
 //!
 //! Lock order: the machines, then this lock.
 
-use crate::nameserver::NameServer;
-use crate::nameserver::committer::Work;
 use crate::nameserver::state::machines::Machines;
 use crate::storage::metadata::{Batch, Read};
 use dfs_core::{Ino, OpId, Result, SessionId};
@@ -19,7 +17,7 @@ use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Page `n` is stored under this operation number plus `n`. Clients may not use these numbers.
-pub(crate) const FIRST_PAGE: OpId = OpId(1 << 62);
+pub(super) const FIRST_PAGE: OpId = OpId(1 << 62);
 const PAGE_BYTES: usize = 128;
 const PAGE_INODES: u64 = 8 * PAGE_BYTES as u64;
 /// Cached pages of all sessions: about 13 MiB.
@@ -34,7 +32,7 @@ type Page = [u8; PAGE_BYTES];
 
 /// The cache of pages.
 #[derive(Clone)]
-pub(crate) struct Lookups(Arc<Mutex<Pages>>);
+pub(super) struct Lookups(Arc<Mutex<Pages>>);
 
 struct Pages {
     cached: LruCache<Key, Page>,
@@ -45,7 +43,7 @@ struct Pages {
 }
 
 /// Pages that are queued for a commit.
-pub(crate) struct Saving {
+pub(super) struct Saving {
     lookups: Lookups,
     pages: Vec<(Key, Page)>,
 }
@@ -129,6 +127,10 @@ impl Lookups {
 }
 
 impl Saving {
+    pub fn is_empty(&self) -> bool {
+        self.pages.is_empty()
+    }
+
     pub fn rows(&self) -> Batch {
         let answers = self.pages.iter().map(|(key, page)| (*key, page.to_vec())).collect();
         Batch { answers, ..Batch::default() }
@@ -143,17 +145,6 @@ impl Saving {
             } else if pages.modified.get(&key) == Some(&page) {
                 pages.modified.remove(&key);
             }
-        }
-    }
-}
-
-impl NameServer {
-    /// Commits the lookups that are only in memory, without waiting.
-    pub fn save_lookups(&self) {
-        let machines = self.lock();
-        let saving = self.lookups.begin_save(&machines);
-        if !saving.pages.is_empty() {
-            self.committer.submit(Work::Rows(saving.rows()), |done| saving.end(done.is_ok()));
         }
     }
 }

@@ -9,8 +9,10 @@
 //! so that a rollback is detected.
 
 pub(crate) mod access;
+pub(crate) mod dry_runs;
 pub(crate) mod history;
 pub(crate) mod lock_check;
 pub(crate) mod lookups;
 pub(crate) mod mutate;
+pub(crate) mod preallocation;
 pub(crate) mod reads;

@@ -3,18 +3,25 @@
 //! Each mutation runs in its own task. A client disconnect does not interrupt it, and a
 //! retransmitted request attaches to it (PROTOCOL 2.7).
 
+use super::access::Access;
+use super::lock_check::LockCheck;
 use super::lookups::FIRST_PAGE;
+use crate::nameserver::Caller;
+use crate::nameserver::coherence::Coherence;
 use crate::nameserver::coherence::changes::ChangedItems;
+use crate::nameserver::coherence::invalidation::Running;
 use crate::nameserver::committer::{AnswerKey, Done, Turn, Work};
 use crate::nameserver::mutation::{Applied, GrantedPromises, Guard, Mutation, Signal};
 use crate::nameserver::op::{Op, Outcome, Verdict};
+use crate::nameserver::replies::stopping;
+use crate::nameserver::resolve::objects_of;
 use crate::nameserver::state::replay::Arrival;
-use crate::nameserver::{Caller, NameServer};
-use dfs_core::hub::{self, Hold, IntentKey, Key, MutationId};
+use crate::nameserver::state::{NOBODY, State};
+use dfs_core::hub::{self, Key};
 use dfs_core::planted::{Fault, planted};
-use dfs_core::{Code, FsError, GrantId, Ino, OpId, Result, Seq, SessionId, grant};
+use dfs_core::{Code, FsError, GrantId, Ino, OpId, Result, SessionId, grant};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
 
 /// Times the intents may change between planning and holding before the client is asked to retry.
@@ -23,12 +30,37 @@ const REPLANS: usize = 16;
 /// Free bytes above the reserve that suffice for all changes in flight.
 const ROOMY: u64 = 256 << 20;
 
-impl NameServer {
+/// Executes all changes of clients.
+pub struct Mutator {
+    pub(super) state: Arc<State>,
+    coherence: Arc<Coherence>,
+    pub(super) access: Arc<Access>,
+    pub(super) lock_check: Arc<LockCheck>,
+    /// See [`Mutator::is_roomy`].
+    roomy: AtomicBool,
+}
+
+impl Mutator {
+    pub(in crate::nameserver) fn new(
+        state: &Arc<State>,
+        coherence: &Arc<Coherence>,
+        access: &Arc<Access>,
+        lock_check: &Arc<LockCheck>,
+    ) -> Mutator {
+        Mutator {
+            state: state.clone(),
+            coherence: coherence.clone(),
+            access: access.clone(),
+            lock_check: lock_check.clone(),
+            roomy: AtomicBool::new(false),
+        }
+    }
+
     /// Executes a mutation exactly once.
     pub async fn mutate(self: &Arc<Self>, caller: Caller, mutation: Mutation) -> Result<Applied> {
         let applied = self.mutate_once(caller.clone(), mutation).await?;
         if let Some(object) = applied.outcome.object.as_ref()
-            && let Err(error) = self.record_lookup(&caller, object.ino)
+            && let Err(error) = self.access.record_lookup(&caller, object.ino)
         {
             // The change has happened, and its path still leads to the inode.
             tracing::warn!(%error, inode = %object.ino, "cannot record a lookup");
@@ -37,7 +69,7 @@ impl NameServer {
     }
 
     async fn mutate_once(self: &Arc<Self>, caller: Caller, mutation: Mutation) -> Result<Applied> {
-        self.may_change(&caller)?;
+        self.state.may_change(&caller)?;
         let op = caller.op;
         if op == OpId(0) {
             return Err(FsError::new(Code::Invalid, "the change has no operation number"));
@@ -46,8 +78,8 @@ impl NameServer {
             return Err(FsError::new(Code::Invalid, format!("operation number {op} is reserved")));
         }
         let arrival = {
-            let mut machines = self.lock();
-            machines.admit(self.clock.now(), &caller)?;
+            let mut machines = self.state.lock();
+            machines.admit(self.state.clock.now(), &caller)?;
             machines.replay.arrive(caller.sid, op)?
         };
         let may_be_repeat = match arrival {
@@ -58,13 +90,13 @@ impl NameServer {
             Arrival::Answered(answer) => return answer.map(|outcome| self.unpromised(outcome)),
             Arrival::Run { may_be_repeat } => may_be_repeat,
         };
-        let server = self.clone();
+        let this = self.clone();
         let task = tokio::spawn(async move {
             let sid = caller.sid;
-            let answer = server.run_once(caller, mutation, may_be_repeat).await;
+            let answer = this.run_once(caller, mutation, may_be_repeat).await;
             let plain = answer.as_ref().map(|applied| applied.outcome.clone());
             let stored = answer.as_ref().is_ok_and(|applied| applied.changed);
-            server.lock().replay.finish(sid, op, &plain.map_err(FsError::clone), stored);
+            this.state.lock().replay.finish(sid, op, &plain.map_err(FsError::clone), stored);
             answer
         });
         task.await.unwrap_or_else(|_| Err(stopping()))
@@ -72,13 +104,14 @@ impl NameServer {
 
     /// The stored reply, if this call is a retransmission.
     pub fn answered(&self, caller: &Caller) -> Result<Option<Applied>> {
-        self.lock().sessions.check(caller.sid, caller.epoch, self.clock.now())?;
-        let stored = self.store.answer(caller.sid, caller.op)?.filter(|_| caller.op < FIRST_PAGE);
+        self.state.lock().sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
+        let stored =
+            self.state.store.answer(caller.sid, caller.op)?.filter(|_| caller.op < FIRST_PAGE);
         stored.map(|stored| Ok(self.unpromised(Outcome::decode(&stored)?))).transpose()
     }
 
     fn unpromised(&self, outcome: Outcome) -> Applied {
-        let (as_of, kept) = (self.lock().as_of(), GrantedPromises::default());
+        let (as_of, kept) = (self.state.lock().as_of(), GrantedPromises::default());
         Applied { outcome, as_of, kept, changed: false, again: true }
     }
 
@@ -90,7 +123,7 @@ impl NameServer {
     ) -> Result<Applied> {
         if may_be_repeat
             && !planted(Fault::AnswerForgotten)
-            && let Some(stored) = self.store.answer(caller.sid, caller.op)?
+            && let Some(stored) = self.state.store.answer(caller.sid, caller.op)?
         {
             return Ok(Applied { changed: true, ..self.unpromised(Outcome::decode(&stored)?) });
         }
@@ -101,7 +134,7 @@ impl NameServer {
         let done = self.execute(&caller, &mutation).await;
         if done.is_err() {
             // The inode number is still unused, so the client may retry with it.
-            self.lock().reserved.add(caller.sid, drawn.0, drawn.1);
+            self.state.lock().reserved.add(caller.sid, drawn.0, drawn.1);
         }
         done
     }
@@ -123,48 +156,48 @@ impl NameServer {
         mutation: &Mutation,
     ) -> Result<Option<Applied>> {
         let is_large = mutation.op.is_large();
-        let _committing = Committing::begin(self, caller.sid, &mutation.guards);
-        let intents = self.dry_run(is_large, caller, mutation, |server, caller, mutation| {
-            let intents = mutation.op.intents(&server.context(caller), &*server.store)?;
-            server.reaches_all(caller, mutation, &intents).map(|()| intents)
+        let _committing = Committing::begin(&self.state, caller.sid, &mutation.guards);
+        let intents = self.dry_run(is_large, caller, mutation, |this, caller, mutation| {
+            let intents = mutation.op.intents(&this.state.context(caller), &*this.state.store)?;
+            this.access.reaches_all(caller, mutation, &intents).map(|()| intents)
         });
         let intents = intents.await?;
         let origin = if mutation.told { NOBODY } else { caller.sid };
-        let (running, granted) = Running::begin(self.clone(), origin, intents.clone());
+        let (running, granted) = Running::begin(self.state.clone(), origin, intents.clone());
         granted.await.map_err(|_| stopping())?;
         let delegated = {
             let keys = intents.iter().map(|(key, _)| key);
-            self.lock().hub.delegated_under(caller.sid, keys)
+            self.state.lock().hub.delegated_under(caller.sid, keys)
         };
         if let Some(dir) = delegated {
             // The delegate may need these intents to send its pending changes.
             drop(running);
-            self.end_delegation(dir).await?;
+            self.coherence.end_delegation(dir).await?;
             return Ok(None);
         }
-        let current = self.dry_run(is_large, caller, &mutation.op, |server, caller, op| {
-            op.intents(&server.context(caller), &*server.store)
+        let current = self.dry_run(is_large, caller, &mutation.op, |this, caller, op| {
+            op.intents(&this.state.context(caller), &*this.state.store)
         });
         if current.await? != intents {
             return Ok(None);
         }
-        let verdict = self.dry_run(is_large, caller, &mutation.op, |server, caller, op| {
-            let verdict = op.check(&server.context(caller), &*server.store)?;
-            server.check_displaced(caller, &**op).map(|()| verdict)
+        let verdict = self.dry_run(is_large, caller, &mutation.op, |this, caller, op| {
+            let verdict = op.check(&this.state.context(caller), &*this.state.store)?;
+            this.lock_check.check_displaced(caller, &**op).map(|()| verdict)
         });
         let items = match verdict.await? {
             Verdict::Done(outcome) => return Ok(Some(self.unpromised(outcome))),
             Verdict::Change(items) => items,
         };
         if self.check_room(&*mutation.op).is_err() {
-            Box::pin(self.reclaim_until(|| self.check_room(&*mutation.op).is_ok())).await;
+            Box::pin(self.state.reclaim_until(|| self.check_room(&*mutation.op).is_ok())).await;
             self.check_room(&*mutation.op)?;
         }
-        self.lock().holds(caller, &mutation.guards)?;
+        self.state.lock().holds(caller, &mutation.guards)?;
         let changed: ChangedItems = items.as_slice().into();
         let ready = {
-            let mut machines = self.lock();
-            machines.push(self.clock.now(), running.m, items, mutation.open.clone())
+            let mut machines = self.state.lock();
+            machines.push(self.state.clock.now(), running.m, items, mutation.open.clone())
         };
         let Ok(Signal::Ready(kept)) = ready.await else { return Err(stopping()) };
         self.pin(kept)?;
@@ -172,34 +205,16 @@ impl NameServer {
         turn.take().await;
         let done = done.await.map_err(|_| stopping())?;
         // Also after an error, which can leave the outcome unknown.
-        self.recent.record(&changed, self.clock.wall());
+        self.coherence.recent.record(&changed, self.state.clock.wall());
         let done = done?;
         let applied = self.applied(running, done)?;
-        self.watchers.forget(&changed);
-        self.changes.broadcast(changed);
+        self.coherence.announce(changed);
         for &dir in &applied.outcome.moved_from {
             // Sent after the commit, so an acknowledging client's kernel has seen the new name.
             let item = hub::Item::DirNames { dir, names: Vec::new() };
-            self.invalidate(caller.sid, Vec::new(), item).await?;
+            self.coherence.invalidate(caller.sid, Vec::new(), item).await?;
         }
         Ok(Some(applied))
-    }
-
-    /// Runs a step that only reads. For a large operation it runs on the blocking pool, because
-    /// this thread also renews sessions.
-    pub(crate) async fn dry_run<A: Clone + Send + 'static, T: Send + 'static>(
-        self: &Arc<Self>,
-        is_large: bool,
-        caller: &Caller,
-        input: &A,
-        step: fn(&NameServer, &Caller, &A) -> Result<T>,
-    ) -> Result<T> {
-        if !is_large {
-            return step(self, caller, input);
-        }
-        let (server, caller, input) = (self.clone(), caller.clone(), input.clone());
-        let task = self.spawn_blocking(async move { step(&server, &caller, &input) });
-        task.await.unwrap_or_else(|_| Err(stopping()))
     }
 
     /// Queues the commit. The session and grants must be valid at this point; any later revocation
@@ -209,17 +224,17 @@ impl NameServer {
         caller: &Caller,
         mutation: &Mutation,
     ) -> Result<(Turn<'_>, oneshot::Receiver<Result<Done>>)> {
-        let machines = self.lock();
-        machines.sessions.check(caller.sid, caller.epoch, self.clock.now())?;
+        let machines = self.state.lock();
+        machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
         machines.holds(caller, &mutation.guards)?;
         let answer = AnswerKey { sid: caller.sid, op: caller.op, done_below: caller.done_below };
         let answer = machines.is_remembered(caller.sid).then_some(answer);
         // This change may remove the only path to a file that a session has open.
-        let lookups = self.lookups.begin_save(&machines);
+        let lookups = self.access.begin_save(&machines);
         let (op, who) = (mutation.op.clone(), caller.who.clone());
         let work = Work::Op { op, who, answer, rows: lookups.rows() };
         let (tx, rx) = oneshot::channel();
-        let turn = self.committer.enqueue(work, move |done| {
+        let turn = self.state.committer.enqueue(work, move |done| {
             lookups.end(done.is_ok());
             // The receiver is gone if the server is stopping.
             let _ = tx.send(done);
@@ -232,7 +247,8 @@ impl NameServer {
         if !op.grows() {
             return Ok(());
         }
-        let (available, reserve) = (self.objects.statfs()?.available, self.settings.reserve_bytes);
+        let (available, reserve) =
+            (self.state.objects.statfs()?.available, self.state.settings.reserve_bytes);
         self.roomy.store(available >= reserve.saturating_add(ROOMY), Ordering::Relaxed);
         if available >= reserve {
             return Ok(());
@@ -249,8 +265,8 @@ impl NameServer {
     /// Keeps the objects of old versions that readers named in their acks.
     fn pin(&self, kept: Vec<(SessionId, Ino, u64)>) -> Result<()> {
         for (_, ino, ver) in kept {
-            let objects = crate::nameserver::data::content::objects_of(&*self.store, ino)?;
-            let mut machines = self.lock();
+            let objects = objects_of(&*self.state.store, ino)?;
+            let mut machines = self.state.lock();
             // The reader may have released the version since, and would not release it again.
             if machines.hub.pinned(ino, ver) {
                 machines.uploads.pin(ino, ver, objects);
@@ -266,12 +282,12 @@ impl NameServer {
         self.track_unnamed(running.origin, &outcome);
         let keep = promises_for(&outcome);
         let (kept, as_of) = running.committed(keep);
-        self.note_delegations(&kept.delegated);
+        self.coherence.note_delegations(&kept.delegated);
         let made = outcome.made_directory().is_some();
         let made = if made { &mut outcome.object } else { &mut None };
         let shared = [&mut outcome.dir, &mut outcome.to_dir, made];
         for attr in shared.into_iter().flatten() {
-            if let Some(row) = self.store.inode(attr.ino)? {
+            if let Some(row) = self.state.store.inode(attr.ino)? {
                 *attr = row.attr;
             }
         }
@@ -281,7 +297,7 @@ impl NameServer {
     /// A file created without a name is an orphan that its creator holds, until it gets a name.
     fn track_unnamed(&self, session: SessionId, outcome: &Outcome) {
         let Some(object) = &outcome.object else { return };
-        let (ino, now, mut machines) = (object.ino, self.clock.now(), self.lock());
+        let (ino, now, mut machines) = (object.ino, self.state.clock.now(), self.state.lock());
         if outcome.created && object.nlink == 0 {
             machines.hub(now, hub::Event::Orphaned { ino });
             machines.hub(now, hub::Event::OpenHold { session, inos: vec![ino] });
@@ -289,48 +305,7 @@ impl NameServer {
             machines.hub(now, hub::Event::Linked { ino });
         }
     }
-
-    /// Recalls a directory's delegation, and returns when the delegate has sent its changes or its
-    /// session has lapsed. Must not be called with an intent held.
-    pub(crate) async fn end_delegation(self: &Arc<Self>, dir: Ino) -> Result<()> {
-        self.invalidate(NOBODY, Vec::new(), hub::Item::Undelegate { dir }).await?;
-        self.note_delegations(&[dir]);
-        Ok(())
-    }
-
-    /// Waits for all earlier in-flight changes of an inode.
-    pub(crate) async fn settled(self: &Arc<Self>, ino: Ino) -> Result<()> {
-        let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
-        let (_running, granted) = Running::begin(self.clone(), NOBODY, intents);
-        granted.await.map(drop).map_err(|_| stopping())
-    }
-
-    /// Notifies the clients that cache a file that it has an appender (`Promised.appended`).
-    pub(crate) async fn notify_appender(self: &Arc<Self>, ino: Ino) {
-        let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
-        if let Err(error) = self.invalidate(NOBODY, intents, hub::Item::Attr { ino }).await {
-            tracing::debug!(%ino, %error, "cannot notify clients of an appender");
-        }
-    }
-
-    /// Invalidates an unchanged item at all clients but `origin`, and waits for their acks.
-    async fn invalidate(
-        self: &Arc<Self>,
-        origin: SessionId,
-        intents: Vec<(IntentKey, Hold)>,
-        item: hub::Item,
-    ) -> Result<()> {
-        let (running, granted) = Running::begin(self.clone(), origin, intents);
-        granted.await.map_err(|_| stopping())?;
-        let acked = self.lock().push(self.clock.now(), running.m, vec![item], Vec::new());
-        acked.await.map_err(|_| stopping())?;
-        running.committed(Vec::new());
-        Ok(())
-    }
 }
-
-/// The origin of the server's own operations. No session has this ID.
-pub(crate) const NOBODY: SessionId = SessionId(0);
 
 /// What a caller should be promised after its change.
 fn promises_for(outcome: &Outcome) -> Vec<Key> {
@@ -347,53 +322,18 @@ fn promises_for(outcome: &Outcome) -> Vec<Key> {
     keys
 }
 
-/// A mutation registered with the callback manager; aborted on drop.
-struct Running {
-    server: Arc<NameServer>,
-    origin: SessionId,
-    m: MutationId,
-    ended: bool,
-}
-
-impl Running {
-    fn begin(
-        server: Arc<NameServer>,
-        origin: SessionId,
-        intents: Vec<(IntentKey, Hold)>,
-    ) -> (Running, oneshot::Receiver<Signal>) {
-        let now = server.clock.now();
-        let (m, granted) = server.lock().begin(now, origin, intents);
-        (Running { server, origin, m, ended: false }, granted)
-    }
-
-    fn committed(mut self, keep: Vec<Key>) -> (GrantedPromises, Seq) {
-        self.ended = true;
-        let mut machines = self.server.lock();
-        let kept = machines.committed(self.server.clock.now(), self.m, self.origin, keep);
-        (kept, machines.as_of())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        if !self.ended {
-            self.server.lock().abort(self.server.clock.now(), self.m);
-        }
-    }
-}
-
 /// Marks write grants as committing. The change may wait for unresponsive clients, and the holder
 /// must not lose its grants because of that delay.
-struct Committing {
-    server: Arc<NameServer>,
+struct Committing<'a> {
+    state: &'a State,
     sid: SessionId,
     ids: Vec<GrantId>,
 }
 
-impl Committing {
-    fn begin(server: &Arc<NameServer>, sid: SessionId, guards: &[Guard]) -> Committing {
+impl<'a> Committing<'a> {
+    fn begin(state: &'a State, sid: SessionId, guards: &[Guard]) -> Self {
         let ids = guards.iter().map(|guard| guard.grant).collect();
-        let committing = Committing { server: server.clone(), sid, ids };
+        let committing = Committing { state, sid, ids };
         committing.report(true);
         committing
     }
@@ -401,17 +341,13 @@ impl Committing {
     fn report(&self, begins: bool) {
         for &id in &self.ids {
             let event = grant::Event::Commits { session: self.sid, id, begins };
-            self.server.lock().grant(self.server.clock.now(), event);
+            self.state.lock().grant(self.state.clock.now(), event);
         }
     }
 }
 
-impl Drop for Committing {
+impl Drop for Committing<'_> {
     fn drop(&mut self) {
         self.report(false);
     }
-}
-
-fn stopping() -> FsError {
-    FsError::new(Code::Retry(std::time::Duration::from_millis(100)), "the server is stopping")
 }

@@ -1,10 +1,9 @@
 //! Reads the extents of one version of a file.
 
-use super::Context;
-use super::demand_content;
+use super::{Context, demand_content};
 use crate::storage::metadata::{Read, Stripe};
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::extent::{self, Extent};
+use dfs_core::extent::{self, Extent, ObjectName, Source};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -109,4 +108,15 @@ fn add(
         extents.push(part);
     }
     false
+}
+
+/// The objects that make up a file now.
+pub fn objects_of(view: &dyn Read, ino: Ino) -> Result<Vec<ObjectName>> {
+    let stripes = view.stripes(ino, 0, u64::MAX)?;
+    let extents = stripes.into_iter().flat_map(|(_, stripe)| stripe);
+    let objects = extents.filter_map(|extent| match extent.source {
+        Source::Object(name, _) => Some(name),
+        Source::Inline(_) | Source::Hole => None,
+    });
+    Ok(objects.collect())
 }

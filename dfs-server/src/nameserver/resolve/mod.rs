@@ -12,7 +12,7 @@ mod place;
 mod tests;
 
 pub use content::{Content, content};
-pub(super) use content::{blocks_of, demand_all_stripes, demand_file};
+pub(super) use content::{blocks_of, demand_all_stripes, demand_file, objects_of};
 pub use entry::{entry, free_cookie};
 pub use list::{Page, list};
 pub use number::{demand_path, demand_session_path, searches_all};

@@ -4,20 +4,20 @@
 //! normally ends when the ID appears with another verifier, which would give one machine's locks to
 //! the other.
 
-use crate::nameserver::NameServer;
+use super::Sessions;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// Time for a client to reconnect. Clients wait 5 s for their session.
 const REATTACH_WITHIN: Duration = Duration::from_secs(3);
 
-impl NameServer {
+impl Sessions {
     /// The ID under which a client gets its session: `uuid`, or a substitute if another running
     /// client has that ID.
-    pub(crate) async fn client_id(&self, uuid: [u8; 16], verifier: [u8; 16]) -> [u8; 16] {
+    pub(super) async fn client_id(&self, uuid: [u8; 16], verifier: [u8; 16]) -> [u8; 16] {
         let substitute = substitute(uuid, verifier);
         let probe = {
-            let mut machines = self.lock();
+            let mut machines = self.state.lock();
             if machines.sessions.of_client(substitute).is_some_and(|(_, known)| known == verifier) {
                 return substitute;
             }

@@ -1,7 +1,8 @@
 //! Sessions and their control streams (PROTOCOL 2): establish, attach, renew, acknowledge, close.
 
+use super::Sessions;
+use crate::nameserver::Caller;
 use crate::nameserver::state::outbox::Message;
-use crate::nameserver::{Caller, NameServer};
 use crate::storage::metadata::Durability;
 use dfs_core::hub::{self, Key};
 use dfs_core::session::{Effect, Event, LostItem};
@@ -26,7 +27,7 @@ fn millis(d: Duration) -> u32 {
     d.as_millis().min(u128::from(u32::MAX)) as u32
 }
 
-pub(crate) fn lost_to(item: LostItem) -> v1::Lost {
+pub(super) fn lost_to(item: LostItem) -> v1::Lost {
     match item {
         LostItem::Grant { ino, fence } => {
             v1::Lost { ino: ino.0, what: Some(lost::What::Fence(fence.0)) }
@@ -41,12 +42,7 @@ fn identity(bytes: &[u8], what: &str) -> Result<[u8; 16]> {
     })
 }
 
-impl NameServer {
-    /// The client's description of itself; empty if the session is gone.
-    pub fn description(&self, sid: SessionId) -> String {
-        self.lock().sessions.description(sid).unwrap_or_default().to_owned()
-    }
-
+impl Sessions {
     /// Opens or resumes a session. Returns after the opening is journaled.
     pub async fn establish(&self, req: v1::EstablishReq) -> Result<v1::EstablishRep> {
         let protocol = negotiate::protocol(req.min_protocol, req.max_protocol)?;
@@ -56,8 +52,8 @@ impl NameServer {
         tracing::info!(client = %description, protocol, "client requests a session");
         let uuid = self.client_id(uuid, verifier).await;
         let event = Event::Establish { uuid, verifier, description };
-        let answer = self.lock().session(self.clock.now(), event);
-        self.journal_settled().await?;
+        let answer = self.state.lock().session(self.state.clock.now(), event);
+        self.state.journal_settled().await?;
         match answer {
             Some(Effect::Established { sid, epoch, term, resumed, reclaim, lost }) => {
                 Ok(v1::EstablishRep {
@@ -65,7 +61,7 @@ impl NameServer {
                     sid: sid.0,
                     epoch: epoch.0,
                     term_ms: millis(term),
-                    leader_epoch: self.leader_epoch.into(),
+                    leader_epoch: self.state.leader_epoch.into(),
                     root: Ino::ROOT.0,
                     acts_as: None,
                     protocol,
@@ -76,7 +72,7 @@ impl NameServer {
                     limits: Some(advertised_limits()),
                     reclaim,
                     resumed,
-                    server_time: Some(time_to(self.clock.wall())),
+                    server_time: Some(time_to(self.state.clock.wall())),
                     lost: lost.into_iter().map(lost_to).collect(),
                     next_op_id: 0,
                 })
@@ -95,32 +91,32 @@ impl NameServer {
         squashed: bool,
         stores: StoresFor,
     ) -> Result<(u64, Receiver<Message>)> {
-        let now = self.clock.now();
+        let now = self.state.clock.now();
         let (sid, epoch) = (SessionId(attach.sid), Seq(attach.epoch));
-        let mut machines = self.lock();
+        let mut machines = self.state.lock();
         let (lost, reclaim) = match machines.session(now, Event::Attach { sid, epoch }) {
             Some(Effect::Attached { lost, reclaim, .. }) => (lost, reclaim),
             Some(Effect::Refused(error)) => return Err(error),
             _ => return Err(FsError::new(Code::Io, "the session table returned no result")),
         };
         let mut features = negotiate::common(&attach.features);
-        if self.settings.followed {
+        if self.state.settings.followed {
             features.retain(|feature| *feature != negotiate::DELEGATION);
         }
         let (stream, queue) = machines.outboxes.open(sid, features);
         let attached = v1::Attached {
             fail: None,
             lost: lost.into_iter().map(lost_to).collect(),
-            leader_epoch: self.leader_epoch.into(),
+            leader_epoch: self.state.leader_epoch.into(),
             reclaim,
-            relaxed: self.settings.durability == Durability::Relaxed,
-            root_squash: self.settings.root_squash || squashed,
-            first_version: self.first_version,
+            relaxed: self.state.settings.durability == Durability::Relaxed,
+            root_squash: self.state.settings.root_squash || squashed,
+            first_version: self.state.first_version,
             ordered_calls: true,
             made_directories: true,
             calls_in_turn: true,
-            has_stores: self.objects.is_shared() && stores == StoresFor::All,
-            has_guarded_stores: self.objects.is_shared() && stores == StoresFor::Guarded,
+            has_stores: self.state.objects.is_shared() && stores == StoresFor::All,
+            has_guarded_stores: self.state.objects.is_shared() && stores == StoresFor::Guarded,
         };
         machines.outboxes.send(sid, from_server::Kind::Attached(attached));
         machines.hub(now, hub::Event::Attach { session: sid });
@@ -138,11 +134,11 @@ impl NameServer {
 
     /// Handles one message of a control stream. An error ends the stream.
     pub fn from_client(&self, sid: SessionId, epoch: Seq, kind: from_client::Kind) -> Result<()> {
-        let now = self.clock.now();
+        let now = self.state.clock.now();
         let inos = |inos: Vec<u64>| inos.into_iter().map(ino_from).collect::<Vec<_>>();
         let versions =
             |v: Vec<v1::Version>| v.into_iter().map(|v| (ino_from(v.ino), v.ver)).collect();
-        let mut machines = self.lock();
+        let mut machines = self.state.lock();
         let event = match kind {
             from_client::Kind::Attach(_) => {
                 return Err(FsError::new(Code::Invalid, "a stream attaches only once"));
@@ -156,7 +152,7 @@ impl NameServer {
                         let ack = v1::RenewAck {
                             echo_ms: renew.send_time_ms,
                             term_ms: millis(term),
-                            server_time: Some(time_to(self.clock.wall())),
+                            server_time: Some(time_to(self.state.clock.wall())),
                             blocked_on: blocked_on.unwrap_or(0),
                         };
                         machines.outboxes.send(sid, from_server::Kind::RenewAck(ack));
@@ -201,13 +197,13 @@ impl NameServer {
     /// Removes a broken or rejected stream. The session continues.
     pub fn detached(&self, sid: SessionId, stream: u64) {
         tracing::debug!(session = %sid, stream, "control stream ended");
-        self.lock().outboxes.close_stream(sid, stream);
+        self.state.lock().outboxes.close_stream(sid, stream);
     }
 
     /// Closes a session. Returns after the closing is journaled.
     pub async fn close(&self, caller: &Caller) -> Result<()> {
         {
-            let mut machines = self.lock();
+            let mut machines = self.state.lock();
             let known = machines
                 .sessions
                 .sessions()
@@ -216,14 +212,14 @@ impl NameServer {
                 let text = format!("session {} has ended", caller.sid);
                 return Err(FsError::new(Code::SessionExpired, text));
             }
-            machines.session(self.clock.now(), Event::Close { sid: caller.sid });
+            machines.session(self.state.clock.now(), Event::Close { sid: caller.sid });
         }
-        self.journal_settled().await
+        self.state.journal_settled().await
     }
 
     /// Ends every control stream, when the server stops.
     pub fn close_streams(&self) {
-        self.lock().outboxes.shutdown();
+        self.state.lock().outboxes.shutdown();
     }
 }
 

@@ -4,6 +4,7 @@
 //! Such a session has no cache and no callback promises, so it needs no invalidations, and a
 //! restarted server does not wait for it.
 
+use crate::nameserver::state::State;
 use crate::nameserver::{Caller, NameServer};
 use crate::timers::timers;
 use dfs_core::access::Credentials;
@@ -16,22 +17,14 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-/// The client ID prefix of an ephemeral session. The ID of a mount is random.
-const EPHEMERAL_PREFIX: [u8; 8] = [0; 8];
-
 /// Maximum time for retrying a call. It exceeds the grace period after a restart.
 const RETRY_FOR: Duration = Duration::from_secs(30);
 /// Between the end of the grace period and the next tick, the suggested pause is zero.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// Whether this client ID belongs to an ephemeral session.
-pub(crate) fn is_ephemeral_client(uuid: &[u8; 16]) -> bool {
-    uuid.starts_with(&EPHEMERAL_PREFIX)
-}
-
 /// An ephemeral session for one call. Dropping it releases everything that it holds.
 pub struct EphemeralSession {
-    server: Arc<NameServer>,
+    state: Arc<State>,
     sid: SessionId,
     epoch: Seq,
     who: Credentials,
@@ -46,7 +39,7 @@ impl EphemeralSession {
         who: Credentials,
         name: &str,
     ) -> Result<EphemeralSession> {
-        let who = if server.settings.root_squash { who.squashed() } else { who };
+        let who = if server.state.settings.root_squash { who.squashed() } else { who };
         EphemeralSession::open_unsquashed(server, who, name)
     }
 
@@ -59,20 +52,20 @@ impl EphemeralSession {
         let description: String = name.chars().take(DESCRIPTION_MAX).collect();
         server.traffic.program(&description).call();
         let answer = {
-            let mut machines = server.lock();
+            let mut machines = server.state.lock();
             let mut uuid = [0; 16];
             uuid[8..].copy_from_slice(&machines.number().to_be_bytes());
             let event = Event::Establish { uuid, verifier: uuid, description };
-            machines.session(server.clock.now(), event)
+            machines.session(server.state.clock.now(), event)
         };
         let (sid, epoch) = match answer {
             Some(Effect::Established { sid, epoch, .. }) => (sid, epoch),
             Some(Effect::Refused(error)) => return Err(error),
             _ => return Err(FsError::new(Code::Io, "the session table returned no result")),
         };
-        let renewing = tokio::spawn(renew(server.clone(), sid, epoch)).abort_handle();
+        let renewing = tokio::spawn(renew(server.state.clone(), sid, epoch)).abort_handle();
         Ok(EphemeralSession {
-            server: server.clone(),
+            state: server.state.clone(),
             sid,
             epoch,
             who,
@@ -112,15 +105,15 @@ impl EphemeralSession {
 impl Drop for EphemeralSession {
     fn drop(&mut self) {
         self.renewing.abort();
-        let now = self.server.clock.now();
-        self.server.lock().session(now, Event::Close { sid: self.sid });
+        let now = self.state.clock.now();
+        self.state.lock().session(now, Event::Close { sid: self.sid });
     }
 }
 
 /// Renews a session until the task is aborted.
-async fn renew(server: Arc<NameServer>, sid: SessionId, epoch: Seq) {
+async fn renew(state: Arc<State>, sid: SessionId, epoch: Seq) {
     loop {
         sleep(timers().session_term() / 3).await;
-        server.lock().session(server.clock.now(), Event::Renew { sid, epoch, overdue: None });
+        state.lock().session(state.clock.now(), Event::Renew { sid, epoch, overdue: None });
     }
 }

@@ -3,36 +3,37 @@
 //! Every claim is checked against the permissions and the recorded lookups of the session. Leases
 //! and locks that fail are reported as lost; open files, pins and uploads that fail are ignored.
 
+use super::Sessions;
 use super::control::lost_to;
-use crate::nameserver::data::content::objects_of;
+use crate::nameserver::Caller;
+use crate::nameserver::resolve::objects_of;
 use crate::nameserver::state::machines::Machines;
-use crate::nameserver::{Caller, NameServer};
 use dfs_core::grant::{self, Mode};
 use dfs_core::lock::{self, Owner, RecordLock};
 use dfs_core::session::{Effect, Event, LostItem};
-use dfs_core::{BootTime, Code, Fence, FsError, GrantId, Ino, Result, Seq, SessionId, hub, limits};
+use dfs_core::{BootTime, Code, Fence, FsError, GrantId, Ino, Result, SessionId, hub, limits};
 use dfs_proto::convert::{ino_from, lock_kind_from, object_from, range_from};
 use dfs_proto::v1;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-impl NameServer {
+impl Sessions {
     /// Restores what a session held before the restart (S12).
     pub fn reclaim(&self, caller: &Caller, req: v1::ReclaimReq) -> Result<v1::ReclaimRep> {
         self.check_meant(req.leader_epoch)?;
-        self.lock().sessions.check_reclaim(caller.sid, caller.epoch)?;
+        self.state.lock().sessions.check_reclaim(caller.sid, caller.epoch)?;
         let open: BTreeSet<Ino> = req.open.into_iter().map(ino_from).collect();
         let open = open.into_iter().take(limits::OPEN_HOLDS_PER_SESSION);
-        let inos = permitted(open, |ino| self.could_have_open(caller, *ino))?;
+        let inos = permitted(open, |ino| self.access.could_have_open(caller, *ino))?;
         let pins = permitted(req.pins.into_iter().take(limits::PINS_PER_SESSION), |pin| {
-            self.could_hold(caller, ino_from(pin.version.unwrap_or_default().ino), false)
+            self.access.could_hold(caller, ino_from(pin.version.unwrap_or_default().ino), false)
         })?;
         let uploads = req.uploads.into_iter().take(limits::UPLOADS_PER_SESSION);
         let uploads = permitted(uploads, |upload| self.could_upload(caller, upload))?;
-        let (now, sid) = (self.clock.now(), caller.sid);
+        let (now, sid) = (self.state.clock.now(), caller.sid);
         let (mut grants, mut locks, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for claim in req.grants {
-            match self.could_hold(caller, ino_from(claim.ino), claim.write)?
+            match self.access.could_hold(caller, ino_from(claim.ino), claim.write)?
                 && !self.is_undone(&claim)?
             {
                 true => grants.push(claim),
@@ -41,12 +42,12 @@ impl NameServer {
         }
         for claim in req.locks {
             let ino = ino_from(claim.ino);
-            match self.could_hold(caller, ino, false)? {
+            match self.access.could_hold(caller, ino, false)? {
                 true => locks.push(claim),
                 false => refused.push(LostItem::Locks { ino }),
             }
         }
-        let mut machines = self.lock();
+        let mut machines = self.state.lock();
         machines.sessions.check_reclaim(sid, caller.epoch)?;
         for claim in grants {
             refused.extend(self.reclaim_grant(&mut machines, now, sid, &claim).err());
@@ -76,17 +77,17 @@ impl NameServer {
     /// under the name of a committed object.
     fn could_upload(&self, caller: &Caller, upload: &v1::ReclaimUpload) -> Result<bool> {
         let ino = ino_from(upload.ino);
-        if upload.ver >= self.first_version || !self.could_hold(caller, ino, true)? {
+        if upload.ver >= self.state.first_version || !self.access.could_hold(caller, ino, true)? {
             return Ok(false);
         }
         Ok(caller.who.reads_all()
-            || objects_of(&*self.store, ino)?.iter().all(|name| name.born != upload.ver))
+            || objects_of(&*self.state.store, ino)?.iter().all(|name| name.born != upload.ver))
     }
 
     /// Whether a power loss undid the holder's content version (`docs/internals/design/durability.md`). A
     /// version older than the server's only means that the holder missed the reply to a commit.
     fn is_undone(&self, claim: &v1::ReclaimGrant) -> Result<bool> {
-        let row = self.store.inode(ino_from(claim.ino))?;
+        let row = self.state.store.inode(ino_from(claim.ino))?;
         Ok(claim.content_ver > row.map_or(0, |row| row.attr.content_ver))
     }
 
@@ -100,7 +101,7 @@ impl NameServer {
     ) -> Result<(), LostItem> {
         let (ino, id, fence) = (ino_from(claim.ino), GrantId(claim.grant), Fence(claim.fence));
         let item = lost_grant(claim);
-        let given = self.was_given_before(id, fence);
+        let given = self.state.was_given_before(id, fence);
         let room = machines.grants.count(sid) < limits::GRANTS_PER_SESSION;
         if given && room && machines.sessions.may_reclaim(sid, item) {
             let mode = if claim.write { Mode::Write } else { Mode::Read };
@@ -120,14 +121,9 @@ impl NameServer {
         if machines.grants.holders(ino).any(own) { Ok(()) } else { Err(item) }
     }
 
-    /// Whether a grant is from a previous run. Its ID and fence are the same sequence number.
-    pub(crate) fn was_given_before(&self, id: GrantId, fence: Fence) -> bool {
-        id.0 == fence.0 && Seq(fence.0).epoch() < self.leader_epoch
-    }
-
     /// Rejects a reclaim that was addressed to another leader epoch.
     fn check_meant(&self, leader_epoch: u32) -> Result<()> {
-        if leader_epoch == 0 || leader_epoch == u32::from(self.leader_epoch) {
+        if leader_epoch == 0 || leader_epoch == u32::from(self.state.leader_epoch) {
             return Ok(());
         }
         let text = format!("the request is for leader epoch {leader_epoch}: attach first");
@@ -137,9 +133,9 @@ impl NameServer {
     /// Marks a session's reclaim as complete (S13).
     pub fn reclaim_done(&self, caller: &Caller, leader_epoch: u32) -> Result<()> {
         self.check_meant(leader_epoch)?;
-        let mut machines = self.lock();
+        let mut machines = self.state.lock();
         machines.sessions.check_reclaim(caller.sid, caller.epoch)?;
-        match machines.session(self.clock.now(), Event::ReclaimDone { sid: caller.sid }) {
+        match machines.session(self.state.clock.now(), Event::ReclaimDone { sid: caller.sid }) {
             Some(Effect::Refused(error)) => Err(error),
             _ => Ok(()),
         }

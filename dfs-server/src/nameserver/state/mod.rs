@@ -15,3 +15,305 @@ pub(crate) mod queue;
 pub(crate) mod replay;
 pub(crate) mod timers;
 pub(crate) mod uploads;
+
+use super::committer::activity::Activity;
+use super::committer::serial::Spent;
+use super::committer::{Committer, Done, Setup, Work};
+use super::op::FreeOrphan;
+use super::resolve::{self, Context};
+use super::{Caller, Settings};
+use crate::clock::Clock;
+use crate::storage::disk;
+use crate::storage::metadata::{Batch, MetaStore};
+use crate::storage::objects::Objects;
+use dfs_core::access::Credentials;
+use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result, Seq, SessionId, grant, lock};
+use dfs_threads::Rest;
+use journal::{Continuation, Entry, Journal, Record, rows_of};
+use machines::Machines;
+use std::borrow::Cow;
+use std::ops::{Deref, DerefMut};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+/// Longest time that a write on a full disk waits for removed files to be freed.
+const ORPHAN_WAIT: Duration = Duration::from_secs(8);
+
+/// The interval between collections meanwhile.
+const ORPHAN_POLL: Duration = Duration::from_millis(250);
+
+/// The origin of the server's own operations. No session has this ID.
+pub const NOBODY: SessionId = SessionId(0);
+
+/// The state machines, and the stores and settings that every component uses.
+pub struct State {
+    /// Durable metadata.
+    pub store: Arc<dyn MetaStore>,
+    /// File data, on the local disk or in the file stores.
+    pub objects: Objects,
+    pub leader_epoch: u16,
+    pub clock: Arc<dyn Clock>,
+    pub settings: Settings,
+    /// The hash key for directory cookies.
+    pub cookie_key: [u8; 16],
+    /// Lower content versions were allocated before this start.
+    pub first_version: u64,
+    /// Lower inode numbers were allocated before this start.
+    pub first_ino: Ino,
+    pub committer: Committer,
+    /// Wakes the garbage collector.
+    pub activity: Arc<Activity>,
+    machines: Mutex<Machines>,
+    /// Total time for which `machines` was locked.
+    locked_time: Spent,
+    journal: Mutex<Journal>,
+    /// Wakes the timer task.
+    rest: Arc<Rest>,
+    me: Weak<State>,
+}
+
+impl State {
+    /// Starts the committer, with empty state machines.
+    pub fn start(setup: Setup, objects: Objects, settings: Settings) -> Result<Arc<State>> {
+        let (store, clock) = (setup.store.clone(), setup.clock.clone());
+        let (first_version, first_ino) = (setup.numbers.next_version(), setup.numbers.next_ino());
+        let (leader_epoch, cookie_key, activity) =
+            (setup.epoch, setup.cookie_key, setup.activity.clone());
+        let machines = Mutex::new(Machines::new(setup.seq.clone(), leader_epoch));
+        let committer =
+            Committer::start(setup).map_err(|e| disk::failed("start the committing thread", &e))?;
+        Ok(Arc::new_cyclic(|me| State {
+            store,
+            objects,
+            leader_epoch,
+            clock,
+            settings,
+            cookie_key,
+            first_version,
+            first_ino,
+            committer,
+            activity,
+            machines,
+            locked_time: Spent::default(),
+            journal: Mutex::default(),
+            rest: Arc::default(),
+            me: me.clone(),
+        }))
+    }
+
+    /// Locks the state machines for a query, without waking the timer task or writing the journal.
+    pub fn inspect(&self) -> impl Deref<Target = Machines> {
+        self.machines.lock().expect("no panic under this lock")
+    }
+
+    /// Locks the state machines. Their records are queued for the journal before the lock is
+    /// released, so the journal has them in decision order.
+    pub fn lock(&self) -> Locked<'_> {
+        let machines = self.machines.lock().expect("no panic under this lock");
+        Locked { machines, state: self, since: Instant::now() }
+    }
+
+    /// Runs work that blocks on a disk off the request threads. Call it within their runtime.
+    pub fn spawn_blocking<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.settings.threads.blocking(&Handle::current(), work)
+    }
+
+    /// The inode that a directory entry refers to; `None` if it is missing or unreadable.
+    pub fn named(&self, dir: Ino, name: &dfs_core::name::Name) -> Option<Ino> {
+        let found = resolve::entry(&self.cookie_key, &*self.store, dir, name);
+        found.ok().flatten().map(|entry| entry.ino)
+    }
+
+    /// Fires expired timers and writes the journal.
+    pub fn tick(&self) {
+        self.lock().tick(self.clock.now());
+        self.write_journal();
+    }
+
+    /// Commits internal work, which has no client operation ID.
+    pub async fn commit_work(&self, work: Work) -> Result<Done> {
+        let (tx, rx) = tokio::sync::oneshot::channel();
+        let turn = self.committer.enqueue(work, move |done| {
+            // The receiver is gone if the server is stopping.
+            let _ = tx.send(done);
+        });
+        turn.take().await;
+        rx.await.unwrap_or_else(|_| Err(FsError::new(Code::Io, "the server is stopping")))
+    }
+
+    /// Waits until everything journaled so far is durable.
+    pub async fn journal_settled(&self) -> Result<()> {
+        let (tx, rx) = tokio::sync::oneshot::channel();
+        self.journal(vec![Record { fact: Entry::Nothing, then: Continuation::Wake(tx) }]);
+        rx.await.map_err(|_| FsError::new(Code::Io, "the server is stopping"))
+    }
+
+    /// The caller as operations see it.
+    pub fn context<'a>(&'a self, caller: &'a Caller) -> Context<'a> {
+        Context { who: &caller.who, cookie_key: &self.cookie_key }
+    }
+
+    /// Refuses a caller whose session may not read. While the database is unavailable, the caller
+    /// must retry: cached rows may be those of commits that the database has lost.
+    pub fn may_read(&self, caller: &Caller) -> Result<()> {
+        self.store.check_available()?;
+        self.lock().sessions.check_read(caller.sid, caller.epoch, self.clock.now())
+    }
+
+    /// Refuses a read-only caller, and asks any caller to retry while the database is unavailable.
+    pub fn may_change(&self, caller: &Caller) -> Result<()> {
+        self.store.check_available()?;
+        match caller.who.reach.read_only {
+            true => Err(FsError::new(Code::ReadOnly, "this client may only read")),
+            false => Ok(()),
+        }
+    }
+
+    /// The client's description of itself; empty if the session is gone.
+    pub fn description(&self, sid: SessionId) -> String {
+        self.lock().sessions.description(sid).unwrap_or_default().to_owned()
+    }
+
+    /// Whether a grant is from a previous run. Its ID and fence are the same sequence number.
+    pub fn was_given_before(&self, id: GrantId, fence: Fence) -> bool {
+        id.0 == fence.0 && Seq(fence.0).epoch() < self.leader_epoch
+    }
+
+    /// A batch with numbers is always durable.
+    pub async fn commit_numbers<const N: usize>(
+        &self,
+        numbers: [(Cow<'static, str>, u64); N],
+    ) -> Result<()> {
+        let batch = Batch { numbers: numbers.into(), ..Batch::default() };
+        self.commit_work(Work::Rows(batch)).await.map(drop)
+    }
+
+    /// Makes every change that was queued before durable.
+    pub async fn flush(&self) -> Result<()> {
+        self.commit_work(Work::Flush).await.map(drop)
+    }
+
+    /// Removes an unlinked inode that is no longer open. After a failure, the next start retries.
+    pub fn free_orphan(&self, ino: Ino) {
+        let work = Work::Op {
+            op: Arc::new(FreeOrphan { ino }),
+            who: Credentials::root(),
+            answer: None,
+            rows: Default::default(),
+        };
+        self.committer.submit(work, move |done| {
+            if let Err(error) = done {
+                tracing::error!(inode = %ino, %error, "an unlinked inode could not be freed");
+            }
+        });
+    }
+
+    /// Collects garbage until `has_room`. Waits a few seconds at most for files that were just
+    /// removed, which are freed only after every client has renewed its session.
+    pub async fn reclaim_until(&self, has_room: impl Fn() -> bool) {
+        let began = Instant::now();
+        while !has_room() {
+            let is_more_coming = self.lock().hub.has_unsettled_orphans(self.clock.now());
+            // Orphans that were settled before are in the committer's queue.
+            if self.flush().await.is_ok() {
+                self.activity.reclaim_space().await;
+            }
+            if has_room() || !is_more_coming || began.elapsed() >= ORPHAN_WAIT {
+                return;
+            }
+            sleep(ORPHAN_POLL).await;
+        }
+    }
+
+    /// The total time since the start in each serialized section: the state machines for leases,
+    /// promises and locks; and commits, including their disk waits.
+    pub fn serial(&self) -> [(&'static str, Duration); 2] {
+        [("rules", self.locked_time.total()), ("commits", self.committer.spent())]
+    }
+
+    /// Appends records to the journal.
+    fn journal(&self, records: Vec<Record>) {
+        if !records.is_empty() {
+            self.pending().add(records);
+            self.write_journal();
+        }
+    }
+
+    /// Commits the waiting journal records, unless a batch is in flight.
+    fn write_journal(&self) {
+        let Some(records) = self.pending().take(self.clock.now()) else { return };
+        let me = self.me.clone();
+        self.committer.submit(Work::Rows(rows_of(&records)), move |done| {
+            let Some(this) = me.upgrade() else { return };
+            if let Err(error) = done {
+                tracing::error!(%error, "session records could not be journaled, trying again");
+                this.pending().failed(this.clock.now(), records);
+                return this.rest.end();
+            }
+            this.pending().committed();
+            records.into_iter().for_each(|record| this.journaled(record.then));
+            this.write_journal();
+        });
+    }
+
+    fn pending(&self) -> MutexGuard<'_, Journal> {
+        self.journal.lock().expect("no panic under this lock")
+    }
+
+    fn journaled(&self, then: Continuation) {
+        let now = self.clock.now();
+        match then {
+            Continuation::Nothing => {}
+            Continuation::Grant { ino, id } => {
+                self.lock().grant(now, grant::Event::LostDurable { ino, id });
+            }
+            Continuation::Locks { ino, session } => {
+                self.lock().lock(now, lock::Event::LostDurable { ino, session });
+            }
+            Continuation::Wake(waiter) => {
+                // The waiter may have been cancelled.
+                let _ = waiter.send(());
+            }
+        }
+    }
+}
+
+/// The lock guard of the state machines. Dropping it dispatches their pending output.
+pub struct Locked<'a> {
+    machines: MutexGuard<'a, Machines>,
+    state: &'a State,
+    since: Instant,
+}
+
+impl Deref for Locked<'_> {
+    type Target = Machines;
+    fn deref(&self) -> &Machines {
+        &self.machines
+    }
+}
+
+impl DerefMut for Locked<'_> {
+    fn deref_mut(&mut self) -> &mut Machines {
+        &mut self.machines
+    }
+}
+
+impl Drop for Locked<'_> {
+    fn drop(&mut self) {
+        self.state.rest.end();
+        self.state.journal(std::mem::take(&mut self.machines.records));
+        for ino in std::mem::take(&mut self.machines.orphans) {
+            self.state.free_orphan(ino);
+        }
+        if self.machines.uploads.take_has_ended() {
+            self.state.activity.expect_garbage();
+        }
+        self.state.locked_time.add(self.since.elapsed());
+    }
+}

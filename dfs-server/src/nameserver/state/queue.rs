@@ -1,21 +1,20 @@
 //! Waiting for a queued lease or record lock request.
 
+use super::State;
 use super::machines::Machines;
-use crate::nameserver::NameServer;
 use crate::request_memory::before_lock_wait;
 use dfs_core::{BootTime, Code, FsError, RequestId, Result};
-use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-impl NameServer {
+impl State {
     /// Waits for the result of a request. Dropping the future cancels the request.
     pub(crate) async fn wait_in_queue<T>(
-        self: &Arc<Self>,
+        &self,
         (req, mut answer): (RequestId, oneshot::Receiver<Result<T>>),
         cancel: fn(&mut Machines, BootTime, RequestId),
     ) -> Result<T> {
-        let _leave = CancelOnDrop { server: self.clone(), req, cancel };
+        let _leave = CancelOnDrop { state: self, req, cancel };
         let ended = || FsError::new(Code::SessionExpired, "the session ended");
         match answer.try_recv() {
             Ok(immediate) => immediate,
@@ -29,14 +28,14 @@ impl NameServer {
 }
 
 /// Cancels a queued request on drop (K14). A no-op once the request has completed.
-struct CancelOnDrop {
-    server: Arc<NameServer>,
+struct CancelOnDrop<'a> {
+    state: &'a State,
     req: RequestId,
     cancel: fn(&mut Machines, BootTime, RequestId),
 }
 
-impl Drop for CancelOnDrop {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        (self.cancel)(&mut self.server.lock(), self.server.clock.now(), self.req);
+        (self.cancel)(&mut self.state.lock(), self.state.clock.now(), self.req);
     }
 }

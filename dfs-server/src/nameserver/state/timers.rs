@@ -1,6 +1,6 @@
 //! The timer task of the state machines. It ticks while they are active, else at the next deadline.
 
-use crate::nameserver::NameServer;
+use super::State;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -12,7 +12,7 @@ const REST_MAX: Duration = Duration::from_secs(10);
 /// The interval between checks whether removed files can be freed, while there are any.
 const ORPHAN_CHECK: Duration = Duration::from_secs(1);
 
-impl NameServer {
+impl State {
     /// Runs the timers until the server is dropped.
     pub async fn run_timers(self: Arc<Self>) {
         let (me, rest) = (Arc::downgrade(&self), self.rest.clone());
@@ -20,14 +20,14 @@ impl NameServer {
         let mut checked = Instant::now();
         loop {
             sleep(TICK).await;
-            let Some(server) = me.upgrade() else { return };
+            let Some(this) = me.upgrade() else { return };
             if checked.elapsed() >= ORPHAN_CHECK {
                 // Renewals do the same, but a server without mounts receives none.
                 checked = Instant::now();
-                server.lock().heard(server.clock.now());
+                this.lock().heard(this.clock.now());
             }
-            let pause = server.pass_time();
-            drop(server);
+            let pause = this.pass_time();
+            drop(this);
             if timeout(pause, rest.over()).await.is_err() {
                 rest.give_up();
             }
@@ -39,7 +39,7 @@ impl NameServer {
         self.tick();
         let now = self.clock.now();
         let (next, longest) = {
-            let machines = self.machines.lock().expect("no panic under this lock");
+            let machines = self.inspect();
             self.rest.begin();
             let is_settling = machines.hub.has_unsettled_orphans(now);
             (machines.next_deadline(), if is_settling { ORPHAN_CHECK } else { REST_MAX })

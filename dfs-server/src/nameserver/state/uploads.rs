@@ -72,6 +72,12 @@ impl Uploads {
         self.has_ended = true;
     }
 
+    /// Ends an upload, whichever session has it.
+    pub fn end(&mut self, ver: u64) {
+        self.live.extract_if(all_of(ver), |_, _| true).for_each(drop);
+        self.has_ended = true;
+    }
+
     /// Whether an object belongs to an upload of this session.
     pub fn is_live(&self, name: ObjectName, sid: SessionId) -> bool {
         let is_own = |file| self.live.get(&(name.born, file)).is_some_and(|(own, _)| *own == sid);

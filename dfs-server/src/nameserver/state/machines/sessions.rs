@@ -1,7 +1,6 @@
 //! Executes the effects of the session table.
 
 use super::{Effect, Machines};
-use crate::nameserver::session::ephemeral;
 use crate::nameserver::state::journal::{Continuation, Entry};
 use dfs_core::session::{self, LostItem};
 use dfs_core::{BootTime, SessionId, grant, hub, lock};
@@ -79,7 +78,7 @@ impl Machines {
         let sid = session.sid;
         self.replay.opened(sid);
         // Ephemeral sessions get no promises, so they need no invalidations.
-        if !ephemeral::is_ephemeral_client(&session.uuid) {
+        if !is_ephemeral_client(&session.uuid) {
             self.reserved.inherit(sid, session.uuid);
             self.rows.insert(sid, session.clone());
             self.record(Entry::Open(session), Continuation::Nothing);
@@ -132,4 +131,12 @@ impl Machines {
             self.record(Entry::Open(row), Continuation::Nothing);
         }
     }
+}
+
+/// The client ID prefix of an ephemeral session. The ID of a mount is random.
+const EPHEMERAL_PREFIX: [u8; 8] = [0; 8];
+
+/// Whether this client ID belongs to an ephemeral session.
+fn is_ephemeral_client(uuid: &[u8; 16]) -> bool {
+    uuid.starts_with(&EPHEMERAL_PREFIX)
 }

@@ -1,0 +1,107 @@
+//! Invalidates the caches of clients, for a mutation or without a change.
+
+use super::Coherence;
+use crate::nameserver::mutation::{GrantedPromises, Signal};
+use crate::nameserver::replies::stopping;
+use crate::nameserver::state::{NOBODY, State};
+use dfs_core::hub::{self, Hold, IntentKey, Key, MutationId};
+use dfs_core::{Code, FsError, Ino, Result, Seq, SessionId};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// A mutation registered with the callback manager; aborted on drop.
+pub struct Running {
+    state: Arc<State>,
+    /// The session that is not invalidated.
+    pub origin: SessionId,
+    pub m: MutationId,
+    ended: bool,
+}
+
+impl Running {
+    /// Registers a mutation. The receiver is signalled when its intents are held.
+    pub fn begin(
+        state: Arc<State>,
+        origin: SessionId,
+        intents: Vec<(IntentKey, Hold)>,
+    ) -> (Running, oneshot::Receiver<Signal>) {
+        let now = state.clock.now();
+        let (m, granted) = state.lock().begin(now, origin, intents);
+        (Running { state, origin, m, ended: false }, granted)
+    }
+
+    /// Ends the mutation, and returns which promises of `keep` its origin received.
+    pub fn committed(mut self, keep: Vec<Key>) -> (GrantedPromises, Seq) {
+        self.ended = true;
+        let mut machines = self.state.lock();
+        let kept = machines.committed(self.state.clock.now(), self.m, self.origin, keep);
+        (kept, machines.as_of())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if !self.ended {
+            self.state.lock().abort(self.state.clock.now(), self.m);
+        }
+    }
+}
+
+impl Coherence {
+    /// Recalls a directory's delegation, and returns when the delegate has sent its changes or its
+    /// session has lapsed. Must not be called with an intent held.
+    pub async fn end_delegation(&self, dir: Ino) -> Result<()> {
+        self.invalidate(NOBODY, Vec::new(), hub::Item::Undelegate { dir }).await?;
+        self.note_delegations(&[dir]);
+        Ok(())
+    }
+
+    /// Waits for all earlier in-flight changes of an inode.
+    pub async fn settled(&self, ino: Ino) -> Result<()> {
+        let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
+        let (_running, granted) = Running::begin(self.state.clone(), NOBODY, intents);
+        granted.await.map(drop).map_err(|_| stopping())
+    }
+
+    /// Notifies the clients that cache a file that it has an appender (`Promised.appended`).
+    pub async fn notify_appender(&self, ino: Ino) {
+        let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
+        if let Err(error) = self.invalidate(NOBODY, intents, hub::Item::Attr { ino }).await {
+            tracing::debug!(%ino, %error, "cannot notify clients of an appender");
+        }
+    }
+
+    /// Invalidates an unchanged item at all clients but `origin`, and waits for their acks.
+    pub async fn invalidate(
+        &self,
+        origin: SessionId,
+        intents: Vec<(IntentKey, Hold)>,
+        item: hub::Item,
+    ) -> Result<()> {
+        let (running, granted) = Running::begin(self.state.clone(), origin, intents);
+        granted.await.map_err(|_| stopping())?;
+        let acked =
+            self.state.lock().push(self.state.clock.now(), running.m, vec![item], Vec::new());
+        acked.await.map_err(|_| stopping())?;
+        running.committed(Vec::new());
+        Ok(())
+    }
+
+    /// Recalls all directory delegations, so that their pending changes arrive. Fails with `Grace`
+    /// while clients reclaim their state after a restart.
+    pub async fn recall_delegations(&self) -> Result<()> {
+        let delegations = {
+            let machines = self.state.lock();
+            if machines.sessions.in_grace() {
+                let text = "clients are still resending changes from before the restart";
+                return Err(FsError::new(Code::Grace(Duration::from_secs(1)), text));
+            }
+            machines.hub.delegations()
+        };
+        for (dir, _) in delegations {
+            self.end_delegation(dir).await?;
+        }
+        Ok(())
+    }
+}

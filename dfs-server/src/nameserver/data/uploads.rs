@@ -1,0 +1,149 @@
+//! The life cycle of uploads (PROTOCOL 4.3). An upload is a version number, which protects the
+//! objects that are named after it until they are committed or the upload ends.
+
+use crate::nameserver::Caller;
+use crate::nameserver::committer::Work;
+use crate::nameserver::mutation::Guard;
+use crate::nameserver::state::State;
+use dfs_core::extent::ObjectName;
+use dfs_core::range::Range;
+use dfs_core::{Code, Fence, FsError, Ino, Result, SessionId, limits};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A write collects garbage first if it would leave less space than this.
+const HEADROOM: u64 = 1 << 20;
+
+/// Begins, checks and ends uploads.
+pub struct UploadManager {
+    state: Arc<State>,
+}
+
+impl UploadManager {
+    pub(in crate::nameserver) fn new(state: &Arc<State>) -> UploadManager {
+        UploadManager { state: state.clone() }
+    }
+
+    /// Reserves a version number for objects that a commit will name.
+    pub async fn new_upload(&self, caller: &Caller, guard: Guard, bytes: u64) -> Result<u64> {
+        {
+            let machines = self.state.lock();
+            machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
+            let (ino, id, fence) = (guard.ino, guard.grant, guard.fence);
+            machines.grants.check_commit(caller.sid, ino, id, fence, Range::ALL)?;
+            if machines.uploads.count(caller.sid) >= limits::UPLOADS_PER_SESSION {
+                let text = format!("session {} has too many uploads", caller.sid);
+                return Err(FsError::new(Code::Busy, text));
+            }
+        }
+        self.make_room(bytes).await;
+        if self.state.objects.statfs()?.available < bytes {
+            let text = format!("{bytes} bytes do not fit on the file store");
+            return Err(FsError::new(Code::NoSpace, text));
+        }
+        self.reserve_version(caller.sid, Some(guard.fence)).await
+    }
+
+    /// A version number whose objects are kept until a commit names them, or its grant or session
+    /// ends.
+    pub async fn reserve_version(&self, sid: SessionId, fence: Option<Fence>) -> Result<u64> {
+        let ver = self.state.commit_work(Work::Version).await?.number;
+        self.state.lock().uploads.begin(ver, sid, fence);
+        Ok(ver)
+    }
+
+    /// Checks that the caller may write this object, which requires an active upload.
+    pub fn may_upload(&self, caller: &Caller, name: ObjectName) -> Result<()> {
+        let machines = self.state.lock();
+        machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
+        if machines.uploads.is_live(name, caller.sid) {
+            return Ok(());
+        }
+        let text = format!("session {} has no upload {}", caller.sid, name.born);
+        Err(FsError::new(Code::Fenced, text))
+    }
+
+    /// Checks that the caller's commit may refer to an object: it must have been written for this
+    /// file under an active upload, and be stored up to `end`.
+    pub fn check_object(
+        &self,
+        caller: &Caller,
+        name: ObjectName,
+        ino: Ino,
+        end: u64,
+    ) -> Result<()> {
+        let text = || format!("a commit of inode {ino} names {name:?}, which is not stored for it");
+        let stored = if name.ino == ino { self.state.objects.content_len(name)? } else { None };
+        // Remote stores acknowledge to the client first and report to the name server later.
+        let elsewhere = name.ino == ino && stored.is_none() && self.state.objects.is_shared();
+        if !elsewhere && stored.is_none_or(|len| len < end) {
+            return Err(FsError::new(Code::Invalid, text()));
+        }
+        self.may_upload(caller, name)
+    }
+
+    /// Ends an upload whose objects have been committed.
+    pub fn upload_done(&self, sid: SessionId, ver: u64) {
+        self.state.lock().uploads.committed(ver, sid);
+    }
+
+    /// Allocates the name of object `count` of a version, whose bytes begin at `off` of the file.
+    pub fn object_name(&self, ino: Ino, born: u64, count: u32, off: u64) -> Result<ObjectName> {
+        let n = match self.state.objects.stripes() {
+            None => count,
+            Some(stripes) => stripes.of_file(&self.state.store.xattrs(ino)?).number(count, off),
+        };
+        let name = ObjectName { ino, born, n };
+        self.note_stored(name);
+        Ok(name)
+    }
+
+    /// Records that an object is being stored, so that it is collected if its upload is abandoned.
+    pub fn note_stored(&self, name: ObjectName) {
+        self.state.lock().uploads.note_stored(name);
+    }
+
+    /// The stored objects whose uploads have ended since the last call.
+    pub fn take_ended_uploads(&self) -> Vec<ObjectName> {
+        self.state.lock().uploads.take_ended()
+    }
+
+    /// Records that a path API client will write a file to the file stores under this version.
+    pub fn expect_file(&self, born: u64) {
+        let now = self.state.clock.now();
+        self.state.lock().uploads.expect(born, now);
+    }
+
+    /// Records that the expected file has been committed.
+    pub fn file_arrived(&self, born: u64) {
+        self.state.lock().uploads.arrived(born);
+    }
+
+    /// Fails with `Grace` while clients reclaim their uploads and pins after a restart.
+    pub fn knows_uploads(&self) -> Result<()> {
+        if self.state.lock().sessions.in_grace() {
+            let after = Duration::from_secs(1);
+            return Err(FsError::new(Code::Grace(after), "clients are reclaiming their uploads"));
+        }
+        Ok(())
+    }
+
+    /// Makes later version numbers greater than that of an object from a lost history.
+    pub async fn skip_versions(&self, floor: u64) -> Result<()> {
+        self.state.lock().uploads.disown_up_to(floor);
+        self.state.commit_work(Work::VersionsAbove(floor)).await.map(drop)
+    }
+
+    /// Collects garbage first if the local disk is too full for `bytes` more.
+    pub async fn make_room(&self, bytes: u64) {
+        let needed = bytes.saturating_add(HEADROOM);
+        self.state
+            .reclaim_until(|| self.state.objects.local().room().map_or(true, |room| room >= needed))
+            .await;
+    }
+
+    /// Ends an upload of any session.
+    pub fn end_of_any_session(&self, ver: u64) {
+        self.state.lock().uploads.end(ver);
+    }
+}
