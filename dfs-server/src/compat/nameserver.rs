@@ -40,7 +40,6 @@ forward! { NameServer:
     fn check_object(caller: &Caller, name: ObjectName, ino: Ino, end: u64)
         -> Result<()> = uploads.check_object;
     fn upload_done(ver: u64) -> () = uploads.end_of_any_session;
-    fn touched(ino: Ino, extents: &[Extent]) -> () = compactor.touched;
     fn watching(client: String, root: Ino, recursive: bool) -> Watching = coherence.watching;
     fn release(caller: &Caller, guard: Guard) -> Result<()> = leases.release;
     fn test_lock(caller: &Caller, ino: Ino, lock: &RecordLock)
@@ -152,6 +151,11 @@ impl NameServer {
     pub fn who_has(&self, ino: Ino, dir: Ino) -> Result<v1::WhoHasRep> {
         let (ver, holders) = self.coherence.who_has(ino, dir, ALL)?;
         Ok(v1::WhoHasRep { ver, holders: holders.entries, ..v1::WhoHasRep::default() })
+    }
+
+    #[deprecated]
+    pub fn touched(&self, ino: Ino, extents: &[Extent]) {
+        self.compactor.note_written(ino, extents.iter().map(|extent| extent.range));
     }
 
     #[deprecated]

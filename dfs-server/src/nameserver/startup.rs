@@ -104,7 +104,15 @@ impl NameServer {
             Arc::new(PersistentLocks::new(&state, &access, &lock_check, &mutator, &slots, &leases));
         let uploads = Arc::new(UploadManager::new(&state));
         let compactor = Arc::new(Compactor::new(&state, &uploads));
-        let writer = Arc::new(Writer::new(&mutator, &leases));
+        let writer = Arc::new(Writer::new(
+            &state,
+            &reader,
+            &mutator,
+            &leases,
+            &persistent_locks,
+            &uploads,
+            &compactor,
+        ));
         Ok(NameServer {
             store: state.store.clone(),
             objects: state.objects.clone(),

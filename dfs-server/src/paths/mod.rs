@@ -30,6 +30,7 @@ pub use timed_locks::TimedLock;
 pub use transaction::{Budget, Part, Parts};
 pub use watch::{Found, WatchEvent};
 
+pub use crate::nameserver::data::stream::Piece;
 pub use crate::nameserver::resolve::Place;
 
 #[deprecated]
@@ -39,7 +40,6 @@ pub use {StoreOptions as Storing, TimedLock as Kept, WatchEvent as Told};
 use crate::nameserver::NameServer;
 use crate::nameserver::resolve::no_directory;
 use crate::nameserver::session::ephemeral::EphemeralSession;
-use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
@@ -63,15 +63,6 @@ pub type Precondition<'a> = &'a (dyn Fn(Option<&Attr>) -> Result<()> + Sync);
 pub const FILE_MODE: u32 = 0o644;
 /// The default mode of new directories.
 pub const DIR_MODE: u32 = 0o755;
-
-/// One consecutive part of a file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Piece {
-    /// Bytes, with their CRC-32C if the sender has it.
-    Data(Bytes, Option<u32>),
-    /// A hole of this many bytes.
-    Hole(u64),
-}
 
 /// The path API of a name server.
 #[derive(Clone)]

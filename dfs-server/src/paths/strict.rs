@@ -3,18 +3,16 @@
 //! Each call holds a lease on its byte range in an ephemeral session, so that unsaved data is
 //! committed first, even that of the same mount.
 
-use super::store::Upload;
 use super::{Paths, Piece};
 use crate::nameserver::Caller;
 use crate::nameserver::data::content::ContentRequest;
+use crate::nameserver::data::write::RangeWrite;
 use crate::nameserver::locks::request::LeaseRequest;
-use crate::nameserver::mutation::{Applied, Mutation};
-use crate::nameserver::op::Write;
+use crate::nameserver::mutation::Applied;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use bytes::Bytes;
-use dfs_core::extent::{self, Source, plan};
+use dfs_core::extent::{Source, plan};
 use dfs_core::grant::Mode;
-use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -27,7 +25,11 @@ impl Paths {
     pub async fn read_range(&self, caller: &Caller, ino: Ino, range: Range) -> Result<Vec<u8>> {
         check_len(range.len())?;
         let session = self.session_of(caller, ino)?;
-        self.token(&session, ino, (Mode::Read, range)).await?;
+        // The token ends with the session.
+        self.server
+            .leases
+            .acquire_for(&session, LeaseRequest::for_range(ino, Mode::Read, range))
+            .await?;
         let (mut extents, mut rest) = (Vec::new(), range);
         let size = loop {
             let wanted = ContentRequest { have_ver: 0, data_max: 0, range: rest, opened: true };
@@ -60,61 +62,25 @@ impl Paths {
         Ok(bytes)
     }
 
-    /// Writes at an offset, or appends. If `tell`, the caller's cache is invalidated too. Errors:
-    /// those of [`read_range`](Paths::read_range), `NoSpace`, `FileTooBig`.
+    /// Writes at an offset, or appends. The caller's own cache is invalidated on request.
+    /// Errors: those of [`read_range`](Paths::read_range), `NoSpace`, `FileTooBig`.
     pub async fn write_range(
         &self,
         caller: Caller,
         ino: Ino,
         at: Option<u64>,
-        (data, tell): (Bytes, bool),
+        (data, invalidate_caller): (Bytes, bool),
     ) -> Result<Applied> {
-        let len = data.len() as u64;
-        check_len(len)?;
+        check_len(data.len() as u64)?;
         let session = self.session_of(&caller, ino)?;
-        let mut upload = Upload::new(self, &session, ino);
-        upload.take(Piece::Data(data, None)).await?;
-        let (_, stored) = upload.finish().await?;
-        let range = at.map_or(Range::ALL, |at| Range::of_len(at, len));
-        self.token(&session, ino, (Mode::Write, range)).await?;
-        let write = Write { ino, at, len, stored: stored.clone() };
-        let applied = self
-            .server
-            .mutator
-            .mutate(caller, Mutation { told: tell, ..Mutation::new(write) })
-            .await?;
-        upload
-            .ver
-            .into_iter()
-            .for_each(|ver| self.server.uploads.upload_done(session.caller().sid, ver));
-        let at = match at {
-            Some(at) => at,
-            None => self.reread(&session, ino).await?.size.saturating_sub(len),
-        };
-        self.server
-            .compactor
-            .touched(ino, &extent::share(&stored, Range::new(0, len), at, STRIPE_UNIT));
-        Ok(applied)
+        let write = RangeWrite { ino, at, data, invalidate_caller };
+        self.server.writer.write_range(caller, session, write).await
     }
 
     fn session_of(&self, caller: &Caller, ino: Ino) -> Result<EphemeralSession> {
         self.server.access.reaches(caller, ino)?;
         let name = self.server.description(caller.sid);
         EphemeralSession::open_unsquashed(&self.server, caller.who.clone(), &name)
-    }
-
-    /// Acquires a lease on the range. It ends with the ephemeral session.
-    async fn token(
-        &self,
-        session: &EphemeralSession,
-        ino: Ino,
-        (mode, range): (Mode, Range),
-    ) -> Result<()> {
-        let request = LeaseRequest::for_range(ino, mode, range);
-        session
-            .retry(|caller| async move { self.server.leases.acquire(&caller, request).await })
-            .await
-            .map(drop)
     }
 }
 

@@ -65,7 +65,7 @@ impl Paths {
             None => {
                 let session = self.session(user)?;
                 let ino = self.find(&session, place).await?.ino;
-                let guard = self.lease(&session, ino).await?;
+                let guard = self.server.writer.lease(&session, ino).await?.keep();
                 self.keep(user, Lease { session, guard }, term)?
             }
         };

@@ -1,8 +1,9 @@
 //! Atomic changes to many files. Their data is uploaded before the commit.
 
-use super::store::Upload;
 use super::{Paths, Piece, Place, User};
-use crate::nameserver::mutation::{Guard, Mutation};
+use crate::nameserver::data::guards::UploadGuard;
+use crate::nameserver::data::stream::{UploadStream, Uploaded};
+use crate::nameserver::data::write::TransactionError;
 use crate::nameserver::op::{Change, Condition, Content, Transaction};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::request_memory::receive;
@@ -12,14 +13,9 @@ use dfs_core::limits::{
     INLINE_MAX, STRIPE_UNIT, TXN_COMPONENT_COST, TXN_INLINE_MAX, TXN_NAMES_MAX, TXN_PARTS,
 };
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::link::Link;
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
-
-/// Maximum attempts while the files to be written keep being replaced.
-const TRIES: usize = 8;
+use std::collections::VecDeque;
 
 /// One element of a transaction's request stream.
 #[derive(Clone)]
@@ -111,67 +107,21 @@ impl Paths {
         while let Some(part) = receive(&link, parts.next()).await?? {
             gathered.take(part).await?;
         }
-        gathered.store_uploaded().await?;
-        let Gathered { conditions, changes, upload, .. } = gathered;
+        let upload = gathered.store_uploaded().await?;
+        let Gathered { conditions, changes, .. } = gathered;
         let places = conditions.iter().map(|condition| &condition.place);
         let mut places = places.chain(changes.iter().flat_map(Change::places));
         if places.any(|place| matches!(place, Place::File(_))) {
             self.server.access.prepare_path_checks(&session.caller()).await;
         }
-        self.execute(&session, conditions.into(), changes.into(), parts).await?;
-        let last = self.server.uploads.reserve_version(session.caller().sid, None).await?;
-        for ver in upload.ver.into_iter().chain([last]) {
-            self.server.uploads.upload_done(session.caller().sid, ver);
-        }
-        Ok(last)
-    }
-
-    async fn execute(
-        &self,
-        session: &EphemeralSession,
-        conditions: Arc<[Condition]>,
-        changes: Arc<[Change]>,
-        parts: &mut impl Parts,
-    ) -> Result<()> {
-        if conditions.is_empty() && changes.is_empty() {
-            return Ok(());
-        }
-        let mut leases: BTreeMap<Ino, Guard> = BTreeMap::new();
-        for _ in 0..TRIES {
-            let leased = leases.keys().copied().collect();
-            let (conditions, changes) = (conditions.clone(), changes.clone());
-            let recent = self.server.coherence.recent.clone();
-            let transaction = Transaction { conditions, changes, leased, recent };
-            let written = self.server.mutator.written_by(&session.caller(), &transaction).await?;
-            if written.iter().all(|ino| leases.contains_key(ino)) {
-                let guards = leases.values().copied().collect();
-                let mutation = Mutation { guards, ..Mutation::new(transaction.clone()) };
-                let done =
-                    Box::pin(self.server.persistent_locks.mutate_when_unlocked(session, mutation))
-                        .await;
-                match done {
-                    // A path now refers to another file, or a lease was revoked.
-                    Err(error) if error.code == Code::Fenced => leases.clear(),
-                    Err(error) => {
-                        let caller = session.caller();
-                        let part =
-                            self.server.mutator.failed_part(&caller, transaction, error.clone());
-                        if let Some(n) = part.await {
-                            parts.failed_at(n);
-                        }
-                        return Err(error);
-                    }
-                    Ok(_) => return Ok(()),
-                }
-            }
-            // Lock order: ascending inode number, as for every taker of several leases.
-            for ino in written {
-                if let Entry::Vacant(free) = leases.entry(ino) {
-                    free.insert(self.lease(session, ino).await?);
-                }
-            }
-        }
-        Err(FsError::new(Code::Busy, "the files keep being replaced"))
+        let (conditions, changes) = (conditions.into(), changes.into());
+        let recent = self.server.coherence.recent.clone();
+        let transaction = Transaction { conditions, changes, leased: Default::default(), recent };
+        let committed = self.server.writer.transact(&session, upload, transaction).await;
+        committed.map_err(|TransactionError { error, part }| {
+            part.into_iter().for_each(|part| parts.failed_at(part));
+            error
+        })
     }
 }
 
@@ -185,7 +135,7 @@ struct Gathered<'a> {
     /// Bytes that are stored inline in the metadata.
     inline: u64,
     /// All other file data, concatenated.
-    upload: Upload<'a>,
+    upload: UploadStream<'a>,
     /// The range of `upload` that belongs to each change.
     uploaded: Vec<(usize, Range)>,
 }
@@ -202,9 +152,8 @@ struct Due {
 impl<'a> Gathered<'a> {
     async fn new(paths: &'a Paths, session: &'a EphemeralSession) -> Result<Gathered<'a>> {
         // This number only names the objects; no file ever gets it.
-        let drawn =
-            session.retry(|caller| async move { paths.server.mutator.reserve(&caller, 1).await });
-        let upload = Upload::new(paths, session, drawn.await?.ino);
+        let ino = paths.server.writer.lease_new_file(session).await?.keep().ino;
+        let upload = paths.server.writer.upload(session, ino);
         Ok(Gathered {
             conditions: Vec::new(),
             changes: Vec::new(),
@@ -272,14 +221,14 @@ impl<'a> Gathered<'a> {
     }
 
     /// Completes the upload and assigns each file its extents.
-    async fn store_uploaded(&mut self) -> Result<()> {
+    async fn store_uploaded(&mut self) -> Result<Option<UploadGuard<'a>>> {
         if !self.due.is_empty() {
             return Err(FsError::new(Code::Invalid, "fewer bytes than the changes store"));
         }
-        let (_, stored) = self.upload.finish().await?;
+        let Uploaded { extents: stored, guard, .. } = self.upload.finish().await?;
         for (change, range) in std::mem::take(&mut self.uploaded) {
             self.store(change, extent::share(&stored, range, 0, STRIPE_UNIT));
         }
-        Ok(())
+        Ok(guard)
     }
 }

@@ -2,13 +2,14 @@
 
 use super::{Services, attr_of, mark, mark_of, name_of};
 use crate::nameserver::data::content::{ContentRequest, Found};
+use crate::nameserver::data::write::{FileChange, MountCommit};
 use crate::nameserver::locks::leases::{self, grant_to, guard};
 use crate::nameserver::locks::record::{self, held_to};
 use crate::nameserver::locks::request::LeaseRequest;
-use crate::nameserver::mutation::{Applied, Mutation};
+use crate::nameserver::mutation::Applied;
 use crate::nameserver::op;
 use dfs_core::attr::{NewMode, SetTime};
-use dfs_core::extent::{Extent, ObjectName, Source};
+use dfs_core::extent::{Extent, ObjectName};
 use dfs_core::lock::{Owner, RecordLock, range_of};
 use dfs_core::stores::{Right, to_create};
 use dfs_core::{Code, Fence, FsError, Result, SessionId, limits, range};
@@ -19,7 +20,6 @@ use dfs_proto::convert::{
 };
 use dfs_proto::v1::coherence_server::Coherence;
 use dfs_proto::v1::*;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
@@ -41,18 +41,6 @@ fn content_rep(found: Found) -> ContentRep {
         manifest,
         data: found.data.map(Into::into),
     }
-}
-
-/// The objects that the extents refer to, each with the highest end offset used.
-fn named(extents: &[Extent]) -> BTreeMap<ObjectName, u64> {
-    let mut ends = BTreeMap::new();
-    for extent in extents {
-        if let Source::Object(name, off) = extent.source {
-            let end: &mut u64 = ends.entry(name).or_default();
-            *end = (*end).max(off.saturating_add(extent.range.len()));
-        }
-    }
-    ends
 }
 
 fn commit_rep(applied: &Applied, roomy: bool) -> CommitRep {
@@ -112,37 +100,28 @@ impl Services {
 
     async fn save(&self, req: CommitReq) -> Result<CommitRep> {
         let caller = self.caller(&req);
-        let guard = guard(req.ino, req.grant, req.fence);
+        let grant = guard(req.ino, req.grant, req.fence);
         let extents = extents_from(req.extents)?;
         let inline = extents.iter().map(Extent::inline_len).sum();
         self.server.traffic.session(caller.sid).written(inline);
-        let check = |(name, end)| self.server.uploads.check_object(&caller, name, guard.ino, end);
-        if let Err(error) = named(&extents).into_iter().try_for_each(check) {
-            // A retried commit finds its upload ended: return the cached reply.
-            let answered = self.server.mutator.answered(&caller)?;
-            return answered.map(|applied| commit_rep(&applied, false)).ok_or(error);
-        }
         let mut set = set_attr_from(req.set)?;
         if let (Some(SetTime::To(written)), Some(sent)) = (&mut set.mtime, req.sent_at) {
             *written =
                 op::after_clock_step(*written, time_from(Some(sent))?, self.server.clock.wall());
         }
         let commit = op::Commit {
-            ino: guard.ino,
+            ino: grant.ino,
             base_ver: req.base_ver,
             min_size: req.min_size,
             size: req.size,
-            extents: extents.clone(),
+            extents,
             set,
             attrs_only: req.attrs_only,
             later: req.later,
             trusted: false,
         };
-        let applied = match req.create {
-            None => {
-                let mutation = Mutation { guards: vec![guard], ..Mutation::new(commit) };
-                self.server.mutator.mutate(caller.clone(), mutation).await?
-            }
+        let change = match req.create {
+            None => FileChange::Update(commit),
             Some(file) => {
                 let left_over = file.left_over;
                 let make = op::MakeFile {
@@ -154,17 +133,12 @@ impl Services {
                     changed_at: file.changed_at.map(|at| time_from(Some(at))).transpose()?,
                     commit,
                 };
-                self.server.mutator.make_file(&caller, guard, make, left_over).await?
+                FileChange::Create { make, left_over }
             }
         };
-        self.server.uploads.upload_done(caller.sid, req.upload_ver);
-        self.server.compactor.touched(guard.ino, &extents);
-        self.server.compactor.truncated(guard.ino, req.min_size);
-        if req.release {
-            // Fails only if the grant was revoked since the commit.
-            let _ = self.server.leases.release(&caller, guard);
-        }
-        Ok(commit_rep(&applied, self.server.mutator.is_roomy()))
+        let commit = MountCommit { grant, change, upload: req.upload_ver, release: req.release };
+        let (applied, roomy) = self.server.writer.commit(&caller, commit).await?;
+        Ok(commit_rep(&applied, roomy))
     }
 
     async fn write_range(&self, mut req: WriteRangeReq) -> Result<CommitRep> {
@@ -188,9 +162,7 @@ impl Services {
             opened: true,
         };
         let guard = guard(req.dst, req.grant, req.fence);
-        let mutation = Mutation { guards: vec![guard], ..Mutation::new(clone) };
-        let applied = self.server.mutator.mutate(self.caller(&req), mutation).await?;
-        self.server.compactor.replaced(guard.ino, range::Range::of_len(req.dst_off, req.len));
+        let applied = self.server.writer.clone_range(self.caller(&req), guard, clone).await?;
         Ok(commit_rep(&applied, self.server.mutator.is_roomy()))
     }
 

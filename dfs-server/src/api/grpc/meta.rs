@@ -56,10 +56,7 @@ impl Services {
         let mut set = set_attr_from(req.set)?;
         let applied = match set.size.take() {
             Some(size) => {
-                let mutation = Mutation::new(op::Truncate { ino, size, set, opened });
-                let applied = self.server.writer.mutate_under_lease(caller, ino, mutation).await?;
-                self.server.compactor.truncated(ino, size);
-                applied
+                self.server.writer.truncate(caller, op::Truncate { ino, size, set, opened }).await?
             }
             None => {
                 let mutation =

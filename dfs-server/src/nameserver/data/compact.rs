@@ -10,7 +10,7 @@ use crate::storage::objects::Objects;
 use dfs_core::access::Credentials;
 use dfs_core::extent::compaction::{self, Compaction, ObjectUsage, Reason};
 use dfs_core::extent::{Extent, ObjectName, Source};
-use dfs_core::limits::{self, STRIPE_UNIT};
+use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
 use dfs_core::{BootTime, Code, Ino, Result, SessionId};
 use std::collections::BTreeMap;
@@ -222,20 +222,8 @@ impl Compactor {
     }
 
     /// Schedules a compaction check for the parts of a file that a commit changed.
-    pub fn touched(&self, ino: Ino, extents: &[Extent]) {
-        self.notes.touched(ino, extents.iter().map(|extent| extent.range), self.state.clock.now());
-    }
-
-    /// Schedules a compaction check after a truncation to `size`.
-    pub fn truncated(&self, ino: Ino, size: u64) {
-        if !size.is_multiple_of(limits::STRIPE_UNIT) {
-            self.replaced(ino, Range::of_len(size, 1));
-        }
-    }
-
-    /// Schedules a compaction check for a range that a clone replaced.
-    pub fn replaced(&self, ino: Ino, range: Range) {
-        self.notes.touched(ino, [range], self.state.clock.now());
+    pub fn note_written(&self, ino: Ino, ranges: impl IntoIterator<Item = Range>) {
+        self.notes.touched(ino, ranges, self.state.clock.now());
     }
 }
 

@@ -3,13 +3,15 @@
 //! An object is immutable. It is protected from garbage collection by its upload until a commit
 //! refers to it, then by its reference count, and also by every reader that holds it.
 //!
-//! A writer takes the lease, uploads objects and commits their extents. `compact` later rewrites
-//! fragmented stripes. A reader gets the extents of exactly one version from `content`. The garbage
-//! collector asks `references` what holds an object.
+//! Every writer goes through `write`: it takes the lease, uploads objects and commits their
+//! extents. `compact` later rewrites fragmented stripes. A reader gets the extents of exactly one
+//! version from `content`. The garbage collector asks `references` what holds an object.
 
 pub(crate) mod compact;
 pub(crate) mod content;
+pub(crate) mod guards;
 pub(crate) mod references;
 pub(crate) mod snapshot;
+pub(crate) mod stream;
 pub(crate) mod uploads;
 pub(crate) mod write;

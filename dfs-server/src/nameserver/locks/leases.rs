@@ -6,6 +6,7 @@ use crate::nameserver::coherence::Coherence;
 use crate::nameserver::mutation::Guard;
 use crate::nameserver::namespace::access::Access;
 use crate::nameserver::namespace::lock_check::LockCheck;
+use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
 use crate::nameserver::state::machines::Machines;
 use crate::nameserver::{Caller, resolve};
@@ -66,6 +67,17 @@ impl Leases {
             }
             self.slots.until_unlocked(caller, request.ino, until).await?;
         }
+    }
+
+    /// Acquires a lease for an ephemeral session, waiting out the grace period.
+    pub async fn acquire_for(
+        &self,
+        session: &EphemeralSession,
+        request: LeaseRequest,
+    ) -> Result<Guard> {
+        let grant = session.retry(|caller| async move { self.acquire(&caller, request).await });
+        let grant = grant.await?;
+        Ok(Guard { ino: request.ino, grant: grant.id, fence: grant.fence })
     }
 
     /// Releases a grant, even one that was already revoked.

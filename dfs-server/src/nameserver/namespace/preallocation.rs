@@ -52,7 +52,8 @@ impl Mutator {
         Err(not_preallocated(caller.sid, ino))
     }
 
-    fn check_made_ahead(&self) -> Result<()> {
+    /// Fails with `Invalid` if clients may not create inodes before they tell the server.
+    pub fn check_made_ahead(&self) -> Result<()> {
         if !self.state.settings.root_squash {
             return Ok(());
         }
