@@ -3,6 +3,7 @@
 //! A handler decodes a request, checks the caller's access, calls a lower layer and encodes the
 //! reply. The two interfaces do not import each other.
 
+pub(crate) mod caller;
 pub mod grpc;
 pub mod http;
 

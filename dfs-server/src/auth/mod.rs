@@ -21,6 +21,7 @@ mod member_watch;
 mod members;
 mod owner;
 mod peer;
+mod queries;
 mod resolver;
 mod standby;
 mod store_identity;
@@ -33,11 +34,11 @@ pub use audit::Audit;
 pub use channel::{Encrypted, open as open_channel};
 pub use members::{Member, Members};
 pub use peer::{AuthenticatedMember, Peer, StoreRole, UNAUTHENTICATED};
+pub use queries::{SessionOwners, SubtreeResolver};
 pub use standby::{StandbyMembers, encrypted};
 pub use store_identity::StoreIdentity;
 pub use tls_files::TlsFiles;
 
-use crate::nameserver::NameServer;
 use crate::storage::datadir::{self, DataDir};
 use authority::{CertificateAuthority, Kind};
 use connections::MemberCache;
@@ -71,7 +72,7 @@ const AUDIT: &str = "audit";
 
 /// The CA, member list and audit log of a running name server.
 pub struct Security {
-    server: Arc<NameServer>,
+    subtrees: Arc<dyn SubtreeResolver>,
     folder: PathBuf,
     members: Members,
     /// The operator's HTTP token.
@@ -113,9 +114,9 @@ pub struct IssuedCertificate {
 }
 
 impl Security {
-    /// Opens the `security` directory of `server`, whose advertised address is `address`.
+    /// Opens the `security` directory of a server whose advertised address is `address`.
     pub fn open(
-        server: Arc<NameServer>,
+        subtrees: Arc<dyn SubtreeResolver>,
         folder: &Path,
         address: &str,
         tls_files: &TlsFiles,
@@ -135,7 +136,7 @@ impl Security {
             tracing::warn!(%error, "cannot write the identity of the data directory's owner");
         }
         let security = Arc::new(Security {
-            server,
+            subtrees,
             folder: folder.into(),
             members: Members::new(folder),
             token: tokens::of_operator(folder)?,
@@ -206,7 +207,7 @@ impl Security {
     /// A warning if the root directory of an invitation does not exist. May take long.
     pub fn path_warning(&self, rights: &Rights) -> Option<String> {
         let names = path_of(rights).ok().filter(|names| !names.is_empty())?;
-        let missing = self.server.access.confine(&names).is_err_and(|error| error.code != Code::Io);
+        let missing = self.subtrees.resolve(&names).is_err_and(|error| error.code != Code::Io);
         missing.then(|| missing_path(&rights.path))
     }
 
@@ -319,10 +320,10 @@ impl Security {
         };
         if speaker != Speaker::Everybody {
             // Here rather than in the first request that needs it: this thread may block.
-            self.server.access.index_names();
+            self.subtrees.prepare_checks();
         }
         let names = path_of(rights)?;
-        let root = if names.is_empty() { Ino::ROOT } else { self.server.access.confine(&names)? };
+        let root = if names.is_empty() { Ino::ROOT } else { self.subtrees.resolve(&names)? };
         Ok((speaker, Reach { root, read_only: *read_only }))
     }
 }

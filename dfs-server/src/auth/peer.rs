@@ -1,6 +1,6 @@
 //! The authenticated peer of a connection, and the calls that it may make.
 
-use crate::nameserver::{Caller, NameServer};
+use super::queries::SessionOwners;
 use dfs_core::access::{Credentials, Reach, Speaker};
 use dfs_core::limits::SESSIONS_PER_MEMBER;
 use dfs_core::negotiate::DELEGATION;
@@ -353,9 +353,9 @@ impl Peer {
     }
 
     /// Fails if the peer is unauthenticated or has too many sessions.
-    pub fn may_establish(&self, server: &NameServer) -> Result<()> {
+    pub fn may_establish(&self, sessions: &impl SessionOwners) -> Result<()> {
         self.is_known()?;
-        if self.tag.is_some_and(|tag| server.sessions.clients(&tag) >= SESSIONS_PER_MEMBER) {
+        if self.tag.is_some_and(|tag| sessions.count_of(&tag) >= SESSIONS_PER_MEMBER) {
             let text = format!("{} has {SESSIONS_PER_MEMBER} sessions already", self.name());
             return Err(FsError::new(Code::Busy, text));
         }
@@ -414,17 +414,8 @@ impl Peer {
         }
     }
 
-    /// Restricts a stated caller to the peer's credentials, and clears a session of another peer.
-    pub fn call(&self, server: &NameServer, mut caller: Caller) -> Caller {
-        caller.who = self.admit(caller.who);
-        if !self.has_session(server, caller.sid) {
-            caller.sid = SessionId(0);
-        }
-        caller
-    }
-
     /// Whether a session belongs to this peer.
-    pub fn has_session(&self, server: &NameServer, sid: SessionId) -> bool {
+    pub fn has_session(&self, sessions: &impl SessionOwners, sid: SessionId) -> bool {
         let Some(tag) = self.tag else { return true };
         if self.is_over() {
             return false;
@@ -432,7 +423,7 @@ impl Peer {
         if self.session.load(Ordering::Relaxed) == sid.0 {
             return true;
         }
-        let is_own = server.sessions.has_client(sid, &tag);
+        let is_own = sessions.belongs_to(sid, &tag);
         if is_own {
             self.session.store(sid.0, Ordering::Relaxed);
         }

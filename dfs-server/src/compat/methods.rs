@@ -46,6 +46,11 @@ forward! { Paths:
 #[doc(hidden)]
 impl Peer {
     #[deprecated]
+    pub fn call(&self, server: &NameServer, caller: Caller) -> Caller {
+        crate::api::caller::authorize(self, server, caller)
+    }
+
+    #[deprecated]
     pub fn stranger(binding: Option<[u8; 32]>) -> Peer {
         Peer::unauthenticated(binding)
     }

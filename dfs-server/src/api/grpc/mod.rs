@@ -22,6 +22,7 @@ mod paths;
 mod session;
 mod transaction;
 
+use super::caller::authorize;
 pub use super::log_refusal;
 use crate::auth::{Peer, Security};
 use crate::cluster::Cluster;
@@ -216,7 +217,7 @@ impl Services {
 
     /// Restricts the stated caller to what the peer may act as.
     fn caller_of(&self, stated: &v1::Caller) -> Caller {
-        let mut caller = self.peer.call(&self.server, self.server.caller(stated));
+        let mut caller = authorize(&self.peer, &self.server, self.server.caller(stated));
         if let Some(security) = &self.security {
             let users = security.users_of(self.peer.name());
             caller.who = caller.who.among(users, stated.by_ticket.then_some(stated.uid));
