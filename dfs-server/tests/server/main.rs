@@ -1,5 +1,6 @@
 //! Integration tests of the server. They are modules of one binary, which is linked only once.
 
+mod cancelled;
 mod care;
 mod cluster;
 mod exact;

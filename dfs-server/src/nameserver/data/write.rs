@@ -219,6 +219,7 @@ impl Writer {
         write: RangeWrite,
     ) -> Result<Applied> {
         let RangeWrite { ino, at, data, invalidate_caller } = write;
+        let session = Arc::new(session);
         let mut stream = self.upload(&session, ino);
         stream.take(Piece::Data(data, None)).await?;
         let Uploaded { size: len, extents, guard } = stream.finish().await?;
@@ -228,7 +229,9 @@ impl Writer {
         let write = Write { ino, at, len, stored: extents.clone() };
         let mutation = Mutation { told: invalidate_caller, ..Mutation::new(write) };
         let upload = guard.map(UploadGuard::begin_commit);
-        let applied = self.mutator.mutate(caller, mutation).await?;
+        // The mutation is the mount's, so the end of `session` would not stop it. The session must
+        // outlast it, or it would commit objects that have been collected.
+        let applied = self.mutator.mutate_holding(caller, mutation, session.clone()).await?;
         self.end_upload(session.caller().sid, upload);
         let at = match at {
             Some(at) => at,

@@ -58,7 +58,18 @@ impl Mutator {
 
     /// Executes a mutation exactly once.
     pub async fn mutate(self: &Arc<Self>, caller: Caller, mutation: Mutation) -> Result<Applied> {
-        let applied = self.mutate_once(caller.clone(), mutation).await?;
+        self.mutate_holding(caller, mutation, ()).await
+    }
+
+    /// Like [`mutate`](Mutator::mutate), and keeps `held` until the mutation has ended, even if the
+    /// caller is cancelled before that.
+    pub async fn mutate_holding(
+        self: &Arc<Self>,
+        caller: Caller,
+        mutation: Mutation,
+        held: impl Send + 'static,
+    ) -> Result<Applied> {
+        let applied = self.mutate_once(caller.clone(), mutation, held).await?;
         if let Some(object) = applied.outcome.object.as_ref()
             && let Err(error) = self.access.record_lookup(&caller, object.ino)
         {
@@ -68,7 +79,12 @@ impl Mutator {
         Ok(applied)
     }
 
-    async fn mutate_once(self: &Arc<Self>, caller: Caller, mutation: Mutation) -> Result<Applied> {
+    async fn mutate_once(
+        self: &Arc<Self>,
+        caller: Caller,
+        mutation: Mutation,
+        held: impl Send + 'static,
+    ) -> Result<Applied> {
         self.state.may_change(&caller)?;
         let op = caller.op;
         if op == OpId(0) {
@@ -97,6 +113,7 @@ impl Mutator {
             let plain = answer.as_ref().map(|applied| applied.outcome.clone());
             let stored = answer.as_ref().is_ok_and(|applied| applied.changed);
             this.state.lock().replay.finish(sid, op, &plain.map_err(FsError::clone), stored);
+            drop(held);
             answer
         });
         task.await.unwrap_or_else(|_| Err(stopping()))
