@@ -165,10 +165,7 @@ pub struct NameServer {
 impl NameServer {
     /// Converts the caller of a request from its wire form, applying root squash.
     pub fn caller(&self, caller: &v1::Caller) -> Caller {
-        let mut who = dfs_proto::convert::credentials_from(caller);
-        if self.state.settings.root_squash {
-            who = who.squashed();
-        }
+        let who = self.effective_credentials(dfs_proto::convert::credentials_from(caller));
         Caller {
             sid: SessionId(caller.sid),
             epoch: Seq(caller.epoch),
@@ -177,6 +174,11 @@ impl NameServer {
             who,
             is_ephemeral: false,
         }
+    }
+
+    /// Applies root squash, if it is enabled.
+    pub(crate) fn effective_credentials(&self, who: Credentials) -> Credentials {
+        if self.state.settings.root_squash { who.squashed() } else { who }
     }
 
     /// Totals of the file system (statvfs(3)).

@@ -21,19 +21,22 @@ impl Paths {
         mode: u32,
         parents: bool,
     ) -> Result<Attr> {
-        let session = self.session(user)?;
-        if parents && let Place::Path(path) = place {
-            let mut at = self.find(&session, &Place::Path(Vec::new())).await?;
-            for name in path {
-                at = self.enter_or_make(&session, at.ino, name, mode).await?;
+        let result = async {
+            let session = self.session(user)?;
+            if parents && let Place::Path(path) = place {
+                let mut at = self.find(&session, &Place::Path(Vec::new())).await?;
+                for name in path {
+                    at = self.enter_or_make(&session, at.ino, name, mode).await?;
+                }
+                return Ok(at);
             }
-            return Ok(at);
-        }
-        if matches!(place, Place::Path(path) if path.is_empty()) {
-            return Err(FsError::new(Code::Exists, "the root directory already exists"));
-        }
-        let (dir, name, _) = self.entry(&session, place).await?;
-        self.make_one(&session, dir.ino, &name, mode).await
+            if matches!(place, Place::Path(path) if path.is_empty()) {
+                return Err(FsError::new(Code::Exists, "the root directory already exists"));
+            }
+            let (dir, name, _) = self.entry(&session, place).await?;
+            self.make_one(&session, dir.ino, &name, mode).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     async fn enter_or_make(
@@ -76,18 +79,25 @@ impl Paths {
 
     /// Creates a symbolic link. Errors: `Exists`, `NotFound`, `AccessDenied`, `NameTooLong`.
     pub async fn make_link(&self, user: &User, place: &Place, target: Vec<u8>) -> Result<Attr> {
-        let session = self.session(user)?;
-        let (dir, name, _) = self.entry(&session, place).await?;
-        let symlink = op::Symlink { dir: dir.ino, name, target };
-        self.change(&session, Mutation::new(symlink)).await
+        let result = async {
+            let session = self.session(user)?;
+            let (dir, name, _) = self.entry(&session, place).await?;
+            let symlink = op::Symlink { dir: dir.ino, name, target };
+            self.change(&session, Mutation::new(symlink)).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Creates a hard link. Errors: those of link(2).
     pub async fn link(&self, user: &User, file: &Place, place: &Place) -> Result<Attr> {
-        let session = self.session(user)?;
-        let ino = self.find(&session, file).await?.ino;
-        let (dir, name, _) = self.entry(&session, place).await?;
-        self.change(&session, Mutation::new(op::Link { ino, dir: dir.ino, name, at: None })).await
+        let result = async {
+            let session = self.session(user)?;
+            let ino = self.find(&session, file).await?.ino;
+            let (dir, name, _) = self.entry(&session, place).await?;
+            self.change(&session, Mutation::new(op::Link { ino, dir: dir.ino, name, at: None }))
+                .await
+        };
+        self.explain(user, &[file, place], result.await).await
     }
 
     /// Sets an extended attribute. Errors: those of setxattr(2).
@@ -97,19 +107,25 @@ impl Paths {
         place: &Place,
         (name, value): (Vec<u8>, Vec<u8>),
     ) -> Result<Attr> {
-        let session = self.session(user)?;
-        let ino = self.find(&session, place).await?.ino;
-        let set = op::SetXattr { ino, name, value, mode: op::XattrMode::Any };
-        self.change(&session, Mutation::new(set)).await
+        let result = async {
+            let session = self.session(user)?;
+            let ino = self.find(&session, place).await?.ino;
+            let set = op::SetXattr { ino, name, value, mode: op::XattrMode::Any };
+            self.change(&session, Mutation::new(set)).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Changes permissions, owner or times. Errors: `NotFound`, `NotPermitted`, `AccessDenied`, `Invalid`
     /// for a size.
     pub async fn set(&self, user: &User, place: &Place, set: SetAttr) -> Result<Attr> {
-        let session = self.session(user)?;
-        let ino = self.find(&session, place).await?.ino;
-        let set = op::SetAttributes { ino, set, opened: false, at: None };
-        self.change(&session, Mutation::new(set)).await
+        let result = async {
+            let session = self.session(user)?;
+            let ino = self.find(&session, place).await?.ino;
+            let set = op::SetAttributes { ino, set, opened: false, at: None };
+            self.change(&session, Mutation::new(set)).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Renames, replacing an existing target unless `noreplace`. Errors: those of rename(2).
@@ -120,59 +136,65 @@ impl Paths {
         to: &Place,
         noreplace: bool,
     ) -> Result<Attr> {
-        let session = self.session(user)?;
-        let ((from_dir, from_name, _), (to_dir, to_name, _)) =
-            (self.entry(&session, from).await?, self.entry(&session, to).await?);
-        let rename = op::Rename {
-            from_dir: from_dir.ino,
-            from_name,
-            to_dir: to_dir.ino,
-            to_name,
-            noreplace,
-            exchange: false,
-            whiteout: false,
-            at: None,
+        let result = async {
+            let session = self.session(user)?;
+            let ((from_dir, from_name, _), (to_dir, to_name, _)) =
+                (self.entry(&session, from).await?, self.entry(&session, to).await?);
+            let rename = op::Rename {
+                from_dir: from_dir.ino,
+                from_name,
+                to_dir: to_dir.ino,
+                to_name,
+                noreplace,
+                exchange: false,
+                whiteout: false,
+                at: None,
+            };
+            let applied = self
+                .server
+                .persistent_locks
+                .mutate_when_unlocked(&session, Mutation::new(rename))
+                .await?;
+            applied.outcome.object.ok_or_else(|| FsError::new(Code::Io, "rename returned no inode"))
         };
-        let applied = self
-            .server
-            .persistent_locks
-            .mutate_when_unlocked(&session, Mutation::new(rename))
-            .await?;
-        applied.outcome.object.ok_or_else(|| FsError::new(Code::Io, "rename returned no inode"))
+        self.explain(user, &[from, to], result.await).await
     }
 
     /// Removes a file (after waiting for its writers), an empty directory, or with `recursive` a
     /// whole tree. Returns the number of entries removed. Errors: `NotFound`, `NotEmpty`,
     /// `AccessDenied`, `Busy` if a writer keeps the lease.
     pub async fn remove(&self, user: &User, place: &Place, recursive: bool) -> Result<u64> {
-        let session = self.session(user)?;
-        let (dir, name, found) = self.entry(&session, place).await?;
-        let missing = || FsError::new(Code::NotFound, "the path does not exist");
-        let mut way = vec![(dir.ino, name, found.ok_or_else(missing)?)];
-        let mut removed = 0;
-        while let Some((dir, name, attr)) = way.last() {
-            let (dir, name, attr) = (*dir, name.clone(), attr.clone());
-            if attr.kind == Kind::Directory && recursive {
-                let (files, left) = self.remove_files(&session, attr.ino).await?;
-                removed += files;
-                if let Some(directory) = left {
-                    way.push(directory);
-                    continue;
+        let result = async {
+            let session = self.session(user)?;
+            let (dir, name, found) = self.entry(&session, place).await?;
+            let missing = || FsError::new(Code::NotFound, "the path does not exist");
+            let mut way = vec![(dir.ino, name, found.ok_or_else(missing)?)];
+            let mut removed = 0;
+            while let Some((dir, name, attr)) = way.last() {
+                let (dir, name, attr) = (*dir, name.clone(), attr.clone());
+                if attr.kind == Kind::Directory && recursive {
+                    let (files, left) = self.remove_files(&session, attr.ino).await?;
+                    removed += files;
+                    if let Some(directory) = left {
+                        way.push(directory);
+                        continue;
+                    }
                 }
-            }
-            match self.remove_one(&session, dir, name, &attr).await {
-                // Another client created an entry in it meanwhile.
-                Err(error) if error.code == Code::NotEmpty && recursive => continue,
-                // Another client removed this descendant first.
-                Err(error) if error.code == Code::NotFound && way.len() > 1 => {}
-                done => {
-                    done?;
-                    removed += 1;
+                match self.remove_one(&session, dir, name, &attr).await {
+                    // Another client created an entry in it meanwhile.
+                    Err(error) if error.code == Code::NotEmpty && recursive => continue,
+                    // Another client removed this descendant first.
+                    Err(error) if error.code == Code::NotFound && way.len() > 1 => {}
+                    done => {
+                        done?;
+                        removed += 1;
+                    }
                 }
+                way.pop();
             }
-            way.pop();
-        }
-        Ok(removed)
+            Ok(removed)
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Removes non-directories up to the first subdirectory. Returns their count and that entry.

@@ -21,19 +21,22 @@ impl Paths {
         to: &Place,
         noreplace: bool,
     ) -> Result<Attr> {
-        let session = self.session(user)?;
-        for _ in 0..TRIES {
-            match self.try_copy(&session, from, to, noreplace).await {
-                Err(error) if error.code == Code::Exists && !noreplace => {
-                    let found = self.find(&session, to).await;
-                    if found.is_ok_and(|found| found.kind != Kind::File) {
-                        return Err(error);
+        let result = async {
+            let session = self.session(user)?;
+            for _ in 0..TRIES {
+                match self.try_copy(&session, from, to, noreplace).await {
+                    Err(error) if error.code == Code::Exists && !noreplace => {
+                        let found = self.find(&session, to).await;
+                        if found.is_ok_and(|found| found.kind != Kind::File) {
+                            return Err(error);
+                        }
                     }
+                    copied => return copied,
                 }
-                copied => return copied,
             }
-        }
-        Err(FsError::new(Code::Busy, "the target keeps being created and removed"))
+            Err(FsError::new(Code::Busy, "the target keeps being created and removed"))
+        };
+        self.explain(user, &[from, to], result.await).await
     }
 
     async fn try_copy(

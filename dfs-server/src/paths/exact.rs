@@ -28,20 +28,23 @@ impl Paths {
     /// Removes a file (after waiting for its writers), a link or an empty directory, if it still
     /// matches `seen`. Errors: `StaleVersion` if not, and those of [`Paths::remove`].
     pub async fn remove_seen(&self, user: &User, place: &Place, seen: Seen) -> Result<()> {
-        let session = self.session(user)?;
-        let (dir, name, found) = self.entry(&session, place).await?;
-        let dir = dir.ino;
-        let missing = || FsError::new(Code::NotFound, "the path does not exist");
-        let found = found.ok_or_else(missing)?;
-        let Seen { ino, version } = seen;
-        if found.kind == Kind::Directory {
-            let op = op::Rmdir { dir, name: name.clone(), at: None };
-            let removal = Exactly { op, dir, name, ino, version };
-            return self.change(&session, Mutation::new(removal)).await.map(drop);
-        }
-        let op = op::Unlink { dir, name: name.clone(), at: None };
-        let removal = Mutation::new(Exactly { op, dir, name, ino, version });
-        self.unlink(&session, &found, removal).await
+        let result = async {
+            let session = self.session(user)?;
+            let (dir, name, found) = self.entry(&session, place).await?;
+            let dir = dir.ino;
+            let missing = || FsError::new(Code::NotFound, "the path does not exist");
+            let found = found.ok_or_else(missing)?;
+            let Seen { ino, version } = seen;
+            if found.kind == Kind::Directory {
+                let op = op::Rmdir { dir, name: name.clone(), at: None };
+                let removal = Exactly { op, dir, name, ino, version };
+                return self.change(&session, Mutation::new(removal)).await.map(drop);
+            }
+            let op = op::Unlink { dir, name: name.clone(), at: None };
+            let removal = Mutation::new(Exactly { op, dir, name, ino, version });
+            self.unlink(&session, &found, removal).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// The identity of the file system, after a new checkpoint if one is requested, and the last
@@ -66,29 +69,35 @@ impl Paths {
         recursive: bool,
         precondition: Precondition<'_>,
     ) -> Result<()> {
-        let session = self.session(user)?;
-        for _ in 0..REREADS {
-            let (dir, _, found) = self.entry(&session, place).await?;
-            let found = found.ok_or_else(not_found)?;
-            self.server.reader.access(&session.caller(), dir.ino, WRITE | EXEC)?;
-            precondition(Some(&found))?;
-            if recursive && found.kind == Kind::Directory {
-                return self.remove(user, place, true).await.map(drop);
+        let result = async {
+            let session = self.session(user)?;
+            for _ in 0..REREADS {
+                let (dir, _, found) = self.entry(&session, place).await?;
+                let found = found.ok_or_else(not_found)?;
+                self.server.reader.access(&session.caller(), dir.ino, WRITE | EXEC)?;
+                precondition(Some(&found))?;
+                if recursive && found.kind == Kind::Directory {
+                    return self.remove(user, place, true).await.map(drop);
+                }
+                let seen = Seen { ino: Some(found.ino), version: Some(found.content_ver) };
+                match self.remove_seen(user, place, seen).await {
+                    Err(error) if error.code == Code::StaleVersion => {}
+                    removed => return removed,
+                }
             }
-            let seen = Seen { ino: Some(found.ino), version: Some(found.content_ver) };
-            match self.remove_seen(user, place, seen).await {
-                Err(error) if error.code == Code::StaleVersion => {}
-                removed => return removed,
-            }
-        }
-        Err(busy("file"))
+            Err(busy("file"))
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// The attributes `user.*` of a file or a directory, by name. Errors: `NotFound`, `AccessDenied`.
     pub async fn user_xattrs(&self, user: &User, place: &Place) -> Result<Xattrs> {
-        let session = self.session(user)?;
-        let ino = self.find(&session, place).await?.ino;
-        self.xattrs_of(&session, ino).await
+        let result = async {
+            let session = self.session(user)?;
+            let ino = self.find(&session, place).await?.ino;
+            self.xattrs_of(&session, ino).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     async fn xattrs_of(&self, session: &super::EphemeralSession, ino: Ino) -> Result<Xattrs> {
@@ -108,26 +117,29 @@ impl Paths {
         place: &Place,
         wanted: Xattrs,
     ) -> Result<Attr> {
-        if let Some((name, _)) = wanted.iter().find(|(name, _)| !name.starts_with(USER)) {
-            let text = format!("{} is not a user.* attribute", name.escape_ascii());
-            return Err(FsError::new(Code::Invalid, text));
-        }
-        let session = self.session(user)?;
-        let mut attr = self.find(&session, place).await?;
-        let (ino, old) = (attr.ino, self.xattrs_of(&session, attr.ino).await?);
-        // Remove first, to free space for the new attributes.
-        for (name, _) in &old {
-            if !wanted.iter().any(|(other, _)| other == name) {
-                let remove = op::RemoveXattr { ino, name: name.clone() };
-                attr = self.change(&session, Mutation::new(remove)).await?;
+        let result = async {
+            if let Some((name, _)) = wanted.iter().find(|(name, _)| !name.starts_with(USER)) {
+                let text = format!("{} is not a user.* attribute", name.escape_ascii());
+                return Err(FsError::new(Code::Invalid, text));
             }
-        }
-        for (name, value) in wanted {
-            if !old.iter().any(|(other, before)| *other == name && *before == value) {
-                let set = op::SetXattr { ino, name, value, mode: XattrMode::Any };
-                attr = self.change(&session, Mutation::new(set)).await?;
+            let session = self.session(user)?;
+            let mut attr = self.find(&session, place).await?;
+            let (ino, old) = (attr.ino, self.xattrs_of(&session, attr.ino).await?);
+            // Remove first, to free space for the new attributes.
+            for (name, _) in &old {
+                if !wanted.iter().any(|(other, _)| other == name) {
+                    let remove = op::RemoveXattr { ino, name: name.clone() };
+                    attr = self.change(&session, Mutation::new(remove)).await?;
+                }
             }
-        }
-        Ok(attr)
+            for (name, value) in wanted {
+                if !old.iter().any(|(other, before)| *other == name && *before == value) {
+                    let set = op::SetXattr { ino, name, value, mode: XattrMode::Any };
+                    attr = self.change(&session, Mutation::new(set)).await?;
+                }
+            }
+            Ok(attr)
+        };
+        self.explain(user, &[place], result.await).await
     }
 }

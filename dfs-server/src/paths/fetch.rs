@@ -41,7 +41,7 @@ impl Paths {
         place: &Place,
         part: impl Fn(&Attr) -> Range,
     ) -> Result<Fetched> {
-        self.fetch_under(None, user, place, part).await
+        self.explain(user, &[place], self.fetch_under(None, user, place, part).await).await
     }
 
     /// Like [`fetch`](Paths::fetch), and renews `lock` for as long as the client reads.
@@ -79,12 +79,15 @@ impl Paths {
         place: &Place,
         off: u64,
     ) -> Result<(Attr, Vec<Extent>)> {
-        let session = self.session(user)?;
-        let attr = self.find(&session, place).await?;
-        let version =
-            self.version(&session, attr, |attr| Range::new(off.min(attr.size), attr.size));
-        let Version { attr, extents, .. } = version.await?;
-        Ok((attr, extents))
+        let result = async {
+            let session = self.session(user)?;
+            let attr = self.find(&session, place).await?;
+            let version =
+                self.version(&session, attr, |attr| Range::new(off.min(attr.size), attr.size));
+            let Version { attr, extents, .. } = version.await?;
+            Ok((attr, extents))
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     async fn version(

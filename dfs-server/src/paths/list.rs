@@ -93,52 +93,55 @@ impl Paths {
         limit: usize,
         after: Vec<Step>,
     ) -> Result<Page> {
-        let session = self.session(user)?;
-        let limit = if limit == 0 { READDIR_PAGE } else { limit.min(READDIR_PAGE) };
-        let supplied = |step| Level { is_supplied: true, ..Level::new(step) };
-        let mut way: Vec<Level> = after.into_iter().map(supplied).collect();
-        if way.is_empty() {
-            let dir = self.find(&session, place).await?.ino;
-            way.push(Level::new(Step { dir, name: Vec::new(), cookie: 0 }));
-        }
-        let (mut page, mut seen, mut bytes) = (Page::default(), 0, 0);
-        // Entries that do not match count too, because they also cost time.
-        while seen < READDIR_PAGE && page.found.len() < limit && bytes < PAGE_PATH_BYTES {
-            let depth = way.len();
-            let Some(level) = way.last_mut() else { return Ok(page) };
-            if level.entries.is_empty() && !level.end {
-                match self.more(&session, level, limit).await {
-                    Ok(()) => {}
-                    Err(error) if depth > 1 => {
-                        // A directory that was removed counts as empty.
-                        if error.code == Code::AccessDenied {
-                            page.closed.push(path_of(&way, None));
-                        } else if !matches!(error.code, Code::Stale | Code::NotFound) {
-                            return Err(error);
+        let result = async {
+            let session = self.session(user)?;
+            let limit = if limit == 0 { READDIR_PAGE } else { limit.min(READDIR_PAGE) };
+            let supplied = |step| Level { is_supplied: true, ..Level::new(step) };
+            let mut way: Vec<Level> = after.into_iter().map(supplied).collect();
+            if way.is_empty() {
+                let dir = self.find(&session, place).await?.ino;
+                way.push(Level::new(Step { dir, name: Vec::new(), cookie: 0 }));
+            }
+            let (mut page, mut seen, mut bytes) = (Page::default(), 0, 0);
+            // Entries that do not match count too, because they also cost time.
+            while seen < READDIR_PAGE && page.found.len() < limit && bytes < PAGE_PATH_BYTES {
+                let depth = way.len();
+                let Some(level) = way.last_mut() else { return Ok(page) };
+                if level.entries.is_empty() && !level.end {
+                    match self.more(&session, level, limit).await {
+                        Ok(()) => {}
+                        Err(error) if depth > 1 => {
+                            // A directory that was removed counts as empty.
+                            if error.code == Code::AccessDenied {
+                                page.closed.push(path_of(&way, None));
+                            } else if !matches!(error.code, Code::Stale | Code::NotFound) {
+                                return Err(error);
+                            }
+                            way.pop();
+                            continue;
                         }
-                        way.pop();
-                        continue;
+                        Err(error) => return Err(error),
                     }
-                    Err(error) => return Err(error),
+                }
+                let Some((entry, attr)) = level.entries.pop_front() else {
+                    way.pop();
+                    continue;
+                };
+                (seen, level.step.cookie) = (seen + 1, entry.cookie);
+                let path = path_of(&way, Some(entry.name.as_bytes()));
+                bytes += path.len();
+                if filter.recursive && entry.kind == Kind::Directory {
+                    let name = entry.name.as_bytes().to_vec();
+                    way.push(Level::new(Step { dir: entry.ino, name, cookie: 0 }));
+                }
+                if filter.lets(&path) {
+                    page.found.push((path, attr));
                 }
             }
-            let Some((entry, attr)) = level.entries.pop_front() else {
-                way.pop();
-                continue;
-            };
-            (seen, level.step.cookie) = (seen + 1, entry.cookie);
-            let path = path_of(&way, Some(entry.name.as_bytes()));
-            bytes += path.len();
-            if filter.recursive && entry.kind == Kind::Directory {
-                let name = entry.name.as_bytes().to_vec();
-                way.push(Level::new(Step { dir: entry.ino, name, cookie: 0 }));
-            }
-            if filter.lets(&path) {
-                page.found.push((path, attr));
-            }
-        }
-        page.next = way.into_iter().map(|level| level.step).collect();
-        Ok(page)
+            page.next = way.into_iter().map(|level| level.step).collect();
+            Ok(page)
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     async fn more(

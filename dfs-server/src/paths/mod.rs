@@ -7,6 +7,7 @@
 
 mod change;
 mod copy;
+mod errors;
 mod exact;
 mod fetch;
 mod fetched;
@@ -46,6 +47,7 @@ use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 use timed_locks::Locks;
+use tokio::sync::Semaphore;
 
 /// The caller of a path API operation.
 #[derive(Clone, Debug)]
@@ -69,6 +71,8 @@ pub const DIR_MODE: u32 = 0o755;
 pub struct Paths {
     server: Arc<NameServer>,
     locks: Arc<Locks>,
+    /// Bounds the queries for user names in error messages.
+    name_queries: Arc<Semaphore>,
     /// The caller is the server itself.
     own: bool,
 }
@@ -77,7 +81,8 @@ impl Paths {
     /// The path API of this server. Clones share the table of timed locks.
     pub fn new(server: Arc<NameServer>) -> Paths {
         let locks = Arc::new(Locks::new(server.leader_epoch));
-        Paths { server, locks, own: false }
+        let name_queries = Arc::new(Semaphore::new(errors::NAME_QUERIES_MAX));
+        Paths { server, locks, name_queries, own: false }
     }
 
     /// The path API for the server's own use, without root squash.
@@ -98,7 +103,8 @@ impl Paths {
 
     /// The attributes of a file or directory. Errors: `NotFound`, `AccessDenied`, `NotDirectory`.
     pub async fn stat(&self, user: &User, place: &Place) -> Result<Attr> {
-        self.find(&self.session(user)?, place).await
+        let result = async { self.find(&self.session(user)?, place).await };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Resolves a place that a request has supplied.

@@ -16,9 +16,12 @@ impl Paths {
         write: bool,
         wait: Duration,
     ) -> Result<()> {
-        let session = self.session(user)?;
-        self.find(&session, &Place::File(ino)).await?;
-        self.server.persistent_locks.lock_persistent(&session, ino, write, wait).await
+        let result = async {
+            let session = self.session(user)?;
+            self.find(&session, &Place::File(ino)).await?;
+            self.server.persistent_locks.lock_persistent(&session, ino, write, wait).await
+        };
+        self.explain(user, &[], result.await).await
     }
 
     /// Releases one lock of this user and client. Errors: `Fenced` if there is none.
@@ -29,15 +32,21 @@ impl Paths {
     /// Removes all persistent locks of a file and returns their holders. The caller must have
     /// checked that the user is an administrator. Errors: `NotFound`; `Invalid` without a lock.
     pub async fn break_locks(&self, user: &User, place: &Place) -> Result<Holders> {
-        let session = self.session(user)?;
-        let ino = self.find(&session, place).await?.ino;
-        self.server.persistent_locks.break_locks(&session, ino).await
+        let result = async {
+            let session = self.session(user)?;
+            let ino = self.find(&session, place).await?.ino;
+            self.server.persistent_locks.break_locks(&session, ino).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// The holders of a file's lock. Errors: `NotFound`.
     pub async fn persistent_holders(&self, user: &User, ino: Ino) -> Result<Holders> {
-        let session = self.session(user)?;
-        self.find(&session, &Place::File(ino)).await?;
-        self.server.persistent_locks.persistent_holders(&session.caller(), ino)
+        let result = async {
+            let session = self.session(user)?;
+            self.find(&session, &Place::File(ino)).await?;
+            self.server.persistent_locks.persistent_holders(&session.caller(), ino)
+        };
+        self.explain(user, &[], result.await).await
     }
 }

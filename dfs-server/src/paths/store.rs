@@ -72,21 +72,25 @@ impl Paths {
         (how, precondition): (StoreOptions, Option<Precondition<'_>>),
         source: &mut impl Source,
     ) -> Result<Attr> {
-        let lease = how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
-        let own = lease.is_none().then(|| self.session(user)).transpose()?;
-        let session = lease.as_ref().map(|lease| &lease.session).or(own.as_ref());
-        let session = session.ok_or_else(|| FsError::new(Code::Io, "the upload has no session"))?;
-        let target = self.target((session, user), place, how).await?;
-        if let Some(precondition) = precondition {
-            precondition(self.present(session, place, &target).await?.as_ref())?;
-        }
-        let mut stream = self.server.writer.upload(session, target.lease.grant().ino);
-        let link = source.link();
-        while let Some(piece) = receive(&link, source.next()).await?? {
-            stream.take(piece).await?;
-            how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
-        }
-        self.commit(session, target, how, stream.finish().await?).await
+        let result = async {
+            let lease = how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
+            let own = lease.is_none().then(|| self.session(user)).transpose()?;
+            let session = lease.as_ref().map(|lease| &lease.session).or(own.as_ref());
+            let session =
+                session.ok_or_else(|| FsError::new(Code::Io, "the upload has no session"))?;
+            let target = self.target((session, user), place, how).await?;
+            if let Some(precondition) = precondition {
+                precondition(self.present(session, place, &target).await?.as_ref())?;
+            }
+            let mut stream = self.server.writer.upload(session, target.lease.grant().ino);
+            let link = source.link();
+            while let Some(piece) = receive(&link, source.next()).await?? {
+                stream.take(piece).await?;
+                how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
+            }
+            self.commit(session, target, how, stream.finish().await?).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Creates or replaces a file from objects that are already stored. Errors: those of
@@ -98,10 +102,13 @@ impl Paths {
         how: StoreOptions,
         content: (u64, Vec<Extent>),
     ) -> Result<Attr> {
-        let session = self.session(user)?;
-        let target = self.target((&session, user), place, how).await?;
-        let (size, extents) = content;
-        self.commit(&session, target, how, Uploaded { size, extents, guard: None }).await
+        let result = async {
+            let session = self.session(user)?;
+            let target = self.target((&session, user), place, how).await?;
+            let (size, extents) = content;
+            self.commit(&session, target, how, Uploaded { size, extents, guard: None }).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     async fn target<'a>(

@@ -53,37 +53,41 @@ impl Paths {
         (lock, term): (Option<Token>, Duration),
         part: impl Fn(&Attr) -> Range,
     ) -> Result<(Fetched, TimedLock)> {
-        let token = match lock {
-            Some(token) => {
-                let ino = match place {
-                    Place::File(ino) => *ino,
-                    Place::Path(_) => self.find(&self.session(user)?, place).await?.ino,
-                };
-                self.lease_of(token, user, Some(ino))?;
-                token
-            }
-            None => {
-                let session = self.session(user)?;
-                let ino = self.find(&session, place).await?.ino;
-                let guard = self.server.writer.lease(&session, ino).await?.keep();
-                self.keep(user, Lease { session, guard }, term)?
+        let result = async {
+            let token = match lock {
+                Some(token) => {
+                    let ino = match place {
+                        Place::File(ino) => *ino,
+                        Place::Path(_) => self.find(&self.session(user)?, place).await?.ino,
+                    };
+                    self.lease_of(token, user, Some(ino))?;
+                    token
+                }
+                None => {
+                    let session = self.session(user)?;
+                    let ino = self.find(&session, place).await?.ino;
+                    let guard = self.server.writer.lease(&session, ino).await?.keep();
+                    self.keep(user, Lease { session, guard }, term)?
+                }
+            };
+            // Use the inode number: the path may refer to another file by now.
+            let ino = self.lease_of(token, user, None)?.guard.ino;
+            match self.fetch_under(Some(token), user, &Place::File(ino), part).await {
+                Ok(fetched) => {
+                    let term =
+                        self.locks.table().term(token).map_or(Duration::ZERO, |(term, _)| term);
+                    Ok((fetched, TimedLock { token, term }))
+                }
+                Err(error) => {
+                    if lock.is_none() {
+                        // The client never got the token. The lock may already have expired.
+                        let _ = self.unlock(user, token);
+                    }
+                    Err(error)
+                }
             }
         };
-        // Use the inode number: the path may refer to another file by now.
-        let ino = self.lease_of(token, user, None)?.guard.ino;
-        match self.fetch_under(Some(token), user, &Place::File(ino), part).await {
-            Ok(fetched) => {
-                let term = self.locks.table().term(token).map_or(Duration::ZERO, |(term, _)| term);
-                Ok((fetched, TimedLock { token, term }))
-            }
-            Err(error) => {
-                if lock.is_none() {
-                    // The client never got the token. The lock may already have expired.
-                    let _ = self.unlock(user, token);
-                }
-                Err(error)
-            }
-        }
+        self.explain(user, &[place], result.await).await
     }
 
     fn keep(&self, user: &User, lease: Lease, term: Duration) -> Result<Token> {

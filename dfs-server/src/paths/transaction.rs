@@ -117,11 +117,14 @@ impl Paths {
         let (conditions, changes) = (conditions.into(), changes.into());
         let recent = self.server.coherence.recent.clone();
         let transaction = Transaction { conditions, changes, leased: Default::default(), recent };
-        let committed = self.server.writer.transact(&session, upload, transaction).await;
-        committed.map_err(|TransactionError { error, part }| {
-            part.into_iter().for_each(|part| parts.failed_at(part));
-            error
-        })
+        let committed = self.server.writer.transact(&session, upload, transaction.clone()).await;
+        let TransactionError { error, part } = match committed {
+            Ok(bound) => return Ok(bound),
+            Err(failed) => failed,
+        };
+        part.into_iter().for_each(|part| parts.failed_at(part));
+        let places = part.map_or(Vec::new(), |part| transaction.places_of(part));
+        Err(Box::pin(self.with_names(user, &places, error)).await)
     }
 }
 

@@ -43,25 +43,29 @@ impl Paths {
         place: &Place,
         recursive: bool,
     ) -> Result<mpsc::Receiver<Result<WatchEvent>>> {
-        let session = self.session(user)?;
-        let root = self.find(&session, place).await?;
-        if root.kind != Kind::Directory {
-            return Err(FsError::new(Code::NotDirectory, "only a directory can be watched"));
-        }
-        let (send, event) = mpsc::channel(QUEUE);
-        let paths = self.clone();
-        // The task ends when the receiver is dropped.
-        tokio::spawn(async move {
-            let (table, event) = (Table::new(root.ino), WatchEvent::default());
-            let (session, send) = (&session, &send);
-            let (paths, root) = (&paths, root.ino);
-            let mut watch = Watch { paths, session, send, root, recursive, table, event, bytes: 0 };
-            if let Err(error) = watch.run().await {
-                // The receiver may be gone.
-                let _ = send.send(Err(error)).await;
+        let result = async {
+            let session = self.session(user)?;
+            let root = self.find(&session, place).await?;
+            if root.kind != Kind::Directory {
+                return Err(FsError::new(Code::NotDirectory, "only a directory can be watched"));
             }
-        });
-        Ok(event)
+            let (send, event) = mpsc::channel(QUEUE);
+            let paths = self.clone();
+            // The task ends when the receiver is dropped.
+            tokio::spawn(async move {
+                let (table, event) = (Table::new(root.ino), WatchEvent::default());
+                let (session, send) = (&session, &send);
+                let (paths, root) = (&paths, root.ino);
+                let mut watch =
+                    Watch { paths, session, send, root, recursive, table, event, bytes: 0 };
+                if let Err(error) = watch.run().await {
+                    // The receiver may be gone.
+                    let _ = send.send(Err(error)).await;
+                }
+            });
+            Ok(event)
+        };
+        self.explain(user, &[place], result.await).await
     }
 }
 

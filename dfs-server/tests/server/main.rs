@@ -3,6 +3,7 @@
 mod cancelled;
 mod care;
 mod cluster;
+mod errors;
 mod exact;
 mod file_locks;
 mod harness;

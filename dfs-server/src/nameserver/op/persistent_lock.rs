@@ -55,7 +55,7 @@ impl SetPersistentLock {
 /// The error for a request that conflicts with the lock of `other`.
 pub fn lock_conflict(ino: Ino, other: &Holder) -> FsError {
     let Owner { uid, client } = &other.owner;
-    FsError::new(Code::WouldBlock, format!("file {ino} is locked by '{client}' of user {uid}"))
+    FsError::new(Code::WouldBlock, format!("inode {ino} is locked by '{client}' of user {uid}"))
 }
 
 impl Op for SetPersistentLock {

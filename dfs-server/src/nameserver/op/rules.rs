@@ -29,14 +29,15 @@ pub(super) fn absent_name(
 ) -> Result<Attr> {
     let dir_attr = resolve::search(cx, view, dir)?;
     if resolve::entry(cx.cookie_key, view, dir, name)?.is_some() {
-        return Err(FsError::new(Code::Exists, format!("{name} exists in directory {dir}")));
+        return Err(FsError::new(Code::Exists, format!("'{name}' exists in directory {dir}")));
     }
     Ok(dir_attr)
 }
 
 /// The inode of an existing entry. Fails with `NotFound` and as `resolve::search`.
 pub(super) fn named(cx: &Context<'_>, view: &dyn Read, dir: Ino, name: &Name) -> Result<Attr> {
-    let absent = || FsError::new(Code::NotFound, format!("no {name} in directory {dir}"));
+    let absent =
+        || FsError::new(Code::NotFound, format!("'{name}' does not exist in directory {dir}"));
     resolve::lookup(cx, view, dir, name)?.ok_or_else(absent)
 }
 

@@ -18,7 +18,12 @@ pub(super) fn permit_write(
 ) -> Result<()> {
     let owner = cx.who.owns(attr);
     let refuse = |code: Code| {
-        let text = format!("user {} on {} of {}", cx.who.uid, name.escape_ascii(), attr.ino);
+        let text = format!(
+            "user {} may not change attribute '{}' of inode {}",
+            cx.who.uid,
+            name.escape_ascii(),
+            attr.ino
+        );
         Err(FsError::new(code, text))
     };
     match namespace(name)? {

@@ -111,7 +111,10 @@ pub fn demand(cx: &Context<'_>, view: &dyn Read, attr: &Attr, mask: u32) -> Resu
     if permits(cx, view, attr, mask)? {
         return Ok(());
     }
-    let text = format!("inode {} (owner {}) denies user {}", attr.ino, attr.uid, cx.who.uid);
+    let text = format!(
+        "inode {}, owned by user {}, denies access to user {}",
+        attr.ino, attr.uid, cx.who.uid
+    );
     Err(FsError::new(Code::AccessDenied, text))
 }
 

@@ -39,7 +39,7 @@ impl EphemeralSession {
         who: Credentials,
         name: &str,
     ) -> Result<EphemeralSession> {
-        let who = if server.state.settings.root_squash { who.squashed() } else { who };
+        let who = server.effective_credentials(who);
         EphemeralSession::open_unsquashed(server, who, name)
     }
 

@@ -53,6 +53,11 @@ pub(crate) fn own_user() -> u32 {
     nix::unistd::geteuid().as_raw()
 }
 
+/// The name of a user in this host's user database. May block on the network.
+pub(crate) fn user_name(uid: u32) -> Option<String> {
+    Some(nix::unistd::User::from_uid(uid.into()).ok()??.name)
+}
+
 /// The space of a local file system (statvfs(3)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {

@@ -28,11 +28,11 @@ impl Rename {
         let moved = rules::named(cx, view, self.from_dir, &self.from_name)?;
         let target = resolve::lookup(cx, view, self.to_dir, &self.to_name)?;
         if self.noreplace && target.is_some() {
-            let text = format!("{} exists in directory {}", self.to_name, self.to_dir);
+            let text = format!("'{}' exists in directory {}", self.to_name, self.to_dir);
             return Err(FsError::new(Code::Exists, text));
         }
         if self.exchange && target.is_none() {
-            let text = format!("no {} in directory {}", self.to_name, self.to_dir);
+            let text = format!("'{}' does not exist in directory {}", self.to_name, self.to_dir);
             return Err(FsError::new(Code::NotFound, text));
         }
         if to_dir.nlink == 0 {

@@ -12,6 +12,7 @@ pub use condition::{Condition, Expected};
 
 use super::recent::RecentChanges;
 use super::{Allocate, Context, Flush, FreeOrphan, Op, Outcome, Txn, Verdict};
+use crate::nameserver::resolve::Place;
 use crate::storage::metadata::{Batch, Read};
 use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::time::Timestamp;
@@ -41,7 +42,7 @@ impl Transaction {
     /// The existing files whose content is replaced.
     pub fn written(&self, cx: &Context<'_>, view: &dyn Read) -> BTreeSet<Ino> {
         // Errors are ignored: the real execution reports them if they persist.
-        self.rehearse(cx, view).0.written
+        self.dry_run(cx, view).0.written
     }
 
     /// The index of the part that fails with `error`, in the conditions followed by the changes.
@@ -51,11 +52,19 @@ impl Transaction {
                 return (found == *error).then_some(n);
             }
         }
-        let (known, played) = self.rehearse(cx, view);
+        let (known, played) = self.dry_run(cx, view);
         (played.err()? == *error).then_some((self.conditions.len() + known.completed) as u32)
     }
 
-    fn rehearse(&self, cx: &Context<'_>, view: &dyn Read) -> (Known, Result<()>) {
+    /// The places of a part, by its index in the conditions followed by the changes.
+    pub fn places_of(&self, part: u32) -> Vec<&Place> {
+        match (part as usize).checked_sub(self.conditions.len()) {
+            None => vec![&self.conditions[part as usize].place],
+            Some(change) => self.changes.get(change).map_or(Vec::new(), Change::places),
+        }
+    }
+
+    fn dry_run(&self, cx: &Context<'_>, view: &dyn Read) -> (Known, Result<()>) {
         let (mut batch, mut numbers, mut known) =
             (Batch::default(), DryRunNumbers::default(), Known::default());
         for condition in &*self.conditions {
@@ -142,18 +151,18 @@ impl Op for Transaction {
     }
 
     fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
-        Ok(self.rehearse(cx, view).0.intents())
+        Ok(self.dry_run(cx, view).0.intents())
     }
 
     fn displaced(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<Ino>> {
-        Ok(self.rehearse(cx, view).0.displaced.into_iter().collect())
+        Ok(self.dry_run(cx, view).0.displaced.into_iter().collect())
     }
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         for (n, condition) in self.conditions.iter().enumerate() {
             condition.check(cx, view, &self.recent, n as u32)?;
         }
-        let (known, played) = self.rehearse(cx, view);
+        let (known, played) = self.dry_run(cx, view);
         played?;
         if known.written.iter().any(|ino| !self.leased.contains(ino)) {
             return Err(FsError::new(Code::Fenced, "a file is written without its lease"));
