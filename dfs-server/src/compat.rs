@@ -13,7 +13,9 @@ macro_rules! forward {
             }
         )+}
     };
-    ($type:ty: $(async fn $old:ident($($arg:ident: $kind:ty),*) -> $result:ty = $($new:ident).+;)+) => {
+    ($type:ty: $(
+        async fn $old:ident($($arg:ident: $kind:ty),*) -> $result:ty = $($new:ident).+;
+    )+) => {
         #[doc(hidden)]
         impl $type {$(
             #[deprecated]

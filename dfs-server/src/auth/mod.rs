@@ -5,8 +5,8 @@
 //! [`Peer`], which then authorizes every call. A connection is closed when its member's access ends
 //! or changes. `command` implements the administrative commands.
 //!
-//! File stores have no member list. They are members themselves (`store_identity`) and serve clients that
-//! present a capability signed by the name server (`trust`).
+//! File stores have no member list. They are members themselves (`store_identity`) and serve
+//! clients that present a capability signed by the name server (`trust`).
 
 mod acceptor;
 mod audit;

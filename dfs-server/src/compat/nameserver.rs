@@ -57,7 +57,7 @@ forward! { NameServer:
     fn attach(attach: &v1::Attach, squashed: bool, stores: StoresFor)
         -> Result<(u64, Receiver<Message>)> = sessions.attach;
     fn from_client(sid: SessionId, epoch: Seq, kind: v1::from_client::Kind)
-        -> Result<()> = sessions.from_client;
+        -> Result<()> = sessions.handle_message;
     fn detached(sid: SessionId, stream: u64) -> () = sessions.detached;
     fn farewell() -> () = sessions.close_streams;
     fn session_list() -> Vec<v1::SessionInfo> = sessions.session_list;

@@ -35,8 +35,9 @@ impl Paths {
             }
             let (dir, name, _) = self.entry(&session, place).await?;
             self.make_one(&session, dir.ino, &name, mode).await
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     async fn enter_or_make(
@@ -84,8 +85,9 @@ impl Paths {
             let (dir, name, _) = self.entry(&session, place).await?;
             let symlink = op::Symlink { dir: dir.ino, name, target };
             self.change(&session, Mutation::new(symlink)).await
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     /// Creates a hard link. Errors: those of link(2).
@@ -96,8 +98,9 @@ impl Paths {
             let (dir, name, _) = self.entry(&session, place).await?;
             self.change(&session, Mutation::new(op::Link { ino, dir: dir.ino, name, at: None }))
                 .await
-        };
-        self.explain(user, &[file, place], result.await).await
+        }
+        .await;
+        self.explain(user, &[file, place], result).await
     }
 
     /// Sets an extended attribute. Errors: those of setxattr(2).
@@ -112,8 +115,9 @@ impl Paths {
             let ino = self.find(&session, place).await?.ino;
             let set = op::SetXattr { ino, name, value, mode: op::XattrMode::Any };
             self.change(&session, Mutation::new(set)).await
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     /// Changes permissions, owner or times. Errors: `NotFound`, `NotPermitted`, `AccessDenied`, `Invalid`
@@ -124,8 +128,9 @@ impl Paths {
             let ino = self.find(&session, place).await?.ino;
             let set = op::SetAttributes { ino, set, opened: false, at: None };
             self.change(&session, Mutation::new(set)).await
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     /// Renames, replacing an existing target unless `noreplace`. Errors: those of rename(2).
@@ -156,8 +161,9 @@ impl Paths {
                 .mutate_when_unlocked(&session, Mutation::new(rename))
                 .await?;
             applied.outcome.object.ok_or_else(|| FsError::new(Code::Io, "rename returned no inode"))
-        };
-        self.explain(user, &[from, to], result.await).await
+        }
+        .await;
+        self.explain(user, &[from, to], result).await
     }
 
     /// Removes a file (after waiting for its writers), an empty directory, or with `recursive` a
@@ -193,8 +199,9 @@ impl Paths {
                 way.pop();
             }
             Ok(removed)
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     /// Removes non-directories up to the first subdirectory. Returns their count and that entry.

@@ -35,8 +35,9 @@ impl Paths {
                 }
             }
             Err(FsError::new(Code::Busy, "the target keeps being created and removed"))
-        };
-        self.explain(user, &[from, to], result.await).await
+        }
+        .await;
+        self.explain(user, &[from, to], result).await
     }
 
     async fn try_copy(

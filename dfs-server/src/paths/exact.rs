@@ -43,8 +43,9 @@ impl Paths {
             let op = op::Unlink { dir, name: name.clone(), at: None };
             let removal = Mutation::new(Exactly { op, dir, name, ino, version });
             self.unlink(&session, &found, removal).await
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     /// The identity of the file system, after a new checkpoint if one is requested, and the last
@@ -86,8 +87,9 @@ impl Paths {
                 }
             }
             Err(busy("file"))
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     /// The attributes `user.*` of a file or a directory, by name. Errors: `NotFound`, `AccessDenied`.
@@ -96,8 +98,9 @@ impl Paths {
             let session = self.session(user)?;
             let ino = self.find(&session, place).await?.ino;
             self.xattrs_of(&session, ino).await
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     async fn xattrs_of(&self, session: &super::EphemeralSession, ino: Ino) -> Result<Xattrs> {
@@ -139,7 +142,8 @@ impl Paths {
                 }
             }
             Ok(attr)
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 }

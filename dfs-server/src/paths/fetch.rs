@@ -86,8 +86,9 @@ impl Paths {
                 self.version(&session, attr, |attr| Range::new(off.min(attr.size), attr.size));
             let Version { attr, extents, .. } = version.await?;
             Ok((attr, extents))
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     async fn version(

@@ -140,8 +140,9 @@ impl Paths {
             }
             page.next = way.into_iter().map(|level| level.step).collect();
             Ok(page)
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     async fn more(

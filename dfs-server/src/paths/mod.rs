@@ -103,8 +103,8 @@ impl Paths {
 
     /// The attributes of a file or directory. Errors: `NotFound`, `AccessDenied`, `NotDirectory`.
     pub async fn stat(&self, user: &User, place: &Place) -> Result<Attr> {
-        let result = async { self.find(&self.session(user)?, place).await };
-        self.explain(user, &[place], result.await).await
+        let result = async { self.find(&self.session(user)?, place).await }.await;
+        self.explain(user, &[place], result).await
     }
 
     /// Resolves a place that a request has supplied.

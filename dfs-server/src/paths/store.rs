@@ -89,8 +89,9 @@ impl Paths {
                 how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
             }
             self.commit(session, target, how, stream.finish().await?).await
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     /// Creates or replaces a file from objects that are already stored. Errors: those of
@@ -107,8 +108,9 @@ impl Paths {
             let target = self.target((&session, user), place, how).await?;
             let (size, extents) = content;
             self.commit(&session, target, how, Uploaded { size, extents, guard: None }).await
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     async fn target<'a>(
@@ -216,7 +218,7 @@ impl Paths {
                     changed_at: None,
                     commit,
                 };
-                FileChange::Create { make, left_over: false }
+                FileChange::Create { make: Box::new(make), left_over: false }
             }
         };
         let stored = self.server.writer.store(lease, uploaded.guard, change).await?;

@@ -86,8 +86,9 @@ impl Paths {
                     Err(error)
                 }
             }
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 
     fn keep(&self, user: &User, lease: Lease, term: Duration) -> Result<Token> {

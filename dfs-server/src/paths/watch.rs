@@ -64,8 +64,9 @@ impl Paths {
                 }
             });
             Ok(event)
-        };
-        self.explain(user, &[place], result.await).await
+        }
+        .await;
+        self.explain(user, &[place], result).await
     }
 }
 

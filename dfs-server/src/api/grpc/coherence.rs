@@ -133,7 +133,7 @@ impl Services {
                     changed_at: file.changed_at.map(|at| time_from(Some(at))).transpose()?,
                     commit,
                 };
-                FileChange::Create { make, left_over }
+                FileChange::Create { make: Box::new(make), left_over }
             }
         };
         let commit = MountCommit { grant, change, upload: req.upload_ver, release: req.release };
@@ -275,7 +275,7 @@ impl Coherence for Services {
 
     async fn commit(&self, req: Request<CommitReq>) -> Answer<CommitRep> {
         let req = req.into_inner();
-        self.answer("commit", req.identity(), self.save(req)).await
+        self.answer("commit", req.identity(), Box::pin(self.save(req))).await
     }
 
     async fn read_range(&self, req: Request<ReadRangeReq>) -> Answer<ReadRangeRep> {

@@ -56,7 +56,8 @@ impl Services {
         let mut set = set_attr_from(req.set)?;
         let applied = match set.size.take() {
             Some(size) => {
-                self.server.writer.truncate(caller, op::Truncate { ino, size, set, opened }).await?
+                let truncate = op::Truncate { ino, size, set, opened };
+                Box::pin(self.server.writer.truncate(caller, truncate)).await?
             }
             None => {
                 let mutation =

@@ -55,7 +55,7 @@ impl Services {
             if matches!(kind, from_client::Kind::Renew(_)) {
                 self.server.access.save_lookups();
             }
-            if let Err(error) = self.server.sessions.from_client(sid, epoch, kind) {
+            if let Err(error) = self.server.sessions.handle_message(sid, epoch, kind) {
                 tracing::debug!(session = %sid, %error, "control stream refused");
                 break;
             }

@@ -1,5 +1,4 @@
-//! The name server's part of garbage collection: it frees unlinked inodes, and tells the collector
-//! what holds an object.
+//! The name server's part of garbage collection: the reference counts and holds of objects.
 
 use super::uploads::UploadManager;
 use crate::nameserver::coherence::Coherence;

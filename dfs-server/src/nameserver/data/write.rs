@@ -48,7 +48,7 @@ pub enum FileChange {
     Update(Commit),
     /// Creates the file with its preallocated inode number.
     Create {
-        make: MakeFile,
+        make: Box<MakeFile>,
         /// A previous daemon of the mount created it.
         left_over: bool,
     },
@@ -57,8 +57,8 @@ pub enum FileChange {
 impl FileChange {
     fn commit(&self) -> &Commit {
         match self {
-            FileChange::Update(commit)
-            | FileChange::Create { make: MakeFile { commit, .. }, .. } => commit,
+            FileChange::Update(commit) => commit,
+            FileChange::Create { make, .. } => &make.commit,
         }
     }
 
@@ -210,8 +210,8 @@ impl Writer {
             .ok_or_else(|| FsError::new(Code::Io, "the change returned no attributes"))
     }
 
-    /// Writes a range for a mount, exactly once. The upload and the range token belong to `session`,
-    /// so that the mount's own unsaved data is committed first; the token ends with that session.
+    /// Writes a range for a mount, exactly once. The upload and the range token belong to
+    /// `session`, so the mount's own unsaved data is committed first. The token ends with it.
     pub async fn write_range(
         &self,
         caller: Caller,
@@ -356,7 +356,7 @@ impl Writer {
                 self.mutator.mutate(caller, mutation).await
             }
             FileChange::Create { make, left_over } => {
-                self.mutator.make_received(&caller, grant, make, left_over).await
+                self.mutator.make_received(&caller, grant, *make, left_over).await
             }
         }
     }

@@ -35,7 +35,8 @@ impl Op for BreakLocks {
 
     fn check(&self, _: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         if holders(view, self.ino)?.0.is_empty() {
-            return Err(FsError::new(Code::Invalid, "the file has no persistent lock"));
+            let text = format!("inode {} has no persistent lock", self.ino);
+            return Err(FsError::new(Code::Invalid, text));
         }
         Ok(Verdict::Change(Vec::new()))
     }

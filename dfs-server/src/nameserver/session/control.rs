@@ -133,7 +133,12 @@ impl Sessions {
     }
 
     /// Handles one message of a control stream. An error ends the stream.
-    pub fn from_client(&self, sid: SessionId, epoch: Seq, kind: from_client::Kind) -> Result<()> {
+    pub fn handle_message(
+        &self,
+        sid: SessionId,
+        epoch: Seq,
+        kind: from_client::Kind,
+    ) -> Result<()> {
         let now = self.state.clock.now();
         let inos = |inos: Vec<u64>| inos.into_iter().map(ino_from).collect::<Vec<_>>();
         let versions =

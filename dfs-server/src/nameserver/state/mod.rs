@@ -1,4 +1,4 @@
-//! The state that all parts of the name server share: the state machines, the journal and the stores.
+//! The state that all components share: the state machines, the journal and the stores.
 //!
 //! The state machines of `dfs-core` and the tables that their effects update (`uploads`,
 //! `preallocated`, `replay`, `outbox`) are behind one mutex, which is never held across a wait.
