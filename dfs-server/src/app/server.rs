@@ -173,7 +173,7 @@ fn open_objects(data: &DataDir) -> Result<(ObjectStore, u64)> {
 
 /// Runs `--import` before serving starts.
 async fn take_in(options: &Options, server: &Arc<NameServer>, data: &DataDir) -> Result<()> {
-    Ok(extend_start(import::run(server, data, options.import.as_deref())).await?)
+    Ok(extend_start(Box::pin(import::run(server, data, options.import.as_deref()))).await?)
 }
 
 /// Awaits a step of the start that can take longer than a service manager would wait.

@@ -294,7 +294,8 @@ impl Paths for Services {
             let req = req.into_inner();
             let (user, place) = (self.user(req.user), place_from(req.place)?);
             let mode = req.mode.unwrap_or(DIR_MODE);
-            Ok(node_rep(&place, self.paths.make_dir(&user, &place, mode, req.parents).await?))
+            let made = Box::pin(self.paths.make_dir(&user, &place, mode, req.parents)).await?;
+            Ok(node_rep(&place, made))
         })
         .await
     }
