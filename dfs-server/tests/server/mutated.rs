@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_millis(20);
 /// Messages of one run without `ROUNDS`.
 const ROUNDS: u64 = 500;
 
-/// The panics of all threads in this process.
+/// The panics of all threads in this process. The hook locks it, so no assertion may hold the lock.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 fn number(name: &str) -> Option<u64> {
@@ -161,7 +161,7 @@ impl Duel {
         let mut honest = Client::connect(&self.server, 1).await;
         assert_eq!(honest.lookup("rogue's").await.fail, None);
         assert_eq!(honest.ask_code(CloseReq::default()).await, None);
-        let panics = PANICS.lock().unwrap();
+        let panics = PANICS.lock().unwrap().clone();
         assert!(panics.is_empty(), "the server panicked: {panics:?}");
     }
 }
@@ -199,7 +199,7 @@ fn mutated_messages_never_stop_the_server() {
         // Too many invalid reclaims may have cost it its session.
         rogue.ask_code(ReclaimDoneReq::default()).await;
         assert_eq!(honest.create("after").await.fail, None);
-        let panics = PANICS.lock().unwrap();
+        let panics = PANICS.lock().unwrap().clone();
         assert!(panics.is_empty(), "the server panicked: {panics:?}");
     });
 }
