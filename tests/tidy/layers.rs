@@ -10,6 +10,7 @@ const EVERYWHERE: [&str; 3] = ["clock", "request_memory", "timers"];
 const APART: &[(&str, &str)] = &[
     ("api/grpc", "api::http"),
     ("api/http", "api::grpc"),
+    ("auth", "nameserver"),
     ("auth", "paths"),
     ("storage/objects", "storage::metadata"),
     ("storeserver", "nameserver"),

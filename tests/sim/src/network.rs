@@ -8,7 +8,7 @@ use dfs_client::config::{Dialing, Wire};
 use dfs_proto::link::{Link, Watched};
 use dfs_server::auth::KEEPALIVE;
 use dfs_server::auth::Peer;
-use dfs_server::auth::lasting::Lasting;
+use dfs_server::auth::draining::DrainingStream;
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::net::Ipv4Addr;
@@ -92,7 +92,7 @@ pub async fn serve(routes: Routes) -> turmoil::Result {
     let (accepted, incoming) = mpsc::channel(1);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let connection = Lasting::new(Connection::new(stream, 0.0));
+            let connection = DrainingStream::new(Connection::new(stream, 0.0));
             let connection = Watched::server(connection, None, &Link::default(), KEEPALIVE);
             if accepted.send(Ok::<_, io::Error>(connection)).await.is_err() {
                 return;

@@ -6,7 +6,7 @@ use crate::{disk, machine, network};
 use dfs_core::BootTime;
 use dfs_core::limits::CLOCK_RATE_ERROR_PER_MILLE;
 use dfs_core::time::Timestamp;
-use dfs_server::api::grpc::{Services, Sharing};
+use dfs_server::api::grpc::{ClusterState, Services};
 use dfs_server::clock::{self, SystemClock};
 use dfs_server::gc::Collector;
 use dfs_server::metrics::Metrics;
@@ -55,7 +55,7 @@ pub async fn run(disk: Arc<Disk>, running: Rc<Running>) -> turmoil::Result {
     let server = NameServer::start(store, objects, clock, settings())?;
     running.serves(&server);
     server.remember_delegations(&disk.folder.join("data/delegations"))?;
-    tokio::spawn(server.clone().keep_time());
+    tokio::spawn(server.clone().run_timers());
     let collector = Collector::local(server.clone());
     serve(server, collector, None).await
 }
@@ -85,7 +85,7 @@ pub fn settings() -> Settings {
 pub async fn serve(
     server: Arc<NameServer>,
     collector: Arc<Collector>,
-    sharing: Option<Sharing>,
+    sharing: Option<ClusterState>,
 ) -> turmoil::Result {
     collector.prepare().await?;
     let metrics = Arc::new(Metrics::new());
@@ -94,7 +94,7 @@ pub async fn serve(
     if let Some(sharing) = sharing {
         services = services.with_stores(sharing);
     }
-    tokio::spawn(server.keep_compact());
+    tokio::spawn(server.run_compaction());
     tokio::spawn(collector.run());
     network::serve(services.routes()).await
 }

@@ -2,7 +2,7 @@
 
 use crate::machine;
 use dfs_core::{Code, FsError, Result};
-use dfs_server::coordination::Lead;
+use dfs_server::coordination::LeaderLease;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -46,7 +46,7 @@ impl Coordinator {
         if state.leader.is_some() || state.isolated.contains(machine) {
             return None;
         }
-        state.leader = Some((machine.to_owned(), machine::time() + Lead::SESSION));
+        state.leader = Some((machine.to_owned(), machine::time() + LeaderLease::SESSION));
         state.term += 1;
         Some(Term { coordinator: self.clone(), machine: machine.to_owned(), number: state.term })
     }
@@ -68,6 +68,6 @@ impl Term {
         }
         let is_current = state.term == self.number;
         let session = state.leader.as_mut().filter(|_| is_current);
-        Ok(session.map(|(_, expires)| *expires = machine::time() + Lead::SESSION).is_some())
+        Ok(session.map(|(_, expires)| *expires = machine::time() + LeaderLease::SESSION).is_some())
     }
 }

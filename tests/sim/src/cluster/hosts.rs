@@ -10,16 +10,16 @@ use dfs_core::Code;
 use dfs_proto::call::answer;
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::{DrainReq, StoreInfo};
-use dfs_server::api::grpc::{Sharing, StoreService};
+use dfs_server::api::grpc::{ClusterState, StoreService};
 use dfs_server::clock::{Clock, SystemClock};
 use dfs_server::cluster::{Cluster, Plan, Replicas, storage};
-use dfs_server::coordination::{Lead, Oracle};
+use dfs_server::coordination::{LeaderLease, Oracle};
 use dfs_server::gc::{Collector, QUARANTINE_RETENTION};
-use dfs_server::identity::Witnesses;
+use dfs_server::identity::IdentityRecords;
 use dfs_server::nameserver::{NameServer, Settings};
 use dfs_server::storage::metadata::MemoryStore;
 use dfs_server::storage::objects::Objects;
-use dfs_server::storeserver::{Copies, Keeper, Leaders, Peers, Reporter};
+use dfs_server::storeserver::{FileStore, LeaderDiscovery, Peers, ReplicaIndex, Reporter};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -67,7 +67,7 @@ pub async fn name_server(site: Rc<Site>, name: String) -> turmoil::Result {
 async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
     let clock = Arc::new(SystemClock);
     let leads = move || Box::pin(std::future::ready(term.renew())) as _;
-    let lead = Arc::new(Lead::checked_by(Box::new(leads), clock.clone(), clock.now()));
+    let lead = Arc::new(LeaderLease::checked_by(Box::new(leads), clock.clone(), clock.now()));
     let (watched, its_site, its_name) = (lead.clone(), site.clone(), name.clone());
     tokio::task::spawn_local(async move {
         watched.lost().await;
@@ -77,7 +77,7 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
     std::fs::create_dir_all(&oracle)?;
     let replicas = Replicas::open(site.plan, false, Oracle::Alone(oracle), clock.clone()).await?;
     let local = server::open_objects(&disk)?;
-    let witnesses = Witnesses::new(local.clone(), replicas.oracle().clone());
+    let witnesses = IdentityRecords::new(local.clone(), replicas.oracle().clone());
     let recorded = witnesses.read().await?;
     let database = site.database.borrow().clone();
     let rolled_back = recorded.verify(&*database, None)?;
@@ -86,16 +86,16 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
     let server = NameServer::start_with(database, objects, clock, settings)?;
     site.running.serves(&server);
     server.remember_delegations(&disk.join("data/delegations"))?;
-    tokio::spawn(server.clone().keep_time());
+    tokio::spawn(server.clone().run_timers());
     if let Some(reason) = rolled_back {
-        server.suspend_deletion(&reason).await?;
+        server.history.suspend_deletion(&reason).await?;
     }
     let cluster = Cluster::lead(server.clone(), replicas, address(&name), peers()).await?;
     tokio::spawn(cluster.clone().keep());
     tokio::spawn(cluster.clone().keep_records());
     let storage = storage(&server, Some(&cluster));
     let collector = Collector::new(server.clone(), storage, Some(witnesses), QUARANTINE_RETENTION);
-    server::serve(server, collector, Some(Sharing { cluster, keeper: None, lead: Some(lead) }))
+    server::serve(server, collector, Some(ClusterState { cluster, keeper: None, lead: Some(lead) }))
         .await
 }
 
@@ -103,12 +103,12 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
 pub async fn file_store(site: Rc<Site>, name: String) -> turmoil::Result {
     let disk = site.folder.join(&name);
     let objects = server::open_objects(&disk)?;
-    let copies = Copies::open(&disk.join("data/copies.db"))?;
-    let leaders = Leaders::Listed(NAME_SERVERS.map(address).into());
+    let copies = ReplicaIndex::open(&disk.join("data/copies.db"))?;
+    let leaders = LeaderDiscovery::Listed(NAME_SERVERS.map(address).into());
     let info = StoreInfo { address: address(&name), ..StoreInfo::default() };
     let reporter = Reporter::new(leaders, info, peers());
-    let keeper = Keeper::new(address(&name), objects, copies, reporter, machine::THREADS);
-    keeper.take_stock()?;
+    let keeper = FileStore::new(address(&name), objects, copies, reporter, machine::THREADS);
+    keeper.load_index()?;
     tokio::spawn(keeper.clone().keep_reporting());
     network::serve(StoreService(keeper).routes()).await
 }

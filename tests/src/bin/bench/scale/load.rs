@@ -9,7 +9,7 @@ use dfs_core::attr::{Attr, NewMode};
 use dfs_core::name::Name;
 use dfs_core::seq::Sequencer;
 use dfs_core::time::Timestamp;
-use dfs_server::nameserver::numbers::Numbers;
+use dfs_server::nameserver::committer::numbers::Numbers;
 use dfs_server::nameserver::op::{Create, Mkdir, Op, Txn, root};
 use dfs_server::nameserver::resolve::Context;
 use dfs_server::storage::datadir::DataDir;
