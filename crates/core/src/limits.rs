@@ -220,3 +220,10 @@ pub const TICKET_WAIT_MAX: Duration = Duration::from_secs(20);
 pub const PROTOCOL_MIN: u32 = 1;
 /// Newest protocol number this program speaks.
 pub const PROTOCOL_MAX: u32 = 1;
+
+#[deprecated = "garbage collection counts references and has no sweeps"]
+#[doc(hidden)]
+pub const COLLECT_GAP: Duration = Duration::from_secs(120);
+#[deprecated = "garbage collection counts references and has no sweeps"]
+#[doc(hidden)]
+pub const COLLECT_CANDIDATES: usize = 1_000_000;

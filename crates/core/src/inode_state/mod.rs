@@ -160,6 +160,12 @@ impl InodeState {
         self.lease == Lease::Waiting
     }
 
+    #[deprecated = "use `in_transit`"]
+    #[doc(hidden)]
+    pub fn is_returning(&self) -> bool {
+        matches!(self.lease, Lease::Returning(_))
+    }
+
     /// Whether bytes are unsaved.
     pub fn is_dirty(&self) -> bool {
         self.dirty
