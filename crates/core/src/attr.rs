@@ -157,7 +157,7 @@ pub(crate) mod tests {
 
     /// Default attributes of a file type, for tests to modify.
     pub(crate) fn attr(kind: Kind) -> Attr {
-        let blank = crate::birth::blank(Ino(2), kind, Timestamp::default());
+        let blank = crate::new_inode::blank(Ino(2), kind, Timestamp::default());
         Attr { mode: 0o644, nlink: 1, ..blank }
     }
 }

@@ -37,7 +37,7 @@ pub enum Finding {
 
 /// Judges a stored object. `usage` must have been read before `count`: an upload that is committed
 /// in between is then seen in at least one of them.
-pub fn judge(usage: Usage, count: Option<RefCount>) -> Finding {
+pub fn classify(usage: Usage, count: Option<RefCount>) -> Finding {
     match (usage, count) {
         (Usage::Held, _) | (_, Some(_)) => Finding::Explained,
         (Usage::UploadEnded, None) => Finding::Abandoned,
@@ -105,6 +105,11 @@ impl Suspects {
     }
 }
 
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::classify as judge;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,11 +119,11 @@ mod tests {
 
     #[test]
     fn absence_of_a_record_is_not_evidence() {
-        assert_eq!(judge(Usage::Unknown, None), Finding::Unexplained);
-        assert_eq!(judge(Usage::UploadEnded, None), Finding::Abandoned);
-        assert_eq!(judge(Usage::Held, None), Finding::Explained);
+        assert_eq!(classify(Usage::Unknown, None), Finding::Unexplained);
+        assert_eq!(classify(Usage::UploadEnded, None), Finding::Abandoned);
+        assert_eq!(classify(Usage::Held, None), Finding::Explained);
         let used = Some(RefCount { refs: 1, released_s: 0 });
-        assert_eq!(judge(Usage::UploadEnded, used), Finding::Explained);
+        assert_eq!(classify(Usage::UploadEnded, used), Finding::Explained);
     }
 
     #[test]

@@ -24,42 +24,42 @@ pub enum DirOpen {
 pub struct DirMode {
     handles: u64,
     /// The listing that all handles show; `None` while it is being received.
-    shown: Option<u64>,
+    listing: Option<u64>,
     /// Whether the handles show different listings.
     mixed: bool,
     /// The complete listing that the kernel has cached.
-    kept: Option<u64>,
+    cached: Option<u64>,
 }
 
 impl DirMode {
     /// Opens a handle on `listing`, or on a listing that has not been received yet.
     pub fn open(&mut self, listing: Option<u64>) -> DirOpen {
-        let alike = listing.is_some() && listing == self.shown && !self.mixed;
+        let alike = listing.is_some() && listing == self.listing && !self.mixed;
         if self.handles > 0 && !alike {
             return DirOpen::Plain;
         }
         self.handles += 1;
-        self.shown = listing;
-        if listing.is_some() && self.kept == listing {
+        self.listing = listing;
+        if listing.is_some() && self.cached == listing {
             return DirOpen::Keep;
         }
-        self.kept = None;
+        self.cached = None;
         DirOpen::Fill
     }
 
     /// Records a rewinddir(3) on a caching handle. The handle now shows the current listing, while
     /// the kernel may hold part of an older one.
     pub fn restarted(&mut self) {
-        (self.mixed, self.kept) = (true, None);
+        (self.mixed, self.cached) = (true, None);
     }
 
     /// Records that a caching handle reached the end. `listing` is `Some` if the listing is still
     /// current and the kernel will see its end. Returns false if the kernel must drop its cache.
     pub fn ended(&mut self, listing: Option<u64>) -> bool {
-        let other = self.shown.is_some() && self.shown != listing;
+        let other = self.listing.is_some() && self.listing != listing;
         let listing = listing.filter(|_| !self.mixed && !other);
-        self.kept = listing;
-        self.shown = self.shown.or(listing);
+        self.cached = listing;
+        self.listing = self.listing.or(listing);
         listing.is_some()
     }
 
@@ -71,7 +71,7 @@ impl DirMode {
         assert!(self.handles > 0, "closed a directory that was not open");
         self.handles -= 1;
         if self.handles == 0 {
-            (self.shown, self.mixed) = (None, false);
+            (self.listing, self.mixed) = (None, false);
         }
     }
 
@@ -82,7 +82,7 @@ impl DirMode {
 
     /// Whether there is nothing to remember.
     pub fn is_idle(&self) -> bool {
-        self.handles == 0 && self.kept.is_none()
+        self.handles == 0 && self.cached.is_none()
     }
 }
 

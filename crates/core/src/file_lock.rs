@@ -49,8 +49,8 @@ struct FileLock<T> {
     uid: u32,
     ino: Ino,
     term: Duration,
-    ends: BootTime,
-    keeps: T,
+    expires: BootTime,
+    resource: T,
 }
 
 impl<T> FileLocks<T> {
@@ -67,13 +67,13 @@ impl<T> FileLocks<T> {
         number: u128,
         (uid, ino): (u32, Ino),
         term: Duration,
-        keeps: T,
+        resource: T,
     ) -> Result<Token> {
         if self.locks.len() >= FILE_LOCKS {
             return Err(FsError::new(Code::NoLocks, "too many timed locks are held"));
         }
         let term = term.min(FILE_LOCK_TERM);
-        self.locks.insert(number, FileLock { uid, ino, term, ends: now + term, keeps });
+        self.locks.insert(number, FileLock { uid, ino, term, expires: now + term, resource });
         Ok(Token { start: self.start, number })
     }
 
@@ -84,7 +84,7 @@ impl<T> FileLocks<T> {
         if token.start != self.start {
             return Err(ended("the lock was lost in a server restart"));
         }
-        let lock = self.locks.get_mut(&token.number).filter(|lock| now < lock.ends);
+        let lock = self.locks.get_mut(&token.number).filter(|lock| now < lock.expires);
         let lock = lock.ok_or_else(|| ended("the lock was released or has expired"))?;
         if lock.uid != uid {
             return Err(FsError::new(Code::NotPermitted, "the lock belongs to another user"));
@@ -93,26 +93,27 @@ impl<T> FileLocks<T> {
             let text = format!("the lock belongs to another file, inode {}", lock.ino);
             return Err(FsError::new(Code::Invalid, text));
         }
-        lock.ends = now + lock.term;
-        Ok(&lock.keeps)
+        lock.expires = now + lock.term;
+        Ok(&lock.resource)
     }
 
     /// Releases a lock and returns its resource. Errors: as for [`FileLocks::renew`].
-    pub fn give_back(&mut self, now: BootTime, token: Token, uid: u32) -> Result<T> {
+    pub fn release(&mut self, now: BootTime, token: Token, uid: u32) -> Result<T> {
         self.renew(now, token, uid, None)?;
         let lock = self.locks.remove(&token.number);
-        lock.map(|lock| lock.keeps).ok_or_else(|| FsError::new(Code::Fenced, "the lock has ended"))
+        lock.map(|lock| lock.resource)
+            .ok_or_else(|| FsError::new(Code::Fenced, "the lock has ended"))
     }
 
     /// The term of a lock and its expiry time.
     pub fn term(&self, token: Token) -> Option<(Duration, BootTime)> {
-        self.locks.get(&token.number).map(|lock| (lock.term, lock.ends))
+        self.locks.get(&token.number).map(|lock| (lock.term, lock.expires))
     }
 
     /// Removes the expired locks and returns their resources.
     pub fn ended(&mut self, now: BootTime) -> Vec<T> {
-        let ended = self.locks.extract_if(.., |_, lock| lock.ends <= now);
-        ended.map(|(_, lock)| lock.keeps).collect()
+        let ended = self.locks.extract_if(.., |_, lock| lock.expires <= now);
+        ended.map(|(_, lock)| lock.resource).collect()
     }
 }
 
@@ -153,9 +154,9 @@ mod tests {
         assert_eq!(refused(token, 1, 6), Code::Invalid);
         assert_eq!(refused(Token { start: 2, ..token }, 1, 5), Code::Fenced);
         assert_eq!(refused(Token { number: 8, ..token }, 1, 5), Code::Fenced);
-        assert_eq!(locks.give_back(at(5), token, 2).unwrap_err().code, Code::NotPermitted);
-        locks.give_back(at(5), token, 1).unwrap();
-        assert_eq!(locks.give_back(at(5), token, 1).unwrap_err().code, Code::Fenced);
+        assert_eq!(locks.release(at(5), token, 2).unwrap_err().code, Code::NotPermitted);
+        locks.release(at(5), token, 1).unwrap();
+        assert_eq!(locks.release(at(5), token, 1).unwrap_err().code, Code::Fenced);
     }
 
     #[test]

@@ -6,16 +6,17 @@
 //! executes. Labels such as `S4`, `K10` and `H5` are rows of the state tables in PROTOCOL 9.
 
 pub mod access;
-pub mod ahead;
 pub mod attr;
-pub mod birth;
 pub mod cache;
+pub mod callback;
 pub mod checksum;
 pub mod code;
 pub mod collect;
-pub mod data_folder;
+mod compat;
+pub mod data_dir;
 pub(crate) mod deadlines;
 pub mod dir_mode;
+pub mod early_upload;
 pub mod errno;
 pub mod error;
 pub mod extent;
@@ -24,7 +25,6 @@ pub mod fsck;
 pub mod grant;
 pub mod hex;
 pub mod holder;
-pub mod hub;
 pub mod id;
 pub mod identity;
 pub mod inode_state;
@@ -33,8 +33,10 @@ pub mod lock;
 pub mod mountinfo;
 pub mod name;
 pub mod negotiate;
+pub mod new_inode;
 pub mod open_mode;
 pub mod page;
+pub mod persistent_lock;
 pub mod planted;
 pub mod range;
 pub mod refcount;
@@ -42,7 +44,6 @@ pub mod seq;
 pub mod session;
 pub mod size;
 pub mod source;
-pub mod standing;
 pub mod stores;
 pub mod sync;
 pub mod text;
@@ -51,6 +52,8 @@ pub mod version;
 pub mod xattr;
 
 pub use code::Code;
+#[doc(hidden)]
+pub use compat::*;
 pub use error::{FsError, Result};
 pub use id::{Fence, GrantId, Ino, OpId, RequestId, SessionId};
 pub use seq::Seq;

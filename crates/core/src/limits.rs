@@ -47,11 +47,11 @@ pub const SESSIONS_PER_MEMBER: usize = 1024;
 /// Timeout for the authentication handshake.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Unauthenticated connections are closed after this time.
-pub const STRANGER_MAX: Duration = Duration::from_secs(30);
+pub const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Unauthenticated connections per address.
-pub const STRANGERS_PER_ADDRESS: usize = 32;
+pub const UNAUTHENTICATED_PER_ADDRESS: usize = 32;
 /// Largest message from an unauthenticated peer, in bytes.
-pub const STRANGER_MESSAGE_MAX: usize = 64 * 1024;
+pub const UNAUTHENTICATED_MESSAGE_MAX: usize = 64 * 1024;
 /// Concurrent calls per connection.
 pub const CALLS_PER_CONNECTION: u32 = 256;
 /// Bytes in flight of one call (HTTP/2 flow control).
@@ -66,7 +66,7 @@ pub const GRANTS_PER_SESSION: usize = 262_144;
 /// Unreported local creates plus preallocated inode numbers per session; the oldest are dropped.
 pub const RESERVED_PER_SESSION: usize = 1024;
 /// Inode numbers preallocated per request.
-pub const RESERVED_AT_ONCE: u32 = 128;
+pub const RESERVED_PER_REQUEST: u32 = 128;
 /// Uploads per session that no commit refers to yet.
 pub const UPLOADS_PER_SESSION: usize = 4096;
 /// Objects of old versions that all sessions reclaim after a restart; more are not recorded.
@@ -102,13 +102,13 @@ pub const COMPACT_INLINE: u64 = 64 * 1024;
 /// Stripe unit of new files: no object is longer and none crosses its boundary.
 pub const STRIPE_UNIT: u64 = 4 * 1024 * 1024;
 /// A file written sequentially for this many stripes is uploaded while writing continues.
-pub const AHEAD_STRIPES: u64 = 2;
+pub const EARLY_UPLOAD_STRIPES: u64 = 2;
 /// Stripes of one file that are uploaded at a time before a commit; each is in memory meanwhile.
-pub const AHEAD_AT_ONCE: usize = 4;
+pub const EARLY_UPLOADS_PER_FILE: usize = 4;
 /// The same across all files of a client.
-pub const AHEAD_OF_ALL: usize = 8;
+pub const EARLY_UPLOADS_PER_CLIENT: usize = 8;
 /// Pipelined calls in flight per client: calls that return before the server has replied.
-pub const AHEAD_CALLS: usize = 64;
+pub const PIPELINED_CALLS: usize = 64;
 /// Background commit of dirty data.
 pub const COMMIT_EVERY: Duration = Duration::from_secs(5);
 /// The same for a handle that appends.
@@ -168,7 +168,7 @@ pub const READ_ONCE: usize = 16_384;
 /// Checksums cover this many bytes each, in objects and in cache files.
 pub const CHECKSUM_BLOCK: u64 = 64 * 1024;
 /// Files up to this size in bytes are stored in the kernel's page cache at open.
-pub const PAGES_GIVEN_MAX: u64 = 64 * 1024;
+pub const PAGE_CACHE_PREFILL_MAX: u64 = 64 * 1024;
 /// Files below this size in bytes do not use passthrough, because its cost at open would not be
 /// recovered.
 pub const PASSTHROUGH_MIN: u64 = 1024 * 1024;
@@ -211,9 +211,9 @@ pub const CAPABILITY_TERM: Duration = Duration::from_secs(60);
 /// Capabilities that a client caches; beyond that it requests them again.
 pub const CAPABILITIES_MAX: usize = 4096;
 /// Interval at which a `multiuser` mount presents a user's ticket again, in case it has changed.
-pub const TICKET_SHOWN_EVERY: Duration = Duration::from_secs(60);
+pub const TICKET_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a thread without a ticket maps to `nobody` before the next check.
-pub const TICKET_MISSED_FOR: Duration = Duration::from_secs(1);
+pub const TICKET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the helper program that presents or inspects a ticket.
 pub const TICKET_WAIT_MAX: Duration = Duration::from_secs(20);
 /// Oldest protocol number this program speaks.
@@ -227,3 +227,15 @@ pub const COLLECT_GAP: Duration = Duration::from_secs(120);
 #[deprecated = "garbage collection counts references and has no sweeps"]
 #[doc(hidden)]
 pub const COLLECT_CANDIDATES: usize = 1_000_000;
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::{
+    EARLY_UPLOAD_STRIPES as AHEAD_STRIPES, EARLY_UPLOADS_PER_CLIENT as AHEAD_OF_ALL,
+    EARLY_UPLOADS_PER_FILE as AHEAD_AT_ONCE, PAGE_CACHE_PREFILL_MAX as PAGES_GIVEN_MAX,
+    PIPELINED_CALLS as AHEAD_CALLS, RESERVED_PER_REQUEST as RESERVED_AT_ONCE,
+    TICKET_REFRESH_INTERVAL as TICKET_SHOWN_EVERY, TICKET_RETRY_INTERVAL as TICKET_MISSED_FOR,
+    UNAUTHENTICATED_MESSAGE_MAX as STRANGER_MESSAGE_MAX,
+    UNAUTHENTICATED_PER_ADDRESS as STRANGERS_PER_ADDRESS, UNAUTHENTICATED_TIMEOUT as STRANGER_MAX,
+};

@@ -37,14 +37,14 @@ pub fn demand<R: AsRef<str>, P: AsRef<str>>(required: &[R], present: &[P]) -> Re
         None => Ok(()),
         Some(name) => {
             // The name is untrusted: truncate it and escape control characters.
-            let name: String = name.as_ref().chars().take(NAME_SHOWN).collect();
+            let name: String = name.as_ref().chars().take(NAME_DISPLAY_MAX).collect();
             Err(FsError::new(Code::TooOld, format!("the required feature {name:?} is missing")))
         }
     }
 }
 
 /// Maximum number of characters of a peer's feature name in a message.
-const NAME_SHOWN: usize = 64;
+const NAME_DISPLAY_MAX: usize = 64;
 
 /// Formats a range of protocol versions.
 pub fn numbers(min: u32, max: u32) -> String {

@@ -5,18 +5,18 @@
 //! of its connection. The checks are pure functions of credentials, attributes and ACL.
 
 mod acl;
+mod id_map;
 mod openers;
-mod owners;
 mod privilege;
-mod reach;
-mod speaker;
+mod scope;
+mod trust_level;
 
 pub use acl::{Acl, Entry, Tag};
+pub use id_map::IdMap;
 pub use openers::Openers;
-pub use owners::Owners;
 pub use privilege::{Privilege, Privileges, Realm};
-pub use reach::Reach;
-pub use speaker::Speaker;
+pub use scope::AccessScope;
+pub use trust_level::TrustLevel;
 
 use crate::attr::{Attr, Kind, S_ISVTX};
 
@@ -50,7 +50,7 @@ pub struct Credentials {
     /// Capabilities that override permission checks.
     pub privileges: Privileges,
     /// The access scope.
-    pub reach: Reach,
+    pub reach: AccessScope,
     /// The other users on whose behalf the caller's client acts.
     pub openers: Openers,
 }
@@ -64,7 +64,7 @@ impl Credentials {
             gid,
             groups,
             privileges,
-            reach: Reach::default(),
+            reach: AccessScope::default(),
             openers: Openers::Anybody,
         }
     }
@@ -96,17 +96,17 @@ impl Credentials {
 
     /// Whether the caller has a privilege system-wide.
     pub fn may(&self, privilege: Privilege) -> bool {
-        self.privileges.anywhere(privilege)
+        self.privileges.applies_globally(privilege)
     }
 
     /// Whether the caller has a privilege on an inode.
     pub fn may_to(&self, privilege: Privilege, attr: &Attr) -> bool {
-        self.privileges.on(privilege, attr)
+        self.privileges.applies_to(privilege, attr)
     }
 
     /// Whether the caller owns an inode or has the privilege to act as its owner.
     pub fn owns(&self, attr: &Attr) -> bool {
-        self.uid == attr.uid || self.privileges.own(attr)
+        self.uid == attr.uid || self.privileges.applies_as_owner(attr)
     }
 
     /// Whether set-group-id stays on an inode that the caller changes: it is in the group or
@@ -172,6 +172,11 @@ pub fn may_remove_entry(who: &Credentials, dir: &Attr, child: &Attr) -> bool {
     let privileged = who.may_to(Privilege::Owner, child);
     dir.mode & S_ISVTX == 0 || privileged || who.uid == dir.uid || who.uid == child.uid
 }
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::{AccessScope as Reach, IdMap as Owners, TrustLevel as Speaker};
 
 #[cfg(test)]
 mod tests {

@@ -61,16 +61,16 @@ pub struct Realm {
 }
 
 impl Realm {
-    fn knows_user(&self, uid: u32) -> bool {
-        knows(&self.uids, uid)
+    fn maps_user(&self, uid: u32) -> bool {
+        maps(&self.uids, uid)
     }
 
-    fn knows_group(&self, gid: u32) -> bool {
-        knows(&self.gids, gid)
+    fn maps_group(&self, gid: u32) -> bool {
+        maps(&self.gids, gid)
     }
 }
 
-fn knows(ranges: &[Range], id: u32) -> bool {
+fn maps(ranges: &[Range], id: u32) -> bool {
     ranges.iter().any(|range| range.covers(Range::of_len(id.into(), 1)))
 }
 
@@ -120,20 +120,20 @@ impl Privileges {
     }
 
     /// Whether `privilege` applies system-wide.
-    pub(super) fn anywhere(&self, privilege: Privilege) -> bool {
+    pub(super) fn applies_globally(&self, privilege: Privilege) -> bool {
         self.has(privilege) && self.realm.is_none()
     }
 
     /// Whether `privilege` applies to an inode. The namespace must map both its owner and group.
-    pub(super) fn on(&self, privilege: Privilege, attr: &Attr) -> bool {
-        let known = |realm: &Realm| realm.knows_user(attr.uid) && realm.knows_group(attr.gid);
+    pub(super) fn applies_to(&self, privilege: Privilege, attr: &Attr) -> bool {
+        let known = |realm: &Realm| realm.maps_user(attr.uid) && realm.maps_group(attr.gid);
         self.has(privilege) && self.realm.as_ref().is_none_or(known)
     }
 
     /// Whether the caller counts as owner: here the group does not matter (Linux
     /// `inode_owner_or_capable`).
-    pub(super) fn own(&self, attr: &Attr) -> bool {
-        let known = |realm: &Realm| realm.knows_user(attr.uid);
+    pub(super) fn applies_as_owner(&self, attr: &Attr) -> bool {
+        let known = |realm: &Realm| realm.maps_user(attr.uid);
         self.has(Privilege::Owner) && self.realm.as_ref().is_none_or(known)
     }
 }
@@ -148,9 +148,9 @@ mod tests {
     fn privileges_of_users_are_all_or_none() {
         let root = Privileges::of_user(0);
         for privilege in Privilege::ALL {
-            assert!(root.anywhere(privilege));
-            assert!(!Privileges::of_user(1).anywhere(privilege));
-            assert!(!root.clone().without(privilege).anywhere(privilege));
+            assert!(root.applies_globally(privilege));
+            assert!(!Privileges::of_user(1).applies_globally(privilege));
+            assert!(!root.clone().without(privilege).applies_globally(privilege));
             assert_eq!(
                 Privileges::of_capabilities(1 << privilege as u64).capabilities(),
                 privilege.bit()
@@ -173,9 +173,9 @@ mod tests {
             (0, 0, false, false),
         ] {
             (file.uid, file.gid) = (uid, gid);
-            assert_eq!(inside.on(Privilege::Override, &file), on, "{uid}:{gid}");
-            assert_eq!(inside.own(&file), own, "{uid}:{gid}");
+            assert_eq!(inside.applies_to(Privilege::Override, &file), on, "{uid}:{gid}");
+            assert_eq!(inside.applies_as_owner(&file), own, "{uid}:{gid}");
         }
-        assert!(!inside.anywhere(Privilege::MakeDevice));
+        assert!(!inside.applies_globally(Privilege::MakeDevice));
     }
 }

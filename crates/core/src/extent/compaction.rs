@@ -3,7 +3,7 @@
 //! The copy holds the selected extents back to back, so holes take no space. A stripe is rewritten
 //! only when the benefit is proportional to the bytes copied.
 
-use super::alike::{prefix, suffix};
+use super::compare::{prefix, suffix};
 use super::{Extent, ObjectName, Source, overlay, plan};
 use crate::limits::{CHECKSUM_BLOCK, COMPACT_EXTENTS, COMPACT_INLINE};
 use crate::range::Range;

@@ -3,8 +3,8 @@
 //! A file is a sorted list of disjoint extents, grouped by stripe. Gaps between extents are holes.
 //! Maps are immutable values: every function here returns a new map.
 
-mod alike;
 pub mod compaction;
+mod compare;
 mod map;
 mod patch;
 mod read;

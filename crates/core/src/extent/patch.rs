@@ -1,6 +1,6 @@
 //! The difference between two states of a stripe.
 
-use super::alike::{prefix, suffix};
+use super::compare::{prefix, suffix};
 use super::map::{keep, merge};
 use super::{Extent, Source};
 use crate::range::Range;

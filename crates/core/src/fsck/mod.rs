@@ -1,7 +1,7 @@
 //! Consistency checks on the stored namespace, without any I/O.
 //!
 //! The caller feeds [`Tree`] every row of one snapshot, inodes first, and receives a list of
-//! [`Damage`]. The check needs about 80 bytes per inode.
+//! [`Inconsistency`]. The check needs about 80 bytes per inode.
 
 use crate::attr::{Attr, Kind};
 use crate::extent::{self, Extent, ObjectName, Source};
@@ -12,7 +12,7 @@ use std::fmt;
 
 /// One inconsistency.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Damage {
+pub enum Inconsistency {
     /// A directory entry refers to an inode that does not exist.
     Nowhere {
         /// The directory.
@@ -111,53 +111,53 @@ pub enum Damage {
     },
 }
 
-impl Damage {
+impl Inconsistency {
     /// The affected inode.
     pub fn ino(&self) -> Ino {
         match self {
-            Damage::Nowhere { ino, .. }
-            | Damage::Adrift { ino, .. }
-            | Damage::Kind { ino, .. }
-            | Damage::Links { ino, .. }
-            | Damage::Unnamed { ino, .. }
-            | Damage::Removed { ino }
-            | Damage::Extents { ino, .. }
-            | Damage::Content { ino, .. } => *ino,
-            Damage::Entries { dir, .. }
-            | Damage::Parent { dir, .. }
-            | Damage::Names { dir }
-            | Damage::Circle { dir } => *dir,
+            Inconsistency::Nowhere { ino, .. }
+            | Inconsistency::Adrift { ino, .. }
+            | Inconsistency::Kind { ino, .. }
+            | Inconsistency::Links { ino, .. }
+            | Inconsistency::Unnamed { ino, .. }
+            | Inconsistency::Removed { ino }
+            | Inconsistency::Extents { ino, .. }
+            | Inconsistency::Content { ino, .. } => *ino,
+            Inconsistency::Entries { dir, .. }
+            | Inconsistency::Parent { dir, .. }
+            | Inconsistency::Names { dir }
+            | Inconsistency::Circle { dir } => *dir,
         }
     }
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for Inconsistency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Damage::Nowhere { name, ino, .. } => {
+            Inconsistency::Nowhere { name, ino, .. } => {
                 write!(f, "entry {name} refers to inode {ino}, which does not exist")
             }
-            Damage::Adrift { dir, name, .. } => {
+            Inconsistency::Adrift { dir, name, .. } => {
                 write!(f, "its entry {name} is in directory {dir}, which does not exist")
             }
-            Damage::Kind { name, .. } => write!(f, "entry {name} has the wrong file type"),
-            Damage::Links { said, found, .. } => {
+            Inconsistency::Kind { name, .. } => write!(f, "entry {name} has the wrong file type"),
+            Inconsistency::Links { said, found, .. } => {
                 write!(f, "link count is {said}, expected {found}")
             }
-            Damage::Entries { said, found, .. } => {
+            Inconsistency::Entries { said, found, .. } => {
                 write!(f, "entry count is {said}, expected {found}")
             }
-            Damage::Parent { said, found, .. } => {
+            Inconsistency::Parent { said, found, .. } => {
                 write!(f, "parent directory is {said}, expected {found}")
             }
-            Damage::Names { .. } => f.write_str("a directory with more than one name"),
-            Damage::Unnamed { .. } => f.write_str("no directory entry refers to it"),
-            Damage::Circle { .. } => f.write_str("part of a directory cycle"),
-            Damage::Removed { .. } => f.write_str("removed, and its space was not freed"),
-            Damage::Extents { range, what, .. } => {
+            Inconsistency::Names { .. } => f.write_str("a directory with more than one name"),
+            Inconsistency::Unnamed { .. } => f.write_str("no directory entry refers to it"),
+            Inconsistency::Circle { .. } => f.write_str("part of a directory cycle"),
+            Inconsistency::Removed { .. } => f.write_str("removed, and its space was not freed"),
+            Inconsistency::Extents { range, what, .. } => {
                 write!(f, "bytes {} to {}: {what}", range.start, range.end)
             }
-            Damage::Content { range, object: ObjectName { ino, born, n }, what, .. } => {
+            Inconsistency::Content { range, object: ObjectName { ino, born, n }, what, .. } => {
                 let Range { start, end } = range;
                 write!(f, "bytes {start} to {end} are lost: object {ino}.{born}.{n} {what}")
             }
@@ -167,7 +167,7 @@ impl fmt::Display for Damage {
 
 /// A range of a file that is stored in an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Use {
+pub struct ObjectUse {
     /// The object.
     pub object: ObjectName,
     /// The file.
@@ -178,16 +178,16 @@ pub struct Use {
     pub range: Range,
 }
 
-impl Use {
+impl ObjectUse {
     /// The damage to the file if the range `bad` of the object is unreadable.
-    pub fn hurt_by(&self, bad: Range, what: &'static str) -> Option<Damage> {
+    pub fn affected_by(&self, bad: Range, what: &'static str) -> Option<Inconsistency> {
         let used = Range::of_len(self.offset, self.range.len()).intersect(bad);
         if used.is_empty() {
             return None;
         }
         let range = Range::of_len(self.range.start + (used.start - self.offset), used.len());
-        let Use { object, ino, .. } = *self;
-        Some(Damage::Content { ino, range, object, what })
+        let ObjectUse { object, ino, .. } = *self;
+        Some(Inconsistency::Content { ino, range, object, what })
     }
 }
 
@@ -204,20 +204,20 @@ struct Node {
     parent: Ino,
     /// Number of entries that refer to it, and the directory of the last one.
     names: u32,
-    above: Ino,
+    linked_from: Ino,
     /// Number of entries in it, and how many of them are directories.
     entries: u64,
     dirs: u32,
     /// State of the cycle search.
-    way: Way,
+    visit: VisitState,
 }
 
 /// State of a directory in the cycle search: unvisited, on the current path, or finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    Unknown,
-    Here,
-    Known,
+enum VisitState {
+    Unvisited,
+    OnPath,
+    Finished,
 }
 
 /// Accumulates the rows of a snapshot and checks them against each other.
@@ -225,19 +225,19 @@ enum Way {
 pub struct Tree {
     nodes: Vec<Node>,
     is_sorted: bool,
-    damages: Vec<Damage>,
-    uses: Vec<Use>,
+    damages: Vec<Inconsistency>,
+    uses: Vec<ObjectUse>,
 }
 
 /// The result of a check.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct CheckOutcome {
     /// The inconsistencies found.
-    pub damages: Vec<Damage>,
+    pub damages: Vec<Inconsistency>,
     /// Unlinked inodes, which are freed once no client has them open.
     pub removed: Vec<Ino>,
     /// The object ranges that files refer to, sorted by object.
-    pub uses: Vec<Use>,
+    pub uses: Vec<ObjectUse>,
     /// Number of inodes.
     pub inodes: u64,
 }
@@ -255,10 +255,10 @@ impl Tree {
             unit,
             parent: attr.parent,
             names: 0,
-            above: Ino(0),
+            linked_from: Ino(0),
             entries: 0,
             dirs: 0,
-            way: Way::Unknown,
+            visit: VisitState::Unvisited,
         });
     }
 
@@ -278,17 +278,17 @@ impl Tree {
             self.nodes[above].dirs += u32::from(kind == Kind::Directory);
         }
         if above.is_none() {
-            self.damages.push(Damage::Adrift { dir, name, ino });
+            self.damages.push(Inconsistency::Adrift { dir, name, ino });
             return;
         }
         let Some(at) = self.find(ino) else {
-            self.damages.push(Damage::Nowhere { dir, name, ino });
+            self.damages.push(Inconsistency::Nowhere { dir, name, ino });
             return;
         };
         let node = &mut self.nodes[at];
-        (node.names, node.above) = (node.names + 1, dir);
+        (node.names, node.linked_from) = (node.names + 1, dir);
         if node.kind != kind {
-            self.damages.push(Damage::Kind { dir, name, ino });
+            self.damages.push(Inconsistency::Kind { dir, name, ino });
         }
     }
 
@@ -314,17 +314,17 @@ impl Tree {
             Some(file) if all.end > file.size => Some("stored past the end of the file"),
             Some(_) => None,
         };
-        self.damages.extend(what.map(|what| Damage::Extents { ino, range: all, what }));
+        self.damages.extend(what.map(|what| Inconsistency::Extents { ino, range: all, what }));
         self.uses.extend(extents.iter().filter_map(|extent| match extent.source {
             Source::Object(object, offset) => {
-                Some(Use { object, ino, offset, range: extent.range })
+                Some(ObjectUse { object, ino, offset, range: extent.range })
             }
             Source::Inline(_) | Source::Hole => None,
         }));
     }
 
     /// Completes the check after all rows were added.
-    pub fn finish(mut self) -> Checked {
+    pub fn finish(mut self) -> CheckOutcome {
         // The nodes are in order from here on.
         self.find(Ino::ROOT);
         let mut removed = Vec::new();
@@ -333,44 +333,44 @@ impl Tree {
             if is_removed && node.entries == 0 {
                 removed.push(node.ino);
             } else if node.ino != Ino::ROOT && node.names == 0 {
-                self.damages.push(Damage::Unnamed { ino: node.ino, said: node.links });
+                self.damages.push(Inconsistency::Unnamed { ino: node.ino, said: node.links });
             }
             if node.kind == Kind::File && node.unseen_blocks > 0 {
                 let (range, what) = (Range::new(0, node.size), "a stripe is missing or corrupt");
-                self.damages.push(Damage::Extents { ino: node.ino, range, what });
+                self.damages.push(Inconsistency::Extents { ino: node.ino, range, what });
             }
             self.damages.extend(node.miscounted().into_iter().flatten());
         }
         for at in 0..self.nodes.len() {
-            self.look_for_circle(at);
+            self.find_cycle(at);
         }
         self.uses.sort_unstable();
         let inodes = self.nodes.len() as u64;
-        Checked { damages: self.damages, removed, uses: self.uses, inodes }
+        CheckOutcome { damages: self.damages, removed, uses: self.uses, inodes }
     }
 
     /// Walks up from a directory until it reaches a visited one or the top.
-    fn look_for_circle(&mut self, from: usize) {
+    fn find_cycle(&mut self, from: usize) {
         let (mut way, mut next) = (Vec::new(), Some(from));
-        while let Some(at) = next.filter(|at| self.nodes[*at].way == Way::Unknown) {
-            let Node { ino, kind, names, above, .. } = self.nodes[at];
+        while let Some(at) = next.filter(|at| self.nodes[*at].visit == VisitState::Unvisited) {
+            let Node { ino, kind, names, linked_from, .. } = self.nodes[at];
             if kind != Kind::Directory {
                 return;
             }
-            self.nodes[at].way = Way::Here;
+            self.nodes[at].visit = VisitState::OnPath;
             way.push(at);
-            next = if ino == Ino::ROOT || names == 0 { None } else { self.find(above) };
+            next = if ino == Ino::ROOT || names == 0 { None } else { self.find(linked_from) };
         }
-        if let Some(at) = next.filter(|at| self.nodes[*at].way == Way::Here) {
-            self.damages.push(Damage::Circle { dir: self.nodes[at].ino });
+        if let Some(at) = next.filter(|at| self.nodes[*at].visit == VisitState::OnPath) {
+            self.damages.push(Inconsistency::Circle { dir: self.nodes[at].ino });
         }
-        way.into_iter().for_each(|at| self.nodes[at].way = Way::Known);
+        way.into_iter().for_each(|at| self.nodes[at].visit = VisitState::Finished);
     }
 }
 
 impl Node {
     /// The recorded counts and parent that do not match the entries found.
-    fn miscounted(&self) -> [Option<Damage>; 4] {
+    fn miscounted(&self) -> [Option<Inconsistency>; 4] {
         let (ino, dir, said) = (self.ino, self.ino, self.links);
         let is_dir = self.kind == Kind::Directory;
         let found = match is_dir {
@@ -380,15 +380,21 @@ impl Node {
             false if self.names == 0 => self.links,
             false => self.names,
         };
-        let links = (said != found).then_some(Damage::Links { ino, said, found });
+        let links = (said != found).then_some(Inconsistency::Links { ino, said, found });
         let (said, found) = (self.size, self.entries);
-        let entries = (is_dir && said != found).then_some(Damage::Entries { dir, said, found });
-        let (said, found) = (self.parent, self.above);
+        let entries =
+            (is_dir && said != found).then_some(Inconsistency::Entries { dir, said, found });
+        let (said, found) = (self.parent, self.linked_from);
         let moved = is_dir && self.names == 1 && said != found;
-        let names = (is_dir && self.names > 1).then_some(Damage::Names { dir });
-        [links, entries, moved.then_some(Damage::Parent { dir, said, found }), names]
+        let names = (is_dir && self.names > 1).then_some(Inconsistency::Names { dir });
+        [links, entries, moved.then_some(Inconsistency::Parent { dir, said, found }), names]
     }
 }
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::{CheckOutcome as Checked, Inconsistency as Damage, ObjectUse as Use};
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 use super::*;
-use crate::birth;
 use crate::limits::STRIPE_UNIT;
+use crate::new_inode;
 use crate::time::Timestamp;
 
 const ROOT: Ino = Ino::ROOT;
@@ -18,7 +18,7 @@ struct Rows {
 impl Rows {
     fn new() -> Rows {
         let node = |ino, kind, nlink, size, parent| {
-            let attr = birth::blank(ino, kind, Timestamp::default());
+            let attr = new_inode::blank(ino, kind, Timestamp::default());
             Attr { nlink, size, parent, ..attr }
         };
         Rows {
@@ -36,7 +36,7 @@ impl Rows {
         }
     }
 
-    fn checked(&self) -> Checked {
+    fn checked(&self) -> CheckOutcome {
         let mut tree = Tree::default();
         self.inodes.iter().for_each(|attr| tree.inode(attr, STRIPE_UNIT));
         for (dir, name, ino, kind) in &self.names {
@@ -52,7 +52,7 @@ fn in_object(start: u64, end: u64) -> Extent {
 }
 
 /// The damage found after applying `change` to the rows.
-fn damages(change: impl FnOnce(&mut Rows)) -> Vec<Damage> {
+fn damages(change: impl FnOnce(&mut Rows)) -> Vec<Inconsistency> {
     let mut rows = Rows::new();
     change(&mut rows);
     rows.checked().damages
@@ -61,11 +61,11 @@ fn damages(change: impl FnOnce(&mut Rows)) -> Vec<Damage> {
 #[test]
 fn fsck_of_an_intact_tree_finds_nothing() {
     let mut rows = Rows::new();
-    let gone = Attr { nlink: 0, ..birth::blank(Ino(7), Kind::File, Timestamp::default()) };
+    let gone = Attr { nlink: 0, ..new_inode::blank(Ino(7), Kind::File, Timestamp::default()) };
     rows.inodes.push(gone);
     let range = Range::new(0, 10);
-    let uses = vec![Use { object: OBJECT, ino: FILE, offset: 0, range }];
-    let whole = Checked { damages: vec![], removed: vec![Ino(7)], uses, inodes: 4 };
+    let uses = vec![ObjectUse { object: OBJECT, ino: FILE, offset: 0, range }];
+    let whole = CheckOutcome { damages: vec![], removed: vec![Ino(7)], uses, inodes: 4 };
     assert_eq!(rows.checked(), whole);
 }
 
@@ -73,54 +73,54 @@ fn fsck_of_an_intact_tree_finds_nothing() {
 fn fsck_finds_invalid_entries_and_names() {
     let name = |name: &str| Name::new(name.as_bytes()).unwrap();
     let nowhere = damages(|rows| rows.names[1].2 = Ino(99));
-    let lost = Damage::Nowhere { dir: ROOT, name: name("a"), ino: Ino(99) };
-    assert_eq!(nowhere, [lost, Damage::Links { ino: FILE, said: 2, found: 1 }]);
+    let lost = Inconsistency::Nowhere { dir: ROOT, name: name("a"), ino: Ino(99) };
+    assert_eq!(nowhere, [lost, Inconsistency::Links { ino: FILE, said: 2, found: 1 }]);
     let kind = damages(|rows| rows.names[2].3 = Kind::Fifo);
-    assert_eq!(kind, [Damage::Kind { dir: DIR, name: name("b"), ino: FILE }]);
+    assert_eq!(kind, [Inconsistency::Kind { dir: DIR, name: name("b"), ino: FILE }]);
     let unnamed = damages(|rows| {
         rows.names.truncate(1);
         (rows.inodes[0].size, rows.inodes[1].size) = (1, 0);
     });
-    assert_eq!(unnamed, [Damage::Unnamed { ino: FILE, said: 2 }]);
+    assert_eq!(unnamed, [Inconsistency::Unnamed { ino: FILE, said: 2 }]);
     let no_dir = damages(|rows| {
         rows.inodes.remove(1);
         rows.names.remove(1);
         (rows.inodes[0].size, rows.inodes[0].nlink) = (1, 3);
     });
-    let lost = Damage::Nowhere { dir: ROOT, name: name("dir"), ino: DIR };
-    let adrift = Damage::Adrift { dir: DIR, name: name("b"), ino: FILE };
-    assert_eq!(no_dir, [lost, adrift, Damage::Unnamed { ino: FILE, said: 2 }]);
+    let lost = Inconsistency::Nowhere { dir: ROOT, name: name("dir"), ino: DIR };
+    let adrift = Inconsistency::Adrift { dir: DIR, name: name("b"), ino: FILE };
+    assert_eq!(no_dir, [lost, adrift, Inconsistency::Unnamed { ino: FILE, said: 2 }]);
 }
 
 #[test]
 fn fsck_finds_wrong_counts_and_parents() {
     let links = damages(|rows| rows.inodes[2].nlink = 5);
-    assert_eq!(links, [Damage::Links { ino: FILE, said: 5, found: 2 }]);
+    assert_eq!(links, [Inconsistency::Links { ino: FILE, said: 5, found: 2 }]);
     let removed = damages(|rows| rows.inodes[2].nlink = 0);
-    assert_eq!(removed, [Damage::Links { ino: FILE, said: 0, found: 2 }]);
+    assert_eq!(removed, [Inconsistency::Links { ino: FILE, said: 0, found: 2 }]);
     let links = damages(|rows| rows.inodes[0].nlink = 2);
-    assert_eq!(links, [Damage::Links { ino: ROOT, said: 2, found: 3 }]);
+    assert_eq!(links, [Inconsistency::Links { ino: ROOT, said: 2, found: 3 }]);
     let entries = damages(|rows| rows.inodes[1].size = 7);
-    assert_eq!(entries, [Damage::Entries { dir: DIR, said: 7, found: 1 }]);
+    assert_eq!(entries, [Inconsistency::Entries { dir: DIR, said: 7, found: 1 }]);
     let parent = damages(|rows| rows.inodes[1].parent = FILE);
-    assert_eq!(parent, [Damage::Parent { dir: DIR, said: FILE, found: ROOT }]);
+    assert_eq!(parent, [Inconsistency::Parent { dir: DIR, said: FILE, found: ROOT }]);
     let names = damages(|rows| {
         rows.names.push((ROOT, "again", DIR, Kind::Directory));
         (rows.inodes[0].size, rows.inodes[0].nlink) = (3, 4);
     });
-    assert_eq!(names, [Damage::Names { dir: DIR }]);
+    assert_eq!(names, [Inconsistency::Names { dir: DIR }]);
 }
 
 #[test]
 fn fsck_finds_directory_cycles() {
     let circle = damages(|rows| {
         for (ino, above) in [(4, 5), (5, 6), (6, 4)] {
-            let blank = birth::blank(Ino(ino), Kind::Directory, Timestamp::default());
+            let blank = new_inode::blank(Ino(ino), Kind::Directory, Timestamp::default());
             rows.inodes.push(Attr { nlink: 3, size: 1, parent: Ino(above), ..blank });
             rows.names.push((Ino(above), "x", Ino(ino), Kind::Directory));
         }
     });
-    assert_eq!(circle, [Damage::Circle { dir: Ino(4) }]);
+    assert_eq!(circle, [Inconsistency::Circle { dir: Ino(4) }]);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn fsck_finds_invalid_extents() {
         let found = damages(|rows| rows.stripes = vec![(ino, index, extents.to_vec())]);
         match &found[..] {
             [] => "",
-            [Damage::Extents { what, .. }] => what,
+            [Inconsistency::Extents { what, .. }] => what,
             other => panic!("{other:?}"),
         }
     };
@@ -145,10 +145,12 @@ fn fsck_finds_invalid_extents() {
 
 #[test]
 fn corrupt_object_range_maps_to_the_file_range() {
-    let used = Use { object: OBJECT, ino: FILE, offset: 100, range: Range::new(1000, 1050) };
-    let hurt = |start, end| match used.hurt_by(Range::new(start, end), "is bad") {
+    let used = ObjectUse { object: OBJECT, ino: FILE, offset: 100, range: Range::new(1000, 1050) };
+    let hurt = |start, end| match used.affected_by(Range::new(start, end), "is bad") {
         None => None,
-        Some(Damage::Content { ino: FILE, range, object: OBJECT, what: "is bad" }) => Some(range),
+        Some(Inconsistency::Content { ino: FILE, range, object: OBJECT, what: "is bad" }) => {
+            Some(range)
+        }
         Some(other) => panic!("{other:?}"),
     };
     assert_eq!(hurt(0, 100), None);
@@ -164,5 +166,5 @@ fn fsck_finds_a_file_that_has_lost_a_stripe() {
         rows.inodes[2].blocks = 1;
         rows.stripes.clear();
     });
-    assert!(matches!(lost[..], [Damage::Extents { ino: FILE, .. }]), "{lost:?}");
+    assert!(matches!(lost[..], [Inconsistency::Extents { ino: FILE, .. }]), "{lost:?}");
 }

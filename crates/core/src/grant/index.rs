@@ -17,7 +17,7 @@ enum Member {
 pub(super) struct Index {
     grants: BTreeMap<GrantId, Ino>,
     waiters: BTreeMap<RequestId, (SessionId, Ino)>,
-    of_session: BTreeSet<(SessionId, Ino, Member)>,
+    by_session: BTreeSet<(SessionId, Ino, Member)>,
     counts: BTreeMap<SessionId, usize>,
 }
 
@@ -33,7 +33,7 @@ impl Index {
     /// The inodes on which a session holds or waits for a grant, in order.
     pub(super) fn inos_of(&self, session: SessionId) -> Vec<Ino> {
         let first = (session, Ino(0), Member::Grant(GrantId(0)));
-        let members = self.of_session.range(first..).take_while(|member| member.0 == session);
+        let members = self.by_session.range(first..).take_while(|member| member.0 == session);
         let mut inos: Vec<Ino> = members.map(|&(_, ino, _)| ino).collect();
         inos.dedup();
         inos
@@ -44,20 +44,20 @@ impl Index {
         self.counts.get(&session).copied().unwrap_or(0)
     }
 
-    pub(super) fn waits(&mut self, session: SessionId, ino: Ino, req: RequestId) {
+    pub(super) fn add_waiter(&mut self, session: SessionId, ino: Ino, req: RequestId) {
         self.waiters.insert(req, (session, ino));
         self.add((session, ino, Member::Waiter(req)));
     }
 
-    pub(super) fn note(&mut self, effects: &[Effect]) {
+    pub(super) fn apply(&mut self, effects: &[Effect]) {
         for effect in effects {
             match *effect {
                 Effect::Granted { req, grant, .. } => {
-                    self.answered(req);
-                    self.began(grant.session, grant.ino, grant.id);
+                    self.remove_waiter(req);
+                    self.add_grant(grant.session, grant.ino, grant.id);
                 }
-                Effect::Denied { req, .. } => self.answered(req),
-                Effect::Reclaimed { grant } => self.began(grant.session, grant.ino, grant.id),
+                Effect::Denied { req, .. } => self.remove_waiter(req),
+                Effect::Reclaimed { grant } => self.add_grant(grant.session, grant.ino, grant.id),
                 Effect::Revoked { session, ino, id, .. }
                 | Effect::Dropped { session, ino, id, .. } => {
                     self.grants.remove(&id);
@@ -68,19 +68,19 @@ impl Index {
         }
     }
 
-    fn began(&mut self, session: SessionId, ino: Ino, id: GrantId) {
+    fn add_grant(&mut self, session: SessionId, ino: Ino, id: GrantId) {
         self.grants.insert(id, ino);
         self.add((session, ino, Member::Grant(id)));
     }
 
     fn add(&mut self, member: (SessionId, Ino, Member)) {
-        if self.of_session.insert(member) {
+        if self.by_session.insert(member) {
             *self.counts.entry(member.0).or_default() += 1;
         }
     }
 
     fn remove(&mut self, member: (SessionId, Ino, Member)) {
-        if !self.of_session.remove(&member) {
+        if !self.by_session.remove(&member) {
             return;
         }
         let left = self.count(member.0) - 1;
@@ -90,7 +90,7 @@ impl Index {
         }
     }
 
-    fn answered(&mut self, req: RequestId) {
+    fn remove_waiter(&mut self, req: RequestId) {
         if let Some((session, ino)) = self.waiters.remove(&req) {
             self.remove((session, ino, Member::Waiter(req)));
         }

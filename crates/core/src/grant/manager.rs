@@ -14,12 +14,12 @@ pub(super) struct Step<'a> {
     pub(super) now: BootTime,
     pub(super) seq: &'a mut Sequencer,
     /// Sessions that have lapsed but not ended.
-    pub(super) away: &'a BTreeSet<SessionId>,
+    pub(super) lapsed: &'a BTreeSet<SessionId>,
     pub(super) out: &'a mut Vec<Effect>,
 }
 
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct HeldGrant {
     pub(super) grant: Grant,
     pub(super) state: State,
     /// Number of commits in flight under the grant.
@@ -32,7 +32,7 @@ pub(super) struct Held {
 /// waiting request; no waiting request could be granted.
 #[derive(Debug, Default)]
 pub(super) struct Manager {
-    pub(super) grants: BTreeMap<GrantId, Held>,
+    pub(super) grants: BTreeMap<GrantId, HeldGrant>,
     /// In order of arrival. Contains no request of a lapsed session.
     pub(super) queue: VecDeque<Request>,
 }
@@ -137,7 +137,8 @@ impl Manager {
             true => grant,
             false => Grant { min_until: step.now + min_hold, ..grant },
         };
-        self.grants.insert(id, Held { grant, state: State::Held, commits: 0, released: false });
+        self.grants
+            .insert(id, HeldGrant { grant, state: State::Held, commits: 0, released: false });
         step.out.push(Effect::Reclaimed { grant });
         self.settle(step);
         true
@@ -169,7 +170,7 @@ impl Manager {
     }
 
     /// Removes the grants and requests of an ended session (K13).
-    pub(super) fn gone(&mut self, session: SessionId, step: &mut Step) {
+    pub(super) fn remove_session(&mut self, session: SessionId, step: &mut Step) {
         self.drop_waiters(session, step);
         let of_session = self.grants.values().filter(|held| held.grant.session == session);
         for grant in of_session.map(|held| held.grant).collect::<Vec<_>>() {
@@ -288,7 +289,7 @@ impl Manager {
             self.replace_reads(grant, step);
         }
         self.grants
-            .insert(grant.id, Held { grant, state: State::Held, commits: 0, released: false });
+            .insert(grant.id, HeldGrant { grant, state: State::Held, commits: 0, released: false });
         step.out.push(Effect::Granted { req: request.req, grant, fresh: true });
     }
 
@@ -339,7 +340,7 @@ impl Manager {
         session: SessionId,
         mode: Mode,
         range: Range,
-    ) -> impl Iterator<Item = &Held> {
+    ) -> impl Iterator<Item = &HeldGrant> {
         self.grants.values().filter(move |held| held.grant.forbids(session, mode, range))
     }
 

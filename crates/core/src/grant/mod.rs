@@ -55,7 +55,7 @@ pub struct GrantTable {
     managers: BTreeMap<Ino, Manager>,
     index: Index,
     /// Sessions that have lapsed but not ended.
-    away: BTreeSet<SessionId>,
+    lapsed: BTreeSet<SessionId>,
     deadlines: Deadlines<Ino>,
 }
 
@@ -70,17 +70,19 @@ impl GrantTable {
     pub fn step(&mut self, now: BootTime, event: Event, seq: &mut Sequencer) -> Vec<Effect> {
         let mut out = Vec::new();
         while let Some(ino) = self.deadlines.pop_due(now) {
-            self.on(ino, now, seq, &mut out, |manager, step| manager.tick(step));
+            self.with_manager(ino, now, seq, &mut out, |manager, step| manager.tick(step));
         }
         match event {
             Event::Request(request) => self.request(request, now, seq, &mut out),
             Event::Cancel { req } => {
                 if let Some(ino) = self.index.ino_waited_for(req) {
-                    self.on(ino, now, seq, &mut out, |manager, step| manager.cancel(req, step));
+                    self.with_manager(ino, now, seq, &mut out, |manager, step| {
+                        manager.cancel(req, step)
+                    });
                 }
             }
             Event::Release { session, ino, id, fence } => {
-                let known = self.on(ino, now, seq, &mut out, |manager, step| {
+                let known = self.with_manager(ino, now, seq, &mut out, |manager, step| {
                     manager.release(session, id, fence, step)
                 });
                 // K9
@@ -88,39 +90,47 @@ impl GrantTable {
             }
             Event::Progress { session, id, bytes } => {
                 if let Some(ino) = self.index.ino_of(id) {
-                    self.on(ino, now, seq, &mut out, |manager, _| {
+                    self.with_manager(ino, now, seq, &mut out, |manager, _| {
                         manager.progress(session, id, bytes, now)
                     });
                 }
             }
             Event::Commits { session, id, begins } => {
                 if let Some(ino) = self.index.ino_of(id) {
-                    self.on(ino, now, seq, &mut out, |manager, step| {
+                    self.with_manager(ino, now, seq, &mut out, |manager, step| {
                         manager.commits(session, id, begins, step)
                     });
                 }
             }
             Event::LostDurable { ino, id } => {
-                self.on(ino, now, seq, &mut out, |manager, step| manager.lost_durable(id, step));
+                self.with_manager(ino, now, seq, &mut out, |manager, step| {
+                    manager.lost_durable(id, step)
+                });
             }
             Event::Lapsed { session } => {
-                self.away.insert(session);
+                self.lapsed.insert(session);
                 for ino in self.index.inos_of(session) {
-                    self.on(ino, now, seq, &mut out, |manager, step| manager.lapsed(session, step));
+                    self.with_manager(ino, now, seq, &mut out, |manager, step| {
+                        manager.lapsed(session, step)
+                    });
                 }
             }
-            Event::Back { session } => drop(self.away.remove(&session)),
+            Event::Back { session } => drop(self.lapsed.remove(&session)),
             Event::Gone { session } => {
-                self.away.remove(&session);
+                self.lapsed.remove(&session);
                 for ino in self.index.inos_of(session) {
-                    self.on(ino, now, seq, &mut out, |manager, step| manager.gone(session, step));
+                    self.with_manager(ino, now, seq, &mut out, |manager, step| {
+                        manager.remove_session(session, step)
+                    });
                 }
             }
             Event::Reclaim(claim) => self.reclaim(claim, now, seq, &mut out),
             Event::Rescue(rescue) => {
                 assert!(!rescue.range.is_empty(), "rescue of an empty range");
                 let ino = rescue.ino;
-                self.on(ino, now, seq, &mut out, |manager, step| manager.rescue(rescue, step));
+                self.with_manager(ino, now, seq, &mut out, |manager, step| {
+                    manager.rescue(rescue, step)
+                });
             }
             Event::Tick => {}
         }
@@ -173,7 +183,7 @@ impl GrantTable {
     pub fn grants_from(&self, first: Ino) -> impl Iterator<Item = GrantInfo> + '_ {
         self.managers.range(first..).flat_map(|(_, manager)| {
             let waiters = manager.queue.len();
-            let info = move |held: &manager::Held| GrantInfo {
+            let info = move |held: &manager::HeldGrant| GrantInfo {
                 grant: held.grant,
                 state: held.state,
                 waiters,
@@ -200,17 +210,17 @@ impl GrantTable {
             "empty or inconsistent request range"
         );
         assert!(!self.waiting(req), "request number {req} is used twice");
-        if self.away.contains(&session) {
+        if self.lapsed.contains(&session) {
             let why = format!("cannot grant inode {ino}: session {session} has lapsed");
             let error = FsError::new(Code::SessionExpired, why);
             return out.push(Effect::Denied { req, error });
         }
-        let queued = self.on(ino, now, seq, out, |manager, step| {
+        let queued = self.with_manager(ino, now, seq, out, |manager, step| {
             manager.request(request, step);
             manager.queue.back().is_some_and(|last| last.req == req)
         });
         if queued {
-            self.index.waits(session, ino, req);
+            self.index.add_waiter(session, ino, req);
         }
     }
 
@@ -226,12 +236,12 @@ impl GrantTable {
         let elsewhere = self.index.ino_of(id).is_some_and(|known| known != ino);
         let accepted = !elsewhere
             && !range.is_empty()
-            && self.on(ino, now, seq, out, |manager, step| manager.reclaim(claim, step));
+            && self.with_manager(ino, now, seq, out, |manager, step| manager.reclaim(claim, step));
         out.extend((!accepted).then_some(Effect::Fenced { session, ino, id, fence }));
     }
 
     /// Runs a step of one manager and brings index and deadlines up to date.
-    fn on<R>(
+    fn with_manager<R>(
         &mut self,
         ino: Ino,
         now: BootTime,
@@ -241,8 +251,8 @@ impl GrantTable {
     ) -> R {
         let manager = self.managers.entry(ino).or_default();
         let before = out.len();
-        let result = act(manager, &mut Step { now, seq, away: &self.away, out });
-        self.index.note(&out[before..]);
+        let result = act(manager, &mut Step { now, seq, lapsed: &self.lapsed, out });
+        self.index.apply(&out[before..]);
         self.deadlines.set(ino, manager.next_deadline());
         if manager.is_empty() {
             self.managers.remove(&ino);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::manager::{Held, Manager, Step, deny};
+use super::manager::{HeldGrant, Manager, Step, deny};
 use super::{Effect, Grant, STILL_OPEN, State};
 use crate::limits::{RECALL_HARD, RECALL_PROGRESS};
 use crate::{BootTime, Code, GrantId, SessionId};
@@ -19,7 +19,7 @@ impl Manager {
             match held.state {
                 State::Revoking => {}
                 // K12
-                State::Held | State::Recalling { .. } if step.away.contains(&grant.session) => {
+                State::Held | State::Recalling { .. } if step.lapsed.contains(&grant.session) => {
                     self.revoke(id, step)
                 }
                 State::Held => {
@@ -30,7 +30,9 @@ impl Manager {
                     push_recall(&grant, step);
                 }
                 // K10
-                State::Recalling { .. } if held.taken_at().is_some_and(|at| at <= step.now) => {
+                State::Recalling { .. }
+                    if held.revocation_time().is_some_and(|at| at <= step.now) =>
+                {
                     self.revoke(id, step)
                 }
                 State::Recalling { .. } => {}
@@ -129,7 +131,7 @@ impl Manager {
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
         let waits = self.queue.iter().map(|waiter| waiter.deadline);
         let wanted = self.grants.values().filter(|held| self.is_wanted(&held.grant));
-        let recalls = wanted.filter_map(Held::taken_at);
+        let recalls = wanted.filter_map(HeldGrant::revocation_time);
         waits.chain(recalls).min()
     }
 
@@ -138,9 +140,9 @@ impl Manager {
     }
 }
 
-impl Held {
+impl HeldGrant {
     /// When the grant will be revoked, if it was recalled.
-    fn taken_at(&self) -> Option<BootTime> {
+    fn revocation_time(&self) -> Option<BootTime> {
         match self.state {
             State::Recalling { hard, .. } if self.commits > 0 => Some(hard),
             State::Recalling { soft, .. } => Some(soft),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// A write lease as granted by the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct HeldLease {
     /// Number of the grant.
     pub grant: GrantId,
     /// Its fencing number.
@@ -24,7 +24,7 @@ pub enum Event {
     /// A writer needs the lease, and none is held.
     Wanted,
     /// The server gave the lease.
-    Granted(Held),
+    Granted(HeldLease),
     /// The server refused the lease, or no writer waits for it any longer.
     Refused,
     /// A handle that is about to write was opened under the existing lease.
@@ -57,7 +57,7 @@ pub enum Event {
     /// All grants are gone with their session; unsaved bytes need a rescue.
     SessionGone,
     /// The rescue of the unsaved bytes succeeded.
-    Rescued(Held),
+    Rescued(HeldLease),
     /// The rescue was refused.
     RescueRefused,
     /// The server has a newer version than ours.

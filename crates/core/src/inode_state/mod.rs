@@ -31,7 +31,7 @@ mod event;
 #[cfg(test)]
 mod tests;
 
-pub use event::{Effect, Event, Held};
+pub use event::{Effect, Event, HeldLease};
 
 /// Maximum number of remembered recalls and revocations that overtook their grant reply. Only one
 /// request runs at a time, so older ones are obsolete.
@@ -44,16 +44,16 @@ enum Lease {
     /// WAIT: the lease was requested.
     Waiting,
     /// OWN or DIRTY.
-    Held(Held),
+    Held(HeldLease),
     /// Being released. No new write may start; a commit may be in flight.
-    Returning(Held),
+    Releasing(HeldLease),
     /// The grant was lost while bytes are unsaved.
-    Adrift(Fence),
+    Lost(Fence),
 }
 
 /// A recall or revocation that overtook the reply carrying its grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Early {
+struct EarlyRecall {
     grant: Option<GrantId>,
     fence: Fence,
     /// `None`: revoked.
@@ -68,17 +68,17 @@ pub struct InodeState {
     dirty: bool,
     /// End of the guaranteed time after a recall.
     recalled: Option<BootTime>,
-    early: Vec<Early>,
+    early: Vec<EarlyRecall>,
     last_write: BootTime,
     /// Nothing was written since `Rested`.
-    rested: bool,
+    is_quiescent: bool,
     /// End of the guaranteed time for work that began under an existing lease. The server counts
     /// from the earlier time of the grant.
     term_until: BootTime,
     /// Next commit in the background.
     commit_at: BootTime,
     /// The current backoff, if the last commit failed for lack of space.
-    no_room: Option<Duration>,
+    no_space_backoff: Option<Duration>,
     /// When the last writer closed.
     idle_since: BootTime,
     commit_every: Duration,
@@ -99,10 +99,10 @@ impl InodeState {
             recalled: None,
             early: Vec::new(),
             last_write: zero,
-            rested: false,
+            is_quiescent: false,
             term_until: zero,
             commit_at: zero,
-            no_room: None,
+            no_space_backoff: None,
             idle_since: zero,
             commit_every,
             hold_max: Duration::MAX,
@@ -113,7 +113,7 @@ impl InodeState {
     /// An inode with unsaved bytes from an earlier run, written under `fence`.
     pub fn adrift(commit_every: Duration, fence: Fence) -> InodeState {
         let mut state = InodeState::new(commit_every);
-        state.lease = Lease::Adrift(fence);
+        state.lease = Lease::Lost(fence);
         state.dirty = true;
         state
     }
@@ -134,7 +134,7 @@ impl InodeState {
     }
 
     /// The lease, if a write may be staged now.
-    pub fn writable(&self) -> Option<Held> {
+    pub fn writable(&self) -> Option<HeldLease> {
         match self.lease {
             Lease::Held(held) => Some(held),
             _ => None,
@@ -142,9 +142,9 @@ impl InodeState {
     }
 
     /// The lease, if a commit may name it now.
-    pub fn committable(&self) -> Option<Held> {
+    pub fn committable(&self) -> Option<HeldLease> {
         match self.lease {
-            Lease::Held(held) | Lease::Returning(held) => Some(held),
+            Lease::Held(held) | Lease::Releasing(held) => Some(held),
             _ => None,
         }
     }
@@ -152,7 +152,7 @@ impl InodeState {
     /// Whether the lease is being released, or unsaved bytes await a rescue. A writer must wait for
     /// that to finish before it requests the lease.
     pub fn in_transit(&self) -> bool {
-        matches!(self.lease, Lease::Returning(_) | Lease::Adrift(_))
+        matches!(self.lease, Lease::Releasing(_) | Lease::Lost(_))
     }
 
     /// Whether a lease request awaits its reply.
@@ -163,7 +163,7 @@ impl InodeState {
     #[deprecated = "use `in_transit`"]
     #[doc(hidden)]
     pub fn is_returning(&self) -> bool {
-        matches!(self.lease, Lease::Returning(_))
+        matches!(self.lease, Lease::Releasing(_))
     }
 
     /// Whether bytes are unsaved.
@@ -194,18 +194,18 @@ impl InodeState {
         match event {
             Event::WriterOpened => self.writers += 1,
             Event::WriterClosed => return self.writer_closed(now),
-            Event::Wanted => return self.wanted(),
+            Event::Wanted => return self.request_lease(),
             Event::Granted(held) => return self.granted(now, held),
             Event::Refused => return self.refused(),
             Event::Reused => self.begin_work(now),
             Event::Wrote => self.wrote(now),
             Event::Committed { clean } => self.committed(now, clean),
             Event::NoRoom => self.pause(now),
-            Event::Rested => return self.rested(),
-            Event::Returned => self.returned(),
+            Event::Rested => return self.on_quiescent(),
+            Event::Returned => self.on_released(),
             Event::Recall { grant, fence, hold } => return self.recall(now, grant, fence, hold),
             Event::Revoked(fence) => return self.revoked(fence),
-            Event::SessionGone => return self.session_gone(),
+            Event::SessionGone => return self.session_ended(),
             Event::Rescued(held) => self.rescued(now, held),
             Event::RescueRefused => return self.rescue_refused(),
             Event::Moved => return self.moved(),
@@ -220,13 +220,13 @@ impl InodeState {
         if self.writers > 0 {
             return None;
         }
-        (self.idle_since, self.rested, self.term_until) = (now, !self.dirty, now);
+        (self.idle_since, self.is_quiescent, self.term_until) = (now, !self.dirty, now);
         // I6, I7: the work the guaranteed time protected is over.
-        if self.recalled.is_some() { self.give_back() } else { None }
+        if self.recalled.is_some() { self.release() } else { None }
     }
 
     /// I1.
-    fn wanted(&mut self) -> Option<Effect> {
+    fn request_lease(&mut self) -> Option<Effect> {
         if self.lease != Lease::None {
             return None;
         }
@@ -235,7 +235,7 @@ impl InodeState {
     }
 
     /// I2.
-    fn granted(&mut self, now: BootTime, held: Held) -> Option<Effect> {
+    fn granted(&mut self, now: BootTime, held: HeldLease) -> Option<Effect> {
         if self.lease != Lease::Waiting {
             // A duplicate of the current grant, or a grant that no writer waits for.
             let known = self.committable().is_some_and(|own| own.fence == held.fence);
@@ -251,7 +251,7 @@ impl InodeState {
         self.recalled = None;
         self.idle_since = now;
         // The waiting writer is about to write, so it gets its guaranteed time.
-        (self.last_write, self.rested, self.term_until) = (now, false, now);
+        (self.last_write, self.is_quiescent, self.term_until) = (now, false, now);
         let hold = early.and_then(|early| early.recall)?;
         self.recall(now, held.grant, held.fence, hold)
     }
@@ -269,7 +269,7 @@ impl InodeState {
     fn wrote(&mut self, now: BootTime) {
         // Writes that bypassed the daemon can also be detected while the lease is being released.
         debug_assert!(self.committable().is_some(), "a write without lease");
-        if self.rested {
+        if self.is_quiescent {
             self.begin_work(now);
         }
         self.last_write = now;
@@ -283,7 +283,7 @@ impl InodeState {
     /// unless the lease was recalled.
     fn begin_work(&mut self, now: BootTime) {
         let Lease::Held(held) = self.lease else { return };
-        (self.last_write, self.rested) = (now, false);
+        (self.last_write, self.is_quiescent) = (now, false);
         if self.recalled.is_none() {
             self.term_until = now + held.hold;
         }
@@ -294,26 +294,29 @@ impl InodeState {
         let is_lost = matches!(self.lease, Lease::None | Lease::Waiting)
             && !planted(Fault::DirtyWithoutLease);
         self.dirty = !clean && !is_lost;
-        (self.commit_at, self.no_room) = (now + self.commit_every, None);
+        (self.commit_at, self.no_space_backoff) = (now + self.commit_every, None);
     }
 
     /// I8.
     fn pause(&mut self, now: BootTime) {
-        let pause = self.no_room.map_or(self.commit_every, |pause| pause * 2).min(COMMIT_PAUSE_MAX);
-        (self.commit_at, self.no_room) = (now + pause, Some(pause));
+        let pause = self
+            .no_space_backoff
+            .map_or(self.commit_every, |pause| pause * 2)
+            .min(COMMIT_PAUSE_MAX);
+        (self.commit_at, self.no_space_backoff) = (now + pause, Some(pause));
     }
 
     /// I6: an idle lease is released immediately.
-    fn rested(&mut self) -> Option<Effect> {
+    fn on_quiescent(&mut self) -> Option<Effect> {
         if self.dirty || self.is_locked() {
             return None;
         }
-        (self.rested, self.term_until) = (true, BootTime::default());
-        if self.recalled.is_some() { self.give_back() } else { None }
+        (self.is_quiescent, self.term_until) = (true, BootTime::default());
+        if self.recalled.is_some() { self.release() } else { None }
     }
 
-    fn returned(&mut self) {
-        if let Lease::Returning(_) = self.lease {
+    fn on_released(&mut self) {
+        if let Lease::Releasing(_) = self.lease {
             self.lease = Lease::None;
             self.recalled = None;
         }
@@ -330,17 +333,22 @@ impl InodeState {
             Lease::Held(held) if held.fence == fence && self.is_locked() => self.keep(now, held),
             Lease::Held(held) if held.fence == fence => {
                 let hold = hold.max(self.term_until.since(now)).min(self.hold_max);
-                let quiet = !self.dirty && (self.rested || now.since(self.last_write) >= held.hold);
+                let quiet =
+                    !self.dirty && (self.is_quiescent || now.since(self.last_write) >= held.hold);
                 if self.writers == 0 || quiet || hold.is_zero() {
-                    return self.give_back();
+                    return self.release();
                 }
                 self.recalled = Some(now + hold);
                 None
             }
-            Lease::Returning(held) if held.fence == fence => None,
-            Lease::Adrift(own) if own == fence => None,
+            Lease::Releasing(held) if held.fence == fence => None,
+            Lease::Lost(own) if own == fence => None,
             Lease::Waiting => {
-                self.overtaken(Early { grant: Some(grant), fence, recall: Some(hold) });
+                self.record_early_recall(EarlyRecall {
+                    grant: Some(grant),
+                    fence,
+                    recall: Some(hold),
+                });
                 None
             }
             _ => Some(Effect::Disown(grant, fence)),
@@ -348,12 +356,12 @@ impl InodeState {
     }
 
     /// Answers a recall of a locked file, and schedules the next answer.
-    fn keep(&mut self, now: BootTime, held: Held) -> Option<Effect> {
+    fn keep(&mut self, now: BootTime, held: HeldLease) -> Option<Effect> {
         self.recalled = Some(now + RECALL_KEEP_EVERY);
         Some(Effect::Keep(held.grant))
     }
 
-    fn overtaken(&mut self, early: Early) {
+    fn record_early_recall(&mut self, early: EarlyRecall) {
         if self.early.len() == EARLY_MAX {
             self.early.remove(0);
         }
@@ -361,50 +369,50 @@ impl InodeState {
     }
 
     /// I6, I7.
-    fn give_back(&mut self) -> Option<Effect> {
+    fn release(&mut self) -> Option<Effect> {
         let Lease::Held(held) = self.lease else { return None };
-        self.lease = Lease::Returning(held);
+        self.lease = Lease::Releasing(held);
         Some(Effect::Return)
     }
 
     /// I9.
     fn revoked(&mut self, fence: Fence) -> Option<Effect> {
         let own = match self.lease {
-            Lease::Held(held) | Lease::Returning(held) => held.fence,
+            Lease::Held(held) | Lease::Releasing(held) => held.fence,
             Lease::Waiting => {
-                self.overtaken(Early { grant: None, fence, recall: None });
+                self.record_early_recall(EarlyRecall { grant: None, fence, recall: None });
                 return None;
             }
             // Nothing is held, or a rescue is already in progress.
-            Lease::None | Lease::Adrift(_) => return None,
+            Lease::None | Lease::Lost(_) => return None,
         };
         if own != fence {
             return None;
         }
         // The base may still be current: a rescue decides whether the bytes are really lost.
-        self.cast_off(own)
+        self.lose_lease(own)
     }
 
     /// I10.
-    fn session_gone(&mut self) -> Option<Effect> {
+    fn session_ended(&mut self) -> Option<Effect> {
         match self.lease {
-            Lease::Held(held) | Lease::Returning(held) => self.cast_off(held.fence),
-            Lease::None | Lease::Waiting | Lease::Adrift(_) => None,
+            Lease::Held(held) | Lease::Releasing(held) => self.lose_lease(held.fence),
+            Lease::None | Lease::Waiting | Lease::Lost(_) => None,
         }
     }
 
-    fn cast_off(&mut self, fence: Fence) -> Option<Effect> {
+    fn lose_lease(&mut self, fence: Fence) -> Option<Effect> {
         self.recalled = None;
         if self.dirty {
-            self.lease = Lease::Adrift(fence);
+            self.lease = Lease::Lost(fence);
             return Some(Effect::Rescue(fence));
         }
         self.lease = Lease::None;
         None
     }
 
-    fn rescued(&mut self, now: BootTime, held: Held) {
-        if let Lease::Adrift(_) = self.lease {
+    fn rescued(&mut self, now: BootTime, held: HeldLease) {
+        if let Lease::Lost(_) = self.lease {
             self.lease = Lease::Held(held);
             self.idle_since = now;
             self.commit_at = now;
@@ -413,7 +421,7 @@ impl InodeState {
 
     /// I9.
     fn rescue_refused(&mut self) -> Option<Effect> {
-        let Lease::Adrift(_) = self.lease else { return None };
+        let Lease::Lost(_) = self.lease else { return None };
         self.lease = Lease::None;
         std::mem::take(&mut self.dirty).then_some(Effect::SaveAside)
     }
@@ -426,7 +434,7 @@ impl InodeState {
         match self.lease {
             // The rescue or the final commit detects a conflict. The notification of the next
             // holder's version may overtake the reply to that commit.
-            Lease::Adrift(_) | Lease::Returning(_) => None,
+            Lease::Lost(_) | Lease::Releasing(_) => None,
             _ => {
                 self.lease = Lease::None;
                 self.recalled = None;
@@ -443,11 +451,11 @@ impl InodeState {
             return if is_due { self.keep(now, held) } else { None };
         }
         if is_due {
-            return self.give_back();
+            return self.release();
         }
         // Unsaved bytes are committed first: nobody waits for the lease.
         if self.writers == 0 && !self.dirty && now >= self.idle_since + LEASE_IDLE {
-            return self.give_back();
+            return self.release();
         }
         if self.dirty && now >= self.commit_at {
             // I5, and I8 when this one fails.
@@ -457,3 +465,8 @@ impl InodeState {
         None
     }
 }
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::HeldLease as Held;

@@ -8,8 +8,8 @@ fn at(seconds: u64) -> BootTime {
     BootTime(Duration::from_secs(seconds))
 }
 
-fn held(n: u64) -> Held {
-    Held { grant: GrantId(n), fence: Fence(n), hold: HOLD }
+fn held(n: u64) -> HeldLease {
+    HeldLease { grant: GrantId(n), fence: Fence(n), hold: HOLD }
 }
 
 fn recall(n: u64, hold: u64) -> Event {

@@ -14,7 +14,7 @@ struct Inode {
     /// In order of arrival.
     queue: Vec<Waiting>,
     /// Sessions whose locks here are being revoked; the journal entry is not durable yet.
-    taking: BTreeSet<SessionId>,
+    revoking: BTreeSet<SessionId>,
 }
 
 impl Inode {
@@ -23,14 +23,14 @@ impl Inode {
     fn weight(&self, session: Option<SessionId>) -> usize {
         let ours = |owner: Owner| session.is_none_or(|s| s == owner.session);
         let held = self.held.iter().filter(|l| ours(l.owner)).count();
-        let taking = self.taking.iter().filter(|s| session.is_none_or(|own| own == **s)).count();
+        let taking = self.revoking.iter().filter(|s| session.is_none_or(|own| own == **s)).count();
         held + taking + 2 * self.queue.iter().filter(|w| ours(w.lock.owner)).count()
     }
 }
 
 /// What blocks a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Obstacle {
+enum Blocker {
     Nothing,
     /// Only locks of lapsed sessions, which can be revoked.
     Lapsed,
@@ -76,7 +76,7 @@ impl LockTable {
                 self.clear(ino, (owner, Kind::Any), Range::ALL);
                 self.pump(ino, &mut out);
             }
-            Event::Gone { session } => self.gone(session, &mut out),
+            Event::Gone { session } => self.remove_session(session, &mut out),
             Event::Lapsed { session } => self.lapse(session, &mut out),
             Event::Back { session } => drop(self.lapsed.remove(&session)),
             Event::Reclaim { req, ino, lock } => self.reclaim(req, ino, lock, &mut out),
@@ -91,33 +91,33 @@ impl LockTable {
         if self.lapsed.contains(&want.lock.owner.session) {
             return out.push(deny(Denial::SessionLost));
         }
-        if !self.has_room(ino, want.lock.owner.session) {
+        if !self.is_within_quota(ino, want.lock.owner.session) {
             return out.push(deny(Denial::NoLocks));
         }
-        let obstacle = self.obstacle(ino, &want.lock);
-        if obstacle == Obstacle::Others && want.lock.kind == Kind::Flock {
+        let obstacle = self.blocker(ino, &want.lock);
+        if obstacle == Blocker::Others && want.lock.kind == Kind::Flock {
             self.clear(ino, (want.lock.owner, Kind::Flock), Range::ALL);
         }
         match obstacle {
-            Obstacle::Nothing => {
-                self.give(ino, want, out);
+            Blocker::Nothing => {
+                self.grant(ino, want, out);
                 return self.pump(ino, out);
             }
-            Obstacle::Lapsed => {}
-            Obstacle::Others if !want.wait => {
+            Blocker::Lapsed => {}
+            Blocker::Others if !want.wait => {
                 out.push(deny(Denial::WouldBlock));
                 return self.pump(ino, out);
             }
-            Obstacle::Others if self.deadlocks(ino, &want.lock) => {
+            Blocker::Others if self.deadlocks(ino, &want.lock) => {
                 return out.push(deny(Denial::Deadlock));
             }
-            Obstacle::Others => {}
+            Blocker::Others => {}
         }
         let inode = self.inodes.entry(ino).or_default();
         inode.queue.push(want);
         self.requests.insert(want.req, ino);
         self.waiting.entry(want.lock.owner).or_default().insert(want.req);
-        self.weigh(ino, want.lock.owner.session);
+        self.update_usage(ino, want.lock.owner.session);
         self.pump(ino, out);
     }
 
@@ -130,7 +130,7 @@ impl LockTable {
         out: &mut Vec<Effect>,
     ) {
         let splits = self.inodes.get(&ino).is_some_and(|i| i.held.splits(whose, range));
-        if splits && !self.has_room(ino, whose.0.session) {
+        if splits && !self.is_within_quota(ino, whose.0.session) {
             return out.push(Effect::Denied { req, denial: Denial::NoLocks });
         }
         self.clear(ino, whose, range);
@@ -139,21 +139,21 @@ impl LockTable {
     }
 
     fn reclaim(&mut self, req: RequestId, ino: Ino, lock: RecordLock, out: &mut Vec<Effect>) {
-        let taken = self.held_against(ino, &lock).next().is_some();
-        if taken || !self.has_room(ino, lock.owner.session) {
+        let taken = self.conflicting(ino, &lock).next().is_some();
+        if taken || !self.is_within_quota(ino, lock.owner.session) {
             let denial = if taken { Denial::WouldBlock } else { Denial::NoLocks };
             return out.push(Effect::Denied { req, denial });
         }
         let want = Waiting { req, lock, wait: false, since: BootTime::default() };
-        self.give(ino, want, out);
+        self.grant(ino, want, out);
     }
 
-    fn gone(&mut self, session: SessionId, out: &mut Vec<Effect>) {
+    fn remove_session(&mut self, session: SessionId, out: &mut Vec<Effect>) {
         let inos = self.weights.inodes(session);
         self.lapsed.remove(&session);
         for ino in &inos {
             self.deny_session(*ino, session, out);
-            self.take(session, *ino);
+            self.remove_locks(session, *ino);
         }
         self.pump_each(inos, out);
     }
@@ -166,73 +166,73 @@ impl LockTable {
     }
 
     fn lost(&mut self, session: SessionId, ino: Ino, out: &mut Vec<Effect>) {
-        let taking = self.inodes.get(&ino).is_some_and(|i| i.taking.contains(&session));
+        let taking = self.inodes.get(&ino).is_some_and(|i| i.revoking.contains(&session));
         if taking {
-            self.take(session, ino);
+            self.remove_locks(session, ino);
             self.pump(ino, out);
         }
     }
 
     /// Removes a session's locks on an inode.
-    fn take(&mut self, session: SessionId, ino: Ino) {
+    fn remove_locks(&mut self, session: SessionId, ino: Ino) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         inode.held.clear_session(session);
-        inode.taking.remove(&session);
-        self.weigh(ino, session);
+        inode.revoking.remove(&session);
+        self.update_usage(ino, session);
     }
 
     fn clear(&mut self, ino: Ino, whose: (Owner, Kind), range: Range) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         inode.held.clear(whose, range);
-        self.weigh(ino, whose.0.session);
+        self.update_usage(ino, whose.0.session);
     }
 
     /// Records and grants a lock. Returns whether that may unblock other requests.
-    fn give(&mut self, ino: Ino, want: Waiting, out: &mut Vec<Effect>) -> bool {
+    fn grant(&mut self, ino: Ino, want: Waiting, out: &mut Vec<Effect>) -> bool {
         let weaker = self.inodes.entry(ino).or_default().held.set(want.lock);
-        self.weigh(ino, want.lock.owner.session);
+        self.update_usage(ino, want.lock.owner.session);
         out.push(Effect::Granted { req: want.req });
         weaker
     }
 
     /// What blocks `lock`.
-    fn obstacle(&self, ino: Ino, lock: &RecordLock) -> Obstacle {
-        let Some(inode) = self.inodes.get(&ino) else { return Obstacle::Nothing };
+    fn blocker(&self, ino: Ino, lock: &RecordLock) -> Blocker {
+        let Some(inode) = self.inodes.get(&ino) else { return Blocker::Nothing };
         // A session whose locks are being revoked must not get new ones, which would be lost too.
-        let mut takeable = inode.taking.contains(&lock.owner.session);
+        let mut takeable = inode.revoking.contains(&lock.owner.session);
         for held in inode.held.conflicting(lock) {
-            if !self.takeable(ino, held) {
-                return Obstacle::Others;
+            if !self.is_revocable(ino, held) {
+                return Blocker::Others;
             }
             takeable = true;
         }
-        if takeable { Obstacle::Lapsed } else { Obstacle::Nothing }
+        if takeable { Blocker::Lapsed } else { Blocker::Nothing }
     }
 
     /// Walks the wait queue of an inode and grants every request that it can.
     fn pump(&mut self, ino: Ino, out: &mut Vec<Effect>) {
         let mut place = 0;
         while let Some(want) = self.inodes.get(&ino).and_then(|i| i.queue.get(place)).copied() {
-            match self.obstacle(ino, &want.lock) {
-                Obstacle::Nothing => {
+            match self.blocker(ino, &want.lock) {
+                Blocker::Nothing => {
                     self.unqueue(ino, want.req);
-                    let weaker = self.give(ino, want, out);
+                    let weaker = self.grant(ino, want, out);
                     let in_the_way = self.inodes[&ino].queue[..place].iter().any(|w| !w.wait);
                     if weaker || in_the_way {
                         place = 0; // earlier requests may now be granted or denied
                     }
                 }
-                Obstacle::Lapsed => {
-                    self.start_taking(ino, &want.lock, out);
+                Blocker::Lapsed => {
+                    self.start_revocation(ino, &want.lock, out);
                     place += 1;
                 }
-                Obstacle::Others if !want.wait => {
+                Blocker::Others if !want.wait => {
                     self.deny(ino, want.req, Denial::WouldBlock, out);
                 }
-                Obstacle::Others => place += 1,
+                Blocker::Others => place += 1,
             }
         }
-        let idle = |i: &Inode| i.held.len() == 0 && i.queue.is_empty() && i.taking.is_empty();
+        let idle = |i: &Inode| i.held.len() == 0 && i.queue.is_empty() && i.revoking.is_empty();
         if self.inodes.get(&ino).is_some_and(idle) {
             self.inodes.remove(&ino);
         }
@@ -245,14 +245,14 @@ impl LockTable {
     }
 
     /// I3: starts a revocation. The loss must be durable before another session gets the lock.
-    fn start_taking(&mut self, ino: Ino, lock: &RecordLock, out: &mut Vec<Effect>) {
+    fn start_revocation(&mut self, ino: Ino, lock: &RecordLock, out: &mut Vec<Effect>) {
         let inode = self.inodes.get_mut(&ino).expect("inode of a waiting request");
         let sessions: BTreeSet<SessionId> =
             inode.held.conflicting(lock).map(|held| held.owner.session).collect();
         let new: Vec<SessionId> =
-            sessions.into_iter().filter(|s| inode.taking.insert(*s)).collect();
+            sessions.into_iter().filter(|s| inode.revoking.insert(*s)).collect();
         for session in new {
-            self.weigh(ino, session);
+            self.update_usage(ino, session);
             out.push(Effect::JournalLost { session, ino });
         }
     }
@@ -280,23 +280,23 @@ impl LockTable {
         if own.is_empty() {
             self.waiting.remove(&owner);
         }
-        self.weigh(ino, owner.session);
+        self.update_usage(ino, owner.session);
     }
 
     /// Recomputes a session's quota usage on an inode.
-    fn weigh(&mut self, ino: Ino, session: SessionId) {
+    fn update_usage(&mut self, ino: Ino, session: SessionId) {
         let weight = self.inodes.get(&ino).map_or(0, |inode| inode.weight(Some(session)));
         self.weights.set(session, ino, weight);
     }
 
-    fn has_room(&self, ino: Ino, session: SessionId) -> bool {
+    fn is_within_quota(&self, ino: Ino, session: SessionId) -> bool {
         let inode = self.inodes.get(&ino).map_or(0, |inode| inode.weight(None));
         let own = self.weights.total(session);
         inode + 2 <= self.config.per_inode && own + 2 <= self.config.per_session
     }
 
     /// The held locks that conflict with `lock`.
-    fn held_against<'a>(
+    fn conflicting<'a>(
         &'a self,
         ino: Ino,
         lock: &'a RecordLock,
@@ -305,23 +305,26 @@ impl LockTable {
     }
 
     /// Whether a lock can be revoked as soon as its loss is journaled.
-    fn takeable(&self, ino: Ino, held: &RecordLock) -> bool {
+    fn is_revocable(&self, ino: Ino, held: &RecordLock) -> bool {
         let session = held.owner.session;
         self.lapsed.contains(&session)
-            || self.inodes.get(&ino).is_some_and(|inode| inode.taking.contains(&session))
+            || self.inodes.get(&ino).is_some_and(|inode| inode.revoking.contains(&session))
     }
 
-    /// The locks of [`LockTable::held_against`] that cannot be revoked.
-    pub(super) fn lasting_against<'a>(
+    /// The locks of [`LockTable::conflicting`] that cannot be revoked.
+    pub(super) fn irrevocable_conflicts<'a>(
         &'a self,
         ino: Ino,
         lock: &'a RecordLock,
     ) -> impl Iterator<Item = &'a RecordLock> + 'a {
-        self.held_against(ino, lock).filter(move |held| !self.takeable(ino, held))
+        self.conflicting(ino, lock).filter(move |held| !self.is_revocable(ino, held))
     }
 
     /// What an owner waits for.
-    pub(super) fn wanted_by(&self, owner: Owner) -> impl Iterator<Item = (Ino, RecordLock)> + '_ {
+    pub(super) fn requested_by(
+        &self,
+        owner: Owner,
+    ) -> impl Iterator<Item = (Ino, RecordLock)> + '_ {
         let own = self.waiting.get(&owner).into_iter().flatten();
         own.filter_map(|req| {
             let ino = *self.requests.get(req)?;
@@ -333,7 +336,7 @@ impl LockTable {
     /// F_GETLK: the first lock that conflicts with `lock`. Locks of lapsed sessions are ignored,
     /// because they would be revoked.
     pub fn test(&self, ino: Ino, lock: &RecordLock) -> Option<RecordLock> {
-        self.lasting_against(ino, lock).next().copied()
+        self.irrevocable_conflicts(ino, lock).next().copied()
     }
 
     /// All locks held, by inode and first byte.

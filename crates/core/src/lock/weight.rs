@@ -4,7 +4,7 @@ use crate::{Ino, SessionId};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-struct Own {
+struct SessionUsage {
     total: usize,
     inodes: BTreeMap<Ino, usize>,
 }
@@ -12,7 +12,7 @@ struct Own {
 /// Locks by session and inode; a waiting request counts twice, for the most it can add.
 #[derive(Debug, Default)]
 pub(super) struct Weights {
-    sessions: BTreeMap<SessionId, Own>,
+    sessions: BTreeMap<SessionId, SessionUsage>,
 }
 
 impl Weights {

@@ -5,7 +5,7 @@
 //! a session: its objects may have gone to others without a `Lost` record, because the server never
 //! learned of the unreclaimed grants.
 
-use super::{Effect, OpenSession, SessionTable, State, lease, over};
+use super::{Effect, OpenSession, SessionTable, State, ended_error, lease};
 use crate::{BootTime, Seq, SessionId};
 
 impl SessionTable {
@@ -45,8 +45,8 @@ impl SessionTable {
             // The answer to the first one was lost, or the session began in this grace.
             Some(State::Active { .. }) => out.push(Effect::Reclaimed { sid }),
             // Too late: whatever it did not reclaim in time is lost (S14).
-            Some(State::Courtesy { .. }) => out.push(Effect::Refused(super::away(sid))),
-            None => out.push(Effect::Refused(over(sid))),
+            Some(State::Courtesy { .. }) => out.push(Effect::Refused(super::lapsed_error(sid))),
+            None => out.push(Effect::Refused(ended_error(sid))),
         }
     }
 

@@ -34,7 +34,7 @@ use crate::{BootTime, Code, FsError, Result, Seq, SessionId};
 use record::Session;
 
 /// Retry delay given to a lapsed session.
-const AWAY_RETRY: Duration = Duration::from_millis(100);
+const LAPSED_RETRY: Duration = Duration::from_millis(100);
 
 /// All sessions that have not ended.
 #[derive(Debug)]
@@ -118,7 +118,7 @@ impl SessionTable {
         match self.live(sid, epoch)?.state {
             State::Active { lapse_at } if now < lapse_at => Ok(()),
             State::Reclaim => Ok(()),
-            State::Active { .. } | State::Courtesy { .. } => Err(away(sid)),
+            State::Active { .. } | State::Courtesy { .. } => Err(lapsed_error(sid)),
         }
     }
 
@@ -195,14 +195,17 @@ impl SessionTable {
     }
 
     /// Whether the short form of a new ID is nonzero and unused.
-    fn may_be_called(&self, new: SessionId) -> bool {
+    fn is_short_id_free(&self, new: SessionId) -> bool {
         new.short() != 0 && self.sessions.keys().all(|sid| sid.short() != new.short())
     }
 
     /// The session of that number and epoch.
     fn live(&self, sid: SessionId, epoch: Seq) -> Result<&Session> {
         // S10
-        self.sessions.get(&sid).filter(|session| session.epoch == epoch).ok_or_else(|| over(sid))
+        self.sessions
+            .get(&sid)
+            .filter(|session| session.epoch == epoch)
+            .ok_or_else(|| ended_error(sid))
     }
 
     fn establish(
@@ -221,13 +224,13 @@ impl SessionTable {
             // S2: two daemons cannot share a state directory, so the old one is gone.
             self.close(sid, CloseReason::Replaced, out);
         }
-        if self.sessions.len() >= self.config.sessions_max && !self.make_place(out) {
+        if self.sessions.len() >= self.config.sessions_max && !self.evict_oldest_lapsed(out) {
             let text = format!("cannot open a session: {} sessions are live", self.sessions.len());
             return out.push(Effect::Refused(FsError::new(Code::Busy, text)));
         }
         // S1
         let mut epoch = seq.next();
-        while !self.may_be_called(SessionId(epoch.0)) {
+        while !self.is_short_id_free(SessionId(epoch.0)) {
             epoch = seq.next();
         }
         let sid = SessionId(epoch.0);
@@ -255,7 +258,7 @@ impl SessionTable {
     }
 
     /// Ends the session that lapsed longest ago. Returns false if none has lapsed.
-    fn make_place(&mut self, out: &mut Vec<Effect>) -> bool {
+    fn evict_oldest_lapsed(&mut self, out: &mut Vec<Effect>) -> bool {
         let away = self.sessions.iter().filter_map(|(sid, session)| match session.state {
             State::Courtesy { since } => Some((since, *sid)),
             State::Active { .. } | State::Reclaim => None,
@@ -320,12 +323,12 @@ impl SessionTable {
         };
         let term = match (state, overdue) {
             // A lapsed session must attach, which reports its losses.
-            (State::Courtesy { .. }, _) => return out.push(Effect::Refused(away(sid))),
+            (State::Courtesy { .. }, _) => return out.push(Effect::Refused(lapsed_error(sid))),
             // The lease starts once everything is reclaimed (S13).
             (State::Reclaim, _) => Duration::ZERO,
             // S5: a mutation waits for this session, so its lease is not extended.
             (State::Active { .. }, Some(_)) => Duration::ZERO,
-            (State::Active { .. }, None) if self.lost_too_much(sid) => Duration::ZERO,
+            (State::Active { .. }, None) if self.exceeds_lost_limit(sid) => Duration::ZERO,
             (State::Active { .. }, None) => {
                 // S4
                 let lapse_at = lease::lapse_at(now, self.config.term);
@@ -346,7 +349,7 @@ impl SessionTable {
         session.lost.insert(item);
         // An active client may still use its cache, so it first has to lapse; it is not renewed.
         let active = matches!(session.state, State::Active { .. });
-        if self.lost_too_much(sid) && !active {
+        if self.exceeds_lost_limit(sid) && !active {
             return self.close(sid, CloseReason::LostTooMuch, out);
         }
         out.push(Effect::JournalLost { sid, item });
@@ -354,7 +357,7 @@ impl SessionTable {
 
     fn close_known(&mut self, sid: SessionId, reason: CloseReason, out: &mut Vec<Effect>) {
         if !self.sessions.contains_key(&sid) {
-            return out.push(Effect::Refused(over(sid)));
+            return out.push(Effect::Refused(ended_error(sid)));
         }
         self.close(sid, reason, out);
     }
@@ -375,7 +378,7 @@ impl SessionTable {
         self.end_grace_in_time(now, last, out);
         while let Some(sid) = self.deadlines.pop_due(now) {
             match self.sessions[&sid].state {
-                State::Active { .. } if self.lost_too_much(sid) => {
+                State::Active { .. } if self.exceeds_lost_limit(sid) => {
                     self.close(sid, CloseReason::LostTooMuch, out)
                 }
                 State::Active { lapse_at } => {
@@ -391,7 +394,7 @@ impl SessionTable {
         }
     }
 
-    fn lost_too_much(&self, sid: SessionId) -> bool {
+    fn exceeds_lost_limit(&self, sid: SessionId) -> bool {
         self.sessions[&sid].lost.len() > self.config.lost_max
     }
 
@@ -420,13 +423,13 @@ impl SessionTable {
 }
 
 /// S10
-fn over(sid: SessionId) -> FsError {
+fn ended_error(sid: SessionId) -> FsError {
     FsError::new(Code::SessionExpired, format!("session {sid} is over"))
 }
 
-fn away(sid: SessionId) -> FsError {
+fn lapsed_error(sid: SessionId) -> FsError {
     // Not `SessionExpired`: the session is there, and its client repeats the same operation once
     // it has attached again.
     let text = format!("the lease of session {sid} ran out: attach first");
-    FsError::new(Code::Retry(AWAY_RETRY), text)
+    FsError::new(Code::Retry(LAPSED_RETRY), text)
 }

@@ -14,12 +14,12 @@ pub const BLOCK: u64 = 10;
 pub const TICK: Duration = Duration::from_secs(60);
 /// Minimum age of the number that a renewal uses.
 pub const AGE: Duration = Duration::from_secs(120);
-/// How long mounts share one number for their objects. Each draw brings the next renewal closer.
+/// How long mounts share one number for their objects. Each allocation brings the next renewal closer.
 const SHARED: Duration = Duration::from_secs(10);
 
-/// The result of [`Clock::draw`].
+/// The result of [`Clock::allocate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Draw {
+pub enum Allocation {
     /// The drawn number.
     Number(u64),
     /// Durably reserve all numbers up to this one, call [`Clock::raised`] and draw again.
@@ -48,12 +48,12 @@ impl Clock {
     }
 
     /// The next number.
-    pub fn draw(&mut self) -> Draw {
+    pub fn allocate(&mut self) -> Allocation {
         if self.next > self.max {
-            return Draw::Raise(self.max.max(self.next - 1) + BLOCK);
+            return Allocation::Raise(self.max.max(self.next - 1) + BLOCK);
         }
         self.next += 1;
-        Draw::Number(self.next - 1)
+        Allocation::Number(self.next - 1)
     }
 
     /// Records that all numbers up to `max` are durably reserved.
@@ -106,9 +106,9 @@ mod tests {
 
     fn drawn(clock: &mut Clock, written: &mut u64) -> u64 {
         loop {
-            match clock.draw() {
-                Draw::Number(number) => return number,
-                Draw::Raise(max) => {
+            match clock.allocate() {
+                Allocation::Number(number) => return number,
+                Allocation::Raise(max) => {
                     *written = max;
                     clock.raised(max);
                 }
@@ -122,7 +122,7 @@ mod tests {
         // Each leader dies after a different number of draws, some between reserving and using.
         for draws in [1, 10, 0, 11, 25, 3] {
             let mut clock = Clock::lead(written);
-            assert_eq!(clock.draw(), Draw::Raise(written + BLOCK));
+            assert_eq!(clock.allocate(), Allocation::Raise(written + BLOCK));
             for _ in 0..draws {
                 let number = drawn(&mut clock, &mut written);
                 assert!(last < number && number <= written);
@@ -146,9 +146,9 @@ mod tests {
     fn clock_that_lost_numbers_continues_after_those_seen() {
         let mut clock = Clock::lead(3);
         assert!(!clock.saw(3) && clock.saw(40) && !clock.saw(40));
-        assert_eq!(clock.draw(), Draw::Raise(40 + BLOCK));
+        assert_eq!(clock.allocate(), Allocation::Raise(40 + BLOCK));
         clock.raised(40 + BLOCK);
-        assert_eq!(clock.draw(), Draw::Number(41));
+        assert_eq!(clock.allocate(), Allocation::Number(41));
     }
 
     #[test]

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 /// A store that is silent this long (two heartbeats) counts as dead, for the name server and for
 /// other stores.
-pub const GONE: Duration = Duration::from_secs(31);
+pub const MEMBER_TIMEOUT: Duration = Duration::from_secs(31);
 /// Maximum number of stores remembered.
 const MAX: usize = 10_000;
 
 /// A gossip report about one store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct MemberReport {
     /// The store.
     pub store: Store,
     /// Its heartbeat counter.
@@ -29,85 +29,88 @@ pub struct Told {
 #[derive(Clone, Debug)]
 struct Member {
     store: Store,
-    beat: u64,
-    heard: BootTime,
+    heartbeat: u64,
+    last_seen: BootTime,
 }
 
 /// One store's view of the membership.
 #[derive(Clone, Debug)]
 pub struct Members {
     /// The address of this store.
-    me: String,
-    beat: u64,
+    own_address: String,
+    heartbeat: u64,
     known: BTreeMap<String, Member>,
 }
 
 impl Members {
-    /// An empty view for the store `me`.
-    pub fn new(me: &str) -> Members {
-        Members { me: me.to_owned(), beat: 0, known: BTreeMap::new() }
+    /// An empty view for the store `own_address`.
+    pub fn new(own_address: &str) -> Members {
+        Members { own_address: own_address.to_owned(), heartbeat: 0, known: BTreeMap::new() }
     }
 
     /// Replaces the view with the name server's list of live members.
     pub fn list(&mut self, stores: Vec<Store>, now: BootTime) {
         let old = std::mem::take(&mut self.known);
         for store in stores.into_iter().take(MAX) {
-            let beat = old.get(&store.address).map_or(0, |member| member.beat);
-            self.known.insert(store.address.clone(), Member { store, beat, heard: now });
+            let heartbeat = old.get(&store.address).map_or(0, |member| member.heartbeat);
+            self.known.insert(store.address.clone(), Member { store, heartbeat, last_seen: now });
         }
     }
 
     /// Merges the reports of another store.
-    pub fn merge(&mut self, told: Vec<Told>, now: BootTime) {
-        for Told { store, beat, silent } in told {
-            if store.address == self.me {
+    pub fn merge(&mut self, reports: Vec<MemberReport>, now: BootTime) {
+        for MemberReport { store, beat: heartbeat, silent } in reports {
+            if store.address == self.own_address {
                 // Continue from the counter that this store had before it restarted.
-                self.beat = self.beat.max(beat);
+                self.heartbeat = self.heartbeat.max(heartbeat);
             }
             let is_full = self.known.len() >= MAX;
             match self.known.get_mut(&store.address) {
                 // A store that was down for long may have restarted its counter.
                 Some(member)
-                    if beat > member.beat
-                        || now.since(member.heard) >= GONE
-                            && silent < GONE
-                            && beat != member.beat =>
+                    if heartbeat > member.heartbeat
+                        || now.since(member.last_seen) >= MEMBER_TIMEOUT
+                            && silent < MEMBER_TIMEOUT
+                            && heartbeat != member.heartbeat =>
                 {
-                    let heard = member.heard.max(now - silent);
-                    *member = Member { store, beat, heard };
+                    let last_seen = member.last_seen.max(now - silent);
+                    *member = Member { store, heartbeat, last_seen };
                 }
                 Some(_) => {}
-                None if is_full || silent >= GONE => {}
+                None if is_full || silent >= MEMBER_TIMEOUT => {}
                 None => {
-                    let heard = now - silent;
-                    self.known.insert(store.address.clone(), Member { store, beat, heard });
+                    let last_seen = now - silent;
+                    self.known
+                        .insert(store.address.clone(), Member { store, heartbeat, last_seen });
                 }
             }
         }
     }
 
     /// Increments this store's heartbeat and returns reports on all live members.
-    pub fn tell(&mut self, now: BootTime) -> Vec<Told> {
-        self.beat += 1;
-        if let Some(me) = self.known.get_mut(&self.me) {
-            (me.beat, me.heard) = (self.beat, now);
+    pub fn gossip(&mut self, now: BootTime) -> Vec<MemberReport> {
+        self.heartbeat += 1;
+        if let Some(own) = self.known.get_mut(&self.own_address) {
+            (own.heartbeat, own.last_seen) = (self.heartbeat, now);
         }
-        let told = |member: &Member| {
-            let silent = now.since(member.heard);
-            Told { store: member.store.clone(), beat: member.beat, silent }
+        let report = |member: &Member| {
+            let silent = now.since(member.last_seen);
+            MemberReport { store: member.store.clone(), beat: member.heartbeat, silent }
         };
-        self.known.values().map(told).filter(|told| told.silent < GONE).collect()
+        self.known.values().map(report).filter(|report| report.silent < MEMBER_TIMEOUT).collect()
     }
 
     /// The live members.
     pub fn alive(&self, now: BootTime) -> Vec<Store> {
-        let alive = self.known.values().filter(|member| now.since(member.heard) < GONE);
+        let alive =
+            self.known.values().filter(|member| now.since(member.last_seen) < MEMBER_TIMEOUT);
         alive.map(|member| member.store.clone()).collect()
     }
 
     /// Picks a gossip peer by `random`. Silent members are included, so that partitions heal.
     pub fn other(&self, random: usize) -> Option<&str> {
-        let others: Vec<_> = self.known.keys().filter(|address| **address != self.me).collect();
+        let others: Vec<_> =
+            self.known.keys().filter(|address| **address != self.own_address).collect();
         others.get(random % others.len().max(1)).map(|address| address.as_str())
     }
 }
@@ -129,7 +132,7 @@ mod tests {
     }
 
     fn tell(from: &mut Members, to: &mut Members, now: u64) {
-        to.merge(from.tell(at(now)), at(now));
+        to.merge(from.gossip(at(now)), at(now));
     }
 
     #[test]

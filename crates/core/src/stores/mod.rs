@@ -7,19 +7,26 @@
 mod capability;
 mod clock;
 mod digest;
-mod held;
 mod members;
 mod placement;
+mod record;
 mod repair;
 mod stripes;
 #[cfg(test)]
 mod tests;
 
 pub use capability::{Capability, Right, to_create, to_read};
-pub use clock::{Clock, Draw, TICK};
+pub use clock::{Allocation, Clock, TICK};
 pub use digest::{Digest, part_of};
-pub use held::{Held, Holders, later, merged, newest};
-pub use members::{GONE, Members, Told};
+pub use members::{MEMBER_TIMEOUT, MemberReport, Members};
 pub use placement::{Key, Store, key_of, missing, ranked};
+pub use record::{Holders, ReplicaRecord, later, merged, newest};
 pub use repair::{Order, Renewal, Repair, repair, required_replicas, surplus};
 pub use stripes::{Stripes, WIDTH, WIDTH_MAX};
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::{
+    Allocation as Draw, MEMBER_TIMEOUT as GONE, MemberReport as Told, ReplicaRecord as Held,
+};

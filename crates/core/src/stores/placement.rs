@@ -2,7 +2,7 @@
 //! and the object, and the highest scores win. Any node with the member list computes the same
 //! result, and adding or removing a store moves only that store's objects.
 
-use super::stripes::turn;
+use super::stripes::stripe_index;
 use crate::extent::ObjectName;
 
 /// The properties of a file store that affect placement.
@@ -24,12 +24,12 @@ pub struct Key {
     /// The same for all objects of a file.
     file: u64,
     /// The stripe index, by which the ranking is rotated.
-    turn: usize,
+    rotation: usize,
 }
 
 /// The key of an object. `width` is used only if the object's number encodes no stripe index.
 pub fn key_of(name: ObjectName, width: u32) -> Key {
-    Key { file: mixed(name.ino.0), turn: turn(name.n, width) }
+    Key { file: mixed(name.ino.0), rotation: stripe_index(name.n, width) }
 }
 
 /// All stores in order of preference for a key. The first ones hold the replicas.
@@ -42,7 +42,7 @@ pub fn ranked(stores: &[Store], key: Key) -> Vec<&Store> {
     drawn.sort_unstable_by(|a, b| (b.0, &b.1.address).cmp(&(a.0, &a.1.address)));
     // Full stores have no score and stay at the end.
     let with_room = drawn.iter().filter(|(number, _)| number.is_some()).count();
-    drawn[..with_room].rotate_left(key.turn % with_room.max(1));
+    drawn[..with_room].rotate_left(key.rotation % with_room.max(1));
     let mut groups: Vec<&str> = Vec::new();
     let (mut ranked, mut rest) = (Vec::new(), Vec::new());
     for (_, store) in drawn {

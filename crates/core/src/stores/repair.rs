@@ -1,8 +1,8 @@
 //! Plans the repair of one item from its holders' records: which replicas to create, drop or renew.
 //! The name server runs these rules, or the stores do while there is no leader.
 
-use super::held::{Held, Holders, newest};
 use super::placement::{Key, Store, missing, ranked};
+use super::record::{Holders, ReplicaRecord, newest};
 use crate::planted::{Fault, planted};
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub enum Order {
         /// The store that lacks the tombstone.
         to: String,
         /// The tombstone to record.
-        tombstone: Held,
+        tombstone: ReplicaRecord,
     },
 }
 
@@ -64,9 +64,9 @@ pub fn repair(
         let old = holders.iter().filter(|(_, held)| !held.tombstone).map(|(store, _)| store);
         let others =
             missing(stores, key, &staying, replicas).into_iter().map(|store| &store.address);
-        let told: BTreeSet<_> = old.chain(others).collect();
+        let report: BTreeSet<_> = old.chain(others).collect();
         let order = |to: &String| Order::Delete { to: to.clone(), tombstone: newest };
-        return Repair { orders: told.into_iter().map(order).collect(), moved: Vec::new() };
+        return Repair { orders: report.into_iter().map(order).collect(), moved: Vec::new() };
     }
     let is_enough = staying.len() >= required_replicas(replicas, stores.len() - leaving.len());
     let moved = holders.keys().filter(|store| is_enough && leaving.contains(store)).cloned();
@@ -91,7 +91,7 @@ pub fn repair(
 pub fn surplus(stores: &[Store], key: Key, holders: &Holders, replicas: usize) -> Vec<String> {
     let newest = newest(holders).filter(|newest| !newest.tombstone);
     let is_good = |store: &&Store| {
-        let age = holders.get(&store.address).map(Held::age);
+        let age = holders.get(&store.address).map(ReplicaRecord::age);
         !store.is_leaving && age.is_some() && age == newest.map(|newest| newest.age())
     };
     let good = ranked(stores, key).into_iter().filter(is_good);
@@ -118,7 +118,7 @@ impl Renewal {
     /// The stores whose replica of a needed item must be renewed. Superseded replicas are excluded.
     pub fn outdated<'a>(&self, holders: &'a Holders) -> Vec<&'a String> {
         let newest = newest(holders).filter(|newest| !newest.tombstone);
-        let is_old = |held: &Held| {
+        let is_old = |held: &ReplicaRecord| {
             newest.is_some_and(|newest| held.age() == newest.age()) && held.version < self.version
         };
         holders.iter().filter(|(_, held)| is_old(held)).map(|(store, _)| store).collect()
@@ -150,7 +150,7 @@ mod tests {
     use crate::extent::ObjectName;
     use crate::stores::key_of;
 
-    const A: Held = Held { version: 5, tombstone: false, born: 0 };
+    const A: ReplicaRecord = ReplicaRecord { version: 5, tombstone: false, born: 0 };
 
     fn stores(leaving: &[&str]) -> Vec<Store> {
         let store = |address: &str| {
@@ -161,7 +161,7 @@ mod tests {
         ["a", "b", "c", "d"].map(store).to_vec()
     }
 
-    fn holders<const N: usize>(held: [(&str, Held); N]) -> Holders {
+    fn holders<const N: usize>(held: [(&str, ReplicaRecord); N]) -> Holders {
         held.map(|(store, held)| (store.to_owned(), held)).into()
     }
 
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn replicas_are_created_only_for_needed_underreplicated_items() {
-        let newer = Held { version: 9, ..A };
+        let newer = ReplicaRecord { version: 9, ..A };
         let few = holders([("a", newer), ("b", A)]);
         let repair = look(&[], &few, true);
         let [Order::Copy { from, to, version: 9 }] = &repair.orders[..] else {
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(surplus(&stores(&[]), key, &all, 3), [last]);
         assert!(surplus(&stores(&["a"]), key, &all, 3).is_empty(), "one store is draining");
         let mut all = all;
-        all.insert("b".into(), Held { version: 6, tombstone: false, born: 6 });
+        all.insert("b".into(), ReplicaRecord { version: 6, tombstone: false, born: 6 });
         assert!(surplus(&stores(&[]), key, &all, 3).is_empty(), "three replicas are superseded");
     }
 
@@ -219,8 +219,13 @@ mod tests {
 
     #[test]
     fn deletion_reaches_every_replica() {
-        let gone = Held { version: 6, tombstone: true, born: 6 };
-        let has = holders([("a", gone), ("b", gone), ("c", gone), ("d", Held { version: 9, ..A })]);
+        let gone = ReplicaRecord { version: 6, tombstone: true, born: 6 };
+        let has = holders([
+            ("a", gone),
+            ("b", gone),
+            ("c", gone),
+            ("d", ReplicaRecord { version: 9, ..A }),
+        ]);
         let order = Order::Delete { to: "d".into(), tombstone: gone };
         assert_eq!(look(&[], &has, true).orders, [order]);
         let mut renewal = Renewal::new(10, 1);
@@ -233,12 +238,12 @@ mod tests {
 
     #[test]
     fn superseded_replicas_are_not_renewed() {
-        let old = Held { version: 4, tombstone: false, born: 4 };
-        let new = Held { version: 6, tombstone: false, born: 6 };
-        let has = holders([("a", old), ("b", new), ("c", Held { version: 9, ..new })]);
+        let old = ReplicaRecord { version: 4, tombstone: false, born: 4 };
+        let new = ReplicaRecord { version: 6, tombstone: false, born: 6 };
+        let has = holders([("a", old), ("b", new), ("c", ReplicaRecord { version: 9, ..new })]);
         let mut renewal = Renewal::new(9, 1);
         assert!(renewal.outdated(&has) == ["b"] && !renewal.has(&has, false));
-        let has = holders([("a", old), ("c", Held { version: 9, ..new })]);
+        let has = holders([("a", old), ("c", ReplicaRecord { version: 9, ..new })]);
         assert!(renewal.has(&has, true) && !Renewal::new(9, 2).has(&has, true));
         assert!(renewal.is_whole(1) && !renewal.is_whole(2), "the second item has no replica");
     }

@@ -4,15 +4,15 @@
 use crate::limits::STRIPE_UNIT;
 
 /// Maximum stripe width.
-pub const WIDTH_MAX: u32 = 1 << (TOLD - COUNTED);
+pub const WIDTH_MAX: u32 = 1 << (HAS_INDEX_BIT - COUNTER_BITS);
 
 /// The extended attribute that overrides the default stripe width of a file.
 pub const WIDTH: &[u8] = b"user.dfs.stripe-width";
 
 /// The bit of an object number which marks that the lower bits contain a stripe index.
-const TOLD: u32 = 31;
+const HAS_INDEX_BIT: u32 = 31;
 /// The lowest bits, which count the objects of a version.
-const COUNTED: u32 = 20;
+const COUNTER_BITS: u32 = 20;
 
 /// The striping layout of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +42,8 @@ impl Stripes {
     pub fn number(self, count: u32, off: u64) -> u32 {
         let width = self.width.clamp(1, WIDTH_MAX);
         let turn = (off / self.unit.max(STRIPE_UNIT)) % u64::from(width);
-        match count >> COUNTED {
-            0 => 1 << TOLD | (turn as u32) << COUNTED | count,
+        match count >> COUNTER_BITS {
+            0 => 1 << HAS_INDEX_BIT | (turn as u32) << COUNTER_BITS | count,
             // The count is too large to leave room for a stripe index.
             _ => count,
         }
@@ -51,10 +51,10 @@ impl Stripes {
 }
 
 /// The stripe index of an object: the encoded one, or else its number modulo `width`.
-pub(super) fn turn(number: u32, width: u32) -> usize {
-    let turn = match number >> TOLD {
+pub(super) fn stripe_index(number: u32, width: u32) -> usize {
+    let turn = match number >> HAS_INDEX_BIT {
         0 => number % width.max(1),
-        _ => number >> COUNTED & (WIDTH_MAX - 1),
+        _ => number >> COUNTER_BITS & (WIDTH_MAX - 1),
     };
     turn as usize
 }
@@ -67,7 +67,7 @@ mod tests {
     fn stripe_index_follows_the_file_offset() {
         let turns = |stripes: Stripes| -> Vec<usize> {
             let number = |at: u32| stripes.number(at, u64::from(at) * STRIPE_UNIT);
-            (0..8).map(|at| turn(number(at), 7)).collect()
+            (0..8).map(|at| stripe_index(number(at), 7)).collect()
         };
         let all = Stripes { width: 3, unit: 2 * STRIPE_UNIT };
         assert_eq!(turns(all), [0, 0, 1, 1, 2, 2, 0, 0]);
@@ -81,11 +81,11 @@ mod tests {
     fn numbers_of_a_version_differ_and_old_ones_keep_their_place() {
         let all = Stripes { width: WIDTH_MAX, unit: STRIPE_UNIT };
         let last = u64::from(WIDTH_MAX - 1) * STRIPE_UNIT;
-        assert_eq!(turn(all.number(5, last), 1), WIDTH_MAX as usize - 1);
-        let many = [0, 1, (1 << COUNTED) - 1, 1 << COUNTED, (1 << COUNTED) + 1];
+        assert_eq!(stripe_index(all.number(5, last), 1), WIDTH_MAX as usize - 1);
+        let many = [0, 1, (1 << COUNTER_BITS) - 1, 1 << COUNTER_BITS, (1 << COUNTER_BITS) + 1];
         let mut numbers = many.map(|count| all.number(count, last));
         numbers.sort_unstable();
         assert!(numbers.windows(2).all(|pair| pair[0] < pair[1]), "{numbers:?}");
-        assert_eq!((turn(5, 4), turn(5, 1), turn(5, 0)), (1, 0, 0));
+        assert_eq!((stripe_index(5, 4), stripe_index(5, 1), stripe_index(5, 0)), (1, 0, 0));
     }
 }

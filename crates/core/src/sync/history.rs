@@ -4,7 +4,7 @@
 //! the recorded state. A restored server did not. Such a record is dropped, and its path is then
 //! synced as on a first run: nothing is deleted, and files that differ become conflict copies.
 
-use super::{Stored, Thing};
+use super::{EntryContent, RemoteState};
 
 /// The highest content version and inode number of some records. A server assigns both in rising
 /// order, so a history that includes one record also includes the records with lower numbers.
@@ -18,11 +18,11 @@ pub struct Watermark {
 
 impl Watermark {
     /// The watermark that also covers `stored`.
-    pub fn with(self, stored: &Stored) -> Watermark {
+    pub fn with(self, stored: &RemoteState) -> Watermark {
         Watermark { version: self.version.max(stored.version), ino: self.ino.max(stored.ino) }
     }
 
-    fn covers(self, stored: &Stored) -> bool {
+    fn covers(self, stored: &RemoteState) -> bool {
         match stored.version {
             0 => stored.ino <= self.ino,
             version => version <= self.version,
@@ -45,15 +45,15 @@ pub enum Continuity {
 #[derive(Clone, Copy, Debug)]
 pub struct Comparison<'a> {
     /// The record.
-    pub agreed: &'a Stored,
+    pub agreed: &'a RemoteState,
     /// The entry at the path of the record.
-    pub at_path: Option<&'a Stored>,
+    pub at_path: Option<&'a RemoteState>,
     /// The entry with the inode number of the record, at any path.
-    pub by_ino: Option<&'a Stored>,
+    pub by_ino: Option<&'a RemoteState>,
 }
 
 impl Comparison<'_> {
-    fn is_intact(&self, there: Option<&Stored>) -> bool {
+    fn is_intact(&self, there: Option<&RemoteState>) -> bool {
         there.is_some_and(|there| {
             (self.agreed.ino == 0 || self.agreed.ino == there.ino)
                 && self.agreed.is_still(there) == Some(true)
@@ -77,12 +77,13 @@ pub fn distrusted(continuity: Continuity, all: &[Comparison<'_>]) -> Vec<bool> {
         return all.iter().map(|one| !one.is_intact(one.at_path)).collect();
     };
     // A directory proves little: its inode number is all that can be compared.
-    let witnesses =
-        all.iter().filter(|one| is_intact(one) && one.agreed.state.thing != Thing::Directory);
+    let witnesses = all
+        .iter()
+        .filter(|one| is_intact(one) && one.agreed.state.thing != EntryContent::Directory);
     let proven = witnesses.fold(confirmed, |proven, one| proven.with(one.agreed));
     // Without positions, a higher version is the only sign of an ordinary edit.
     let is_edited = |one: &Comparison<'_>| {
-        let is_newer = |there: &Stored| there.version > one.agreed.version;
+        let is_newer = |there: &RemoteState| there.version > one.agreed.version;
         let replaced = one.at_path.filter(|_| proven.version > 0);
         continuity == Continuity::Unknown && one.by_ino.or(replaced).is_some_and(is_newer)
     };
@@ -92,13 +93,13 @@ pub fn distrusted(continuity: Continuity, all: &[Comparison<'_>]) -> Vec<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sync::{Kept, State};
+    use crate::sync::{State, SyncedAttrs};
 
     /// Each row is the recorded version of a file and its version on the server, if it exists.
     fn dropped(continuity: Continuity, rows: &[(u64, Option<u64>)]) -> Vec<u64> {
         let file = |ino, version| {
-            let thing = Thing::File { size: 1, checksum: None };
-            Stored { state: State { thing, kept: Kept::default() }, version, ino }
+            let thing = EntryContent::File { size: 1, checksum: None };
+            RemoteState { state: State { thing, kept: SyncedAttrs::default() }, version, ino }
         };
         let files: Vec<_> =
             rows.iter().map(|&(was, is)| (file(was, was), is.map(|is| file(was, is)))).collect();

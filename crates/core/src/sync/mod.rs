@@ -5,14 +5,14 @@
 //! Invariant: data that exists on only one side and was never synchronized is not replaced or
 //! removed.
 
-mod bulk;
+mod burst;
 mod history;
 mod queue;
 mod rename;
 #[cfg(test)]
 mod tests;
 
-pub use bulk::{Bulk, FEW};
+pub use burst::{DELETIONS_ALWAYS_ALLOWED, DeletionBurst};
 pub use history::{Comparison, Continuity, Watermark, distrusted};
 pub use queue::{Queue, above, below, is_below};
 pub use rename::{Follow, Inodes, follow};
@@ -22,7 +22,7 @@ use crate::time::Timestamp;
 
 /// The type and content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Thing {
+pub enum EntryContent {
     /// A file.
     File {
         /// Bytes.
@@ -38,7 +38,7 @@ pub enum Thing {
 
 /// The synchronized attributes. Those that do not apply to a file type have default values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct SyncedAttrs {
     /// Permission bits (0777).
     pub mode: u32,
     /// Modification time.
@@ -51,14 +51,14 @@ pub struct Kept {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     /// Type and content.
-    pub thing: Thing,
+    pub thing: EntryContent,
     /// Its attributes.
-    pub kept: Kept,
+    pub kept: SyncedAttrs,
 }
 
 /// The current or recorded state of a path on the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stored {
+pub struct RemoteState {
     /// Content and attributes.
     pub state: State,
     /// The content version of a file, which differs for every content.
@@ -75,7 +75,7 @@ pub enum Step {
     /// Record that both sides are equal.
     Agree,
     /// The content is equal: apply these attributes to whichever side differs.
-    Keep(Kept),
+    Keep(SyncedAttrs),
     /// Find out whether the server's file has the same content.
     Compare,
     /// Replace the local entry with the server's.
@@ -90,13 +90,13 @@ pub enum Step {
     Conflict,
 }
 
-impl Stored {
+impl RemoteState {
     /// Whether the server still has the agreed content. `None` if the version matches but the time
     /// does not: a server restored from a backup reuses versions, so only a comparison can tell.
-    pub fn is_still(&self, there: &Stored) -> Option<bool> {
+    pub fn is_still(&self, there: &RemoteState) -> Option<bool> {
         let (
-            Thing::File { size, checksum },
-            Thing::File { size: size_there, checksum: checksum_there },
+            EntryContent::File { size, checksum },
+            EntryContent::File { size: size_there, checksum: checksum_there },
         ) = (&self.state.thing, &there.state.thing)
         else {
             return Some(self.state.thing == there.state.thing);
@@ -111,23 +111,27 @@ impl Stored {
     }
 }
 
-impl Kept {
+impl SyncedAttrs {
     /// The attributes that are synchronized for a file type. A directory's time changes with every
     /// entry, and the mode of a link is irrelevant.
-    pub fn of(kind: Kind, mode: u32, mtime: Timestamp, xattrs: u128) -> Kept {
+    pub fn of(kind: Kind, mode: u32, mtime: Timestamp, xattrs: u128) -> SyncedAttrs {
         match kind {
-            Kind::File => Kept { mode: mode & 0o777, mtime, xattrs },
-            Kind::Directory => Kept { mode: mode & 0o777, ..Kept::default() },
-            _ => Kept::default(),
+            Kind::File => SyncedAttrs { mode: mode & 0o777, mtime, xattrs },
+            Kind::Directory => SyncedAttrs { mode: mode & 0o777, ..SyncedAttrs::default() },
+            _ => SyncedAttrs::default(),
         }
     }
 
     /// Merges attributes: each comes from the side that changed it, or from the server if both did.
-    pub fn merged(agreed: Option<Kept>, here: Kept, there: Kept) -> Kept {
-        let only_here = |same_there: fn(Kept, Kept) -> bool| {
+    pub fn merged(
+        agreed: Option<SyncedAttrs>,
+        here: SyncedAttrs,
+        there: SyncedAttrs,
+    ) -> SyncedAttrs {
+        let only_here = |same_there: fn(SyncedAttrs, SyncedAttrs) -> bool| {
             agreed.is_some_and(|agreed| same_there(agreed, there))
         };
-        Kept {
+        SyncedAttrs {
             mode: if only_here(|a, b| a.mode == b.mode) { here.mode } else { there.mode },
             mtime: if only_here(|a, b| a.mtime == b.mtime) { here.mtime } else { there.mtime },
             xattrs: if only_here(|a, b| a.xattrs == b.xattrs) { here.xattrs } else { there.xattrs },
@@ -137,7 +141,11 @@ impl Kept {
 
 /// Decides the next step. `agreed` is `None` if the path has no synchronized state. The checksums
 /// of `agreed` and `here` must be known.
-pub fn decide(agreed: Option<&Stored>, here: Option<&State>, there: Option<&Stored>) -> Step {
+pub fn decide(
+    agreed: Option<&RemoteState>,
+    here: Option<&State>,
+    there: Option<&RemoteState>,
+) -> Step {
     let (here, there) = match (here, there) {
         (None, None) => return if agreed.is_some() { Step::Agree } else { Step::Nothing },
         (None, Some(there)) => {
@@ -176,12 +184,13 @@ pub fn decide(agreed: Option<&Stored>, here: Option<&State>, there: Option<&Stor
 }
 
 /// The content is the same on both sides.
-fn attributes(agreed: Option<&Stored>, here: &State, there: &Stored) -> Step {
-    let merged = Kept::merged(agreed.map(|agreed| agreed.state.kept), here.kept, there.state.kept);
+fn attributes(agreed: Option<&RemoteState>, here: &State, there: &RemoteState) -> Step {
+    let merged =
+        SyncedAttrs::merged(agreed.map(|agreed| agreed.state.kept), here.kept, there.state.kept);
     if merged != here.kept || merged != there.state.kept {
         return Step::Keep(merged);
     }
-    let is_noted = |agreed: &Stored| {
+    let is_noted = |agreed: &RemoteState| {
         (agreed.version, agreed.ino) == (there.version, there.ino)
             && agreed.state.kept == merged
             && agreed.state.thing == here.thing
@@ -189,20 +198,22 @@ fn attributes(agreed: Option<&Stored>, here: &State, there: &Stored) -> Step {
     if agreed.is_some_and(is_noted) { Step::Nothing } else { Step::Agree }
 }
 
-fn is_same_kind(a: &Thing, b: &Thing) -> bool {
+fn is_same_kind(a: &EntryContent, b: &EntryContent) -> bool {
     matches!(
         (a, b),
-        (Thing::File { .. }, Thing::File { .. })
-            | (Thing::Directory, Thing::Directory)
-            | (Thing::Link(_), Thing::Link(_))
+        (EntryContent::File { .. }, EntryContent::File { .. })
+            | (EntryContent::Directory, EntryContent::Directory)
+            | (EntryContent::Link(_), EntryContent::Link(_))
     )
 }
 
 /// Whether two things have the same content; `None` if only a comparison can tell. Equal sizes and
 /// times prove nothing: encrypted containers and tag editors preserve both.
 fn are_equal(here: &State, there: &State) -> Option<bool> {
-    let (Thing::File { size, checksum }, Thing::File { size: size_there, checksum: sum_there }) =
-        (&here.thing, &there.thing)
+    let (
+        EntryContent::File { size, checksum },
+        EntryContent::File { size: size_there, checksum: sum_there },
+    ) = (&here.thing, &there.thing)
     else {
         return Some(here.thing == there.thing);
     };
@@ -214,3 +225,11 @@ fn are_equal(here: &State, there: &State) -> Option<bool> {
     }
     (*size == 0).then_some(true)
 }
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::{
+    DELETIONS_ALWAYS_ALLOWED as FEW, DeletionBurst as Bulk, EntryContent as Thing,
+    RemoteState as Stored, SyncedAttrs as Kept,
+};

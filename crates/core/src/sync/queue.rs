@@ -11,9 +11,9 @@ pub struct Queue {
     /// The waiting paths that are blocked only by their due time.
     order: BTreeSet<(BootTime, Vec<u8>)>,
     /// For each path, the paths that wait for it.
-    behind: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
+    dependents: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
     /// The in-flight paths, each with a pending repeat if any.
-    busy: BTreeMap<Vec<u8>, Option<Wait>>,
+    in_flight: BTreeMap<Vec<u8>, Option<Wait>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl Queue {
     /// after all paths below it.
     pub fn add(&mut self, path: &[u8], due: BootTime, last: bool) {
         let wait = Wait { due, last };
-        if let Some(again) = self.busy.get_mut(path) {
+        if let Some(again) = self.in_flight.get_mut(path) {
             *again = Some(wait);
             return;
         }
@@ -43,7 +43,7 @@ impl Queue {
     }
 
     fn release(&mut self, path: &[u8]) {
-        for behind in self.behind.remove(path).unwrap_or_default() {
+        for behind in self.dependents.remove(path).unwrap_or_default() {
             if let Some(wait) = self.waiting.get(&behind) {
                 self.order.insert((wait.due, behind));
             }
@@ -57,11 +57,11 @@ impl Queue {
             && *due <= now
         {
             let (_, path) = self.order.pop_first()?;
-            match self.before(&path) {
-                Some(first) => self.behind.entry(first).or_default().push(path),
+            match self.prerequisite(&path) {
+                Some(first) => self.dependents.entry(first).or_default().push(path),
                 None => {
                     let last = self.waiting.remove(&path).is_some_and(|wait| wait.last);
-                    self.busy.insert(path.clone(), None);
+                    self.in_flight.insert(path.clone(), None);
                     return Some((path, last));
                 }
             }
@@ -71,7 +71,7 @@ impl Queue {
 
     /// Completes an in-flight path.
     pub fn done(&mut self, path: &[u8]) {
-        let again = self.busy.remove(path).flatten();
+        let again = self.in_flight.remove(path).flatten();
         self.release(path);
         if let Some(wait) = again {
             self.add(path, wait.due, wait.last);
@@ -81,12 +81,12 @@ impl Queue {
     /// Also claims `other` for the in-flight `path`, with both subtrees, until [`Queue::done`].
     /// Returns false if any part of them is already in flight.
     pub fn take(&mut self, path: &[u8], other: &[u8]) -> bool {
-        let is_busy = |path: &[u8]| self.busy.contains_key(path);
-        let has_busy = |dir: &[u8]| self.busy.range(below(dir)).next().is_some();
+        let is_busy = |path: &[u8]| self.in_flight.contains_key(path);
+        let has_busy = |dir: &[u8]| self.in_flight.range(below(dir)).next().is_some();
         let is_free =
             !is_busy(other) && !above(other).any(is_busy) && !has_busy(path) && !has_busy(other);
         if is_free {
-            self.busy.insert(other.to_vec(), None);
+            self.in_flight.insert(other.to_vec(), None);
         }
         is_free
     }
@@ -98,7 +98,7 @@ impl Queue {
 
     /// Paths that are not done.
     pub fn len(&self) -> usize {
-        self.waiting.len() + self.busy.len()
+        self.waiting.len() + self.in_flight.len()
     }
 
     /// Whether all are done.
@@ -107,9 +107,10 @@ impl Queue {
     }
 
     /// A path that must be completed before `path`.
-    fn before(&self, path: &[u8]) -> Option<Vec<u8>> {
+    fn prerequisite(&self, path: &[u8]) -> Option<Vec<u8>> {
         let is_first = |above: &[u8]| {
-            self.busy.contains_key(above) || self.waiting.get(above).is_some_and(|wait| !wait.last)
+            self.in_flight.contains_key(above)
+                || self.waiting.get(above).is_some_and(|wait| !wait.last)
         };
         let above = above(path).find(|above| is_first(above));
         if above.is_some() || !self.waiting.get(path).is_some_and(|wait| wait.last) {
@@ -117,7 +118,7 @@ impl Queue {
         }
         let below = below(path);
         let waiting = self.waiting.range(below.clone()).next().map(|(path, _)| path);
-        waiting.or_else(|| self.busy.range(below).next().map(|(path, _)| path)).cloned()
+        waiting.or_else(|| self.in_flight.range(below).next().map(|(path, _)| path)).cloned()
     }
 }
 

@@ -5,21 +5,21 @@ const NEW: Timestamp = Timestamp { seconds: 6, nanos: 1 };
 const ROUND: Timestamp = Timestamp { seconds: 7, nanos: 0 };
 
 fn file(size: u64, checksum: u128, mtime: Timestamp) -> State {
-    let thing = Thing::File { size, checksum: Some(checksum) };
-    State { thing, kept: Kept { mode: 0o644, mtime, xattrs: 0 } }
+    let thing = EntryContent::File { size, checksum: Some(checksum) };
+    State { thing, kept: SyncedAttrs { mode: 0o644, mtime, xattrs: 0 } }
 }
 
-fn other(thing: Thing) -> State {
-    State { thing, kept: Kept::default() }
+fn other(thing: EntryContent) -> State {
+    State { thing, kept: SyncedAttrs::default() }
 }
 
 /// A file as the server reports it, without a checksum.
-fn told(state: &State, version: u64) -> Stored {
+fn told(state: &State, version: u64) -> RemoteState {
     let mut state = state.clone();
-    if let Thing::File { checksum, .. } = &mut state.thing {
+    if let EntryContent::File { checksum, .. } = &mut state.thing {
         *checksum = None;
     }
-    Stored { state, version, ino: 0 }
+    RemoteState { state, version, ino: 0 }
 }
 
 const LARGE: u64 = 1 << 20;
@@ -40,9 +40,9 @@ fn state(letter: char) -> Option<State> {
         'S' => file(LARGE, 5, ROUND),
         // A small file.
         'E' => file(3, 6, OLD),
-        'D' => other(Thing::Directory),
-        'L' => other(Thing::Link(b"l".into())),
-        'M' => other(Thing::Link(b"m".into())),
+        'D' => other(EntryContent::Directory),
+        'L' => other(EntryContent::Link(b"l".into())),
+        'M' => other(EntryContent::Link(b"m".into())),
         _ => unreachable!("no state {letter}"),
     })
 }
@@ -55,7 +55,7 @@ fn version(letter: char) -> u64 {
 fn step(line: &str) -> Step {
     let letters: Vec<char> = line.chars().collect();
     let agreed =
-        state(letters[0]).map(|state| Stored { state, version: version(letters[0]), ino: 0 });
+        state(letters[0]).map(|state| RemoteState { state, version: version(letters[0]), ino: 0 });
     let there = state(letters[2]).map(|state| told(&state, version(letters[2])));
     decide(agreed.as_ref(), state(letters[1]).as_ref(), there.as_ref())
 }
@@ -141,10 +141,10 @@ fn comparison_settles_files_of_the_same_size() {
     let (here, there) = (file(3, 2, NEW), file(3, 2, OLD));
     let mut there = told(&there, 9);
     assert_eq!(decide(None, Some(&here), Some(&there)), Step::Compare);
-    there.state.thing = Thing::File { size: 3, checksum: Some(2) };
+    there.state.thing = EntryContent::File { size: 3, checksum: Some(2) };
     let kept = there.state.kept;
     assert_eq!(decide(None, Some(&here), Some(&there)), Step::Keep(kept));
-    there.state.thing = Thing::File { size: 3, checksum: Some(7) };
+    there.state.thing = EntryContent::File { size: 3, checksum: Some(7) };
     assert_eq!(decide(None, Some(&here), Some(&there)), Step::Conflict);
 }
 
@@ -152,14 +152,14 @@ fn comparison_settles_files_of_the_same_size() {
 #[test]
 fn version_that_was_used_again_is_compared() {
     let a = file(3, 1, OLD);
-    let agreed = Stored { state: a.clone(), version: 1, ino: 0 };
+    let agreed = RemoteState { state: a.clone(), version: 1, ino: 0 };
     let mut there = told(&file(3, 2, NEW), 1);
     let changed = file(4, 3, NEW);
     for here in [&a, &changed] {
         assert_eq!(decide(Some(&agreed), Some(here), Some(&there)), Step::Compare);
     }
     assert_eq!(decide(Some(&agreed), None, Some(&there)), Step::Fetch);
-    there.state.thing = Thing::File { size: 3, checksum: Some(2) };
+    there.state.thing = EntryContent::File { size: 3, checksum: Some(2) };
     assert_eq!(decide(Some(&agreed), Some(&changed), Some(&there)), Step::Conflict);
     there.state.thing = a.thing.clone();
     assert_eq!(decide(Some(&agreed), Some(&changed), Some(&there)), Step::Store);
@@ -168,8 +168,8 @@ fn version_that_was_used_again_is_compared() {
 #[test]
 fn attributes_come_from_the_side_that_changed_them() {
     let a = file(3, 1, OLD);
-    let agreed = Stored { state: a.clone(), version: 1, ino: 0 };
-    let kept = |mode, mtime| Kept { mode, mtime, xattrs: 0 };
+    let agreed = RemoteState { state: a.clone(), version: 1, ino: 0 };
+    let kept = |mode, mtime| SyncedAttrs { mode, mtime, xattrs: 0 };
     for (here, there, both) in [
         (kept(0o600, OLD), kept(0o644, OLD), kept(0o600, OLD)),
         (kept(0o644, OLD), kept(0o600, OLD), kept(0o600, OLD)),
@@ -177,7 +177,7 @@ fn attributes_come_from_the_side_that_changed_them() {
         (kept(0o600, OLD), kept(0o644, NEW), kept(0o600, NEW)),
     ] {
         let here = State { kept: here, ..a.clone() };
-        let there = Stored { state: State { kept: there, ..a.clone() }, version: 1, ino: 0 };
+        let there = RemoteState { state: State { kept: there, ..a.clone() }, version: 1, ino: 0 };
         assert_eq!(decide(Some(&agreed), Some(&here), Some(&there)), Step::Keep(both));
     }
 }

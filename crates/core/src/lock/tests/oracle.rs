@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const BYTES: u64 = 8;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Wish {
+pub struct LockRequest {
     pub req: RequestId,
     pub ino: Ino,
     pub lock: RecordLock,
@@ -19,7 +19,7 @@ pub struct Oracle {
     /// The owners of each byte, and whether each holds it exclusively.
     pub held: BTreeMap<(Ino, u64), BTreeMap<Owner, bool>>,
     /// In order of arrival, including the request being answered.
-    pub wishes: Vec<Wish>,
+    pub wishes: Vec<LockRequest>,
     pub lapsed: BTreeSet<SessionId>,
     pub taking: BTreeSet<(SessionId, Ino)>,
 }
@@ -58,25 +58,25 @@ impl Oracle {
     }
 
     /// The owners of conflicting bytes.
-    fn holders_against(&self, wish: &Wish) -> BTreeSet<Owner> {
-        let range = wish.lock.range;
+    fn holders_against(&self, request: &LockRequest) -> BTreeSet<Owner> {
+        let range = request.lock.range;
         let bytes =
-            (range.start..range.end.min(BYTES)).filter_map(|b| self.held.get(&(wish.ino, b)));
+            (range.start..range.end.min(BYTES)).filter_map(|b| self.held.get(&(request.ino, b)));
         bytes
             .flatten()
             .filter(|(owner, exclusive)| {
-                **owner != wish.lock.owner
-                    && kind_of(**owner).meets(wish.lock.kind)
-                    && (**exclusive || wish.lock.exclusive)
+                **owner != request.lock.owner
+                    && kind_of(**owner).meets(request.lock.kind)
+                    && (**exclusive || request.lock.exclusive)
             })
             .map(|(owner, _)| *owner)
             .collect()
     }
 
     /// The conflicting owners whose locks cannot be revoked.
-    fn lasting(&self, wish: &Wish) -> BTreeSet<Owner> {
-        let lasts = |owner: &Owner| !self.takeable(owner.session, wish.ino);
-        self.holders_against(wish).into_iter().filter(lasts).collect()
+    fn lasting(&self, request: &LockRequest) -> BTreeSet<Owner> {
+        let lasts = |owner: &Owner| !self.takeable(owner.session, request.ino);
+        self.holders_against(request).into_iter().filter(lasts).collect()
     }
 
     /// Reachability in the wait-for graph. `strictly`: follow only process locks.
@@ -84,10 +84,10 @@ impl Oracle {
         let mut reached = BTreeSet::from([from]);
         loop {
             let before = reached.len();
-            for wish in self.wishes.iter().filter(|w| w.lock.kind != Kind::Flock) {
-                let counts = !strictly || wish.lock.kind.deadlocks();
-                if counts && reached.contains(&wish.lock.owner) {
-                    let holders = self.lasting(wish).into_iter();
+            for request in self.wishes.iter().filter(|w| w.lock.kind != Kind::Flock) {
+                let counts = !strictly || request.lock.kind.deadlocks();
+                if counts && reached.contains(&request.lock.owner) {
+                    let holders = self.lasting(request).into_iter();
                     reached.extend(holders.filter(|holder| kind_of(*holder).deadlocks()));
                 }
             }
@@ -98,38 +98,39 @@ impl Oracle {
     }
 
     /// Queues a request. As in flock(2), a blocked mode change loses the existing lock.
-    pub fn arrived(&mut self, wish: Wish) {
-        self.wishes.push(wish);
-        let refused = self.lapsed.contains(&wish.lock.owner.session);
-        if wish.lock.kind == Kind::Flock && !refused && self.blocked_by_live(&wish) {
-            self.set(wish.ino, wish.lock.owner, 0, BYTES, None);
+    pub fn arrived(&mut self, request: LockRequest) {
+        self.wishes.push(request);
+        let refused = self.lapsed.contains(&request.lock.owner.session);
+        if request.lock.kind == Kind::Flock && !refused && self.blocked_by_live(&request) {
+            self.set(request.ino, request.lock.owner, 0, BYTES, None);
         }
     }
 
-    fn blocked_by_live(&self, wish: &Wish) -> bool {
-        !self.lasting(wish).is_empty()
+    fn blocked_by_live(&self, request: &LockRequest) -> bool {
+        !self.lasting(request).is_empty()
     }
 
-    fn blocked(&self, wish: &Wish) -> bool {
-        self.blocked_by_live(wish)
-            || !self.holders_against(wish).is_empty()
-            || self.taking.contains(&(wish.lock.owner.session, wish.ino))
+    fn blocked(&self, request: &LockRequest) -> bool {
+        self.blocked_by_live(request)
+            || !self.holders_against(request).is_empty()
+            || self.taking.contains(&(request.lock.owner.session, request.ino))
     }
 
-    fn deadlock(&self, wish: &Wish) -> bool {
-        let me = wish.lock.owner;
+    fn deadlock(&self, request: &LockRequest) -> bool {
+        let me = request.lock.owner;
         let reaches = |holder| self.reaches(holder, me, false);
-        wish.lock.kind.deadlocks() && self.lasting(wish).into_iter().any(reaches)
+        request.lock.kind.deadlocks() && self.lasting(request).into_iter().any(reaches)
     }
 
     /// Whether the request is in a cycle that should have been reported as a deadlock.
-    fn circle(&self, wish: &Wish) -> bool {
-        let holders = self.lasting(wish).into_iter().filter(|holder| kind_of(*holder).deadlocks());
-        let mut reach = holders.map(|holder| self.reaches(holder, wish.lock.owner, true));
-        wish.lock.kind.deadlocks() && reach.any(|reached| reached)
+    fn circle(&self, request: &LockRequest) -> bool {
+        let holders =
+            self.lasting(request).into_iter().filter(|holder| kind_of(*holder).deadlocks());
+        let mut reach = holders.map(|holder| self.reaches(holder, request.lock.owner, true));
+        request.lock.kind.deadlocks() && reach.any(|reached| reached)
     }
 
-    fn find(&self, req: RequestId) -> Wish {
+    fn find(&self, req: RequestId) -> LockRequest {
         *self.wishes.iter().find(|w| w.req == req).expect("an answer to an open request")
     }
 
@@ -137,19 +138,21 @@ impl Oracle {
     pub fn apply(&mut self, effect: &Effect) {
         match *effect {
             Effect::Granted { req } => {
-                let wish = self.find(req);
-                assert!(!self.blocked(&wish), "{wish:?} granted against {self:?}");
+                let request = self.find(req);
+                assert!(!self.blocked(&request), "{request:?} granted against {self:?}");
                 self.wishes.retain(|w| w.req != req);
-                let (range, mode) = (wish.lock.range, Some(wish.lock.exclusive));
-                self.set(wish.ino, wish.lock.owner, range.start, range.end, mode);
+                let (range, mode) = (request.lock.range, Some(request.lock.exclusive));
+                self.set(request.ino, request.lock.owner, range.start, range.end, mode);
             }
             Effect::Denied { req, denial } => {
-                let wish = self.find(req);
+                let request = self.find(req);
                 match denial {
-                    Denial::WouldBlock => assert!(!wish.wait && self.blocked_by_live(&wish)),
-                    Denial::Deadlock => assert!(wish.wait && self.deadlock(&wish), "{wish:?}"),
+                    Denial::WouldBlock => assert!(!request.wait && self.blocked_by_live(&request)),
+                    Denial::Deadlock => {
+                        assert!(request.wait && self.deadlock(&request), "{request:?}")
+                    }
                     Denial::SessionLost => {
-                        assert!(self.lapsed.contains(&wish.lock.owner.session));
+                        assert!(self.lapsed.contains(&request.lock.owner.session));
                     }
                     Denial::Interrupted | Denial::NoLocks => {}
                 }
@@ -164,10 +167,13 @@ impl Oracle {
 
     /// Checks that every waiter is blocked and that there is no wait cycle.
     pub fn check(&self) {
-        for wish in &self.wishes {
-            assert!(self.blocked(wish), "{wish:?} waits for nothing: {self:?}");
-            assert!(wish.wait || !self.blocked_by_live(wish), "{wish:?} should be refused");
-            assert!(!self.circle(wish), "{wish:?} waits for ever: {self:?}");
+        for request in &self.wishes {
+            assert!(self.blocked(request), "{request:?} waits for nothing: {self:?}");
+            assert!(
+                request.wait || !self.blocked_by_live(request),
+                "{request:?} should be refused"
+            );
+            assert!(!self.circle(request), "{request:?} waits for ever: {self:?}");
         }
         for holders in self.held.values() {
             for (one, _) in holders.iter().filter(|(_, exclusive)| **exclusive) {

@@ -1,6 +1,6 @@
 //! Random schedules of the lock table, followed by the oracle.
 
-use super::oracle::{BYTES, Oracle, Wish, kind_of};
+use super::oracle::{BYTES, LockRequest, Oracle, kind_of};
 use crate::lock::{Event, LockTable, Owner, RecordLock};
 use crate::range::Range;
 use crate::{BootTime, Ino, RequestId, SessionId};
@@ -51,7 +51,7 @@ impl Pair {
         let kind = kind_of(owner);
         let lock = RecordLock { owner, kind, pid: 0, exclusive, one_client: false, range };
         let req = self.request();
-        self.oracle.arrived(Wish { req, ino, lock, wait });
+        self.oracle.arrived(LockRequest { req, ino, lock, wait });
         self.step(Event::Lock { req, ino, lock, wait });
     }
 
@@ -63,8 +63,8 @@ impl Pair {
         let lock =
             RecordLock { owner, kind, pid: 0, exclusive: false, one_client: false, range: nothing };
         // The model has already unlocked; an empty request matches the table's answer.
-        let wish = Wish { req: RequestId(self.next), ino: Ino(0), lock, wait: false };
-        self.oracle.wishes.push(wish);
+        let request = LockRequest { req: RequestId(self.next), ino: Ino(0), lock, wait: false };
+        self.oracle.wishes.push(request);
         self.step(event);
     }
 

@@ -1,4 +1,4 @@
-use super::super::AWAY_RETRY;
+use super::super::LAPSED_RETRY;
 use super::*;
 use crate::{Fence, Ino};
 
@@ -109,7 +109,7 @@ fn s4_renew_counts_the_lease_from_receipt() {
     assert_eq!(b.wait(LAPSE_MS - 1), []);
     assert_eq!(b.wait(1), [Effect::Lapsed { sid }]);
     let late = b.step(Event::Renew { sid, epoch, overdue: None });
-    assert_eq!(refusal(&late), Some(Code::Retry(AWAY_RETRY)));
+    assert_eq!(refusal(&late), Some(Code::Retry(LAPSED_RETRY)));
 }
 
 #[test]
@@ -128,10 +128,10 @@ fn s6_tick_lapses_and_every_step_ticks_first() {
     let mut b = bench();
     let (sid, epoch) = b.establish(1, 1);
     b.now = b.now + Duration::from_millis(LAPSE_MS);
-    assert_eq!(code(b.table.check(sid, epoch, b.now)), Some(Code::Retry(AWAY_RETRY)));
+    assert_eq!(code(b.table.check(sid, epoch, b.now)), Some(Code::Retry(LAPSED_RETRY)));
     let effects = b.step(Event::Renew { sid, epoch, overdue: None });
     assert_eq!(effects[0], Effect::Lapsed { sid });
-    assert_eq!(refusal(&effects), Some(Code::Retry(AWAY_RETRY)));
+    assert_eq!(refusal(&effects), Some(Code::Retry(LAPSED_RETRY)));
     assert_eq!(b.table.state(sid), Some(State::Courtesy { since: b.now }));
 }
 
@@ -288,7 +288,7 @@ fn s14_session_that_misses_grace_lapses_and_loses_its_grants() {
     assert_eq!(effects, wanted);
     assert_eq!(b.table.state(sid), Some(State::Courtesy { since: b.now }));
     let late = b.step(Event::ReclaimDone { sid });
-    assert_eq!(refusal(&late), Some(Code::Retry(AWAY_RETRY)));
+    assert_eq!(refusal(&late), Some(Code::Retry(LAPSED_RETRY)));
     let effects = b.step(Event::Attach { sid, epoch: Seq(5) });
     let attached = Effect::Attached { sid, lost: vec![], reclaim: false };
     let back = Effect::Back { sid };

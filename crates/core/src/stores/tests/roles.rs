@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Default)]
 pub struct Disk {
-    pub copies: BTreeMap<String, Held>,
-    pub gone: BTreeMap<String, Held>,
+    pub copies: BTreeMap<String, ReplicaRecord>,
+    pub gone: BTreeMap<String, ReplicaRecord>,
     pub minver: u64,
     pub leader: u64,
 }
 
 impl Disk {
-    pub fn put(&mut self, name: &str, new: Held) {
+    pub fn put(&mut self, name: &str, new: ReplicaRecord) {
         let (has, gone) = (self.copies.get(name).copied(), self.gone.get(name).copied());
         if new.tombstone
             && let Some(gone) = merged(gone, new, self.minver)

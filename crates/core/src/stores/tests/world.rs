@@ -118,13 +118,13 @@ impl World {
     /// Draws a number; `None` if a deposed leader would have to reserve more.
     fn draw(&mut self, clock: &mut Clock, leads: bool) -> Option<u64> {
         loop {
-            match clock.draw() {
-                Draw::Number(number) => {
+            match clock.allocate() {
+                Allocation::Number(number) => {
                     assert!(self.drawn.insert(number), "{number} was given out twice (I13)");
                     return Some(number);
                 }
-                Draw::Raise(_) if !leads => return None,
-                Draw::Raise(max) => {
+                Allocation::Raise(_) if !leads => return None,
+                Allocation::Raise(max) => {
                     self.maxver = max;
                     clock.raised(max);
                 }
@@ -175,7 +175,8 @@ impl World {
             Step::WritePath(which) => {
                 let (name, version) = (pick(PATHS, which).unwrap(), self.number());
                 for store in (0..STORES).filter(|store| self.up[*store]) {
-                    self.disks[store].put(name, Held { version, tombstone: false, born: version });
+                    self.disks[store]
+                        .put(name, ReplicaRecord { version, tombstone: false, born: version });
                 }
             }
             Step::DeletePath(store, which) => self.delete_path(store, pick(PATHS, which).unwrap()),
@@ -228,7 +229,7 @@ impl World {
         for store in (0..STORES).filter(|i| chain.iter().any(|store| store.address == address(*i)))
         {
             if written < reached && self.up[store] {
-                self.disks[store].put(&name, Held { version, tombstone: false, born: 0 });
+                self.disks[store].put(&name, ReplicaRecord { version, tombstone: false, born: 0 });
                 written += 1;
             }
         }
@@ -240,14 +241,14 @@ impl World {
     fn delete_path(&mut self, store: usize, name: &str) {
         let disk = &mut self.disks[store];
         let Some(has) = disk.copies.get(name).copied().filter(|has| !has.tombstone) else { return };
-        disk.put(name, Held { version: disk.highest(), tombstone: true, born: has.born });
+        disk.put(name, ReplicaRecord { version: disk.highest(), tombstone: true, born: has.born });
         let deleted = self.deleted.entry(name.into()).or_default();
         *deleted = has.born.max(*deleted);
     }
 
     fn register(&mut self, store: usize) {
         let disk = self.disks[store].clone();
-        let mut told = (0, 0);
+        let mut report = (0, 0);
         self.with(false, |_, names, _| {
             names
                 .table
@@ -257,10 +258,10 @@ impl World {
                 names.table.entry(name).or_default().insert(address(store), held);
             }
             names.known.insert(store);
-            told = (names.minver, names.number);
+            report = (names.minver, names.number);
         });
-        self.disks[store].raise(told.0);
-        self.disks[store].leader = told.1;
+        self.disks[store].raise(report.0);
+        self.disks[store].leader = report.1;
     }
 
     fn is_needed(&self, names: &NameServer, name: &str) -> bool {
@@ -339,7 +340,7 @@ impl World {
                 let from = self.disks[at(&from)].copies.get(&name).copied();
                 if let Some(has) = from.filter(|has| !has.tombstone) {
                     self.disks[at(&to)]
-                        .put(&name, Held { version: has.version.max(version), ..has });
+                        .put(&name, ReplicaRecord { version: has.version.max(version), ..has });
                 }
             }
             Message::Do(name, Order::Delete { to, tombstone }) if self.up[at(&to)] => {
@@ -356,12 +357,12 @@ impl World {
     }
 
     fn gossip(&mut self, from: usize, to: usize) {
-        let told = self.disks[from].clone();
+        let report = self.disks[from].clone();
         let disk = &mut self.disks[to];
-        disk.leader = disk.leader.max(told.leader);
-        disk.raise(told.minver);
-        let parts = disk.digest().differing(told.digest().parts());
-        for (name, held) in told.gone {
+        disk.leader = disk.leader.max(report.leader);
+        disk.raise(report.minver);
+        let parts = disk.digest().differing(report.digest().parts());
+        for (name, held) in report.gone {
             if parts.contains(&part_of(&name)) {
                 disk.put(&name, held);
             }

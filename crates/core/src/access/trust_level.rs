@@ -1,11 +1,11 @@
 //! The identities that a client may assume.
 
-use super::{Credentials, Openers, Reach};
+use super::{AccessScope, Credentials, Openers};
 use std::sync::Arc;
 
 /// The users on whose behalf a connection may act.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Speaker {
+pub enum TrustLevel {
     /// Every user, including the superuser.
     Everybody,
     /// Every user, with the superuser squashed to `nobody`.
@@ -14,13 +14,13 @@ pub enum Speaker {
     One(Credentials),
 }
 
-impl Speaker {
+impl TrustLevel {
     /// The effective credentials of a request that claims to come from `stated`.
-    pub fn admit(&self, stated: Credentials, reach: Reach) -> Credentials {
+    pub fn admit(&self, stated: Credentials, reach: AccessScope) -> Credentials {
         let (who, openers) = match self {
-            Speaker::Everybody => (stated, Openers::Anybody),
-            Speaker::Users => (stated.squashed(), Openers::AllButRoot),
-            Speaker::One(who) => (who.clone(), Openers::Among(Arc::default())),
+            TrustLevel::Everybody => (stated, Openers::Anybody),
+            TrustLevel::Users => (stated.squashed(), Openers::AllButRoot),
+            TrustLevel::One(who) => (who.clone(), Openers::Among(Arc::default())),
         };
         Credentials { reach, openers, ..who }
     }
@@ -47,11 +47,13 @@ mod tests {
 
     #[test]
     fn caller_by_ticket_maps_to_nobody_without_a_ticket() {
-        let reach = Reach { root: Ino(9), read_only: true };
+        let reach = AccessScope { root: Ino(9), read_only: true };
         let users: Arc<[_]> = [Credentials::new(5, 6, vec![7])].into();
         let nobody = Credentials::nobody().uid;
-        for speaker in [Speaker::Everybody, Speaker::One(Credentials::new(8, 8, Vec::new()))] {
-            let machine = speaker.admit(Credentials::new(8, 0, vec![1]), reach);
+        for trust_level in
+            [TrustLevel::Everybody, TrustLevel::One(Credentials::new(8, 8, Vec::new()))]
+        {
+            let machine = trust_level.admit(Credentials::new(8, 0, vec![1]), reach);
             let acts = |said| machine.clone().among(users.clone(), said);
             assert_eq!([None, Some(0), Some(8)].map(|said| acts(said).uid), [8, nobody, nobody]);
             let who = acts(Some(5));
@@ -62,20 +64,20 @@ mod tests {
     #[test]
     fn trust_level_determines_effective_credentials() {
         let user = |uid| Credentials::new(uid, uid, vec![7]);
-        let alice = Speaker::One(user(1000));
+        let alice = TrustLevel::One(user(1000));
         let cases = [
-            (&Speaker::Everybody, 0, 0),
-            (&Speaker::Everybody, 5, 5),
-            (&Speaker::Users, 0, Credentials::nobody().uid),
-            (&Speaker::Users, 5, 5),
+            (&TrustLevel::Everybody, 0, 0),
+            (&TrustLevel::Everybody, 5, 5),
+            (&TrustLevel::Users, 0, Credentials::nobody().uid),
+            (&TrustLevel::Users, 5, 5),
             (&alice, 0, 1000),
             (&alice, 5, 1000),
         ];
-        let reach = Reach { root: Ino(9), read_only: true };
-        for (speaker, stated, acts) in cases {
-            let who = speaker.admit(user(stated), reach);
-            assert_eq!(who.openers == Openers::Anybody, *speaker == Speaker::Everybody);
-            assert_eq!((who.uid, who.reach), (acts, reach), "{speaker:?} {stated}");
+        let reach = AccessScope { root: Ino(9), read_only: true };
+        for (trust_level, stated, acts) in cases {
+            let who = trust_level.admit(user(stated), reach);
+            assert_eq!(who.openers == Openers::Anybody, *trust_level == TrustLevel::Everybody);
+            assert_eq!((who.uid, who.reach), (acts, reach), "{trust_level:?} {stated}");
         }
         assert_eq!(alice.admit(user(0), reach).privileges, user(1000).privileges);
     }

@@ -1,6 +1,6 @@
 //! The life cycle of a mutation: intents, pushes, readiness and commit or abort.
 
-use super::{Effect, Hold, Hub, IntentKey, Item, Key, MutationId};
+use super::{CallbackManager, Effect, Hold, IntentKey, Item, Key, MutationId};
 use crate::seq::Sequencer;
 use crate::{BootTime, Ino, SessionId};
 use std::collections::BTreeMap;
@@ -10,18 +10,18 @@ use std::collections::BTreeMap;
 pub(super) struct Mutation {
     origin: SessionId,
     /// Set by `Push`.
-    pushed: Option<Pushed>,
+    pushed: Option<PushState>,
 }
 
 #[derive(Debug)]
-struct Pushed {
+struct PushState {
     items: Vec<Item>,
     origin_open: Vec<Ino>,
     /// Sessions whose ack is missing.
     waiting: usize,
 }
 
-impl Pushed {
+impl PushState {
     fn orphans(&self) -> impl Iterator<Item = Ino> + '_ {
         self.items.iter().filter_map(|item| match item {
             Item::Nlink0 { ino } => Some(*ino),
@@ -30,7 +30,7 @@ impl Pushed {
     }
 }
 
-impl Hub {
+impl CallbackManager {
     /// H3, H4: takes the intents or queues for them.
     pub(super) fn begin(
         &mut self,
@@ -79,7 +79,7 @@ impl Hub {
         }
         let waiting = shares.len();
         let mutation = self.mutations.get_mut(&m).expect("a running mutation");
-        mutation.pushed = Some(Pushed { items, origin_open, waiting });
+        mutation.pushed = Some(PushState { items, origin_open, waiting });
         for (session, share) in shares {
             self.queue(now, session, share, number, Some(m), out);
         }
@@ -141,7 +141,7 @@ impl Hub {
         // Promise before waking the queue, but not if another mutation shares the key. That one has
         // already pushed and would not notify a new holder.
         keep.retain(|key| {
-            !self.intents.conflicts_after_own(*key) && self.give(now, mutation.origin, *key)
+            !self.intents.conflicts_after_own(*key) && self.try_promise(now, mutation.origin, *key)
         });
         let delegated = if delegate { self.delegate(mutation.origin, &keep) } else { Vec::new() };
         out.push(Effect::Kept { m, keys: keep, delegated });

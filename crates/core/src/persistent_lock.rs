@@ -44,7 +44,7 @@ impl Holders {
     }
 
     /// Releases one hold. Returns false if `owner` has none.
-    pub fn give_back(&mut self, owner: &Owner) -> bool {
+    pub fn release(&mut self, owner: &Owner) -> bool {
         let Some(at) = self.0.iter().position(|holder| holder.owner == *owner) else {
             return false;
         };
@@ -85,7 +85,7 @@ mod tests {
                 prop_assert_eq!(holders.against(&owner).is_some(), any);
                 if verb == 2 {
                     let own = &mut model[who as usize];
-                    prop_assert_eq!(holders.give_back(&owner), own.0 > 0);
+                    prop_assert_eq!(holders.release(&owner), own.0 > 0);
                     *own = (own.0.saturating_sub(1), own.1 && own.0 > 1);
                     continue;
                 }

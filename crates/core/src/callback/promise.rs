@@ -4,37 +4,37 @@
 //! push consumes stays until the ack. Until then the client may serve from its cache, so further
 //! mutations must wait for it too.
 
-use crate::hub::key::{Key, PackedKey};
+use crate::callback::key::{Key, PackedKey};
 use crate::{Ino, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The promises of one session.
 #[derive(Debug, Default)]
-struct Held {
-    /// The value of `given` when each promise was issued or last confirmed.
+struct SessionPromises {
+    /// The value of `issued` when each promise was issued or last confirmed.
     keys: BTreeMap<PackedKey, u64>,
     /// The promises being consumed, each with the number of its push.
-    used: BTreeMap<PackedKey, u64>,
+    consumed: BTreeMap<PackedKey, u64>,
 }
 
 /// All promises of a name server.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
     by_key: BTreeSet<(PackedKey, SessionId)>,
-    by_session: BTreeMap<SessionId, Held>,
+    by_session: BTreeMap<SessionId, SessionPromises>,
     /// Delegated directories and their holders. A delegation never outlives its promise.
     delegated: BTreeMap<Ino, SessionId>,
-    given: u64,
+    issued: u64,
 }
 
 impl Promises {
     /// Records or confirms a promise. A confirmed promise survives the ack of an earlier push.
-    pub fn give(&mut self, session: SessionId, key: Key) {
+    pub fn issue(&mut self, session: SessionId, key: Key) {
         let key = PackedKey::from(key);
-        self.given += 1;
+        self.issued += 1;
         let held = self.by_session.entry(session).or_default();
-        held.used.remove(&key);
-        if held.keys.insert(key, self.given).is_none() {
+        held.consumed.remove(&key);
+        if held.keys.insert(key, self.issued).is_none() {
             self.by_key.insert((key, session));
         }
     }
@@ -53,7 +53,7 @@ impl Promises {
         self.not_promised(session, key);
         let held = self.by_session.get_mut(&session).expect("session of a promise");
         held.keys.remove(&key);
-        held.used.remove(&key);
+        held.consumed.remove(&key);
         if held.keys.is_empty() {
             self.by_session.remove(&session);
         }
@@ -61,16 +61,16 @@ impl Promises {
     }
 
     /// Records that push `number` consumes a promise.
-    pub fn use_up(&mut self, session: SessionId, key: Key, number: u64) {
+    pub fn consume(&mut self, session: SessionId, key: Key, number: u64) {
         let held = self.by_session.get_mut(&session).expect("session of a promise");
-        held.used.insert(key.into(), number);
+        held.consumed.insert(key.into(), number);
     }
 
     /// Handles the ack of push `number`: ends the promise unless it was since confirmed or consumed
     /// again.
     pub fn settle(&mut self, session: SessionId, key: Key, number: u64) {
         let held = self.by_session.get(&session);
-        if held.and_then(|h| h.used.get(&key.into())) == Some(&number) {
+        if held.and_then(|h| h.consumed.get(&key.into())) == Some(&number) {
             self.remove(session, key);
         }
     }
@@ -129,7 +129,7 @@ impl Promises {
     /// being consumed.
     pub fn oldest(&self, session: SessionId, count: usize) -> Vec<Key> {
         let Some(held) = self.by_session.get(&session) else { return Vec::new() };
-        let unused = held.keys.iter().filter(|(key, _)| !held.used.contains_key(key));
+        let unused = held.keys.iter().filter(|(key, _)| !held.consumed.contains_key(key));
         let mut by_age: Vec<(u64, PackedKey)> = unused.map(|(key, at)| (*at, *key)).collect();
         by_age.sort_unstable_by_key(|(at, _)| *at);
         by_age.into_iter().take(count).map(|(_, key)| key.into()).collect()

@@ -1,6 +1,6 @@
 //! A model client. It caches promised state, applies invalidations and acknowledges in order.
 
-use crate::hub::{Event, Item, Key, Push};
+use crate::callback::{Event, Item, Key, Push};
 use crate::{BootTime, Ino, Seq, SessionId, name::Name};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,8 +1,8 @@
 //! Hot keys: keys with so many holders and changes that promises cost more than they save (3.4).
 
 use crate::BootTime;
-use crate::hub::event::Config;
-use crate::hub::key::Key;
+use crate::callback::event::Config;
+use crate::callback::key::Key;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

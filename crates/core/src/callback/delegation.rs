@@ -5,11 +5,11 @@
 //! change of those entries. It ends with the promise, or with the ack of an `Undelegate`, which the
 //! shell sends before any other session reads or changes the directory.
 
-use super::{Hub, IntentKey, Item, Key, Push};
+use super::{CallbackManager, IntentKey, Item, Key, Push};
 use crate::planted::{Fault, planted};
 use crate::{BootTime, Ino, SessionId};
 
-impl Hub {
+impl CallbackManager {
     /// Delegates each directory in `kept` whose entries and attributes are promised to this session
     /// alone. Returns the delegated directories.
     pub(super) fn delegate(&mut self, session: SessionId, kept: &[Key]) -> Vec<Ino> {
@@ -21,7 +21,7 @@ impl Hub {
                 .all(|key| self.promises.holders(key).all(|holder| holder == session));
             // A kept attribute promise means that no other change to this directory is in flight.
             // While a recall is pending, its ack would end the new delegation.
-            let asked_back = self.is_asked_back(session, dir);
+            let asked_back = self.is_recalled(session, dir);
             if alone
                 && kept.contains(&Key::Attr(dir))
                 && (!asked_back || planted(Fault::DelegatedWhileAskedBack))
@@ -34,21 +34,26 @@ impl Hub {
     }
 
     /// Whether the session has not answered an `Undelegate` of the directory.
-    fn is_asked_back(&self, session: SessionId, dir: Ino) -> bool {
+    fn is_recalled(&self, session: SessionId, dir: Ino) -> bool {
         let asks = |push: &Push| match push {
             Push::Inval { items, .. } => items.contains(&Item::Undelegate { dir }),
             Push::DropAll { .. } | Push::Trim { .. } => false,
         };
-        let line = self.lines.get(&session);
+        let line = self.queues.get(&session);
         line.is_some_and(|line| line.unacked.values().any(|unacked| asks(&unacked.push)))
     }
 
     /// Restores the delegations that a session held before the server stopped. They last until the
     /// session answers a recall or is expired.
-    pub(super) fn was_delegated(&mut self, now: BootTime, session: SessionId, dirs: Vec<Ino>) {
+    pub(super) fn restore_delegations(
+        &mut self,
+        now: BootTime,
+        session: SessionId,
+        dirs: Vec<Ino>,
+    ) {
         self.activate(now, session);
         for dir in dirs {
-            self.promises.give(session, Key::Dir(dir));
+            self.promises.issue(session, Key::Dir(dir));
             self.promises.delegate_to(session, dir);
         }
     }

@@ -3,8 +3,8 @@
 //! A mutation acquires its keys one by one in [`IntentKey`] order, which prevents deadlock. Each
 //! key is granted in FIFO order.
 
-use crate::hub::event::{Item, MutationId};
-use crate::hub::key::{Hold, IntentKey, Key};
+use crate::callback::event::{Item, MutationId};
+use crate::callback::key::{Hold, IntentKey, Key};
 use crate::{Ino, name::Name};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

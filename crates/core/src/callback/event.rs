@@ -1,6 +1,6 @@
 //! The input events and output effects of the callback manager.
 
-use crate::hub::key::{Hold, IntentKey, Key};
+use crate::callback::key::{Hold, IntentKey, Key};
 use crate::{BootTime, Ino, Seq, SessionId, limits, name::Name};
 use std::fmt;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// A replica or a tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct ReplicaRecord {
     /// The version number, which decides how long the record is kept ([`Clock`](super::Clock)).
     pub version: u64,
     /// It was deleted.
@@ -16,9 +16,9 @@ pub struct Held {
 }
 
 /// The records of an item, by store address.
-pub type Holders = BTreeMap<String, Held>;
+pub type Holders = BTreeMap<String, ReplicaRecord>;
 
-impl Held {
+impl ReplicaRecord {
     /// Grows with each write and deletion, but not with a renewal.
     pub fn age(&self) -> (u64, bool) {
         (self.born, self.tombstone)
@@ -26,21 +26,26 @@ impl Held {
 }
 
 /// The record after receiving `new`; `None` if `new` is superseded or below `minver`.
-pub fn merged(has: Option<Held>, new: Held, minver: u64) -> Option<Held> {
+pub fn merged(
+    has: Option<ReplicaRecord>,
+    new: ReplicaRecord,
+    minver: u64,
+) -> Option<ReplicaRecord> {
     if new.version < minver {
         return None;
     }
     let Some(has) = has else { return Some(new) };
-    (new.age() >= has.age()).then_some(Held { version: new.version.max(has.version), ..new })
+    (new.age() >= has.age())
+        .then_some(ReplicaRecord { version: new.version.max(has.version), ..new })
 }
 
 /// The newer of two records of the same item.
-pub fn later(a: Option<Held>, b: Option<Held>) -> Option<Held> {
+pub fn later(a: Option<ReplicaRecord>, b: Option<ReplicaRecord>) -> Option<ReplicaRecord> {
     a.into_iter().chain(b).max_by_key(|held| (held.age(), held.version))
 }
 
 /// The newest record among an item's holders.
-pub fn newest(holders: &Holders) -> Option<Held> {
+pub fn newest(holders: &Holders) -> Option<ReplicaRecord> {
     holders.values().fold(None, |newest, held| later(newest, Some(*held)))
 }
 
@@ -49,22 +54,22 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn any_held() -> impl Strategy<Value = Held> {
-        (1..6u64, any::<bool>(), 0..4u64).prop_map(|(more, tombstone, born)| Held {
+    fn any_held() -> impl Strategy<Value = ReplicaRecord> {
+        (1..6u64, any::<bool>(), 0..4u64).prop_map(|(more, tombstone, born)| ReplicaRecord {
             version: born + more,
             tombstone,
             born,
         })
     }
 
-    fn all(told: &[Held]) -> Option<Held> {
-        told.iter().fold(None, |has, new| merged(has, *new, 0).or(has))
+    fn all(report: &[ReplicaRecord]) -> Option<ReplicaRecord> {
+        report.iter().fold(None, |has, new| merged(has, *new, 0).or(has))
     }
 
     proptest! {
         #[test]
         fn merge_order_does_not_matter(mut told in prop::collection::vec(any_held(), 1..6)) {
-            let age = |held: Option<Held>| held.map(|held| held.age());
+            let age = |held: Option<ReplicaRecord>| held.map(|held| held.age());
             let once = all(&told);
             told.reverse();
             prop_assert_eq!(age(once), age(all(&told)));
@@ -75,8 +80,8 @@ mod tests {
 
     #[test]
     fn deletion_wins_over_what_was_written_before_it() {
-        let copy = |version, born| Held { version, tombstone: false, born };
-        let deleted = |version, born| Held { version, tombstone: true, born };
+        let copy = |version, born| ReplicaRecord { version, tombstone: false, born };
+        let deleted = |version, born| ReplicaRecord { version, tombstone: true, born };
         let merge = |has, new| merged(Some(has), new, 3);
         assert_eq!(merge(copy(5, 5), deleted(5, 5)), Some(deleted(5, 5)));
         assert_eq!(

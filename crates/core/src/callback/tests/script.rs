@@ -1,9 +1,11 @@
-//! Runs the scripts of `testdata/hub`. `REWRITE=1` writes the results into them.
+//! Runs the scripts of `testdata/callback`. `REWRITE=1` writes the results into them.
 //!
 //! Sessions are letters (`A` is 1). Things are written `attr:11`, `dir:10`, `dir:10/x` (a name),
 //! `11@5` (a version); intents end in `:s` (shared) or `:x` (exclusive).
 
-use crate::hub::{Config, Effect, Event, Hold, Hub, IntentKey, Item, Key, MutationId, Push};
+use crate::callback::{
+    CallbackManager, Config, Effect, Event, Hold, IntentKey, Item, Key, MutationId, Push,
+};
 use crate::seq::Sequencer;
 use crate::{BootTime, Ino, SessionId, name::Name};
 use datadriven::TestCase;
@@ -11,13 +13,13 @@ use std::fmt::Write;
 use std::time::Duration;
 
 struct Rig {
-    hub: Hub,
+    hub: CallbackManager,
     seq: Sequencer,
     now: BootTime,
 }
 
 fn rig(config: Config) -> Rig {
-    Rig { hub: Hub::new(config), seq: Sequencer::new(1), now: BootTime::default() }
+    Rig { hub: CallbackManager::new(config), seq: Sequencer::new(1), now: BootTime::default() }
 }
 
 fn session(word: &str) -> SessionId {
@@ -260,7 +262,7 @@ fn config(case: &mut TestCase) -> Config {
 
 fn run(file: &str) {
     let mut rig = rig(Config::default());
-    datadriven::walk(&format!("testdata/hub/{file}"), |f| {
+    datadriven::walk(&format!("testdata/callback/{file}"), |f| {
         f.run(|case| -> String {
             if case.directive == "hub" {
                 rig = self::rig(config(case));

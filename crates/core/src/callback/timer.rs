@@ -1,7 +1,7 @@
 //! Timers and the trimming of promises (H12).
 
-use super::line::{Trimming, Unacked};
-use super::{Effect, Hub, Item, Key, Push};
+use super::queue::{PendingTrim, UnackedPush};
+use super::{CallbackManager, Effect, Item, Key, Push};
 use crate::limits::TRIM_ONE_IN;
 use crate::seq::Sequencer;
 use crate::{BootTime, Ino, SessionId};
@@ -19,7 +19,7 @@ pub(super) enum Timer {
     Weak(SessionId),
 }
 
-impl Hub {
+impl CallbackManager {
     pub(super) fn run_timers(&mut self, now: BootTime, seq: &mut Sequencer, out: &mut Vec<Effect>) {
         while self.timers.first().is_some_and(|(at, _)| *at <= now) {
             let Some((_, timer)) = self.timers.pop_first() else { break };
@@ -39,8 +39,8 @@ impl Hub {
     }
 
     /// Schedules a `Trim` for the next step, because the session has too many promises.
-    pub(super) fn want_trim(&mut self, now: BootTime, session: SessionId) {
-        let Some(line) = self.lines.get_mut(&session) else { return };
+    pub(super) fn schedule_trim(&mut self, now: BootTime, session: SessionId) {
+        let Some(line) = self.queues.get_mut(&session) else { return };
         if line.trim.is_none() && line.drop_all.is_none() && !line.trim_wanted {
             line.trim_wanted = true;
             self.timers.insert((now, Timer::Trim(session)));
@@ -50,22 +50,22 @@ impl Hub {
     /// H12: sends the `Trim`.
     fn trim(&mut self, now: BootTime, session: SessionId, out: &mut Vec<Effect>) {
         let count = (self.promises.count(session) / TRIM_ONE_IN).max(1);
-        let Some(line) = self.lines.get_mut(&session).filter(|line| line.trim_wanted) else {
+        let Some(line) = self.queues.get_mut(&session).filter(|line| line.trim_wanted) else {
             return; // voided or collapsed meanwhile
         };
         line.trim_wanted = false;
         let number = line.next_number();
         let push = Push::Trim { number, count };
         out.push(Effect::Send { session, push: push.clone() });
-        line.append(Unacked { push, sent: now, weight: 1, waiters: Vec::new() });
-        line.trim = Some(Trimming { number, left: count });
+        line.append(UnackedPush { push, sent: now, weight: 1, waiters: Vec::new() });
+        line.trim = Some(PendingTrim { number, left: count });
         let at = now + self.config.inval_deadline;
         self.timers.insert((at, Timer::TrimEnd(session, number)));
     }
 
     /// The client released `removed` promises.
-    pub(super) fn trim_obeyed(&mut self, session: SessionId, removed: usize) {
-        let trim = self.lines.get_mut(&session).and_then(|line| line.trim.as_mut());
+    pub(super) fn record_trimmed(&mut self, session: SessionId, removed: usize) {
+        let trim = self.queues.get_mut(&session).and_then(|line| line.trim.as_mut());
         if let Some(trim) = trim {
             trim.left = trim.left.saturating_sub(removed);
         }
@@ -73,7 +73,7 @@ impl Hub {
 
     /// Handles the ack of a `Trim`. It ends now if enough was released, and else at its deadline.
     pub(super) fn trim_acked(&mut self, session: SessionId, number: u64) {
-        let Some(line) = self.lines.get_mut(&session) else { return };
+        let Some(line) = self.queues.get_mut(&session) else { return };
         if line.trim.as_ref().is_some_and(|trim| trim.number == number && trim.left == 0) {
             line.trim = None;
         }
@@ -88,7 +88,7 @@ impl Hub {
         seq: &mut Sequencer,
         out: &mut Vec<Effect>,
     ) {
-        let Some(line) = self.lines.get_mut(&session) else { return };
+        let Some(line) = self.queues.get_mut(&session) else { return };
         let Some(trim) = line.trim.take_if(|trim| trim.number == number) else { return };
         let oldest = self.promises.oldest(session, trim.left);
         let items: Vec<Item> = oldest

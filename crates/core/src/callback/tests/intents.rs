@@ -1,7 +1,7 @@
 //! Random intents, checked against their order of arrival.
 
-use crate::hub::intent::Intents;
-use crate::hub::{Hold, IntentKey, MutationId};
+use crate::callback::intent::Intents;
+use crate::callback::{Hold, IntentKey, MutationId};
 use crate::{Ino, name::Name};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};

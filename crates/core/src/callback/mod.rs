@@ -5,7 +5,7 @@
 //! `Ready` -> the shell makes it durable -> `Committed`, or `Abort` at any earlier point. Every
 //! client with a promise has therefore dropped the old state before the new state exists.
 //!
-//! A read calls [`Hub::promise`], takes `as_of` from the sequencer atomically with that call, and
+//! A read calls [`CallbackManager::promise`], takes `as_of` from the sequencer atomically with that call, and
 //! then reads the state. It never waits.
 //!
 //! Invariants:
@@ -24,10 +24,10 @@ mod heat;
 mod hold;
 mod intent;
 mod key;
-mod line;
 mod mutation;
 mod promise;
 mod push;
+mod queue;
 mod timer;
 
 #[cfg(test)]
@@ -41,20 +41,20 @@ use crate::{BootTime, Ino, SessionId, name::Name};
 use heat::HeatMap;
 use hold::{Claims, Holds};
 use intent::Intents;
-use line::PushQueue;
 use mutation::Mutation;
 use promise::Promises;
+use queue::PushQueue;
 use std::collections::{BTreeMap, BTreeSet};
 use timer::Timer;
 
 /// The callback state of one name server: intents, promises, push queues, holds and pins.
 #[derive(Debug)]
-pub struct Hub {
+pub struct CallbackManager {
     config: Config,
     intents: Intents,
     mutations: BTreeMap<MutationId, Mutation>,
     promises: Promises,
-    lines: BTreeMap<SessionId, PushQueue>,
+    queues: BTreeMap<SessionId, PushQueue>,
     holds: Holds,
     pins: Claims<(Ino, u64)>,
     heat: HeatMap,
@@ -64,7 +64,7 @@ pub struct Hub {
     pushes_above: u64,
 }
 
-/// Sizes of the hub's tables, all bounded (I16).
+/// Sizes of the manager's tables, all bounded (I16).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Sessions known, active or not.
@@ -85,16 +85,16 @@ pub struct Totals {
     pub pins: usize,
 }
 
-impl Hub {
-    /// An empty hub.
-    pub fn new(config: Config) -> Hub {
-        Hub {
+impl CallbackManager {
+    /// An empty callback manager.
+    pub fn new(config: Config) -> CallbackManager {
+        CallbackManager {
             pushes_above: config.pushes_above,
             config,
             intents: Intents::default(),
             mutations: BTreeMap::new(),
             promises: Promises::default(),
-            lines: BTreeMap::new(),
+            queues: BTreeMap::new(),
             holds: Holds::default(),
             pins: Claims::default(),
             heat: HeatMap::default(),
@@ -125,19 +125,19 @@ impl Hub {
             Event::Activate { session } => self.activate(now, session),
             Event::Attach { session } => self.resend(session, &mut out),
             Event::Void { session } => self.void(now, session, &mut out),
-            Event::Gone { session } => self.gone(now, session, &mut out),
+            Event::Gone { session } => self.remove_session(now, session, &mut out),
             Event::OpenHold { session, inos } => self.hold_open(session, &inos),
             Event::OrphanDone { session, inos } => self.close(now, session, inos, &mut out),
             Event::Unpin { session, versions } => self.unpin(session, versions, &mut out),
             Event::ReclaimOpen { session, inos } => {
-                self.line(session);
+                self.push_queue(session);
                 self.hold_open(session, &inos);
             }
             Event::ReclaimPin { session, versions } => {
-                self.line(session);
+                self.push_queue(session);
                 self.pin(session, &versions);
             }
-            Event::WasDelegated { session, dirs } => self.was_delegated(now, session, dirs),
+            Event::WasDelegated { session, dirs } => self.restore_delegations(now, session, dirs),
             Event::Orphaned { ino } => self.orphan(now, ino),
             Event::Linked { ino } => self.holds.linked(ino),
             Event::Heard { until } => {
@@ -184,13 +184,13 @@ impl Hub {
         if self.intents.conflicts(key, name) {
             return false; // H2
         }
-        self.give(now, session, key)
+        self.try_promise(now, session, key)
     }
 
     /// Records a promise if the session, the quotas and the key allow it.
-    fn give(&mut self, now: BootTime, session: SessionId, key: Key) -> bool {
+    fn try_promise(&mut self, now: BootTime, session: SessionId, key: Key) -> bool {
         let live = |line: &PushQueue| line.active && line.drop_all.is_none();
-        if !self.lines.get(&session).is_some_and(live) || self.heat.is_hot(now, key) {
+        if !self.queues.get(&session).is_some_and(live) || self.heat.is_hot(now, key) {
             return false; // H2
         }
         if self.delegated_from(session, key).is_some() {
@@ -204,17 +204,17 @@ impl Hub {
         }
         if !self.promises.has(session, key) {
             if self.promises.count(session) >= self.config.promises_per_session {
-                self.want_trim(now, session); // H12
+                self.schedule_trim(now, session); // H12
                 return false;
             }
             if self.promises.total() >= self.config.promises_total {
                 if let Some(largest) = self.promises.largest() {
-                    self.want_trim(now, largest); // H12
+                    self.schedule_trim(now, largest); // H12
                 }
                 return false;
             }
         }
-        self.promises.give(session, key); // H1
+        self.promises.issue(session, key); // H1
         true
     }
 
@@ -222,7 +222,7 @@ impl Hub {
     /// `D_inval`. The session is then not renewed (S5). Only time since `open` counts: before it,
     /// the server accepted no changes, and the ack may depend on one.
     pub fn overdue(&self, session: SessionId, now: BootTime, open: BootTime) -> Option<u64> {
-        let (number, oldest) = self.lines.get(&session)?.unacked.first_key_value()?;
+        let (number, oldest) = self.queues.get(&session)?.unacked.first_key_value()?;
         // H11
         let waited = now.since(oldest.sent.max(open));
         (waited > self.config.inval_deadline).then_some(*number)
@@ -245,7 +245,7 @@ impl Hub {
 
     /// Pushes a session has not acknowledged.
     pub fn unacked(&self, session: SessionId) -> usize {
-        self.lines.get(&session).map_or(0, |line| line.unacked.len())
+        self.queues.get(&session).map_or(0, |line| line.unacked.len())
     }
 
     /// Sessions with an open or orphan hold on an inode.
@@ -268,10 +268,10 @@ impl Hub {
     pub fn totals(&self) -> Totals {
         let (open_holds, weak_holds, orphans) = self.holds.counts();
         Totals {
-            sessions: self.lines.len(),
+            sessions: self.queues.len(),
             promises: self.promises.total(),
             mutations: self.mutations.len(),
-            unacked: self.lines.values().map(|line| line.unacked.len()).sum(),
+            unacked: self.queues.values().map(|line| line.unacked.len()).sum(),
             open_holds,
             weak_holds,
             orphans,

@@ -3,7 +3,7 @@
 //! An orphan hold is an open hold on an inode that has lost its last link: one record serves both.
 //! A weak hold is what is left of an attribute promise when its session lapses.
 
-use crate::hub::event::Config;
+use crate::callback::event::Config;
 use crate::limits::ORPHAN_SETTLED;
 use crate::{BootTime, Ino, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A set of (item, session) pairs, indexed both ways.
 #[derive(Debug)]
 pub(super) struct Claims<T> {
-    by_thing: BTreeSet<(T, SessionId)>,
+    by_item: BTreeSet<(T, SessionId)>,
     by_session: BTreeMap<SessionId, BTreeSet<T>>,
 }
 
 impl<T> Default for Claims<T> {
     fn default() -> Claims<T> {
-        Claims { by_thing: BTreeSet::new(), by_session: BTreeMap::new() }
+        Claims { by_item: BTreeSet::new(), by_session: BTreeMap::new() }
     }
 }
 
@@ -29,13 +29,13 @@ impl<T: Copy + Ord> Claims<T> {
             return false;
         }
         own.insert(thing);
-        self.by_thing.insert((thing, session));
+        self.by_item.insert((thing, session));
         true
     }
 
     /// Removes a pair. Returns whether it was the item's last claim.
     pub fn remove(&mut self, session: SessionId, thing: T) -> bool {
-        if !self.by_thing.remove(&(thing, session)) {
+        if !self.by_item.remove(&(thing, session)) {
             return false;
         }
         let own = self.by_session.get_mut(&session).expect("session of a claim");
@@ -50,7 +50,7 @@ impl<T: Copy + Ord> Claims<T> {
     pub fn clear(&mut self, session: SessionId) -> Vec<T> {
         let own = self.by_session.remove(&session).unwrap_or_default();
         for thing in &own {
-            self.by_thing.remove(&(*thing, session));
+            self.by_item.remove(&(*thing, session));
         }
         own.into_iter().filter(|thing| !self.claimed(*thing)).collect()
     }
@@ -62,7 +62,7 @@ impl<T: Copy + Ord> Claims<T> {
 
     /// The claims on the items from `first` to `last`, inclusive.
     pub fn between(&self, first: T, last: T) -> impl Iterator<Item = (T, SessionId)> + '_ {
-        self.by_thing.range((first, SessionId(0))..=(last, SessionId(u64::MAX))).copied()
+        self.by_item.range((first, SessionId(0))..=(last, SessionId(u64::MAX))).copied()
     }
 
     /// Whether any session claims the item.
@@ -72,13 +72,13 @@ impl<T: Copy + Ord> Claims<T> {
 
     /// Number of pairs.
     pub fn len(&self) -> usize {
-        self.by_thing.len()
+        self.by_item.len()
     }
 }
 
 /// Weak holds of one session.
 #[derive(Debug)]
-struct Weak {
+struct WeakHolds {
     until: BootTime,
     inos: BTreeSet<Ino>,
 }
@@ -87,7 +87,7 @@ struct Weak {
 #[derive(Debug, Default)]
 pub(super) struct Holds {
     open: Claims<Ino>,
-    weak: BTreeMap<SessionId, Weak>,
+    weak: BTreeMap<SessionId, WeakHolds>,
     /// Inodes without links, and the earliest time at which each may be freed.
     orphans: BTreeMap<Ino, BootTime>,
 }
@@ -123,7 +123,7 @@ impl Holds {
         if inos.is_empty() && !self.weak.contains_key(&session) {
             return false;
         }
-        let empty = || Weak { until, inos: BTreeSet::new() };
+        let empty = || WeakHolds { until, inos: BTreeSet::new() };
         let weak = self.weak.entry(session).or_insert_with(empty);
         weak.until = until;
         let room = config.promises_per_session.saturating_sub(weak.inos.len());
@@ -153,7 +153,7 @@ impl Holds {
     }
 
     /// Removes a session. Returns the inodes on which it had any hold.
-    pub fn gone(&mut self, session: SessionId) -> Vec<Ino> {
+    pub fn remove_session(&mut self, session: SessionId) -> Vec<Ino> {
         let mut inos = self.open.clear(session);
         inos.extend(self.drop_weak(session));
         inos

@@ -1,12 +1,12 @@
 //! The queue of unacknowledged pushes of one session.
 
 use crate::BootTime;
-use crate::hub::event::{MutationId, Push};
+use crate::callback::event::{MutationId, Push};
 use std::collections::BTreeMap;
 
 /// A push that awaits its ack.
 #[derive(Debug)]
-pub(super) struct Unacked {
+pub(super) struct UnackedPush {
     pub push: Push,
     pub sent: BootTime,
     pub weight: usize,
@@ -16,7 +16,7 @@ pub(super) struct Unacked {
 
 /// A `Trim` that the client has not completed yet.
 #[derive(Debug)]
-pub(super) struct Trimming {
+pub(super) struct PendingTrim {
     pub number: u64,
     /// Number of promises that the client must still release.
     pub left: usize,
@@ -28,12 +28,12 @@ pub(super) struct PushQueue {
     /// May be given promises: between `Activate` and `Void`.
     pub active: bool,
     pub last_number: u64,
-    pub unacked: BTreeMap<u64, Unacked>,
+    pub unacked: BTreeMap<u64, UnackedPush>,
     /// Sum of the weights.
     pub weight: usize,
     /// Number of the unacknowledged `DropAll`. If set, the queue holds nothing else.
     pub drop_all: Option<u64>,
-    pub trim: Option<Trimming>,
+    pub trim: Option<PendingTrim>,
     /// A `Trim` is due at the next step.
     pub trim_wanted: bool,
 }
@@ -51,13 +51,13 @@ impl PushQueue {
     }
 
     /// Appends a push.
-    pub fn append(&mut self, unacked: Unacked) {
+    pub fn append(&mut self, unacked: UnackedPush) {
         self.weight += unacked.weight;
         self.unacked.insert(unacked.push.number(), unacked);
     }
 
     /// Removes a push from the queue.
-    pub fn take(&mut self, number: u64) -> Option<Unacked> {
+    pub fn take(&mut self, number: u64) -> Option<UnackedPush> {
         let unacked = self.unacked.remove(&number)?;
         self.weight -= unacked.weight;
         if self.drop_all == Some(number) {

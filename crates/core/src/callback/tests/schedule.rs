@@ -1,7 +1,9 @@
-//! Random schedules of one hub with model clients, checked after every step.
+//! Random schedules of one callback manager with model clients, checked after every step.
 
 use super::model::{Client, Entry, NAMES, Reply, touched};
-use crate::hub::{Config, Effect, Event, Hold, Hub, IntentKey, Item, Key, MutationId};
+use crate::callback::{
+    CallbackManager, Config, Effect, Event, Hold, IntentKey, Item, Key, MutationId,
+};
 use crate::seq::Sequencer;
 use crate::{BootTime, Ino, name::Name};
 use proptest::prelude::*;
@@ -39,7 +41,7 @@ impl Change {
 }
 
 struct World {
-    hub: Hub,
+    hub: CallbackManager,
     seq: Sequencer,
     now: BootTime,
     clients: Vec<Client>,
@@ -64,7 +66,7 @@ fn config() -> Config {
 impl World {
     fn new() -> World {
         let mut world = World {
-            hub: Hub::new(config()),
+            hub: CallbackManager::new(config()),
             seq: Sequencer::new(1),
             now: BootTime::default(),
             clients: (1..4).map(Client::new).collect(),

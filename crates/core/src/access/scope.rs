@@ -4,21 +4,21 @@ use crate::Ino;
 
 /// The part of the tree that a caller may access, and whether it may modify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reach {
+pub struct AccessScope {
     /// The caller's root directory. Nothing outside it is visible.
     pub root: Ino,
     /// Whether modifications are forbidden.
     pub read_only: bool,
 }
 
-impl Default for Reach {
+impl Default for AccessScope {
     /// Read-write access to the whole tree.
-    fn default() -> Reach {
-        Reach { root: Ino::ROOT, read_only: false }
+    fn default() -> AccessScope {
+        AccessScope { root: Ino::ROOT, read_only: false }
     }
 }
 
-impl Reach {
+impl AccessScope {
     /// Whether the scope is the whole tree.
     pub fn is_whole(&self) -> bool {
         self.root == Ino::ROOT

@@ -5,12 +5,12 @@
 //! starts inside uploaded data indicates repeated overwrites, so early uploads stop until the next
 //! commit.
 
-use crate::limits::{AHEAD_AT_ONCE, AHEAD_STRIPES};
+use crate::limits::{EARLY_UPLOAD_STRIPES, EARLY_UPLOADS_PER_FILE};
 use crate::range::Range;
 
 /// Tracks the write pattern of one file.
 #[derive(Clone, Debug)]
-pub struct Ahead {
+pub struct EarlyUploads {
     /// The current run of sequential writes.
     run: Range,
     /// Stripes of the run before this offset were already taken or are incomplete.
@@ -22,13 +22,13 @@ pub struct Ahead {
     stopped: bool,
 }
 
-impl Default for Ahead {
-    fn default() -> Ahead {
-        Ahead { run: Range::new(0, 0), next: 0, taken: 0, running: 0, stopped: false }
+impl Default for EarlyUploads {
+    fn default() -> EarlyUploads {
+        EarlyUploads { run: Range::new(0, 0), next: 0, taken: 0, running: 0, stopped: false }
     }
 }
 
-impl Ahead {
+impl EarlyUploads {
     /// Records a write. `unit` is the stripe unit.
     pub fn wrote(&mut self, range: Range, unit: u64) {
         if range.start == self.run.end {
@@ -44,8 +44,8 @@ impl Ahead {
     pub fn take(&mut self, unit: u64) -> Option<Range> {
         let stripe = Range::of_len(self.next, unit);
         let whole = stripe.len() == unit && stripe.end <= self.run.end;
-        let long = self.run.len() / AHEAD_STRIPES >= unit;
-        if self.stopped || self.running >= AHEAD_AT_ONCE || !long || !whole {
+        let long = self.run.len() / EARLY_UPLOAD_STRIPES >= unit;
+        if self.stopped || self.running >= EARLY_UPLOADS_PER_FILE || !long || !whole {
             return None;
         }
         self.running += 1;
@@ -88,7 +88,7 @@ mod tests {
 
     /// Writes 1 MiB at a time from `from` to `to`. Returns the stripes taken; uploads end
     /// immediately.
-    fn write(ahead: &mut Ahead, from: u64, to: u64) -> Vec<u64> {
+    fn write(ahead: &mut EarlyUploads, from: u64, to: u64) -> Vec<u64> {
         let mut taken = Vec::new();
         for at in from..to {
             ahead.wrote(Range::of_len(at * MIB, MIB), UNIT);
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn ahead_takes_every_whole_stripe_of_a_long_run_once() {
-        let mut ahead = Ahead::default();
+        let mut ahead = EarlyUploads::default();
         assert_eq!(write(&mut ahead, 0, 7), []);
         assert_eq!(write(&mut ahead, 7, 21), [0, 1, 2, 3, 4]);
         // A run that begins inside a stripe leaves that one to the commit.
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn ahead_takes_nothing_of_scattered_or_repeated_writes() {
-        let mut ahead = Ahead::default();
+        let mut ahead = EarlyUploads::default();
         for at in (0..4000).rev() {
             assert_eq!(write(&mut ahead, at * 2, at * 2 + 1), []);
         }
@@ -128,12 +128,12 @@ mod tests {
 
     #[test]
     fn ahead_is_bounded() {
-        let mut ahead = Ahead::default();
+        let mut ahead = EarlyUploads::default();
         ahead.wrote(Range::new(0, 100 * UNIT), UNIT);
         let taken = std::iter::from_fn(|| ahead.take(UNIT)).count();
-        assert_eq!(taken, AHEAD_AT_ONCE);
+        assert_eq!(taken, EARLY_UPLOADS_PER_FILE);
         ahead.ended();
-        assert_eq!(ahead.take(UNIT).unwrap().start, AHEAD_AT_ONCE as u64 * UNIT);
+        assert_eq!(ahead.take(UNIT).unwrap().start, EARLY_UPLOADS_PER_FILE as u64 * UNIT);
         assert_eq!(ahead.take(UNIT), None);
         // The highest offset is not part of a complete stripe.
         ahead.wrote(Range::new(u64::MAX - 4 * UNIT, u64::MAX), UNIT);

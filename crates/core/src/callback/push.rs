@@ -1,11 +1,11 @@
 //! Pushes and their acks, and the sessions they go to.
 
-use super::line::{PushQueue, Unacked};
+use super::queue::{PushQueue, UnackedPush};
 use super::timer::Timer;
-use super::{Effect, Hub, Item, Key, MutationId, Push};
+use super::{CallbackManager, Effect, Item, Key, MutationId, Push};
 use crate::{BootTime, Ino, Seq, SessionId};
 
-impl Hub {
+impl CallbackManager {
     /// Queues a session's share of a mutation's items; `waiter` waits for the ack.
     pub(super) fn queue(
         &mut self,
@@ -16,12 +16,12 @@ impl Hub {
         waiter: Option<MutationId>,
         out: &mut Vec<Effect>,
     ) {
-        let line = self.lines.get_mut(&session).expect("line of a session with promises");
+        let line = self.queues.get_mut(&session).expect("line of a session with promises");
         let weight: usize = items.iter().map(Item::weight).sum();
         if line.drop_all.is_none() && line.weight + weight > self.config.push_queue {
             self.collapse(now, session, seq, out);
         }
-        let line = self.lines.get_mut(&session).expect("line of a session with promises");
+        let line = self.queues.get_mut(&session).expect("line of a session with promises");
         if let Some(number) = line.drop_all {
             // The pending `DropAll` covers these items too.
             let unacked = line.unacked.get_mut(&number).expect("the unacknowledged `DropAll`");
@@ -30,31 +30,31 @@ impl Hub {
         }
         let number = line.next_number();
         for item in items.iter().filter(|item| item.uses_up()) {
-            self.promises.use_up(session, item.key(), number);
+            self.promises.consume(session, item.key(), number);
         }
         let push = Push::Inval { number, seq, items };
         out.push(Effect::Send { session, push: push.clone() });
         let waiters = waiter.into_iter().collect();
-        line.append(Unacked { push, sent: now, weight, waiters });
+        line.append(UnackedPush { push, sent: now, weight, waiters });
     }
 
     /// H10: replaces all pushes of a session with one `DropAll`. Existing promises stay until its
     /// ack, so that new changes wait for it, and no new promises are issued. It inherits the send
     /// time of the oldest push, so that an unresponsive client gains no time.
     fn collapse(&mut self, now: BootTime, session: SessionId, seq: Seq, out: &mut Vec<Effect>) {
-        let line = self.lines.get_mut(&session).expect("line of a session with promises");
+        let line = self.queues.get_mut(&session).expect("line of a session with promises");
         let (waiters, sent) = line.drain();
         let number = line.next_number();
         let push = Push::DropAll { number, seq };
         out.push(Effect::Send { session, push: push.clone() });
         let sent = sent.unwrap_or(now);
-        line.append(Unacked { push, sent, weight: 1, waiters });
+        line.append(UnackedPush { push, sent, weight: 1, waiters });
         line.drop_all = Some(number);
     }
 
     /// H5: handles the ack of a push. Does nothing if the push is not outstanding.
     pub(super) fn settle(&mut self, session: SessionId, number: u64, out: &mut Vec<Effect>) {
-        let taken = self.lines.get_mut(&session).and_then(|line| line.take(number));
+        let taken = self.queues.get_mut(&session).and_then(|line| line.take(number));
         let Some(unacked) = taken else { return };
         match unacked.push {
             Push::Inval { items, .. } => {
@@ -76,15 +76,15 @@ impl Hub {
     }
 
     /// The push queue of a session, created on demand.
-    pub(super) fn line(&mut self, session: SessionId) -> &mut PushQueue {
+    pub(super) fn push_queue(&mut self, session: SessionId) -> &mut PushQueue {
         let above = self.pushes_above;
-        self.lines.entry(session).or_insert_with(|| PushQueue::above(above))
+        self.queues.entry(session).or_insert_with(|| PushQueue::above(above))
     }
 
     /// Allows a session to receive promises. If it was voided, its weak holds last for one more
     /// orphan grace period, during which it reports its open inodes.
     pub(super) fn activate(&mut self, now: BootTime, session: SessionId) {
-        self.line(session).active = true;
+        self.push_queue(session).active = true;
         let by = now + self.config.orphan_grace;
         if self.holds.shorten(session, by) {
             self.timers.insert((by, Timer::Weak(session)));
@@ -94,7 +94,7 @@ impl Hub {
     /// Resends all unacknowledged pushes. Acks may have been lost with the old stream, so the
     /// client acknowledges again those that it has already seen.
     pub(super) fn resend(&self, session: SessionId, out: &mut Vec<Effect>) {
-        let Some(line) = self.lines.get(&session) else { return };
+        let Some(line) = self.queues.get(&session) else { return };
         for unacked in line.unacked.values() {
             out.push(Effect::Send { session, push: unacked.push.clone() });
         }
@@ -102,7 +102,7 @@ impl Hub {
 
     /// H7: mutations stop waiting for the session, and its promises become weak holds.
     pub(super) fn void(&mut self, now: BootTime, session: SessionId, out: &mut Vec<Effect>) {
-        let Some(line) = self.lines.get_mut(&session) else { return };
+        let Some(line) = self.queues.get_mut(&session) else { return };
         line.active = false;
         let (waiters, _) = line.drain();
         let inos = self.promises.clear(session);
@@ -116,13 +116,18 @@ impl Hub {
     }
 
     /// Removes all state of the session (S9).
-    pub(super) fn gone(&mut self, now: BootTime, session: SessionId, out: &mut Vec<Effect>) {
+    pub(super) fn remove_session(
+        &mut self,
+        now: BootTime,
+        session: SessionId,
+        out: &mut Vec<Effect>,
+    ) {
         self.void(now, session, out);
-        if let Some(line) = self.lines.remove(&session) {
+        if let Some(line) = self.queues.remove(&session) {
             // Its client may have another session soon.
             self.pushes_above = self.pushes_above.max(line.last_number);
         }
-        for ino in self.holds.gone(session) {
+        for ino in self.holds.remove_session(session) {
             self.free(now, ino, out);
         }
         let unpinned = self.pins.clear(session);
@@ -132,12 +137,12 @@ impl Hub {
     /// Releases promises, ignoring those that the session does not have.
     pub(super) fn forget(&mut self, session: SessionId, keys: Vec<Key>) {
         let removed = keys.into_iter().filter(|key| self.promises.remove(session, *key)).count();
-        self.trim_obeyed(session, removed);
+        self.record_trimmed(session, removed);
     }
 
     /// Records open holds, ignoring unknown sessions.
     pub(super) fn hold_open(&mut self, session: SessionId, inos: &[Ino]) {
-        if self.lines.contains_key(&session) {
+        if self.queues.contains_key(&session) {
             inos.iter().for_each(|ino| self.holds.open(session, *ino, &self.config));
         }
     }
@@ -157,7 +162,7 @@ impl Hub {
 
     /// Pins old versions, ignoring unknown sessions.
     pub(super) fn pin(&mut self, session: SessionId, versions: &[(Ino, u64)]) {
-        if self.lines.contains_key(&session) {
+        if self.queues.contains_key(&session) {
             for version in versions {
                 self.pins.add(session, *version, self.config.pins_per_session);
             }

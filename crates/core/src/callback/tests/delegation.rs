@@ -1,7 +1,9 @@
 //! Delegations under random schedules. No other session has a promise on a delegated directory, no
 //! delegation outlives its promise, and client and server agree on the holder.
 
-use crate::hub::{Config, Effect, Event, Hold, Hub, IntentKey, Item, Key, MutationId, Push};
+use crate::callback::{
+    CallbackManager, Config, Effect, Event, Hold, IntentKey, Item, Key, MutationId, Push,
+};
 use crate::seq::Sequencer;
 use crate::{BootTime, Ino, SessionId, name::Name};
 use proptest::prelude::*;
@@ -39,7 +41,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 struct World {
-    hub: Hub,
+    hub: CallbackManager,
     seq: Sequencer,
     next: u64,
     unheard: BTreeMap<u64, VecDeque<(u64, Vec<Item>)>>,
@@ -172,7 +174,7 @@ proptest! {
     #[test]
     fn delegated_directory_is_promised_only_to_its_holder(steps in prop::collection::vec(step(), 1..80)) {
         let mut world = World {
-            hub: Hub::new(Config::default()),
+            hub: CallbackManager::new(Config::default()),
             seq: Sequencer::new(1),
             next: 0,
             unheard: BTreeMap::new(),
@@ -194,7 +196,7 @@ fn late_ack_never_matches_a_new_push() {
     let (dir, client) = (Ino(10), SessionId(1));
     let above = 5 << 48;
     let config = Config { pushes_above: above, ..Config::default() };
-    let (mut hub, mut seq) = (Hub::new(config), Sequencer::new(1));
+    let (mut hub, mut seq) = (CallbackManager::new(config), Sequencer::new(1));
     let mut asked = |m: u64, session: SessionId| {
         let mut step = |event| hub.step(BootTime::default(), event, &mut seq);
         step(Event::WasDelegated { session, dirs: vec![dir] });
@@ -221,7 +223,7 @@ fn late_ack_never_matches_a_new_push() {
 fn delegation_from_before_restart_lasts_until_ack_or_session_end() {
     let (dir, holder, other) = (Ino(10), SessionId(1), SessionId(2));
     for given_up in [false, true] {
-        let (mut hub, mut seq) = (Hub::new(Config::default()), Sequencer::new(1));
+        let (mut hub, mut seq) = (CallbackManager::new(Config::default()), Sequencer::new(1));
         let mut step = |event| hub.step(BootTime::default(), event, &mut seq);
         step(Event::WasDelegated { session: holder, dirs: vec![dir, Ino(11)] });
         step(Event::Begin { m: MutationId(1), origin: SessionId(0), intents: Vec::new() });
