@@ -13,20 +13,20 @@ const READ_WRITE: c_int = 2;
 /// A session and the table of open descriptors.
 pub struct Client {
     session: Session,
-    open: Mutex<BTreeMap<c_int, Open>>,
+    open: Mutex<BTreeMap<c_int, Descriptor>>,
 }
 
 /// The state of a descriptor. The file itself is open only during a read or write, so that other
 /// clients can use it.
 #[derive(Clone)]
-struct Open {
+struct Descriptor {
     name: String,
     ino: u64,
     writes: bool,
 }
 
 /// The result of `pfs_fstat`.
-pub struct Found {
+pub struct FileStatus {
     /// The name it was opened by.
     pub name: String,
     /// Its attributes.
@@ -49,7 +49,7 @@ impl Client {
         Ok(Client { session, open: Mutex::default() })
     }
 
-    fn open_files(&self) -> MutexGuard<'_, BTreeMap<c_int, Open>> {
+    fn open_files(&self) -> MutexGuard<'_, BTreeMap<c_int, Descriptor>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -85,11 +85,11 @@ impl Client {
         let free = (1..).find(|fd| !open.contains_key(fd));
         let fd = free.ok_or_else(|| FsError::new(Code::TooManyOpen, "no descriptor is left"))?;
         let writes = mode == READ_WRITE;
-        open.insert(fd, Open { name: name.to_owned(), ino: attr.ino.0, writes });
+        open.insert(fd, Descriptor { name: name.to_owned(), ino: attr.ino.0, writes });
         Ok(fd)
     }
 
-    fn get(&self, fd: c_int) -> Result<Open> {
+    fn get(&self, fd: c_int) -> Result<Descriptor> {
         let open = self.open_files().get(&fd).cloned();
         open.ok_or_else(|| FsError::new(Code::BadHandle, format!("descriptor {fd}")))
     }
@@ -131,16 +131,16 @@ impl Client {
     }
 
     /// See `pfs_fstat`.
-    pub fn stat(&self, fd: c_int) -> Result<Found> {
+    pub fn stat(&self, fd: c_int) -> Result<FileStatus> {
         let open = self.get(fd)?;
         let attr = self.session.stat_afresh(&open.name)?;
         open.check(&attr, 0)?;
         let width = self.session.width(&open.name)? as c_int;
-        Ok(Found { name: open.name, attr, width })
+        Ok(FileStatus { name: open.name, attr, width })
     }
 }
 
-impl Open {
+impl Descriptor {
     /// Fails unless this is still the file that was opened and `offset` is not past its end.
     fn check(&self, attr: &Attr, offset: u64) -> Result<()> {
         if attr.ino.0 != self.ino {

@@ -29,7 +29,7 @@ pub struct Metadata {
 }
 
 /// Runs a call and converts an error or panic into -1 and `errno`.
-fn answer(work: impl FnOnce() -> Result<c_int>) -> c_int {
+fn ffi_call(work: impl FnOnce() -> Result<c_int>) -> c_int {
     let done = catch_unwind(AssertUnwindSafe(work));
     let error = match done {
         Ok(Ok(value)) => return value,
@@ -40,25 +40,25 @@ fn answer(work: impl FnOnce() -> Result<c_int>) -> c_int {
     -1
 }
 
-fn present() -> MutexGuard<'static, Option<Arc<Client>>> {
+fn client_slot() -> MutexGuard<'static, Option<Arc<Client>>> {
     CLIENT.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn client() -> Result<Arc<Client>> {
     let missing = || FsError::new(Code::NotConnected, "pfs_initialize was not called");
-    present().clone().ok_or_else(missing)
+    client_slot().clone().ok_or_else(missing)
 }
 
 /// Ends the session at exit, so that other clients do not wait for its leases to expire.
 extern "C" fn end() {
-    answer(|| {
-        let client = present().take();
+    ffi_call(|| {
+        let client = client_slot().take();
         drop(client);
         Ok(0)
     });
 }
 
-fn wrong(what: &str) -> FsError {
+fn invalid(what: &str) -> FsError {
     FsError::new(Code::Invalid, what)
 }
 
@@ -66,27 +66,27 @@ fn wrong(what: &str) -> FsError {
 /// `text` is null or a C string.
 unsafe fn text<'a>(text: *const c_char) -> Result<&'a str> {
     if text.is_null() {
-        return Err(wrong("the name is null"));
+        return Err(invalid("the name is null"));
     }
     // SAFETY: the caller guarantees that `text` is a C string.
     let text = unsafe { CStr::from_ptr(text) };
-    text.to_str().map_err(|_| wrong("the name is not valid UTF-8"))
+    text.to_str().map_err(|_| invalid("the name is not valid UTF-8"))
 }
 
 /// Validates a buffer and offset, and caps the length at `INT_MAX`. Errors: `Invalid`.
 fn span(buf: *const c_void, num_bytes: usize, offset: i64) -> Result<(usize, u64)> {
     if buf.is_null() && num_bytes > 0 {
-        return Err(wrong("the buffer is null"));
+        return Err(invalid("the buffer is null"));
     }
-    let offset = u64::try_from(offset).map_err(|_| wrong("the offset is negative"))?;
+    let offset = u64::try_from(offset).map_err(|_| invalid("the offset is negative"))?;
     Ok((num_bytes.min(c_int::MAX as usize), offset))
 }
 
 /// See `pfs.h`.
 #[unsafe(no_mangle)]
 pub extern "C" fn pfs_initialize() -> c_int {
-    answer(|| {
-        let mut present = present();
+    ffi_call(|| {
+        let mut present = client_slot();
         if let Some(client) = present.as_ref().filter(|client| client.is_ours()) {
             return Ok(client.id());
         }
@@ -105,7 +105,7 @@ pub extern "C" fn pfs_initialize() -> c_int {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pfs_create(filename: *const c_char, stripe_width: c_int) -> c_int {
     // SAFETY: the caller guarantees that `filename` is a C string.
-    answer(|| client()?.create(unsafe { text(filename) }?, stripe_width).map(|()| 0))
+    ffi_call(|| client()?.create(unsafe { text(filename) }?, stripe_width).map(|()| 0))
 }
 
 /// See `pfs.h`.
@@ -115,7 +115,7 @@ pub unsafe extern "C" fn pfs_create(filename: *const c_char, stripe_width: c_int
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pfs_open(filename: *const c_char, mode: c_int) -> c_int {
     // SAFETY: the caller guarantees that `filename` is a C string.
-    answer(|| client()?.open(unsafe { text(filename) }?, mode))
+    ffi_call(|| client()?.open(unsafe { text(filename) }?, mode))
 }
 
 /// See `pfs.h`.
@@ -129,7 +129,7 @@ pub unsafe extern "C" fn pfs_read(
     num_bytes: usize,
     offset: i64,
 ) -> c_int {
-    answer(|| {
+    ffi_call(|| {
         let (length, offset) = span(buf, num_bytes, offset)?;
         let buffer = match length {
             0 => &mut [][..],
@@ -151,7 +151,7 @@ pub unsafe extern "C" fn pfs_write(
     num_bytes: usize,
     offset: i64,
 ) -> c_int {
-    answer(|| {
+    ffi_call(|| {
         let (length, offset) = span(buf, num_bytes, offset)?;
         let bytes = match length {
             0 => &[][..],
@@ -165,7 +165,7 @@ pub unsafe extern "C" fn pfs_write(
 /// See `pfs.h`.
 #[unsafe(no_mangle)]
 pub extern "C" fn pfs_close(fd: c_int) -> c_int {
-    answer(|| client()?.close(fd).map(|()| 0))
+    ffi_call(|| client()?.close(fd).map(|()| 0))
 }
 
 /// See `pfs.h`.
@@ -175,7 +175,7 @@ pub extern "C" fn pfs_close(fd: c_int) -> c_int {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pfs_delete(filename: *const c_char) -> c_int {
     // SAFETY: the caller guarantees that `filename` is a C string.
-    answer(|| client()?.delete(unsafe { text(filename) }?).map(|()| 0))
+    ffi_call(|| client()?.delete(unsafe { text(filename) }?).map(|()| 0))
 }
 
 /// See `pfs.h`.
@@ -184,9 +184,9 @@ pub unsafe extern "C" fn pfs_delete(filename: *const c_char) -> c_int {
 /// `meta_data` has room for a `struct pfs_metadata`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pfs_fstat(fd: c_int, meta_data: *mut Metadata) -> c_int {
-    answer(|| {
+    ffi_call(|| {
         if meta_data.is_null() {
-            return Err(wrong("meta_data is null"));
+            return Err(invalid("meta_data is null"));
         }
         let found = client()?.stat(fd)?;
         let mut filename = [0; 256];

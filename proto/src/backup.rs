@@ -87,7 +87,7 @@ pub fn checksum(reader: impl Read) -> io::Result<u32> {
 
 /// The path of an object, relative to the backup.
 pub fn object_path(object: ObjectName) -> String {
-    format!("{OBJECTS}/{}/{}", name::leaf_folder(name::leaf(object.ino)), name::text(object))
+    format!("{OBJECTS}/{}/{}", name::leaf_dir(name::leaf(object.ino)), name::text(object))
 }
 
 /// The object that belongs at `path`; `None` for any other file.

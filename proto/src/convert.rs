@@ -9,7 +9,7 @@ use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::identity::{FileSystemId, Identity, Position};
 use dfs_core::lock;
 use dfs_core::range::Range;
-use dfs_core::stores::{Held, Store};
+use dfs_core::stores::{ReplicaRecord, Store};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -209,11 +209,11 @@ pub fn store_from(info: &v1::StoreInfo) -> Store {
 }
 
 /// The fields of a replica that repair decisions need.
-pub fn held_from(copy: &v1::Copy) -> Held {
+pub fn held_from(copy: &v1::Copy) -> ReplicaRecord {
     let v1::Copy { version, tombstone, .. } = *copy;
     // Tombstones of objects and of earlier releases carry only one version.
     let born = if tombstone && copy.born == 0 { version } else { copy.born };
-    Held { version, tombstone, born }
+    ReplicaRecord { version, tombstone, born }
 }
 
 /// Object name to the wire.

@@ -16,7 +16,7 @@ pub const SOCKETS: &str = "/proc/net/unix";
 /// `__SO_ACCEPTCON` in the fourth column marks a listening socket.
 const LISTENS: &str = "00010000";
 /// The longest reply in bytes; it may list a million files.
-pub const ANSWER_MAX: u64 = 256 * 1024 * 1024;
+pub const REPLY_MAX: u64 = 256 * 1024 * 1024;
 
 /// The socket of a daemon.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +60,11 @@ pub fn from_bytes<M: Message + Default>(bytes: &[u8]) -> Result<M> {
     M::decode_length_delimited(bytes)
         .map_err(|error| FsError::new(Code::Invalid, format!("invalid mount message: {error}")))
 }
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::REPLY_MAX as ANSWER_MAX;
 
 #[cfg(test)]
 mod tests {

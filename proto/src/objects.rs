@@ -1,6 +1,6 @@
 //! Transfers objects to and from a file store in checksummed pieces.
 
-use crate::bulk::{Keeping, Sending, WithBody};
+use crate::bulk::{CaptureResponse, MessageBody, WithBody};
 use crate::call::Reply;
 use crate::convert::object_to;
 use crate::link::{Link, Route};
@@ -31,7 +31,7 @@ pub async fn create(store: impl Into<Route>, header: ObjectHeader, bytes: Bytes)
 
 /// Writes an object to the first store of a chain, which forwards it to `rest`. Fails with `NoCopy`
 /// if one of the stores cannot keep it.
-pub async fn create_along(
+pub async fn create_chained(
     first: impl Into<Route>,
     rest: &[String],
     header: ObjectHeader,
@@ -53,7 +53,7 @@ pub async fn send(
     messages: impl Stream<Item = CreateObjectReq> + Send + Unpin + 'static,
 ) -> Result<()> {
     // The generated client makes a body of its own, which is replaced.
-    let channel = WithBody::new(store, Sending::request(messages));
+    let channel = WithBody::new(store, MessageBody::request(messages));
     let mut store = FileStoreClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
     let sent = store.create(stream::empty()).await;
     sent.map_err(|s| status::to_error(&s))?.into_inner().into_result().map(drop)
@@ -67,7 +67,7 @@ pub async fn read(
     pieces: &mut Vec<Bytes>,
 ) -> Result<()> {
     let mut wanted = request.len;
-    let mut reading = Reading::start(store, request).await?;
+    let mut reading = ObjectReader::start(store, request).await?;
     while wanted > 0 {
         let cut = || FsError::new(Code::Unavailable, "an object ended early");
         let piece = reading.next().await?.ok_or_else(cut)?;
@@ -82,24 +82,24 @@ pub async fn read(
 }
 
 /// A read in progress.
-pub struct Reading {
-    pieces: crate::bulk::Receiving<ReadObjectRep>,
+pub struct ObjectReader {
+    pieces: crate::bulk::MessageReader<ReadObjectRep>,
     /// The link that carries it.
     pub link: Link,
     /// The replica's header, once it has arrived for a read by name.
     pub header: Option<CopyHeader>,
 }
 
-impl Reading {
+impl ObjectReader {
     /// Sends the read request.
-    pub async fn start(store: impl Into<Route>, request: ReadObjectReq) -> Result<Reading> {
+    pub async fn start(store: impl Into<Route>, request: ReadObjectReq) -> Result<ObjectReader> {
         let late = |_| FsError::new(Code::Unavailable, "reading an object timed out");
         let Route { channel, link } = store.into();
-        let (channel, body) = Keeping::new(channel);
+        let (channel, body) = CaptureResponse::new(channel);
         let mut store = FileStoreClient::new(channel);
         let accepted = link.timeout(PIECE, Box::pin(store.read(request))).await.map_err(late)?;
         accepted.map_err(|s| status::to_error(&s))?;
-        Ok(Reading { pieces: body.received(MESSAGE_MAX), link, header: None })
+        Ok(ObjectReader { pieces: body.received(MESSAGE_MAX), link, header: None })
     }
 
     /// The next verified piece; `None` at the end.
@@ -144,6 +144,11 @@ pub fn chunks(mut bytes: Bytes) -> impl Iterator<Item = Bytes> + Send + Unpin {
         (len > 0).then(|| bytes.split_to(len))
     })
 }
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::{ObjectReader as Reading, create_chained as create_along};
 
 #[test]
 fn chunks_cut_at_the_size_of_a_message() {

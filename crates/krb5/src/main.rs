@@ -48,7 +48,7 @@ fn main() -> ExitCode {
 }
 
 /// Formats the error and its hint as one line.
-fn explained(error: dfs_krb5::Error) -> String {
+fn describe(error: dfs_krb5::Error) -> String {
     match error.hint() {
         Some(hint) => format!("{error}: {hint}"),
         None => error.to_string(),
@@ -65,10 +65,10 @@ fn become_user(uid: &str, gid: &str) -> Result<(), String> {
 
 fn initiate(host: &str, binding: &str) -> Result<(), String> {
     let binding = Binding::exporter(&bytes(binding)?);
-    let mut initiator = Initiator::new(host, None, &binding).map_err(explained)?;
+    let mut initiator = Initiator::new(host, None, &binding).map_err(describe)?;
     let mut answer = None;
     loop {
-        match initiator.step(answer.as_deref()).map_err(explained)? {
+        match initiator.step(answer.as_deref()).map_err(describe)? {
             Step::Send(token) => println!("{}", hex::encode(&token)),
             Step::Done(_) => return Ok(()),
         }
@@ -77,8 +77,8 @@ fn initiate(host: &str, binding: &str) -> Result<(), String> {
 }
 
 fn accept(acceptor: dfs_krb5::Result<Acceptor>) -> Result<(), String> {
-    let mut acceptor = acceptor.map_err(explained)?;
-    let Answer::Done { client, token } = acceptor.step(&read()?).map_err(explained)? else {
+    let mut acceptor = acceptor.map_err(describe)?;
+    let Answer::Done { client, token } = acceptor.step(&read()?).map_err(describe)? else {
         return Err("the client's token does not complete the Kerberos exchange".into());
     };
     let unmapped = || format!("auth_to_local does not map {} to a regular user", client.principal);

@@ -1,11 +1,11 @@
 //! The client state shared by a session's clones, open files and watches, and its life cycle.
 
+use crate::cache_dir::{self, Claim};
 use crate::cancel::{self, CHECK_EVERY};
-use crate::creating::Creating;
-use crate::memory::Memory;
-use crate::news::News;
+use crate::create_locks::CreateLocks;
+use crate::memory::MemoryCache;
+use crate::notifier::ChangeNotifier;
 use crate::path::follow;
-use crate::place::{self, Claim};
 use dfs_client::config::{Address, Config, Patience, RdwrLease, Reads};
 use dfs_client::interrupt::{self, Interrupt};
 use dfs_client::vfs::Vfs;
@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// Longest wait for an unresponsive server or for another client's write lease.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size limit of the disk cache.
 const CACHE_BYTES: u64 = 1 << 30;
 
@@ -44,15 +44,15 @@ pub(crate) struct Client {
     vfs: Option<Arc<Vfs>>,
     runtime: Handle,
     /// The credentials of this process.
-    pub who: Credentials,
+    pub credentials: Credentials,
     /// The opened directory on the server, without leading or trailing slashes.
     pub dir: Vec<u8>,
     /// The files that threads are creating.
-    pub creating: Creating,
+    pub create_locks: CreateLocks,
     /// Recently read small files.
-    pub memory: Memory,
+    pub memory: MemoryCache,
     /// Change notifications from the server.
-    pub news: Arc<News>,
+    pub notifier: Arc<ChangeNotifier>,
     /// The process that owns the runtime threads. A forked child does not inherit them.
     process: u32,
     /// The session is ending or has ended.
@@ -70,16 +70,16 @@ impl Client {
         let parsed = source::parse(source)
             .map_err(|why| FsError::new(Code::Invalid, format!("source '{source}' {why}")))?;
         let (runtime, running) = start_runtime()?;
-        let news = Arc::new(News::default());
-        let (vfs, claim) = runtime.block_on(start(&parsed, &news, &runtime))?;
+        let notifier = Arc::new(ChangeNotifier::default());
+        let (vfs, claim) = runtime.block_on(start(&parsed, &notifier, &runtime))?;
         Ok(Client {
             vfs: Some(Arc::new(vfs)),
             runtime,
-            who: caller(),
+            credentials: caller(),
             dir: parsed.path(),
-            creating: Creating::new(),
-            memory: Memory::default(),
-            news,
+            create_locks: CreateLocks::new(),
+            memory: MemoryCache::default(),
+            notifier,
             process: std::process::id(),
             is_ending: AtomicBool::new(false),
             ending: Mutex::new(()),
@@ -143,7 +143,7 @@ impl Client {
                 }
             };
             // What cannot be saved stays in the cache for the next session.
-            let _ = runtime.block_on(timeout(PATIENCE, end));
+            let _ = runtime.block_on(timeout(WAIT_TIMEOUT, end));
         });
     }
 
@@ -160,7 +160,7 @@ impl Client {
 
     /// The attributes at a path, following a final symbolic link.
     pub fn stat(&self, path: &Path) -> Result<Attr> {
-        self.run(async { follow(self.vfs(), &self.who, path, true).await?.found(path) })
+        self.run(async { follow(self.vfs(), &self.credentials, path, true).await?.found(path) })
     }
 }
 
@@ -177,11 +177,15 @@ impl Drop for Client {
 }
 
 /// Connects, using the first free cache directory.
-async fn start(source: &Source, news: &Arc<News>, runtime: &Handle) -> Result<(Vfs, Claim)> {
-    for folder in place::folders(&source.server) {
-        let Some(claim) = place::claim(&folder) else { continue };
+async fn start(
+    source: &Source,
+    notifier: &Arc<ChangeNotifier>,
+    runtime: &Handle,
+) -> Result<(Vfs, Claim)> {
+    for folder in cache_dir::candidates(&source.server) {
+        let Some(claim) = cache_dir::claim(&folder) else { continue };
         let config = config(source, &folder);
-        match Vfs::start(config, news.clone(), runtime.clone()).await {
+        match Vfs::start(config, notifier.clone(), runtime.clone()).await {
             Err(error) if error.code == Code::Busy => {}
             started => return Ok((started?, claim)),
         }
@@ -196,14 +200,14 @@ fn config(source: &Source, cache: &Path) -> Config {
         cache_dir: cache.to_owned(),
         cache_bytes: CACHE_BYTES,
         read_only: false,
-        patience: Patience::Soft(PATIENCE),
+        patience: Patience::Soft(WAIT_TIMEOUT),
         strict: false,
         reads: Reads::Snapshot,
         rdwr_lease: RdwrLease::UntilClose,
         rwlock: false,
         multiuser: false,
         passthrough: false,
-        lease_wait: PATIENCE,
+        lease_wait: WAIT_TIMEOUT,
         threads: Threads::Many,
         description: description(),
     }

@@ -90,7 +90,8 @@ impl File {
     /// Truncates the file to `size`, or extends it with zeros.
     pub fn set_len(&self, size: u64) -> Result<()> {
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
-        let change = self.client.vfs().setattr(&self.client.who, self.ino, Some(self.fh), set);
+        let change =
+            self.client.vfs().setattr(&self.client.credentials, self.ino, Some(self.fh), set);
         self.client.run(async { change.await.map(drop) })
     }
 

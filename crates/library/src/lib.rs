@@ -24,18 +24,18 @@
 //!
 //! All calls block. In asynchronous programs, use `tokio::task::spawn_blocking` or an equivalent.
 
-mod by_number;
+mod by_inode;
+mod cache_dir;
 mod cancel;
 mod client;
-mod creating;
+mod create_locks;
 mod exit;
 mod file;
 mod memory;
 mod names;
-mod news;
+mod notifier;
 mod open;
 mod path;
-mod place;
 mod session;
 mod transaction;
 mod watch;

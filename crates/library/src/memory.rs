@@ -7,9 +7,9 @@ use lru::LruCache;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Size limit of the cache in bytes.
-const ALL_MAX: usize = 64 << 20;
+const CACHE_BYTES_MAX: usize = 64 << 20;
 /// Larger files are read from the disk.
-const ONE_MAX: usize = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Identifies the contents of a file, including changes that this client has not committed.
 pub(crate) type Stamp = (u64, u64, Timestamp);
@@ -20,21 +20,21 @@ pub(crate) fn stamp(attr: &Attr) -> Stamp {
 }
 
 /// An LRU cache of file contents, validated by stamp.
-pub(crate) struct Memory(Mutex<Kept>);
+pub(crate) struct MemoryCache(Mutex<Entries>);
 
-struct Kept {
+struct Entries {
     files: LruCache<Ino, (Stamp, Arc<[u8]>)>,
     bytes: usize,
 }
 
-impl Default for Memory {
-    fn default() -> Memory {
-        Memory(Mutex::new(Kept { files: LruCache::unbounded(), bytes: 0 }))
+impl Default for MemoryCache {
+    fn default() -> MemoryCache {
+        MemoryCache(Mutex::new(Entries { files: LruCache::unbounded(), bytes: 0 }))
     }
 }
 
-impl Memory {
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+impl MemoryCache {
+    fn lock(&self) -> MutexGuard<'_, Entries> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -47,14 +47,14 @@ impl Memory {
 
     /// Caches the contents of a file, replacing an older version and evicting others as needed.
     pub fn put(&self, ino: Ino, stamp: Stamp, bytes: &[u8]) {
-        if bytes.len() > ONE_MAX {
+        if bytes.len() > FILE_BYTES_MAX {
             return;
         }
         let mut kept = self.lock();
         kept.bytes += bytes.len();
         let old = kept.files.put(ino, (stamp, bytes.into()));
         kept.bytes -= old.map_or(0, |(_, old)| old.len());
-        while kept.bytes > ALL_MAX {
+        while kept.bytes > CACHE_BYTES_MAX {
             let Some((_, (_, oldest))) = kept.files.pop_lru() else { return };
             kept.bytes -= oldest.len();
         }
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn memory_has_the_newest_version_and_a_bound() {
-        let (memory, file) = (Memory::default(), vec![7; ONE_MAX]);
+        let (memory, file) = (MemoryCache::default(), vec![7; FILE_BYTES_MAX]);
         let of = |version| (version, 3, Timestamp::default());
         memory.put(Ino(1), of(1), b"old");
         memory.put(Ino(1), of(2), b"new");
@@ -78,6 +78,9 @@ mod tests {
         }
         assert!(memory.get(Ino(1), of(2)).is_none() && memory.get(Ino(199), of(1)).is_some());
         let kept = memory.lock();
-        assert_eq!((kept.bytes, kept.files.len()), (ALL_MAX, ALL_MAX / ONE_MAX));
+        assert_eq!(
+            (kept.bytes, kept.files.len()),
+            (CACHE_BYTES_MAX, CACHE_BYTES_MAX / FILE_BYTES_MAX)
+        );
     }
 }

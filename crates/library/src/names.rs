@@ -1,7 +1,7 @@
 //! Listing directories, and changing names and attributes.
 
 use crate::client::umask;
-use crate::path::{Spot, exists, follow, has_trailing_slash, not_directory, require_name};
+use crate::path::{ResolvedPath, exists, follow, has_trailing_slash, not_directory, require_name};
 use crate::session::{DIR_MODE, Session};
 use dfs_client::vfs::{Found, Listed, Positions, RenameFlags, Vfs};
 use dfs_core::access::{self, Credentials};
@@ -37,7 +37,7 @@ impl Session {
                 let found = match entry {
                     Some(entry) => Found::Entry(entry),
                     // The listing was cached without them. A few lookups prefetch the rest.
-                    None => self.0.vfs().lookup(&self.0.who, dir, &name).await?,
+                    None => self.0.vfs().lookup(&self.0.credentials, dir, &name).await?,
                 };
                 if let Found::Entry(entry) = found {
                     entries.push((OsString::from_vec(name), entry.attr));
@@ -48,7 +48,7 @@ impl Session {
     }
 
     async fn read_dir(&self, path: &Path, want_attrs: bool) -> Result<(Ino, Vec<Listed>)> {
-        let (vfs, who) = (self.0.vfs(), &self.0.who);
+        let (vfs, who) = (self.0.vfs(), &self.0.credentials);
         let dir = follow(vfs, who, path, true).await?.found(path)?;
         if dir.kind != Kind::Directory {
             return Err(not_directory(path));
@@ -73,18 +73,18 @@ impl Session {
     /// Creates a directory. Errors: `Exists`.
     pub fn create_dir(&self, path: impl AsRef<Path>) -> Result<()> {
         self.change(async |vfs, who| {
-            let spot = free(vfs, who, path.as_ref()).await?;
+            let resolved = resolve_new(vfs, who, path.as_ref()).await?;
             let mode = NewMode { mode: DIR_MODE, umask: umask() };
-            vfs.mkdir(who, spot.dir, &spot.name, mode).await.map(drop)
+            vfs.mkdir(who, resolved.dir, &resolved.name, mode).await.map(drop)
         })
     }
 
     /// Creates a symbolic link to `target` at `path`. Errors: `Exists`.
     pub fn symlink(&self, target: impl AsRef<Path>, path: impl AsRef<Path>) -> Result<()> {
         self.change(async |vfs, who| {
-            let spot = free(vfs, who, path.as_ref()).await?;
+            let resolved = resolve_new(vfs, who, path.as_ref()).await?;
             let target = target.as_ref().as_os_str().as_bytes();
-            vfs.symlink(who, spot.dir, &spot.name, target).await.map(drop)
+            vfs.symlink(who, resolved.dir, &resolved.name, target).await.map(drop)
         })
     }
 
@@ -92,8 +92,8 @@ impl Session {
     pub fn hard_link(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<()> {
         let ino = self.lstat(from)?.ino;
         self.change(async |vfs, who| {
-            let spot = free(vfs, who, to.as_ref()).await?;
-            vfs.link(who, ino, spot.dir, &spot.name).await.map(drop)
+            let resolved = resolve_new(vfs, who, to.as_ref()).await?;
+            vfs.link(who, ino, resolved.dir, &resolved.name).await.map(drop)
         })
     }
 
@@ -103,9 +103,9 @@ impl Session {
         self.change(async |vfs, who| {
             let path = path.as_ref();
             require_name(path)?;
-            let spot = follow(vfs, who, path, false).await?;
-            let (dir, name) = (spot.dir, spot.name.clone());
-            match spot.found(path)?.kind {
+            let resolved = follow(vfs, who, path, false).await?;
+            let (dir, name) = (resolved.dir, resolved.name.clone());
+            match resolved.found(path)?.kind {
                 Kind::Directory => vfs.rmdir(who, dir, &name).await,
                 _ => vfs.unlink(who, dir, &name).await,
             }
@@ -147,17 +147,17 @@ impl Session {
     /// Changes metadata, and returns when the server has the change.
     fn change(&self, change: impl AsyncFnOnce(&Vfs, &Credentials) -> Result<()>) -> Result<()> {
         self.0.run(async {
-            change(self.0.vfs(), &self.0.who).await?;
+            change(self.0.vfs(), &self.0.credentials).await?;
             self.0.vfs().fsyncdir().await
         })
     }
 }
 
 /// Resolves a path at which something is to be created. Errors: `Exists`.
-async fn free(vfs: &Vfs, who: &Credentials, path: &Path) -> Result<Spot> {
-    let spot = follow(vfs, who, path, false).await?;
-    match spot.attr {
+async fn resolve_new(vfs: &Vfs, who: &Credentials, path: &Path) -> Result<ResolvedPath> {
+    let resolved = follow(vfs, who, path, false).await?;
+    match resolved.attr {
         Some(_) => Err(exists(path)),
-        None => Ok(spot),
+        None => Ok(resolved),
     }
 }

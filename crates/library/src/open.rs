@@ -2,7 +2,7 @@
 
 use crate::client::umask;
 use crate::file::{Access, File};
-use crate::path::{Spot, exists, follow, has_trailing_slash, split};
+use crate::path::{ResolvedPath, exists, follow, has_trailing_slash, split};
 use crate::session::{FILE_MODE, Session};
 use dfs_client::vfs::OpenFlags;
 use dfs_core::access;
@@ -38,13 +38,13 @@ impl Session {
     /// Opens an existing file. [`Access::ReadWrite`] waits until no other client is writing it.
     pub fn open_file(&self, path: impl AsRef<Path>, access: Access) -> Result<File> {
         let path = path.as_ref();
-        let spot = self.0.run(follow(self.0.vfs(), &self.0.who, path, true))?;
-        self.open_spot(spot, path, access.flags())
+        let resolved = self.0.run(follow(self.0.vfs(), &self.0.credentials, path, true))?;
+        self.open_resolved(resolved, path, access.flags())
     }
 
     /// As [`open_file`](Session::open_file), by inode number, which a rename does not change.
     pub fn open_id(&self, id: u64, access: Access) -> Result<File> {
-        self.0.run(self.0.demand_path(Ino(id)))?;
+        self.0.run(self.0.require_path(Ino(id)))?;
         self.open_inode(Ino(id), access.flags())
     }
 
@@ -82,7 +82,7 @@ impl Session {
     fn open_once(&self, path: &Path, options: OpenOptions) -> Result<File> {
         let OpenOptions { read, write, append, truncate, create, create_new } = options;
         let flags = OpenFlags { read, write, append, truncate, ..OpenFlags::default() };
-        let (vfs, who) = (self.0.vfs(), &self.0.who);
+        let (vfs, who) = (self.0.vfs(), &self.0.credentials);
         let creates = create || create_new;
         if creates && has_trailing_slash(path) {
             // As on Linux, only an error in the parent takes precedence.
@@ -90,18 +90,18 @@ impl Session {
             self.stat(OsStr::from_bytes(&parent))?;
             return Err(is_directory(path));
         }
-        let spot = self.0.run(follow(vfs, who, path, !create_new))?;
-        if spot.attr.is_some() && create_new {
+        let resolved = self.0.run(follow(vfs, who, path, !create_new))?;
+        if resolved.attr.is_some() && create_new {
             return Err(exists(path));
         }
-        if spot.attr.is_some() || !creates {
-            return self.open_spot(spot, path, flags);
+        if resolved.attr.is_some() || !creates {
+            return self.open_resolved(resolved, path, flags);
         }
         let mode = NewMode { mode: FILE_MODE, umask: umask() };
         let new = OpenFlags { exclusive: true, ..flags };
         let (entry, opened) = self.0.run(async {
-            let _creating = self.0.creating.lock(&spot.name).await?;
-            vfs.create(who, spot.dir, &spot.name, mode, new).await
+            let _creating = self.0.create_locks.lock(&resolved.name).await?;
+            vfs.create(who, resolved.dir, &resolved.name, mode, new).await
         })?;
         let created = File::new(self.0.clone(), entry.attr.ino, opened.fh, flags);
         // Another client can take the lease of a new file before its creator has the reply. A
@@ -110,11 +110,11 @@ impl Session {
         Ok(File::new(self.0.clone(), created.ino, opened.fh, flags))
     }
 
-    fn open_spot(&self, spot: Spot, path: &Path, flags: OpenFlags) -> Result<File> {
+    fn open_resolved(&self, resolved: ResolvedPath, path: &Path, flags: OpenFlags) -> Result<File> {
         if flags.write {
-            drop(self.0.run(self.0.creating.lock(&spot.name))?);
+            drop(self.0.run(self.0.create_locks.lock(&resolved.name))?);
         }
-        let attr = spot.found(path)?;
+        let attr = resolved.found(path)?;
         match attr.kind {
             Kind::Directory => Err(is_directory(path)),
             _ => self.open_inode(attr.ino, flags),
@@ -125,7 +125,7 @@ impl Session {
         let read = if flags.read { access::READ } else { 0 };
         let write = if flags.write { access::WRITE } else { 0 };
         let opened = self.0.run(async {
-            let (vfs, who) = (self.0.vfs(), &self.0.who);
+            let (vfs, who) = (self.0.vfs(), &self.0.credentials);
             vfs.access(who, ino, read | write).await?;
             vfs.open(who, ino, flags).await
         })?;

@@ -12,7 +12,7 @@ use std::path::Path;
 const LINKS_MAX: usize = 40;
 
 /// A resolved path.
-pub(crate) struct Spot {
+pub(crate) struct ResolvedPath {
     /// The directory that contains the last component.
     pub dir: Ino,
     /// The last name; empty if the path is that of the root or ends with `.` or `..`.
@@ -23,7 +23,7 @@ pub(crate) struct Spot {
     pub attr: Option<Attr>,
 }
 
-impl Spot {
+impl ResolvedPath {
     /// The attributes. Errors: `NotFound`.
     pub fn found(self, path: &Path) -> Result<Attr> {
         self.attr.ok_or_else(|| missing(path))
@@ -55,14 +55,14 @@ pub(crate) async fn follow(
     who: &Credentials,
     path: &Path,
     last_link: bool,
-) -> Result<Spot> {
+) -> Result<ResolvedPath> {
     let (mut names, shown) = (names_of(path.as_os_str().as_bytes()), path.display());
     let (mut above, mut links) = (vec![(vfs.root(), Vec::new())], 0);
-    let mut spot = None;
+    let mut resolved = None;
     while let Some(name) = names.pop_front() {
         let (dir, way) = above.last().cloned().unwrap_or((vfs.root(), Vec::new()));
         let whole = [&way[..], b"/", &name].concat();
-        spot = None;
+        resolved = None;
         if name == b"." {
             continue;
         }
@@ -73,7 +73,7 @@ pub(crate) async fn follow(
         vfs.access(who, dir, access::EXEC).await?;
         let Found::Entry(entry) = vfs.lookup(who, dir, &name).await? else {
             return match names.is_empty() {
-                true => Ok(Spot { dir, name, path: whole, attr: None }),
+                true => Ok(ResolvedPath { dir, name, path: whole, attr: None }),
                 false => Err(missing(path)),
             };
         };
@@ -96,14 +96,14 @@ pub(crate) async fn follow(
             _ if !names.is_empty() || has_trailing_slash(path) => return Err(not_directory(path)),
             _ => {}
         }
-        spot = Some(Spot { dir, name, path: whole, attr: Some(entry.attr) });
+        resolved = Some(ResolvedPath { dir, name, path: whole, attr: Some(entry.attr) });
     }
-    match spot {
-        Some(spot) => Ok(spot),
+    match resolved {
+        Some(resolved) => Ok(resolved),
         None => {
             let (dir, path) = above.pop().unwrap_or((vfs.root(), Vec::new()));
             let attr = Some(vfs.getattr(dir, None).await?.attr);
-            Ok(Spot { dir, name: Vec::new(), path, attr })
+            Ok(ResolvedPath { dir, name: Vec::new(), path, attr })
         }
     }
 }

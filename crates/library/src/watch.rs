@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Polling interval, as a fallback for when the server has no room for another callback promise.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Waits for changes at a path: see [`Session::watch`](crate::Session::watch).
 pub struct Watch {
@@ -28,9 +28,9 @@ impl Watch {
     /// entries changed, or it was created, replaced or removed. Returns false on timeout.
     pub fn changes_within(&mut self, time: Duration) -> Result<bool> {
         let (start, is_cancelled) = (Instant::now(), cancel::check());
-        let longest = if is_cancelled.is_some() { CHECK_EVERY } else { LOOK };
+        let longest = if is_cancelled.is_some() { CHECK_EVERY } else { POLL_INTERVAL };
         loop {
-            let news = self.client.news.count();
+            let notifier = self.client.notifier.count();
             let now = version(self.client.stat(&self.path))?;
             if now != self.known {
                 self.known = now;
@@ -43,7 +43,7 @@ impl Watch {
             if is_cancelled.as_ref().is_some_and(|is_cancelled| is_cancelled()) {
                 return Err(Code::Interrupted.into());
             }
-            self.client.news.wait(news, left.min(longest));
+            self.client.notifier.wait(notifier, left.min(longest));
         }
     }
 }

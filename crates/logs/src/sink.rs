@@ -96,7 +96,7 @@ impl Write for Line {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let state = &mut *self.sink.state();
         let text = String::from_utf8_lossy(line);
-        let lines = state.repeats.judge(Instant::now(), self.level <= Level::WARN, &text);
+        let lines = state.repeats.filter(Instant::now(), self.level <= Level::WARN, &text);
         match &mut state.file {
             Some(file) => file.write_all(lines.as_bytes())?,
             None => io::stderr().write_all(lines.as_bytes())?,

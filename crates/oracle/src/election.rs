@@ -65,14 +65,14 @@ impl ZooKeeper {
     }
 
     /// The text stored under this name, if any.
-    pub async fn kept(&self, name: &str) -> Result<Option<String>> {
+    pub async fn get_value(&self, name: &str) -> Result<Option<String>> {
         let path = format!("/{name}");
         let found = request(&format!("read {path}"), self.client.get_data(&path)).await?;
         Ok(found.map(|(data, _)| String::from_utf8_lossy(&data).into_owned()))
     }
 
     /// Stores a text under this name.
-    pub async fn keep(&self, name: &str, data: &str) -> Result<()> {
+    pub async fn set_value(&self, name: &str, data: &str) -> Result<()> {
         let (path, data) = (format!("/{name}"), data.as_bytes());
         let attempt = format!("write {path}");
         if request(&attempt, self.client.set_data(&path, data, None)).await?.is_some() {

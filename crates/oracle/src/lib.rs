@@ -8,6 +8,7 @@
 //! nothing, and replace their session whenever it fails.
 
 mod acl;
+mod compat;
 mod election;
 mod lookup;
 mod session;

@@ -1,9 +1,12 @@
 //! Runs background work: on dedicated threads in production, or on the single runtime of a
 //! deterministic simulation. Callers use the same interface for both.
 
-mod rest;
+mod compat;
+mod idle;
 
-pub use rest::Rest;
+#[doc(hidden)]
+pub use compat::*;
+pub use idle::IdleSignal;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::pin;
@@ -28,7 +31,7 @@ pub enum Threads {
 pub type Pace = fn() -> Duration;
 
 /// Time for which an ending service waits for its blocking tasks.
-const LEFT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A service that was started.
 #[derive(Debug)]
@@ -57,7 +60,7 @@ impl Threads {
         name: &str,
         service: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<Service> {
-        self.serve_by(Builder::new_current_thread().enable_time(), name, service)
+        self.serve_with(Builder::new_current_thread().enable_time(), name, service)
     }
 
     /// As [`serve`](Threads::serve), with sockets.
@@ -66,29 +69,29 @@ impl Threads {
         name: &str,
         service: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<Service> {
-        self.serve_by(Builder::new_current_thread().enable_all(), name, service)
+        self.serve_with(Builder::new_current_thread().enable_all(), name, service)
     }
 
-    fn serve_by(
+    fn serve_with(
         self,
         builder: &mut Builder,
         name: &str,
         service: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<Service> {
         if let Threads::One(pace) = self {
-            tokio::spawn(by_turns(service, pace));
+            tokio::spawn(run_paced(service, pace));
             return Ok(Service(None));
         }
         let runtime = builder.build()?;
         let run = move || {
             runtime.block_on(service);
-            runtime.shutdown_timeout(LEFT);
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         };
         thread::Builder::new().name(name.to_owned()).spawn(run).map(|thread| Service(Some(thread)))
     }
 }
 
-async fn by_turns(service: impl Future<Output = ()>, pace: Pace) {
+async fn run_paced(service: impl Future<Output = ()>, pace: Pace) {
     let (mut service, mut turn) = (pin!(service), None);
     poll_fn(|cx| {
         let waits = turn

@@ -62,7 +62,7 @@ impl Connector {
         let key = PrivateKeyDer::Pkcs8(identity.key.der().clone_key());
         let known = config.clone().with_client_auth_cert(chain, key);
         let known = known.map_err(failed)?;
-        let config = match identity.is_over(SystemTime::now())? {
+        let config = match identity.is_expired(SystemTime::now())? {
             true => config.with_no_client_auth(),
             false => known,
         };
@@ -78,7 +78,7 @@ impl Connector {
 
     /// Connects without verifying the server. The caller must authenticate it by other means, tied
     /// to the connection with [`binding`].
-    pub fn unproven() -> Result<Connector> {
+    pub fn unverified() -> Result<Connector> {
         let config =
             builder()?.dangerous().with_custom_certificate_verifier(Arc::new(Pinned(None)));
         Connector::new(config.with_no_client_auth(), SERVER_NAME)
@@ -97,7 +97,7 @@ impl Connector {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        self.0.connect(self.1.clone(), stream).await.map_err(explained)
+        self.0.connect(self.1.clone(), stream).await.map_err(describe_handshake_error)
     }
 }
 
@@ -117,7 +117,7 @@ fn failed(error: impl Display) -> FsError {
 }
 
 /// Translates a handshake error for users who do not know TLS.
-fn explained(error: io::Error) -> io::Error {
+fn describe_handshake_error(error: io::Error) -> io::Error {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     use CertificateError::{NotValidForName, NotValidForNameContext};
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());

@@ -32,7 +32,7 @@ const LOCK: &str = ".lock";
 /// The suffix of an incomplete file or directory.
 const NEW: &str = ".new";
 /// The system-wide directory. It belongs to root; other users may use it if they can read it.
-const COMMON: &str = "/etc/dfs/identities";
+const SYSTEM_DIR: &str = "/etc/dfs/identities";
 /// Selects a directory that replaces both the user's and the system-wide one.
 const VARIABLE: &str = "DFS_IDENTITIES";
 
@@ -74,7 +74,7 @@ impl Identity {
     }
 
     /// Whether the certificate has expired.
-    pub fn is_over(&self, now: SystemTime) -> Result<bool> {
+    pub fn is_expired(&self, now: SystemTime) -> Result<bool> {
         Ok(self.left(now)?.is_zero())
     }
 
@@ -85,8 +85,8 @@ impl Identity {
 
     /// Whether to ask the server to renew the certificate: a third of its lifetime has passed.
     pub fn is_due(&self, now: SystemTime) -> Result<bool> {
-        let (begin, end) = self.lifetime()?;
-        Ok(self.name == SERVER_NAME && seconds(now) > begin + (end - begin) / 3)
+        let (begin, helper) = self.lifetime()?;
+        Ok(self.name == SERVER_NAME && seconds(now) > begin + (helper - begin) / 3)
     }
 
     /// The validity period, in Unix seconds.
@@ -105,8 +105,8 @@ fn seconds(time: SystemTime) -> i64 {
 /// The identities of a user or a machine.
 #[derive(Clone, Debug)]
 pub struct Identities {
-    own: Option<PathBuf>,
-    common: Option<PathBuf>,
+    user: Option<PathBuf>,
+    system: Option<PathBuf>,
 }
 
 impl Identities {
@@ -118,12 +118,12 @@ impl Identities {
             return Identities::at(folder);
         }
         if rustix::process::geteuid().is_root() {
-            return Identities::at(COMMON.into());
+            return Identities::at(SYSTEM_DIR.into());
         }
         let config = || absolute("HOME").map(|home| home.join(".config"));
-        let own = absolute("XDG_CONFIG_HOME").or_else(config);
-        let own = own.map(|config| config.join("dfs/identities"));
-        Identities { own, common: Some(COMMON.into()) }
+        let user = absolute("XDG_CONFIG_HOME").or_else(config);
+        let user = user.map(|config| config.join("dfs/identities"));
+        Identities { user, system: Some(SYSTEM_DIR.into()) }
     }
 
     /// The directory that `$DFS_IDENTITIES` selects, if any.
@@ -133,19 +133,19 @@ impl Identities {
 
     /// The identities in one directory.
     pub fn at(folder: PathBuf) -> Identities {
-        Identities { own: Some(folder), common: None }
+        Identities { user: Some(folder), system: None }
     }
 
     /// The identity for a server, given as `HOST` or `HOST:PORT`. An unreadable identity is an
     /// error, because ignoring it would leave the connection unencrypted.
     pub fn find(&self, server: &str) -> Result<Option<Identity>> {
         let name = name_of(server)?;
-        if let Some(own) = &self.own
+        if let Some(own) = &self.user
             && let Some(identity) = read(&own.join(&name))?
         {
             return Ok(Some(identity));
         }
-        let Some(common) = &self.common else { return Ok(None) };
+        let Some(common) = &self.system else { return Ok(None) };
         match read(&common.join(&name)) {
             // Only root may use it.
             Err(error) if error.code == Code::AccessDenied => Ok(None),
@@ -155,17 +155,17 @@ impl Identities {
 
     /// Locks the user's directory for modification, creating it if needed. Blocks until the lock is
     /// free.
-    pub fn change(&self) -> Result<Changing> {
+    pub fn change(&self) -> Result<IdentitiesLock> {
         let text = "cannot locate the identity directory: set HOME or DFS_IDENTITIES";
-        let folder = self.own.clone().ok_or_else(|| FsError::new(Code::NotFound, text))?;
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&folder);
-        made.map_err(|e| failed("create", &folder, &e))?;
-        let path = folder.join(LOCK);
+        let dir = self.user.clone().ok_or_else(|| FsError::new(Code::NotFound, text))?;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        made.map_err(|e| failed("create", &dir, &e))?;
+        let path = dir.join(LOCK);
         let mut options = OpenOptions::new();
         let options = options.write(true).create(true).truncate(false).mode(0o600);
         let lock = options.open(&path).and_then(|lock| lock.lock().map(|()| lock));
         let lock = lock.map_err(|e| failed("lock", &path, &e))?;
-        Ok(Changing { folder, _lock: lock })
+        Ok(IdentitiesLock { dir, _lock: lock })
     }
 }
 
@@ -187,29 +187,29 @@ fn name_of(server: &str) -> Result<String> {
 
 /// An exclusive lock on an identity directory.
 #[derive(Debug)]
-pub struct Changing {
-    folder: PathBuf,
+pub struct IdentitiesLock {
+    dir: PathBuf,
     _lock: File,
 }
 
-impl Changing {
+impl IdentitiesLock {
     /// The location of the identity for a server.
-    pub fn place(&self, server: &str) -> Result<Place> {
-        Ok(Place(self.folder.join(name_of(server)?)))
+    pub fn place(&self, server: &str) -> Result<IdentityDir> {
+        Ok(IdentityDir(self.dir.join(name_of(server)?)))
     }
 }
 
 /// The directory of one identity. Modify it only with exclusive access.
 #[derive(Debug)]
-pub struct Place(PathBuf);
+pub struct IdentityDir(PathBuf);
 
-impl Place {
+impl IdentityDir {
     /// An identity at an arbitrary path.
-    pub fn new(folder: PathBuf) -> Place {
-        Place(folder)
+    pub fn new(folder: PathBuf) -> IdentityDir {
+        IdentityDir(folder)
     }
 
-    fn new_folder(&self) -> PathBuf {
+    fn staging_dir(&self) -> PathBuf {
         let mut path = self.0.clone().into_os_string();
         path.push(NEW);
         path.into()
@@ -222,7 +222,7 @@ impl Place {
 
     /// A key for a login. The key of an unfinished login is reused.
     pub fn key(&self) -> Result<Key> {
-        let new = self.new_folder();
+        let new = self.staging_dir();
         if let Ok(key) = fs::read(new.join(KEY)).map_err(drop).and_then(|der| {
             // The file may be truncated.
             Key::from_der(der).map_err(drop)
@@ -240,7 +240,7 @@ impl Place {
 
     /// Replaces the identity atomically.
     pub fn put(&self, identity: &Identity) -> Result<()> {
-        let (folder, new) = (&self.0, self.new_folder());
+        let (folder, new) = (&self.0, self.staging_dir());
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&new);
         made.map_err(|e| failed("create", &new, &e))?;
         write(&new.join(NAME), identity.name.as_bytes())?;

@@ -4,6 +4,7 @@
 //! certificates of the server and its clients. A client trusts only that CA, whose fingerprint it
 //! learns from an [`Invitation`], and stores the resulting [`Identity`] on disk.
 
+mod compat;
 mod connect;
 mod files;
 mod identity;
@@ -16,14 +17,16 @@ mod pin;
 mod seal;
 mod ticket;
 
+#[doc(hidden)]
+pub use compat::*;
 pub use connect::{Connector, Stream, binding};
 pub use files::Files;
-pub use identity::{Changing, Identities, Identity, Place};
+pub use identity::{Identities, IdentitiesLock, Identity, IdentityDir};
 pub use invitation::{Invitation, Secret};
 pub use key::Key;
 pub use pin::{Pin, digest};
 pub use seal::{Seal, opened};
-pub use ticket::{Bearer, Shown, Ticket};
+pub use ticket::{Ticket, TicketOwner, VerifiedTicket};
 
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider};

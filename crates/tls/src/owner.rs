@@ -4,7 +4,7 @@
 //! socket that is named after its TCP address. Permission to read the files is the proof. The user
 //! of a loopback connection would not be one: a proxy that runs as root forwards for anybody.
 
-use crate::{Identities, Identity, Place};
+use crate::{Identities, Identity, IdentityDir};
 use std::ffi::OsStr;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -85,7 +85,7 @@ fn announced(announcement: &[u8], uid: u32) -> Option<Identity> {
     if is_separate || identity.metadata().ok()?.uid() != uid {
         return None;
     }
-    Place::new(identity.into()).find().ok()?
+    IdentityDir::new(identity.into()).find().ok()?
 }
 
 #[test]

@@ -15,7 +15,7 @@ const PROGRAM: &str = "dfs-krb5";
 
 /// The result of verifying a ticket.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct VerifiedTicket {
     /// `alice@REALM`
     pub principal: String,
     /// The local user that the principal maps to.
@@ -26,28 +26,31 @@ pub struct Shown {
     pub token: Vec<u8>,
 }
 
-impl Shown {
+impl VerifiedTicket {
     /// Verifies a token that a client sent on a connection with this binding.
-    pub fn by(token: &[u8], binding: &[u8]) -> Result<Shown> {
-        Shown::to(End::start(&["accept", "--binding", &hex::encode(binding)], None)?, token)
+    pub fn verify(token: &[u8], binding: &[u8]) -> Result<VerifiedTicket> {
+        VerifiedTicket::verify_with(
+            Helper::start(&["accept", "--binding", &hex::encode(binding)], None)?,
+            token,
+        )
     }
 
     /// Verifies an HTTP `Authorization: Negotiate` token (RFC 4559), without a channel binding.
-    pub fn over_http(token: &[u8]) -> Result<Shown> {
-        Shown::to(End::start(&["accept", "--http"], None)?, token)
+    pub fn verify_http(token: &[u8]) -> Result<VerifiedTicket> {
+        VerifiedTicket::verify_with(Helper::start(&["accept", "--http"], None)?, token)
     }
 
-    fn to(mut end: End, token: &[u8]) -> Result<Shown> {
-        end.say(token);
-        let said = end.hear()?;
-        end.succeeded()?;
-        Shown::parse(&said).ok_or_else(|| failed("unexpected output"))
+    fn verify_with(mut helper: Helper, token: &[u8]) -> Result<VerifiedTicket> {
+        helper.send(token);
+        let line = helper.read_line()?;
+        helper.wait_for_success()?;
+        VerifiedTicket::parse(&line).ok_or_else(|| failed("unexpected output"))
     }
 
     /// `PRINCIPAL USER UNTIL TOKEN`
-    fn parse(line: &str) -> Option<Shown> {
+    fn parse(line: &str) -> Option<VerifiedTicket> {
         let mut words = line.split_whitespace();
-        Some(Shown {
+        Some(VerifiedTicket {
             principal: words.next()?.into(),
             user: words.next()?.into(),
             until: words.next()?.parse().ok()?,
@@ -58,7 +61,7 @@ impl Shown {
 
 /// Another local user whose ticket is to be used.
 #[derive(Clone, Debug)]
-pub struct Bearer {
+pub struct TicketOwner {
     /// The user ID.
     pub uid: u32,
     /// The group ID.
@@ -68,39 +71,44 @@ pub struct Bearer {
 }
 
 /// A client's exchange that awaits the server's reply.
-pub struct Ticket(End);
+pub struct Ticket(Helper);
 
 impl Ticket {
     /// Fails with `NotSupported` if the program is missing.
     pub fn is_supported() -> Result<()> {
-        End::start(&["--help"], None)?.succeeded()
+        Helper::start(&["--help"], None)?.wait_for_success()
     }
 
     /// Creates the token for the server `host` on a connection with this binding, from the ticket
     /// of `of` or else of the current user.
-    pub fn show(host: &str, binding: &[u8], of: Option<&Bearer>) -> Result<(Vec<u8>, Ticket)> {
-        let mut end = End::start(&["initiate", host, "--binding", &hex::encode(binding)], of)?;
-        let token = end.hear()?;
+    pub fn initiate(
+        host: &str,
+        binding: &[u8],
+        of: Option<&TicketOwner>,
+    ) -> Result<(Vec<u8>, Ticket)> {
+        let mut helper =
+            Helper::start(&["initiate", host, "--binding", &hex::encode(binding)], of)?;
+        let token = helper.read_line()?;
         if token.is_empty() {
-            end.succeeded()?;
+            helper.wait_for_success()?;
         }
         let token = hex::decode(token.as_bytes()).ok_or_else(|| failed("unexpected output"))?;
-        Ok((token, Ticket(end)))
+        Ok((token, Ticket(helper)))
     }
 
     /// Verifies the server's reply. Fails with `NotPermitted` if it is not from the ticket's
     /// service.
-    pub fn is_answered(mut self, token: &[u8]) -> Result<()> {
-        self.0.say(token);
-        self.0.succeeded()
+    pub fn verify_reply(mut self, token: &[u8]) -> Result<()> {
+        self.0.send(token);
+        self.0.wait_for_success()
     }
 }
 
 /// A helper process that runs one side of an exchange.
-struct End {
+struct Helper {
     process: Child,
-    says: BufReader<UnixStream>,
-    complains: UnixStream,
+    stdout: BufReader<UnixStream>,
+    stderr: UnixStream,
 }
 
 /// A socket pair for the helper's output. Unlike a pipe, it supports a read timeout.
@@ -110,16 +118,16 @@ fn output() -> io::Result<(UnixStream, OwnedFd)> {
     Ok((ours, its.into()))
 }
 
-impl End {
-    fn start(args: &[&str], bearer: Option<&Bearer>) -> Result<End> {
+impl Helper {
+    fn start(args: &[&str], owner: Option<&TicketOwner>) -> Result<Helper> {
         let beside = std::env::current_exe().ok().map(|own| own.with_file_name(PROGRAM));
         let program =
             beside.filter(|path| path.is_file()).unwrap_or_else(|| PathBuf::from(PROGRAM));
-        let (says, stdout) = output().map_err(failed)?;
-        let (complains, stderr) = output().map_err(failed)?;
+        let (stdout_reader, stdout) = output().map_err(failed)?;
+        let (stderr_reader, stderr) = output().map_err(failed)?;
         let mut command = Command::new(program);
         command.args(args).stdin(Stdio::piped()).stdout(stdout).stderr(stderr);
-        if let Some(Bearer { uid, gid, cache }) = bearer {
+        if let Some(TicketOwner { uid, gid, cache }) = owner {
             command.args(["--as", &uid.to_string(), &gid.to_string()]);
             // Kerberos reads the user's home directory, which may be on the mount that is waiting.
             command.env("HOME", "/").env_remove("KRB5_CLIENT_KTNAME").env_remove("KRB5CCNAME");
@@ -129,11 +137,11 @@ impl End {
             ErrorKind::NotFound => FsError::new(Code::NotSupported, "dfs-krb5 is not installed"),
             _ => failed(error),
         })?;
-        Ok(End { process, says: BufReader::new(says), complains })
+        Ok(Helper { process, stdout: BufReader::new(stdout_reader), stderr: stderr_reader })
     }
 
     /// Sends the last token and closes the helper's input.
-    fn say(&mut self, token: &[u8]) {
+    fn send(&mut self, token: &[u8]) {
         if let Some(mut stdin) = self.process.stdin.take() {
             // If the helper has already exited, its stderr has the reason.
             let _ = writeln!(stdin, "{}", hex::encode(token));
@@ -141,16 +149,16 @@ impl End {
     }
 
     /// Reads the next line; empty at end of file.
-    fn hear(&mut self) -> Result<String> {
+    fn read_line(&mut self) -> Result<String> {
         let mut line = String::new();
-        self.says.read_line(&mut line).map_err(unheard)?;
+        self.stdout.read_line(&mut line).map_err(read_error)?;
         Ok(line.trim().into())
     }
 
     /// Waits for the helper to exit. Fails with `NotPermitted` and the helper's message.
-    fn succeeded(&mut self) -> Result<()> {
+    fn wait_for_success(&mut self) -> Result<()> {
         let mut why = String::new();
-        self.complains.read_to_string(&mut why).map_err(unheard)?;
+        self.stderr.read_to_string(&mut why).map_err(read_error)?;
         match self.process.wait().map_err(failed)?.success() {
             true => Ok(()),
             false => {
@@ -161,7 +169,7 @@ impl End {
     }
 }
 
-impl Drop for End {
+impl Drop for Helper {
     fn drop(&mut self) {
         // It has already exited, or the exchange was abandoned.
         let _ = self.process.kill();
@@ -169,7 +177,7 @@ impl Drop for End {
     }
 }
 
-fn unheard(error: io::Error) -> FsError {
+fn read_error(error: io::Error) -> FsError {
     match error.kind() {
         ErrorKind::WouldBlock => failed(format_args!("no answer within {TICKET_WAIT_MAX:?}")),
         _ => failed(error),
@@ -182,12 +190,12 @@ fn failed(error: impl std::fmt::Display) -> FsError {
 
 #[test]
 fn helper_output_is_parsed() {
-    let shown = Shown::parse("alice@ONE alice 1700000000 00ff\n").unwrap();
+    let verified = VerifiedTicket::parse("alice@ONE alice 1700000000 00ff\n").unwrap();
     assert_eq!(
-        (shown.user.as_str(), shown.until, &shown.token[..]),
+        (verified.user.as_str(), verified.until, &verified.token[..]),
         ("alice", 1_700_000_000, &[0, 255][..])
     );
     for bad in ["", "alice@ONE alice", "alice@ONE alice x 00", "alice@ONE alice 1 0x"] {
-        assert_eq!(Shown::parse(bad), None, "{bad}");
+        assert_eq!(VerifiedTicket::parse(bad), None, "{bad}");
     }
 }

@@ -5,13 +5,13 @@
 //! any order. The sender differs from the generated code only in field order: a head with all other
 //! fields comes first, then the uncopied payload. The receiver accepts any order.
 
-mod around;
-mod receiving;
-mod sending;
+mod body;
+mod bypass;
+mod reader;
 
-pub use around::{Handed, Keeping, Passing, WithBody};
-pub use receiving::Receiving;
-pub use sending::Sending;
+pub use body::MessageBody;
+pub use bypass::{BodySlot, BypassCodec, CaptureResponse, WithBody};
+pub use reader::MessageReader;
 
 use crate::v1::{CreateObjectReq, ReadObjectRep};
 use bytes::Bytes;
@@ -39,6 +39,14 @@ impl Bulk for ReadObjectRep {
         &mut self.data
     }
 }
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::{
+    BodySlot as Handed, BypassCodec as Passing, CaptureResponse as Keeping, MessageBody as Sending,
+    MessageReader as Receiving,
+};
 
 #[cfg(test)]
 mod tests;

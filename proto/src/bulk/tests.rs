@@ -1,4 +1,4 @@
-use super::sending::split;
+use super::body::split;
 use super::*;
 use http_body::{Body as _, Frame};
 use std::collections::VecDeque;
@@ -33,7 +33,7 @@ fn bulk_message_decodes_like_a_generated_one() {
 fn bulk_reply_ends_with_its_status() {
     let message = ReadObjectRep { data: Bytes::from_static(b"abc"), ..Default::default() };
     let messages = tokio_stream::iter([message.clone(), message]);
-    let mut body = Sending::reply(messages);
+    let mut body = MessageBody::reply(messages);
     let mut context = Context::from_waker(Waker::noop());
     let mut frames = Vec::new();
     while let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut body).poll_frame(&mut context) {
@@ -61,7 +61,7 @@ impl Pieces {
 
     /// All messages and the final status.
     fn received<M: Bulk>(self) -> (Vec<M>, Result<(), tonic::Code>) {
-        let mut receiving = Receiving::<M>::new(Body::new(self), 100_000);
+        let mut receiving = MessageReader::<M>::new(Body::new(self), 100_000);
         let mut messages = Vec::new();
         loop {
             let next = std::pin::pin!(receiving.message());

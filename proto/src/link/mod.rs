@@ -1,17 +1,17 @@
 //! Liveness of a connection, judged by progress (`docs/internals/design/slow-links.md`).
 //!
 //! On a slow link a ping, a request or a reply can wait for minutes behind bulk data. A fixed
-//! timeout would take that for a dead peer and restart the transfer forever. [`Watched`] wraps one
+//! timeout would take that for a dead peer and restart the transfer forever. [`MonitoredStream`] wraps one
 //! HTTP/2 connection and fails it when the peer stops making progress. A [`Link`] is a handle to
 //! the current connection of a channel, with which callers extend their own timeouts.
 
 mod frames;
+mod monitored;
 mod socket;
 mod throttle;
-mod watched;
 mod window;
 
-pub use watched::{PING_TIMEOUT_DISABLED, Watched};
+pub use monitored::{MonitoredStream, PING_TIMEOUT_DISABLED};
 
 use socket::Counters;
 use std::os::fd::RawFd;
@@ -88,3 +88,8 @@ impl Link {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::MonitoredStream as Watched;

@@ -31,15 +31,20 @@ pub fn leaf(ino: Ino) -> u16 {
 }
 
 /// The leaf directories that have the same parent as this one.
-pub fn beside(leaf: u16) -> Range<usize> {
+pub fn sibling_leaves(leaf: u16) -> Range<usize> {
     let first = usize::from(leaf >> BITS) << BITS;
     first..first + (1 << BITS)
 }
 
 /// The path of a leaf directory, relative to the object directory.
-pub fn leaf_folder(leaf: u16) -> String {
+pub fn leaf_dir(leaf: u16) -> String {
     format!("{:02x}/{:02x}", leaf >> BITS, leaf & ((1 << BITS) - 1))
 }
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use self::{leaf_dir as leaf_folder, sibling_leaves as beside};
 
 #[cfg(test)]
 mod tests {
@@ -59,10 +64,10 @@ mod tests {
     /// The paths of stored objects: changing this test changes the on-disk format.
     #[test]
     fn object_directories_are_stable() {
-        assert_eq!(leaf_folder(0), "00/00");
-        assert_eq!(leaf_folder(LEAVES - 1), "3f/3f");
-        assert_eq!((beside(0), beside(LEAVES - 1)), (0..64, 4032..4096));
-        assert_eq!(leaf_folder(leaf(Ino(1))), "31/11");
-        assert_eq!(leaf_folder(leaf(Ino(1234567))), "0f/39");
+        assert_eq!(leaf_dir(0), "00/00");
+        assert_eq!(leaf_dir(LEAVES - 1), "3f/3f");
+        assert_eq!((sibling_leaves(0), sibling_leaves(LEAVES - 1)), (0..64, 4032..4096));
+        assert_eq!(leaf_dir(leaf(Ino(1))), "31/11");
+        assert_eq!(leaf_dir(leaf(Ino(1234567))), "0f/39");
     }
 }

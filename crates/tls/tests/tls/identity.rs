@@ -57,5 +57,5 @@ fn renewal_is_due_after_a_third_of_the_lifetime() {
         |begin, end| Authority::new().identity(Key::generate().unwrap(), now - begin, now + end);
     let young = identity(29 * DAY, 61 * DAY);
     assert!(!young.is_due(now).unwrap() && young.is_due(now + 2 * DAY).unwrap());
-    assert!(!young.is_over(now).unwrap() && young.is_over(now + 62 * DAY).unwrap());
+    assert!(!young.is_expired(now).unwrap() && young.is_expired(now + 62 * DAY).unwrap());
 }

@@ -6,33 +6,33 @@ use tokio::sync::Notify;
 /// The idle flag and wake-up signal of one task. Both sides access the work under one lock: the
 /// task sets the flag before it checks for work, and producers clear it after they add some.
 #[derive(Debug, Default)]
-pub struct Rest {
-    resting: AtomicBool,
-    over: Notify,
+pub struct IdleSignal {
+    is_idle: AtomicBool,
+    wakeup: Notify,
 }
 
-impl Rest {
+impl IdleSignal {
     /// Marks the task as idle. Call it before checking for work.
-    pub fn begin(&self) {
-        self.resting.store(true, Ordering::Relaxed);
+    pub fn set_idle(&self) {
+        self.is_idle.store(true, Ordering::Relaxed);
     }
 
     /// Wakes the task if it is idle. Nearly free if it is busy.
-    pub fn end(&self) {
-        if self.resting.load(Ordering::Relaxed) && self.resting.swap(false, Ordering::Relaxed) {
-            self.over.notify_one();
+    pub fn wake(&self) {
+        if self.is_idle.load(Ordering::Relaxed) && self.is_idle.swap(false, Ordering::Relaxed) {
+            self.wakeup.notify_one();
         }
     }
 
     /// Returns when the task is woken.
-    pub async fn over(&self) {
-        self.over.notified().await;
+    pub async fn woken(&self) {
+        self.wakeup.notified().await;
     }
 
     /// Clears the flag when the task resumes by itself, so that its own work does not wake it
     /// later.
-    pub fn give_up(&self) {
-        self.resting.store(false, Ordering::Relaxed);
+    pub fn clear_idle(&self) {
+        self.is_idle.store(false, Ordering::Relaxed);
     }
 }
 
@@ -46,18 +46,18 @@ mod tests {
     fn regression_abandoned_rest_does_not_end_the_next_one() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(async {
-            let rest = Rest::default();
+            let signal = IdleSignal::default();
             for _ in 0..3 {
-                rest.begin();
-                let over = timeout(Duration::from_millis(1), rest.over()).await;
+                signal.set_idle();
+                let over = timeout(Duration::from_millis(1), signal.woken()).await;
                 assert!(over.is_err(), "woken without work");
-                rest.give_up();
+                signal.clear_idle();
                 // Work that the task adds itself.
-                rest.end();
+                rest.wake();
             }
-            rest.begin();
-            rest.end();
-            rest.over().await;
+            signal.set_idle();
+            signal.wake();
+            signal.woken().await;
         });
     }
 }

@@ -17,14 +17,17 @@ const LOCKS: usize = 256;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The names that threads are creating.
-pub(crate) struct Creating {
+pub(crate) struct CreateLocks {
     hasher: RandomState,
     locks: Vec<Mutex<()>>,
 }
 
-impl Creating {
-    pub fn new() -> Creating {
-        Creating { hasher: RandomState::new(), locks: (0..LOCKS).map(|_| Mutex::new(())).collect() }
+impl CreateLocks {
+    pub fn new() -> CreateLocks {
+        CreateLocks {
+            hasher: RandomState::new(),
+            locks: (0..LOCKS).map(|_| Mutex::new(())).collect(),
+        }
     }
 
     /// Waits until no other thread creates a file with this name. Errors: `Interrupted`, `Busy`.

@@ -10,7 +10,7 @@ const SESSIONS_MAX: usize = 1000;
 
 /// The candidate cache directories for a server, in order. A session takes the first unused one,
 /// including any data that a killed program left there. `$DFS_CACHE` overrides the location.
-pub(crate) fn folders(server: &str) -> impl Iterator<Item = PathBuf> {
+pub(crate) fn candidates(server: &str) -> impl Iterator<Item = PathBuf> {
     let caches = absolute_env("DFS_CACHE").unwrap_or_else(|| caches().join("library"));
     let folder = caches.join(server.replace('/', "_"));
     (0..SESSIONS_MAX).map(move |number| folder.join(number.to_string()))

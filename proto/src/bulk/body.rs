@@ -12,29 +12,29 @@ use tonic::codegen::http::{HeaderMap, HeaderValue};
 use tonic::codegen::tokio_stream::Stream;
 
 /// The body of a call: a stream of messages.
-pub struct Sending<S> {
+pub struct MessageBody<S> {
     messages: S,
     ready: VecDeque<Bytes>,
     /// The trailers that end a reply.
     trailers: Option<HeaderMap>,
 }
 
-impl<S> Sending<S> {
+impl<S> MessageBody<S> {
     /// The messages of a request.
-    pub fn request(messages: S) -> Sending<S> {
-        Sending { messages, ready: VecDeque::new(), trailers: None }
+    pub fn request(messages: S) -> MessageBody<S> {
+        MessageBody { messages, ready: VecDeque::new(), trailers: None }
     }
 
     /// The messages of a reply. Its gRPC status is always OK, because errors travel in the
     /// messages.
-    pub fn reply(messages: S) -> Sending<S> {
+    pub fn reply(messages: S) -> MessageBody<S> {
         let mut trailers = HeaderMap::new();
         trailers.insert("grpc-status", HeaderValue::from_static("0"));
-        Sending { trailers: Some(trailers), ..Sending::request(messages) }
+        MessageBody { trailers: Some(trailers), ..MessageBody::request(messages) }
     }
 }
 
-impl<M: Bulk, S: Stream<Item = M> + Unpin> Body for Sending<S> {
+impl<M: Bulk, S: Stream<Item = M> + Unpin> Body for MessageBody<S> {
     type Data = Bytes;
     type Error = Infallible;
 

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
-/// The ping timeout for the HTTP/2 library above a [`Watched`] connection. The library still sends
+/// The ping timeout for the HTTP/2 library above a [`MonitoredStream`] connection. The library still sends
 /// the pings, but its timeout would ignore progress.
 pub const PING_TIMEOUT_DISABLED: Duration = Duration::from_secs(24 * 3600);
 
@@ -25,7 +25,7 @@ const TRANSFER_FACTOR: u32 = 3;
 /// An HTTP/2 connection that fails with `TimedOut` if a ping is unanswered or a write is blocked,
 /// and no data moves for its timeout. It has no timer while it is idle.
 #[derive(Debug)]
-pub struct Watched<S> {
+pub struct MonitoredStream<S> {
     stream: S,
     socket: Option<RawFd>,
     link: Link,
@@ -52,12 +52,17 @@ struct Watch {
     last: Option<socket::Counters>,
 }
 
-impl<S> Watched<S> {
+impl<S> MonitoredStream<S> {
     /// Wraps the client's end. `socket` is the TCP socket that `stream` owns, if any; `link` refers
     /// to it from now on.
-    pub fn client(stream: S, socket: Option<RawFd>, link: &Link, timeout: Duration) -> Watched<S> {
+    pub fn client(
+        stream: S,
+        socket: Option<RawFd>,
+        link: &Link,
+        timeout: Duration,
+    ) -> MonitoredStream<S> {
         *link.socket() = socket;
-        Watched {
+        MonitoredStream {
             stream,
             socket,
             link: link.clone(),
@@ -74,8 +79,13 @@ impl<S> Watched<S> {
     }
 
     /// As [`client`](Watched::client), for the server's end.
-    pub fn server(stream: S, socket: Option<RawFd>, link: &Link, timeout: Duration) -> Watched<S> {
-        let mut watched = Watched::client(stream, socket, link, timeout);
+    pub fn server(
+        stream: S,
+        socket: Option<RawFd>,
+        link: &Link,
+        timeout: Duration,
+    ) -> MonitoredStream<S> {
+        let mut watched = MonitoredStream::client(stream, socket, link, timeout);
         std::mem::swap(&mut watched.sent, &mut watched.received);
         watched
     }
@@ -158,14 +168,14 @@ impl<S> Watched<S> {
     }
 }
 
-impl<S> Drop for Watched<S> {
+impl<S> Drop for MonitoredStream<S> {
     fn drop(&mut self) {
         // The link may already belong to the next connection.
         self.link.socket().take_if(|socket| Some(*socket) == self.socket);
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for MonitoredStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -183,7 +193,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -225,7 +235,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     }
 }
 
-impl<S: Connected> Connected for Watched<S> {
+impl<S: Connected> Connected for MonitoredStream<S> {
     type ConnectInfo = S::ConnectInfo;
 
     fn connect_info(&self) -> S::ConnectInfo {
@@ -243,9 +253,9 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(2);
 
     /// A server's end that has sent a ping, and its client.
-    async fn pinged() -> (Watched<DuplexStream>, DuplexStream) {
+    async fn pinged() -> (MonitoredStream<DuplexStream>, DuplexStream) {
         let (ours, mut peer) = duplex(64);
-        let mut ours = Watched::server(ours, None, &Link::default(), LIMIT);
+        let mut ours = MonitoredStream::server(ours, None, &Link::default(), LIMIT);
         peer.write_all(&[0; 24]).await.unwrap();
         ours.write_all(&ping(false)).await.unwrap();
         (ours, peer)
@@ -279,7 +289,7 @@ mod tests {
     #[tokio::test]
     async fn write_that_is_never_read_fails_the_connection() {
         let (ours, _peer) = duplex(64);
-        let mut ours = Watched::client(ours, None, &Link::default(), TICK);
+        let mut ours = MonitoredStream::client(ours, None, &Link::default(), TICK);
         assert_eq!(ours.write_all(&[0; 100]).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

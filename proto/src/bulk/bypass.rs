@@ -1,6 +1,6 @@
 //! Service wrappers that swap HTTP bodies, so that bulk data bypasses the generated codec.
 
-use super::{Bulk, Receiving, Sending};
+use super::{Bulk, MessageBody, MessageReader};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use tonic::body::Body;
@@ -11,16 +11,16 @@ use tonic::server::NamedService;
 
 /// A body that bypasses the generated code, in the extensions of a request or response.
 #[derive(Clone, Default)]
-pub struct Handed(Arc<Mutex<Option<Body>>>);
+pub struct BodySlot(Arc<Mutex<Option<Body>>>);
 
-impl Handed {
+impl BodySlot {
     /// A body to send.
-    pub fn new<M, S>(body: Sending<S>) -> Handed
+    pub fn new<M, S>(body: MessageBody<S>) -> BodySlot
     where
         M: Bulk,
         S: Stream<Item = M> + Send + Unpin + 'static,
     {
-        Handed(Arc::new(Mutex::new(Some(Body::new(body)))))
+        BodySlot(Arc::new(Mutex::new(Some(Body::new(body)))))
     }
 
     fn put(&self, body: Body) {
@@ -32,9 +32,9 @@ impl Handed {
     }
 
     /// The messages of the received body, or an empty stream if there is none. Messages over
-    /// `longest` bytes are rejected.
-    pub fn received<M: Bulk>(&self, longest: usize) -> Receiving<M> {
-        Receiving::new(self.take().unwrap_or_default(), longest)
+    /// `message_max` bytes are rejected.
+    pub fn received<M: Bulk>(&self, message_max: usize) -> MessageReader<M> {
+        MessageReader::new(self.take().unwrap_or_default(), message_max)
     }
 }
 
@@ -46,7 +46,7 @@ pub struct WithBody<C> {
 
 impl<C> WithBody<C> {
     /// Sends `body` over `channel`.
-    pub fn new<M, S>(channel: C, body: Sending<S>) -> WithBody<C>
+    pub fn new<M, S>(channel: C, body: MessageBody<S>) -> WithBody<C>
     where
         M: Bulk,
         S: Stream<Item = M> + Send + Unpin + 'static,
@@ -71,20 +71,20 @@ impl<C: Service<Request<Body>>> Service<Request<Body>> for WithBody<C> {
 }
 
 /// A channel that withholds response bodies from the generated client.
-pub struct Keeping<C> {
+pub struct CaptureResponse<C> {
     channel: C,
-    kept: Handed,
+    captured: BodySlot,
 }
 
-impl<C> Keeping<C> {
-    /// Wraps `channel`. The returned [`Handed`] receives the body of the latest response.
-    pub fn new(channel: C) -> (Keeping<C>, Handed) {
-        let kept = Handed::default();
-        (Keeping { channel, kept: kept.clone() }, kept)
+impl<C> CaptureResponse<C> {
+    /// Wraps `channel`. The returned [`BodySlot`] receives the body of the latest response.
+    pub fn new(channel: C) -> (CaptureResponse<C>, BodySlot) {
+        let kept = BodySlot::default();
+        (CaptureResponse { channel, captured: kept.clone() }, kept)
     }
 }
 
-impl<C> Service<Request<Body>> for Keeping<C>
+impl<C> Service<Request<Body>> for CaptureResponse<C>
 where
     C: Service<Request<Body>, Response = Response<Body>>,
     C::Future: Send + 'static,
@@ -98,32 +98,32 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (reply, kept) = (self.channel.call(request), self.kept.clone());
+        let (reply, kept) = (self.channel.call(request), self.captured.clone());
         Box::pin(async move { Ok(reply.await?.map(|body| replace(&kept, body))) })
     }
 }
 
 /// Wraps a generated server so that the request and response bodies of one method can bypass it.
 #[derive(Clone)]
-pub struct Passing<S> {
+pub struct BypassCodec<S> {
     server: S,
     /// Name of the method.
     method: &'static str,
 }
 
-impl<S: NamedService> Passing<S> {
+impl<S: NamedService> BypassCodec<S> {
     /// `method` is the name in the service definition. Its requests arrive with an empty body, and
-    /// the real body is in their extensions as [`Handed`].
-    pub fn new(server: S, method: &'static str) -> Passing<S> {
-        Passing { server, method }
+    /// the real body is in their extensions as [`BodySlot`].
+    pub fn new(server: S, method: &'static str) -> BypassCodec<S> {
+        BypassCodec { server, method }
     }
 }
 
-impl<S: NamedService> NamedService for Passing<S> {
+impl<S: NamedService> NamedService for BypassCodec<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<Request<Body>> for Passing<S>
+impl<S> Service<Request<Body>> for BypassCodec<S>
 where
     S: Service<Request<Body>, Response = Response<Body>>,
     S::Future: Send + 'static,
@@ -139,22 +139,22 @@ where
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let path = request.uri().path();
         if path.rsplit_once('/').is_some_and(|(_, method)| method == self.method) {
-            let handed = Handed::default();
-            request = request.map(|body| replace(&handed, body));
-            request.extensions_mut().insert(handed);
+            let slot = BodySlot::default();
+            request = request.map(|body| replace(&slot, body));
+            request.extensions_mut().insert(slot);
         }
         let reply = self.server.call(request);
         Box::pin(async move {
             let mut response = reply.await?;
-            let handed = response.extensions_mut().remove::<Handed>();
-            let body = handed.and_then(|handed| handed.take());
+            let slot = response.extensions_mut().remove::<BodySlot>();
+            let body = slot.and_then(|slot| slot.take());
             Ok(response.map(|generated| body.unwrap_or(generated)))
         })
     }
 }
 
-/// Stores `body` in `handed` and returns an empty replacement.
-fn replace(handed: &Handed, body: Body) -> Body {
-    handed.put(body);
+/// Stores `body` in `slot` and returns an empty replacement.
+fn replace(slot: &BodySlot, body: Body) -> Body {
+    slot.put(body);
     Body::empty()
 }

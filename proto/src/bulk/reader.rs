@@ -13,18 +13,18 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// A stream of messages. A payload that arrived in one piece is not copied.
-pub struct Receiving<M> {
+pub struct MessageReader<M> {
     body: Body,
     /// Received bytes that have not been decoded yet.
-    have: Rope,
-    longest: usize,
+    buffered: Rope,
+    message_max: usize,
     message: PhantomData<fn() -> M>,
 }
 
-impl<M: Bulk> Receiving<M> {
-    /// Messages of up to `longest` bytes.
-    pub(super) fn new(body: Body, longest: usize) -> Receiving<M> {
-        Receiving { body, have: Rope::default(), longest, message: PhantomData }
+impl<M: Bulk> MessageReader<M> {
+    /// Messages of up to `message_max` bytes.
+    pub(super) fn new(body: Body, message_max: usize) -> MessageReader<M> {
+        MessageReader { body, buffered: Rope::default(), message_max, message: PhantomData }
     }
 
     /// The next message; `None` at a clean end of the stream.
@@ -34,29 +34,29 @@ impl<M: Bulk> Receiving<M> {
     pub async fn message(&mut self) -> Result<Option<M>, Status> {
         let cut_off = || status::ended("a message was truncated");
         if !self.gather(PREFIX).await? {
-            return if self.have.len == 0 { Ok(None) } else { Err(cut_off()) };
+            return if self.buffered.len == 0 { Ok(None) } else { Err(cut_off()) };
         }
-        let (compressed, len) = (self.have.get_u8() != 0, self.have.get_u32() as usize);
+        let (compressed, len) = (self.buffered.get_u8() != 0, self.buffered.get_u32() as usize);
         if compressed {
             return Err(status::internal("compressed messages are not supported"));
         }
-        if len > self.longest {
+        if len > self.message_max {
             return Err(status::too_long(len));
         }
         if !self.gather(len).await? {
             return Err(cut_off());
         }
-        let message = decode((&mut self.have).take(len));
+        let message = decode((&mut self.buffered).take(len));
         message.map(Some).map_err(|error| status::internal(&error.to_string()))
     }
 
     /// Buffers at least `len` bytes. Returns false if the body ends first.
     async fn gather(&mut self, len: usize) -> Result<bool, Status> {
-        while self.have.len < len {
+        while self.buffered.len < len {
             let frame = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await;
             let Some(frame) = frame.transpose()? else { return Ok(false) };
             match frame.into_data() {
-                Ok(data) => self.have.push(data),
+                Ok(data) => self.buffered.push(data),
                 Err(frame) => {
                     if let Some(failure) = frame.trailers_ref().and_then(status::of_trailers) {
                         return Err(failure);
