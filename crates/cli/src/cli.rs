@@ -2,13 +2,13 @@
 
 use crate::backup::{Backup, Restore};
 use crate::command::cache::Cache;
-use crate::command::care::{Fsck, Gc, Scrub};
 use crate::command::cat::Cat;
 use crate::command::health::Health;
-use crate::command::holders::Held;
+use crate::command::holders::ListArgs;
 use crate::command::locks::Locks;
 use crate::command::login::Login;
 use crate::command::ls::{Find, Ls};
+use crate::command::maintenance::{Fsck, Gc, Scrub};
 use crate::command::manual::Manual;
 use crate::command::names::{Mkdir, Mv, Rm};
 use crate::command::recovered::Recovered;
@@ -117,7 +117,7 @@ pub enum Command {
     /// List the clients that have the file system mounted
     Clients(Table),
     /// List write leases and the number of clients waiting for each
-    Leases(Held),
+    Leases(ListArgs),
     /// List record locks and persistent locks, or break a persistent lock
     Locks(Locks),
     /// List the file stores of a cluster, or drain one
@@ -149,10 +149,10 @@ pub fn brief(long: &str) -> (String, String) {
     let what = paragraphs.next().unwrap_or_default();
     let what = what.strip_prefix("error: ").unwrap_or(&what).to_owned();
     let rest: Vec<String> = paragraphs.collect();
-    let said = ["tip: ", "Usage: "].into_iter().find_map(|start| {
+    let message = ["tip: ", "Usage: "].into_iter().find_map(|start| {
         rest.iter().find_map(|paragraph| Some(paragraph.strip_prefix(start)?.to_owned()))
     });
-    (what, said.unwrap_or_else(|| "see dfs --help".to_owned()))
+    (what, message.unwrap_or_else(|| "see dfs --help".to_owned()))
 }
 
 #[cfg(test)]

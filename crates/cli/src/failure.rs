@@ -11,7 +11,7 @@ use tokio::task::JoinError;
 /// Exit code: something failed.
 pub const FAILED: u8 = 1;
 /// Exit code: the command line is wrong.
-pub const MISUSED: u8 = 2;
+pub const USAGE_ERROR: u8 = 2;
 /// Exit code after SIGINT, by shell convention.
 const INTERRUPTED: u8 = 130;
 
@@ -22,33 +22,33 @@ pub type Result<T, E = Failure> = std::result::Result<T, E>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// An error that has yet to be printed.
-    Said(Box<Said>),
+    Message(Box<Message>),
     /// All errors have already been printed.
-    Told,
+    Reported,
     /// A child command failed with this exit code and printed its own error.
     Ended(u8),
     /// The command line is wrong, and the help has been printed.
-    Misused,
+    Usage,
     /// The reader of standard output has exited.
-    Unread,
+    BrokenPipe,
     /// The user interrupted the command.
     Interrupted,
 }
 
 /// An error message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct Message {
     /// One line of the form `PATH: cause`.
     line: String,
     /// A suggested fix.
     hint: Option<String>,
     /// Whether all further operations would fail too.
-    ends_all: bool,
+    is_fatal: bool,
     /// The exit code.
     code: u8,
 }
 
-impl Said {
+impl Message {
     /// The message without the hint.
     pub fn line(&self) -> &str {
         &self.line
@@ -63,26 +63,24 @@ impl Failure {
 
     /// An error without a subject.
     pub fn line(line: impl Into<String>) -> Failure {
-        let said = Said { line: line.into(), hint: None, ends_all: false, code: FAILED };
-        Failure::Said(Box::new(said))
+        let message = Message { line: line.into(), hint: None, is_fatal: false, code: FAILED };
+        Failure::Message(Box::new(message))
     }
 
     /// The command line is wrong.
     pub fn usage(line: impl Into<String>) -> Failure {
-        let said = Said { line: line.into(), hint: None, ends_all: true, code: MISUSED };
-        Failure::Said(Box::new(said))
+        let message = Message { line: line.into(), hint: None, is_fatal: true, code: USAGE_ERROR };
+        Failure::Message(Box::new(message))
     }
 
     /// Converts a server error, adding a hint for common causes.
     pub fn of_server(subject: impl fmt::Display, error: &FsError) -> Failure {
         let failure = Failure::new(subject, explain(error));
         match error.code {
-            Code::Unavailable => failure.final_for_all().hint("`dfs health` checks the server"),
-            Code::TooOld => {
-                failure.final_for_all().hint("dfs and dfs-server have different versions")
-            }
+            Code::Unavailable => failure.fatal().hint("`dfs health` checks the server"),
+            Code::TooOld => failure.fatal().hint("dfs and dfs-server have different versions"),
             Code::NoSpace => {
-                failure.final_for_all().hint("`dfs df` shows the free space, `dfs du` what uses it")
+                failure.fatal().hint("`dfs df` shows the free space, `dfs du` what uses it")
             }
             Code::Grace(_) => {
                 failure.hint("the server has just started: try again in a few seconds")
@@ -101,7 +99,7 @@ impl Failure {
             Some(code) => Failure::new(subject, errno::text(code)),
         };
         match error.kind() {
-            io::ErrorKind::StorageFull => failure.final_for_all(),
+            io::ErrorKind::StorageFull => failure.fatal(),
             _ => failure,
         }
     }
@@ -113,29 +111,29 @@ impl Failure {
 
     /// Adds a hint.
     pub fn hint(mut self, hint: impl Into<String>) -> Failure {
-        if let Failure::Said(said) = &mut self {
-            said.hint = Some(hint.into());
+        if let Failure::Message(message) = &mut self {
+            message.hint = Some(hint.into());
         }
         self
     }
 
     /// Marks the error as fatal: all further operations would fail the same way.
-    pub fn final_for_all(mut self) -> Failure {
-        if let Failure::Said(said) = &mut self {
-            said.ends_all = true;
+    pub fn fatal(mut self) -> Failure {
+        if let Failure::Message(message) = &mut self {
+            message.is_fatal = true;
         }
         self
     }
 
     /// Whether the command must stop.
-    pub fn ends_all(&self) -> bool {
-        !matches!(self, Failure::Said(said) if !said.ends_all)
+    pub fn is_fatal(&self) -> bool {
+        !matches!(self, Failure::Message(message) if !message.is_fatal)
     }
 
     /// The one-line message without the hint.
     pub fn brief(&self) -> &str {
         match self {
-            Failure::Said(said) => said.line(),
+            Failure::Message(message) => message.line(),
             _ => "",
         }
     }
@@ -143,9 +141,9 @@ impl Failure {
     /// The text for stderr, including the final newline.
     pub fn text(&self) -> String {
         match self {
-            Failure::Said(said) => match &said.hint {
-                Some(hint) => format!("dfs: {}\nhint: {hint}\n", said.line),
-                None => format!("dfs: {}\n", said.line),
+            Failure::Message(message) => match &message.hint {
+                Some(hint) => format!("dfs: {}\nhint: {hint}\n", message.line),
+                None => format!("dfs: {}\n", message.line),
             },
             _ => String::new(),
         }
@@ -154,11 +152,11 @@ impl Failure {
     /// The exit code of the process.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Failure::Said(said) => said.code,
-            Failure::Told => FAILED,
+            Failure::Message(message) => message.code,
+            Failure::Reported => FAILED,
             Failure::Ended(code) => *code,
-            Failure::Misused => MISUSED,
-            Failure::Unread => 0,
+            Failure::Usage => USAGE_ERROR,
+            Failure::BrokenPipe => 0,
             Failure::Interrupted => INTERRUPTED,
         }
     }
@@ -168,8 +166,8 @@ impl Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         match error.kind() {
-            io::ErrorKind::BrokenPipe => Failure::Unread,
-            _ => Failure::of_system("output", &error).final_for_all(),
+            io::ErrorKind::BrokenPipe => Failure::BrokenPipe,
+            _ => Failure::of_system("output", &error).fatal(),
         }
     }
 }
@@ -215,24 +213,24 @@ impl ErrorReporter {
     }
 
     /// Prints later errors without garbling this progress bar.
-    pub fn beside(&mut self, progress: Progress) {
+    pub fn with_progress(&mut self, progress: Progress) {
         self.progress = progress;
     }
 
     /// Prints an error, or returns it if it is fatal.
     pub fn add(&mut self, mut failure: Failure) -> Result<()> {
-        if failure.ends_all() {
+        if failure.is_fatal() {
             return Err(failure);
         }
-        if let Failure::Said(said) = &mut failure {
+        if let Failure::Message(message) = &mut failure {
             // Do not repeat the previous hint.
-            match said.hint == self.last_hint {
-                true => said.hint = None,
-                false => self.last_hint.clone_from(&said.hint),
+            match message.hint == self.last_hint {
+                true => message.hint = None,
+                false => self.last_hint.clone_from(&message.hint),
             }
         }
         self.any = true;
-        self.progress.say(&failure.text());
+        self.progress.eprint(&failure.text());
         Ok(())
     }
 
@@ -243,7 +241,7 @@ impl ErrorReporter {
 
     /// Fails if any error was reported.
     pub fn end(self) -> Result<()> {
-        if self.any { Err(Failure::Told) } else { Ok(()) }
+        if self.any { Err(Failure::Reported) } else { Ok(()) }
     }
 }
 
@@ -256,12 +254,12 @@ mod tests {
         let error = FsError::new(Code::NotFound, "lookup of 'b' in 7");
         let failure = Failure::of_server("a/b", &error);
         assert_eq!(failure.text(), "dfs: a/b: no such file or directory\n");
-        assert_eq!((failure.exit_code(), failure.ends_all()), (FAILED, false));
+        assert_eq!((failure.exit_code(), failure.is_fatal()), (FAILED, false));
         let failure = Failure::of_server("a", &FsError::new(Code::Io, "cut\noff"));
         assert_eq!(failure.text(), "dfs: a: cut\\noff (input/output error)\n");
         let failure = Failure::of_server("a", &FsError::new(Code::Unavailable, "reset"));
         assert!(failure.text().starts_with("dfs: a: server does not answer\nhint: "));
-        assert!(failure.ends_all());
+        assert!(failure.is_fatal());
     }
 
     #[test]
@@ -272,11 +270,11 @@ mod tests {
 
     #[test]
     fn errors_are_collected_until_one_is_fatal() {
-        let mut complaints = ErrorReporter::new();
-        complaints.add(Failure::new("a", "b")).unwrap();
-        let lost = Failure::line("gone").final_for_all();
-        assert_eq!(complaints.add(lost.clone()), Err(lost));
-        assert_eq!(complaints.end(), Err(Failure::Told));
+        let mut errors = ErrorReporter::new();
+        errors.add(Failure::new("a", "b")).unwrap();
+        let lost = Failure::line("gone").fatal();
+        assert_eq!(errors.add(lost.clone()), Err(lost));
+        assert_eq!(errors.end(), Err(Failure::Reported));
         assert_eq!(ErrorReporter::new().end(), Ok(()));
     }
 }

@@ -30,8 +30,8 @@ use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
 use client::Client;
 use command::{
-    cache, care, cat, health, holders, login, ls, manual, names, recovered, space, stat, status,
-    stores, top, watch, who_has, why,
+    cache, cat, health, holders, login, ls, maintenance, manual, names, recovered, space, stat,
+    status, stores, top, watch, who_has, why,
 };
 use failure::{Failure, Result};
 use source::{Hints, Named, Source};
@@ -44,7 +44,7 @@ use transfer::{cp, get, put};
 use txn::{Run, Txn};
 
 /// Time allowed for removing partial files after a command was interrupted.
-const CLEANED_WITHIN: Duration = Duration::from_secs(5);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the command with the arguments of this process.
 pub fn main() -> ExitCode {
@@ -62,7 +62,7 @@ fn run() -> Result<()> {
     let args: Vec<OsString> = std::env::args_os().collect();
     let behind = args.get(1..).unwrap_or_default();
     let definition = help::grouped(Cli::command());
-    if mount::is_asked(behind, definition.get_subcommands().map(|command| command.get_name())) {
+    if mount::is_requested(behind, definition.get_subcommands().map(|command| command.get_name())) {
         return mount::exec_program(mount::FUSE, behind);
     }
     let (cli, name) = match parse(definition, &args) {
@@ -74,19 +74,19 @@ fn run() -> Result<()> {
         // Help and version.
         Err(error) => {
             error.print()?;
-            return if error.use_stderr() { Err(Failure::Misused) } else { Ok(()) };
+            return if error.use_stderr() { Err(Failure::Usage) } else { Ok(()) };
         }
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::of_system("runtime", &error))?;
     let result = runtime.block_on(async {
         let (source, named) = Box::pin(source(&cli)).await?;
-        let result = Box::pin(carry_out(&cli, &name, &source, named)).await;
+        let result = Box::pin(execute(&cli, &name, &source, named)).await;
         // Let cancelled tasks finish, which in turn stops the threads that write their files.
         tokio::task::yield_now().await;
         result
     });
-    runtime.shutdown_timeout(CLEANED_WITHIN);
+    runtime.shutdown_timeout(CLEANUP_TIMEOUT);
     result
 }
 
@@ -96,8 +96,8 @@ const HELP: clap::error::ErrorKind =
 
 /// Returns the parsed arguments and the name of the subcommand.
 fn parse(definition: clap::Command, args: &[OsString]) -> clap::error::Result<(Cli, String)> {
-    let said = definition.clone().try_get_matches_from(args);
-    let said = said.or_else(|error| {
+    let message = definition.clone().try_get_matches_from(args);
+    let message = message.or_else(|error| {
         // In `FROM... TO`, clap takes a name that starts with `-` for an option even after `--`.
         let options = args.iter().position(|arg| arg == "--").unwrap_or(args.len());
         let escaped = args.iter().enumerate().map(|(n, arg)| {
@@ -106,8 +106,8 @@ fn parse(definition: clap::Command, args: &[OsString]) -> clap::error::Result<(C
         });
         definition.try_get_matches_from(escaped).map_err(|_| error)
     })?;
-    let name = said.subcommand_name().unwrap_or_default().to_owned();
-    Ok((Cli::from_arg_matches(&said)?, name))
+    let name = message.subcommand_name().unwrap_or_default().to_owned();
+    Ok((Cli::from_arg_matches(&message)?, name))
 }
 
 /// Selects the server, and returns how the user specified it.
@@ -141,7 +141,7 @@ async fn source(cli: &Cli) -> Result<(Source, Named)> {
 }
 
 /// Executes the command that is called `name`.
-async fn carry_out(cli: &Cli, name: &str, source: &Source, named: Named) -> Result<()> {
+async fn execute(cli: &Cli, name: &str, source: &Source, named: Named) -> Result<()> {
     let Source { server, here } = source;
     let of = (named != Named::Nothing).then_some(server.as_str());
     let client = || Client::connect(server, name);
@@ -180,9 +180,9 @@ async fn carry_out(cli: &Cli, name: &str, source: &Source, named: Named) -> Resu
         Command::Backup(args) if args.verify => backup::verify(args),
         Command::Backup(args) => backup::run(&client().await?, args).await,
         Command::Restore(args) => backup::restore(args),
-        Command::Fsck(args) => care::fsck(&client().await?, args).await,
-        Command::Scrub(args) => care::scrub(&client().await?, args).await,
-        Command::Gc(args) => care::gc(&client().await?, args).await,
+        Command::Fsck(args) => maintenance::fsck(&client().await?, args).await,
+        Command::Scrub(args) => maintenance::scrub(&client().await?, args).await,
+        Command::Gc(args) => maintenance::gc(&client().await?, args).await,
         Command::Health(args) => Box::pin(health::run(server, args, of)).await,
         Command::Login(args) => login::run(args, server, cli.server.is_some()).await,
         Command::Manual(args) => manual::write(Cli::command(), args),

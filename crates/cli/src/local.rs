@@ -57,7 +57,7 @@ pub fn temporary_dir() -> PathBuf {
 
 /// Opens a path of any type with `O_PATH`, for access to its attributes only. Does not follow a
 /// symbolic link.
-pub fn reach(path: &Path) -> io::Result<File> {
+pub fn open_path(path: &Path) -> io::Result<File> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
     OpenOptions::new().read(true).custom_flags(flags.bits()).open(path)
 }

@@ -11,7 +11,7 @@ use std::process::Command;
 pub const FUSE: &str = "dfs-fuse";
 
 /// Whether the arguments after the program name request a mount. `commands` take precedence.
-pub fn is_asked<'a>(args: &[OsString], mut commands: impl Iterator<Item = &'a str>) -> bool {
+pub fn is_requested<'a>(args: &[OsString], mut commands: impl Iterator<Item = &'a str>) -> bool {
     let is_option = |arg: &OsString| arg.as_bytes().starts_with(b"-");
     match args {
         [source, dir, rest @ ..] => {
@@ -32,12 +32,12 @@ pub fn exec_program(name: &str, args: &[OsString]) -> Result<()> {
 }
 
 /// Runs another dfs program with one option and returns its output.
-pub fn ask(name: &str, option: &str) -> Result<String> {
-    let said = program(name).arg(option).output();
-    let said = said.map_err(|error| Failure::of_system(name, &error))?;
-    match said.status.success() {
-        true => Ok(String::from_utf8_lossy(&said.stdout).into_owned()),
-        false => Err(Failure::new(name, format_args!("{option} failed with {}", said.status))),
+pub fn output_of(name: &str, option: &str) -> Result<String> {
+    let message = program(name).arg(option).output();
+    let message = message.map_err(|error| Failure::of_system(name, &error))?;
+    match message.status.success() {
+        true => Ok(String::from_utf8_lossy(&message.stdout).into_owned()),
+        false => Err(Failure::new(name, format_args!("{option} failed with {}", message.status))),
     }
 }
 
@@ -55,7 +55,7 @@ mod tests {
     fn source_directory_and_options_request_a_mount() {
         let is_asked = |line: &str| {
             let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            is_asked(&args, ["ls", "get"].into_iter())
+            is_requested(&args, ["ls", "get"].into_iter())
         };
         assert!(is_asked("server:/ /mnt -o rw,dev,suid"));
         assert!(is_asked("server /mnt -orw"));

@@ -128,11 +128,11 @@ pub enum DestinationKind {
     /// Sources go into the destination directory and keep their names.
     Inside,
     /// The destination is the new path of the single source.
-    There,
+    Exact,
 }
 
 /// Interprets the destination `to` as cp(1) does. `None` if it must be a directory and is not.
-pub fn landing(
+pub fn destination_kind(
     sources: usize,
     from_directory: bool,
     to: &[u8],
@@ -141,7 +141,7 @@ pub fn landing(
     let needs_directory = sources > 1 || (to.ends_with(b"/") && !from_directory);
     match (to_directory, needs_directory) {
         (true, _) => Some(DestinationKind::Inside),
-        (false, false) => Some(DestinationKind::There),
+        (false, false) => Some(DestinationKind::Exact),
         (false, true) => None,
     }
 }
@@ -228,11 +228,11 @@ mod tests {
 
     #[test]
     fn landing_is_that_of_cp() {
-        assert_eq!(landing(1, false, b"new", false), Some(DestinationKind::There));
-        assert_eq!(landing(1, false, b"there/", true), Some(DestinationKind::Inside));
-        assert_eq!(landing(1, true, b"new/", false), Some(DestinationKind::There));
-        assert_eq!(landing(1, false, b"new/", false), None);
-        assert_eq!(landing(2, true, b"new", false), None);
+        assert_eq!(destination_kind(1, false, b"new", false), Some(DestinationKind::Exact));
+        assert_eq!(destination_kind(1, false, b"there/", true), Some(DestinationKind::Inside));
+        assert_eq!(destination_kind(1, true, b"new/", false), Some(DestinationKind::Exact));
+        assert_eq!(destination_kind(1, false, b"new/", false), None);
+        assert_eq!(destination_kind(2, true, b"new", false), None);
     }
 
     #[test]

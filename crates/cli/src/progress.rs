@@ -20,7 +20,7 @@ pub struct Progress {
 
 impl Progress {
     /// A bar for this many bytes.
-    pub fn over(bytes: u64) -> Progress {
+    pub fn with_total(bytes: u64) -> Progress {
         let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::hidden());
         let style = ProgressStyle::with_template(STYLE).expect("the template is valid");
         bar.set_style(style);
@@ -42,13 +42,13 @@ impl Progress {
     }
 
     /// Writes to stderr without garbling the bar.
-    pub fn say(&self, text: &str) {
+    pub fn eprint(&self, text: &str) {
         // There is nowhere to report a failure to write to stderr.
-        self.aside(|| drop(std::io::stderr().write_all(text.as_bytes())));
+        self.suspend(|| drop(std::io::stderr().write_all(text.as_bytes())));
     }
 
     /// Hides the bar while `write` uses the terminal.
-    pub fn aside<T>(&self, write: impl FnOnce() -> T) -> T {
+    pub fn suspend<T>(&self, write: impl FnOnce() -> T) -> T {
         self.bar.suspend(write)
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Time for two servers to show their root directories.
-const COMPARE_MAX: Duration = Duration::from_secs(4);
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Like [`choose`], but ignores a mount whose server has a different tree than the named server.
 ///
@@ -23,6 +23,6 @@ pub async fn confirm(hints: &Hints<'_>) -> Result<Source> {
     };
     let both =
         async { tokio::join!(Box::pin(created(&source.server)), Box::pin(created(&mounted))) };
-    let differ = matches!(timeout(COMPARE_MAX, both).await, Ok((Some(a), Some(b))) if a != b);
+    let differ = matches!(timeout(COMPARE_TIMEOUT, both).await, Ok((Some(a), Some(b))) if a != b);
     Ok(hints.named_source()?.filter(|_| differ).unwrap_or(source))
 }

@@ -6,7 +6,7 @@
 
 use crate::failure::{Failure, Result};
 use crate::text;
-use dfs_core::data_folder::{BACKUP, LOCK, LOST_FOUND};
+use dfs_core::data_dir::{BACKUP, LOCK, LOST_FOUND};
 use dfs_core::extent::ObjectName;
 use dfs_proto::backup::{
     FORMAT, MANIFEST, METADATA, OBJECTS, SECURED_MARKER, SECURITY, object_at, object_path,

@@ -11,7 +11,7 @@ use crate::client::{Client, Snapshot};
 use crate::failure::{Failure, Result};
 use crate::progress::Progress;
 use crate::text;
-use dfs_core::data_folder::{BACKUP, LOCK};
+use dfs_core::data_dir::{BACKUP, LOCK};
 use dfs_core::extent::ObjectName;
 use dfs_proto::backup::{self as layout, Manifest, object_at, object_path};
 use dfs_proto::object_file;
@@ -47,7 +47,7 @@ struct Update<'a> {
     directory: Directory,
     snapshot: Snapshot,
     /// The objects that the backup had at the start, with the lengths of their files.
-    had: BTreeMap<ObjectName, u64>,
+    existing: BTreeMap<ObjectName, u64>,
     /// The objects of which the backup has an intact copy.
     intact: BTreeSet<ObjectName>,
     /// Corrupt objects of which the backup has no copy. Their intact blocks are better than
@@ -61,8 +61,8 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
     let directory = Directory::open(&options.dir)?;
     let old = fs::read(directory.at(layout::MANIFEST)).ok();
     let old = old.and_then(|bytes| Manifest::decode(&bytes));
-    let had = directory.objects()?;
-    let intact = intact_objects(&directory, &had, old.as_ref().filter(|_| !options.repair));
+    let existing = directory.objects()?;
+    let intact = intact_objects(&directory, &existing, old.as_ref().filter(|_| !options.repair));
     // A backup that required authentication never stops requiring it.
     let secured =
         runtime.block_on(client.status())?.secured || directory.at(layout::SECURED_MARKER).exists();
@@ -72,17 +72,17 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
         return Err(Failure::new(&file.path, "the server sent an invalid path"));
     }
     let (salvaged, summary) = (Vec::new(), Summary::default());
-    let mut update = Update { runtime, directory, snapshot, had, intact, salvaged, summary };
+    let mut update = Update { runtime, directory, snapshot, existing, intact, salvaged, summary };
     update.summary.all_bytes = files.iter().map(|file| file.bytes).sum();
     let staged = update.stage_metadata(&files, secured)?;
     let metadata = staged.iter().find(|staged| staged.path == layout::METADATA);
     let metadata = metadata.ok_or_else(|| Failure::line("the server sent no metadata"))?.temp();
-    let (identity, objection) = history::compare(&update.directory, old.as_ref(), metadata)?;
-    if let Some(objection) = objection {
+    let (identity, conflict) = history::compare(&update.directory, old.as_ref(), metadata)?;
+    if let Some(conflict) = conflict {
         if !options.force {
             let hint = "the backup is unchanged; check --server, back up into a new directory, or \
                         pass --force";
-            return Err(Failure::new(text::shown(&options.dir), objection).hint(hint));
+            return Err(Failure::new(text::shown(&options.dir), conflict).hint(hint));
         }
         update.preserve()?;
         // Another history may use the same object names for other data.
@@ -97,7 +97,7 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
         update.preserve()?;
     }
     update.commit(staged, &Manifest { identity, metadata_crc, defects })?;
-    for object in update.had.keys().filter(|object| !referenced.contains(object)) {
+    for object in update.existing.keys().filter(|object| !referenced.contains(object)) {
         update.directory.remove_object(*object)?;
     }
     Ok(update.summary)
@@ -113,7 +113,7 @@ fn intact_objects(
         let corrupt: BTreeSet<_> = manifest.defects.iter().filter_map(|d| object_at(d)).collect();
         return had.keys().filter(|object| !corrupt.contains(object)).copied().collect();
     }
-    let progress = Progress::over(had.values().sum());
+    let progress = Progress::with_total(had.values().sum());
     let intact = had.iter().filter(|(object, len)| {
         progress.add(**len);
         is_intact(directory, **object)
@@ -136,7 +136,7 @@ impl Update<'_> {
         for (number, file) in others {
             self.snapshot.request(vec![number]);
             let (temp, mut out) = self.directory.create(&file.path)?;
-            let progress = Progress::over(file.bytes);
+            let progress = Progress::with_total(file.bytes);
             let len = self.receive(file, &mut out, &progress);
             progress.end();
             if len? != file.bytes {
@@ -182,7 +182,7 @@ impl Update<'_> {
         let mut wanted = Vec::new();
         for (number, file) in (0..).zip(files) {
             let Some(object) = object_at(&file.path) else { continue };
-            let differs = self.had.get(&object) != Some(&file.bytes);
+            let differs = self.existing.get(&object) != Some(&file.bytes);
             if differs && self.intact.contains(&object) && !is_intact(&self.directory, object) {
                 self.intact.remove(&object);
             }
@@ -191,7 +191,7 @@ impl Update<'_> {
             }
         }
         self.snapshot.request(wanted.iter().map(|(number, ..)| *number).collect());
-        let progress = Progress::over(wanted.iter().map(|(.., file)| file.bytes).sum());
+        let progress = Progress::with_total(wanted.iter().map(|(.., file)| file.bytes).sum());
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         let fetched = wanted.into_iter().try_for_each(|(_, object, file)| {
             let mut bytes = Vec::new();
@@ -210,7 +210,7 @@ impl Update<'_> {
 
     /// Returns the staged file if the object is intact. A corrupt one never replaces a copy.
     fn stage_object(&mut self, object: ObjectName, bytes: &[u8]) -> Result<Option<Staged>> {
-        let (path, had_copy) = (object_path(object), self.had.contains_key(&object));
+        let (path, had_copy) = (object_path(object), self.existing.contains_key(&object));
         if !object_file::is_intact(object, bytes) {
             if !had_copy && !bytes.is_empty() {
                 self.salvaged.push(self.directory.stage(&path, bytes)?);
@@ -254,7 +254,7 @@ impl Update<'_> {
     /// Keeps the previous backup, if there is one and it is not kept yet.
     fn preserve(&mut self) -> Result<()> {
         if self.summary.previous.is_none() && self.directory.at(layout::METADATA).exists() {
-            self.summary.previous = Some(self.directory.preserve(self.had.keys().copied())?);
+            self.summary.previous = Some(self.directory.preserve(self.existing.keys().copied())?);
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ impl Client {
     }
 
     /// Like [`Client::sessions`], but returns `None` if this user is not an operator.
-    pub async fn sessions_if_shown(&self) -> Result<Option<Vec<SessionInfo>>> {
+    pub async fn sessions_if_permitted(&self) -> Result<Option<Vec<SessionInfo>>> {
         match self.all_sessions().await {
             Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(None),
             shown => shown.map(Some).map_err(admin_failure),

@@ -3,17 +3,17 @@
 //! This client has no session and no cache. It addresses files by path, retries calls during the
 //! server's grace period, and validates every path that the server returns.
 
-mod care;
 mod content;
-mod exact;
 mod listings;
 mod locks;
+mod maintenance;
+mod raw;
 mod resolve;
 mod sync;
 
-pub use care::Snapshot;
 pub use content::{Content, Header, Piece};
-pub use exact::Told;
+pub use maintenance::Snapshot;
+pub use raw::WatchUpdate;
 
 use crate::failure::{Failure, Result};
 use crate::local;
@@ -38,16 +38,16 @@ use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 
 /// Connection timeout, excluding name resolution.
-const CONNECT_MAX: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for renewing the certificate, which happens about once a month.
-const RENEW_MAX: Duration = Duration::from_secs(2);
+const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle time after which a keep-alive ping is sent.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The connection fails after this long without a reply or progress.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flow control windows in bytes: per file, and for the whole connection.
-const WINDOW_OF_ONE: u32 = 4 * 1024 * 1024;
-const WINDOW_OF_ALL: u32 = 4 * WINDOW_OF_ONE;
+const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
+const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 /// Longest time after a server start until it accepts changes.
 const GRACE_MAX: Duration = GRACE.saturating_add(Duration::from_secs(5));
 /// The hint for a missing parent directory.
@@ -63,7 +63,7 @@ pub struct Client {
     admin: AdminClient<Channel>,
     names: Box<NameServerClient<Channel>>,
     // Boxed, because every transfer in flight holds a clone of this struct.
-    care: Box<CareClient<Channel>>,
+    maintenance: Box<CareClient<Channel>>,
     user: User,
 }
 
@@ -100,25 +100,25 @@ pub struct Page {
     pub entries: Vec<Entry>,
     /// Paths that exist but are inaccessible to this user: directories without read permission, and
     /// the entries of directories without search permission.
-    pub closed: Vec<Vec<u8>>,
+    pub inaccessible: Vec<Vec<u8>>,
 }
 
 /// On failure, returns a message for the user.
 async fn open_channel(address: Address) -> std::result::Result<Channel, String> {
     let endpoint = Endpoint::from_static("http://dfs")
-        .http2_keep_alive_interval(SILENCE_MAX)
-        .initial_stream_window_size(WINDOW_OF_ONE)
-        .initial_connection_window_size(WINDOW_OF_ALL);
-    let connecting = Box::pin(transport::connect_now(endpoint, address, ANSWER_MAX));
-    match timeout(CONNECT_MAX, connecting).await {
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW);
+    let connecting = Box::pin(transport::connect_now(endpoint, address, REPLY_TIMEOUT));
+    match timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(connected) => connected.map_err(|error| reason(&error)),
-        Err(_) => Err(format!("no answer within {CONNECT_MAX:?}")),
+        Err(_) => Err(format!("no answer within {CONNECT_TIMEOUT:?}")),
     }
 }
 
 fn unreachable(server: &str, why: &str) -> Failure {
     Failure::new(format_args!("server {server}"), why)
-        .final_for_all()
+        .fatal()
         .hint("is dfs-server running there? Select another server with --server HOST:PORT")
 }
 
@@ -137,7 +137,7 @@ impl Client {
         let channel = open_channel(address).await.map_err(|why| failure(&why))?;
         if !is_local {
             // A failed renewal is retried later; some commands run for months.
-            let _ = timeout(RENEW_MAX, Box::pin(transport::renew(server))).await;
+            let _ = timeout(RENEW_TIMEOUT, Box::pin(transport::renew(server))).await;
             let server = Address::Tcp(server.to_owned());
             tokio::spawn(async move { transport::keep(&server).await });
         }
@@ -145,7 +145,7 @@ impl Client {
     }
 
     /// Connects as root through a dialer. `name` describes this client.
-    pub async fn through(dialer: Dialer, name: &str) -> Result<Client> {
+    pub async fn connect_with(dialer: Dialer, name: &str) -> Result<Client> {
         let channel = open_channel(Address::Through(dialer)).await;
         let channel = channel.map_err(|why| unreachable("of the dialer", &why))?;
         Ok(Client::new(channel, User { client: name.to_owned(), ..User::default() }))
@@ -157,7 +157,7 @@ impl Client {
             paths: PathsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX),
             admin: AdminClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX),
             names: NameServerClient::new(channel.clone()).into(),
-            care: CareClient::new(channel).max_decoding_message_size(MESSAGE_MAX).into(),
+            maintenance: CareClient::new(channel).max_decoding_message_size(MESSAGE_MAX).into(),
             user,
         }
     }
@@ -180,7 +180,7 @@ impl Client {
     pub async fn names(&self, inos: Vec<Ino>) -> dfs_core::Result<Vec<Entry>> {
         let file_ids = inos.into_iter().map(|ino| ino.0).collect();
         let request = NamesReq { user: Some(self.user.clone()), file_ids };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.names(request).await }
         });
@@ -189,7 +189,7 @@ impl Client {
 
     async fn node(&self, place: Place) -> dfs_core::Result<Entry> {
         let request = StatReq { user: Some(self.user.clone()), place: Some(place) };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.stat(request).await }
         });
@@ -218,7 +218,7 @@ impl Client {
     ) -> Result<Entry> {
         let (user, place) = (Some(self.user.clone()), Some(path.place()));
         let request = MakeDirReq { user, place, mode, parents };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.make_dir(request).await }
         });
@@ -236,7 +236,7 @@ impl Client {
         }
         let (user, place) = (Some(self.user.clone()), Some(path.place()));
         let request = DeleteReq { user, place, recursive, ..DeleteReq::default() };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.delete(request).await }
         });
@@ -255,7 +255,7 @@ impl Client {
             to: Some(to.place()),
             noreplace: false,
         };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.r#move(request).await }
         });
@@ -271,7 +271,7 @@ impl Client {
             to: Some(to.place()),
             noreplace: false,
         };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.copy(request).await }
         });
@@ -323,7 +323,7 @@ impl Client {
         Ok(reply.into_inner())
     }
 
-    async fn ask<R: Reply, F>(
+    async fn call<R: Reply, F>(
         &self,
         call: impl Fn(PathsClient<Channel>) -> F,
     ) -> dfs_core::Result<R>
@@ -360,7 +360,7 @@ impl Pages {
     /// Returns the next page, or `None` after the last.
     pub async fn next(&mut self) -> Result<Option<Page>> {
         let Some(request) = self.request.take() else { return Ok(None) };
-        let reply = self.client.ask(|mut paths| {
+        let reply = self.client.call(|mut paths| {
             let request = request.clone();
             async move { paths.list(request).await }
         });
@@ -369,9 +369,13 @@ impl Pages {
             let (shown, hidden): (Vec<_>, Vec<_>) =
                 reply.nodes.into_iter().partition(|node| node.attr.is_some());
             let entries = shown.into_iter().map(|node| entry_of(Some(node)));
-            let closed = reply.closed.into_iter().chain(hidden.into_iter().map(|node| node.path));
-            let closed = closed.map(String::into_bytes).collect();
-            Ok((Page { entries: entries.collect::<dfs_core::Result<_>>()?, closed }, reply.next))
+            let inaccessible =
+                reply.closed.into_iter().chain(hidden.into_iter().map(|node| node.path));
+            let inaccessible = inaccessible.map(String::into_bytes).collect();
+            Ok((
+                Page { entries: entries.collect::<dfs_core::Result<_>>()?, inaccessible },
+                reply.next,
+            ))
         };
         let (page, next) = page.await.map_err(|error| Failure::of_server(&self.dir, &error))?;
         if !next.is_empty() {
@@ -381,11 +385,11 @@ impl Pages {
     }
 
     /// Returns all remaining entries, sorted by path.
-    pub async fn rest(mut self) -> Result<Page> {
+    pub async fn remaining(mut self) -> Result<Page> {
         let mut all = Page::default();
         while let Some(page) = self.next().await? {
             all.entries.extend(page.entries);
-            all.closed.extend(page.closed);
+            all.inaccessible.extend(page.inaccessible);
         }
         // Compare by component, so that a directory's descendants directly follow it.
         let is_slash = |byte: &u8| *byte == b'/';

@@ -17,7 +17,7 @@ impl Client {
         checkpoint: bool,
     ) -> Result<Option<(Identity, Option<u64>)>> {
         let reply = self
-            .ask(|mut paths| async move { paths.history(HistoryReq { start, checkpoint }).await });
+            .call(|mut paths| async move { paths.history(HistoryReq { start, checkpoint }).await });
         match reply.await {
             Ok(reply) => {
                 let last = Some(reply.last_seq).filter(|seq| *seq != 0);
@@ -41,7 +41,7 @@ impl Client {
     pub async fn can_list(&self, dir: &TreePath) -> Result<bool> {
         let (user, place) = (Some(self.user.clone()), Some(dir.place()));
         let request = ListReq { user, place, limit: 1, ..ListReq::default() };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.list(request).await }
         });

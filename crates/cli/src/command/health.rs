@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 /// The space check fails if less than 1/N of the disk is free.
 const SPACE_PART: u64 = 20;
 /// A wait this long suggests that the lock was never released.
-const LOCK_LONG: Duration = Duration::from_secs(60);
+const LOCK_WAIT_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// Data that stays unsaved this long is stuck, not just queued for write-back.
-const UNSAVED_LONG: Duration = Duration::from_secs(60);
+const UNSAVED_AGE_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// The result of a check that this command makes itself.
 fn check(name: &str, ok: bool, found: String, hint: Option<&str>) -> HealthCheck {
@@ -31,8 +31,8 @@ fn check(name: &str, ok: bool, found: String, hint: Option<&str>) -> HealthCheck
 
 /// The server's replies to the health queries.
 #[derive(Default)]
-struct Answers {
-    after: Duration,
+struct Replies {
+    latency: Duration,
     status: StatusRep,
     /// The checks that the server makes itself; `None` from an earlier release.
     reported: Option<Vec<HealthCheck>>,
@@ -63,13 +63,13 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     mounts.retain(|mount| args.path.is_some() || local::is_root() || mount.uid == local::user());
     let which = (args.path.as_deref(), named);
     let (server, must_answer) = mounts::server_beside(&mounts, server, which);
-    let (answers, mounts) =
-        tokio::join!(answers(server), mounts::ask_all(mounts.clone(), MountStatusReq {}));
-    let mut checks = match answers {
+    let (replies, mounts) =
+        tokio::join!(query(server), mounts::ask_all(mounts.clone(), MountStatusReq {}));
+    let mut checks = match replies {
         Err(_) if !must_answer => Vec::new(),
-        Ok(answers) => checks(&answers),
-        Err(Failure::Said(said)) => {
-            let found = said.line().trim_start_matches("server ").to_owned();
+        Ok(replies) => checks(&replies),
+        Err(Failure::Message(message)) => {
+            let found = message.line().trim_start_matches("server ").to_owned();
             let hint = "check that dfs-server is running and read its log, or use --server";
             vec![check("server", false, found, Some(hint))]
         }
@@ -94,7 +94,7 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
         out.table(&[Align::Left; 3], &rows)?;
     }
     out.flush()?;
-    if checks.iter().all(|check| check.ok) { Ok(()) } else { Err(Failure::Told) }
+    if checks.iter().all(|check| check.ok) { Ok(()) } else { Err(Failure::Reported) }
 }
 
 fn to_json(check: &HealthCheck) -> serde_json::Value {
@@ -104,17 +104,17 @@ fn to_json(check: &HealthCheck) -> serde_json::Value {
     json!({"check": name, "ok": ok, "found": found, "hint": hint, "paths": paths})
 }
 
-async fn answers(server: &str) -> Result<Answers> {
+async fn query(server: &str) -> Result<Replies> {
     let client = Client::connect(server, "health").await?;
     let asked = Instant::now();
     let status = client.status().await?;
-    let after = asked.elapsed();
+    let latency = asked.elapsed();
     let reported = client.health().await?;
-    let Some(sessions) = client.sessions_if_shown().await? else {
-        return Ok(Answers { after, status, reported, ..Answers::default() });
+    let Some(sessions) = client.sessions_if_permitted().await? else {
+        return Ok(Replies { latency, status, reported, ..Replies::default() });
     };
-    Ok(Answers {
-        after,
+    Ok(Replies {
+        latency,
         status,
         reported,
         operator: true,
@@ -136,14 +136,14 @@ fn of_stores(stores: &StoresRep) -> Option<HealthCheck> {
     (count > 0 || stores.planned > 1).then(|| check("stores", !few, found, hint))
 }
 
-fn checks(answers: &Answers) -> Vec<HealthCheck> {
-    let Answers { after, status, reported, operator, sessions, grants, locks, stores, .. } =
-        answers;
+fn checks(replies: &Replies) -> Vec<HealthCheck> {
+    let Replies { latency, status, reported, operator, sessions, grants, locks, stores, .. } =
+        replies;
     let (free, total) = (status.available_bytes, status.total_bytes);
     let away = sessions.iter().filter(|session| session.state != "active").count();
     let waiters: u32 = grants.iter().map(|grant| grant.waiters).sum();
     let waiting = locks.iter().filter(|lock| lock.waiting_ms.is_some()).count();
-    let is_long = |ms: u64| Duration::from_millis(ms) >= LOCK_LONG;
+    let is_long = |ms: u64| Duration::from_millis(ms) >= LOCK_WAIT_THRESHOLD;
     let long = locks.iter().filter(|lock| lock.waiting_ms.is_some_and(is_long)).count();
     let when = |is, hint| if is { Some(hint) } else { None };
     let full = free < total / SPACE_PART;
@@ -152,7 +152,7 @@ fn checks(answers: &Answers) -> Vec<HealthCheck> {
         check(
             "server",
             true,
-            format!("version {}, replied in {}", status.version, text::duration(*after)),
+            format!("version {}, replied in {}", status.version, text::duration(*latency)),
             when(
                 other,
                 concat!("this is dfs ", env!("CARGO_PKG_VERSION"), ": update the older one"),
@@ -201,7 +201,7 @@ fn checks(answers: &Answers) -> Vec<HealthCheck> {
             when(long > 0, "some for over a minute: `dfs locks` shows the holders"),
         ),
     ]);
-    checks.extend(answers.persistent.clone());
+    checks.extend(replies.persistent.clone());
     checks
 }
 
@@ -228,7 +228,7 @@ fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> 
         checks = vec![check("mount", false, found, Some(hint))];
     }
     let (files, oldest) = (status.unsaved.len(), status.unsaved.first().map_or(0, |f| f.since_ms));
-    let late = Duration::from_millis(oldest) >= UNSAVED_LONG;
+    let late = Duration::from_millis(oldest) >= UNSAVED_AGE_THRESHOLD;
     if late {
         let found = format!("{at}: {files} files unsaved for up to {}", text::millis(oldest));
         let hint = "`dfs status` lists them with the cause; keep this machine running until they are saved";
@@ -255,13 +255,13 @@ fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> 
 mod tests {
     use super::*;
 
-    fn answers() -> Answers {
+    fn answers() -> Replies {
         let version = env!("CARGO_PKG_VERSION").into();
         let (total_bytes, available_bytes) = (100, 50);
         let known = StatusRep { version, secured: true, ..StatusRep::default() };
         let status = StatusRep { total_bytes, available_bytes, ..known };
-        let after = Duration::from_millis(3);
-        Answers { after, status, operator: true, ..Answers::default() }
+        let latency = Duration::from_millis(3);
+        Replies { latency, status, operator: true, ..Replies::default() }
     }
 
     #[test]
@@ -269,7 +269,7 @@ mod tests {
         let seen = checks(&answers());
         assert!(seen.iter().all(|check| check.ok && check.hint.is_empty()));
         // A user who is not an operator sees fewer checks.
-        assert_eq!(checks(&Answers { operator: false, ..answers() }), seen[..4]);
+        assert_eq!(checks(&Replies { operator: false, ..answers() }), seen[..4]);
     }
 
     #[test]

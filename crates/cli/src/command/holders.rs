@@ -18,7 +18,7 @@ const NAMED_MAX: usize = 500;
 
 /// `dfs leases` and `dfs locks`
 #[derive(Debug, Args)]
-pub struct Held {
+pub struct ListArgs {
     /// List only this file or directory tree
     pub path: Option<OsString>,
     #[command(flatten)]
@@ -26,7 +26,7 @@ pub struct Held {
 }
 
 /// Lists leases.
-pub async fn leases(client: &Client, here: &[u8], args: &Held) -> Result<()> {
+pub async fn leases(client: &Client, here: &[u8], args: &ListArgs) -> Result<()> {
     let (table, mut grants) = (args.table, client.grants().await?);
     let sessions = client.sessions().await?;
     let holder = |sid| match sessions.iter().find(|session| session.sid == sid) {
@@ -34,8 +34,8 @@ pub async fn leases(client: &Client, here: &[u8], args: &Held) -> Result<()> {
         None => format!("session {sid}"),
     };
     let paths = Paths::of(client, grants.iter().map(|grant| grant.ino)).await;
-    let wanted = Wanted::of(client, here, args).await?;
-    grants.retain(|grant| wanted.has(grant.ino, &paths));
+    let wanted = PathFilter::of(client, here, args).await?;
+    grants.retain(|grant| wanted.matches(grant.ino, &paths));
     let mut out = Output::new();
     if table.json {
         let line = |info: &GrantInfo| {
@@ -54,7 +54,7 @@ pub async fn leases(client: &Client, here: &[u8], args: &Held) -> Result<()> {
             info.state.as_str(),
             info.waiters.to_string(),
             out.name(holder(info.sid).as_bytes()),
-            out.name(&paths.shown(info.ino)),
+            out.name(&paths.display(info.ino)),
         ]);
     }
     use Align::{Left, Right};
@@ -63,12 +63,12 @@ pub async fn leases(client: &Client, here: &[u8], args: &Held) -> Result<()> {
 }
 
 /// Lists record locks and persistent locks, and optionally leases.
-pub async fn locks(client: &Client, here: &[u8], args: &Held, leases: bool) -> Result<()> {
-    let wanted = Wanted::of(client, here, args).await?;
-    let file = if let Wanted::File(ino) = wanted { Some(ino.0) } else { None };
+pub async fn locks(client: &Client, here: &[u8], args: &ListArgs, leases: bool) -> Result<()> {
+    let wanted = PathFilter::of(client, here, args).await?;
+    let file = if let PathFilter::File(ino) = wanted { Some(ino.0) } else { None };
     let (table, mut locks) = (args.table, client.all_locks(file, leases).await?);
     let paths = Paths::of(client, locks.iter().map(|lock| lock.ino)).await;
-    locks.retain(|lock| wanted.has(lock.ino, &paths));
+    locks.retain(|lock| wanted.matches(lock.ino, &paths));
     let mut out = Output::new();
     if table.json {
         let line = |info: &LockInfo| {
@@ -94,7 +94,7 @@ pub async fn locks(client: &Client, here: &[u8], args: &Held, leases: bool) -> R
             bytes(lock.start, lock.end),
             info.lock.map_or("-".to_owned(), |lock| lock.pid.to_string()),
             out.name(client.as_bytes()),
-            out.name(&paths.shown(info.ino)),
+            out.name(&paths.display(info.ino)),
         ]);
     }
     use Align::{Left, Right};
@@ -112,29 +112,29 @@ fn bytes(first: u64, last: u64) -> String {
 }
 
 /// The filter that the path argument selects.
-enum Wanted {
+enum PathFilter {
     All,
     File(Ino),
     /// Everything below a directory.
     Below(Vec<u8>),
 }
 
-impl Wanted {
-    async fn of(client: &Client, here: &[u8], args: &Held) -> Result<Wanted> {
-        let Some(path) = &args.path else { return Ok(Wanted::All) };
+impl PathFilter {
+    async fn of(client: &Client, here: &[u8], args: &ListArgs) -> Result<PathFilter> {
+        let Some(path) = &args.path else { return Ok(PathFilter::All) };
         let path = client.resolve(here, path).await?;
         let attr = client.stat(&path).await?.attr;
         Ok(match attr.kind {
-            Kind::Directory => Wanted::Below(path.absolute()[1..].to_vec()),
-            _ => Wanted::File(attr.ino),
+            Kind::Directory => PathFilter::Below(path.absolute()[1..].to_vec()),
+            _ => PathFilter::File(attr.ino),
         })
     }
 
-    fn has(&self, ino: u64, paths: &Paths) -> bool {
+    fn matches(&self, ino: u64, paths: &Paths) -> bool {
         match self {
-            Wanted::All => true,
-            Wanted::File(wanted) => wanted.0 == ino,
-            Wanted::Below(dir) => {
+            PathFilter::All => true,
+            PathFilter::File(wanted) => wanted.0 == ino,
+            PathFilter::Below(dir) => {
                 dir.is_empty() || paths.0.get(&ino).is_some_and(|path| is_below(path, dir))
             }
         }
@@ -168,7 +168,7 @@ impl Paths {
     }
 
     /// The path, or else the inode number, for table output.
-    pub(super) fn shown(&self, ino: u64) -> Vec<u8> {
+    pub(super) fn display(&self, ino: u64) -> Vec<u8> {
         match self.0.get(&ino) {
             Some(path) => [b"/", path.as_slice()].concat(),
             None => format!("inode {ino}").into_bytes(),

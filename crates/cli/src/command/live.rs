@@ -16,12 +16,12 @@ pub async fn until_ended(work: impl Future<Output = Result<()>>) -> Result<()> {
         result = work => result,
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
-        () = unread() => Err(Failure::Unread),
+        () = stdout_closed() => Err(Failure::BrokenPipe),
     }
 }
 
 /// Returns when the reader of standard output has closed it. Never returns for a file.
-async fn unread() {
+async fn stdout_closed() {
     let stdout = std::io::stdout().as_fd().try_clone_to_owned();
     // Nothing is written through this handle, so it can stay in blocking mode.
     match stdout.and_then(|stdout| Sender::from_file_unchecked(stdout.into())) {

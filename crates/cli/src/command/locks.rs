@@ -1,6 +1,6 @@
 //! `dfs locks`, and the descriptions of persistent locks that other commands print.
 
-use super::holders::{self, Held, Paths, owner};
+use super::holders::{self, ListArgs, Paths, owner};
 use crate::client::Client;
 use crate::failure::Result;
 use crate::output::Output;
@@ -17,7 +17,7 @@ const HEALTH_NAMED_MAX: usize = 5;
 #[derive(Debug, Args)]
 pub struct Locks {
     #[command(flatten)]
-    held: Held,
+    held: ListArgs,
     /// Also list leases, which include timed locks
     #[arg(long)]
     all: bool,
@@ -76,7 +76,7 @@ pub async fn health_check(client: &Client) -> Option<HealthCheck> {
     let paths = Paths::of(client, named.iter().map(|lock| lock.ino)).await;
     let describe = |lock: &dfs_proto::v1::LockInfo| {
         let holder = lock.persistent.as_ref()?;
-        let path = String::from_utf8_lossy(&paths.shown(lock.ino)).into_owned();
+        let path = String::from_utf8_lossy(&paths.display(lock.ino)).into_owned();
         Some(format!("{} lock on {path} by {}", access(holder.write), owner(holder)))
     };
     let mut list: Vec<String> = named.iter().filter_map(describe).collect();

@@ -52,7 +52,7 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
     let (dir, page) = match (client.find(&path).await?, path::split_glob(written)) {
         (Some(entry), _) if entry.attr.kind == Kind::Directory => {
             let filter = Filter { recursive: args.recursive, glob: "" };
-            let page = client.pages(&path, filter).rest().await?;
+            let page = client.pages(&path, filter).remaining().await?;
             if args.recursive && !args.table.json {
                 return by_directory(&path, &page, args.long);
             }
@@ -60,13 +60,13 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
             (path.unnamed(), page)
         }
         (Some(entry), _) => {
-            (path, Page { entries: vec![Entry { path: vec![], ..entry }], closed: vec![] })
+            (path, Page { entries: vec![Entry { path: vec![], ..entry }], inaccessible: vec![] })
         }
         (None, Some((dir, glob))) => {
             let glob = pattern(glob)?;
             let dir = TreePath::new(here, dir);
             let filter = Filter { recursive: args.recursive || glob.contains('/'), glob };
-            let page = client.pages(&dir, filter).rest().await?;
+            let page = client.pages(&dir, filter).remaining().await?;
             if page.entries.is_empty() {
                 return Err(Failure::new(path, "nothing matches"));
             }
@@ -82,13 +82,13 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
         print(&mut out, &mut Names::default(), &found, args.long)?;
     }
     out.flush()?;
-    closed(&dir, &page)
+    report_inaccessible(&dir, &page)
 }
 
 /// Prints the matches below a directory, in the order in which the server finds them.
 pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
     let dir = client.resolve(here, &args.path).await?.without_dot();
-    let (mut out, mut complaints) = (Output::new(), ErrorReporter::new());
+    let (mut out, mut errors) = (Output::new(), ErrorReporter::new());
     let mut documents = Vec::new();
     let mut pages = client.pages(&dir, Filter { recursive: true, glob: &args.glob });
     while let Some(page) = pages.next().await? {
@@ -100,13 +100,13 @@ pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
             }
         }
         out.flush()?;
-        complaints.take(closed(&dir, &page))?;
+        errors.take(report_inaccessible(&dir, &page))?;
     }
     if args.table.json {
         out.json(&documents.into())?;
         out.flush()?;
     }
-    complaints.end()
+    errors.end()
 }
 
 fn pattern(glob: &[u8]) -> Result<&str> {
@@ -116,12 +116,12 @@ fn pattern(glob: &[u8]) -> Result<&str> {
 }
 
 /// Reports the directories that could not be listed.
-fn closed(dir: &TreePath, page: &Page) -> Result<()> {
-    let mut complaints = ErrorReporter::new();
-    for path in &page.closed {
-        complaints.add(Failure::of_server(dir.below(path), &Code::AccessDenied.into()))?;
+fn report_inaccessible(dir: &TreePath, page: &Page) -> Result<()> {
+    let mut errors = ErrorReporter::new();
+    for path in &page.inaccessible {
+        errors.add(Failure::of_server(dir.below(path), &Code::AccessDenied.into()))?;
     }
-    complaints.end()
+    errors.end()
 }
 
 /// Prints each directory under its own heading, as `ls -R` does.
@@ -141,7 +141,7 @@ fn by_directory(dir: &TreePath, page: &Page, long: bool) -> Result<()> {
         print(&mut out, &mut names, inside.get(below).map_or(&[], Vec::as_slice), long)?;
     }
     out.flush()?;
-    closed(dir, page)
+    report_inaccessible(dir, page)
 }
 
 fn print(

@@ -40,7 +40,7 @@ pub fn write(definition: Command, args: &Manual) -> Result<()> {
     }
     for (program, links) in PROGRAMS {
         let page = |name| args.dir.join(format!("man/man8/{name}.8"));
-        let help = crate::mount::ask(program, "--help")?;
+        let help = crate::mount::output_of(program, "--help")?;
         save(&page(program), page_from(program, &help).as_bytes())?;
         for link in links {
             save(&page(link), format!(".so man8/{program}.8\n").as_bytes())?;

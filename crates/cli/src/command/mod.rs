@@ -1,7 +1,6 @@
 //! The subcommands, one module per group. Each defines its arguments and prints its results.
 
 pub mod cache;
-pub mod care;
 pub mod cat;
 pub mod health;
 pub mod holders;
@@ -9,6 +8,7 @@ pub mod live;
 pub mod locks;
 pub mod login;
 pub mod ls;
+pub mod maintenance;
 pub mod manual;
 pub mod names;
 pub mod recovered;

@@ -45,37 +45,41 @@ pub struct Mkdir {
 /// Renames a file or directory, or moves several into a directory.
 pub async fn mv(client: &Client, here: &[u8], args: &Mv) -> Result<()> {
     let to = client.resolve(here, &args.to).await?;
-    let there = client.find(&to).await?;
+    let destination = client.find(&to).await?;
     let mut moving =
-        Moving { client, to, there, sources: args.from.len(), targets: Targets::default() };
-    let mut complaints = ErrorReporter::new();
+        Mover { client, to, destination, sources: args.from.len(), targets: Targets::default() };
+    let mut errors = ErrorReporter::new();
     for written in &args.from {
-        complaints.take(moving.one(here, written).await)?;
+        errors.take(moving.one(here, written).await)?;
     }
-    complaints.end()
+    errors.end()
 }
 
-struct Moving<'c> {
+struct Mover<'c> {
     client: &'c Client,
     to: TreePath,
-    there: Option<Entry>,
+    destination: Option<Entry>,
     sources: usize,
     targets: Targets,
 }
 
-impl Moving<'_> {
+impl Mover<'_> {
     async fn one(&mut self, here: &[u8], written: &OsStr) -> Result<()> {
         let from = self.client.resolve(here, written).await?;
         let name = own_name(&from, "move")?;
         let source = self.client.stat(&from).await?;
         let is_dir = source.attr.kind == Kind::Directory;
-        let (to, there) =
-            match transfer::landing(self.sources, is_dir, &self.to, self.there.as_ref())? {
-                DestinationKind::Inside => {
-                    (self.to.below(name), self.client.find(&self.to.below(name)).await?)
-                }
-                DestinationKind::There => (self.to.clone(), self.there.clone()),
-            };
+        let (to, there) = match transfer::destination_kind(
+            self.sources,
+            is_dir,
+            &self.to,
+            self.destination.as_ref(),
+        )? {
+            DestinationKind::Inside => {
+                (self.to.below(name), self.client.find(&self.to.below(name)).await?)
+            }
+            DestinationKind::Exact => (self.to.clone(), self.destination.clone()),
+        };
         if let Some(there) = &there {
             transfer::same_file::refuse(self.client, (&from, &source), (&to, there)).await?;
         }
@@ -100,21 +104,21 @@ fn own_name<'p>(path: &'p TreePath, verb: &str) -> Result<&'p [u8]> {
 
 /// Removes files and, with `-r`, directory trees.
 pub async fn rm(client: &Client, here: &[u8], args: &Rm) -> Result<()> {
-    let mut complaints = ErrorReporter::new();
+    let mut errors = ErrorReporter::new();
     for written in &args.paths {
         let removed = async {
             let path = client.resolve(here, written).await?;
             own_name(&path, "remove")?;
             client.delete(&path, args.recursive).await
         };
-        complaints.take(removed.await)?;
+        errors.take(removed.await)?;
     }
-    complaints.end()
+    errors.end()
 }
 
 /// Creates directories.
 pub async fn mkdir(client: &Client, here: &[u8], args: &Mkdir) -> Result<()> {
-    let mut complaints = ErrorReporter::new();
+    let mut errors = ErrorReporter::new();
     // As with mkdir(1), the owner can create entries in the directories on the way.
     let mode = Some(local::directory_mode() | if args.parents { 0o300 } else { 0 });
     for written in &args.paths {
@@ -125,7 +129,7 @@ pub async fn mkdir(client: &Client, here: &[u8], args: &Mkdir) -> Result<()> {
             let path = client.resolve(here, written).await?;
             client.make_dir(&path, mode, args.parents).await.map(drop)
         };
-        complaints.take(made.await)?;
+        errors.take(made.await)?;
     }
-    complaints.end()
+    errors.end()
 }

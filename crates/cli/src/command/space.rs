@@ -66,15 +66,15 @@ impl Usage {
 /// Shows the disk usage of each entry in a directory.
 pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
     let path = client.resolve(here, &args.path).await?.without_dot();
-    let (mut usage, mut complaints) = (Usage::default(), ErrorReporter::new());
+    let (mut usage, mut errors) = (Usage::default(), ErrorReporter::new());
     let entry = client.stat(&path).await?;
     if entry.attr.kind == Kind::Directory {
         let mut pages = client.pages(&path, Filter { recursive: true, glob: "" });
         while let Some(page) = pages.next().await? {
             page.entries.iter().for_each(|entry| usage.add(entry));
-            for closed in &page.closed {
+            for closed in &page.inaccessible {
                 let failure = Failure::of_server(path.below(closed), &Code::AccessDenied.into());
-                complaints.add(failure)?;
+                errors.add(failure)?;
             }
         }
     } else {
@@ -102,7 +102,7 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
         out.table(&[Align::Right, Align::Right, Align::Left], &rows)?;
     }
     out.flush()?;
-    complaints.end()
+    errors.end()
 }
 
 /// Shows the server's used and free space.

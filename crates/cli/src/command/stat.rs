@@ -26,7 +26,7 @@ pub struct Stat {
 /// Shows the attributes of each path.
 pub async fn run(client: &Client, here: &[u8], args: &Stat) -> Result<()> {
     let (mut out, mut names) = (Output::new(), Names::default());
-    let (mut complaints, mut documents) = (ErrorReporter::new(), Vec::new());
+    let (mut errors, mut documents) = (ErrorReporter::new(), Vec::new());
     for written in &args.paths {
         let found = async {
             let path = client.resolve(here, written).await?;
@@ -35,7 +35,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Stat) -> Result<()> {
         let (path, entry) = match found.await {
             Ok(found) => found,
             Err(failure) => {
-                complaints.add(failure)?;
+                errors.add(failure)?;
                 continue;
             }
         };
@@ -48,7 +48,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Stat) -> Result<()> {
         out.json(&documents.into())?;
     }
     out.flush()?;
-    complaints.end()
+    errors.end()
 }
 
 fn show(out: &mut Output, names: &mut Names, path: &TreePath, attr: &Attr) -> Result<()> {
@@ -141,7 +141,7 @@ pub mod tests {
 
     /// Returns attributes with this type and mode.
     pub fn attr(kind: Kind, mode: u32) -> Attr {
-        Attr { mode, nlink: 1, ..dfs_core::birth::blank(Ino(2), kind, Timestamp::default()) }
+        Attr { mode, nlink: 1, ..dfs_core::new_inode::blank(Ino(2), kind, Timestamp::default()) }
     }
 
     #[test]

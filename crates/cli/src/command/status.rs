@@ -26,24 +26,24 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
     let mounts = mounts::meant(args.path.as_deref(), named);
     let which = (args.path.as_deref(), named);
     let (server, must_answer) = mounts::server_beside(&mounts, server, which);
-    let (answers, mounts) =
-        tokio::join!(answers(server), mounts::ask_all(mounts.clone(), MountStatusReq {}));
-    let answers = match answers {
+    let (replies, mounts) =
+        tokio::join!(query(server), mounts::ask_all(mounts.clone(), MountStatusReq {}));
+    let replies = match replies {
         Err(_) if !must_answer => None,
-        answers => Some(answers),
+        replies => Some(replies),
     };
     let mut out = Output::new();
     if args.table.json {
-        let mut status = match &answers {
+        let mut status = match &replies {
             Some(Ok((status, clients))) => json::status(status, *clients),
             _ => serde_json::json!({}),
         };
-        status["server"] = answers.is_some().then_some(server).into();
+        status["server"] = replies.is_some().then_some(server).into();
         status["mounts"] = mounts.iter().map(mount::json).collect();
         out.json(&status)?;
     } else {
         let mut sections = Vec::new();
-        if let Some(Ok((status, clients))) = &answers {
+        if let Some(Ok((status, clients))) = &replies {
             sections.push(rows(server, status, *clients));
         }
         sections.extend(mounts.iter().map(|mount| mount::rows(&out, mount)));
@@ -55,13 +55,13 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
         }
     }
     out.flush()?;
-    answers.transpose().map(drop)
+    replies.transpose().map(drop)
 }
 
 /// Fetches the server's status and, for operators, the number of clients.
-async fn answers(server: &str) -> Result<(StatusRep, Option<usize>)> {
+async fn query(server: &str) -> Result<(StatusRep, Option<usize>)> {
     let client = Client::connect(server, "status").await?;
-    let clients = client.sessions_if_shown().await?.map(|sessions| sessions.len());
+    let clients = client.sessions_if_permitted().await?.map(|sessions| sessions.len());
     Ok((client.status().await?, clients))
 }
 

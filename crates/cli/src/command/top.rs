@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The interval over which rates are averaged.
 const SPAN: Duration = Duration::from_secs(1);
 /// Number of clients shown on a terminal, busiest first. They fit a 24-line screen.
-const SHOWN: usize = 20;
+const ROWS_MAX: usize = 20;
 /// Moves the cursor to the top left and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
@@ -53,7 +53,7 @@ pub async fn run(client: &Client, server: &str, args: Top) -> Result<()> {
             if is_live {
                 out.line(&format!("{CLEAR}{server}, per second"))?;
             }
-            show(&mut out, &rates, args.table, if is_live { SHOWN } else { usize::MAX })?;
+            show(&mut out, &rates, args.table, if is_live { ROWS_MAX } else { usize::MAX })?;
             out.flush()?;
             if once {
                 return Ok(());

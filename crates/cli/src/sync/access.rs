@@ -3,11 +3,11 @@
 //! After a denied step, the owner's write permission is added, the step is repeated, and the mode
 //! is restored. The journal records each such change first, so that it is undone after a crash.
 
+use super::error::{Refusal, StepError};
 use super::journal::ModeChange;
 use super::sides::Sides;
-use super::trouble::{Trouble, Why};
 use dfs_core::Code;
-use dfs_core::sync::{Kept, above};
+use dfs_core::sync::{SyncedAttrs, above};
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
@@ -23,22 +23,22 @@ impl Sides {
         &self,
         paths: &[&[u8]],
         step: impl Fn() -> F,
-    ) -> Result<T, Trouble>
+    ) -> Result<T, StepError>
     where
-        F: Future<Output = Result<T, Trouble>>,
+        F: Future<Output = Result<T, StepError>>,
     {
         let mut result = Box::pin(step()).await;
-        if denied_here(&result).is_none() {
+        if is_denied_locally(&result).is_none() {
             return result;
         }
         let _exclusive = self.mode_changes.lock().await;
         // A step can be denied once on each side.
         for _ in 0..2 {
-            let Some(here) = denied_here(&result) else { break };
+            let Some(here) = is_denied_locally(&result) else { break };
             match self.make_writable(paths, here).await {
                 Ok(true) => result = Box::pin(step()).await,
-                Ok(false) | Err(Trouble::Refused(_)) => break,
-                Err(trouble) => result = Err(trouble),
+                Ok(false) | Err(StepError::Refused(_)) => break,
+                Err(error) => result = Err(error),
             }
         }
         self.restore_modes().await?;
@@ -46,7 +46,7 @@ impl Sides {
     }
 
     /// Returns whether any mode was changed.
-    async fn make_writable(&self, paths: &[&[u8]], here: bool) -> Result<bool, Trouble> {
+    async fn make_writable(&self, paths: &[&[u8]], here: bool) -> Result<bool, StepError> {
         let mut has_changed = false;
         for path in paths {
             // The step may have to create the directories in between.
@@ -70,68 +70,73 @@ impl Sides {
     async fn add_permission(
         &self,
         paths: &[&[u8]],
-        here: bool,
+        is_local: bool,
         (ino, mode, _): Inode,
-    ) -> Result<bool, Trouble> {
+    ) -> Result<bool, StepError> {
         if mode & OWNER_WRITE != 0 {
             return Ok(false);
         }
         for path in paths {
-            self.journal().add_mode_change(&ModeChange { path: path.to_vec(), here, ino, mode })?;
+            self.journal().add_mode_change(&ModeChange {
+                path: path.to_vec(),
+                is_local,
+                ino,
+                mode,
+            })?;
         }
-        self.chmod(paths[0], here, mode, mode | OWNER_WRITE).await?;
+        self.chmod(paths[0], is_local, mode, mode | OWNER_WRITE).await?;
         Ok(true)
     }
 
     /// Undoes the recorded mode changes. The caller excludes concurrent changes.
-    pub async fn restore_modes(&self) -> Result<(), Trouble> {
+    pub async fn restore_modes(&self) -> Result<(), StepError> {
         let changes = self.journal().mode_changes()?;
         for change in changes {
-            let ModeChange { ref path, here, ino, mode } = change;
+            let ModeChange { ref path, is_local, ino, mode } = change;
             let restore = async {
-                match self.inode(path, here).await? {
+                match self.inode(path, is_local).await? {
                     Some((found, now, _)) if (found, now) == (ino, mode | OWNER_WRITE) => {
-                        self.chmod(path, here, now, mode).await
+                        self.chmod(path, is_local, now, mode).await
                     }
                     _ => Ok(()),
                 }
             };
             match restore.await {
-                Ok(()) | Err(Trouble::Changed | Trouble::Refused(_)) => {}
-                Err(trouble) => return Err(trouble),
+                Ok(()) | Err(StepError::Changed | StepError::Refused(_)) => {}
+                Err(error) => return Err(error),
             }
             self.journal().remove_mode_change(&change)?;
         }
         Ok(())
     }
 
-    async fn inode(&self, path: &[u8], here: bool) -> Result<Option<Inode>, Trouble> {
+    async fn inode(&self, path: &[u8], here: bool) -> Result<Option<Inode>, StepError> {
         if here {
             let meta = self.root.meta(path)?;
             return Ok(meta.map(|meta| (meta.ino(), meta.mode() & 0o7777, meta.is_dir())));
         }
-        let attr = self.client.look(&self.place(path)).await?.map(|entry| entry.attr);
+        let attr = self.client.look(&self.remote_path(path)).await?.map(|entry| entry.attr);
         Ok(attr.map(|attr| (attr.ino.0, attr.mode, attr.kind == dfs_core::attr::Kind::Directory)))
     }
 
-    async fn chmod(&self, path: &[u8], here: bool, from: u32, to: u32) -> Result<(), Trouble> {
+    async fn chmod(&self, path: &[u8], here: bool, from: u32, to: u32) -> Result<(), StepError> {
         if here {
             let dir = self.root.dir(path)?;
-            let own = super::place::reached(&dir, "".as_ref());
+            let own = super::local_fs::proc_path(&dir, "".as_ref());
             return Ok(std::fs::set_permissions(own, Permissions::from_mode(to))?);
         }
-        let kept = |mode| Kept { mode, ..Kept::default() };
-        Ok(self.client.change(&self.place(path), kept(from), kept(to)).await?)
+        let kept = |mode| SyncedAttrs { mode, ..SyncedAttrs::default() };
+        Ok(self.client.change(&self.remote_path(path), kept(from), kept(to)).await?)
     }
 }
 
 /// If access was denied: whether that happened locally.
-fn denied_here<T>(result: &Result<T, Trouble>) -> Option<bool> {
+fn is_denied_locally<T>(result: &Result<T, StepError>) -> Option<bool> {
     match result {
-        Err(Trouble::Refused(Why::Server(error))) if error.code == Code::AccessDenied => {
+        Err(StepError::Refused(Refusal::Server(error))) if error.code == Code::AccessDenied => {
             Some(false)
         }
-        Err(Trouble::Refused(Why::System(error))) => {
+        Err(StepError::Refused(Refusal::System(error))) => {
             (error.kind() == std::io::ErrorKind::PermissionDenied).then_some(true)
         }
         _ => None,

@@ -1,11 +1,11 @@
 //! Reads, writes and checksums the data of local files.
 
-use super::place::{Spot, Stamp};
-use super::trouble::Trouble;
+use super::error::StepError;
+use super::local_fs::{Location, Stamp};
 use crate::client::Piece;
-use crate::transfer::arriving::keep;
+use crate::transfer::partial::set_attrs;
 use crate::transfer::put::Pieces;
-use dfs_core::sync::Kept;
+use dfs_core::sync::SyncedAttrs;
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fs::{File, OpenOptions};
 use std::hash::Hasher;
@@ -56,11 +56,11 @@ impl Sum {
 /// Reads a file in the state `stamp`, sends its pieces to `receiver`, and returns its checksum.
 /// Stops early if the receiver is closed. Fails with `Changed` if the file was written meanwhile.
 pub async fn read(
-    spot: &Spot,
+    location: &Location,
     stamp: &Stamp,
     receiver: Option<mpsc::Sender<Piece>>,
-) -> Result<u128, Trouble> {
-    let file = opened(spot, stamp)?;
+) -> Result<u128, StepError> {
+    let file = opened(location, stamp)?;
     let (mut sum, mut pieces) = (Sum::default(), Pieces::new(&file, stamp.size));
     let is_complete = 'reading: loop {
         let piece = match pieces.read() {
@@ -97,24 +97,24 @@ fn parts(piece: Piece) -> impl Iterator<Item = Piece> {
 /// Opens and syncs the file, if it still matches `stamp`. The sync ensures that the server never
 /// has newer data than this disk after a power loss, and that later writes through a memory mapping
 /// update the file's times.
-fn opened(spot: &Spot, stamp: &Stamp) -> Result<File, Trouble> {
-    let file = spot.open()?;
+fn opened(location: &Location, stamp: &Stamp) -> Result<File, StepError> {
+    let file = location.open()?;
     check(&file, stamp)?;
     file.sync_all()?;
-    spot.sync()?;
+    location.sync()?;
     check(&file, stamp)?;
     Ok(file)
 }
 
-fn check(file: &File, stamp: &Stamp) -> Result<(), Trouble> {
-    if Stamp::of(&file.metadata()?) == *stamp { Ok(()) } else { Err(Trouble::Changed) }
+fn check(file: &File, stamp: &Stamp) -> Result<(), StepError> {
+    if Stamp::of(&file.metadata()?) == *stamp { Ok(()) } else { Err(StepError::Changed) }
 }
 
 /// Writes and syncs a new file. Returns its checksum and stamp, or `None` if the pieces ended
 /// before [`Piece::End`].
 pub async fn write(
     path: &Path,
-    kept: Kept,
+    kept: SyncedAttrs,
     mut pieces: mpsc::Receiver<Piece>,
 ) -> io::Result<Option<(u128, Stamp)>> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
@@ -125,7 +125,7 @@ pub async fn write(
         }
         if piece == Piece::End {
             file.set_len(sum.size)?;
-            keep(&file, kept)?;
+            set_attrs(&file, kept)?;
             file.sync_all()?;
             return Ok(Some((sum.end(), Stamp::of(&file.metadata()?))));
         }
@@ -165,12 +165,15 @@ mod tests {
     async fn reading_stops_when_the_receiver_is_closed() {
         let folder = tempfile::tempdir().unwrap();
         File::create(folder.path().join("f")).unwrap().set_len(1 << 40).unwrap();
-        let spot =
-            crate::sync::place::Root::open(folder.path()).unwrap().spot(b"f").unwrap().unwrap();
-        let stamp = Stamp::of(&spot.meta().unwrap().unwrap());
+        let location = crate::sync::local_fs::Root::open(folder.path())
+            .unwrap()
+            .locate(b"f")
+            .unwrap()
+            .unwrap();
+        let stamp = Stamp::of(&location.meta().unwrap().unwrap());
         let (sender, mut receiver) = mpsc::channel(1);
         let take_one = async move { receiver.recv().await };
-        let (read, first) = tokio::join!(read(&spot, &stamp, Some(sender)), take_one);
+        let (read, first) = tokio::join!(read(&location, &stamp, Some(sender)), take_one);
         assert!(read.is_ok());
         assert_eq!(first, Some(Piece::Hole(HOLE_MAX)));
     }

@@ -1,20 +1,20 @@
 //! `dfs sync DIR` as a part of another program, the simulator.
 
-use super::home::Home;
 use super::host::Host;
 use super::report::{Answer, Report};
+use super::state_dir::StateDir;
 use super::{Sync, run};
 use crate::source::Source;
 use std::path::Path;
 use std::sync::Arc;
 
 /// Synchronizes a directory with `/` on the server that its host dials.
-pub struct Daemon(Home);
+pub struct Daemon(StateDir);
 
 impl Daemon {
     /// A daemon for `dir` that keeps its journal in `state`.
     pub fn new(dir: &Path, state: &Path, host: Arc<dyn Host>) -> Daemon {
-        Daemon(Home { dir: dir.to_owned(), folder: state.to_owned(), host })
+        Daemon(StateDir { dir: dir.to_owned(), path: state.to_owned(), host })
     }
 
     /// Runs until an error occurs, and returns its message.
@@ -27,7 +27,7 @@ impl Daemon {
 
     /// The lines of `dfs sync --status`.
     pub fn status(&self) -> Option<String> {
-        let (line, details, _) = Report::read(&self.0.folder)?;
+        let (line, details, _) = Report::read(&self.0.path)?;
         Some([line].into_iter().chain(details).collect::<Vec<_>>().join("\n"))
     }
 

@@ -2,12 +2,12 @@
 
 mod changes;
 
-use super::eyes::{Below, LocalWatcher};
-use super::judge::DeletionGuard;
+use super::deletions::DeletionGuard;
+use super::error::{Refusal, StepError};
 use super::report::Report;
-use super::settle::{Settled, Turn, settle};
 use super::sides::Sides;
-use super::trouble::{Trouble, Why};
+use super::step::{Outcome, StepContext, sync_path};
+use super::watcher::{LocalWatcher, Scan};
 use crate::failure::{Failure, Result};
 use crate::path::split;
 use crate::transfer::joined;
@@ -21,24 +21,24 @@ use tokio::task::JoinSet;
 /// Maximum number of paths in flight.
 const CONCURRENCY_MAX: usize = 8;
 /// Delay before retrying a rename whose source or destination has a step in flight.
-const SOON: Duration = Duration::from_millis(20);
+const RENAME_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Deletions wait for paths that are due within this time, so that the old name of a renamed file
-/// is not deleted before the new one is examined. Shorter than `CALM`; otherwise a continuously
+/// is not deleted before the new one is examined. Shorter than `DEBOUNCE`; otherwise a continuously
 /// written file would block deletions.
-const NEAR: Duration = Duration::from_millis(250);
+const DELETION_LOOKAHEAD: Duration = Duration::from_millis(250);
 /// Delay after the server was unreachable.
-const AWAY: Duration = Duration::from_secs(1);
+const UNREACHABLE_DELAY: Duration = Duration::from_secs(1);
 /// Delay before the next attempt to remove a directory that still had entries.
-const EMPTYING: Duration = Duration::from_millis(500);
+const RMDIR_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum backoff for a path that keeps changing, and for one that is refused.
-const CHANGING_MAX: Duration = Duration::from_secs(10);
-const REFUSED_MAX: Duration = Duration::from_secs(300);
+const CHANGING_BACKOFF_MAX: Duration = Duration::from_secs(10);
+const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// `--once` gives up a path after this many steps and this much time without success.
 const STEPS_MAX: u32 = 30;
-const STRUGGLE_MAX: Duration = Duration::from_secs(20);
+const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
 /// `--once` follows new changes for this long after the first scans and after their renames.
 /// Without a bound, a busy directory would keep it running.
-const FOLLOWED: Duration = Duration::from_secs(5);
+const FOLLOW_PERIOD: Duration = Duration::from_secs(5);
 
 /// The history of a path that is not synchronized yet.
 #[derive(Clone, Copy)]
@@ -54,22 +54,22 @@ struct Attempts {
 pub struct Engine {
     /// Both sides.
     pub sides: Arc<Sides>,
-    eyes: Arc<LocalWatcher>,
+    watcher: Arc<LocalWatcher>,
     queue: Queue,
-    tasks: JoinSet<(Vec<u8>, std::result::Result<Settled, Trouble>)>,
-    scans: JoinSet<(Vec<u8>, Below)>,
+    tasks: JoinSet<(Vec<u8>, std::result::Result<Outcome, StepError>)>,
+    scans: JoinSet<(Vec<u8>, Scan)>,
     /// The pending deletions.
-    pub judge: DeletionGuard,
+    pub deletions: DeletionGuard,
     /// Renames in flight, from new path to old path.
     renaming: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Paths that wait until an ancestor is synchronized.
     blocked: BTreeSet<Vec<u8>>,
     attempts: BTreeMap<Vec<u8>, Attempts>,
-    problems: BTreeMap<Vec<u8>, Why>,
+    problems: BTreeMap<Vec<u8>, Refusal>,
     /// Refused paths by the time of their next attempt. In the queue they would block others.
     retries: BTreeSet<(BootTime, Vec<u8>)>,
     /// Local directories that cannot be read.
-    unreadable: BTreeMap<Vec<u8>, Why>,
+    unreadable: BTreeMap<Vec<u8>, Refusal>,
     /// The paths that differed at the start and are not synchronized yet.
     initial: HashSet<Vec<u8>>,
     /// The deletions among them were confirmed.
@@ -80,10 +80,10 @@ pub struct Engine {
     /// Conflict copies that have been reported.
     copies: BTreeSet<Vec<u8>>,
     /// Paths received since the server's full listing began.
-    told: HashSet<Vec<u8>>,
+    listed: HashSet<Vec<u8>>,
     scanned: bool,
     complete: bool,
-    away_since: Option<Instant>,
+    unreachable_since: Option<Instant>,
     paused_until: BootTime,
     started: Instant,
 }
@@ -92,19 +92,19 @@ impl Engine {
     /// Creates the engine and starts a full local scan.
     pub fn new(
         sides: Arc<Sides>,
-        eyes: Arc<LocalWatcher>,
-        judge: DeletionGuard,
+        watcher: Arc<LocalWatcher>,
+        deletions: DeletionGuard,
         confirmed: bool,
     ) -> Engine {
         let copies = sides.journal().copies().clone();
         let mut engine = Engine {
             sides,
             copies,
-            eyes,
+            watcher,
             queue: Queue::default(),
             tasks: JoinSet::new(),
             scans: JoinSet::new(),
-            judge,
+            deletions,
             renaming: BTreeMap::new(),
             blocked: BTreeSet::new(),
             attempts: BTreeMap::new(),
@@ -115,14 +115,15 @@ impl Engine {
             follow_until: None,
             is_watching: false,
             problems: BTreeMap::new(),
-            told: HashSet::new(),
+            listed: HashSet::new(),
             scanned: false,
             complete: false,
-            away_since: Some(Instant::now()),
+            unreachable_since: Some(Instant::now()),
             paused_until: BootTime::default(),
             started: Instant::now(),
         };
-        if let Some(failure) = engine.sides.ignore.error.as_ref().filter(|_| !engine.judge.once) {
+        if let Some(failure) = engine.sides.ignore.error.as_ref().filter(|_| !engine.deletions.once)
+        {
             engine.sides.log.warn(failure);
         }
         engine.rescan();
@@ -136,31 +137,34 @@ impl Engine {
 
     /// Whether there is nothing left that can be done.
     pub fn is_done(&self) -> bool {
-        self.is_known() && self.queue.is_empty() && self.scans.is_empty() && self.judge.is_idle()
+        self.is_scanned()
+            && self.queue.is_empty()
+            && self.scans.is_empty()
+            && self.deletions.is_idle()
     }
 
     /// Whether both sides have been scanned completely.
-    pub fn is_known(&self) -> bool {
+    pub fn is_scanned(&self) -> bool {
         self.scanned && self.complete
     }
 
     /// How long the server has been unreachable.
-    pub fn away(&self) -> Option<Duration> {
-        self.away_since.map(|since| since.elapsed())
+    pub fn unreachable_for(&self) -> Option<Duration> {
+        self.unreachable_since.map(|since| since.elapsed())
     }
 
     /// The paths that cannot be synced, with the reasons.
     pub fn problems(&self) -> impl Iterator<Item = Failure> {
         let unreadable =
             self.unreadable.iter().filter(|(dir, _)| !self.problems.contains_key(*dir));
-        let paths = self.problems.iter().chain(unreadable).map(|(path, why)| why.about(path));
+        let paths = self.problems.iter().chain(unreadable).map(|(path, why)| why.to_failure(path));
         self.sides.ignore.error.clone().into_iter().chain(paths)
     }
 
     /// The paths that still wait for a parent directory.
     pub fn blocked(&self) -> impl Iterator<Item = Failure> {
-        let why = Why::Rule("the other side has a file in place of its directory");
-        self.blocked.iter().map(move |path| why.about(path))
+        let why = Refusal::Rule("the other side has a file in place of its directory");
+        self.blocked.iter().map(move |path| why.to_failure(path))
     }
 
     /// Lets the steps in flight finish, and cancels those that take longer than `limit`.
@@ -173,15 +177,18 @@ impl Engine {
 
     /// The current status.
     pub fn report(&self) -> Report {
-        let waiting = self.queue.len() + self.judge.len() + self.scans.len() + self.blocked.len();
+        let waiting =
+            self.queue.len() + self.deletions.len() + self.scans.len() + self.blocked.len();
         let line = |failure: Failure| failure.brief().to_owned();
         let journal = self.sides.journal();
         let copies = journal.copies().iter().map(|copy| crate::text::safe(copy).into()).collect();
         Report {
-            waiting: waiting + usize::from(!self.is_known()),
+            waiting: waiting + usize::from(!self.is_scanned()),
             copies,
-            stopped: self.judge.stopped.clone(),
-            away: self.away_since.is_some_and(|since| since.elapsed() > AWAY),
+            stopped: self.deletions.stopped.clone(),
+            is_unreachable: self
+                .unreachable_since
+                .is_some_and(|since| since.elapsed() > UNREACHABLE_DELAY),
             problems: self.problems().map(line).collect(),
         }
     }
@@ -189,19 +196,19 @@ impl Engine {
     /// Starts the steps that are due.
     pub fn begin(&mut self) -> Result<()> {
         let now = self.now();
-        if self.is_known() {
-            self.follow_until.get_or_insert(now + FOLLOWED);
+        if self.is_scanned() {
+            self.follow_until.get_or_insert(now + FOLLOW_PERIOD);
         }
         while self.retries.first().is_some_and(|(due, _)| *due <= now) {
             let retry =
                 self.retries.pop_first().filter(|(_, path)| self.problems.contains_key(path));
             retry.into_iter().for_each(|(_, path)| self.queue.add(&path, now, false));
         }
-        if self.is_known() && self.away_since.is_none() {
+        if self.is_scanned() && self.unreachable_since.is_none() {
             let calm = self.tasks.is_empty()
                 && self.scans.is_empty()
-                && self.queue.next_deadline().is_none_or(|due| due > now + NEAR);
-            for (path, last) in self.judge.judge(&self.sides, now, calm)? {
+                && self.queue.next_deadline().is_none_or(|due| due > now + DELETION_LOOKAHEAD);
+            for (path, last) in self.deletions.approve(&self.sides, now, calm)? {
                 self.queue.add(&path, now, last);
             }
         }
@@ -209,76 +216,82 @@ impl Engine {
             && now >= self.paused_until
             && let Some((path, last)) = self.queue.begin(now)
         {
-            let turn = Turn { last, remove: self.judge.may_remove(&path) };
+            let turn = StepContext { last, remove: self.deletions.may_remove(&path) };
             let sides = self.sides.clone();
             self.tasks.spawn(async move {
-                let settled = Box::pin(settle(&sides, &path, turn)).await;
-                (path, settled)
+                let outcome = Box::pin(sync_path(&sides, &path, turn)).await;
+                (path, outcome)
             });
         }
         Ok(())
     }
 
     /// Waits until a step or a scan finishes, or a path becomes due.
-    pub async fn next(&mut self) -> Result<(), Trouble> {
+    pub async fn next(&mut self) -> Result<(), StepError> {
         let due = self.queue.next_deadline().filter(|_| self.tasks.len() < CONCURRENCY_MAX);
         let due = due.map(|due| due.max(self.paused_until).since(self.now()));
         let retry = self.retries.first().map(|(due, _)| due.since(self.now()));
         let pause =
-            due.into_iter().chain(retry).chain([self.judge.pause()]).min().unwrap_or_default();
+            due.into_iter().chain(retry).chain([self.deletions.pause()]).min().unwrap_or_default();
         tokio::select! {
             Some(ended) = self.tasks.join_next() => {
-                let (path, settled) = joined(ended);
-                self.settled(path, settled)
+                let (path, outcome) = joined(ended);
+                self.handle_outcome(path, outcome)
             }
             Some(ended) = self.scans.join_next() => {
                 let (from, below) = joined(ended);
-                self.scanned(&from, below);
+                self.handle_scan(&from, below);
                 Ok(())
             }
             () = tokio::time::sleep(pause) => Ok(()),
         }
     }
 
-    fn settled(&mut self, path: Vec<u8>, settled: Result<Settled, Trouble>) -> Result<(), Trouble> {
+    fn handle_outcome(
+        &mut self,
+        path: Vec<u8>,
+        outcome: Result<Outcome, StepError>,
+    ) -> Result<(), StepError> {
         let now = self.now();
-        if let Ok(Settled::Renamed(from, follow)) = &settled
+        if let Ok(Outcome::Renamed(from, follow)) = &outcome
             && self.queue.take(&path, from)
         {
             self.rename(path, from.clone(), *follow);
             return Ok(());
         }
         let was_refused = self.done(&path);
-        if releases_entries(&settled) {
+        if releases_entries(&outcome) {
             self.unblock(&path);
         }
-        if settled.is_ok() && self.is_watching {
-            self.away_since = None;
+        if outcome.is_ok() && self.is_watching {
+            self.unreachable_since = None;
         }
         let first = Attempts { steps: 0, since: now, tries: 0 };
         let mut attempts = self.attempts.remove(&path).unwrap_or(first);
         let has_problem_below = |all: &BTreeMap<_, _>| all.range(below(&path)).next().is_some();
-        let is_hopeless = self.judge.once
+        let is_hopeless = self.deletions.once
             && attempts.steps >= STEPS_MAX
-            && now.since(attempts.since) >= STRUGGLE_MAX;
-        let why = match settled {
-            Ok(Settled::InStep) => {
+            && now.since(attempts.since) >= RETRY_TIME_MAX;
+        let why = match outcome {
+            Ok(Outcome::Synchronized) => {
                 self.initial.remove(&path);
                 return Ok(());
             }
             // A step is in flight at the source, so nothing is removed yet.
-            Ok(Settled::Renamed(..)) => {
-                self.queue.add(&path, now + SOON, false);
+            Ok(Outcome::Renamed(..)) => {
+                self.queue.add(&path, now + RENAME_RETRY_DELAY, false);
                 self.attempts.insert(path, attempts);
                 return Ok(());
             }
-            Err(trouble @ (Trouble::Fatal(_) | Trouble::Restart(_))) => return Err(trouble),
-            Err(Trouble::Refused(why)) => why,
-            Err(Trouble::NotEmpty) if is_hopeless || has_problem_below(&self.problems) => {
-                Why::Rule("cannot be deleted: it has entries that cannot be synced")
+            Err(error @ (StepError::Fatal(_) | StepError::Restart(_))) => return Err(error),
+            Err(StepError::Refused(why)) => why,
+            Err(StepError::NotEmpty) if is_hopeless || has_problem_below(&self.problems) => {
+                Refusal::Rule("cannot be deleted: it has entries that cannot be synced")
             }
-            Err(Trouble::Away) if is_hopeless => Why::Rule("the server does not answer"),
-            _ if is_hopeless => Why::Rule("it keeps changing"),
+            Err(StepError::Unreachable) if is_hopeless => {
+                Refusal::Rule("the server does not answer")
+            }
+            _ if is_hopeless => Refusal::Rule("it keeps changing"),
             unfinished => {
                 attempts.steps += 1;
                 attempts.tries += u32::from(self.reschedule(&path, unfinished, attempts.tries));
@@ -286,11 +299,12 @@ impl Engine {
                 return Ok(());
             }
         };
-        if !self.judge.once {
+        if !self.deletions.once {
             if !was_refused {
-                self.sides.log.warn(&why.about(&path));
+                self.sides.log.warn(&why.to_failure(&path));
             }
-            self.retries.insert((now + backoff(attempts.tries, 5000, REFUSED_MAX), path.clone()));
+            self.retries
+                .insert((now + backoff(attempts.tries, 5000, REFUSED_BACKOFF_MAX), path.clone()));
             self.attempts.insert(path.clone(), Attempts { tries: attempts.tries + 1, ..attempts });
         }
         self.problems.insert(path, why);
@@ -298,39 +312,44 @@ impl Engine {
     }
 
     /// Arranges the next step of a path. Returns whether the last one counts for the backoff.
-    fn reschedule(&mut self, path: &[u8], settled: Result<Settled, Trouble>, tries: u32) -> bool {
+    fn reschedule(&mut self, path: &[u8], outcome: Result<Outcome, StepError>, tries: u32) -> bool {
         let now = self.now();
-        let changing = backoff(tries, 20, if self.judge.once { EMPTYING } else { CHANGING_MAX });
-        let (pause, last) = match settled {
-            Ok(Settled::Remove { here, file }) => {
-                let confirmed = self.confirmed && (self.judge.once || self.initial.contains(path));
-                self.judge.add(path.to_vec(), Some(here), file, confirmed, now);
+        let changing = backoff(
+            tries,
+            20,
+            if self.deletions.once { RMDIR_RETRY_DELAY } else { CHANGING_BACKOFF_MAX },
+        );
+        let (pause, last) = match outcome {
+            Ok(Outcome::Remove { here, file }) => {
+                let confirmed =
+                    self.confirmed && (self.deletions.once || self.initial.contains(path));
+                self.deletions.add(path.to_vec(), Some(here), file, confirmed, now);
                 return false;
             }
-            Ok(Settled::ComesBack) => {
-                self.judge.add(path.to_vec(), None, true, false, now);
+            Ok(Outcome::Restore) => {
+                self.deletions.add(path.to_vec(), None, true, false, now);
                 return false;
             }
-            Ok(Settled::Copied(copy)) => {
+            Ok(Outcome::Copied(copy)) => {
                 self.queue_records(path);
                 self.queue.add(&copy, now, false);
                 self.scan(copy);
                 (Duration::ZERO, false)
             }
-            Ok(Settled::Again { last }) => {
+            Ok(Outcome::Again { last }) => {
                 (if tries < 3 { Duration::ZERO } else { changing }, last)
             }
             // A top-level path has no ancestor whose decision would unblock it.
-            Err(Trouble::Blocked) if path.contains(&b'/') => {
-                self.look_at(split(path).0, now);
+            Err(StepError::Blocked) if path.contains(&b'/') => {
+                self.enqueue(split(path).0, now);
                 self.blocked.insert(path.to_vec());
                 return false;
             }
-            Err(Trouble::NotEmpty) => (EMPTYING, false),
-            Err(Trouble::Wait(pause)) => (pause, false),
-            Err(Trouble::Away) => {
-                self.away_since.get_or_insert_with(Instant::now);
-                self.paused_until = now + AWAY;
+            Err(StepError::NotEmpty) => (RMDIR_RETRY_DELAY, false),
+            Err(StepError::Wait(pause)) => (pause, false),
+            Err(StepError::Unreachable) => {
+                self.unreachable_since.get_or_insert_with(Instant::now);
+                self.paused_until = now + UNREACHABLE_DELAY;
                 self.queue.add(path, now, false);
                 return false;
             }
@@ -341,9 +360,9 @@ impl Engine {
     }
 
     /// Reports a new conflict copy, whichever machine created it.
-    fn tell_of_copy(&mut self, path: &[u8]) {
+    fn report_conflict_copy(&mut self, path: &[u8]) {
         let is_copy = self.sides.journal().copies().contains(path);
-        if is_copy && self.copies.insert(path.to_vec()) && !self.judge.once {
+        if is_copy && self.copies.insert(path.to_vec()) && !self.deletions.once {
             let text = "a conflict copy: compare it with the file, and remove or rename it";
             self.sides.log.warn(&Failure::new(crate::text::safe(path), text));
         }
@@ -353,19 +372,19 @@ impl Engine {
     fn done(&mut self, path: &[u8]) -> bool {
         self.queue.done(path);
         self.blocked.remove(path);
-        self.judge.forget(path);
+        self.deletions.forget(path);
         if let Some(from) = self.renaming.remove(path) {
             self.queue.done(&from);
-            self.judge.forget_tree(&from);
+            self.deletions.forget_tree(&from);
             self.unblock(&from);
             self.queue_records(path);
             self.queue_former_paths(&from, path);
             // Entries that were new under the old name are reported under the new one.
             if self.initial.contains(path) && self.follow_until.is_some() {
-                self.follow_until = Some(self.now() + FOLLOWED);
+                self.follow_until = Some(self.now() + FOLLOW_PERIOD);
             }
         }
-        self.tell_of_copy(path);
+        self.report_conflict_copy(path);
         self.problems.remove(path).is_some()
     }
 
@@ -374,7 +393,7 @@ impl Engine {
         let waiting: Vec<Vec<u8>> = self.blocked.range(below(path)).cloned().collect();
         for path in waiting {
             self.blocked.remove(&path);
-            self.look_at(&path, self.now() + SOON);
+            self.enqueue(&path, self.now() + RENAME_RETRY_DELAY);
         }
     }
 
@@ -385,12 +404,12 @@ impl Engine {
         self.tasks.spawn(async move {
             let renamed =
                 sides.with_access(&[&from, &path], || sides.rename(&from, &path, follow)).await;
-            (path, renamed.map(|()| Settled::Again { last: false }))
+            (path, renamed.map(|()| Outcome::Again { last: false }))
         });
     }
 
     /// Queues a path, unless it is ignored.
-    pub fn look_at(&mut self, path: &[u8], due: BootTime) {
+    pub fn enqueue(&mut self, path: &[u8], due: BootTime) {
         if !path.is_empty() && !self.sides.ignore.has_any_kind(path) {
             self.queue.add(path, due, false);
             if self.follow_until.is_none() {
@@ -405,24 +424,25 @@ impl Engine {
         let former = |(path, _): (&Vec<u8>, _)| [from, &path[to.len()..]].concat();
         let below: Vec<Vec<u8>> = self.sides.journal().below(to).map(former).collect();
         let now = self.now();
-        self.look_at(from, now);
-        below.iter().for_each(|path| self.look_at(path, now));
+        self.enqueue(from, now);
+        below.iter().for_each(|path| self.enqueue(path, now));
     }
 
     fn queue_records(&mut self, above: &[u8]) {
         let now = self.now();
         let below: Vec<Vec<u8>> =
             self.sides.journal().below(above).map(|(path, _)| path.clone()).collect();
-        below.iter().for_each(|path| self.look_at(path, now));
+        below.iter().for_each(|path| self.enqueue(path, now));
     }
 }
 
 /// Whether the blocked paths below a path are tried again. A directory that waits to become empty
 /// must release them, or each would wait for the other.
-fn releases_entries(settled: &std::result::Result<Settled, Trouble>) -> bool {
+fn releases_entries(outcome: &std::result::Result<Outcome, StepError>) -> bool {
     matches!(
-        settled,
-        Ok(Settled::InStep | Settled::Again { .. } | Settled::Copied(_)) | Err(Trouble::NotEmpty)
+        outcome,
+        Ok(Outcome::Synchronized | Outcome::Again { .. } | Outcome::Copied(_))
+            | Err(StepError::NotEmpty)
     )
 }
 

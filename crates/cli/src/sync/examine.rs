@@ -1,21 +1,21 @@
 //! Reads one path on both sides and decides its next step. Nothing is changed here.
 
 use super::content::Sum;
+use super::error::{Refusal, StepError};
 use super::journal::Record;
 use super::sides::{Local, Sides, stored};
-use super::trouble::{Trouble, Why};
 use crate::client::Piece;
-use dfs_core::sync::{Follow, State, Step, Stored, Thing, decide};
+use dfs_core::sync::{EntryContent, Follow, RemoteState, State, Step, decide};
 use std::sync::Arc;
 
 /// The state of a path and the decision about it.
 pub struct Examination {
     /// The local entry, unless it is ignored.
-    pub here: Option<Local>,
+    pub local: Option<Local>,
     /// The server's entry, unless it is ignored.
-    pub there: Option<Stored>,
+    pub remote: Option<RemoteState>,
     /// The journal record.
-    pub known: Option<Record>,
+    pub record: Option<Record>,
     /// The previous path of a renamed entry, and the side that has to follow.
     pub origin: Option<(Vec<u8>, Follow)>,
     /// The next step if the entry was not renamed.
@@ -26,41 +26,42 @@ pub struct Examination {
 
 impl Sides {
     /// Examines a path.
-    pub async fn examine(self: &Arc<Self>, path: &[u8]) -> Result<Examination, Trouble> {
-        let mut there = self.there(path).await?;
-        let mut here = self.here(path, there.as_ref()).await?;
+    pub async fn examine(self: &Arc<Self>, path: &[u8]) -> Result<Examination, StepError> {
+        let mut remote = self.read_remote(path).await?;
+        let mut local = self.read_local(path, remote.as_ref()).await?;
         // A rule can apply to directories only, or to everything else.
-        let is_ignored = |state: &State| self.ignore.has(path, state.thing == Thing::Directory);
-        let ignored_here = here.take_if(|here| is_ignored(&here.state));
-        let ignored_there = there.take_if(|there| is_ignored(&there.state));
-        if (ignored_here.is_some() && there.is_some())
-            || (ignored_there.is_some() && here.is_some())
+        let is_ignored =
+            |state: &State| self.ignore.has(path, state.thing == EntryContent::Directory);
+        let ignored_here = local.take_if(|local| is_ignored(&local.state));
+        let ignored_there = remote.take_if(|remote| is_ignored(&remote.state));
+        if (ignored_here.is_some() && remote.is_some())
+            || (ignored_there.is_some() && local.is_some())
         {
-            return Err(Trouble::Refused(Why::Rule(
+            return Err(StepError::Refused(Refusal::Rule(
                 "the other side has an ignored entry of this name",
             )));
         }
-        let known = self.journal().get(path).cloned();
-        let origin = match known {
-            None => self.origin(path, here.as_ref(), there.as_ref()).await?,
+        let record = self.journal().get(path).cloned();
+        let origin = match record {
+            None => self.origin(path, local.as_ref(), remote.as_ref()).await?,
             Some(_) => None,
         };
-        let agreed = known.as_ref().map(|known| &known.stored);
-        let state = here.as_ref().map(|here| &here.state);
-        let mut step = decide(agreed, state, there.as_ref());
+        let agreed = record.as_ref().map(|record| &record.stored);
+        let state = local.as_ref().map(|local| &local.state);
+        let mut step = decide(agreed, state, remote.as_ref());
         let was_compared = step == Step::Compare && origin.is_none();
         if was_compared {
             let mut compared = self.compared(path).await?;
-            compared.state.kept.xattrs = there.map_or(0, |there| there.state.kept.xattrs);
+            compared.state.kept.xattrs = remote.map_or(0, |remote| remote.state.kept.xattrs);
             step = decide(agreed, state, Some(&compared));
-            there = Some(compared);
+            remote = Some(compared);
         }
-        Ok(Examination { here, there, known, origin, step, was_compared })
+        Ok(Examination { local, remote, record, origin, step, was_compared })
     }
 
     /// The server's file, with the checksum of its content.
-    async fn compared(&self, path: &[u8]) -> Result<Stored, Trouble> {
-        let mut content = self.client.content(&self.place(path)).await?;
+    async fn compared(&self, path: &[u8]) -> Result<RemoteState, StepError> {
+        let mut content = self.client.content(&self.remote_path(path)).await?;
         let mut there = stored(&content.entry)?;
         let mut sum = Sum::default();
         loop {
@@ -69,7 +70,7 @@ impl Sides {
                 piece => sum.add(&piece),
             }
         }
-        there.state.thing = Thing::File { size: sum.size, checksum: Some(sum.end()) };
+        there.state.thing = EntryContent::File { size: sum.size, checksum: Some(sum.end()) };
         Ok(there)
     }
 }

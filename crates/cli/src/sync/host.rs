@@ -43,7 +43,7 @@ impl dyn Host {
 
     pub(super) async fn connect(&self, server: &str) -> Result<Client> {
         match self.dialer() {
-            Some(dialer) => Client::through(dialer, &self.name()).await,
+            Some(dialer) => Client::connect_with(dialer, &self.name()).await,
             None => Client::connect(server, "sync").await,
         }
     }

@@ -4,7 +4,7 @@
 //! synchronized, which is when a new machine or a fresh edit needs the rules most.
 
 use super::journal::CONFLICT;
-use super::place::{FOLDER, Root, Stamp, is_absent};
+use super::local_fs::{Root, Stamp, WORK_DIR, is_absent};
 use crate::failure::{Failure, Result};
 use dfs_core::sync::above;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
@@ -31,7 +31,7 @@ pub struct Ignore {
     /// The local rules exclude the rule file, so the server's copy does not apply.
     pub is_private: bool,
     /// The local rule file is invalid and must not reach other machines.
-    pub is_invalid_here: bool,
+    pub is_invalid_locally: bool,
     /// The reason why the rules are unknown. Only the rule file itself is synchronized then.
     pub error: Option<Failure>,
 }
@@ -42,7 +42,7 @@ impl Ignore {
         let mut rules = Ignore::default();
         match rules.read_file(root, FILE.as_ref()) {
             Ok(set) => rules.sets.push(set),
-            Err(failure) => (rules.error, rules.is_invalid_here) = (Some(failure), true),
+            Err(failure) => (rules.error, rules.is_invalid_locally) = (Some(failure), true),
         }
         rules.is_private = rules.has(FILE.as_bytes(), false);
         // Rules that lost a conflict keep protecting their files until the user edits the winner.
@@ -95,7 +95,7 @@ impl Ignore {
             let mut steps = above(path).map(|dir| (dir, true)).chain([(path, is_dir)]);
             steps.any(|(path, is_dir)| set.matched(OsStr::from_bytes(path), is_dir).is_ignore())
         };
-        path.split(|byte| *byte == b'/').any(|name| name.starts_with(FOLDER.as_bytes()))
+        path.split(|byte| *byte == b'/').any(|name| name.starts_with(WORK_DIR.as_bytes()))
             || self.sets.iter().any(matches)
     }
 

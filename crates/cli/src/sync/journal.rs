@@ -2,9 +2,9 @@
 //! SQLite, outside the synced directory. Every change survives a kill. A power loss can lose the
 //! latest changes; their paths are then compared again and found equal.
 
-use super::place::Stamp;
+use super::local_fs::Stamp;
 use crate::failure::{Failure, Result};
-use dfs_core::sync::{Inodes, Kept, State, Stored, Thing, Watermark, below};
+use dfs_core::sync::{EntryContent, Inodes, RemoteState, State, SyncedAttrs, Watermark, below};
 use dfs_core::time::Timestamp;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,14 +49,14 @@ pub const CONFLICT: &[u8] = b".conflict-";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The entry on the server.
-    pub stored: Stored,
+    pub stored: RemoteState,
     /// The local file at that time.
     pub stamp: Stamp,
 }
 
 /// A local file on its way from the tree to the kept files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct Replacement {
     /// Its private name in the work directory.
     pub name: String,
     /// Its original path.
@@ -73,7 +73,7 @@ pub struct ModeChange {
     /// The path.
     pub path: Vec<u8>,
     /// Whether the local entry is meant, or the server's.
-    pub here: bool,
+    pub is_local: bool,
     /// Its inode number.
     pub ino: u64,
     /// The mode to restore.
@@ -101,7 +101,7 @@ fn is_copy(path: &[u8], record: &Record) -> bool {
 }
 
 fn is_file(record: &Record) -> bool {
-    record.stored.state.thing != Thing::Directory
+    record.stored.state.thing != EntryContent::Directory
 }
 
 impl Journal {
@@ -291,39 +291,39 @@ impl Journal {
 
     /// Records a mode change before it is made.
     pub fn add_mode_change(&self, change: &ModeChange) -> Result<()> {
-        let ModeChange { path, here, ino, mode } = change;
+        let ModeChange { path, is_local, ino, mode } = change;
         let sql = "INSERT OR REPLACE INTO modes VALUES (?1, ?2, ?3, ?4)";
-        self.run(sql, params![path, here, *ino as i64, mode])
+        self.run(sql, params![path, is_local, *ino as i64, mode])
     }
 
     /// The mode changes that are not undone yet.
     pub fn mode_changes(&self) -> Result<Vec<ModeChange>> {
         self.list("SELECT * FROM modes", |row| {
             let ino = row.get::<_, i64>(2)? as u64;
-            Ok(ModeChange { path: row.get(0)?, here: row.get(1)?, ino, mode: row.get(3)? })
+            Ok(ModeChange { path: row.get(0)?, is_local: row.get(1)?, ino, mode: row.get(3)? })
         })
     }
 
     /// Drops a mode change that was undone.
     pub fn remove_mode_change(&self, change: &ModeChange) -> Result<()> {
         let sql = "DELETE FROM modes WHERE path = ?1 AND here = ?2";
-        self.run(sql, params![change.path, change.here])
+        self.run(sql, params![change.path, change.is_local])
     }
 
     /// Reads a value from the key-value table.
-    pub fn about(&self, key: &str) -> Result<Option<Vec<u8>>> {
+    pub fn value(&self, key: &str) -> Result<Option<Vec<u8>>> {
         let found =
             self.db.query_row("SELECT value FROM about WHERE key = ?1", [key], |r| r.get(0));
         found.optional().map_err(|error| failure(&self.file, &error))
     }
 
     /// Writes a value to the key-value table.
-    pub fn set_about(&self, key: &str, value: &[u8]) -> Result<()> {
+    pub fn set_value(&self, key: &str, value: &[u8]) -> Result<()> {
         self.run("INSERT OR REPLACE INTO about VALUES (?1, ?2)", params![key, value])
     }
 
     /// Removes a value.
-    pub fn remove_about(&self, key: &str) -> Result<()> {
+    pub fn remove_value(&self, key: &str) -> Result<()> {
         self.run("DELETE FROM about WHERE key = ?1", params![key])
     }
 
@@ -331,12 +331,12 @@ impl Journal {
     pub fn set_durably(&self, values: &[(&str, &[u8])]) -> Result<()> {
         let batch = |sql| self.db.execute_batch(sql).map_err(|error| failure(&self.file, &error));
         batch("PRAGMA synchronous = FULL; BEGIN")?;
-        values.iter().try_for_each(|(key, value)| self.set_about(key, value))?;
+        values.iter().try_for_each(|(key, value)| self.set_value(key, value))?;
         batch("COMMIT; PRAGMA synchronous = NORMAL")
     }
 
     /// A local file is about to be replaced or removed.
-    pub fn hold(&mut self, held: &Held) -> Result<()> {
+    pub fn begin_replacement(&mut self, held: &Replacement) -> Result<()> {
         let Stamp { ino, size, mtime, .. } = held.stamp;
         let new = held.new.as_ref();
         self.run(
@@ -357,12 +357,12 @@ impl Journal {
     }
 
     /// Ends a hold: the file was disposed of, or is back in the tree.
-    pub fn let_go(&mut self, name: &str) -> Result<()> {
+    pub fn end_replacement(&mut self, name: &str) -> Result<()> {
         self.run("DELETE FROM held WHERE name = ?1", params![name])
     }
 
     /// The files whose replacement or removal is not finished.
-    pub fn held(&self) -> Result<Vec<Held>> {
+    pub fn replacements(&self) -> Result<Vec<Replacement>> {
         self.list("SELECT * FROM held", |row| {
             let stamp = |first| {
                 let Some(ino) = row.get::<_, Option<i64>>(first)? else { return Ok(None) };
@@ -374,18 +374,18 @@ impl Journal {
                 }))
             };
             let (old, new) = (stamp(2)?.unwrap_or_default(), stamp(6)?);
-            Ok(Held { name: row.get(0)?, path: row.get(1)?, stamp: old, new })
+            Ok(Replacement { name: row.get(0)?, path: row.get(1)?, stamp: old, new })
         })
     }
 
-    /// Drops an entry of [`Journal::aside`] after its name was restored.
-    pub fn end_aside(&self, name: &[u8]) -> Result<()> {
+    /// Drops an entry of [`Journal::legacy_removals`] after its name was restored.
+    pub fn end_legacy_removal(&self, name: &[u8]) -> Result<()> {
         self.run("DELETE FROM aside WHERE name = ?1", params![name])
     }
 
     /// The server entries that an earlier release renamed in order to remove them, as pairs of
     /// temporary name and original path.
-    pub fn aside(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    pub fn legacy_removals(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         self.list("SELECT * FROM aside", |row| Ok((row.get(0)?, row.get(1)?)))
     }
 
@@ -407,20 +407,20 @@ fn watermark(records: &BTreeMap<Vec<u8>, Record>) -> Watermark {
 }
 
 fn failure(file: &Path, error: &rusqlite::Error) -> Failure {
-    let failure = Failure::new(crate::text::shown(file), error).final_for_all();
+    let failure = Failure::new(crate::text::shown(file), error).fatal();
     failure.hint("is the disk full? A corrupt journal can be removed: the next run deletes nothing")
 }
 
 fn insert(db: &Connection, path: &[u8], record: &Record) -> rusqlite::Result<usize> {
     let Record { stored, stamp } = record;
     let (kind, size, content) = match &stored.state.thing {
-        Thing::File { size, checksum } => {
+        EntryContent::File { size, checksum } => {
             (0, *size, checksum.unwrap_or_default().to_be_bytes().to_vec())
         }
-        Thing::Directory => (1, 0, Vec::new()),
-        Thing::Link(target) => (2, stamp.size, target.clone()),
+        EntryContent::Directory => (1, 0, Vec::new()),
+        EntryContent::Link(target) => (2, stamp.size, target.clone()),
     };
-    let Kept { mode, mtime, xattrs } = stored.state.kept;
+    let SyncedAttrs { mode, mtime, xattrs } = stored.state.kept;
     let xattrs = if xattrs == 0 { Vec::new() } else { xattrs.to_be_bytes().to_vec() };
     let sql = "INSERT OR REPLACE INTO agreed
         VALUES (?1,?2,?3,?4,?5,?6,?7,?8,?9,?10,?11,?12,?13,?14,?15)";
@@ -449,12 +449,12 @@ fn record(row: &Row<'_>) -> rusqlite::Result<Record> {
     let thing = match row.get(1)? {
         0 => {
             let checksum = <[u8; 16]>::try_from(content.as_slice()).map(u128::from_be_bytes);
-            Thing::File { size, checksum: checksum.ok() }
+            EntryContent::File { size, checksum: checksum.ok() }
         }
-        1 => Thing::Directory,
-        _ => Thing::Link(content),
+        1 => EntryContent::Directory,
+        _ => EntryContent::Link(content),
     };
-    let kept = Kept {
+    let kept = SyncedAttrs {
         mode: row.get(4)?,
         mtime: Timestamp { seconds: row.get(5)?, nanos: row.get(6)? },
         xattrs: <[u8; 16]>::try_from(row.get::<_, Vec<u8>>(14)?).map_or(0, u128::from_be_bytes),
@@ -466,7 +466,7 @@ fn record(row: &Row<'_>) -> rusqlite::Result<Record> {
         ctime: Timestamp { seconds: row.get(9)?, nanos: row.get(10)? },
     };
     let (version, ino) = (row.get::<_, i64>(7)? as u64, row.get::<_, i64>(13)? as u64);
-    Ok(Record { stored: Stored { state: State { thing, kept }, version, ino }, stamp })
+    Ok(Record { stored: RemoteState { state: State { thing, kept }, version, ino }, stamp })
 }
 
 #[cfg(test)]

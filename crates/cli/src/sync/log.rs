@@ -1,7 +1,7 @@
 //! The log of deletions and other events that a user may need to reconstruct later.
 
 use super::host::Host;
-use super::place::now;
+use super::local_fs::now;
 use crate::failure::Failure;
 use std::fs::OpenOptions;
 use std::io::Write;

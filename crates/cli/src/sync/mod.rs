@@ -1,42 +1,43 @@
 //! `dfs sync`: two-way synchronization of a local directory with one on the server.
 //!
-//! `dfs_core::sync` decides what to do with a path. `place`, `eyes` and `content` access the local
-//! directory, `table` follows the server, and `journal` records the last common state. `settle`,
-//! `carry` and `leaving` synchronize one path; `engine` schedules them, and `judge` holds back mass
-//! deletions. `reconcile` validates the journal before each run, and `guard` ends a run whose
-//! assumptions no longer hold. No data is lost: each version is current, was replaced or deleted
-//! on purpose, or is in a conflict copy. `retention` keeps the replaced and deleted local files.
+//! `dfs_core::sync` decides what to do with a path. `local_fs`, `watcher` and `content` access the
+//! local directory, `remote_watch` follows the server, and `journal` records the last common state.
+//! `step`, `copy` and `replacement` synchronize one path; `engine` schedules them, and `deletions`
+//! holds back mass deletions. `reconcile` validates the journal before each run, and `guard` ends a
+//! run whose assumptions no longer hold. No data is lost: each version is current, was replaced or
+//! deleted on purpose, or is in a conflict copy. `retention` keeps the replaced and deleted local
+//! files.
 
 mod access;
-mod carry;
 mod content;
+mod copy;
 mod daemon;
+mod deletions;
 mod engine;
+mod error;
 mod examine;
-mod eyes;
 mod guard;
-mod home;
 mod host;
 mod ignore;
 mod journal;
-mod judge;
-mod leaving;
+mod local_fs;
 mod log;
-mod place;
 mod preview;
 mod reconcile;
+mod remote_watch;
 mod rename;
+mod replacement;
 mod report;
 mod restore;
 mod retention;
 mod run;
 mod server_state;
-mod settle;
 mod sides;
 mod start;
+mod state_dir;
+mod step;
 mod submounts;
-mod table;
-mod trouble;
+mod watcher;
 mod workdir;
 
 use crate::failure::{Failure, Result};
@@ -44,11 +45,11 @@ use crate::path::TreePath;
 use crate::source::{Named, Source};
 use clap::Args;
 pub use daemon::Daemon;
-use home::Home;
 pub use host::{Host, NextEvents};
 use journal::Journal;
 use report::Answer;
 use start::Start;
+use state_dir::StateDir;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -115,22 +116,24 @@ pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
     if let Some(wanted) = &args.restore {
         return restore::restore(&args.dir, wanted);
     }
-    let home = Home::of(source, &args.dir)?;
+    let state_dir = StateDir::of(source, &args.dir)?;
     if args.status {
-        return home.status();
+        return state_dir.status();
     }
     let is_daemon = !args.once && !args.dry_run;
-    if is_daemon && let Some((answer, daemon)) = args.answer().zip(home.running()) {
-        check_is_meant(&home, &daemon, source, args, named)?;
+    if is_daemon && let Some((answer, daemon)) = args.answer().zip(state_dir.running()) {
+        check_same_remote(&state_dir, &daemon, source, args, named)?;
         return daemon.answer(answer);
     }
-    if let Some(server) = home.other_server() {
+    if let Some(server) = state_dir.other_server() {
         let text = format!("was synced with the server {server}, not with {}", source.server);
-        let failure = Failure::new(crate::text::shown(&home.dir), text);
+        let failure = Failure::new(crate::text::shown(&state_dir.dir), text);
         if args.answer().is_some() {
             return Err(failure.hint(format!("add --server {server}")));
         }
-        home.host.print(&failure.hint("this is a first run, which deletes nothing").text(), true);
+        state_dir
+            .host
+            .print(&failure.hint("this is a first run, which deletes nothing").text(), true);
     }
     let ended = |kind| signal(kind).map_err(|error| Failure::of_system("signals", &error));
     let mut interrupt = ended(SignalKind::interrupt())?;
@@ -138,8 +141,8 @@ pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
     let interrupted = if is_daemon { Ok(()) } else { Err(Failure::Interrupted) };
     let work = async {
         match args.dry_run {
-            true => Box::pin(dry_run(&home, source, args)).await,
-            false => Box::pin(run::synchronize(&home, source, args)).await,
+            true => Box::pin(dry_run(&state_dir, source, args)).await,
+            false => Box::pin(run::synchronize(&state_dir, source, args)).await,
         }
     };
     tokio::select! {
@@ -150,22 +153,23 @@ pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
 }
 
 /// Refuses to answer a daemon whose server or remote directory is not the one that the user names.
-fn check_is_meant(
-    home: &Home,
-    daemon: &Home,
+fn check_same_remote(
+    state_dir: &StateDir,
+    daemon: &StateDir,
     source: &Source,
     args: &Sync,
     named: Named,
 ) -> Result<()> {
     let refuse = |what: String| {
         let text = format!("the running sync uses {what}; it was not answered");
-        Err(Failure::new(crate::text::shown(&home.dir), text))
+        Err(Failure::new(crate::text::shown(&state_dir.dir), text))
     };
-    let other = home.others().into_iter().find(|(other, _)| other.folder == daemon.folder);
+    let other = state_dir.others().into_iter().find(|(other, _)| other.path == daemon.path);
     if let Some((_, server)) = other.filter(|_| named != Named::Nothing) {
         return refuse(format!("--server {server}"));
     }
-    let recorded = place::Root::open(&home.dir).ok().and_then(|root| workdir::remote(&root));
+    let recorded =
+        local_fs::Root::open(&state_dir.dir).ok().and_then(|root| workdir::remote(&root));
     let wanted =
         args.remote.as_ref().map(|path| TreePath::new(&source.here, path.as_encoded_bytes()));
     match recorded.zip(wanted) {
@@ -177,10 +181,10 @@ fn check_is_meant(
 }
 
 /// Works on a temporary copy of the journal, so it needs no lock.
-async fn dry_run(home: &Home, source: &Source, args: &Sync) -> Result<()> {
+async fn dry_run(state_dir: &StateDir, source: &Source, args: &Sync) -> Result<()> {
     let copy = tempfile::tempdir();
     let copy = copy.map_err(|error| Failure::of_local(&std::env::temp_dir(), &error))?;
-    Journal::copy(&home.folder, copy.path())?;
-    let sides = Start::new(home, copy.path(), source, args)?.sides(args.confirm).await?;
+    Journal::copy(&state_dir.path, copy.path())?;
+    let sides = Start::new(state_dir, copy.path(), source, args)?.sides(args.confirm).await?;
     preview::run(&Arc::new(sides), args.confirm).await
 }

@@ -1,14 +1,14 @@
 //! `dfs sync --dry-run`: prints the first step for each path, and changes nothing.
 
-use super::eyes;
+use super::error::{Refusal, StepError};
 use super::reconcile::{RemoteTree, remote_tree};
 use super::sides::Sides;
-use super::trouble::{Trouble, Why};
+use super::watcher;
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::output::Output;
 use crate::text;
 use dfs_core::BootTime;
-use dfs_core::sync::{Bulk, Follow, Step, Thing, above};
+use dfs_core::sync::{DeletionBurst, EntryContent, Follow, Step, above};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -22,16 +22,16 @@ enum Plan {
 
 /// Prints what a run would do. `sides` has a copy of the journal.
 pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
-    let mut complaints = ErrorReporter::new();
+    let mut errors = ErrorReporter::new();
     if let Some(failure) = &sides.ignore.error {
         return Err(failure.clone());
     }
     let mut plans = Vec::new();
-    for path in paths(sides, &mut complaints).await? {
+    for path in paths(sides, &mut errors).await? {
         match plan(sides, &path).await {
             Ok(plan) => plans.push((path, plan)),
-            Err(Trouble::Refused(why)) => complaints.add(why.about(&path))?,
-            Err(trouble) => return Err(trouble.into_failure(text::safe(&path))),
+            Err(StepError::Refused(why)) => errors.add(why.to_failure(&path))?,
+            Err(error) => return Err(error.into_failure(text::safe(&path))),
         }
     }
     let mut renamed = BTreeSet::new();
@@ -50,7 +50,8 @@ pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
             output.line(&format!("{}: would be {action}", text::safe(path)))?;
         }
         let journal = sides.journal();
-        let is_file = journal.get(path).is_some_and(|r| r.stored.state.thing != Thing::Directory);
+        let is_file =
+            journal.get(path).is_some_and(|r| r.stored.state.thing != EntryContent::Directory);
         if let Plan::Step(step @ (Step::DeleteHere | Step::DeleteThere)) = plan {
             deleted[usize::from(*step == Step::DeleteHere)] += usize::from(is_file);
         }
@@ -58,44 +59,45 @@ pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
     let files = sides.journal().files();
     let stops = |more: usize| {
         more > 0
-            && (more == files || !Bulk::default().allows(BootTime::default(), more, files - more))
+            && (more == files
+                || !DeletionBurst::default().allows(BootTime::default(), more, files - more))
     };
     if !confirmed && deleted.into_iter().any(stops) {
         output.line("these deletions would wait for --confirm")?;
     }
     output.flush()?;
-    complaints.end()
+    errors.end()
 }
 
 /// The paths of both sides that are not ignored.
-async fn paths(sides: &Sides, complaints: &mut ErrorReporter) -> Result<BTreeSet<Vec<u8>>> {
+async fn paths(sides: &Sides, errors: &mut ErrorReporter) -> Result<BTreeSet<Vec<u8>>> {
     let there = match sides.remote_ino {
         0 => Ok(RemoteTree::new()),
         _ => remote_tree(&sides.client, &sides.remote).await,
     };
     let there = there.map_err(|error| Failure::of_server(&sides.remote, &error))?.into_iter();
-    let there =
-        there.filter(|(path, one)| !sides.ignore.has(path, one.state.thing == Thing::Directory));
-    let here = eyes::scan(&sides.root, b"", &sides.ignore, None);
-    for (path, error) in here.closed {
-        complaints.add(Why::System(error).about(&path))?;
+    let there = there
+        .filter(|(path, one)| !sides.ignore.has(path, one.state.thing == EntryContent::Directory));
+    let here = watcher::scan(&sides.root, b"", &sides.ignore, None);
+    for (path, error) in here.unreadable {
+        errors.add(Refusal::System(error).to_failure(&path))?;
     }
     Ok(here.found.into_iter().map(|(path, _)| path).chain(there.map(|(path, _)| path)).collect())
 }
 
-async fn plan(sides: &Arc<Sides>, path: &[u8]) -> Result<Plan, Trouble> {
+async fn plan(sides: &Arc<Sides>, path: &[u8]) -> Result<Plan, StepError> {
     for _ in 0..ATTEMPTS {
         match Box::pin(sides.examine(path)).await {
             Ok(found) => {
                 let rename = found.origin.map(|(from, follow)| Plan::Rename(from, follow));
                 return Ok(rename.unwrap_or(Plan::Step(found.step)));
             }
-            Err(Trouble::Wait(pause)) => tokio::time::sleep(pause).await,
-            Err(Trouble::Changed) => {}
-            Err(trouble) => return Err(trouble),
+            Err(StepError::Wait(pause)) => tokio::time::sleep(pause).await,
+            Err(StepError::Changed) => {}
+            Err(error) => return Err(error),
         }
     }
-    Err(Trouble::Refused(Why::Rule("it keeps changing")))
+    Err(StepError::Refused(Refusal::Rule("it keeps changing")))
 }
 
 fn action(plan: &Plan) -> Option<String> {

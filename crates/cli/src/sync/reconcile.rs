@@ -4,20 +4,20 @@
 //! that a rollback, a mount or an ignore rule has made doubtful. They change only the journal, so
 //! a dry run can apply them to a copy.
 
+use super::error::StepError;
 use super::ignore::Ignore;
 use super::journal::{Journal, Record};
+use super::local_fs::{Root, Stamp, creation_time};
 use super::log::Log;
-use super::place::{Root, Stamp, birth};
 use super::server_state::{Relation, ServerState};
 use super::sides::stored;
 use super::submounts::Submounts;
-use super::trouble::Trouble;
 use super::workdir::{self, GENERATION, MARK};
 use crate::client::{Client, Entry};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use crate::text;
-use dfs_core::sync::{Comparison, Continuity, Stored, Thing, Watermark, distrusted};
+use dfs_core::sync::{Comparison, Continuity, EntryContent, RemoteState, Watermark, distrusted};
 use std::collections::HashMap;
 use std::fs::Metadata;
 
@@ -37,7 +37,7 @@ const START_OVER: &str = "with --confirm it starts over as on the first run, and
 const MERGED: &str = "missing files are copied again, and files that differ become conflict copies";
 
 /// All entries below the remote directory, by path.
-pub type RemoteTree = HashMap<Vec<u8>, Stored>;
+pub type RemoteTree = HashMap<Vec<u8>, RemoteState>;
 
 /// The journal under examination.
 pub struct Reconciler<'a> {
@@ -54,10 +54,10 @@ pub struct Reconciler<'a> {
 impl Reconciler<'_> {
     /// Checks the local directory. Fails if it is another one.
     pub fn local(&mut self, mounts: &Submounts) -> Result<()> {
-        let (noted, found) = (self.journal.about(MARK)?, workdir::mark(self.root));
+        let (noted, found) = (self.journal.value(MARK)?, workdir::mark(self.root));
         if noted.is_some() && noted == found {
             self.compare_generations()?;
-        } else if found.is_none() && self.journal.about(ROOT)? == Some(self.root.identity()) {
+        } else if found.is_none() && self.journal.value(ROOT)? == Some(self.root.identity()) {
             self.after_lost_work_directory()?;
         } else if noted.is_none() || self.confirmed {
             self.journal.forget()?;
@@ -66,17 +66,17 @@ impl Reconciler<'_> {
             return Err(failure.hint(format!("is its disk mounted? {START_OVER}")));
         }
         // An earlier release recorded no mount points.
-        let before = self.journal.about(MOUNTS)?.unwrap_or_else(|| mounts.encode());
+        let before = self.journal.value(MOUNTS)?.unwrap_or_else(|| mounts.encode());
         for point in mounts.changed_since(&before) {
             let below = self.journal.below(&point).map(|(path, _)| path.clone());
             let hidden: Vec<_> = below.chain([point.clone()]).collect();
             self.journal.forget_paths(&hidden)?;
         }
-        self.journal.set_about(MOUNTS, &mounts.encode())
+        self.journal.set_value(MOUNTS, &mounts.encode())
     }
 
     fn compare_generations(&mut self) -> Result<()> {
-        let Some(noted) = self.journal.about(GENERATION)? else { return Ok(()) };
+        let Some(noted) = self.journal.value(GENERATION)? else { return Ok(()) };
         let noted: u64 = String::from_utf8_lossy(&noted).parse().unwrap_or_default();
         match workdir::generation(self.root).and_then(|found| found.checked_sub(noted)) {
             // The directory is written first, and a crash can come in between.
@@ -100,13 +100,13 @@ impl Reconciler<'_> {
     /// a restore that left the work directory in place.
     fn has_recreated_files(&self) -> bool {
         let files = self.journal.below(b"").filter(|(_, record)| {
-            record.stored.state.thing != Thing::Directory && record.stamp.ctime.seconds != 0
+            record.stored.state.thing != EntryContent::Directory && record.stamp.ctime.seconds != 0
         });
         let (mut original, mut recreated) = (0, 0);
         for (path, record) in files.step_by(self.journal.files() / SAMPLE + 1) {
             let Ok(Some(meta)) = self.root.meta(path) else { continue };
             let (now, then) = (Stamp::of(&meta), record.stamp);
-            if birth(&meta).map_or(now.ino == then.ino, |birth| birth <= then.ctime) {
+            if creation_time(&meta).map_or(now.ino == then.ino, |birth| birth <= then.ctime) {
                 original += 1;
             } else if (now.size, now.mtime) == (then.size, then.mtime) {
                 recreated += 1;
@@ -124,7 +124,7 @@ impl Reconciler<'_> {
         };
         let is_original = self.journal.below(b"").any(is_witness);
         self.retain_local(|record, meta| {
-            let is_same_file = birth(meta).is_some_and(|birth| birth <= record.stamp.ctime);
+            let is_same_file = creation_time(meta).is_some_and(|birth| birth <= record.stamp.ctime);
             let is_newer = meta.is_file() && Stamp::of(meta).mtime > record.stamp.mtime;
             is_unchanged(record, meta) || (is_newer && (is_original || is_same_file))
         })
@@ -151,11 +151,11 @@ impl Reconciler<'_> {
         client: &Client,
         remote: &TreePath,
         found: Option<&Entry>,
-    ) -> Result<ServerState, Trouble> {
-        let recorded = ServerState::decode(&self.journal.about(SERVER)?.unwrap_or_default());
+    ) -> Result<ServerState, StepError> {
+        let recorded = ServerState::decode(&self.journal.value(SERVER)?.unwrap_or_default());
         let (mut state, relation) = recorded.observe(client, false).await?;
         let has_ids = recorded.id.is_some() && state.id.is_some();
-        let (name, born) = (self.journal.about(REMOTE)?, self.journal.about(REMOTE_BIRTH)?);
+        let (name, born) = (self.journal.value(REMOTE)?, self.journal.value(REMOTE_BIRTH)?);
         let is_same = found.map(|found| remote_identity(remote, found)).is_some_and(|found| {
             name == Some(found.0) && (has_ids || born.is_none_or(|born| born == found.1))
         });
@@ -191,7 +191,7 @@ impl Reconciler<'_> {
         continuity: Continuity,
         tree: &RemoteTree,
     ) -> Result<Watermark> {
-        let by_ino: HashMap<u64, &Stored> = tree.values().map(|one| (one.ino, one)).collect();
+        let by_ino: HashMap<u64, &RemoteState> = tree.values().map(|one| (one.ino, one)).collect();
         let (paths, all): (Vec<_>, Vec<_>) = (self.journal.below(b""))
             .map(|(path, Record { stored: agreed, .. })| {
                 let by_ino = by_ino.get(&agreed.ino).copied();
@@ -243,7 +243,7 @@ impl Reconciler<'_> {
         client: &Client,
         remote: &TreePath,
         ignore: &Ignore,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), StepError> {
         self.park_ignored(ignore)?;
         let mut lifted = self.journal.parked()?;
         lifted.retain(|(path, record)| ignore.error.is_none() && !is_ignored(ignore, path, record));
@@ -266,16 +266,16 @@ impl Reconciler<'_> {
 pub fn recorded_remote(journal: &Journal) -> Result<Option<TreePath>> {
     let path =
         |name: Vec<u8>| name.split(|byte| *byte == 0).next().map(|path| TreePath::new(b"", path));
-    Ok(journal.about(REMOTE)?.and_then(path))
+    Ok(journal.value(REMOTE)?.and_then(path))
 }
 
 fn is_ignored(ignore: &Ignore, path: &[u8], record: &Record) -> bool {
-    ignore.has(path, record.stored.state.thing == Thing::Directory)
+    ignore.has(path, record.stored.state.thing == EntryContent::Directory)
 }
 
 /// Whether both sides have the recorded file or a later version of it.
-fn is_not_older(record: &Record, here: &Metadata, there: &Stored) -> bool {
-    let is_file = |stored: &Stored| matches!(stored.state.thing, Thing::File { .. });
+fn is_not_older(record: &Record, here: &Metadata, there: &RemoteState) -> bool {
+    let is_file = |stored: &RemoteState| matches!(stored.state.thing, EntryContent::File { .. });
     is_file(&record.stored)
         && is_file(there)
         && there.version >= record.stored.version
@@ -284,7 +284,7 @@ fn is_not_older(record: &Record, here: &Metadata, there: &Stored) -> bool {
 
 fn is_unchanged(record: &Record, meta: &Metadata) -> bool {
     match record.stored.state.thing {
-        Thing::Directory => meta.is_dir(),
+        EntryContent::Directory => meta.is_dir(),
         _ => record.stamp == Stamp::of(meta),
     }
 }

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of problems, and of conflict copies, that are listed. The rest are only counted.
-const LISTED: usize = 100;
+const LISTED_MAX: usize = 100;
 
 /// The status of a sync.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct Report {
     /// The reason why deletions are waiting for confirmation.
     pub stopped: Option<String>,
     /// The server does not answer.
-    pub away: bool,
+    pub is_unreachable: bool,
     /// The paths that cannot be synced, with the reasons.
     pub problems: Vec<String>,
 }
@@ -28,7 +28,7 @@ impl Report {
     pub fn line(&self) -> String {
         let mut parts = Vec::new();
         parts.extend(self.stopped.as_ref().map(|why| format!("stopped: {why}")));
-        parts.extend(self.away.then(|| "the server does not answer".to_owned()));
+        parts.extend(self.is_unreachable.then(|| "the server does not answer".to_owned()));
         parts.extend((self.waiting > 0).then(|| format!("{} waiting", self.waiting)));
         if parts.is_empty() && self.problems.is_empty() {
             parts.push("in step".to_owned());
@@ -42,8 +42,8 @@ impl Report {
 
     /// Replaces the status file atomically.
     pub fn write(&self, folder: &Path) -> Result<()> {
-        let problems: Vec<_> = self.problems.iter().take(LISTED).collect();
-        let copies: Vec<_> = self.copies.iter().take(LISTED).collect();
+        let problems: Vec<_> = self.problems.iter().take(LISTED_MAX).collect();
+        let copies: Vec<_> = self.copies.iter().take(LISTED_MAX).collect();
         let failed = self.stopped.is_some() || !self.problems.is_empty();
         let line = self.line();
         let text =
@@ -51,7 +51,7 @@ impl Report {
         let text = text.to_string();
         let (new, file) = (folder.join("status.new"), folder.join("status"));
         let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &file));
-        written.map_err(|error| Failure::of_local(&file, &error).final_for_all())
+        written.map_err(|error| Failure::of_local(&file, &error).fatal())
     }
 
     /// The line that a daemon wrote last, one for each problem and conflict copy, and whether
@@ -69,14 +69,14 @@ impl Report {
 
 /// The file counts when confirmation of local and of remote deletions was requested; 0 if it was
 /// not.
-pub fn asked(folder: &Path) -> [usize; 2] {
+pub fn requested_counts(folder: &Path) -> [usize; 2] {
     let text = std::fs::read_to_string(folder.join("asked")).unwrap_or_default();
     let mut numbers = text.split_whitespace().map(|number| number.parse().unwrap_or_default());
     [numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default()]
 }
 
-/// Stores the counts that [`asked`] returns.
-pub fn ask(folder: &Path, [here, there]: [usize; 2]) -> io::Result<()> {
+/// Stores the counts that [`requested_counts`] returns.
+pub fn save_requested_counts(folder: &Path, [here, there]: [usize; 2]) -> io::Result<()> {
     std::fs::write(folder.join("asked"), format!("{here} {there}\n"))
 }
 

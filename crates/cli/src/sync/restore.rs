@@ -1,7 +1,7 @@
 //! `dfs sync --kept` and `--restore`. Both work without the server and while a sync runs.
 
 use super::access::OWNER_WRITE;
-use super::place::{FOLDER, Root, Spot, rename_new, with_suffix};
+use super::local_fs::{Location, Root, WORK_DIR, rename_new, with_suffix};
 use super::retention::{KeptFile, Retention};
 use super::workdir::{self, TEMPORARY};
 use crate::failure::{ErrorReporter, Failure, Result};
@@ -21,9 +21,9 @@ use std::sync::Arc;
 
 fn open(dir: &Path) -> Result<(Arc<Root>, Retention)> {
     let root = Arc::new(Root::open(dir).map_err(|error| Failure::of_local(dir, &error))?);
-    if !root.own("").is_dir() {
+    if !root.work_path("").is_dir() {
         let failure = Failure::new(text::shown(dir), "is not a synced directory");
-        return Err(match root.path.ancestors().find(|top| top.join(FOLDER).is_dir()) {
+        return Err(match root.path.ancestors().find(|top| top.join(WORK_DIR).is_dir()) {
             Some(top) => failure.hint(format!("name the top directory, {}", text::shown(top))),
             None => failure,
         });
@@ -67,21 +67,21 @@ pub fn restore(dir: &Path, wanted: &OsStr) -> Result<()> {
         return Err(Failure::usage("--restore needs a path or an ID"));
     }
     let (root, area) = open(dir)?;
-    let chosen = choose(&root, &area, wanted);
-    if chosen.is_empty() {
+    let selection = choose(&root, &area, wanted);
+    if selection.is_empty() {
         let failure = Failure::new(text::safe(wanted.as_bytes()), "no kept file matches");
         return Err(failure.hint("`dfs sync DIR --kept` lists the files"));
     }
-    let (mut output, mut complaints) = (Output::new(), ErrorReporter::new());
-    for id in chosen {
+    let (mut output, mut errors) = (Output::new(), ErrorReporter::new());
+    for id in selection {
         let path = &area.files[&id].path;
         match copy_back(&root, &area.at(id), path, id) {
             Ok(path) => output.line(&format!("{}: restored", text::safe(&path)))?,
-            Err(error) => complaints.add(Failure::of_system(text::safe(path), &error))?,
+            Err(error) => errors.add(Failure::of_system(text::safe(path), &error))?,
         }
     }
     output.flush()?;
-    complaints.end()
+    errors.end()
 }
 
 /// The file with an ID, the newest version of a path, or that of each missing file of a directory.
@@ -105,36 +105,37 @@ fn choose(root: &Root, area: &Retention, wanted: &OsStr) -> Vec<u64> {
 
 /// Returns the path that the copy got.
 fn copy_back(root: &Root, kept: &Path, path: &[u8], id: u64) -> io::Result<Vec<u8>> {
-    let spot = |path: &[u8]| root.spot(path)?.ok_or(io::Error::from(io::ErrorKind::NotADirectory));
+    let locate =
+        |path: &[u8]| root.locate(path)?.ok_or(io::Error::from(io::ErrorKind::NotADirectory));
     for dir in above(path) {
-        let spot = spot(dir)?;
-        if spot.meta()?.is_none() {
-            create_at(&spot, |at| std::fs::create_dir(at))?;
+        let location = locate(dir)?;
+        if location.meta()?.is_none() {
+            create_at(&location, |at| std::fs::create_dir(at))?;
         }
     }
     let path = match root.meta(path)? {
         Some(_) => with_suffix(path, format!(".restored-{id}").as_bytes()),
         None => path.to_vec(),
     };
-    let (spot, meta) = (spot(&path)?, kept.symlink_metadata()?);
+    let (location, meta) = (locate(&path)?, kept.symlink_metadata()?);
     if meta.is_symlink() {
-        create_at(&spot, |at| std::os::unix::fs::symlink(kept.read_link()?, at))?;
+        create_at(&location, |at| std::os::unix::fs::symlink(kept.read_link()?, at))?;
         return Ok(path);
     }
-    let mut copy = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(root.own(""))?;
+    let mut copy = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(root.work_path(""))?;
     io::copy(&mut File::open(kept)?, copy.as_file_mut())?;
     crate::xattrs::add(copy.path(), &crate::xattrs::read(kept)?)?;
     copy.as_file().set_permissions(meta.permissions())?;
     copy.as_file().set_modified(meta.modified()?)?;
     copy.as_file().sync_all()?;
-    create_at(&spot, |at| rename_new(copy.path(), at))?;
-    spot.sync()?;
+    create_at(&location, |at| rename_new(copy.path(), at))?;
+    location.sync()?;
     Ok(path)
 }
 
 /// Creates an entry. A read-only directory gets its owner's write permission meanwhile.
-fn create_at(spot: &Spot, create: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    let at = spot.at();
+fn create_at(location: &Location, create: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    let at = location.at();
     match (create(&at), at.parent()) {
         (Err(error), Some(dir)) if error.kind() == io::ErrorKind::PermissionDenied => {
             let before = dir.metadata()?.permissions();

@@ -3,7 +3,7 @@
 //! Each file has a number as its name, and its description is in `NUMBER.info`. The area does not
 //! depend on the journal, so it survives the loss of the journal.
 
-use super::place::{Root, Stamp, now, rename_new};
+use super::local_fs::{Root, Stamp, now, rename_new};
 use super::workdir::KEPT;
 use dfs_core::time::Timestamp;
 use std::collections::{BTreeMap, HashSet};
@@ -56,8 +56,8 @@ impl Retention {
     /// Reads the index. A missing area is empty.
     pub fn open(root: Arc<Root>) -> io::Result<Retention> {
         let mut area = Retention { root, files: BTreeMap::new(), disk_bytes: 0, next: 1 };
-        let entries = match area.root.own(KEPT).read_dir() {
-            Err(error) if super::place::is_absent(&error) => return Ok(area),
+        let entries = match area.root.work_path(KEPT).read_dir() {
+            Err(error) if super::local_fs::is_absent(&error) => return Ok(area),
             entries => entries?,
         };
         for entry in entries {
@@ -79,7 +79,7 @@ impl Retention {
 
     /// The location of a kept file.
     pub fn at(&self, id: u64) -> PathBuf {
-        self.root.own(&format!("{KEPT}/{id}"))
+        self.root.work_path(&format!("{KEPT}/{id}"))
     }
 
     fn info(&self, id: u64) -> PathBuf {
@@ -164,7 +164,7 @@ fn open_files() -> HashSet<(u64, u64)> {
     let entries = |dir: PathBuf| dir.read_dir().into_iter().flatten().flatten();
     let descriptors =
         entries("/proc".into()).flat_map(|process| entries(process.path().join("fd")));
-    let area = Path::new(super::place::FOLDER).join(KEPT);
+    let area = Path::new(super::local_fs::WORK_DIR).join(KEPT);
     // Other files are not examined: their file system may hang.
     let is_kept = |link: &PathBuf| {
         link.read_link().is_ok_and(|file| file.parent().is_some_and(|dir| dir.ends_with(&area)))

@@ -1,17 +1,17 @@
 //! The event loop. A process consists of runs: a new one begins whenever the ignore rules, the
 //! mount points, the work directory or the server process have changed.
 
+use super::deletions::DeletionGuard;
 use super::engine::Engine;
-use super::eyes::{LocalWatcher, Seen};
-use super::home::Home;
-use super::judge::DeletionGuard;
+use super::error::{Cause, StepError};
+use super::remote_watch;
 use super::report::Report;
 use super::retention::Limits;
 use super::sides::{QUIET, Sides};
 use super::start::Start;
-use super::table;
-use super::trouble::{Cause, Trouble};
-use crate::client::Told;
+use super::state_dir::StateDir;
+use super::watcher::{LocalEvent, LocalWatcher};
+use crate::client::WatchUpdate;
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::source::Source;
 use crate::sync::Sync;
@@ -23,14 +23,14 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// Shortest interval between reports, and between checkpoints of an idle and of a busy engine.
-const REPORTED: Duration = Duration::from_millis(200);
-const CHECKPOINTED: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between full scans if the kernel has too few watches, and otherwise: inotify does not
 /// report writes through mappings.
-const BLIND: Duration = Duration::from_secs(60);
-const UNTOLD: Duration = Duration::from_secs(3600);
+const RESCAN_INTERVAL_UNWATCHED: Duration = Duration::from_secs(60);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(3600);
 /// `--once` gives up after the server has been unreachable for this long.
-const AWAY_MAX: Duration = Duration::from_secs(30);
+const UNREACHABLE_MAX: Duration = Duration::from_secs(30);
 /// `--once` gives up after this many runs.
 const RUNS_MAX: usize = 20;
 /// The time that transfers get to finish at the end of a run.
@@ -38,24 +38,24 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// The time for an `rm -r` of the work directory to finish.
 const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 
-type Events = mpsc::Receiver<Vec<Seen>>;
+type Events = mpsc::Receiver<Vec<LocalEvent>>;
 
 /// Synchronizes until an error occurs or, with `--once`, until nothing is left to do.
-pub async fn synchronize(home: &Home, source: &Source, args: &Sync) -> Result<()> {
-    let mut start = Start::new(home, &home.folder, source, args)?;
-    let described = home.describe(&source.server);
-    described.map_err(|error| Failure::of_local(&home.folder, &error))?;
-    let result = Box::pin(repeat_runs(&mut start, home, args)).await;
+pub async fn synchronize(state_dir: &StateDir, source: &Source, args: &Sync) -> Result<()> {
+    let mut start = Start::new(state_dir, &state_dir.path, source, args)?;
+    let described = state_dir.describe(&source.server);
+    described.map_err(|error| Failure::of_local(&state_dir.path, &error))?;
+    let result = Box::pin(repeat_runs(&mut start, state_dir, args)).await;
     if let (Err(failure), false) = (&result, args.once) {
         // `--status` shows why the daemon has exited. The first error decides the result.
         let stopped = Some(failure.brief().to_owned());
-        let _ = Report { stopped, ..Report::default() }.write(&home.folder);
+        let _ = Report { stopped, ..Report::default() }.write(&state_dir.path);
     }
     result
 }
 
-async fn repeat_runs(start: &mut Start<'_>, home: &Home, args: &Sync) -> Result<()> {
-    let (eyes, mut seen) = LocalWatcher::open(home.host.clone())?;
+async fn repeat_runs(start: &mut Start<'_>, state_dir: &StateDir, args: &Sync) -> Result<()> {
+    let (watcher, mut seen) = LocalWatcher::open(state_dir.host.clone())?;
     for number in 0..if args.once { RUNS_MAX } else { usize::MAX } {
         let had_work_directory = start.has_work_directory();
         let sides = match Box::pin(start.sides(args.confirm && number == 0)).await {
@@ -67,55 +67,55 @@ async fn repeat_runs(start: &mut Start<'_>, home: &Home, args: &Sync) -> Result<
             }
             Err(failure) => return Err(failure),
         };
-        let told = table::listen(sides.client.clone(), sides.remote.clone());
-        let mut judge = DeletionGuard::new(home.folder.clone(), args.once);
-        judge.rejects = args.reject && (args.once || number == 0);
+        let updates = remote_watch::listen(sides.client.clone(), sides.remote.clone());
+        let mut deletions = DeletionGuard::new(state_dir.path.clone(), args.once);
+        deletions.rejects = args.reject && (args.once || number == 0);
         let confirmed = args.confirm && (args.once || number == 0);
         let mut run = Run {
-            home,
+            state_dir,
             limits: Limits { days: args.keep_days, bytes: args.keep_size },
-            engine: Engine::new(sides, eyes.clone(), judge, confirmed),
-            told,
+            engine: Engine::new(sides, watcher.clone(), deletions, confirmed),
+            updates,
             checkpoint: JoinSet::new(),
             checkpointed: Instant::now(),
             reported: (Report::default(), Instant::now()),
             scanned: Instant::now(),
-            late: false,
+            is_report_due: false,
         };
         run.report(true)?;
-        match Box::pin(run.run(&eyes, &mut seen)).await {
+        match Box::pin(run.run(&watcher, &mut seen)).await {
             Ok(()) => return run.report(true).and_then(|()| run.end()),
-            Err(Trouble::Restart(cause)) => run.wind_down(cause, &mut seen).await?,
-            Err(trouble) => {
+            Err(StepError::Restart(cause)) => run.wind_down(cause, &mut seen).await?,
+            Err(error) => {
                 run.report(true)?;
                 // The fatal error decides the result.
                 let _ = args.once.then(|| run.end());
-                return Err(trouble.into_failure(&run.engine.sides.remote));
+                return Err(error.into_failure(&run.engine.sides.remote));
             }
         }
     }
     let text = "the ignore rules, the mounts, the work directory or the server keep changing";
-    Err(Failure::new(crate::text::shown(&home.dir), text))
+    Err(Failure::new(crate::text::shown(&state_dir.dir), text))
 }
 
 struct Run<'a> {
-    home: &'a Home,
+    state_dir: &'a StateDir,
     limits: Limits,
     engine: Engine,
-    told: mpsc::Receiver<dfs_core::Result<Told>>,
+    updates: mpsc::Receiver<dfs_core::Result<WatchUpdate>>,
     /// The checkpoint in flight, and when the last one began.
-    checkpoint: JoinSet<Result<(), Trouble>>,
+    checkpoint: JoinSet<Result<(), StepError>>,
     checkpointed: Instant,
     reported: (Report, Instant),
     /// When the last full scan began.
     scanned: Instant,
     /// A report is pending because it would have followed the last one too soon.
-    late: bool,
+    is_report_due: bool,
 }
 
 impl Run<'_> {
-    async fn run(&mut self, eyes: &LocalWatcher, seen: &mut Events) -> Result<(), Trouble> {
-        let (once, sides) = (self.engine.judge.once, self.engine.sides.clone());
+    async fn run(&mut self, watcher: &LocalWatcher, seen: &mut Events) -> Result<(), StepError> {
+        let (once, sides) = (self.engine.deletions.once, self.engine.sides.clone());
         loop {
             self.engine.begin()?;
             if once && self.engine.is_done() && self.checkpoint.is_empty() {
@@ -127,27 +127,29 @@ impl Run<'_> {
             }
             self.begin_checkpoint();
             self.report(false)?;
-            if once && self.engine.away().is_some_and(|away| away > AWAY_MAX) {
-                return Err(Trouble::Away);
+            if once && self.engine.unreachable_for().is_some_and(|away| away > UNREACHABLE_MAX) {
+                return Err(StepError::Unreachable);
             }
-            if self.scanned.elapsed() > if eyes.is_blind() { BLIND } else { UNTOLD } {
+            if self.scanned.elapsed()
+                > if watcher.is_incomplete() { RESCAN_INTERVAL_UNWATCHED } else { RESCAN_INTERVAL }
+            {
                 self.scanned = Instant::now();
-                self.engine.seen(Seen::Missed)?;
+                self.engine.handle_local_event(LocalEvent::Overflow)?;
                 // Kept files also expire while nothing changes.
                 sides.journal().needs_checkpoint = true;
             }
-            let is_soon = once || self.late || sides.journal().needs_checkpoint;
-            let tick = if is_soon { REPORTED } else { BLIND };
+            let is_soon = once || self.is_report_due || sides.journal().needs_checkpoint;
+            let tick = if is_soon { REPORT_INTERVAL } else { RESCAN_INTERVAL_UNWATCHED };
             tokio::select! {
                 done = self.engine.next() => done?,
-                Some(told) = self.told.recv() => self.engine.told(told)?,
+                Some(update) = self.updates.recv() => self.engine.handle_remote_update(update)?,
                 Some(all) = seen.recv() => {
-                    all.into_iter().try_for_each(|seen| self.engine.seen(seen))?;
+                    all.into_iter().try_for_each(|seen| self.engine.handle_local_event(seen))?;
                 }
                 Some(done) = self.checkpoint.join_next() => match joined(done) {
-                    Err(trouble @ (Trouble::Restart(_) | Trouble::Fatal(_))) => return Err(trouble),
+                    Err(error @ (StepError::Restart(_) | StepError::Fatal(_))) => return Err(error),
                     // The next change or reconnection causes another attempt.
-                    _ => self.late = true,
+                    _ => self.is_report_due = true,
                 },
                 () = tokio::time::sleep(tick) => sides.guard_local()?,
             }
@@ -156,7 +158,7 @@ impl Run<'_> {
 
     fn begin_checkpoint(&mut self) {
         let (sides, limits) = (self.engine.sides.clone(), self.limits);
-        let interval = if self.engine.is_done() { REPORTED } else { CHECKPOINTED };
+        let interval = if self.engine.is_done() { REPORT_INTERVAL } else { CHECKPOINT_INTERVAL };
         let is_due = self.checkpoint.is_empty() && self.checkpointed.elapsed() >= interval;
         if is_due && std::mem::take(&mut sides.journal().needs_checkpoint) {
             self.checkpointed = Instant::now();
@@ -166,7 +168,7 @@ impl Run<'_> {
 
     /// Ends the run, and waits until the program that caused the restart has finished writing.
     async fn wind_down(&mut self, cause: Cause, seen: &mut Events) -> Result<()> {
-        Report { waiting: 1, ..Report::default() }.write(&self.home.folder)?;
+        Report { waiting: 1, ..Report::default() }.write(&self.state_dir.path)?;
         self.checkpoint.shutdown().await;
         self.engine.stop(DRAIN_MAX).await;
         let (quiet, longest) = match cause {
@@ -182,19 +184,19 @@ impl Run<'_> {
     }
 
     fn report(&mut self, now: bool) -> Result<()> {
-        self.late = !now && self.reported.1.elapsed() < REPORTED;
-        if self.late {
+        self.is_report_due = !now && self.reported.1.elapsed() < REPORT_INTERVAL;
+        if self.is_report_due {
             return Ok(());
         }
         let mut report = self.engine.report();
         // "In step" includes that a rollback of either side would be detected.
         let is_pending =
             self.engine.sides.journal().needs_checkpoint || !self.checkpoint.is_empty();
-        if is_pending && !self.engine.judge.once {
+        if is_pending && !self.engine.deletions.once {
             report.waiting = report.waiting.max(1);
         }
         if now || report != self.reported.0 {
-            report.write(&self.home.folder)?;
+            report.write(&self.state_dir.path)?;
         }
         if report != self.reported.0 {
             self.reported = (report, Instant::now());
@@ -204,22 +206,22 @@ impl Run<'_> {
 
     /// Names everything that `--once` could not synchronize.
     fn end(&self) -> Result<()> {
-        let mut complaints = ErrorReporter::new();
+        let mut errors = ErrorReporter::new();
         for problem in self.engine.problems().chain(self.engine.blocked()) {
             // An error that would end other commands, such as a full disk, is one of many here.
-            if let Err(failure) = complaints.add(problem) {
-                complaints.add(Failure::line(failure.brief()))?;
+            if let Err(failure) = errors.add(problem) {
+                errors.add(Failure::line(failure.brief()))?;
             }
         }
-        if let Some(why) = &self.engine.judge.stopped {
-            complaints.add(Failure::new(crate::text::shown(&self.home.dir), why))?;
+        if let Some(why) = &self.engine.deletions.stopped {
+            errors.add(Failure::new(crate::text::shown(&self.state_dir.dir), why))?;
         }
-        complaints.end()
+        errors.end()
     }
 }
 
 /// The work that follows changes of the journal.
-async fn maintain(sides: &Sides, limits: Limits) -> Result<(), Trouble> {
+async fn maintain(sides: &Sides, limits: Limits) -> Result<(), StepError> {
     sides.expire(limits);
     sides.checkpoint().await?;
     // Modes that could not be restored because the server was unreachable.

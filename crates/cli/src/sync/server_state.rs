@@ -1,6 +1,6 @@
 //! The identity and history position of the server, as the journal records them.
 
-use super::place::now;
+use super::local_fs::now;
 use crate::client::Client;
 use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
 use dfs_core::sync::{Continuity, Watermark};

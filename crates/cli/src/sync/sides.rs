@@ -1,20 +1,20 @@
 //! The local and the remote side of a sync, and reading a path on either.
 
 use super::content;
+use super::error::{Refusal, StepError};
 use super::host::Host;
 use super::ignore::Ignore;
 use super::journal::{CONFLICT, Journal, Record};
+use super::local_fs::{Location, Root, Stamp, kind, now, with_suffix};
 use super::log::Log;
-use super::place::{Root, Spot, Stamp, kind, now, with_suffix};
 use super::retention::Retention;
 use super::server_state::ServerState;
 use super::submounts::Submounts;
-use super::trouble::{Trouble, Why};
 use crate::client::{Client, Entry};
 use crate::path::TreePath;
 use crate::xattrs;
 use dfs_core::attr::Kind;
-use dfs_core::sync::{Kept, State, Stored, Thing};
+use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -73,7 +73,7 @@ pub struct Baseline {
 #[derive(Debug)]
 pub struct Local {
     /// Its location.
-    pub spot: Spot,
+    pub location: Location,
     /// Its type, data and attributes.
     pub state: State,
     /// Its stamp when it was read.
@@ -129,7 +129,7 @@ impl Sides {
     }
 
     /// The server path for a relative path.
-    pub fn place(&self, path: &[u8]) -> TreePath {
+    pub fn remote_path(&self, path: &[u8]) -> TreePath {
         self.remote.below(path)
     }
 
@@ -145,8 +145,8 @@ impl Sides {
     }
 
     /// Reads the server's entry.
-    pub async fn there(&self, path: &[u8]) -> Result<Option<Stored>, Trouble> {
-        let place = self.place(path);
+    pub async fn read_remote(&self, path: &[u8]) -> Result<Option<RemoteState>, StepError> {
+        let place = self.remote_path(path);
         let Some(entry) = self.client.look(&place).await? else { return Ok(None) };
         let mut there = stored(&entry)?;
         if entry.attr.has_xattrs && entry.attr.kind == Kind::File {
@@ -158,25 +158,27 @@ impl Sides {
 
     /// Reads the local entry. Computes a checksum only if `there` or the journal has a file of the
     /// same size to compare it with.
-    pub async fn here(
+    pub async fn read_local(
         self: &std::sync::Arc<Self>,
         path: &[u8],
-        there: Option<&Stored>,
-    ) -> Result<Option<Local>, Trouble> {
-        let Some(spot) = self.root.spot(path)? else { return Ok(None) };
-        let Some(meta) = spot.meta()? else { return Ok(None) };
+        there: Option<&RemoteState>,
+    ) -> Result<Option<Local>, StepError> {
+        let Some(location) = self.root.locate(path)? else { return Ok(None) };
+        let Some(meta) = location.meta()? else { return Ok(None) };
         let stamp = Stamp::of(&meta);
-        let special = Trouble::Refused(Why::Rule("skipped: it is a special file"));
+        let special = StepError::Refused(Refusal::Rule("skipped: it is a special file"));
         let kind = kind(&meta).ok_or(special)?;
         let xattrs = match kind {
-            Kind::File => xattrs::checksum(&xattrs::read(&spot.at())?),
+            Kind::File => xattrs::checksum(&xattrs::read(&location.at())?),
             _ => 0,
         };
-        let kept = Kept::of(kind, meta.mode(), stamp.mtime, xattrs);
+        let kept = SyncedAttrs::of(kind, meta.mode(), stamp.mtime, xattrs);
         let known = self.journal().get(path).cloned();
         let thing = match kind {
-            Kind::Directory => Thing::Directory,
-            Kind::Symlink => Thing::Link(spot.at().read_link()?.as_os_str().as_bytes().to_vec()),
+            Kind::Directory => EntryContent::Directory,
+            Kind::Symlink => {
+                EntryContent::Link(location.at().read_link()?.as_os_str().as_bytes().to_vec())
+            }
             _ => match &known {
                 Some(Record { stored, stamp: before }) if *before == stamp => {
                     stored.state.thing.clone()
@@ -184,61 +186,68 @@ impl Sides {
                 _ => {
                     is_quiet(&stamp)?;
                     let others = [there, known.as_ref().map(|known| &known.stored)];
-                    let has_size = |other: &&Stored| matches!(other.state.thing, Thing::File { size, .. } if size == stamp.size);
+                    let has_size = |other: &&RemoteState| matches!(other.state.thing, EntryContent::File { size, .. } if size == stamp.size);
                     let needed = others.iter().flatten().any(has_size);
                     return self
-                        .counted(spot, State { thing: sized(&stamp), kept }, stamp, needed)
+                        .with_checksum(
+                            location,
+                            State { thing: sized(&stamp), kept },
+                            stamp,
+                            needed,
+                        )
                         .await;
                 }
             },
         };
-        Ok(Some(Local { spot, state: State { thing, kept }, stamp }))
+        Ok(Some(Local { location, state: State { thing, kept }, stamp }))
     }
 
-    async fn counted(
+    async fn with_checksum(
         &self,
-        spot: Spot,
+        location: Location,
         mut state: State,
         stamp: Stamp,
         needed: bool,
-    ) -> Result<Option<Local>, Trouble> {
+    ) -> Result<Option<Local>, StepError> {
         if !needed {
-            return Ok(Some(Local { spot, state, stamp }));
+            return Ok(Some(Local { location, state, stamp }));
         }
         let counting = self.host.blocking(async move {
-            let sum = content::read(&spot, &stamp, None).await;
-            (spot, sum)
+            let sum = content::read(&location, &stamp, None).await;
+            (location, sum)
         });
-        let (spot, sum) = counting.await;
-        state.thing = Thing::File { size: stamp.size, checksum: Some(sum?) };
-        Ok(Some(Local { spot, state, stamp }))
+        let (location, sum) = counting.await;
+        state.thing = EntryContent::File { size: stamp.size, checksum: Some(sum?) };
+        Ok(Some(Local { location, state, stamp }))
     }
 }
 
 /// Fails with `Wait` if the file changed within `QUIET`.
-fn is_quiet(stamp: &Stamp) -> Result<(), Trouble> {
+fn is_quiet(stamp: &Stamp) -> Result<(), StepError> {
     let age = now().as_nanos() - stamp.ctime.as_nanos();
     // A time in the future comes from a wrong clock.
     match age >= 0 && age < QUIET.as_nanos() as i128 {
-        true => Err(Trouble::Wait(QUIET)),
+        true => Err(StepError::Wait(QUIET)),
         false => Ok(()),
     }
 }
 
-fn sized(stamp: &Stamp) -> Thing {
-    Thing::File { size: stamp.size, checksum: None }
+fn sized(stamp: &Stamp) -> EntryContent {
+    EntryContent::File { size: stamp.size, checksum: None }
 }
 
 /// Converts a server entry, without its extended attributes.
-pub fn stored(entry: &Entry) -> Result<Stored, Trouble> {
+pub fn stored(entry: &Entry) -> Result<RemoteState, StepError> {
     let attr = &entry.attr;
     let thing = match attr.kind {
-        Kind::File => Thing::File { size: attr.size, checksum: None },
-        Kind::Directory => Thing::Directory,
-        Kind::Symlink => Thing::Link(attr.link_target.clone()),
-        _ => return Err(Trouble::Refused(Why::Rule("skipped: a special file on the server"))),
+        Kind::File => EntryContent::File { size: attr.size, checksum: None },
+        Kind::Directory => EntryContent::Directory,
+        Kind::Symlink => EntryContent::Link(attr.link_target.clone()),
+        _ => {
+            return Err(StepError::Refused(Refusal::Rule("skipped: a special file on the server")));
+        }
     };
-    let kept = Kept::of(attr.kind, attr.mode, attr.mtime, 0);
+    let kept = SyncedAttrs::of(attr.kind, attr.mode, attr.mtime, 0);
     let version = if attr.kind == Kind::File { attr.content_ver } else { 0 };
-    Ok(Stored { state: State { thing, kept }, version, ino: attr.ino.0 })
+    Ok(RemoteState { state: State { thing, kept }, version, ino: attr.ino.0 })
 }

@@ -1,20 +1,20 @@
 //! The preparation of each run: locks, the work directory, the connection and the journal.
 
+use super::error::StepError;
 use super::guard::rule_version;
-use super::home::{Home, LOCK};
 use super::host::Host;
 use super::ignore::{self, Ignore};
 use super::journal::Journal;
+use super::local_fs::{Root, WORK_DIR};
 use super::log::Log;
-use super::place::{FOLDER, Root};
 use super::reconcile::{ROOT, Reconciler, recorded_remote};
 use super::report::Report;
 use super::retention::Retention;
 use super::server_state::ServerState;
-use super::settle::FILLABLE;
 use super::sides::{Baseline, Remote, Sides};
+use super::state_dir::{LOCK, StateDir};
+use super::step::OWNER_ACCESS;
 use super::submounts::Submounts;
-use super::trouble::Trouble;
 use super::workdir::{self, GENERATION, MARK};
 use crate::client::{Client, Entry, Piece};
 use crate::failure::{Failure, Result};
@@ -40,7 +40,7 @@ pub struct Start<'a> {
     source: &'a Source,
     args: &'a Sync,
     remote: TreePath,
-    folder: PathBuf,
+    state_dir: PathBuf,
     root: Arc<Root>,
     host: Arc<dyn Host>,
     log: Log,
@@ -51,12 +51,13 @@ pub struct Start<'a> {
 impl<'a> Start<'a> {
     /// Opens the directory, and locks the state directory `folder`.
     pub fn new(
-        home: &Home,
+        state_dir: &StateDir,
         folder: &Path,
         source: &'a Source,
         args: &'a Sync,
     ) -> Result<Start<'a>> {
-        let root = Root::open(&home.dir).map_err(|error| Failure::of_local(&home.dir, &error))?;
+        let root = Root::open(&state_dir.dir)
+            .map_err(|error| Failure::of_local(&state_dir.dir, &error))?;
         let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
         let lock = created.and_then(|()| open_lock(folder)).map_err(|error| {
             let subject = format_args!("cannot create the journal in {}", text::shown(folder));
@@ -66,12 +67,12 @@ impl<'a> Start<'a> {
         let locks = [Some(locked(&root, lock)?), None];
         let written = args.remote.as_ref().map_or(&b"."[..], |remote| remote.as_bytes());
         let remote = TreePath::new(&source.here, written);
-        let (host, log) = (home.host.clone(), Log::new(folder, home.host.clone()));
+        let (host, log) = (state_dir.host.clone(), Log::new(folder, state_dir.host.clone()));
         Ok(Start {
             remote,
             source,
             args,
-            folder: folder.to_owned(),
+            state_dir: folder.to_owned(),
             root: Arc::new(root),
             host,
             log,
@@ -83,10 +84,10 @@ impl<'a> Start<'a> {
     /// replaced may be adopted.
     pub async fn sides(&mut self, confirmed: bool) -> Result<Sides> {
         // The report of an earlier run no longer applies.
-        Report { waiting: 1, ..Report::default() }.write(&self.folder)?;
+        Report { waiting: 1, ..Report::default() }.write(&self.state_dir)?;
         let (root, log) = (self.root.clone(), self.log.clone());
-        root.check_is_there()?;
-        let mut journal = Journal::open(&self.folder)?;
+        root.check_is_present()?;
+        let mut journal = Journal::open(&self.state_dir)?;
         if self.args.remote.is_none()
             && let Some(recorded) = recorded_remote(&journal)?.or_else(|| workdir::remote(&root))
         {
@@ -96,7 +97,7 @@ impl<'a> Start<'a> {
         let mounts = mounts.map_err(|error| Failure::of_system("the mount table", &error))?;
         let mut reconciler =
             Reconciler { root: &root, journal: &mut journal, log: &log, confirmed };
-        if !self.args.dry_run && root.own("").is_dir() {
+        if !self.args.dry_run && root.work_path("").is_dir() {
             self.lock_work_directory()?;
         }
         reconciler.local(&mounts)?;
@@ -108,8 +109,10 @@ impl<'a> Start<'a> {
                 reconciler.park_ignored(local_rules.insert(Ignore::read(&root)))?;
             }
             match Box::pin(self.connect(&mut reconciler)).await {
-                Err(Trouble::Away | Trouble::Wait(_) | Trouble::Changed) if self.is_daemon() => {
-                    Report { away: true, ..Report::default() }.write(&self.folder)?;
+                Err(StepError::Unreachable | StepError::Wait(_) | StepError::Changed)
+                    if self.is_daemon() =>
+                {
+                    Report { is_unreachable: true, ..Report::default() }.write(&self.state_dir)?;
                     tokio::time::sleep(PAUSE).await;
                 }
                 connected => {
@@ -117,7 +120,7 @@ impl<'a> Start<'a> {
                 }
             }
         };
-        root.check_is_there()?;
+        root.check_is_present()?;
         let retention = Retention::open(root.clone());
         let retention = retention.map_err(|error| workdir::failure(&root, &error))?;
         let baseline = Baseline { generation, mounts, server };
@@ -131,10 +134,13 @@ impl<'a> Start<'a> {
         if !self.args.dry_run {
             let recorded = workdir::write_remote(&self.root, &self.remote);
             recorded.map_err(|error| workdir::failure(&self.root, &error))?;
-            sides.clean().map_err(|trouble| trouble.into_failure(FOLDER))?;
-            sides.bring_back().await.map_err(|trouble| trouble.into_failure(&self.remote))?;
+            sides.clean().map_err(|trouble| trouble.into_failure(WORK_DIR))?;
+            sides
+                .undo_legacy_removals()
+                .await
+                .map_err(|trouble| trouble.into_failure(&self.remote))?;
             // If the server is unreachable again, a later checkpoint restores the modes.
-            if let Err(Trouble::Fatal(failure)) = Box::pin(sides.restore_modes()).await {
+            if let Err(StepError::Fatal(failure)) = Box::pin(sides.restore_modes()).await {
                 return Err(failure);
             }
         }
@@ -143,7 +149,7 @@ impl<'a> Start<'a> {
 
     /// Whether the work directory exists with its mark and its kept files.
     pub fn has_work_directory(&self) -> bool {
-        workdir::mark(&self.root).is_some() && self.root.own(workdir::KEPT).is_dir()
+        workdir::mark(&self.root).is_some() && self.root.work_path(workdir::KEPT).is_dir()
     }
 
     fn is_daemon(&self) -> bool {
@@ -154,7 +160,7 @@ impl<'a> Start<'a> {
     fn lock_work_directory(&mut self) -> Result<()> {
         // The file may have been replaced since the last run.
         self.locks[1] = None;
-        let lock = open_lock(&self.root.own(""));
+        let lock = open_lock(&self.root.work_path(""));
         let lock = lock.map_err(|error| workdir::failure(&self.root, &error))?;
         self.locks[1] = Some(locked(&self.root, lock)?);
         Ok(())
@@ -169,15 +175,15 @@ impl<'a> Start<'a> {
         workdir::probe(&root)?;
         // The dropped records must be gone for good before the evidence of a rollback is.
         journal.set_durably(&[(ROOT, &root.identity())])?;
-        let mark = match journal.about(MARK)? {
+        let mark = match journal.value(MARK)? {
             Some(noted) if workdir::mark(&root).as_ref() == Some(&noted) => noted,
             _ => {
                 // After a crash, a journal without a mark starts over instead of refusing.
-                journal.remove_about(MARK)?;
+                journal.remove_value(MARK)?;
                 workdir::write_mark(&root).map_err(failure)?
             }
         };
-        let noted = journal.about(GENERATION)?.unwrap_or_default();
+        let noted = journal.value(GENERATION)?.unwrap_or_default();
         let noted: Option<u64> = String::from_utf8_lossy(&noted).parse().ok();
         let generation = noted.max(workdir::generation(&root)).unwrap_or_default() + 1;
         workdir::write_generation(&root, generation).map_err(failure)?;
@@ -186,20 +192,20 @@ impl<'a> Start<'a> {
     }
 
     /// Creates the remote directory with the mode of the local one, which may protect its files.
-    async fn create_remote(&self, client: &Client) -> Result<Entry, Trouble> {
+    async fn create_remote(&self, client: &Client) -> Result<Entry, StepError> {
         let mode = self.root.dir(b"")?.metadata()?.mode() & 0o777;
         let parent = TreePath::new(b"", crate::path::split(&self.remote.absolute()).0);
         client.make_dir(&parent, None, true).await?;
-        Ok(client.make_dir(&self.remote, Some(mode | FILLABLE), true).await?)
+        Ok(client.make_dir(&self.remote, Some(mode | OWNER_ACCESS), true).await?)
     }
 
     /// Connects, reconciles the journal with the server, and reads the ignore rules.
     async fn connect(
         &self,
         reconciler: &mut Reconciler<'_>,
-    ) -> Result<(Remote, Ignore, ServerState), Trouble> {
+    ) -> Result<(Remote, Ignore, ServerState), StepError> {
         let client = match self.host.connect(&self.source.server).await {
-            Err(_) if self.is_daemon() => return Err(Trouble::Away),
+            Err(_) if self.is_daemon() => return Err(StepError::Unreachable),
             client => client?,
         };
         let path = self.remote.clone();
@@ -225,7 +231,7 @@ async fn read_remote_rules(
     client: &Client,
     remote: &TreePath,
     rules: &mut Ignore,
-) -> Result<(), Trouble> {
+) -> Result<(), StepError> {
     let file = remote.below(ignore::FILE.as_bytes());
     rules.remote = rule_version(client.look(&file).await?.as_ref());
     if rules.remote.is_none() {
@@ -246,10 +252,10 @@ async fn read_remote_rules(
     };
     match read.await {
         Ok(bytes) => rules.add_remote(bytes),
-        Err(Trouble::Refused(why)) => {
-            rules.add_remote(Err(why.about(ignore::REMOTE_FILE.as_bytes())))
+        Err(StepError::Refused(why)) => {
+            rules.add_remote(Err(why.to_failure(ignore::REMOTE_FILE.as_bytes())))
         }
-        Err(trouble) => return Err(trouble),
+        Err(error) => return Err(error),
     }
     Ok(())
 }

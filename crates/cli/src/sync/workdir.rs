@@ -3,7 +3,7 @@
 //! Its `mark` identifies the synced directory. Its `generation` rises whenever the journal has
 //! changed, so a directory that was restored from a backup has a lower one than the journal.
 
-use super::place::{Root, exchange, set_mtime};
+use super::local_fs::{Root, exchange, set_mtime};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use dfs_core::time::Timestamp;
@@ -26,16 +26,16 @@ const GRANULARITY_MAX_NS: i64 = 100_000_000;
 
 /// Creates the parts that are missing.
 pub fn create(root: &Root) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(root.own(KEPT))?;
-    if std::fs::read(root.own(".gitignore")).is_ok_and(|text| text == b"*\n") {
+    DirBuilder::new().recursive(true).mode(0o700).create(root.work_path(KEPT))?;
+    if std::fs::read(root.work_path(".gitignore")).is_ok_and(|text| text == b"*\n") {
         return Ok(());
     }
-    std::fs::write(root.own(".gitignore"), "*\n")
+    std::fs::write(root.work_path(".gitignore"), "*\n")
 }
 
 /// The mark, if there is one.
 pub fn mark(root: &Root) -> Option<Vec<u8>> {
-    std::fs::read(root.own(MARK)).ok().filter(|mark| !mark.is_empty())
+    std::fs::read(root.work_path(MARK)).ok().filter(|mark| !mark.is_empty())
 }
 
 /// Writes a new random mark durably.
@@ -47,7 +47,12 @@ pub fn write_mark(root: &Root) -> io::Result<Vec<u8>> {
 
 /// The generation, if it can be read.
 pub fn generation(root: &Root) -> Option<u64> {
-    std::fs::read_to_string(root.own(GENERATION)).ok()?.split_whitespace().next()?.parse().ok()
+    std::fs::read_to_string(root.work_path(GENERATION))
+        .ok()?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
 }
 
 /// Writes the generation durably.
@@ -59,7 +64,7 @@ pub fn write_generation(root: &Root, generation: u64) -> io::Result<()> {
 
 /// The remote directory of the last run. Unlike the journal, this record moves with the directory.
 pub fn remote(root: &Root) -> Option<TreePath> {
-    let path = std::fs::read(root.own(REMOTE)).ok().filter(|path| path.starts_with(b"/"))?;
+    let path = std::fs::read(root.work_path(REMOTE)).ok().filter(|path| path.starts_with(b"/"))?;
     Some(TreePath::new(b"", &path))
 }
 
@@ -73,13 +78,14 @@ pub fn write_remote(root: &Root, path: &TreePath) -> io::Result<()> {
 
 /// Writes in place, which needs no free space once the file exists.
 fn overwrite(root: &Root, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).create(true).truncate(false).open(root.own(name))?;
+    let file =
+        OpenOptions::new().write(true).create(true).truncate(false).open(root.work_path(name))?;
     let old_len = file.metadata()?.len();
     file.write_all_at(bytes, 0)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_all()?;
     if old_len == 0 {
-        File::open(root.own(""))?.sync_all()?;
+        File::open(root.work_path(""))?.sync_all()?;
         root.sync()?;
     }
     Ok(())
@@ -87,7 +93,7 @@ fn overwrite(root: &Root, name: &str, bytes: &[u8]) -> io::Result<()> {
 
 /// Refuses a file system on which sync could miss changes or confuse two names.
 pub fn probe(root: &Root) -> Result<()> {
-    let path = |name: &str| root.own(&format!("{TEMPORARY}probe-{name}"));
+    let path = |name: &str| root.work_path(&format!("{TEMPORARY}probe-{name}"));
     let (one, other) = (path("a"), path("\u{e9}"));
     let defect = || -> io::Result<Option<&str>> {
         File::create(&one)?;
@@ -124,5 +130,5 @@ pub fn probe(root: &Root) -> Result<()> {
 
 /// An error of an operation in the work directory.
 pub fn failure(root: &Root, error: &io::Error) -> Failure {
-    Failure::of_local(&root.path.join(super::place::FOLDER), error)
+    Failure::of_local(&root.path.join(super::local_fs::WORK_DIR), error)
 }

@@ -42,14 +42,18 @@ impl Attributes {
     }
 
     /// Reads the attributes of a local file.
-    pub fn here(path: &Path, local: &Metadata) -> Result<Attributes> {
+    pub fn read_local(path: &Path, local: &Metadata) -> Result<Attributes> {
         let xattrs = xattrs::read(path)
             .map_err(|error| Failure::of_local(path, &without(XATTRS, &error)))?;
         Ok(Attributes { xattrs, owner: owner(local.uid(), local.gid()) })
     }
 
     /// Reads the attributes of a server file. Returns what could be read, and any error.
-    pub async fn there(client: &Client, path: &TreePath, attr: &Attr) -> (Attributes, Result<()>) {
+    pub async fn read_remote(
+        client: &Client,
+        path: &TreePath,
+        attr: &Attr,
+    ) -> (Attributes, Result<()>) {
         let (xattrs, read) = match Box::pin(client.xattrs_of(attr)).await {
             Ok(xattrs) => (xattrs, Ok(())),
             Err(error) => (Xattrs::new(), Err(refused(path, XATTRS, &error))),
@@ -63,7 +67,7 @@ impl Attributes {
     }
 
     /// Drops the extended attributes that a local file already has.
-    pub fn beyond(mut self, path: &Path) -> io::Result<Attributes> {
+    pub fn without_existing(mut self, path: &Path) -> io::Result<Attributes> {
         if !self.xattrs.is_empty() {
             let has = xattrs::read(path)?;
             self.xattrs.retain(|xattr| !has.contains(xattr));
@@ -72,7 +76,7 @@ impl Attributes {
     }
 
     /// Applies the attributes to a local file.
-    pub fn give(&self, to: &File) -> io::Result<()> {
+    pub fn apply_local(&self, to: &File) -> io::Result<()> {
         let path = format!("/proc/self/fd/{}", to.as_raw_fd());
         let added = match self.xattrs.is_empty() {
             true => Ok(()),
@@ -90,7 +94,7 @@ impl Attributes {
     }
 
     /// Applies the attributes to a server file, whose current attributes are `there`.
-    pub async fn store(&self, client: &Client, path: &TreePath, there: &Attr) -> Result<()> {
+    pub async fn apply_remote(&self, client: &Client, path: &TreePath, there: &Attr) -> Result<()> {
         let added = match self.xattrs.is_empty() {
             true => Ok(()),
             false => Box::pin(client.add_xattrs(there, &self.xattrs)).await,

@@ -2,7 +2,7 @@
 
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, is_directory, landing, same_file};
+use super::{CopyPool, destination_kind, is_directory, same_file};
 use crate::client::{Client, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
@@ -25,28 +25,28 @@ pub struct Cp {
 }
 
 /// The permissions that the owner needs to add directory entries.
-const FILLABLE: u32 = 0o700;
+const OWNER_ACCESS: u32 = 0o700;
 
 /// Copies files and trees. Each file is copied atomically.
 pub async fn run(client: &Client, here: &[u8], args: &Cp) -> Result<()> {
     let to = client.resolve(here, &args.to).await?;
     let there = client.find(&to).await?;
     let mut copying =
-        Copying { client, crew: CopyPool::new(ErrorReporter::new()), targets: Targets::default() };
+        Copier { client, pool: CopyPool::new(ErrorReporter::new()), targets: Targets::default() };
     for written in &args.from {
         let copied = copying.add((here, written), (&to, there.as_ref()), args).await;
-        copying.crew.complaints.take(copied)?;
+        copying.pool.errors.take(copied)?;
     }
-    copying.crew.end().await?.end()
+    copying.pool.end().await?.end()
 }
 
-struct Copying<'c> {
+struct Copier<'c> {
     client: &'c Client,
-    crew: CopyPool,
+    pool: CopyPool,
     targets: Targets,
 }
 
-impl Copying<'_> {
+impl Copier<'_> {
     /// Copies one argument: a file or a directory tree.
     async fn add(
         &mut self,
@@ -62,13 +62,13 @@ impl Copying<'_> {
             return Err(Failure::new(from, "is a directory").hint(hint));
         }
         let sources = args.from.len();
-        let landing = landing(sources, is_dir, to, there)?;
+        let landing = destination_kind(sources, is_dir, to, there)?;
         let name = path::name_inside(&to.written, &from.written, is_dir && sources == 1);
         let name = name.filter(|_| landing == DestinationKind::Inside);
         let file = (!is_dir).then_some((0, source.attr.ino.0));
         match self.targets.check(from, name, file)? {
             Overlap::Duplicate => return Ok(()),
-            Overlap::Merges => self.crew.wait().await?,
+            Overlap::Merges => self.pool.wait().await?,
             Overlap::None => {}
         }
         let (to, found) = match name {
@@ -100,16 +100,16 @@ impl Copying<'_> {
         let mut known = HashMap::new();
         match is_directory(there.as_ref()) {
             true => {
-                let found = self.client.pages(to, all).rest().await?.entries;
+                let found = self.client.pages(to, all).remaining().await?.entries;
                 known.extend(found.into_iter().map(|entry| (entry.path.clone(), entry)));
             }
-            false => self.make(to, source).await?,
+            false => self.create_dir(to, source).await?,
         }
         // Finish the listing first: it could otherwise include the new copies.
-        let mut page = self.client.pages(from, all).rest().await?;
-        for closed in &page.closed {
+        let mut page = self.client.pages(from, all).remaining().await?;
+        for closed in &page.inaccessible {
             let failure = Failure::new(from.below(closed), "permission denied");
-            self.crew.complaints.add(failure)?;
+            self.pool.errors.add(failure)?;
         }
         // In `cp -r d/. .`, d/d/f replaces d/f, which must have been copied by then.
         let overlaps = to.contains(from);
@@ -120,7 +120,7 @@ impl Copying<'_> {
         let (mut refused, mut level) = (Vec::<TreePath>::new(), 0);
         for entry in &page.entries {
             if overlaps && std::mem::replace(&mut level, depth(entry)) < level {
-                self.crew.wait().await?;
+                self.pool.wait().await?;
             }
             let (from, to) = (from.below(&entry.path), to.below(&entry.path));
             if refused.iter().any(|dir| dir.contains(&to)) {
@@ -129,16 +129,18 @@ impl Copying<'_> {
             let there = known.remove(&entry.path);
             let copied = match entry.attr.kind {
                 Kind::Directory if is_directory(there.as_ref()) => Ok(()),
-                Kind::Directory => self.make(&to, entry).await.inspect_err(|_| refused.push(to)),
+                Kind::Directory => {
+                    self.create_dir(&to, entry).await.inspect_err(|_| refused.push(to))
+                }
                 _ => self.one(&from, entry, to, there).await,
             };
-            self.crew.complaints.take(copied)?;
+            self.pool.errors.take(copied)?;
         }
         Ok(())
     }
 
-    async fn make(&self, to: &TreePath, source: &Entry) -> Result<()> {
-        let mode = source.attr.mode & 0o777 | FILLABLE;
+    async fn create_dir(&self, to: &TreePath, source: &Entry) -> Result<()> {
+        let mode = source.attr.mode & 0o777 | OWNER_ACCESS;
         self.client.make_dir(to, Some(mode), false).await.map(drop)
     }
 
@@ -157,7 +159,7 @@ impl Copying<'_> {
             same_file::refuse(self.client, (from, source), (&to, there)).await?;
         }
         let (client, from, new) = (self.client.clone(), from.clone(), source.attr.clone());
-        self.crew
+        self.pool
             .begin(Box::pin(copy(client, (from, new), to, there.map(|there| there.attr))))
             .await
     }

@@ -1,7 +1,7 @@
 //! `dfs get`: from the server to this machine.
 
-use super::arriving::{self, keep};
 use super::attributes::{Attributes, owner};
+use super::partial::{self, set_attrs};
 use super::replace::{PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, PIECES_AHEAD, joined, mtime, reading, receive};
@@ -13,7 +13,7 @@ use crate::progress::Progress;
 use crate::text;
 use clap::Args;
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::sync::Kept;
+use dfs_core::sync::SyncedAttrs;
 use std::ffi::OsStr;
 use std::ffi::OsString;
 use std::fs::{DirBuilder, File, Metadata, Permissions};
@@ -41,10 +41,10 @@ struct Plan {
     streams: Vec<(TreePath, PathBuf)>,
     bytes: u64,
     /// Files whose data is up to date, but whose attributes may not be.
-    known: Vec<Original>,
+    up_to_date: Vec<Original>,
     dirs: Vec<Original>,
     links: Vec<Original>,
-    complaints: ErrorReporter,
+    errors: ErrorReporter,
     targets: Targets,
 }
 
@@ -70,44 +70,44 @@ pub async fn run(client: &Client, here: &[u8], args: &Get) -> Result<()> {
 }
 
 async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
-    let (files, streams, known, dirs, links, targets) = Default::default();
-    let complaints = ErrorReporter::new();
-    let mut plan = Plan { files, streams, bytes: 0, known, dirs, links, complaints, targets };
+    let (files, streams, up_to_date, dirs, links, targets) = Default::default();
+    let errors = ErrorReporter::new();
+    let mut plan = Plan { files, streams, bytes: 0, up_to_date, dirs, links, errors, targets };
     for written in &args.remote {
         let planned = async { plan.add(client, client.resolve(here, written).await?, args).await };
         let planned = Box::pin(planned).await;
-        plan.complaints.take(planned)?;
+        plan.errors.take(planned)?;
     }
     plan.execute(client).await?;
     // Innermost first, because changes in a directory update its time.
     for original in plan.dirs.iter().rev() {
-        plan.complaints.take(finish(client, original).await)?;
+        plan.errors.take(finish(client, original).await)?;
     }
-    plan.complaints.end()
+    plan.errors.end()
 }
 
 impl Plan {
     /// Copies the files and links that were added so far.
     async fn execute(&mut self, client: &Client) -> Result<()> {
-        let progress = Progress::over(std::mem::take(&mut self.bytes));
-        self.complaints.beside(progress.clone());
-        let mut crew = CopyPool::new(std::mem::replace(&mut self.complaints, ErrorReporter::new()));
+        let progress = Progress::with_total(std::mem::take(&mut self.bytes));
+        self.errors.with_progress(progress.clone());
+        let mut pool = CopyPool::new(std::mem::replace(&mut self.errors, ErrorReporter::new()));
         for (from, to) in self.files.drain(..) {
-            crew.begin(file(client.clone(), from, to, progress.clone())).await?;
+            pool.begin(file(client.clone(), from, to, progress.clone())).await?;
         }
         for (from, to) in self.streams.drain(..) {
-            crew.begin(stream(client.clone(), from, to, progress.clone())).await?;
+            pool.begin(stream(client.clone(), from, to, progress.clone())).await?;
         }
-        for known in self.known.drain(..) {
-            crew.begin(complete(client.clone(), known)).await?;
+        for known in self.up_to_date.drain(..) {
+            pool.begin(complete(client.clone(), known)).await?;
         }
-        self.complaints = crew.end().await?;
+        self.errors = pool.end().await?;
         progress.end();
         // Create links last, so that nothing is written through one.
         for Original { from, to, attr } in self.links.drain(..) {
-            let (others, read) = Attributes::there(client, &from, &attr).await;
+            let (others, read) = Attributes::read_remote(client, &from, &attr).await;
             let made = link(&to, &attr, &others).map_err(|error| Failure::of_local(&to, &error));
-            self.complaints.take(made.and(read))?;
+            self.errors.take(made.and(read))?;
         }
         Ok(())
     }
@@ -117,10 +117,10 @@ impl Plan {
         let entry = client.stat(&from).await?;
         let is_dir = entry.attr.kind == Kind::Directory;
         let to = args.local.as_os_str().as_bytes();
-        let landing = path::landing(args.remote.len(), is_dir, to, args.local.is_dir());
+        let landing = path::destination_kind(args.remote.len(), is_dir, to, args.local.is_dir());
         let landing = landing.ok_or_else(|| {
             Failure::new(text::shown(&args.local), "no such directory")
-                .final_for_all()
+                .fatal()
                 .hint("create it first")
         })?;
         let name = path::name_inside(to, &from.written, is_dir && args.remote.len() == 1);
@@ -167,9 +167,9 @@ impl Plan {
 
     /// Adds the contents of a directory.
     async fn tree(&mut self, client: &Client, from: &TreePath, to: &Path) -> Result<()> {
-        let page = client.pages(from, Filter { recursive: true, glob: "" }).rest().await?;
-        for closed in &page.closed {
-            self.complaints.add(Failure::new(from.below(closed), "permission denied"))?;
+        let page = client.pages(from, Filter { recursive: true, glob: "" }).remaining().await?;
+        for closed in &page.inaccessible {
+            self.errors.add(Failure::new(from.below(closed), "permission denied"))?;
         }
         // The descendants of a directory directly follow it in the listing.
         let mut refused: Option<PathBuf> = None;
@@ -186,7 +186,7 @@ impl Plan {
                 }
                 _ => self.file(from, to, entry),
             };
-            self.complaints.take(added)?;
+            self.errors.take(added)?;
         }
         Ok(())
     }
@@ -218,9 +218,9 @@ impl Plan {
             }
             Some(there) => {
                 let has_owner = owner(there.uid(), there.gid()) == owner(attr.uid, attr.gid);
-                let has_mode = there.mode() & PERMISSIONS == kept(attr).mode;
+                let has_mode = there.mode() & PERMISSIONS == attrs_to_copy(attr).mode;
                 if attr.has_xattrs || !has_owner || !has_mode {
-                    self.known.push(Original { from, to, attr: attr.clone() });
+                    self.up_to_date.push(Original { from, to, attr: attr.clone() });
                 }
             }
         }
@@ -250,14 +250,15 @@ fn link(to: &Path, attr: &Attr, others: &Attributes) -> io::Result<()> {
         // The first error is the one to report.
         std::fs::rename(&temporary, to).inspect_err(|_| drop(std::fs::remove_file(&temporary)))?;
     }
-    others.give(&local::reach(to)?)
+    others.apply_local(&local::open_path(to)?)
 }
 
 /// Adds the missing attributes to a file whose data is up to date.
 async fn complete(client: Client, Original { from, to, attr }: Original) -> Result<()> {
-    let (others, read) = Attributes::there(&client, &from, &attr).await;
-    let given = others.beyond(&to).and_then(|others| others.give(&local::reach(&to)?));
-    let mode = kept(&attr).mode;
+    let (others, read) = Attributes::read_remote(&client, &from, &attr).await;
+    let given =
+        others.without_existing(&to).and_then(|others| others.apply_local(&local::open_path(&to)?));
+    let mode = attrs_to_copy(&attr).mode;
     let permitted = to.metadata().and_then(|there| match there.mode() & PERMISSIONS == mode {
         true => Ok(()),
         false => std::fs::set_permissions(&to, Permissions::from_mode(mode)),
@@ -267,21 +268,21 @@ async fn complete(client: Client, Original { from, to, attr }: Original) -> Resu
 
 /// Sets the final attributes of a directory after it has been filled.
 async fn finish(client: &Client, Original { from, to, attr }: &Original) -> Result<()> {
-    let (others, read) = Attributes::there(client, from, attr).await;
+    let (others, read) = Attributes::read_remote(client, from, attr).await;
     let set = File::open(to).and_then(|file| {
-        let given = others.give(&file);
-        keep(&file, kept(attr)).and(given)
+        let given = others.apply_local(&file);
+        set_attrs(&file, attrs_to_copy(attr)).and(given)
     });
     set.map_err(|error| Failure::of_local(to, &error)).and(read)
 }
 
 async fn file(client: Client, from: TreePath, to: PathBuf, progress: Progress) -> Result<()> {
     let mut content = Box::pin(client.fetch(&from)).await?;
-    let kept = kept(&content.entry.attr);
-    let (others, read) = Attributes::there(&client, &from, &content.entry.attr).await;
+    let kept = attrs_to_copy(&content.entry.attr);
+    let (others, read) = Attributes::read_remote(&client, &from, &content.entry.attr).await;
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let target = to.clone();
-    let write = move || arriving::write(&target, (kept, &others), || arrived.blocking_recv());
+    let write = move || partial::write(&target, (kept, &others), || arrived.blocking_recv());
     let writing = tokio::task::spawn_blocking(write);
     let received = receive(&mut content, pieces, &progress).await;
     let written = joined(writing.await).map_err(|error| Failure::of_local(&to, &error));
@@ -292,7 +293,7 @@ async fn stream(client: Client, from: TreePath, to: PathBuf, progress: Progress)
     let mut content = Box::pin(client.fetch(&from)).await?;
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let target = to.clone();
-    let write = move || arriving::pour(&target, || arrived.blocking_recv());
+    let write = move || partial::write_stream(&target, || arrived.blocking_recv());
     let writing = tokio::task::spawn_blocking(write);
     let received = receive(&mut content, pieces, &progress).await;
     let written = joined(writing.await).map_err(|error| Failure::of_local(&to, &error));
@@ -301,6 +302,6 @@ async fn stream(client: Client, from: TreePath, to: PathBuf, progress: Progress)
 }
 
 /// Drops the set-ID bits: a copy must not grant its owner's privileges to others.
-fn kept(attr: &Attr) -> Kept {
-    Kept { mode: attr.mode & 0o777, mtime: attr.mtime, xattrs: 0 }
+fn attrs_to_copy(attr: &Attr) -> SyncedAttrs {
+    SyncedAttrs { mode: attr.mode & 0o777, mtime: attr.mtime, xattrs: 0 }
 }

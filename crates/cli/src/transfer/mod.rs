@@ -3,10 +3,10 @@
 //! Each command plans its arguments, skips files with the same size and time, and runs the rest in
 //! a worker pool. A file is replaced atomically, so an interrupted copy leaves the old one.
 
-pub mod arriving;
 pub mod attributes;
 pub mod cp;
 pub mod get;
+pub mod partial;
 pub mod put;
 mod reading;
 pub mod replace;
@@ -37,12 +37,12 @@ pub const PIECES_AHEAD: usize = 4;
 /// A pool of copies in flight.
 struct CopyPool {
     copies: JoinSet<Result<()>>,
-    complaints: ErrorReporter,
+    errors: ErrorReporter,
 }
 
 impl CopyPool {
-    fn new(complaints: ErrorReporter) -> CopyPool {
-        CopyPool { copies: JoinSet::new(), complaints }
+    fn new(errors: ErrorReporter) -> CopyPool {
+        CopyPool { copies: JoinSet::new(), errors }
     }
 
     /// Starts a copy once a slot is free. Fails after a fatal error.
@@ -68,31 +68,31 @@ impl CopyPool {
     /// Waits for all, and returns their failures.
     async fn end(mut self) -> Result<ErrorReporter> {
         self.wait().await?;
-        Ok(self.complaints)
+        Ok(self.errors)
     }
 
     async fn end_one(&mut self) -> Result<()> {
         match self.copies.join_next().await {
-            Some(ended) => self.complaints.take(joined(ended)),
+            Some(ended) => self.errors.take(joined(ended)),
             None => Ok(()),
         }
     }
 }
 
-/// [`path::landing`] for a destination on the server, whose entry is `there`. Fails if a directory
+/// [`path::destination_kind`] for a destination on the server, whose entry is `there`. Fails if a directory
 /// is required and the destination is not one.
-pub fn landing(
+pub fn destination_kind(
     sources: usize,
     from_directory: bool,
     to: &TreePath,
     there: Option<&Entry>,
 ) -> Result<DestinationKind> {
-    let landing = path::landing(sources, from_directory, &to.written, is_directory(there));
+    let landing = path::destination_kind(sources, from_directory, &to.written, is_directory(there));
     landing.ok_or_else(|| match there {
-        Some(_) => Failure::new(to, "not a directory").final_for_all(),
+        Some(_) => Failure::new(to, "not a directory").fatal(),
         None => {
             let hint = format!("`dfs mkdir -p {to}` creates it");
-            Failure::new(to, "no such directory").final_for_all().hint(hint)
+            Failure::new(to, "no such directory").fatal().hint(hint)
         }
     })
 }

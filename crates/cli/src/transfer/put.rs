@@ -6,7 +6,7 @@ pub use super::reading::Pieces;
 use super::reading::Version;
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, PIECES_AHEAD, joined, landing, length, mtime, reading};
+use super::{CopyPool, PIECES_AHEAD, destination_kind, joined, length, mtime, reading};
 use crate::client::{Client, Entry, Filter, Header, MAKE_PARENTS, with_grace_retries};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
@@ -35,7 +35,7 @@ pub struct Put {
 }
 
 /// The permissions that the owner needs to add directory entries.
-const FILLABLE: u32 = 0o700;
+const OWNER_ACCESS: u32 = 0o700;
 /// Attempts to read a file that is being changed.
 const READ_ATTEMPTS: usize = 3;
 
@@ -44,7 +44,7 @@ struct Plan<'c> {
     client: &'c Client,
     files: Vec<PendingUpload>,
     bytes: u64,
-    complaints: ErrorReporter,
+    errors: ErrorReporter,
     targets: Targets,
 }
 
@@ -54,13 +54,13 @@ struct Dir {
     to: TreePath,
     local: Metadata,
     /// Whether the destination directory exists.
-    there: bool,
+    exists: bool,
 }
 
 impl Dir {
-    fn new(from: PathBuf, local: Metadata, to: TreePath, there: Option<&Entry>) -> Dir {
-        let there = there.is_some_and(|entry| entry.attr.kind == Kind::Directory);
-        Dir { from, to, local, there }
+    fn new(from: PathBuf, local: Metadata, to: TreePath, exists: Option<&Entry>) -> Dir {
+        let exists = exists.is_some_and(|entry| entry.attr.kind == Kind::Directory);
+        Dir { from, to, local, exists }
     }
 }
 
@@ -77,26 +77,26 @@ struct PendingUpload {
 pub async fn run(client: &Client, here: &[u8], args: &Put) -> Result<()> {
     let to = client.resolve(here, &args.remote).await?;
     let there = client.find(&to).await?;
-    let (complaints, targets) = (ErrorReporter::new(), Targets::default());
-    let mut plan = Plan { client, files: vec![], bytes: 0, complaints, targets };
+    let (errors, targets) = (ErrorReporter::new(), Targets::default());
+    let mut plan = Plan { client, files: vec![], bytes: 0, errors, targets };
     for from in &args.local {
         let planned = Box::pin(plan.add(from, &to, there.as_ref(), args.local.len())).await;
-        plan.complaints.take(planned)?;
+        plan.errors.take(planned)?;
     }
     plan.execute().await?;
-    plan.complaints.end()
+    plan.errors.end()
 }
 
 impl Plan<'_> {
     /// Copies the files that were added so far.
     async fn execute(&mut self) -> Result<()> {
-        let progress = Progress::over(std::mem::take(&mut self.bytes));
-        self.complaints.beside(progress.clone());
-        let mut crew = CopyPool::new(std::mem::replace(&mut self.complaints, ErrorReporter::new()));
+        let progress = Progress::with_total(std::mem::take(&mut self.bytes));
+        self.errors.with_progress(progress.clone());
+        let mut pool = CopyPool::new(std::mem::replace(&mut self.errors, ErrorReporter::new()));
         for offer in self.files.drain(..) {
-            crew.begin(Box::pin(file(self.client.clone(), offer, progress.clone()))).await?;
+            pool.begin(Box::pin(file(self.client.clone(), offer, progress.clone()))).await?;
         }
-        self.complaints = crew.end().await?;
+        self.errors = pool.end().await?;
         progress.end();
         Ok(())
     }
@@ -110,7 +110,7 @@ impl Plan<'_> {
         sources: usize,
     ) -> Result<()> {
         let local = from.symlink_metadata().map_err(|error| Failure::of_local(from, &error))?;
-        let landing = landing(sources, local.is_dir(), to, there)?;
+        let landing = destination_kind(sources, local.is_dir(), to, there)?;
         let written = from.as_os_str().as_bytes();
         let name = path::name_inside(&to.written, written, local.is_dir() && sources == 1);
         let name = name.filter(|_| landing == DestinationKind::Inside);
@@ -171,7 +171,7 @@ impl Plan<'_> {
         while let Some(dir) = dirs.pop() {
             match self.dir(dir).await {
                 Ok(inside) => dirs.extend(inside),
-                Err(failure) => self.complaints.add(failure)?,
+                Err(failure) => self.errors.add(failure)?,
             }
         }
         Ok(())
@@ -179,18 +179,18 @@ impl Plan<'_> {
 
     /// Creates a directory if necessary, adds its files, and returns its subdirectories.
     async fn dir(&mut self, dir: Dir) -> Result<Vec<Dir>> {
-        let inside = inside(&dir.from).map_err(|error| Failure::of_local(&dir.from, &error))?;
-        let known: HashMap<Vec<u8>, Entry> = match dir.there {
+        let inside = list_dir(&dir.from).map_err(|error| Failure::of_local(&dir.from, &error))?;
+        let known: HashMap<Vec<u8>, Entry> = match dir.exists {
             true => {
-                let page = self.client.pages(&dir.to, Filter::default()).rest().await?;
+                let page = self.client.pages(&dir.to, Filter::default()).remaining().await?;
                 page.entries.into_iter().map(|entry| (entry.path.clone(), entry)).collect()
             }
             false => {
-                let mode = dir.local.mode() & 0o777 | FILLABLE;
+                let mode = dir.local.mode() & 0o777 | OWNER_ACCESS;
                 let made = self.client.make_dir(&dir.to, Some(mode), false).await?;
                 let stored = attributes(self.client, &dir.from, &dir.local, (&dir.to, &made.attr));
                 let stored = stored.await;
-                self.complaints.take(stored)?;
+                self.errors.take(stored)?;
                 HashMap::new()
             }
         };
@@ -202,7 +202,7 @@ impl Plan<'_> {
                 dirs.push(Dir::new(from, local, to, there));
             } else {
                 let added = self.file(from, local, to, there).await;
-                self.complaints.take(added)?;
+                self.errors.take(added)?;
             }
         }
         Ok(dirs)
@@ -228,7 +228,7 @@ impl Plan<'_> {
             // An earlier copy may have been interrupted after the data.
             Some(old)
                 if old.mode & PERMISSIONS == local.mode() & PERMISSIONS
-                    && !Attributes::here(&from, &local)?.may_lack(old) =>
+                    && !Attributes::read_local(&from, &local)?.may_lack(old) =>
             {
                 return Ok(());
             }
@@ -265,7 +265,7 @@ async fn attributes(
     local: &Metadata,
     (to, there): (&TreePath, &Attr),
 ) -> Result<()> {
-    Attributes::here(from, local)?.store(client, to, there).await
+    Attributes::read_local(from, local)?.apply_remote(client, to, there).await
 }
 
 async fn file(client: Client, offer: PendingUpload, progress: Progress) -> Result<()> {
@@ -350,7 +350,7 @@ async fn upload(
 }
 
 /// Lists a local directory.
-fn inside(dir: &Path) -> io::Result<Vec<(OsString, Metadata)>> {
+fn list_dir(dir: &Path) -> io::Result<Vec<(OsString, Metadata)>> {
     let mut found = Vec::new();
     for entry in dir.read_dir()? {
         let entry = entry?;

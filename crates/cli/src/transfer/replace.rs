@@ -62,7 +62,7 @@ impl Replacement {
         let mut attr = match (written, self.modes) {
             (Ok(attr), _) => attr,
             // After a lost connection the new data may be there.
-            (Err(failure), Some([old, current, _])) if old != current && !failure.ends_all() => {
+            (Err(failure), Some([old, current, _])) if old != current && !failure.is_fatal() => {
                 // The first failure is the one to report.
                 let _ = Box::pin(client.set_mode(&self.to, old)).await;
                 return Err(failure);

@@ -3,7 +3,7 @@
 //! Each case has its own copy of a small tree. `DFS_SEED` replays a run, and `DFS_CASES` sets its
 //! length. [`Case::reference`] adapts the coreutils command to each difference in docs/reference/cli.md.
 
-use crate::world::{Said, World, run, serve_at};
+use crate::world::{Outcome, World, run, serve_at};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -195,7 +195,7 @@ impl Case {
         succeeded && copied.is_empty()
     }
 
-    fn dfs(&self, world: &World, number: usize, local: &Path) -> Said {
+    fn dfs(&self, world: &World, number: usize, local: &Path) -> Outcome {
         let mut command = world.dfs(self.verb);
         let source = format!("unix:{}/s:/{number}/{HERE}", world.folder.display());
         run(command.arg("--").args(&self.arguments).env("DFS_SERVER", source).current_dir(local))

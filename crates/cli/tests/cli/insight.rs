@@ -56,19 +56,19 @@ fn leases_show_the_path_and_the_writer() {
 }
 
 /// The output so far of a running command.
-struct Said {
+struct Outcome {
     stdout: PathBuf,
     stderr: PathBuf,
     child: Child,
 }
 
-impl Said {
+impl Outcome {
     /// Starts a command in a world.
-    fn by(world: &World, line: &str) -> Said {
+    fn by(world: &World, line: &str) -> Outcome {
         let [stdout, stderr] = ["stdout", "stderr"].map(|name| world.folder.join(name));
         let [to, beside] = [&stdout, &stderr].map(|path| File::create(path).unwrap());
         let child = world.dfs(line).stdout(to).stderr(beside).spawn().unwrap();
-        Said { stdout, stderr, child }
+        Outcome { stdout, stderr, child }
     }
 
     fn lines(&self) -> Vec<String> {
@@ -88,7 +88,7 @@ fn watch_reports_changes_across_a_server_restart() {
     std::fs::write(world.folder.join("f"), "1").unwrap();
     world.ok("mkdir d");
     world.ok("put f d/f");
-    let watch = Said::by(&world, "watch d");
+    let watch = Outcome::by(&world, "watch d");
     until("the watch is registered", || world.ok("who-has d/f").contains("dfs watch"));
     world.ok("mkdir d/e");
     world.ok("mv d/f d/e");

@@ -1,6 +1,6 @@
 //! A server that admits only invited clients.
 
-use crate::world::{Said, World, run, serve_at, server, until};
+use crate::world::{Outcome, World, run, serve_at, server, until};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -74,7 +74,7 @@ impl User<'_> {
         command
     }
 
-    fn says(&self, line: &str) -> Said {
+    fn says(&self, line: &str) -> Outcome {
         run(&mut self.dfs(line))
     }
 

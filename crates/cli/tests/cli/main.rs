@@ -19,7 +19,7 @@ mod world;
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
-use world::{Said, dfs, run};
+use world::{Outcome, dfs, run};
 
 #[test]
 fn usage_error_is_one_line_and_exits_with_2() {
@@ -68,6 +68,6 @@ fn silent_server_times_out() {
 /// mount.fuse(8) runs `dfs SOURCE DIR -o OPTIONS`.
 #[test]
 fn mount_arguments_are_passed_to_dfs_fuse() {
-    let said: Said = run(dfs().args([":0", "/nonexistent", "-o", "rw"]));
+    let said: Outcome = run(dfs().args([":0", "/nonexistent", "-o", "rw"]));
     assert!(said.stderr.starts_with("dfs-fuse: source ':0' lacks a host"), "{said:?}");
 }

@@ -14,7 +14,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 /// The exit code and output of a command.
 #[derive(Debug)]
-pub struct Said {
+pub struct Outcome {
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
@@ -28,13 +28,13 @@ pub fn dfs() -> Command {
 }
 
 /// Runs a command to completion.
-pub fn run(command: &mut Command) -> Said {
+pub fn run(command: &mut Command) -> Outcome {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     end_of(command.spawn().unwrap())
 }
 
 /// Waits for the end of a command whose output is piped.
-pub fn end_of(child: Child) -> Said {
+pub fn end_of(child: Child) -> Outcome {
     let pid = Pid::from_raw(child.id() as i32);
     let (send, ended) = mpsc::channel();
     std::thread::spawn(move || send.send(child.wait_with_output()));
@@ -43,7 +43,7 @@ pub fn end_of(child: Child) -> Said {
         panic!("the command did not end within {LIMIT:?}");
     };
     let output = output.unwrap();
-    Said {
+    Outcome {
         code: output.status.code().unwrap_or(-1),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),

@@ -1,17 +1,17 @@
 //! `dfs cache`: inspects and manages the disk caches of local mounts.
 
-mod chosen;
+mod selection;
 mod unused;
 
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::mounts::{self, Mount, ask};
 use crate::output::{Align, Output, Table};
 use crate::{row, text};
-use chosen::Chosen;
 use clap::{Args, Subcommand};
 use dfs_proto::v1::{
     CacheCheckReq, CacheDropReq, CacheFetchReq, CacheListReq, CachePinReq, CachedFile, PinnedFile,
 };
+use selection::Selection;
 use serde_json::json;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -73,48 +73,48 @@ pub async fn run(args: &Cache, named: Option<&str>) -> Result<()> {
 }
 
 /// Runs `work` on each path, continuing after failures.
-async fn each(paths: &Paths, work: impl AsyncFn(Chosen) -> Result<()>) -> Result<()> {
-    let mut complaints = ErrorReporter::new();
+async fn each(paths: &Paths, work: impl AsyncFn(Selection) -> Result<()>) -> Result<()> {
+    let mut errors = ErrorReporter::new();
     for path in &paths.paths {
-        let done = match Chosen::find(path) {
-            Ok(chosen) => work(chosen).await,
+        let done = match Selection::find(path) {
+            Ok(selection) => work(selection).await,
             Err(failure) => Err(failure),
         };
-        complaints.take(done)?;
+        errors.take(done)?;
     }
-    complaints.end()
+    errors.end()
 }
 
-async fn pin(chosen: Chosen) -> Result<()> {
-    let files = chosen.in_tree().await?;
+async fn pin(selection: Selection) -> Result<()> {
+    let files = selection.in_tree().await?;
     let pin = files.iter().map(|file| PinnedFile { ino: file.ino, size: file.size }).collect();
-    ask(&chosen.mount, CachePinReq { pin, unpin: Vec::new() }).await?;
-    fetch(&chosen, &files).await
+    ask(&selection.mount, CachePinReq { pin, unpin: Vec::new() }).await?;
+    fetch(&selection, &files).await
 }
 
-async fn unpin(chosen: Chosen) -> Result<()> {
-    let files = chosen.in_cache().await?;
+async fn unpin(selection: Selection) -> Result<()> {
+    let files = selection.in_cache().await?;
     let unpin = files.iter().filter(|file| file.pinned).map(|file| file.ino).collect();
-    ask(&chosen.mount, CachePinReq { unpin, pin: Vec::new() }).await.map(drop)
+    ask(&selection.mount, CachePinReq { unpin, pin: Vec::new() }).await.map(drop)
 }
 
-async fn warm(chosen: Chosen) -> Result<()> {
-    let files = chosen.in_tree().await?;
+async fn warm(selection: Selection) -> Result<()> {
+    let files = selection.in_tree().await?;
     let wanted: u64 = files.iter().map(|file| file.size).sum();
-    let limit = ask(&chosen.mount, dfs_proto::v1::MountStatusReq {}).await?.limit_bytes;
+    let limit = ask(&selection.mount, dfs_proto::v1::MountStatusReq {}).await?.limit_bytes;
     if wanted > limit {
         let (wanted, limit) = (text::size(wanted), text::size(limit));
-        return Err(chosen.failure(format!("needs {wanted}, but the cache limit is {limit}")));
+        return Err(selection.failure(format!("needs {wanted}, but the cache limit is {limit}")));
     }
-    fetch(&chosen, &files).await
+    fetch(&selection, &files).await
 }
 
 /// Downloads files into the cache, chunk by chunk.
-async fn fetch(chosen: &Chosen, files: &[CachedFile]) -> Result<()> {
-    let progress = crate::progress::Progress::over(files.iter().map(|file| file.size).sum());
+async fn fetch(selection: &Selection, files: &[CachedFile]) -> Result<()> {
+    let progress = crate::progress::Progress::with_total(files.iter().map(|file| file.size).sum());
     for file in files {
         let (ino, mut from) = (file.ino, 0);
-        while let Some(next) = ask(&chosen.mount, CacheFetchReq { ino, from }).await?.next {
+        while let Some(next) = ask(&selection.mount, CacheFetchReq { ino, from }).await?.next {
             progress.add(next - from);
             from = next;
         }
@@ -124,24 +124,24 @@ async fn fetch(chosen: &Chosen, files: &[CachedFile]) -> Result<()> {
     Ok(())
 }
 
-async fn drop_clean(chosen: Chosen) -> Result<()> {
-    let files = chosen.in_cache().await?;
+async fn drop_clean(selection: Selection) -> Result<()> {
+    let files = selection.in_cache().await?;
     let pinned = files.iter().filter(|file| file.pinned).count();
     let inos = files.iter().map(|file| file.ino).collect();
-    let dropped = ask(&chosen.mount, CacheDropReq { inos }).await?;
+    let dropped = ask(&selection.mount, CacheDropReq { inos }).await?;
     let stay = if pinned > 0 { format!(", {pinned} pinned files kept") } else { String::new() };
     let mut out = Output::new();
     out.line(&format!("{} evicted{stay}", text::size(dropped.bytes)))?;
     out.flush()
 }
 
-async fn check(chosen: Chosen) -> Result<()> {
+async fn check(selection: Selection) -> Result<()> {
     let (mut bytes, mut damaged) = (0, 0);
     // Check the most recently used file last, to preserve the LRU order.
-    for file in chosen.in_cache().await?.iter().rev().filter(|file| file.bytes > 0) {
+    for file in selection.in_cache().await?.iter().rev().filter(|file| file.bytes > 0) {
         let mut from = Some(0);
         while let Some(at) = from {
-            let part = ask(&chosen.mount, CacheCheckReq { ino: file.ino, from: at }).await?;
+            let part = ask(&selection.mount, CacheCheckReq { ino: file.ino, from: at }).await?;
             (bytes, from) = (bytes + part.bytes, part.next);
             damaged += part.damaged_bytes;
         }
@@ -151,31 +151,31 @@ async fn check(chosen: Chosen) -> Result<()> {
     out.flush()?;
     match damaged {
         0 => Ok(()),
-        _ => Err(chosen
+        _ => Err(selection
             .failure("cached data does not match its checksums")
             .hint("it is downloaded again on the next read; check the disk that holds the cache")),
     }
 }
 
 async fn ls(path: Option<&std::path::Path>, table: Table, named: Option<&str>) -> Result<()> {
-    let chosen = path.map(Chosen::find).transpose()?;
-    let mounts = match &chosen {
-        Some(chosen) => vec![chosen.mount.clone()],
+    let selection = path.map(Selection::find).transpose()?;
+    let mounts = match &selection {
+        Some(selection) => vec![selection.mount.clone()],
         None => mounts::meant(None, named),
     };
-    let mut complaints = ErrorReporter::new();
+    let mut errors = ErrorReporter::new();
     let mut found: Vec<(Mount, CachedFile)> = Vec::new();
     for mount in mounts {
-        let listed = match &chosen {
-            Some(chosen) => chosen.in_cache().await,
+        let listed = match &selection {
+            Some(selection) => selection.in_cache().await,
             None => ask(&mount, CacheListReq {}).await.map(|list| list.files),
         };
         match listed {
             Ok(mut files) => {
-                chosen::name(&mount, &mut files, SHOWN_MAX).await;
+                selection::name(&mount, &mut files, SHOWN_MAX).await;
                 found.extend(files.into_iter().map(|file| (mount.clone(), file)));
             }
-            Err(failure) => complaints.add(failure)?,
+            Err(failure) => errors.add(failure)?,
         }
     }
     let mut out = Output::new();
@@ -209,7 +209,7 @@ async fn ls(path: Option<&std::path::Path>, table: Table, named: Option<&str>) -
         }
     }
     out.flush()?;
-    complaints.end()
+    errors.end()
 }
 
 fn state(file: &CachedFile) -> &'static str {

@@ -17,7 +17,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// A recovered file.
-pub struct Found {
+pub struct RecoveredFile {
     /// Its record in the recovery area.
     pub entry: Entry,
     /// The cache directory that contains it.
@@ -27,7 +27,7 @@ pub struct Found {
     area: RecoveryArea,
 }
 
-impl Found {
+impl RecoveredFile {
     /// The file's original path, from the server's root.
     pub fn path(&self) -> Vec<u8> {
         let here = self.source.as_ref().map_or(&[][..], |source| &source.here);
@@ -67,7 +67,10 @@ impl Found {
     }
 
     /// Finds the current file on the server, even if it was renamed. `None` if it was deleted.
-    pub async fn today(&self, client: &Client) -> Result<Option<(TreePath, crate::client::Entry)>> {
+    pub async fn current(
+        &self,
+        client: &Client,
+    ) -> Result<Option<(TreePath, crate::client::Entry)>> {
         let path = TreePath::new(b"", &self.path());
         let is_it = |entry: &crate::client::Entry| entry.attr.ino == self.entry.ino;
         if let Some(entry) = client.find(&path).await?.filter(is_it) {
@@ -81,7 +84,7 @@ impl Found {
 }
 
 /// The recovered files of a cache, or of all caches that this user has.
-pub async fn find(cache: Option<&Path>, named: Option<&str>) -> Result<Vec<Found>> {
+pub async fn find(cache: Option<&Path>, named: Option<&str>) -> Result<Vec<RecoveredFile>> {
     let caches = match cache {
         Some(cache) if !cache.join("recovered").is_dir() => {
             return Err(Failure::new(text::shown(cache), "not the cache directory of a mount"));
@@ -109,7 +112,7 @@ async fn caches() -> BTreeSet<PathBuf> {
     caches
 }
 
-fn in_cache(cache: &Path, named: Option<&str>) -> Result<Vec<Found>> {
+fn in_cache(cache: &Path, named: Option<&str>) -> Result<Vec<RecoveredFile>> {
     let area = RecoveryArea::of(&cache.join("recovered"));
     let entries = area.list().map_err(|error| Failure::of_server(text::shown(cache), &error))?;
     let source = home::holder(cache).and_then(|holder| source::parse(&holder.source).ok());
@@ -118,7 +121,7 @@ fn in_cache(cache: &Path, named: Option<&str>) -> Result<Vec<Found>> {
         (None, Some(server)) => Some(Source { server: server.to_owned(), here: Vec::new() }),
         (Some(source), Some(server)) => Some(Source { server: server.to_owned(), ..source }),
     };
-    let found = |entry| Found {
+    let found = |entry| RecoveredFile {
         entry,
         cache: cache.to_owned(),
         source: source.clone(),
@@ -128,7 +131,7 @@ fn in_cache(cache: &Path, named: Option<&str>) -> Result<Vec<Found>> {
 }
 
 /// Finds the entry with this name.
-pub fn one<'f>(found: &'f [Found], name: &str) -> Result<&'f Found> {
+pub fn one<'f>(found: &'f [RecoveredFile], name: &str) -> Result<&'f RecoveredFile> {
     let mut of_name = found.iter().filter(|found| found.entry.name == name);
     match (of_name.next(), of_name.next()) {
         (Some(one), None) => Ok(one),

@@ -1,41 +1,41 @@
 //! `dfs recovered diff`
 
-use super::areas::Found;
-use super::{failure, whole};
+use super::areas::RecoveredFile;
+use super::{assemble, failure};
 use crate::client::{Content, Piece};
 use crate::failure::{Failure, Result};
 use crate::progress::Progress;
 use crate::text;
 use crate::transfer::attributes::Attributes;
-use crate::transfer::{PIECES_AHEAD, arriving, joined, receive};
-use dfs_core::sync::Kept;
+use crate::transfer::{PIECES_AHEAD, joined, partial, receive};
+use dfs_core::sync::SyncedAttrs;
 use std::future::Future;
 use std::path::Path;
 use std::process::Command;
 use tokio::sync::mpsc;
 
 /// Compares a recovered file with the current file on the server, using diff(1).
-pub async fn run(found: &Found) -> Result<()> {
+pub async fn run(found: &RecoveredFile) -> Result<()> {
     let client = found.connect().await?;
-    let Some((path, entry)) = found.today(&client).await? else {
+    let Some((path, entry)) = found.current(&client).await? else {
         let hint = format!("`dfs recovered show {}` prints what was recovered", found.entry.name);
         return Err(failure(found, "the file no longer exists").hint(hint));
     };
     let folder = tempfile::tempdir().map_err(|error| Failure::of_system("diff", &error))?;
-    let (today, recovered) = (folder.path().join("today"), folder.path().join("recovered"));
+    let (current, recovered) = (folder.path().join("today"), folder.path().join("recovered"));
     let content = client.fetch(&path).await?;
-    write(&today, |to| pass_on(content, to)).await?;
+    write(&current, |to| forward(content, to)).await?;
     let theirs = match found.missing().is_empty() {
         true => None,
         false => Some(client.fetch(&path).await?),
     };
-    write(&recovered, |to| whole::send(found, theirs, to)).await?;
+    write(&recovered, |to| assemble::send(found, theirs, to)).await?;
     let versions = (entry.attr.content_ver, found.entry.base_ver);
     let changed = if versions.0 == versions.1 { "" } else { ", changed since" };
     let of_today = format!("{path}{changed}");
     let compared = Command::new("diff")
         .args(["-u", "--label", &of_today, "--label", &found.entry.name, "--"])
-        .args([&today, &recovered])
+        .args([&current, &recovered])
         .status()
         .map_err(|error| Failure::of_system("diff", &error).hint("install diffutils"))?;
     match compared.code() {
@@ -45,7 +45,7 @@ pub async fn run(found: &Found) -> Result<()> {
     }
 }
 
-async fn pass_on(mut content: Content, to: mpsc::Sender<Piece>) -> Result<()> {
+async fn forward(mut content: Content, to: mpsc::Sender<Piece>) -> Result<()> {
     receive(&mut content, to, &Progress::none()).await
 }
 
@@ -55,9 +55,9 @@ async fn write<F: Future<Output = Result<()>>>(
     send: impl FnOnce(mpsc::Sender<Piece>) -> F,
 ) -> Result<()> {
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
-    let (target, kept) = (path.to_owned(), Kept { mode: 0o600, ..Kept::default() });
+    let (target, kept) = (path.to_owned(), SyncedAttrs { mode: 0o600, ..SyncedAttrs::default() });
     let writing = tokio::task::spawn_blocking(move || {
-        arriving::write(&target, (kept, &Attributes::default()), || arrived.blocking_recv())
+        partial::write(&target, (kept, &Attributes::default()), || arrived.blocking_recv())
     });
     let sent = send(pieces).await;
     joined(writing.await).map_err(|error| Failure::of_local(path, &error)).and(sent)

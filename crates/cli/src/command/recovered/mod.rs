@@ -1,14 +1,14 @@
 //! `dfs recovered`: manages data that a mount could not save and moved to its recovery area.
 
+mod apply;
 mod areas;
+mod assemble;
 mod compare;
-mod put_back;
-mod whole;
 
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::output::{Align, Output, Table};
 use crate::{row, text};
-use areas::Found;
+use areas::RecoveredFile;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::ffi::OsString;
@@ -68,23 +68,23 @@ pub async fn run(here: &[u8], args: &Recovered, named: Option<&str>) -> Result<(
     let found = areas::find(args.cache.as_deref(), named).await?;
     match &args.action {
         Action::Ls(table) => ls(&found, *table),
-        Action::Show { entry } => whole::show(areas::one(&found, entry)?).await,
+        Action::Show { entry } => assemble::show(areas::one(&found, entry)?).await,
         Action::Diff { entry } => compare::run(areas::one(&found, entry)?).await,
-        Action::Apply(apply) => put_back::run(areas::one(&found, &apply.entry)?, here, apply).await,
+        Action::Apply(apply) => apply::run(areas::one(&found, &apply.entry)?, here, apply).await,
         Action::Drop { entries } => {
-            let mut complaints = ErrorReporter::new();
+            let mut errors = ErrorReporter::new();
             for entry in entries {
-                complaints.take(areas::one(&found, entry).and_then(Found::remove))?;
+                errors.take(areas::one(&found, entry).and_then(RecoveredFile::remove))?;
             }
-            complaints.end()
+            errors.end()
         }
     }
 }
 
-fn ls(found: &[Found], table: Table) -> Result<()> {
+fn ls(found: &[RecoveredFile], table: Table) -> Result<()> {
     let mut out = Output::new();
     if table.json {
-        let line = |found: &Found| {
+        let line = |found: &RecoveredFile| {
             let entry = &found.entry;
             json!({
                 "entry": entry.name,
@@ -119,6 +119,6 @@ fn ls(found: &[Found], table: Table) -> Result<()> {
 }
 
 /// Builds an error about an entry.
-fn failure(found: &Found, what: impl std::fmt::Display) -> Failure {
+fn failure(found: &RecoveredFile, what: impl std::fmt::Display) -> Failure {
     Failure::new(&found.entry.name, what)
 }

@@ -30,18 +30,18 @@ pub fn json((mount, answer): &(Mount, Result<MountStatusRep>)) -> Value {
             "inode": file.ino,
             "bytes": file.bytes,
             "since_ms": file.since_ms,
-            "why": said(&file.why),
+            "why": non_empty(&file.why),
         })
     };
     let more = json!({
         "version": status.version,
         "pid": status.pid,
         "server_silent_ms": status.silent_ms,
-        "server_refusal": said(&status.refusal),
+        "server_refusal": non_empty(&status.refusal),
         "cache": String::from_utf8_lossy(&status.cache),
         "cache_used_bytes": status.used_bytes,
         "cache_limit_bytes": status.limit_bytes,
-        "without_passthrough": said(&status.without_passthrough),
+        "without_passthrough": non_empty(&status.without_passthrough),
         "unsaved": status.unsaved.iter().map(unsaved).collect::<Vec<_>>(),
         "recovered": status.recovered,
     });
@@ -51,7 +51,7 @@ pub fn json((mount, answer): &(Mount, Result<MountStatusRep>)) -> Value {
     about
 }
 
-fn said(why: &str) -> Option<&str> {
+fn non_empty(why: &str) -> Option<&str> {
     Some(why).filter(|why| !why.is_empty())
 }
 
@@ -80,7 +80,7 @@ pub fn rows(out: &Output, (mount, answer): &(Mount, Result<MountStatusRep>)) -> 
     rows.push(row!["cache", [cache, out.name(&status.cache).into()].concat()]);
     rows.push(row![
         "passthrough",
-        match said(&status.without_passthrough) {
+        match non_empty(&status.without_passthrough) {
             None => "on".to_owned(),
             Some(why) => format!("off: {why}"),
         }
@@ -111,7 +111,7 @@ fn unsaved(out: &Output, mount: &Mount, files: &[UnsavedFile]) -> Vec<Vec<Vec<u8
         line.extend(
             format!(": {} for {}", text::size(file.bytes), text::millis(file.since_ms)).bytes(),
         );
-        if let Some(why) = said(&file.why) {
+        if let Some(why) = non_empty(&file.why) {
             line.extend(b"; ");
             line.extend(out.name(why.as_bytes()).iter());
         }

@@ -1,10 +1,10 @@
 //! `dfs watch`: the changes of a tree, as they happen.
 
-mod known;
+mod tracker;
 
 use super::live::until_ended;
 use super::stat::to_json;
-use crate::client::{Client, Told};
+use crate::client::{Client, WatchUpdate};
 use crate::failure::{Failure, Result};
 use crate::output::Output;
 use crate::path::TreePath;
@@ -12,11 +12,11 @@ use crate::progress::Progress;
 use clap::Args;
 use dfs_core::Code;
 use dfs_core::attr::Kind;
-use known::{Change, Known, What};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
+use tracker::{Change, ChangeKind, Tracker};
 
 /// Delay before reconnecting to an unreachable server.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -42,13 +42,13 @@ pub async fn run(client: &Client, here: &[u8], args: &Watch) -> Result<()> {
         false => TreePath::new(here, &[args.path.as_bytes(), b"/.."].concat()),
     };
     let mut known = match is_dir {
-        true => Known::default(),
-        false => Known::of_one(path.name()),
+        true => Tracker::default(),
+        false => Tracker::of_one(path.name()),
     };
     let at = |below: &[u8]| if is_dir { path.below(below) } else { path.clone() };
     let mut out = Output::new();
-    let show = |told| {
-        for change in known.learn(told) {
+    let show = |update| {
+        for change in known.apply(update) {
             match args.json {
                 true => out.json_line(&object(&change, at))?,
                 false => out.name_line(&line(&change, at))?,
@@ -63,24 +63,24 @@ pub async fn run(client: &Client, here: &[u8], args: &Watch) -> Result<()> {
 async fn listen(
     client: &Client,
     (dir, flat): (&TreePath, bool),
-    mut show: impl FnMut(Told) -> Result<()>,
+    mut show: impl FnMut(WatchUpdate) -> Result<()>,
 ) -> Result<()> {
     let (stderr, mut is_away) = (Progress::none(), false);
     loop {
         let mut watch = client.watch(dir, flat).await;
         let error = loop {
-            let told = match &mut watch {
+            let update = match &mut watch {
                 Ok(watch) => watch.next().await,
                 Err(error) => break error.clone(),
             };
-            match told {
-                Ok(told) => {
-                    if told.complete && std::mem::take(&mut is_away) {
-                        stderr.say(
+            match update {
+                Ok(update) => {
+                    if update.complete && std::mem::take(&mut is_away) {
+                        stderr.eprint(
                             "dfs: the server is back; reporting the changes since the disconnect\n",
                         );
                     }
-                    show(told)?;
+                    show(update)?;
                 }
                 Err(error) => break error,
             }
@@ -89,17 +89,17 @@ async fn listen(
             return Err(Failure::of_server(dir, &error));
         }
         if !std::mem::replace(&mut is_away, true) {
-            stderr.say("dfs: the server does not answer; waiting for it\n");
+            stderr.eprint("dfs: the server does not answer; waiting for it\n");
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
 fn line(change: &Change, at: impl Fn(&[u8]) -> TreePath) -> Vec<u8> {
-    let word = format!("{:<8}", change.what.word());
+    let word = format!("{:<8}", change.kind.word());
     let path = at(&change.path).written;
-    match &change.what {
-        What::Moved { from } => [word.as_bytes(), &at(from).written, b" -> ", &path].concat(),
+    match &change.kind {
+        ChangeKind::Moved { from } => [word.as_bytes(), &at(from).written, b" -> ", &path].concat(),
         _ => [word.as_bytes(), &path].concat(),
     }
 }
@@ -110,8 +110,8 @@ fn object(change: &Change, at: impl Fn(&[u8]) -> TreePath) -> Value {
         Some(attr) => to_json(&path, attr),
         None => json!({ "path": String::from_utf8_lossy(&path.absolute()) }),
     };
-    object["change"] = change.what.word().into();
-    if let What::Moved { from } = &change.what {
+    object["change"] = change.kind.word().into();
+    if let ChangeKind::Moved { from } = &change.kind {
         object["from"] = String::from_utf8_lossy(&at(from).absolute()).into();
     }
     object

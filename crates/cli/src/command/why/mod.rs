@@ -1,6 +1,6 @@
 //! `dfs why`: shows what blocked processes are waiting for, and which client holds it.
 
-mod judge;
+mod cause;
 mod process;
 
 use crate::client::Client;
@@ -8,9 +8,9 @@ use crate::failure::{ErrorReporter, Failure, Result};
 use crate::mounts::{self, Mount};
 use crate::output::{Output, Table};
 use crate::text;
+use cause::{Cause, ServerState};
 use clap::Args;
 use dfs_proto::v1::{LockHolder, WaitingCall, WaitingRep, WaitingReq};
-use judge::{Cause, Insight};
 use process::Process;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Shorter waits are shown only if the user names that process or file.
-const MOMENT_MS: u64 = 1000;
+const WAIT_THRESHOLD_MS: u64 = 1000;
 
 /// `dfs why`
 #[derive(Debug, Args)]
@@ -31,14 +31,14 @@ pub struct Why {
 }
 
 /// The subject of the query.
-enum About<'a> {
+enum Subject<'a> {
     Everything,
     Process(u32),
     Path(PathBuf, &'a Path),
 }
 
 /// A blocked call.
-struct Blocked {
+struct BlockedCall {
     process: Process,
     call: WaitingCall,
     path: Option<PathBuf>,
@@ -50,66 +50,70 @@ struct Blocked {
 /// Reports blocked processes. `named` is the server that the user specified, if any.
 pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
     let about = match args.about.as_deref() {
-        None => About::Everything,
+        None => Subject::Everything,
         Some(text) => match text.to_str().and_then(|text| text.parse().ok()) {
-            Some(pid) => About::Process(pid),
-            None => About::Path(crate::path::lexical(&mounts::current_dir(), text), text),
+            Some(pid) => Subject::Process(pid),
+            None => Subject::Path(crate::path::lexical(&mounts::current_dir(), text), text),
         },
     };
     let mounts = match &about {
-        About::Everything => mounts::meant(None, named),
+        Subject::Everything => mounts::meant(None, named),
         // A process can block on any mount, regardless of the current directory.
-        About::Process(_) => mounts::everywhere(),
-        About::Path(_, path) => mounts::meant(Some(path), named),
+        Subject::Process(_) => mounts::everywhere(),
+        Subject::Path(_, path) => mounts::meant(Some(path), named),
     };
-    if let (About::Path(_, path), []) = (&about, &mounts[..]) {
+    if let (Subject::Path(_, path), []) = (&about, &mounts[..]) {
         return Err(Failure::new(text::shown(path), "not in a dfs mount"));
     }
-    let mut complaints = ErrorReporter::new();
+    let mut errors = ErrorReporter::new();
     let mut blocked = Vec::new();
     for (mount, answer) in mounts::ask_all(mounts, WaitingReq {}).await {
         match answer {
             Ok(waiting) => blocked.extend(of_mount(&mount, waiting, &about).await),
-            Err(failure) => complaints.add(failure)?,
+            Err(failure) => errors.add(failure)?,
         }
     }
     blocked.sort_by_key(|blocked| std::cmp::Reverse(blocked.call.since_ms));
-    say(&blocked, &about, args.table)?;
-    complaints.end()
+    print(&blocked, &about, args.table)?;
+    errors.end()
 }
 
-async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &About<'_>) -> Vec<Blocked> {
+async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &Subject<'_>) -> Vec<BlockedCall> {
     let mut blocked = Vec::new();
     for call in waiting.calls {
         let (process, path) = (Process::of_thread(call.tid), mount.path_here(&call.path));
         let is_meant = match about {
-            About::Everything => call.since_ms >= MOMENT_MS,
-            About::Process(pid) => process.pid == *pid || call.tid == *pid,
-            About::Path(asked, _) => path.as_ref().is_some_and(|path| path.starts_with(asked)),
+            Subject::Everything => call.since_ms >= WAIT_THRESHOLD_MS,
+            Subject::Process(pid) => process.pid == *pid || call.tid == *pid,
+            Subject::Path(asked, _) => path.as_ref().is_some_and(|path| path.starts_with(asked)),
         };
         if is_meant {
             blocked.push((process, call, path));
         }
     }
-    let insight = match blocked.is_empty() {
+    let server_state = match blocked.is_empty() {
         true => return Vec::new(),
         false => {
             let inos = blocked.iter().map(|(_, call, _)| call.ino).collect();
-            insight(mount, (waiting.session, waiting.silent_ms), inos).await
+            query_server(mount, (waiting.session, waiting.silent_ms), inos).await
         }
     };
     let judged = |(process, call, path)| {
-        let cause = judge::cause(&call, &insight);
-        let persistent = persistent_locks(&call, &cause, &insight);
-        Blocked { cause, persistent, process, call, path }
+        let cause = cause::cause(&call, &server_state);
+        let persistent = persistent_locks(&call, &cause, &server_state);
+        BlockedCall { cause, persistent, process, call, path }
     };
     blocked.into_iter().map(judged).collect()
 }
 
 /// The persistent locks that a call waits for. Record lock requests never wait for them.
-fn persistent_locks(call: &WaitingCall, cause: &Cause, insight: &Insight) -> Vec<LockHolder> {
-    match (cause, insight) {
-        (Cause::Lock(_), Insight::Answers { locks, .. }) if call.op != "setlk" => {
+fn persistent_locks(
+    call: &WaitingCall,
+    cause: &Cause,
+    server_state: &ServerState,
+) -> Vec<LockHolder> {
+    match (cause, server_state) {
+        (Cause::Lock(_), ServerState::Available { locks, .. }) if call.op != "setlk" => {
             let of_file = locks.iter().filter(|lock| lock.ino == call.ino);
             of_file.filter_map(|lock| lock.persistent.clone()).collect()
         }
@@ -118,13 +122,13 @@ fn persistent_locks(call: &WaitingCall, cause: &Cause, insight: &Insight) -> Vec
 }
 
 /// Queries the server, unless the mount already knows that it is unreachable.
-async fn insight(
+async fn query_server(
     mount: &Mount,
     (session, silent_ms): (u64, Option<u64>),
     inos: BTreeSet<u64>,
-) -> Insight {
+) -> ServerState {
     let server = &mount.source.server;
-    let silent = |ms| Insight::Silent { server: server.clone(), ms };
+    let silent = |ms| ServerState::Unreachable { server: server.clone(), ms };
     if silent_ms.is_some() {
         return silent(silent_ms);
     }
@@ -137,7 +141,7 @@ async fn insight(
             locks.extend(blockers.into_iter().filter(|lock| lock.ino == ino));
             standing.extend(client.lockers(ino).await.into_iter().map(|program| (ino, program)));
         }
-        Ok::<_, Failure>(Insight::Answers {
+        Ok::<_, Failure>(ServerState::Available {
             session,
             recovering: client.status().await?.recovering,
             sessions: client.sessions().await?,
@@ -149,10 +153,10 @@ async fn insight(
     asked.await.unwrap_or_else(|_| silent(None))
 }
 
-fn say(blocked: &[Blocked], about: &About<'_>, table: Table) -> Result<()> {
+fn print(blocked: &[BlockedCall], about: &Subject<'_>, table: Table) -> Result<()> {
     let mut out = Output::new();
     if table.json {
-        out.json(&blocked.iter().map(Blocked::json).collect())?;
+        out.json(&blocked.iter().map(BlockedCall::json).collect())?;
         return out.flush();
     }
     for one in blocked {
@@ -162,23 +166,23 @@ fn say(blocked: &[Blocked], about: &About<'_>, table: Table) -> Result<()> {
         };
         let cause = out.name(one.text().as_bytes()).into_owned();
         let process = out.name(one.process.to_string().as_bytes()).into_owned();
-        let does = format!(" {} ", judge::does(&one.call.op)).into_bytes();
+        let does = format!(" {} ", cause::describe_operation(&one.call.op)).into_bytes();
         let waits = format!(": waits {} ", text::millis(one.call.since_ms)).into_bytes();
         out.name_line(&[process, does, path, waits, cause].concat())?;
     }
     if blocked.is_empty() {
         out.line(&match about {
-            About::Everything => "no program waits for a mount".to_owned(),
-            About::Process(pid) => {
+            Subject::Everything => "no program waits for a mount".to_owned(),
+            Subject::Process(pid) => {
                 format!("{} does not wait for a mount", Process::of_thread(*pid))
             }
-            About::Path(_, path) => format!("nobody waits for {}", text::shown(path)),
+            Subject::Path(_, path) => format!("nobody waits for {}", text::shown(path)),
         })?;
     }
     out.flush()
 }
 
-impl Blocked {
+impl BlockedCall {
     fn text(&self) -> String {
         let locks =
             self.persistent.iter().map(|lock| format!("; {}", super::locks::describe(lock)));

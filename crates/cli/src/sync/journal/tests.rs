@@ -7,18 +7,18 @@ fn journal_is_unchanged_after_reopening() {
     let mtime = Timestamp { seconds: -5, nanos: 9 };
     let stamp = Stamp { ino: u64::MAX, size: 3, mtime, ctime: mtime };
     let record = |thing| {
-        let state = State { thing, kept: Kept { mode: 0o640, mtime, xattrs: 5 } };
-        Record { stored: Stored { state, version: 7, ino: 8 }, stamp }
+        let state = State { thing, kept: SyncedAttrs { mode: 0o640, mtime, xattrs: 5 } };
+        Record { stored: RemoteState { state, version: 7, ino: 8 }, stamp }
     };
-    let file = record(Thing::File { size: 3, checksum: Some(u128::MAX - 1) });
-    let link = record(Thing::Link(b"\xff".into()));
-    let held = Held { name: "a".into(), path: b"d/\xff".into(), stamp, new: Some(stamp) };
+    let file = record(EntryContent::File { size: 3, checksum: Some(u128::MAX - 1) });
+    let link = record(EntryContent::Link(b"\xff".into()));
+    let held = Replacement { name: "a".into(), path: b"d/\xff".into(), stamp, new: Some(stamp) };
     let mut journal = Journal::open(folder).unwrap();
     journal.set(b"d/\xff", Some(file.clone())).unwrap();
     journal.set(b"d/b.conflict-x", Some(link.clone())).unwrap();
     journal.set(b"e", Some(link.clone())).unwrap();
     journal.set(b"e", None).unwrap();
-    journal.hold(&held).unwrap();
+    journal.begin_replacement(&held).unwrap();
     journal.run("INSERT INTO aside VALUES (?1, ?2)", params![b"x", b"y"]).unwrap();
     drop(journal);
     let journal = Journal::open(folder).unwrap();
@@ -28,8 +28,8 @@ fn journal_is_unchanged_after_reopening() {
     assert_eq!((journal.files(), journal.copies().len()), (2, 1));
     let ctime = Timestamp::default();
     let stamp = Stamp { ctime, ..stamp };
-    assert_eq!(journal.held().unwrap(), [Held { stamp, new: Some(stamp), ..held }]);
-    assert_eq!(journal.aside().unwrap(), [(b"x".to_vec(), b"y".to_vec())]);
+    assert_eq!(journal.replacements().unwrap(), [Replacement { stamp, new: Some(stamp), ..held }]);
+    assert_eq!(journal.legacy_removals().unwrap(), [(b"x".to_vec(), b"y".to_vec())]);
     journal.run("PRAGMA user_version = 3", &[]).unwrap();
     drop(journal);
     let failure = Journal::open(folder).unwrap_err();
@@ -41,9 +41,9 @@ fn rename_moves_records_to_the_new_path() {
     let folder = tempfile::tempdir().unwrap();
     let mut journal = Journal::open(folder.path()).unwrap();
     let record = |ino| {
-        let state = State { thing: Thing::Directory, kept: Kept::default() };
+        let state = State { thing: EntryContent::Directory, kept: SyncedAttrs::default() };
         let stamp = Stamp { ino, ..Stamp::default() };
-        Record { stored: Stored { state, version: 0, ino: ino + 10 }, stamp }
+        Record { stored: RemoteState { state, version: 0, ino: ino + 10 }, stamp }
     };
     for (path, ino) in [("a", 1), ("a/x", 2), ("a-b", 3), ("c/x", 4), ("c/y", 5)] {
         journal.set(path.as_bytes(), Some(record(ino))).unwrap();
@@ -90,13 +90,13 @@ fn opens_whole(format: u32) {
     .unwrap();
     drop(db);
     let time = |seconds, nanos| Timestamp { seconds, nanos };
-    let kept = Kept { mode: 0o644, mtime: time(1, 2), xattrs: 0 };
-    let state = State { thing: Thing::File { size: 3, checksum: Some(255) }, kept };
+    let kept = SyncedAttrs { mode: 0o644, mtime: time(1, 2), xattrs: 0 };
+    let state = State { thing: EntryContent::File { size: 3, checksum: Some(255) }, kept };
     let stamp = Stamp { ino: 8, size: 3, mtime: time(5, 6), ctime: time(3, 4) };
-    let record = Record { stored: Stored { state, version: 7, ino: 0 }, stamp };
+    let record = Record { stored: RemoteState { state, version: 7, ino: 0 }, stamp };
     for _ in 0..2 {
         let journal = Journal::open(folder.path()).unwrap();
         assert_eq!(journal.get(b"a"), Some(&record));
-        assert_eq!(journal.aside().unwrap(), [(b"b".to_vec(), b"a".to_vec())]);
+        assert_eq!(journal.legacy_removals().unwrap(), [(b"b".to_vec(), b"a".to_vec())]);
     }
 }

@@ -1,6 +1,6 @@
 //! Local directories and the daemons that sync them.
 
-use crate::world::{Said, World, run, serve, until};
+use crate::world::{Outcome, World, run, serve, until};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
@@ -39,7 +39,7 @@ impl<'w> Dir<'w> {
     }
 
     /// Runs `dfs sync` for it, with these options.
-    pub fn sync(&self, options: &str) -> Said {
+    pub fn sync(&self, options: &str) -> Outcome {
         let mut command = self.world.dfs(&format!("sync {} {options}", self.name));
         command.env("XDG_STATE_HOME", self.world.folder.join("state"));
         run(&mut command)

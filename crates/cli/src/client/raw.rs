@@ -5,7 +5,7 @@ use super::{Client, Entry, entry_of};
 use crate::path::TreePath;
 use crate::xattrs::Xattrs;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
-use dfs_core::sync::{Kept, Stored, Thing};
+use dfs_core::sync::{EntryContent, RemoteState, SyncedAttrs};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::{
@@ -26,10 +26,10 @@ impl Client {
     }
 
     /// Creates a directory whose parent exists.
-    pub async fn make_one(&self, path: &TreePath, mode: u32) -> Result<Entry> {
+    pub async fn make_single_dir(&self, path: &TreePath, mode: u32) -> Result<Entry> {
         let (user, place) = (Some(self.user.clone()), Some(path.place()));
         let request = MakeDirReq { user, place, mode: Some(mode), parents: false };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.make_dir(request).await }
         });
@@ -37,14 +37,14 @@ impl Client {
     }
 
     /// Renames `from` to `to`, which must not exist.
-    pub async fn move_aside(&self, from: &TreePath, to: &TreePath) -> Result<()> {
+    pub async fn rename_no_replace(&self, from: &TreePath, to: &TreePath) -> Result<()> {
         let request = MoveReq {
             user: Some(self.user.clone()),
             from: Some(from.place()),
             to: Some(to.place()),
             noreplace: true,
         };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.r#move(request).await }
         });
@@ -53,8 +53,8 @@ impl Client {
 
     /// Removes a file, symlink or empty directory. Fails with `StaleVersion` if it differs from
     /// `seen`.
-    pub async fn remove(&self, path: &TreePath, seen: &Stored) -> Result<()> {
-        let is_file = matches!(seen.state.thing, Thing::File { .. });
+    pub async fn remove(&self, path: &TreePath, seen: &RemoteState) -> Result<()> {
+        let is_file = matches!(seen.state.thing, EntryContent::File { .. });
         let request = DeleteReq {
             user: Some(self.user.clone()),
             place: Some(path.place()),
@@ -62,7 +62,7 @@ impl Client {
             if_version: is_file.then_some(seen.version),
             if_file_id: Some(seen.ino),
         };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.delete(request).await }
         });
@@ -73,7 +73,7 @@ impl Client {
     pub async fn make_link(&self, path: &TreePath, target: &[u8]) -> Result<Entry> {
         let (user, place) = (Some(self.user.clone()), Some(path.place()));
         let request = MakeLinkReq { user, place, target: target.to_vec().into() };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.make_link(request).await }
         });
@@ -144,7 +144,7 @@ impl Client {
             replace: replace.is_some(),
             xattrs: replace.unwrap_or_default().iter().map(xattr).collect(),
         };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.user_xattrs(request).await }
         });
@@ -153,7 +153,7 @@ impl Client {
     }
 
     /// Sets the mode and modification time, where `to` differs from `from`.
-    pub async fn change(&self, path: &TreePath, from: Kept, to: Kept) -> Result<()> {
+    pub async fn change(&self, path: &TreePath, from: SyncedAttrs, to: SyncedAttrs) -> Result<()> {
         if (from.mode, from.mtime) == (to.mode, to.mtime) {
             return Ok(());
         }
@@ -168,7 +168,7 @@ impl Client {
     async fn set_at(&self, place: Place, set: SetAttr) -> Result<()> {
         let (user, place) = (Some(self.user.clone()), Some(place));
         let request = ChangeReq { user, place, set: Some(convert::set_attr_to(&set)) };
-        let reply = self.ask(|mut paths| {
+        let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.change(request).await }
         });
@@ -195,26 +195,26 @@ pub struct Watch {
 
 /// One message of a [`Watch`].
 #[derive(Debug, Default)]
-pub struct Told {
+pub struct WatchUpdate {
     /// A full listing starts here; discard all earlier state.
-    pub begins: bool,
+    pub starts_listing: bool,
     /// Entries that exist, with their current attributes.
     pub found: Vec<Entry>,
     /// Paths that were removed, including everything below them.
-    pub gone: Vec<Vec<u8>>,
+    pub removed: Vec<Vec<u8>>,
     /// The full listing is complete; later messages are changes.
     pub complete: bool,
 }
 
 impl Watch {
     /// Receives the next message.
-    pub async fn next(&mut self) -> Result<Told> {
+    pub async fn next(&mut self) -> Result<WatchUpdate> {
         let message = self.stream.message().await.map_err(|s| status::to_error(&s))?;
         let cut = || FsError::new(Code::Unavailable, "the server closed the watch stream");
-        let TableRep { begins, nodes, gone, complete, .. } =
+        let TableRep { begins: starts_listing, nodes, gone: removed, complete, .. } =
             message.ok_or_else(cut)?.into_result()?;
         let found = nodes.into_iter().map(|node| entry_of(Some(node))).collect::<Result<_>>()?;
-        let gone = gone.into_iter().map(path_of).collect::<Result<_>>()?;
-        Ok(Told { begins, found, gone, complete })
+        let removed = removed.into_iter().map(path_of).collect::<Result<_>>()?;
+        Ok(WatchUpdate { starts_listing, found, removed, complete })
     }
 }

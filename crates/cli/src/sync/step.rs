@@ -1,27 +1,27 @@
 //! Synchronizes one path: examines both sides, decides on a step, and executes it.
 
+use super::error::{Refusal, StepError};
 use super::examine::Examination;
 use super::journal::Record;
-use super::place::{Spot, Stamp, is_absent};
+use super::local_fs::{Location, Stamp, is_absent};
 use super::sides::{Local, Sides};
-use super::trouble::{Trouble, Why};
 use crate::path::{TreePath, split};
 use crate::xattrs::{self, Xattrs};
 use dfs_core::attr::Kind;
-use dfs_core::sync::{Follow, Kept, State, Step, Stored, Thing, above};
+use dfs_core::sync::{EntryContent, Follow, RemoteState, State, Step, SyncedAttrs, above};
 use dfs_core::time::Timestamp;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
 /// The permissions that the owner needs to add and remove directory entries.
-pub const FILLABLE: u32 = 0o700;
+pub const OWNER_ACCESS: u32 = 0o700;
 
 /// The outcome of a step.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Settled {
+pub enum Outcome {
     /// Both sides agree.
-    InStep,
+    Synchronized,
     /// A step was executed, and the path must be examined again.
     Again {
         /// Examine it only after its descendants.
@@ -36,7 +36,7 @@ pub enum Settled {
     },
     /// One side deleted the path and the other changed it, so it is to be restored. Rename
     /// detection runs first.
-    ComesBack,
+    Restore,
     /// The local entry became a conflict copy at this path, which must be examined too.
     Copied(Vec<u8>),
     /// The entry was renamed from this path, and the other side must follow.
@@ -45,7 +45,7 @@ pub enum Settled {
 
 /// The context in which a step runs.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Turn {
+pub struct StepContext {
     /// All descendants are done.
     pub last: bool,
     /// The path may be deleted or restored.
@@ -53,18 +53,22 @@ pub struct Turn {
 }
 
 /// Executes the next step for a path.
-pub async fn settle(sides: &Arc<Sides>, path: &[u8], turn: Turn) -> Result<Settled, Trouble> {
+pub async fn sync_path(
+    sides: &Arc<Sides>,
+    path: &[u8],
+    turn: StepContext,
+) -> Result<Outcome, StepError> {
     sides.with_access(&[path], || advance(sides, path, turn)).await
 }
 
 /// Runs the checks that a decision needs before it is executed.
-async fn guard(sides: &Sides, found: &Examination, turn: Turn) -> Result<(), Trouble> {
+async fn guard(sides: &Sides, found: &Examination, turn: StepContext) -> Result<(), StepError> {
     if found.step != Step::Nothing {
         sides.guard_local()?;
     }
     let follows_server = match found.step {
         Step::DeleteHere => turn.remove,
-        Step::Fetch | Step::Keep(_) => found.known.is_some(),
+        Step::Fetch | Step::Keep(_) => found.record.is_some(),
         _ => false,
     };
     if follows_server {
@@ -76,82 +80,87 @@ async fn guard(sides: &Sides, found: &Examination, turn: Turn) -> Result<(), Tro
     Ok(())
 }
 
-async fn advance(sides: &Arc<Sides>, path: &[u8], turn: Turn) -> Result<Settled, Trouble> {
+async fn advance(sides: &Arc<Sides>, path: &[u8], turn: StepContext) -> Result<Outcome, StepError> {
     let found = sides.examine(path).await?;
     guard(sides, &found, turn).await?;
-    let Examination { here, there, known, origin, step, was_compared } = found;
+    let Examination { local, remote, record, origin, step, was_compared } = found;
     if let Some((from, follow)) = origin {
-        return Ok(Settled::Renamed(from, follow));
+        return Ok(Outcome::Renamed(from, follow));
     }
-    if let (true, Step::DeleteThere, Some(known), Some(there)) =
-        (was_compared, step, &known, &there)
+    if let (true, Step::DeleteThere, Some(record), Some(remote)) =
+        (was_compared, step, &record, &remote)
     {
         // Only the time has changed. Record it, so that the deletion finds the expected state.
-        sides.journal().set(path, Some(Record { stored: there.clone(), stamp: known.stamp }))?;
-        return Ok(Settled::Again { last: false });
+        sides.journal().set(path, Some(Record { stored: remote.clone(), stamp: record.stamp }))?;
+        return Ok(Outcome::Again { last: false });
     }
-    let is_dir = here.as_ref().is_some_and(|here| here.state.thing == Thing::Directory);
+    let is_dir = local.as_ref().is_some_and(|local| local.state.thing == EntryContent::Directory);
     // The mode of a directory is only reliable while no step below it is in flight.
-    let changes_mode = matches!(step, Step::Keep(_)) || (step == Step::Agree && known.is_some());
+    let changes_mode = matches!(step, Step::Keep(_)) || (step == Step::Agree && record.is_some());
     if is_dir && changes_mode && !turn.last {
-        return Ok(Settled::Again { last: true });
+        return Ok(Outcome::Again { last: true });
     }
     if is_dir && matches!(step, Step::Nothing | Step::Agree) {
         sides.check_listable(path).await?;
     }
-    let is_gone = here.is_none() || there.is_none();
-    if known.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !turn.remove {
-        return Ok(Settled::ComesBack);
+    let is_gone = local.is_none() || remote.is_none();
+    if record.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !turn.remove {
+        return Ok(Outcome::Restore);
     }
-    match (step, here, there) {
-        (Step::Nothing, Some(here), _) => {
-            if let Some(known) = known.filter(|known| known.stamp != here.stamp) {
-                sides.journal().set(path, Some(Record { stamp: here.stamp, ..known }))?;
+    match (step, local, remote) {
+        (Step::Nothing, Some(local), _) => {
+            if let Some(record) = record.filter(|record| record.stamp != local.stamp) {
+                sides.journal().set(path, Some(Record { stamp: local.stamp, ..record }))?;
             }
-            Ok(Settled::InStep)
+            Ok(Outcome::Synchronized)
         }
-        (Step::Nothing, None, _) => Ok(Settled::InStep),
-        (Step::Agree, Some(here), Some(there)) => {
-            sides.agree(path, &here, &there, there.state.kept)?;
-            Ok(Settled::InStep)
+        (Step::Nothing, None, _) => Ok(Outcome::Synchronized),
+        (Step::Agree, Some(local), Some(remote)) => {
+            sides.record_synchronized(path, &local, &remote, remote.state.kept)?;
+            Ok(Outcome::Synchronized)
         }
         (Step::Agree, ..) => {
             sides.journal().set(path, None)?;
-            Ok(Settled::InStep)
+            Ok(Outcome::Synchronized)
         }
-        (Step::Keep(kept), Some(here), Some(there)) => {
-            sides.keep(path, here, there, known.as_ref(), kept).await
+        (Step::Keep(kept), Some(local), Some(remote)) => {
+            sides.sync_attrs(path, local, remote, record.as_ref(), kept).await
         }
-        (Step::Fetch, here, Some(there)) => sides.fetch(path, here, there, known.as_ref()).await,
+        (Step::Fetch, local, Some(remote)) => {
+            sides.fetch(path, local, remote, record.as_ref()).await
+        }
         // Other machines would stop at the invalid line, too.
-        (Step::Store, ..) if sides.ignore.is_invalid_here => Ok(Settled::InStep),
-        (Step::Store, Some(here), there) => sides.store(path, here, there, known.as_ref()).await,
-        (Step::DeleteHere, Some(here), there) if turn.remove => {
-            sides.delete_here(path, here, there.is_some()).await
+        (Step::Store, ..) if sides.ignore.is_invalid_locally => Ok(Outcome::Synchronized),
+        (Step::Store, Some(local), remote) => {
+            sides.store(path, local, remote, record.as_ref()).await
         }
-        (Step::DeleteThere, here, Some(there)) if turn.remove => {
-            sides.delete_there(path, here, there).await
+        (Step::DeleteHere, Some(local), remote) if turn.remove => {
+            sides.delete_local(path, local, remote.is_some()).await
+        }
+        (Step::DeleteThere, local, Some(remote)) if turn.remove => {
+            sides.delete_remote(path, local, remote).await
         }
         (Step::DeleteHere | Step::DeleteThere, ..) => {
-            let file = known.is_some_and(|known| known.stored.state.thing != Thing::Directory);
-            Ok(Settled::Remove { here: step == Step::DeleteHere, file })
+            let file =
+                record.is_some_and(|record| record.stored.state.thing != EntryContent::Directory);
+            Ok(Outcome::Remove { here: step == Step::DeleteHere, file })
         }
-        (Step::Conflict, Some(here), _) => sides.conflict(path, &here),
-        _ => Err(Trouble::Changed),
+        (Step::Conflict, Some(local), _) => sides.conflict(path, &local),
+        _ => Err(StepError::Changed),
     }
 }
 
 impl Sides {
     /// Records the local entry as the synchronized state.
-    pub fn agree(
+    pub fn record_synchronized(
         &self,
         path: &[u8],
         here: &Local,
-        there: &Stored,
-        kept: Kept,
-    ) -> Result<(), Trouble> {
+        there: &RemoteState,
+        kept: SyncedAttrs,
+    ) -> Result<(), StepError> {
         let state = State { thing: here.state.thing.clone(), kept };
-        let stored = Stored { state, ..*there };
+        let stored = RemoteState { state, ..*there };
         // Only the ctime reveals a change of extended attributes. Clear it to force a comparison.
         let same = here.state.kept.xattrs == kept.xattrs;
         let ctime = if same { here.stamp.ctime } else { Timestamp::default() };
@@ -160,32 +169,34 @@ impl Sides {
     }
 
     /// The server omits the entries of a directory that this user cannot list.
-    async fn check_listable(&self, path: &[u8]) -> Result<(), Trouble> {
+    async fn check_listable(&self, path: &[u8]) -> Result<(), StepError> {
         let has_records = self.journal().below(path).next().is_some();
-        match has_records || self.client.can_list(&self.place(path)).await? {
+        match has_records || self.client.can_list(&self.remote_path(path)).await? {
             true => Ok(()),
-            false => Err(Trouble::Refused(Why::Rule("no permission to list it on the server"))),
+            false => {
+                Err(StepError::Refused(Refusal::Rule("no permission to list it on the server")))
+            }
         }
     }
 
     /// Gives both sides the same attributes. Their data is already equal.
-    async fn keep(
+    async fn sync_attrs(
         &self,
         path: &[u8],
         here: Local,
-        there: Stored,
+        there: RemoteState,
         known: Option<&Record>,
-        kept: Kept,
-    ) -> Result<Settled, Trouble> {
+        kept: SyncedAttrs,
+    ) -> Result<Outcome, StepError> {
         // Record the state first, so that an interrupted step leads to the same decision again.
         let before = known.map_or(here.state.kept, |known| known.stored.state.kept);
-        self.agree(path, &here, &there, before)?;
-        let place = self.place(path);
-        let xattrs = self.xattrs_to_give(&place, &here, &there, kept).await?;
+        self.record_synchronized(path, &here, &there, before)?;
+        let place = self.remote_path(path);
+        let xattrs = self.xattrs_to_copy(&place, &here, &there, kept).await?;
         let mut has = there.state.kept;
         if has.xattrs != kept.xattrs {
             // The owner may have removed their own write permission.
-            let writable = Kept { mode: has.mode | 0o200, ..has };
+            let writable = SyncedAttrs { mode: has.mode | 0o200, ..has };
             self.client.change(&place, has, writable).await?;
             self.client.user_xattrs(&place, xattrs.as_deref()).await?;
             has = writable;
@@ -194,95 +205,104 @@ impl Sides {
         let mut stamp = here.stamp;
         if here.state.kept != kept {
             let xattrs = xattrs.filter(|_| here.state.kept.xattrs != kept.xattrs);
-            if !here.spot.keep(kept, xattrs.as_ref(), &here.stamp)? {
-                return Err(Trouble::Changed);
+            if !here.location.set_attrs(kept, xattrs.as_ref(), &here.stamp)? {
+                return Err(StepError::Changed);
             }
             // The new mtime would hide a concurrent write. Clear the ctime so that the file is read
             // again.
             let ctime = Timestamp::default();
             stamp = Stamp { ctime, mtime: kept.mtime, ..here.stamp };
         }
-        self.agree(path, &Local { stamp, ..here }, &there, kept)?;
-        Ok(Settled::Again { last: true })
+        self.record_synchronized(path, &Local { stamp, ..here }, &there, kept)?;
+        Ok(Outcome::Again { last: true })
     }
 
     /// The extended attributes to copy to the other side. Fails with `Changed` if they changed.
-    async fn xattrs_to_give(
+    async fn xattrs_to_copy(
         &self,
         place: &TreePath,
         here: &Local,
-        there: &Stored,
-        kept: Kept,
-    ) -> Result<Option<Xattrs>, Trouble> {
+        there: &RemoteState,
+        kept: SyncedAttrs,
+    ) -> Result<Option<Xattrs>, StepError> {
         let found =
             match (here.state.kept.xattrs == kept.xattrs, there.state.kept.xattrs == kept.xattrs) {
                 (true, true) => return Ok(None),
-                (true, false) => xattrs::read(&here.spot.at())?,
+                (true, false) => xattrs::read(&here.location.at())?,
                 _ => self.client.user_xattrs(place, None).await?,
             };
         if xattrs::checksum(&found) == kept.xattrs {
             Ok(Some(found))
         } else {
-            Err(Trouble::Changed)
+            Err(StepError::Changed)
         }
     }
 
     /// Deletes the local entry. `other`: the server has a different entry with that name.
-    async fn delete_here(&self, path: &[u8], here: Local, other: bool) -> Result<Settled, Trouble> {
+    async fn delete_local(
+        &self,
+        path: &[u8],
+        here: Local,
+        other: bool,
+    ) -> Result<Outcome, StepError> {
         // If the whole remote directory is missing, its files were not deleted by a user.
         self.guard_remote_directory().await?;
-        if here.state.thing != Thing::Directory {
-            self.take_out(&here.spot, path, &here.stamp)?;
-        } else if let Err(error) = std::fs::remove_dir(here.spot.at()) {
+        if here.state.thing != EntryContent::Directory {
+            self.remove_file(&here.location, path, &here.stamp)?;
+        } else if let Err(error) = std::fs::remove_dir(here.location.at()) {
             let is_full = error.kind() == std::io::ErrorKind::DirectoryNotEmpty;
             return match is_full {
                 true if other => self.conflict(path, &here),
                 true if self.has_only_ignored(path)? => {
                     self.journal().set(path, None)?;
-                    Ok(Settled::InStep)
+                    Ok(Outcome::Synchronized)
                 }
-                true if self.is_blocked_there(path).await? => Err(Trouble::Blocked),
-                true => Err(Trouble::NotEmpty),
+                true if self.is_blocked_remotely(path).await? => Err(StepError::Blocked),
+                true => Err(StepError::NotEmpty),
                 false => Err(error.into()),
             };
         } else {
             self.log.event(path, "directory deleted locally");
         }
-        here.spot.sync()?;
+        here.location.sync()?;
         self.journal().set(path, None)?;
-        Ok(Settled::Again { last: false })
+        Ok(Outcome::Again { last: false })
     }
 
     /// Deletes the server's entry.
-    async fn delete_there(
+    async fn delete_remote(
         &self,
         path: &[u8],
         here: Option<Local>,
-        there: Stored,
-    ) -> Result<Settled, Trouble> {
-        if !self.root.is_there() {
-            return Err(Trouble::Changed);
+        there: RemoteState,
+    ) -> Result<Outcome, StepError> {
+        if !self.root.is_present() {
+            return Err(StepError::Changed);
         }
         self.guard_deletion(path)?;
-        if there.state.thing == Thing::Directory {
-            let place = self.place(path);
-            let entry = self.client.look(&place).await?.ok_or(Trouble::Changed)?;
+        if there.state.thing == EntryContent::Directory {
+            let place = self.remote_path(path);
+            let entry = self.client.look(&place).await?.ok_or(StepError::Changed)?;
             if entry.attr.size > 0 {
-                return self.emptied_there(path, here).await;
+                return self.handle_nonempty_remote(path, here).await;
             }
         }
-        self.client.remove(&self.place(path), &there).await?;
+        self.client.remove(&self.remote_path(path), &there).await?;
         self.log.event(path, "deleted on the server");
         self.journal().set(path, None)?;
-        Ok(Settled::Again { last: false })
+        Ok(Outcome::Again { last: false })
     }
 
     /// Handles a non-empty server directory that is to be deleted. Synced entries are handled
     /// first, or stay if `here` is in their way. Ignored entries bring the directory back locally.
-    async fn emptied_there(&self, path: &[u8], here: Option<Local>) -> Result<Settled, Trouble> {
+    async fn handle_nonempty_remote(
+        &self,
+        path: &[u8],
+        here: Option<Local>,
+    ) -> Result<Outcome, StepError> {
         let filter = crate::client::Filter::default();
-        let mut pages = self.client.pages(&self.place(path), filter);
-        while let Some(page) = pages.next().await.map_err(|_| Trouble::NotEmpty)? {
+        let mut pages = self.client.pages(&self.remote_path(path), filter);
+        while let Some(page) = pages.next().await.map_err(|_| StepError::NotEmpty)? {
             let is_synced = |entry: &crate::client::Entry| {
                 let path = crate::path::join(path, &entry.path);
                 !self.ignore.has(&path, entry.attr.kind == Kind::Directory)
@@ -290,17 +310,17 @@ impl Sides {
             if page.entries.iter().any(is_synced) {
                 return match here {
                     Some(here) => self.conflict(path, &here),
-                    None if self.is_blocked_here(path)? => Err(Trouble::Blocked),
-                    None => Err(Trouble::NotEmpty),
+                    None if self.is_blocked_locally(path)? => Err(StepError::Blocked),
+                    None => Err(StepError::NotEmpty),
                 };
             }
         }
         self.journal().set(path, None)?;
-        Ok(Settled::Again { last: false })
+        Ok(Outcome::Again { last: false })
     }
 
     /// Whether a local ancestor of the path is not a directory.
-    fn is_blocked_here(&self, path: &[u8]) -> Result<bool, Trouble> {
+    fn is_blocked_locally(&self, path: &[u8]) -> Result<bool, StepError> {
         for above in above(path) {
             let meta = self.root.meta(above)?;
             if !meta.as_ref().is_some_and(std::fs::Metadata::is_dir) {
@@ -311,9 +331,9 @@ impl Sides {
     }
 
     /// Whether an ancestor of the path on the server is not a directory.
-    pub async fn is_blocked_there(&self, path: &[u8]) -> Result<bool, Trouble> {
+    pub async fn is_blocked_remotely(&self, path: &[u8]) -> Result<bool, StepError> {
         for above in above(path) {
-            let found = self.client.look(&self.place(above)).await?;
+            let found = self.client.look(&self.remote_path(above)).await?;
             if found.as_ref().is_none_or(|found| found.attr.kind != Kind::Directory) {
                 return Ok(found.is_some());
             }
@@ -322,18 +342,18 @@ impl Sides {
     }
 
     /// Renames the local entry to a conflict copy, to make room for the server's.
-    fn conflict(&self, path: &[u8], here: &Local) -> Result<Settled, Trouble> {
-        let copy = self.rename_to_copy(&here.spot.at(), path)?;
-        Ok(Settled::Copied(copy))
+    fn conflict(&self, path: &[u8], here: &Local) -> Result<Outcome, StepError> {
+        let copy = self.rename_to_copy(&here.location.at(), path)?;
+        Ok(Outcome::Copied(copy))
     }
 
     /// Whether a local directory has entries, and each is ignored, special, or such a directory.
-    pub fn has_only_ignored(&self, path: &[u8]) -> Result<bool, Trouble> {
+    pub fn has_only_ignored(&self, path: &[u8]) -> Result<bool, StepError> {
         use std::os::unix::ffi::OsStrExt;
         let mut left = vec![path.to_vec()];
         while let Some(path) = left.pop() {
             let (dir, mut is_empty) = (self.root.dir(&path)?, true);
-            for entry in super::place::reached(&dir, ".".as_ref()).read_dir()? {
+            for entry in super::local_fs::proc_path(&dir, ".".as_ref()).read_dir()? {
                 let entry = entry?;
                 is_empty = false;
                 let path = crate::path::join(&path, entry.file_name().as_bytes());
@@ -352,47 +372,53 @@ impl Sides {
     }
 
     /// Creates the missing local ancestors of a path, with the server's attributes.
-    pub async fn make_above_here(&self, path: &[u8]) -> Result<(), Trouble> {
+    pub async fn create_local_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
         for above in above(path) {
-            let Some(spot) = self.root.spot(above)? else { return Err(Trouble::Changed) };
-            match spot.meta()? {
+            let Some(location) = self.root.locate(above)? else { return Err(StepError::Changed) };
+            match location.meta()? {
                 Some(meta) if meta.is_dir() => continue,
-                Some(_) => return Err(Trouble::Blocked),
+                Some(_) => return Err(StepError::Blocked),
                 None => {}
             }
-            let there = self.there(above).await?.ok_or(Trouble::Changed)?;
-            self.make_dir_here(above, &spot, &there)?;
+            let there = self.read_remote(above).await?.ok_or(StepError::Changed)?;
+            self.create_local_dir(above, &location, &there)?;
         }
         Ok(())
     }
 
     /// Creates a local directory that its owner can fill, and records it immediately, because a
     /// user may rename it at any time. It gets the server's mode once it is filled.
-    pub fn make_dir_here(&self, path: &[u8], spot: &Spot, there: &Stored) -> Result<(), Trouble> {
-        std::fs::create_dir(spot.at())?;
-        let kept = Kept { mode: there.state.kept.mode | FILLABLE, ..Kept::default() };
-        let state = State { thing: Thing::Directory, kept };
-        let stored = Stored { state, ..*there };
-        std::fs::set_permissions(spot.at(), Permissions::from_mode(kept.mode))?;
-        spot.open()?.sync_all()?;
-        spot.sync()?;
+    pub fn create_local_dir(
+        &self,
+        path: &[u8],
+        location: &Location,
+        there: &RemoteState,
+    ) -> Result<(), StepError> {
+        std::fs::create_dir(location.at())?;
+        let kept =
+            SyncedAttrs { mode: there.state.kept.mode | OWNER_ACCESS, ..SyncedAttrs::default() };
+        let state = State { thing: EntryContent::Directory, kept };
+        let stored = RemoteState { state, ..*there };
+        std::fs::set_permissions(location.at(), Permissions::from_mode(kept.mode))?;
+        location.open()?.sync_all()?;
+        location.sync()?;
         Ok(self.journal().set(path, Some(Record { stored, stamp: Stamp::default() }))?)
     }
 
     /// Creates the missing ancestors of a path on the server. Fails with `Changed` if none is
     /// missing.
-    pub async fn make_above_there(&self, path: &[u8]) -> Result<(), Trouble> {
+    pub async fn create_remote_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
         self.guard_remote_directory().await?;
         let parent = split(path).0;
-        if parent.is_empty() || self.client.look(&self.place(parent)).await?.is_some() {
-            return Err(Trouble::Changed);
+        if parent.is_empty() || self.client.look(&self.remote_path(parent)).await?.is_some() {
+            return Err(StepError::Changed);
         }
         for above in above(path) {
-            let here = self.root.spot(above)?.map(|spot| spot.meta()).transpose();
+            let here = self.root.locate(above)?.map(|location| location.meta()).transpose();
             let here =
                 here.or_else(|error| if is_absent(&error) { Ok(None) } else { Err(error) })?;
-            let mode = here.flatten().ok_or(Trouble::Changed)?.permissions().mode() & 0o777;
-            match self.client.make_one(&self.place(above), mode | FILLABLE).await {
+            let mode = here.flatten().ok_or(StepError::Changed)?.permissions().mode() & 0o777;
+            match self.client.make_single_dir(&self.remote_path(above), mode | OWNER_ACCESS).await {
                 Err(error) if error.code != dfs_core::Code::Exists => return Err(error.into()),
                 _ => {}
             }

@@ -1,6 +1,6 @@
 //! The reasons why a path could not be synchronized, and how each is handled.
 
-use super::place::is_absent;
+use super::local_fs::is_absent;
 use crate::failure::Failure;
 use dfs_core::{Code, FsError};
 use std::io;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The reason why a step failed.
 #[derive(Debug)]
-pub enum Trouble {
+pub enum StepError {
     /// The path changed after the decision, so it must be examined again.
     Changed,
     /// Retry after this delay.
@@ -18,9 +18,9 @@ pub enum Trouble {
     /// A directory that is to be removed still has entries, which are decided first.
     NotEmpty,
     /// The server does not answer.
-    Away,
+    Unreachable,
     /// This path cannot be synced.
-    Refused(Why),
+    Refused(Refusal),
     /// The run must end, so that the next one validates the journal again.
     Restart(Cause),
     /// The sync cannot continue.
@@ -40,13 +40,15 @@ pub enum Cause {
     Server,
 }
 
-impl Trouble {
+impl StepError {
     /// The error for a caller that cannot try again.
     pub fn into_failure(self, subject: impl std::fmt::Display) -> Failure {
         match self {
-            Trouble::Fatal(failure) => failure,
-            Trouble::Refused(why) => why.about(subject.to_string().as_bytes()),
-            Trouble::Away | Trouble::Wait(_) => Failure::line("the server does not answer"),
+            StepError::Fatal(failure) => failure,
+            StepError::Refused(why) => why.to_failure(subject.to_string().as_bytes()),
+            StepError::Unreachable | StepError::Wait(_) => {
+                Failure::line("the server does not answer")
+            }
             _ => Failure::new(subject, "it was changed concurrently").hint("try again"),
         }
     }
@@ -54,7 +56,7 @@ impl Trouble {
 
 /// The origin of a refusal.
 #[derive(Debug)]
-pub enum Why {
+pub enum Refusal {
     /// The server.
     Server(FsError),
     /// This machine.
@@ -63,28 +65,28 @@ pub enum Why {
     Rule(&'static str),
 }
 
-impl Why {
+impl Refusal {
     /// Builds the error message for a path.
-    pub fn about(&self, path: &[u8]) -> Failure {
+    pub fn to_failure(&self, path: &[u8]) -> Failure {
         let path = crate::text::safe(if path.is_empty() { b"." } else { path });
         match self {
-            Why::Server(error) => Failure::of_server(path, error),
-            Why::System(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            Refusal::Server(error) => Failure::of_server(path, error),
+            Refusal::System(error) if error.kind() == io::ErrorKind::CrossesDevices => {
                 Failure::new(path, "skipped: it is on another mount")
             }
-            Why::System(error) => Failure::of_system(path, error),
-            Why::Rule(why) => Failure::new(path, why),
+            Refusal::System(error) => Failure::of_system(path, error),
+            Refusal::Rule(why) => Failure::new(path, why),
         }
     }
 }
 
-impl From<FsError> for Trouble {
-    fn from(error: FsError) -> Trouble {
+impl From<FsError> for StepError {
+    fn from(error: FsError) -> StepError {
         match error.code {
             Code::Unavailable | Code::SessionExpired | Code::NotConnected | Code::TimedOut => {
-                Trouble::Away
+                StepError::Unreachable
             }
-            Code::Grace(pause) | Code::Retry(pause) => Trouble::Wait(pause),
+            Code::Grace(pause) | Code::Retry(pause) => StepError::Wait(pause),
             Code::StaleVersion
             | Code::Exists
             | Code::NotFound
@@ -92,24 +94,24 @@ impl From<FsError> for Trouble {
             | Code::IsDirectory
             | Code::NotEmpty
             | Code::Stale
-            | Code::BadChecksum => Trouble::Changed,
-            _ => Trouble::Refused(Why::Server(error)),
+            | Code::BadChecksum => StepError::Changed,
+            _ => StepError::Refused(Refusal::Server(error)),
         }
     }
 }
 
-impl From<io::Error> for Trouble {
-    fn from(error: io::Error) -> Trouble {
+impl From<io::Error> for StepError {
+    fn from(error: io::Error) -> StepError {
         match is_absent(&error) || error.kind() == io::ErrorKind::AlreadyExists {
-            true => Trouble::Changed,
-            false => Trouble::Refused(Why::System(error)),
+            true => StepError::Changed,
+            false => StepError::Refused(Refusal::System(error)),
         }
     }
 }
 
 /// Errors of the journal and of the preparation end the process.
-impl From<Failure> for Trouble {
-    fn from(failure: Failure) -> Trouble {
-        Trouble::Fatal(failure)
+impl From<Failure> for StepError {
+    fn from(failure: Failure) -> StepError {
+        StepError::Fatal(failure)
     }
 }

@@ -1,18 +1,18 @@
 //! Copies an entry from one side to the other: downloads and uploads.
 
 use super::content;
+use super::error::StepError;
 use super::journal::Record;
-use super::place::{Spot, Stamp};
-use super::settle::{FILLABLE, Settled};
+use super::local_fs::{Location, Stamp};
 use super::sides::{Local, Sides, stored};
-use super::trouble::Trouble;
+use super::step::{OWNER_ACCESS, Outcome};
 use super::workdir::TEMPORARY;
 use crate::client::{Entry, Header, Piece};
 use crate::transfer::PIECES_AHEAD;
 use crate::xattrs;
 use dfs_core::Code;
 use dfs_core::planted::{Fault, planted};
-use dfs_core::sync::{Kept, State, Stored, Thing};
+use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs};
 use dfs_core::time::Timestamp;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -21,9 +21,9 @@ use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 
 /// A temporary file in the work directory. It is removed on drop unless it was renamed.
-struct Arriving(PathBuf);
+struct TempFile(PathBuf);
 
-impl Drop for Arriving {
+impl Drop for TempFile {
     fn drop(&mut self) {
         // Normally the file has already been renamed.
         let _ = std::fs::remove_file(&self.0);
@@ -36,55 +36,56 @@ impl Sides {
         &self,
         path: &[u8],
         here: Option<Local>,
-        there: Stored,
+        there: RemoteState,
         known: Option<&Record>,
-    ) -> Result<Settled, Trouble> {
+    ) -> Result<Outcome, StepError> {
         let expected = here.map(|here| (here.stamp, here.state.kept));
-        let Some(spot) = self.root.spot(path)? else {
-            self.make_above_here(path).await?;
-            return Err(Trouble::Changed);
+        let Some(location) = self.root.locate(path)? else {
+            self.create_local_ancestors(path).await?;
+            return Err(StepError::Changed);
         };
-        spot.check_writable()?;
-        let arriving = self.arriving();
+        location.check_writable()?;
+        let partial = self.temp_file();
         let stamp = expected.as_ref().map(|(stamp, _)| stamp);
-        let (Stored { state, version, ino }, has_xattrs) = match there.state.thing {
-            Thing::Directory => {
-                self.make_dir_here(path, &spot, &there)?;
-                return Ok(Settled::Again { last: true });
+        let (RemoteState { state, version, ino }, has_xattrs) = match there.state.thing {
+            EntryContent::Directory => {
+                self.create_local_dir(path, &location, &there)?;
+                return Ok(Outcome::Again { last: true });
             }
-            Thing::Link(target) => {
-                std::os::unix::fs::symlink(OsStr::from_bytes(&target), &arriving.0)?;
-                let state = State { thing: Thing::Link(target), kept: Kept::default() };
-                (Stored { state, version: 0, ino: there.ino }, false)
+            EntryContent::Link(target) => {
+                std::os::unix::fs::symlink(OsStr::from_bytes(&target), &partial.0)?;
+                let state =
+                    State { thing: EntryContent::Link(target), kept: SyncedAttrs::default() };
+                (RemoteState { state, version: 0, ino: there.ino }, false)
             }
-            Thing::File { .. } => {
+            EntryContent::File { .. } => {
                 let (before, here) = (known.map(|known| known.stored.state.kept), &expected);
                 let kept = |there| match here {
-                    Some((_, here)) => Kept::merged(before, *here, there).mode,
+                    Some((_, here)) => SyncedAttrs::merged(before, *here, there).mode,
                     None => there.mode,
                 };
-                self.receive(path, &arriving.0, kept).await?
+                self.receive(path, &partial.0, kept).await?
             }
         };
         // The directory may have been moved out of the tree during the download.
-        let spot = self.root.spot(path)?.ok_or(Trouble::Changed)?;
+        let location = self.root.locate(path)?.ok_or(StepError::Changed)?;
         self.guard_local()?;
-        let is_file = matches!(state.thing, Thing::File { .. });
+        let is_file = matches!(state.thing, EntryContent::File { .. });
         // Keep the local extended attributes until both sides have been compared.
         let xattrs = match expected {
-            Some(_) if is_file => xattrs::read(&spot.at())?,
+            Some(_) if is_file => xattrs::read(&location.at())?,
             _ => Vec::new(),
         };
         if !xattrs.is_empty() {
-            xattrs::write(&arriving.0, &xattrs)?;
+            xattrs::write(&partial.0, &xattrs)?;
         }
-        let new = arriving.0.symlink_metadata()?;
+        let new = partial.0.symlink_metadata()?;
         let (new, new_mode) = (Stamp::of(&new), new.mode() & 0o777);
-        self.put_in(&arriving.0, &spot, path, stamp)?;
+        self.install_file(&partial.0, &location, path, stamp)?;
         // The rename changed the ctime. If anything else changed too, the file is read again.
-        let placed = spot.meta()?.map(|meta| Stamp::of(&meta));
+        let placed = location.meta()?.map(|meta| Stamp::of(&meta));
         let mut stamp = placed.filter(|placed| placed.is_same_content(&new)).unwrap_or(new);
-        self.flush_name(spot).await?;
+        self.flush_name(location).await?;
         let before = known.map(|known| known.stored.state.kept);
         let mode = before.map_or(state.kept.mode, |before| before.mode);
         // A new local file has no extended attributes yet.
@@ -94,31 +95,31 @@ impl Sides {
             stamp.ctime = Timestamp::default();
         }
         let again = is_file && (mode != state.kept.mode || new_mode != mode || has_xattrs);
-        let state = State { kept: Kept { mode, xattrs: agreed, ..state.kept }, ..state };
-        let record = Record { stored: Stored { state, version, ino }, stamp };
+        let state = State { kept: SyncedAttrs { mode, xattrs: agreed, ..state.kept }, ..state };
+        let record = Record { stored: RemoteState { state, version, ino }, stamp };
         self.journal().set(path, Some(record))?;
-        Ok(if again { Settled::Again { last: false } } else { Settled::InStep })
+        Ok(if again { Outcome::Again { last: false } } else { Outcome::Synchronized })
     }
 
     /// Makes a new name durable. If the journal recorded it first, a power loss would look like a
     /// deletion or an edit by the user.
-    async fn flush_name(&self, spot: Spot) -> std::io::Result<()> {
+    async fn flush_name(&self, location: Location) -> std::io::Result<()> {
         if planted(Fault::SyncDownloadUnflushed) {
             return Ok(());
         }
-        self.host.blocking(async move { spot.sync() }).await
+        self.host.blocking(async move { location.sync() }).await
     }
 
-    fn arriving(&self) -> Arriving {
-        Arriving(self.root.own(&format!("{TEMPORARY}{}", self.number())))
+    fn temp_file(&self) -> TempFile {
+        TempFile(self.root.work_path(&format!("{TEMPORARY}{}", self.number())))
     }
 
     /// Adds the server's version of a file to the kept files.
-    async fn keep_remote_version(&self, path: &[u8]) -> Result<(), Trouble> {
-        let arriving = self.arriving();
-        self.receive(path, &arriving.0, |kept| kept.mode).await?;
-        let stamp = Stamp::of(&arriving.0.symlink_metadata()?);
-        let id = self.retention().add(&arriving.0, path, "overwritten", stamp)?;
+    async fn keep_remote_version(&self, path: &[u8]) -> Result<(), StepError> {
+        let partial = self.temp_file();
+        self.receive(path, &partial.0, |kept| kept.mode).await?;
+        let stamp = Stamp::of(&partial.0.symlink_metadata()?);
+        let id = self.retention().add(&partial.0, path, "overwritten", stamp)?;
         self.log
             .event(path, &format!("the server's version is newer than the upload; kept as @{id}"));
         Ok(())
@@ -130,12 +131,14 @@ impl Sides {
         &self,
         path: &[u8],
         to: &Path,
-        mode: impl Fn(Kept) -> u32,
-    ) -> Result<(Stored, bool), Trouble> {
-        let mut content = self.client.content(&self.place(path)).await?;
+        mode: impl Fn(SyncedAttrs) -> u32,
+    ) -> Result<(RemoteState, bool), StepError> {
+        let mut content = self.client.content(&self.remote_path(path)).await?;
         let there = stored(&content.entry)?;
-        let Thing::File { size, .. } = there.state.thing else { return Err(Trouble::Changed) };
-        let kept = Kept { mode: mode(there.state.kept), ..there.state.kept };
+        let EntryContent::File { size, .. } = there.state.thing else {
+            return Err(StepError::Changed);
+        };
+        let kept = SyncedAttrs { mode: mode(there.state.kept), ..there.state.kept };
         let (pieces, arrived) = mpsc::channel(PIECES_AHEAD);
         let to = to.to_owned();
         let writing = self.host.blocking(async move { content::write(&to, kept, arrived).await });
@@ -153,13 +156,13 @@ impl Sides {
         drop(pieces);
         let written = writing.await?;
         received?;
-        let (checksum, stamp) = written.ok_or(Trouble::Changed)?;
+        let (checksum, stamp) = written.ok_or(StepError::Changed)?;
         if stamp.size != size {
-            return Err(Trouble::Changed);
+            return Err(StepError::Changed);
         }
-        let thing = Thing::File { size, checksum: Some(checksum) };
+        let thing = EntryContent::File { size, checksum: Some(checksum) };
         let state = State { thing, kept: there.state.kept };
-        Ok((Stored { state, ..there }, content.entry.attr.has_xattrs))
+        Ok((RemoteState { state, ..there }, content.entry.attr.has_xattrs))
     }
 
     /// Uploads the local entry, replacing the server's entry `there`.
@@ -167,37 +170,37 @@ impl Sides {
         &self,
         path: &[u8],
         here: Local,
-        there: Option<Stored>,
+        there: Option<RemoteState>,
         known: Option<&Record>,
-    ) -> Result<Settled, Trouble> {
-        let place = self.place(path);
+    ) -> Result<Outcome, StepError> {
+        let place = self.remote_path(path);
         let made = match &here.state.thing {
             // An unreadable subdirectory is reported under its own name.
-            Thing::Directory if self.has_only_ignored(path).unwrap_or(false) => {
-                return Ok(Settled::InStep);
+            EntryContent::Directory if self.has_only_ignored(path).unwrap_or(false) => {
+                return Ok(Outcome::Synchronized);
             }
-            Thing::Directory => {
-                here.spot.sync()?;
+            EntryContent::Directory => {
+                here.location.sync()?;
                 // It gets its own mode after its entries.
-                self.client.make_one(&place, here.state.kept.mode | FILLABLE).await
+                self.client.make_single_dir(&place, here.state.kept.mode | OWNER_ACCESS).await
             }
-            Thing::Link(target) => {
-                here.spot.sync()?;
+            EntryContent::Link(target) => {
+                here.location.sync()?;
                 if let Some(there) = there {
                     self.client.remove(&place, &there).await?;
                 }
                 self.client.make_link(&place, target).await
             }
-            Thing::File { .. } => return self.store_file(path, here, there, known).await,
+            EntryContent::File { .. } => return self.store_file(path, here, there, known).await,
         };
         match made {
             Ok(made) => {
                 let made = stored(&made)?;
-                self.agree(path, &here, &made, made.state.kept)?;
+                self.record_synchronized(path, &here, &made, made.state.kept)?;
                 let is_done = made.state.kept == here.state.kept;
-                Ok(if is_done { Settled::InStep } else { Settled::Again { last: true } })
+                Ok(if is_done { Outcome::Synchronized } else { Outcome::Again { last: true } })
             }
-            Err(error) => self.not_made(path, error).await,
+            Err(error) => self.create_failed(path, error).await,
         }
     }
 
@@ -205,10 +208,10 @@ impl Sides {
         &self,
         path: &[u8],
         here: Local,
-        there: Option<Stored>,
+        there: Option<RemoteState>,
         known: Option<&Record>,
-    ) -> Result<Settled, Trouble> {
-        let Local { spot, state, stamp } = here;
+    ) -> Result<Outcome, StepError> {
+        let Local { location, state, stamp } = here;
         // An older time suggests a file from a backup, and the server may have the only newer copy.
         if there.as_ref().is_some_and(|there| state.kept.mtime < there.state.kept.mtime) {
             self.keep_remote_version(path).await?;
@@ -220,40 +223,45 @@ impl Sides {
         let header = Header { mode: kept.mode, mtime: kept.mtime, if_version, empty };
         let (pieces, read) = mpsc::channel(PIECES_AHEAD);
         let reading = self.host.blocking(async move {
-            let sum = content::read(&spot, &stamp, Some(pieces)).await;
-            (sum, spot)
+            let sum = content::read(&location, &stamp, Some(pieces)).await;
+            (sum, location)
         });
-        let sent = self.client.store(&self.place(path), header, read).await;
-        let (sum, spot) = reading.await;
+        let sent = self.client.store(&self.remote_path(path), header, read).await;
+        let (sum, location) = reading.await;
         // Report a local error first: it is the cause of an incomplete upload.
         let checksum = sum?;
         let entry = match sent {
             Ok(entry) => entry,
-            Err(error) => return self.not_made(path, error).await,
+            Err(error) => return self.create_failed(path, error).await,
         };
         if !self.has_name(path, &entry).await? {
-            return Err(Trouble::Changed);
+            return Err(StepError::Changed);
         }
         let made = stored(&entry)?;
-        let thing = Thing::File { size: stamp.size, checksum: Some(checksum) };
+        let thing = EntryContent::File { size: stamp.size, checksum: Some(checksum) };
         // An existing file keeps its mode and extended attributes, which are then compared with the
         // last synchronized state. A new file has no extended attributes.
         let before = known.map(|known| known.stored.state.kept);
         let mode = before.map_or(made.state.kept.mode, |before| before.mode);
         let xattrs = before.filter(|_| !is_new).map_or(0, |before| before.xattrs);
         let has_xattrs = xattrs != 0 || kept.xattrs != 0 || entry.attr.has_xattrs;
-        let here = Local { spot, state: State { thing, kept }, stamp };
-        self.agree(path, &here, &made, Kept { mode, xattrs, ..made.state.kept })?;
+        let here = Local { location, state: State { thing, kept }, stamp };
+        self.record_synchronized(
+            path,
+            &here,
+            &made,
+            SyncedAttrs { mode, xattrs, ..made.state.kept },
+        )?;
         match mode == kept.mode && made.state.kept == kept && !has_xattrs {
-            true => Ok(Settled::InStep),
-            false => Ok(Settled::Again { last: false }),
+            true => Ok(Outcome::Synchronized),
+            false => Ok(Outcome::Again { last: false }),
         }
     }
 
     /// Whether the uploaded file is still linked at `path`. If another client removed or replaced
     /// it during the upload, the data is gone with it.
-    async fn has_name(&self, path: &[u8], stored: &Entry) -> Result<bool, Trouble> {
-        let found = self.client.look(&self.place(path)).await?;
+    async fn has_name(&self, path: &[u8], stored: &Entry) -> Result<bool, StepError> {
+        let found = self.client.look(&self.remote_path(path)).await?;
         let same = |found: Entry| {
             let (found, stored) = (&found.attr, &stored.attr);
             // It may already have a newer version.
@@ -263,13 +271,17 @@ impl Sides {
     }
 
     /// Handles a failure to create an entry on the server, such as a missing parent directory.
-    async fn not_made(&self, path: &[u8], error: dfs_core::FsError) -> Result<Settled, Trouble> {
+    async fn create_failed(
+        &self,
+        path: &[u8],
+        error: dfs_core::FsError,
+    ) -> Result<Outcome, StepError> {
         match error.code {
             Code::NotFound => {
-                self.make_above_there(path).await?;
-                Ok(Settled::Again { last: false })
+                self.create_remote_ancestors(path).await?;
+                Ok(Outcome::Again { last: false })
             }
-            Code::NotDirectory => Err(Trouble::Blocked),
+            Code::NotDirectory => Err(StepError::Blocked),
             _ => Err(error.into()),
         }
     }

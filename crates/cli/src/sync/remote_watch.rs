@@ -1,6 +1,6 @@
 //! Follows the server's side: a full listing, and then every change.
 
-use crate::client::{Client, Told};
+use crate::client::{Client, WatchUpdate};
 use crate::path::TreePath;
 use dfs_core::Result;
 use std::time::Duration;
@@ -13,12 +13,12 @@ const QUEUE: usize = 16;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Forwards the watch stream until the receiver is dropped. An error reports an interruption.
-pub fn listen(client: Client, remote: TreePath) -> mpsc::Receiver<Result<Told>> {
-    let (send, told) = mpsc::channel(QUEUE);
+pub fn listen(client: Client, remote: TreePath) -> mpsc::Receiver<Result<WatchUpdate>> {
+    let (send, update) = mpsc::channel(QUEUE);
     tokio::spawn(async move {
         loop {
             let ended = tokio::select! {
-                ended = tell(&client, &remote, &send) => ended,
+                ended = forward(&client, &remote, &send) => ended,
                 () = send.closed() => return,
             };
             if let Err(error) = ended
@@ -29,14 +29,18 @@ pub fn listen(client: Client, remote: TreePath) -> mpsc::Receiver<Result<Told>> 
             sleep(PAUSE).await;
         }
     });
-    told
+    update
 }
 
-async fn tell(client: &Client, remote: &TreePath, to: &mpsc::Sender<Result<Told>>) -> Result<()> {
+async fn forward(
+    client: &Client,
+    remote: &TreePath,
+    to: &mpsc::Sender<Result<WatchUpdate>>,
+) -> Result<()> {
     let mut watch = client.watch(remote, false).await?;
     loop {
-        let told = watch.next().await?;
-        if to.send(Ok(told)).await.is_err() {
+        let update = watch.next().await?;
+        if to.send(Ok(update)).await.is_err() {
             return Ok(());
         }
     }

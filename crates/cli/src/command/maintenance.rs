@@ -11,7 +11,7 @@ use serde_json::json;
 
 /// The rate limit for reading file data.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Pace {
+pub struct RateLimit {
     /// Maximum bytes of file data to read per second; 0 means unlimited
     #[arg(long, value_name = "BYTES", default_value = "64M", value_parser = text::bytes)]
     pub rate: u64,
@@ -31,7 +31,7 @@ pub struct Fsck {
     pub repair: bool,
     /// Rate limit.
     #[command(flatten)]
-    pub pace: Pace,
+    pub pace: RateLimit,
 }
 
 /// `dfs scrub`
@@ -42,7 +42,7 @@ pub struct Scrub {
     pub table: Table,
     /// Rate limit.
     #[command(flatten)]
-    pub pace: Pace,
+    pub pace: RateLimit,
 }
 
 /// `dfs gc`
@@ -82,14 +82,14 @@ pub async fn fsck(client: &Client, args: &Fsck) -> Result<()> {
     let inodes = loop {
         let news = check.next().await?;
         if done == 0 && args.data {
-            progress = Progress::over(news.all_bytes);
+            progress = Progress::with_total(news.all_bytes);
         }
         progress.add(news.done_bytes - done);
         done = news.done_bytes;
         if !news.findings.is_empty() && !args.table.json {
             // A check can take hours, so print findings immediately.
-            progress.aside(|| {
-                news.findings.iter().try_for_each(|finding| say(&mut out, finding))?;
+            progress.suspend(|| {
+                news.findings.iter().try_for_each(|finding| print_finding(&mut out, finding))?;
                 out.flush()
             })?;
         }
@@ -113,7 +113,7 @@ pub async fn fsck(client: &Client, args: &Fsck) -> Result<()> {
         out.line(&format!("{inodes} files and directories, {looked_at}: {wrong}"))?;
     }
     out.flush()?;
-    if found.is_empty() { Ok(()) } else { Err(Failure::Told) }
+    if found.is_empty() { Ok(()) } else { Err(Failure::Reported) }
 }
 
 fn path_of(finding: &Finding) -> Option<Vec<u8>> {
@@ -123,7 +123,7 @@ fn path_of(finding: &Finding) -> Option<Vec<u8>> {
 }
 
 /// Prints a finding as `PATH: problem (repair)`.
-fn say(out: &mut Output, finding: &Finding) -> Result<()> {
+fn print_finding(out: &mut Output, finding: &Finding) -> Result<()> {
     let who = path_of(finding).unwrap_or_else(|| match finding.file_id {
         0 if !finding.store.is_empty() => format!("store {}", finding.store).into_bytes(),
         0 => b"metadata".to_vec(),
@@ -150,7 +150,7 @@ fn to_json(finding: &Finding) -> serde_json::Value {
 pub async fn gc(client: &Client, args: &Gc) -> Result<()> {
     let Gc { dry_run, purge_quarantine, accept_history, .. } = *args;
     let request = CleanReq { user: None, dry_run, purge_quarantine, accept_history };
-    let reply = client.clean(request).await?;
+    let reply = client.collect_garbage(request).await?;
     if (purge_quarantine || accept_history) && !reply.has_quarantine {
         return Err(Failure::line("this server has no quarantine").hint("upgrade dfs-server"));
     }

@@ -1,7 +1,7 @@
 //! `dfs recovered apply`
 
-use super::areas::Found;
-use super::{Apply, failure, whole};
+use super::areas::RecoveredFile;
+use super::{Apply, assemble, failure};
 use crate::client::{Entry, Header};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
@@ -14,67 +14,67 @@ const MODE: u32 = 0o600;
 
 /// A reason not to write a recovered file back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Objection {
+enum Conflict {
     /// The file has a newer version.
     Newer,
     /// A different file exists at the destination.
-    Taken,
+    Occupied,
     /// Some data is lost: it was not cached, and the file has since changed or been deleted.
     Partial,
 }
 
 /// The state that decides whether a file can be written back.
 #[derive(Clone, Copy, Debug)]
-struct Facts {
+struct ApplyState {
     /// The version that the unsaved changes are based on.
     base: u64,
     /// The current version; `None` if the file was deleted.
-    today: Option<u64>,
+    current: Option<u64>,
     /// The whole content was in the cache.
-    whole: bool,
+    is_complete: bool,
     /// The destination is the original file.
-    itself: bool,
+    is_original: bool,
     /// The destination exists.
-    there: bool,
+    exists: bool,
 }
 
-fn objection(facts: Facts) -> Option<Objection> {
-    let unchanged = facts.today == Some(facts.base);
-    match facts {
-        Facts { itself: true, .. } if !unchanged => Some(Objection::Newer),
-        Facts { itself: false, there: true, .. } => Some(Objection::Taken),
-        Facts { whole: false, .. } if !unchanged => Some(Objection::Partial),
+fn find_conflict(state: ApplyState) -> Option<Conflict> {
+    let unchanged = state.current == Some(state.base);
+    match state {
+        ApplyState { is_original: true, .. } if !unchanged => Some(Conflict::Newer),
+        ApplyState { is_original: false, exists: true, .. } => Some(Conflict::Occupied),
+        ApplyState { is_complete: false, .. } if !unchanged => Some(Conflict::Partial),
         _ => None,
     }
 }
 
 /// Writes a recovered file back to the server.
-pub async fn run(found: &Found, here: &[u8], args: &Apply) -> Result<()> {
+pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()> {
     let client = found.connect().await?;
-    let today = found.today(&client).await?;
-    let target = match (&args.to, &today) {
+    let current = found.current(&client).await?;
+    let target = match (&args.to, &current) {
         (Some(to), _) => client.resolve(here, to).await?,
         (None, Some((path, _))) => path.clone(),
         (None, None) => TreePath::new(b"", &found.path()),
     };
     let there = client.find(&target).await?;
     let version = |entry: &Entry| entry.attr.content_ver;
-    let facts = Facts {
+    let state = ApplyState {
         base: found.entry.base_ver,
-        today: today.as_ref().map(|(_, entry)| version(entry)),
-        whole: found.missing().is_empty(),
-        itself: there.as_ref().is_some_and(|there| there.attr.ino == found.entry.ino),
-        there: there.is_some(),
+        current: current.as_ref().map(|(_, entry)| version(entry)),
+        is_complete: found.missing().is_empty(),
+        is_original: there.as_ref().is_some_and(|there| there.attr.ino == found.entry.ino),
+        exists: there.is_some(),
     };
-    if let Some(objection) = objection(facts).filter(|_| !args.force) {
-        return Err(explain(objection, found, &target));
+    if let Some(conflict) = find_conflict(state).filter(|_| !args.force) {
+        return Err(explain(conflict, found, &target));
     }
-    let theirs = match &today {
-        Some((path, _)) if !facts.whole => Some(client.fetch(path).await?),
+    let theirs = match &current {
+        Some((path, _)) if !state.is_complete => Some(client.fetch(path).await?),
         _ => None,
     };
     let header = Header {
-        mode: today.as_ref().map_or(MODE, |(_, entry)| entry.attr.mode & 0o777),
+        mode: current.as_ref().map_or(MODE, |(_, entry)| entry.attr.mode & 0o777),
         mtime: found.entry.meta.time,
         // Never overwrite a concurrent change, even with `--force`.
         if_version: Some(there.as_ref().map_or(0, version)),
@@ -82,7 +82,7 @@ pub async fn run(found: &Found, here: &[u8], args: &Apply) -> Result<()> {
     };
     let (pieces, read) = mpsc::channel(PIECES_AHEAD);
     let (sent, stored) =
-        tokio::join!(whole::send(found, theirs, pieces), client.store(&target, header, read));
+        tokio::join!(assemble::send(found, theirs, pieces), client.store(&target, header, read));
     sent?;
     stored.map_err(|error| match error.code {
         Code::StaleVersion => {
@@ -95,15 +95,15 @@ pub async fn run(found: &Found, here: &[u8], args: &Apply) -> Result<()> {
     Ok(())
 }
 
-fn explain(objection: Objection, found: &Found, target: &TreePath) -> Failure {
+fn explain(conflict: Conflict, found: &RecoveredFile, target: &TreePath) -> Failure {
     let name = &found.entry.name;
-    match objection {
-        Objection::Newer => Failure::new(target, "has changed on the server").hint(format!(
+    match conflict {
+        Conflict::Newer => Failure::new(target, "has changed on the server").hint(format!(
             "`dfs recovered diff {name}` shows the changes; use --to NEW, or --force to overwrite it"
         )),
-        Objection::Taken => Failure::new(target, "a different file exists at this path")
+        Conflict::Occupied => Failure::new(target, "a different file exists at this path")
             .hint("use --to NEW to choose another name, or --force to overwrite that file"),
-        Objection::Partial => {
+        Conflict::Partial => {
             let bytes = found.missing().iter().map(|range| range.len()).sum();
             let bytes = crate::text::size(bytes);
             failure(found, format!("{bytes} were not in the cache, and the file has changed since"))
@@ -118,16 +118,22 @@ mod tests {
 
     #[test]
     fn file_is_written_back_only_if_no_newer_data_is_lost() {
-        let same = Facts { base: 7, today: Some(7), whole: false, itself: true, there: true };
-        assert_eq!(objection(same), None);
-        let newer = Facts { today: Some(8), ..same };
-        assert_eq!(objection(newer), Some(Objection::Newer));
-        let beside = Facts { itself: false, there: false, ..newer };
-        assert_eq!(objection(beside), Some(Objection::Partial));
-        assert_eq!(objection(Facts { whole: true, ..beside }), None);
-        assert_eq!(objection(Facts { there: true, ..beside }), Some(Objection::Taken));
-        let gone = Facts { today: None, ..beside };
-        assert_eq!(objection(gone), Some(Objection::Partial));
-        assert_eq!(objection(Facts { whole: true, ..gone }), None);
+        let same = ApplyState {
+            base: 7,
+            current: Some(7),
+            is_complete: false,
+            is_original: true,
+            exists: true,
+        };
+        assert_eq!(find_conflict(same), None);
+        let newer = ApplyState { current: Some(8), ..same };
+        assert_eq!(find_conflict(newer), Some(Conflict::Newer));
+        let beside = ApplyState { is_original: false, exists: false, ..newer };
+        assert_eq!(find_conflict(beside), Some(Conflict::Partial));
+        assert_eq!(find_conflict(ApplyState { is_complete: true, ..beside }), None);
+        assert_eq!(find_conflict(ApplyState { exists: true, ..beside }), Some(Conflict::Occupied));
+        let gone = ApplyState { current: None, ..beside };
+        assert_eq!(find_conflict(gone), Some(Conflict::Partial));
+        assert_eq!(find_conflict(ApplyState { is_complete: true, ..gone }), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::host::Host;
 use super::ignore::Ignore;
-use super::place::{Root, is_absent, reached};
+use super::local_fs::{Root, is_absent, proc_path};
 use crate::failure::{Failure, Result};
 use crate::path::join;
 use dfs_core::sync::is_below;
@@ -20,66 +20,68 @@ const QUEUE: usize = 64;
 
 /// A local change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum LocalEvent {
     /// The entry at this path may have changed.
     Path(Vec<u8>),
     /// A directory appeared or disappeared at this path, so its whole tree has changed.
     Tree(Vec<u8>),
     /// Some changes were missed.
-    Missed,
+    Overflow,
 }
 
 /// The inotify watcher. Each directory is watched before it is read, so that no change is missed.
 pub struct LocalWatcher {
     inotify: Inotify,
     dirs: Mutex<HashMap<WatchDescriptor, Vec<u8>>>,
-    blind: AtomicBool,
+    is_incomplete: AtomicBool,
 }
 
 /// The result of a scan.
 #[derive(Default)]
-pub struct Below {
+pub struct Scan {
     /// The entries. A directory precedes its contents.
     pub found: Vec<(Vec<u8>, Metadata)>,
     /// Unreadable directories, whose contents are unknown.
-    pub closed: Vec<(Vec<u8>, io::Error)>,
+    pub unreadable: Vec<(Vec<u8>, io::Error)>,
 }
 
 impl LocalWatcher {
     /// Starts the watcher. Events arrive on the returned channel.
-    pub fn open(host: Arc<dyn Host>) -> Result<(Arc<LocalWatcher>, mpsc::Receiver<Vec<Seen>>)> {
+    pub fn open(
+        host: Arc<dyn Host>,
+    ) -> Result<(Arc<LocalWatcher>, mpsc::Receiver<Vec<LocalEvent>>)> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC).map_err(|error| {
             let failure = Failure::of_system("cannot create an inotify instance", &error.into());
             failure.hint("too many instances are in use: raise fs.inotify.max_user_instances")
         })?;
-        let eyes = Arc::new(LocalWatcher {
+        let watcher = Arc::new(LocalWatcher {
             inotify,
             dirs: Mutex::default(),
-            blind: AtomicBool::new(false),
+            is_incomplete: AtomicBool::new(false),
         });
         let (send, seen) = mpsc::channel(QUEUE);
-        let watching = eyes.clone();
+        let watching = watcher.clone();
         // The thread blocks in a read until the process exits.
         let started = host.threads().serve("watching", async move {
             while let Ok(events) = host.read_events(&watching.inotify).await {
-                let seen = events.iter().filter_map(|event| watching.seen(event)).collect();
+                let seen = events.iter().filter_map(|event| watching.translate(event)).collect();
                 if send.send(seen).await.is_err() {
                     return;
                 }
             }
         });
         started.map_err(|error| Failure::of_system("cannot start the inotify thread", &error))?;
-        Ok((eyes, seen))
+        Ok((watcher, seen))
     }
 
     /// Whether some directories are unwatched because the kernel's watch limit was reached.
-    pub fn is_blind(&self) -> bool {
-        self.blind.load(Ordering::Relaxed)
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete.load(Ordering::Relaxed)
     }
 
-    fn seen(&self, event: &InotifyEvent) -> Option<Seen> {
+    fn translate(&self, event: &InotifyEvent) -> Option<LocalEvent> {
         if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
-            return Some(Seen::Missed);
+            return Some(LocalEvent::Overflow);
         }
         let mut dirs = self.dirs.lock().unwrap_or_else(PoisonError::into_inner);
         if event.mask.contains(AddWatchFlags::IN_IGNORED) {
@@ -88,7 +90,7 @@ impl LocalWatcher {
         }
         if event.mask.contains(AddWatchFlags::IN_MOVE_SELF) {
             // The parent reports the move of any other directory.
-            return dirs.get(&event.wd)?.is_empty().then_some(Seen::Missed);
+            return dirs.get(&event.wd)?.is_empty().then_some(LocalEvent::Overflow);
         }
         let path = join(dirs.get(&event.wd)?, event.name.as_ref()?.as_bytes());
         let whole = AddWatchFlags::IN_CREATE
@@ -103,7 +105,7 @@ impl LocalWatcher {
                 let _ = self.inotify.rm_watch(watch);
             }
         }
-        Some(if is_tree { Seen::Tree(path) } else { Seen::Path(path) })
+        Some(if is_tree { LocalEvent::Tree(path) } else { LocalEvent::Path(path) })
     }
 
     /// Opens a directory and watches it.
@@ -120,24 +122,25 @@ impl LocalWatcher {
         // Held over both calls, so that an immediate event or rename finds the path.
         let mut dirs = self.dirs.lock().unwrap_or_else(PoisonError::into_inner);
         let dir = root.dir(path)?;
-        match self.inotify.add_watch(&reached(&dir, ".".as_ref()), mask).map_err(io::Error::from) {
+        match self.inotify.add_watch(&proc_path(&dir, ".".as_ref()), mask).map_err(io::Error::from)
+        {
             Ok(watch) => drop(dirs.insert(watch, path.to_vec())),
             Err(error) if is_absent(&error) || error.kind() == io::ErrorKind::PermissionDenied => {}
             // The kernel has no room for more watches.
-            Err(_) => self.blind.store(true, Ordering::Relaxed),
+            Err(_) => self.is_incomplete.store(true, Ordering::Relaxed),
         }
         Ok(dir)
     }
 }
 
-/// Reads everything below a directory that is not ignored. With `eyes`, it also sets watches.
-pub fn scan(root: &Root, from: &[u8], ignore: &Ignore, eyes: Option<&LocalWatcher>) -> Below {
-    let mut below = Below::default();
+/// Reads everything below a directory that is not ignored. With `watcher`, it also sets watches.
+pub fn scan(root: &Root, from: &[u8], ignore: &Ignore, watcher: Option<&LocalWatcher>) -> Scan {
+    let mut below = Scan::default();
     let mut left = vec![from.to_vec()];
     while let Some(path) = left.pop() {
-        let dir = eyes.map_or_else(|| root.dir(&path), |eyes| eyes.watch(root, &path));
+        let dir = watcher.map_or_else(|| root.dir(&path), |watcher| watcher.watch(root, &path));
         let read = dir.and_then(|dir| {
-            for entry in reached(&dir, ".".as_ref()).read_dir()? {
+            for entry in proc_path(&dir, ".".as_ref()).read_dir()? {
                 let entry = entry?;
                 let path = join(&path, entry.file_name().as_bytes());
                 match entry.metadata() {
@@ -153,7 +156,7 @@ pub fn scan(root: &Root, from: &[u8], ignore: &Ignore, eyes: Option<&LocalWatche
             Ok(())
         });
         match read {
-            Err(error) if !is_absent(&error) => below.closed.push((path, error)),
+            Err(error) if !is_absent(&error) => below.unreadable.push((path, error)),
             _ => {}
         }
     }

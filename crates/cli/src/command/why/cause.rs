@@ -6,16 +6,16 @@ use std::fmt;
 
 /// The server's state, as far as it can be queried.
 #[derive(Clone, Debug)]
-pub enum Insight {
+pub enum ServerState {
     /// The server does not reply.
-    Silent {
+    Unreachable {
         /// Its address.
         server: String,
         /// Milliseconds since its last reply, if the mount knows.
         ms: Option<u64>,
     },
     /// The server's sessions, leases and locks.
-    Answers {
+    Available {
         /// The session of the mount.
         session: u64,
         /// Whether the server is in its grace period.
@@ -35,7 +35,7 @@ pub enum Insight {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// The server is unreachable.
-    Silence {
+    Unreachable {
         /// Its address.
         server: String,
         /// Milliseconds since its last reply.
@@ -50,19 +50,19 @@ pub enum Cause {
     /// These clients have not acknowledged an invalidation or a recall.
     Clients(Vec<String>),
     /// The server or this machine is still processing the call.
-    Answer,
+    Reply,
 }
 
 /// Operations that may need exclusive access to a file.
 const WRITES: [&str; 4] = ["open", "write", "setattr", "fallocate"];
 
 /// Determines what a call is waiting for.
-pub fn cause(call: &WaitingCall, insight: &Insight) -> Cause {
-    let (ours, recovering, sessions, grants, locks, standing) = match insight {
-        Insight::Silent { server, ms } => {
-            return Cause::Silence { server: server.clone(), ms: *ms };
+pub fn cause(call: &WaitingCall, server_state: &ServerState) -> Cause {
+    let (ours, recovering, sessions, grants, locks, standing) = match server_state {
+        ServerState::Unreachable { server, ms } => {
+            return Cause::Unreachable { server: server.clone(), ms: *ms };
         }
-        Insight::Answers { session, recovering, sessions, grants, locks, standing } => {
+        ServerState::Available { session, recovering, sessions, grants, locks, standing } => {
             (*session, *recovering, sessions, grants, locks, standing)
         }
     };
@@ -94,7 +94,7 @@ pub fn cause(call: &WaitingCall, insight: &Insight) -> Cause {
     }
     let silent = sessions.iter().filter(|session| session.sid != ours && session.unacked > 0);
     match silent.map(|session| session.description.clone()).collect::<Vec<_>>() {
-        silent if silent.is_empty() => Cause::Answer,
+        silent if silent.is_empty() => Cause::Reply,
         silent => Cause::Clients(silent),
     }
 }
@@ -126,21 +126,21 @@ impl Cause {
     /// The value of `waits_for` in JSON output.
     pub fn kind(&self) -> &'static str {
         match self {
-            Cause::Silence { .. } => "server",
+            Cause::Unreachable { .. } => "server",
             Cause::Recovery => "recovery",
             Cause::Lease(_) => "lease",
             Cause::Lock(_) => "lock",
             Cause::Clients(_) => "client",
-            Cause::Answer => "answer",
+            Cause::Reply => "answer",
         }
     }
 
     /// The server or clients that the call is waiting for.
     pub fn blockers(&self) -> &[String] {
         match self {
-            Cause::Silence { server, .. } => std::slice::from_ref(server),
+            Cause::Unreachable { server, .. } => std::slice::from_ref(server),
             Cause::Lease(names) | Cause::Lock(names) | Cause::Clients(names) => names,
-            Cause::Recovery | Cause::Answer => &[],
+            Cause::Recovery | Cause::Reply => &[],
         }
     }
 }
@@ -149,10 +149,10 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let holders = self.blockers().join(" and ");
         match self {
-            Cause::Silence { ms: None, .. } => {
+            Cause::Unreachable { ms: None, .. } => {
                 write!(f, "for the server {holders}, which does not answer")
             }
-            Cause::Silence { ms: Some(ms), .. } => {
+            Cause::Unreachable { ms: Some(ms), .. } => {
                 let time = text::millis(*ms);
                 write!(f, "for the server {holders}, which has not answered for {time}")
             }
@@ -162,13 +162,13 @@ impl fmt::Display for Cause {
             Cause::Lease(_) => write!(f, "for {holders} to release its lease"),
             Cause::Lock(_) => write!(f, "for {holders} to unlock it"),
             Cause::Clients(_) => write!(f, "for {holders} to answer the server"),
-            Cause::Answer => f.write_str("for a reply from the server, which is reachable"),
+            Cause::Reply => f.write_str("for a reply from the server, which is reachable"),
         }
     }
 }
 
 /// The verb phrase that describes a FUSE operation in the output. The path follows it.
-pub fn does(op: &str) -> &str {
+pub fn describe_operation(op: &str) -> &str {
     match op {
         "open" => "opens",
         "create" | "mkdir" | "mknod" | "symlink" | "link" => "creates an entry in",
@@ -216,8 +216,8 @@ mod tests {
         }
     }
 
-    fn found(op: &str, change: impl FnOnce(&mut Insight)) -> Cause {
-        let mut insight = Insight::Answers {
+    fn found(op: &str, change: impl FnOnce(&mut ServerState)) -> Cause {
+        let mut server_state = ServerState::Available {
             session: OURS,
             recovering: false,
             sessions: vec![session(OURS, 1), session(2, 0)],
@@ -225,20 +225,20 @@ mod tests {
             locks: Vec::new(),
             standing: vec![(7, "backup".into())],
         };
-        change(&mut insight);
-        cause(&call(op), &insight)
+        change(&mut server_state);
+        cause(&call(op), &server_state)
     }
 
     #[test]
     fn call_waits_for_the_holder_of_its_file() {
         assert_eq!(found("open", |_| {}), Cause::Lock(vec!["backup".into()]));
-        assert_eq!(found("read", |_| {}), Cause::Answer);
-        let wanted = |insight: &mut Insight| {
-            let Insight::Answers { grants, .. } = insight else { return };
+        assert_eq!(found("read", |_| {}), Cause::Reply);
+        let wanted = |server_state: &mut ServerState| {
+            let ServerState::Available { grants, .. } = server_state else { return };
             grants.push(grant(7, 2, 1));
         };
         assert_eq!(found("open", wanted), Cause::Lease(vec!["m2".into()]));
-        let silent = Insight::Silent { server: "h:1".into(), ms: Some(12_000) };
+        let silent = ServerState::Unreachable { server: "h:1".into(), ms: Some(12_000) };
         let text = cause(&call("open"), &silent).to_string();
         assert_eq!(text, "for the server h:1, which has not answered for 12 s");
     }
@@ -246,27 +246,27 @@ mod tests {
     #[test]
     fn call_waits_for_the_holder_of_an_overlapping_lock() {
         let locked = |held| {
-            found("setlk", move |insight| {
-                let Insight::Answers { locks, .. } = insight else { return };
+            found("setlk", move |server_state| {
+                let ServerState::Available { locks, .. } = server_state else { return };
                 *locks = vec![lock(2, held, None), lock(OURS, (10, 20), Some(5))];
             })
         };
         assert_eq!(locked((20, 30)), Cause::Lock(vec!["process 40 of m2".into()]));
-        assert_eq!(locked((21, 30)), Cause::Answer);
+        assert_eq!(locked((21, 30)), Cause::Reply);
     }
 
     #[test]
     fn call_waits_for_clients_with_unacknowledged_messages() {
-        let silent = |insight: &mut Insight| {
-            let Insight::Answers { sessions, .. } = insight else { return };
+        let silent = |server_state: &mut ServerState| {
+            let ServerState::Available { sessions, .. } = server_state else { return };
             sessions.push(session(3, 2));
         };
         // A lookup can wait too: another client may have had exclusive use of the directory.
         for op in ["unlink", "lookup"] {
             assert_eq!(found(op, silent), Cause::Clients(vec!["m3".into()]), "{op}");
         }
-        let recovers = |insight: &mut Insight| {
-            let Insight::Answers { recovering, .. } = insight else { return };
+        let recovers = |server_state: &mut ServerState| {
+            let ServerState::Available { recovering, .. } = server_state else { return };
             *recovering = true;
         };
         assert_eq!(found("unlink", recovers), Cause::Recovery);

@@ -25,23 +25,23 @@ const PAIR: &str = "pair";
 
 /// The state directory of one directory and one server.
 #[derive(Clone)]
-pub struct Home {
+pub struct StateDir {
     /// The synced directory.
     pub dir: PathBuf,
     /// The state directory.
-    pub folder: PathBuf,
+    pub path: PathBuf,
     /// The machine that has both.
     pub host: Arc<dyn Host>,
 }
 
-impl Home {
+impl StateDir {
     /// Locates the state directory for a directory and a server.
-    pub fn of(source: &Source, dir: &Path) -> Result<Home> {
+    pub fn of(source: &Source, dir: &Path) -> Result<StateDir> {
         let found = dir.canonicalize().or_else(|_| std::path::absolute(dir));
         let dir = found.map_err(|error| Failure::of_local(dir, &error))?;
         let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
-        let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
-        let state = state.filter(|path| path.is_absolute()).or_else(home);
+        let state_dir = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
+        let state = state.filter(|path| path.is_absolute()).or_else(state_dir);
         let state = state.filter(|path| path.is_absolute()).ok_or_else(|| {
             Failure::line("cannot find a state directory for the sync journal")
                 .hint("set HOME or XDG_STATE_HOME")
@@ -51,49 +51,51 @@ impl Home {
         name.write(b"\0");
         name.write(source.server.as_bytes());
         let name = format!("{:032x}", name.finish128().as_u128());
-        Ok(Home { dir, folder: state.join("dfs/sync").join(name), host: Arc::new(ThisHost) })
+        Ok(StateDir { dir, path: state.join("dfs/sync").join(name), host: Arc::new(ThisHost) })
     }
 
-    /// Records the directory and the server, so that [`Home::others`] finds this one.
+    /// Records the directory and the server, so that [`StateDir::others`] finds this one.
     pub fn describe(&self, server: &str) -> io::Result<()> {
         let pair = [self.dir.as_os_str().as_bytes(), server.as_bytes()].join(&0);
-        match std::fs::read(self.folder.join(PAIR)) {
+        match std::fs::read(self.path.join(PAIR)) {
             Ok(recorded) if recorded == pair => Ok(()),
-            _ => std::fs::write(self.folder.join(PAIR), pair),
+            _ => std::fs::write(self.path.join(PAIR), pair),
         }
     }
 
     /// The other state directories of this directory with their servers, last used first.
-    pub fn others(&self) -> Vec<(Home, String)> {
-        let all = self.folder.parent().and_then(|all| all.read_dir().ok());
+    pub fn others(&self) -> Vec<(StateDir, String)> {
+        let all = self.path.parent().and_then(|all| all.read_dir().ok());
         let folders = all.into_iter().flatten().flatten().map(|entry| entry.path());
-        let other = |folder: PathBuf| {
-            let pair = std::fs::read(folder.join(PAIR)).ok()?;
+        let other = |path: PathBuf| {
+            let pair = std::fs::read(path.join(PAIR)).ok()?;
             let server = pair.strip_prefix(self.dir.as_os_str().as_bytes())?.strip_prefix(&[0])?;
-            Some((Home { folder, ..self.clone() }, text::safe(server).into_owned()))
+            Some((StateDir { path, ..self.clone() }, text::safe(server).into_owned()))
         };
         let mut others: Vec<_> =
-            folders.filter(|folder| *folder != self.folder).filter_map(other).collect();
-        let used = |home: &Home| home.folder.metadata().and_then(|meta| meta.modified()).ok();
-        others.sort_by_key(|(home, _)| std::cmp::Reverse(used(home)));
+            folders.filter(|path| *path != self.path).filter_map(other).collect();
+        let used =
+            |state_dir: &StateDir| state_dir.path.metadata().and_then(|meta| meta.modified()).ok();
+        others.sort_by_key(|(state_dir, _)| std::cmp::Reverse(used(state_dir)));
         others
     }
 
     /// The state directory of the process that syncs this directory, with whichever server.
-    pub fn running(&self) -> Option<Home> {
-        let others = self.others().into_iter().map(|(home, _)| home);
-        [self.clone()].into_iter().chain(others).find(Home::is_running)
+    pub fn running(&self) -> Option<StateDir> {
+        let others = self.others().into_iter().map(|(state_dir, _)| state_dir);
+        [self.clone()].into_iter().chain(others).find(StateDir::is_running)
     }
 
     /// The server with which the directory was last synced, unless it was synced with this one.
     pub fn other_server(&self) -> Option<String> {
-        let others = self.others().into_iter().filter(|(home, _)| Journal::exists(&home.folder));
-        others.map(|(_, server)| server).next().filter(|_| !Journal::exists(&self.folder))
+        let others =
+            self.others().into_iter().filter(|(state_dir, _)| Journal::exists(&state_dir.path));
+        others.map(|(_, server)| server).next().filter(|_| !Journal::exists(&self.path))
     }
 
     /// Whether a process syncs it.
     fn is_running(&self) -> bool {
-        let lock = File::open(self.folder.join(LOCK));
+        let lock = File::open(self.path.join(LOCK));
         lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
     }
 
@@ -102,7 +104,7 @@ impl Home {
         // Checked first: a new process replaces the report of an earlier one.
         let running = self.running();
         let Some((line, details, has_failed)) =
-            Report::read(&running.as_ref().unwrap_or(self).folder)
+            Report::read(&running.as_ref().unwrap_or(self).path)
         else {
             let failure = Failure::new(text::shown(&self.dir), "was never synced with this server");
             return Err(match self.other_server() {
@@ -117,12 +119,11 @@ impl Home {
             output.line(&detail)?;
         }
         output.flush()?;
-        if running && !has_failed { Ok(()) } else { Err(Failure::Told) }
+        if running && !has_failed { Ok(()) } else { Err(Failure::Reported) }
     }
 
     /// Tells the running process what to do about the deletions that it has stopped at.
     pub fn answer(&self, answer: Answer) -> Result<()> {
-        report::answer(&self.folder, answer)
-            .map_err(|error| Failure::of_local(&self.folder, &error))
+        report::answer(&self.path, answer).map_err(|error| Failure::of_local(&self.path, &error))
     }
 }

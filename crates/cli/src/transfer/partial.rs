@@ -2,7 +2,7 @@
 
 use super::attributes::Attributes;
 use crate::client::Piece;
-use dfs_core::sync::Kept;
+use dfs_core::sync::SyncedAttrs;
 use dfs_core::time::Timestamp;
 use std::fs::{File, FileTimes, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 /// Sets the mode and modification time of a copy.
-pub fn keep(file: &File, kept: Kept) -> io::Result<()> {
+pub fn set_attrs(file: &File, kept: SyncedAttrs) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(kept.mode))?;
     file.set_times(FileTimes::new().set_modified(system_time(kept.mtime)?))
 }
@@ -28,32 +28,32 @@ fn system_time(t: Timestamp) -> io::Result<SystemTime> {
 }
 
 /// A download under a temporary name in its target directory. It is removed if dropped unfinished.
-struct Arriving {
+struct PartialFile {
     file: File,
     temporary: PathBuf,
     size: u64,
 }
 
-impl Arriving {
-    fn beside(target: &Path) -> io::Result<Arriving> {
+impl PartialFile {
+    fn create_for(target: &Path) -> io::Result<PartialFile> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let name = format!(".dfs-get-{}-{number}", std::process::id());
         let temporary = target.with_file_name(name);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        Ok(Arriving { file, temporary, size: 0 })
+        Ok(PartialFile { file, temporary, size: 0 })
     }
 
-    fn end(self, target: &Path, kept: Kept, others: &Attributes) -> io::Result<()> {
+    fn end(self, target: &Path, kept: SyncedAttrs, others: &Attributes) -> io::Result<()> {
         self.file.set_len(self.size)?;
-        let given = others.give(&self.file);
-        keep(&self.file, kept)?;
+        let given = others.apply_local(&self.file);
+        set_attrs(&self.file, kept)?;
         std::fs::rename(&self.temporary, target)?;
         given
     }
 }
 
-impl Drop for Arriving {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         // After `end` the temporary name no longer exists.
         let _ = std::fs::remove_file(&self.temporary);
@@ -61,28 +61,28 @@ impl Drop for Arriving {
 }
 
 /// Writes a file from its pieces, replacing `target`. If they end before [`Piece::End`], nothing
-/// changes. After an error of [`Attributes::give`], the file exists without those attributes.
+/// changes. After an error of [`Attributes::apply_local`], the file exists without those attributes.
 pub fn write(
     target: &Path,
-    (kept, others): (Kept, &Attributes),
+    (kept, others): (SyncedAttrs, &Attributes),
     mut next: impl FnMut() -> Option<Piece>,
 ) -> io::Result<()> {
-    let mut arriving = Arriving::beside(target)?;
+    let mut partial = PartialFile::create_for(target)?;
     while let Some(piece) = next() {
         match piece {
             Piece::Data(data) => {
-                arriving.file.write_all_at(&data, arriving.size)?;
-                arriving.size += data.len() as u64;
+                partial.file.write_all_at(&data, partial.size)?;
+                partial.size += data.len() as u64;
             }
-            Piece::Hole(len) => arriving.size = arriving.size.saturating_add(len),
-            Piece::End => return arriving.end(target, kept, others),
+            Piece::Hole(len) => partial.size = partial.size.saturating_add(len),
+            Piece::End => return partial.end(target, kept, others),
         }
     }
     Ok(())
 }
 
 /// Writes pieces into a device, a pipe or a file descriptor. A redirection with `>>` keeps its data.
-pub fn pour(target: &Path, mut next: impl FnMut() -> Option<Piece>) -> io::Result<()> {
+pub fn write_stream(target: &Path, mut next: impl FnMut() -> Option<Piece>) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).append(target.is_file()).open(target)?;
     while let Some(piece) = next() {
         match piece {
@@ -99,7 +99,8 @@ mod tests {
     use super::*;
     use std::os::unix::fs::MetadataExt;
 
-    const KEPT: Kept = Kept { mode: 0o640, mtime: Timestamp { seconds: -2, nanos: 5 }, xattrs: 0 };
+    const KEPT: SyncedAttrs =
+        SyncedAttrs { mode: 0o640, mtime: Timestamp { seconds: -2, nanos: 5 }, xattrs: 0 };
 
     #[test]
     fn download_keeps_holes_mode_and_time() {

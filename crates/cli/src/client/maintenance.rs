@@ -19,7 +19,7 @@ const FILES_PER_REQUEST: usize = 1000;
 
 /// A consistent snapshot of a server's data directory. The server keeps it until this is dropped.
 pub struct Snapshot {
-    ask: mpsc::Sender<BackupReq>,
+    requests: mpsc::Sender<BackupReq>,
     replies: Streaming<BackupRep>,
     /// All files of the snapshot. Requests identify a file by its index in this list.
     pub files: Vec<BackupFile>,
@@ -53,16 +53,16 @@ impl Client {
     /// Starts a consistency check on the server. Fills in the caller's credentials.
     pub async fn check(&self, request: CheckReq) -> Result<Check> {
         let request = CheckReq { user: Some(self.user.clone()), ..request };
-        let reply = self.care.clone().check(request).await;
+        let reply = self.maintenance.clone().check(request).await;
         let reply = reply.map_err(|s| Failure::of_server("check", &status::to_error(&s)))?;
         Ok(Check(reply.into_inner()))
     }
 
     /// Removes unreferenced objects or, in a dry run, only reports them.
-    pub async fn clean(&self, request: CleanReq) -> Result<CleanRep> {
+    pub async fn collect_garbage(&self, request: CleanReq) -> Result<CleanRep> {
         let reply = with_grace_retries(|| async {
             let request = CleanReq { user: Some(self.user.clone()), ..request.clone() };
-            let reply = self.care.clone().clean(request).await;
+            let reply = self.maintenance.clone().clean(request).await;
             reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
         });
         reply.await.map_err(|error| Failure::of_server("objects", &error))
@@ -83,14 +83,15 @@ impl Client {
     /// Takes a snapshot, retrying until the server's grace period has ended.
     pub async fn snapshot(&self) -> Result<Snapshot> {
         let begun = with_grace_retries(|| async {
-            let (ask, asked) = mpsc::channel(1);
+            let (requests, asked) = mpsc::channel(1);
             let user = Some(self.user.clone());
             let first = BackupReq { user, keeps_damaged: true, ..BackupReq::default() };
             // The channel is new and holds one message.
-            let _ = ask.try_send(first);
-            let replies = self.care.clone().backup(ReceiverStream::new(asked)).await;
+            let _ = requests.try_send(first);
+            let replies = self.maintenance.clone().backup(ReceiverStream::new(asked)).await;
             let replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
-            let mut snapshot = Snapshot { ask, replies, files: Vec::new(), damaged: Vec::new() };
+            let mut snapshot =
+                Snapshot { requests, replies, files: Vec::new(), damaged: Vec::new() };
             loop {
                 let part = snapshot.next().await?;
                 snapshot.files.extend(part.files);
@@ -114,7 +115,7 @@ impl Snapshot {
 
     /// Requests files. Their chunks arrive in the same order.
     pub fn request(&self, files: Vec<u64>) {
-        let ask = self.ask.clone();
+        let ask = self.requests.clone();
         tokio::spawn(async move {
             for files in files.chunks(FILES_PER_REQUEST) {
                 let request = BackupReq { files: files.to_vec(), ..BackupReq::default() };

@@ -4,7 +4,7 @@
 use crate::failure::Failure;
 use crate::xattrs::Xattrs;
 use dfs_core::attr::Kind;
-use dfs_core::sync::Kept;
+use dfs_core::sync::SyncedAttrs;
 use dfs_core::time::Timestamp;
 use nix::fcntl::{AT_FDCWD, OFlag, RenameFlags, renameat2};
 use nix::sys::stat::{UtimensatFlags, utimensat};
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// The work directory, which is not synced. It holds files in transit, the lock and the marker.
-pub const FOLDER: &str = ".dfs-sync";
+pub const WORK_DIR: &str = ".dfs-sync";
 /// Longest name of a file on Linux.
 const NAME_MAX: usize = 255;
 /// The inode flag of a case-insensitive directory (`FS_CASEFOLD_FL`).
@@ -37,7 +37,7 @@ pub struct Root {
 
 /// A name in an open directory.
 #[derive(Debug)]
-pub struct Spot {
+pub struct Location {
     dir: File,
     name: OsString,
 }
@@ -82,14 +82,14 @@ impl Root {
     }
 
     /// Whether the path still refers to this directory. An unmounted disk leaves an empty one.
-    pub fn is_there(&self) -> bool {
+    pub fn is_present(&self) -> bool {
         let found = self.path.metadata();
         found.is_ok_and(|meta| (meta.dev(), meta.ino()) == (self.dev, self.ino))
     }
 
-    /// Fails unless [`Root::is_there`].
-    pub fn check_is_there(&self) -> Result<(), Failure> {
-        if self.is_there() {
+    /// Fails unless [`Root::is_present`].
+    pub fn check_is_present(&self) -> Result<(), Failure> {
+        if self.is_present() {
             return Ok(());
         }
         let path = crate::text::shown(&self.path);
@@ -99,7 +99,7 @@ impl Root {
 
     /// Identifies the directory across reboots, which can change its device number.
     pub fn identity(&self) -> Vec<u8> {
-        match self.dir.metadata().ok().as_ref().and_then(birth) {
+        match self.dir.metadata().ok().as_ref().and_then(creation_time) {
             Some(birth) => format!("{} born {}", self.ino, birth.as_nanos()).into_bytes(),
             None => format!("{} on {}", self.ino, self.dev).into_bytes(),
         }
@@ -118,25 +118,25 @@ impl Root {
 
     /// The location of one of its own entries.
     pub fn at(&self, name: &OsStr) -> PathBuf {
-        reached(&self.dir, name)
+        proc_path(&self.dir, name)
     }
 
     /// The entry at a path, if there is one.
     pub fn meta(&self, path: &[u8]) -> io::Result<Option<Metadata>> {
-        Ok(self.spot(path)?.map(|spot| spot.meta()).transpose()?.flatten())
+        Ok(self.locate(path)?.map(|location| location.meta()).transpose()?.flatten())
     }
 
     /// A path in the work directory.
-    pub fn own(&self, name: &str) -> PathBuf {
-        reached(&self.dir, OsStr::new(FOLDER)).join(name)
+    pub fn work_path(&self, name: &str) -> PathBuf {
+        proc_path(&self.dir, OsStr::new(WORK_DIR)).join(name)
     }
 
     /// Opens the directory `path`, or the root if it is empty. Fails with `NotFound`,
     /// `NotADirectory` (also for a link) or `CrossesDevices`.
     pub fn dir(&self, path: &[u8]) -> io::Result<File> {
-        let mut dir = open_dir(&reached(&self.dir, OsStr::new(".")))?;
+        let mut dir = open_dir(&proc_path(&self.dir, OsStr::new(".")))?;
         for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
-            dir = open_dir(&reached(&dir, OsStr::from_bytes(name)))?;
+            dir = open_dir(&proc_path(&dir, OsStr::from_bytes(name)))?;
             if dir.metadata()?.dev() != self.dev {
                 return Err(io::ErrorKind::CrossesDevices.into());
             }
@@ -149,20 +149,20 @@ impl Root {
     }
 
     /// Opens the parent of a path that need not exist. `None` if the parent is missing.
-    pub fn spot(&self, path: &[u8]) -> io::Result<Option<Spot>> {
+    pub fn locate(&self, path: &[u8]) -> io::Result<Option<Location>> {
         let (above, name) = crate::path::split(path);
         match self.dir(above) {
-            Ok(dir) => Ok(Some(Spot { dir, name: OsStr::from_bytes(name).into() })),
+            Ok(dir) => Ok(Some(Location { dir, name: OsStr::from_bytes(name).into() })),
             Err(error) if is_absent(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }
 }
 
-impl Spot {
+impl Location {
     /// A path to the entry, valid as long as this value lives.
     pub fn at(&self) -> PathBuf {
-        reached(&self.dir, &self.name)
+        proc_path(&self.dir, &self.name)
     }
 
     /// The entry's metadata, if it exists.
@@ -181,7 +181,7 @@ impl Spot {
 
     /// Fails if its directory cannot be changed.
     pub fn check_writable(&self) -> io::Result<()> {
-        let dir = reached(&self.dir, OsStr::new("."));
+        let dir = proc_path(&self.dir, OsStr::new("."));
         Ok(rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)?)
     }
 
@@ -193,8 +193,13 @@ impl Spot {
 
     /// Sets the entry's attributes, or returns `false` if it does not match `expected`. `xattrs`
     /// replaces the user extended attributes, if given.
-    pub fn keep(&self, kept: Kept, xattrs: Option<&Xattrs>, expected: &Stamp) -> io::Result<bool> {
-        let thing = crate::local::reach(&self.at())?;
+    pub fn set_attrs(
+        &self,
+        kept: SyncedAttrs,
+        xattrs: Option<&Xattrs>,
+        expected: &Stamp,
+    ) -> io::Result<bool> {
+        let thing = crate::local::open_path(&self.at())?;
         let meta = thing.metadata()?;
         if Stamp::of(&meta) != *expected {
             return Ok(false);
@@ -223,7 +228,7 @@ pub fn now() -> Timestamp {
 }
 
 /// The creation time of a file, if its file system records one.
-pub fn birth(meta: &Metadata) -> Option<Timestamp> {
+pub fn creation_time(meta: &Metadata) -> Option<Timestamp> {
     meta.created().ok()?.duration_since(SystemTime::UNIX_EPOCH).ok().map(Timestamp::from_unix)
 }
 
@@ -276,7 +281,7 @@ pub fn is_absent(error: &io::Error) -> bool {
 }
 
 /// A `/proc/self/fd` path to a name in an open directory.
-pub fn reached(dir: &File, name: &OsStr) -> PathBuf {
+pub fn proc_path(dir: &File, name: &OsStr) -> PathBuf {
     Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()).join(name)
 }
 
@@ -296,25 +301,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spot_is_never_reached_through_a_link() {
+    fn location_is_never_reached_through_a_link() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path();
         std::fs::create_dir_all(folder.join("d/e")).unwrap();
         std::fs::write(folder.join("d/e/f"), "x").unwrap();
         std::os::unix::fs::symlink("d", folder.join("l")).unwrap();
         let root = Root::open(folder).unwrap();
-        let meta = |path: &[u8]| root.spot(path).unwrap().and_then(|spot| spot.meta().unwrap());
+        let meta =
+            |path: &[u8]| root.locate(path).unwrap().and_then(|location| location.meta().unwrap());
         assert!(meta(b"d/e/f").is_some_and(|meta| meta.is_file()));
         assert!(meta(b"l").is_some_and(|meta| meta.is_symlink()));
-        assert!(root.spot(b"l/e/f").unwrap().is_none());
-        assert!(root.spot(b"d/e/f/g").unwrap().is_none());
+        assert!(root.locate(b"l/e/f").unwrap().is_none());
+        assert!(root.locate(b"d/e/f/g").unwrap().is_none());
         assert!(meta(b"d/x").is_none());
-        let spot = root.spot(b"d/e/f").unwrap().unwrap();
-        let stamp = Stamp::of(&spot.meta().unwrap().unwrap());
-        let kept = Kept { mode: 0o600, mtime: Timestamp { seconds: -3, nanos: 7 }, xattrs: 0 };
-        assert!(spot.keep(kept, None, &stamp).unwrap());
-        assert!(!spot.keep(kept, None, &stamp).unwrap(), "the stamp has changed");
-        let meta = spot.meta().unwrap().unwrap();
+        let location = root.locate(b"d/e/f").unwrap().unwrap();
+        let stamp = Stamp::of(&location.meta().unwrap().unwrap());
+        let kept =
+            SyncedAttrs { mode: 0o600, mtime: Timestamp { seconds: -3, nanos: 7 }, xattrs: 0 };
+        assert!(location.set_attrs(kept, None, &stamp).unwrap());
+        assert!(!location.set_attrs(kept, None, &stamp).unwrap(), "the stamp has changed");
+        let meta = location.meta().unwrap().unwrap();
         assert_eq!((meta.mode() & 0o777, Stamp::of(&meta).mtime), (0o600, kept.mtime));
     }
 }

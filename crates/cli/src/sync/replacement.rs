@@ -2,11 +2,11 @@
 //! atomically. It then joins the kept files if it is unchanged, and becomes a conflict copy if not.
 //! The journal records the private name beforehand, so a crash in between loses nothing.
 
-use super::journal::Held;
-use super::place::{Spot, Stamp, exchange, rename_new};
+use super::error::StepError;
+use super::journal::Replacement;
+use super::local_fs::{Location, Stamp, exchange, rename_new};
 use super::retention::Limits;
 use super::sides::Sides;
-use super::trouble::Trouble;
 use super::workdir::{self, TEMPORARY};
 use crate::failure::Result as Done;
 use crate::path::split;
@@ -17,7 +17,7 @@ use std::io;
 use std::path::Path;
 
 /// The prefix of the private names.
-const LEAVING: &str = "left-";
+const PRIVATE_PREFIX: &str = "left-";
 /// The path used for a file whose original path is unknown.
 const LOST: &[u8] = b"recovered";
 /// Maximum number of names to try for a conflict copy.
@@ -25,60 +25,71 @@ const ATTEMPTS: usize = 1000;
 
 impl Sides {
     /// Installs a new file in place of `expected`, or of nothing. Fails with `Changed` otherwise.
-    pub fn put_in(
+    pub fn install_file(
         &self,
         new: &Path,
-        spot: &Spot,
+        location: &Location,
         path: &[u8],
         expected: Option<&Stamp>,
-    ) -> Result<(), Trouble> {
-        let Some(expected) = expected else { return Ok(rename_new(new, &spot.at())?) };
-        if spot.meta()?.map(|meta| Stamp::of(&meta)) != Some(*expected) {
-            return Err(Trouble::Changed);
+    ) -> Result<(), StepError> {
+        let Some(expected) = expected else { return Ok(rename_new(new, &location.at())?) };
+        if location.meta()?.map(|meta| Stamp::of(&meta)) != Some(*expected) {
+            return Err(StepError::Changed);
         }
-        let held = self.holding(path, expected, Some(Stamp::of(&new.symlink_metadata()?)))?;
-        let own = self.root.own(&held.name);
-        let exchanged = rename_new(new, &own).and_then(|()| exchange(&own, &spot.at()));
-        let is_replaced = exchanged.is_ok() && self.is_as_held(&held)?;
+        let held =
+            self.begin_replacement(path, expected, Some(Stamp::of(&new.symlink_metadata()?)))?;
+        let own = self.root.work_path(&held.name);
+        let exchanged = rename_new(new, &own).and_then(|()| exchange(&own, &location.at()));
+        let is_replaced = exchanged.is_ok() && self.is_as_recorded(&held)?;
         if exchanged.is_ok() && !is_replaced {
             // A program changed the file just before the exchange, so it gets its name back.
-            exchange(&own, &spot.at())?;
+            exchange(&own, &location.at())?;
         }
         self.release(&held)?;
         exchanged?;
-        if is_replaced { Ok(()) } else { Err(Trouble::Changed) }
+        if is_replaced { Ok(()) } else { Err(StepError::Changed) }
     }
 
     /// Removes a file or link. Fails with `Changed` if it does not match `expected`.
-    pub fn take_out(&self, spot: &Spot, path: &[u8], expected: &Stamp) -> Result<(), Trouble> {
-        let held = self.holding(path, expected, None)?;
-        let own = self.root.own(&held.name);
-        let moved = rename_new(&spot.at(), &own);
-        let is_deleted = moved.is_ok() && self.is_as_held(&held)?;
+    pub fn remove_file(
+        &self,
+        location: &Location,
+        path: &[u8],
+        expected: &Stamp,
+    ) -> Result<(), StepError> {
+        let held = self.begin_replacement(path, expected, None)?;
+        let own = self.root.work_path(&held.name);
+        let moved = rename_new(&location.at(), &own);
+        let is_deleted = moved.is_ok() && self.is_as_recorded(&held)?;
         if moved.is_ok() && !is_deleted {
             // If the name is taken by now, the file becomes a conflict copy.
-            let _ = rename_new(&own, &spot.at());
+            let _ = rename_new(&own, &location.at());
         }
         self.release(&held)?;
         moved?;
-        if is_deleted { Ok(()) } else { Err(Trouble::Changed) }
+        if is_deleted { Ok(()) } else { Err(StepError::Changed) }
     }
 
-    fn holding(&self, path: &[u8], stamp: &Stamp, new: Option<Stamp>) -> Done<Held> {
-        let name = format!("{LEAVING}{}", self.number());
-        let held = Held { name, path: path.to_vec(), stamp: *stamp, new };
-        self.journal().hold(&held)?;
+    fn begin_replacement(
+        &self,
+        path: &[u8],
+        stamp: &Stamp,
+        new: Option<Stamp>,
+    ) -> Done<Replacement> {
+        let name = format!("{PRIVATE_PREFIX}{}", self.number());
+        let held = Replacement { name, path: path.to_vec(), stamp: *stamp, new };
+        self.journal().begin_replacement(&held)?;
         Ok(held)
     }
 
-    fn is_as_held(&self, held: &Held) -> io::Result<bool> {
-        let now = Stamp::of(&self.root.own(&held.name).symlink_metadata()?);
+    fn is_as_recorded(&self, held: &Replacement) -> io::Result<bool> {
+        let now = Stamp::of(&self.root.work_path(&held.name).symlink_metadata()?);
         Ok(now.is_same_content(&held.stamp))
     }
 
     /// Disposes of the file that has the private name.
-    fn release(&self, held: &Held) -> Result<(), Trouble> {
-        let own = self.root.own(&held.name);
+    fn release(&self, held: &Replacement) -> Result<(), StepError> {
+        let own = self.root.work_path(&held.name);
         match own.symlink_metadata().map(|meta| Stamp::of(&meta)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
@@ -93,11 +104,11 @@ impl Sides {
             }
             Ok(_) => drop(self.copy_from_work_directory(&own, &held.path)?),
         }
-        Ok(self.journal().let_go(&held.name)?)
+        Ok(self.journal().end_replacement(&held.name)?)
     }
 
     /// Turns a kept file into a conflict copy if a program has written to it. Returns its path.
-    pub fn rescue_late_write(&self, id: u64) -> Result<Option<Vec<u8>>, Trouble> {
+    pub fn rescue_late_write(&self, id: u64) -> Result<Option<Vec<u8>>, StepError> {
         let mut retention = self.retention();
         if !retention.was_written(id) || planted(Fault::SyncLateWriteLost) {
             return Ok(None);
@@ -119,23 +130,23 @@ impl Sides {
     }
 
     /// Uses the top directory if the former one is read-only or otherwise unusable.
-    fn copy_from_work_directory(&self, from: &Path, path: &[u8]) -> Result<Vec<u8>, Trouble> {
+    fn copy_from_work_directory(&self, from: &Path, path: &[u8]) -> Result<Vec<u8>, StepError> {
         self.rename_to_copy(from, path).or_else(|_| self.rename_to_copy(from, split(path).1))
     }
 
     /// Renames a local entry to a conflict copy of `path`, and returns the new path.
-    pub fn rename_to_copy(&self, from: &Path, path: &[u8]) -> Result<Vec<u8>, Trouble> {
+    pub fn rename_to_copy(&self, from: &Path, path: &[u8]) -> Result<Vec<u8>, StepError> {
         for attempt in 0..ATTEMPTS {
             let mut copy = self.copy_of(path, attempt);
-            let spot = match self.root.spot(&copy)? {
-                Some(spot) => spot,
+            let location = match self.root.locate(&copy)? {
+                Some(location) => location,
                 // Its directory is gone, so use the top directory.
                 None => {
                     copy = split(&copy).1.to_vec();
-                    self.root.spot(&copy)?.ok_or(Trouble::Changed)?
+                    self.root.locate(&copy)?.ok_or(StepError::Changed)?
                 }
             };
-            match rename_new(from, &spot.at()) {
+            match rename_new(from, &location.at()) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error.into()),
                 Ok(()) => {
@@ -145,22 +156,22 @@ impl Sides {
                 }
             }
         }
-        Err(Trouble::Changed)
+        Err(StepError::Changed)
     }
 
     /// Cleans up after a crash: finishes holds, removes partial downloads, and turns files with an
     /// unrecorded private name into conflict copies.
-    pub fn clean(&self) -> Result<(), Trouble> {
-        let held = self.journal().held()?;
+    pub fn clean(&self) -> Result<(), StepError> {
+        let held = self.journal().replacements()?;
         for held in &held {
             self.release(held)?;
         }
-        for entry in self.root.own("").read_dir()? {
+        for entry in self.root.work_path("").read_dir()? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.starts_with(TEMPORARY) {
                 std::fs::remove_file(entry.path())?;
-            } else if name.starts_with(LEAVING) {
+            } else if name.starts_with(PRIVATE_PREFIX) {
                 self.rename_to_copy(&entry.path(), LOST)?;
             }
         }
@@ -169,18 +180,22 @@ impl Sides {
 
     /// Restores the names of server entries that an earlier release renamed in order to remove
     /// them.
-    pub async fn bring_back(&self) -> Result<(), Trouble> {
-        let aside = self.journal().aside()?;
+    pub async fn undo_legacy_removals(&self) -> Result<(), StepError> {
+        let aside = self.journal().legacy_removals()?;
         for (aside, path) in aside {
             let mut to = path.clone();
             for attempt in 0..ATTEMPTS {
-                match self.client.move_aside(&self.place(&aside), &self.place(&to)).await {
+                match self
+                    .client
+                    .rename_no_replace(&self.remote_path(&aside), &self.remote_path(&to))
+                    .await
+                {
                     Err(error) if error.code == Code::Exists => to = self.copy_of(&path, attempt),
                     Err(error) if error.code != Code::NotFound => return Err(error.into()),
                     _ => break,
                 }
             }
-            self.journal().end_aside(&aside)?;
+            self.journal().end_legacy_removal(&aside)?;
         }
         Ok(())
     }

@@ -14,19 +14,19 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 /// A path in a mount.
-pub struct Chosen {
+pub struct Selection {
     /// The mount.
     pub mount: Mount,
     path: PathBuf,
     written: PathBuf,
 }
 
-impl Chosen {
+impl Selection {
     /// Finds the mount that contains a path argument.
-    pub fn find(written: &Path) -> Result<Chosen> {
+    pub fn find(written: &Path) -> Result<Selection> {
         let path = path::lexical(&mounts::current_dir(), written);
         match mounts::at(&mounts::table(), &path) {
-            Some(mount) => Ok(Chosen { mount, path, written: written.to_owned() }),
+            Some(mount) => Ok(Selection { mount, path, written: written.to_owned() }),
             None => Err(failure(written, "not in a dfs mount")),
         }
     }
@@ -53,7 +53,7 @@ impl Chosen {
             Kind::File => Ok(vec![file(&Entry { path: Vec::new(), ..entry })]),
             Kind::Directory => {
                 let filter = Filter { recursive: true, glob: "" };
-                let below = client.pages(&path, filter).rest().await?.entries;
+                let below = client.pages(&path, filter).remaining().await?.entries;
                 let files = below.iter().filter(|entry| entry.attr.kind == Kind::File);
                 Ok(files.map(file).collect())
             }

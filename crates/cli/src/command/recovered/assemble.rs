@@ -1,6 +1,6 @@
 //! Reassembles a recovered file from its cached ranges and the server's data for the rest.
 
-use super::areas::Found;
+use super::areas::RecoveredFile;
 use super::failure;
 use crate::client::{Content, Piece};
 use crate::command::cat;
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 const PIECE: u64 = 64 * 1024;
 
 /// Prints a recovered file.
-pub async fn show(found: &Found) -> Result<()> {
+pub async fn show(found: &RecoveredFile) -> Result<()> {
     let theirs = match found.missing().is_empty() {
         true => None,
         false => Some(base(found).await?),
@@ -30,11 +30,11 @@ pub async fn show(found: &Found) -> Result<()> {
 }
 
 /// Downloads the version that the unsaved changes are based on.
-async fn base(found: &Found) -> Result<Content> {
+async fn base(found: &RecoveredFile) -> Result<Content> {
     let hint = format!("the cached part is in {}", text::shown(&found.data()));
     let gone = || failure(found, "was only partly cached, and the rest has changed since");
     let client = found.connect().await.map_err(|failure| failure.hint(&hint))?;
-    let Some((path, _)) = found.today(&client).await? else { return Err(gone().hint(hint)) };
+    let Some((path, _)) = found.current(&client).await? else { return Err(gone().hint(hint)) };
     let content = client.fetch(&path).await?;
     match content.entry.attr.content_ver == found.entry.base_ver {
         true => Ok(content),
@@ -44,7 +44,11 @@ async fn base(found: &Found) -> Result<Content> {
 
 /// Sends a recovered file in pieces. Uncached ranges come from `theirs`, or are zeros. A receiver
 /// that stops early reports its own error.
-pub async fn send(found: &Found, theirs: Option<Content>, to: mpsc::Sender<Piece>) -> Result<()> {
+pub async fn send(
+    found: &RecoveredFile,
+    theirs: Option<Content>,
+    to: mpsc::Sender<Piece>,
+) -> Result<()> {
     let path = found.data();
     let data = File::open(&path).map_err(|error| Failure::of_local(&path, &error))?;
     let mut theirs = theirs.map(BaseReader::new);
