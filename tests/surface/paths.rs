@@ -134,6 +134,10 @@ fn dfs_proto_generated() {
         UnlockReq, Unpin, Unread, UnsavedFile, User, UserXattrsRep, UserXattrsReq, Version,
         WaitingCall, WaitingRep, WaitingReq, WatchTableReq, WhoAmIRep, WhoAmIReq, WhoHasRep,
         WhoHasReq, WriteRangeReq, Xattr, XattrMode, XattrsRep}; }
+}
+
+#[rustfmt::skip]
+fn dfs_proto_generated_modules() {
     { use dfs_proto::v1::admin_client::AdminClient; }
     { use dfs_proto::v1::admin_server::{Admin, AdminServer, SERVICE_NAME}; }
     { use dfs_proto::v1::auth_client::AuthClient; }
