@@ -2,7 +2,7 @@
 //!
 //! A renamed item of a module that kept its name is re-exported at the end of that module.
 
-use crate::access::IdMap;
+use crate::access::OwnerMap;
 use crate::file_lock::{FileLocks, Token};
 use crate::fsck::{Inconsistency, ObjectUse};
 use crate::persistent_lock::{Holders, Owner};
@@ -42,7 +42,7 @@ pub mod hub {
     pub use crate::callback::*;
 }
 
-impl IdMap {
+impl OwnerMap {
     #[deprecated = "use `to_local`"]
     #[doc(hidden)]
     pub fn to_here(&self, uid: u32, gid: u32) -> (u32, u32) {

@@ -5,15 +5,15 @@
 //! of its connection. The checks are pure functions of credentials, attributes and ACL.
 
 mod acl;
-mod id_map;
 mod openers;
+mod owner_map;
 mod privilege;
 mod scope;
 mod trust_level;
 
 pub use acl::{Acl, Entry, Tag};
-pub use id_map::IdMap;
 pub use openers::Openers;
+pub use owner_map::OwnerMap;
 pub use privilege::{Privilege, Privileges, Realm};
 pub use scope::AccessScope;
 pub use trust_level::TrustLevel;
@@ -176,7 +176,7 @@ pub fn may_remove_entry(who: &Credentials, dir: &Attr, child: &Attr) -> bool {
 // Names of earlier releases.
 #[deprecated]
 #[doc(hidden)]
-pub use self::{AccessScope as Reach, IdMap as Owners, TrustLevel as Speaker};
+pub use self::{AccessScope as Reach, OwnerMap as Owners, TrustLevel as Speaker};
 
 #[cfg(test)]
 mod tests {

@@ -4,15 +4,15 @@ use super::Credentials;
 
 /// Maps user and group IDs between this machine and the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IdMap {
+pub struct OwnerMap {
     local: Credentials,
     server: Credentials,
 }
 
-impl IdMap {
+impl OwnerMap {
     /// `local` is the local user who mounted; `server` is the corresponding user on the server.
-    pub fn new(local: Credentials, server: Credentials) -> IdMap {
-        IdMap { local, server }
+    pub fn new(local: Credentials, server: Credentials) -> OwnerMap {
+        OwnerMap { local, server }
     }
 
     /// Maps the owner and group of a file to local IDs. The two users' IDs are swapped. Groups that
@@ -48,7 +48,7 @@ fn swap(id: u32, one: u32, other: u32) -> u32 {
 #[test]
 fn server_user_maps_to_the_mounting_user() {
     // Local user 1000 is 2001 on the server, and also in group 3000 there. Both have group 50.
-    let owners = IdMap::new(
+    let owners = OwnerMap::new(
         Credentials::new(1000, 1000, vec![50]),
         Credentials::new(2001, 2001, vec![50, 3000]),
     );
@@ -63,6 +63,6 @@ fn server_user_maps_to_the_mounting_user() {
     }
     assert_eq!((owners.user_to_server(1000), owners.user_to_server(2001)), (2001, 1000));
     assert_eq!([1000, 50, 3000].map(|gid| owners.group_to_server(gid)), [2001, 50, 3000]);
-    let same = IdMap::new(Credentials::new(5, 5, vec![]), Credentials::new(5, 5, vec![]));
+    let same = OwnerMap::new(Credentials::new(5, 5, vec![]), Credentials::new(5, 5, vec![]));
     assert_eq!((same.to_local(5, 5), same.to_local(6, 6)), ((5, 5), (6, 6)));
 }
