@@ -49,11 +49,11 @@ mod tests {
             let signal = IdleSignal::default();
             for _ in 0..3 {
                 signal.set_idle();
-                let over = timeout(Duration::from_millis(1), signal.woken()).await;
-                assert!(over.is_err(), "woken without work");
+                let woken = timeout(Duration::from_millis(1), signal.woken()).await;
+                assert!(woken.is_err(), "woken without work");
                 signal.clear_idle();
                 // Work that the task adds itself.
-                rest.wake();
+                signal.wake();
             }
             signal.set_idle();
             signal.wake();
