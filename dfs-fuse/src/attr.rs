@@ -1,6 +1,6 @@
 //! Converts attributes, file types, times, flags and errors between `dfs-core` and `fuser`.
 
-use dfs_core::access::Owners;
+use dfs_core::access::OwnerMap;
 use dfs_core::attr::{Attr, Kind, MODE_MASK, NewMode, SetAttr, SetTime};
 use dfs_core::time::Timestamp;
 use dfs_core::{FsError, Ino};
@@ -25,12 +25,12 @@ pub fn new_mode(mode: u32, umask: u32) -> NewMode {
 #[derive(Clone, Debug)]
 pub struct IdMap {
     root: Ino,
-    owners: Option<Arc<Owners>>,
+    owners: Option<Arc<OwnerMap>>,
 }
 
 impl IdMap {
     /// For a mount whose root directory is `root`.
-    pub fn new(root: Ino, owners: Option<Owners>) -> IdMap {
+    pub fn new(root: Ino, owners: Option<OwnerMap>) -> IdMap {
         IdMap { root, owners: owners.map(Arc::new) }
     }
 
@@ -48,7 +48,7 @@ impl IdMap {
     /// Converts attributes for the kernel.
     pub fn file_attr(&self, attr: &Attr) -> FileAttr {
         let (uid, gid) = match &self.owners {
-            Some(owners) => owners.to_here(attr.uid, attr.gid),
+            Some(owners) => owners.to_local(attr.uid, attr.gid),
             None => (attr.uid, attr.gid),
         };
         FileAttr {
@@ -73,8 +73,8 @@ impl IdMap {
     /// Maps a new owner and group to the server's IDs.
     pub fn set_owner(&self, set: &mut SetAttr) {
         if let Some(owners) = &self.owners {
-            set.uid = set.uid.map(|uid| owners.user_to_there(uid));
-            set.gid = set.gid.map(|gid| owners.group_to_there(gid));
+            set.uid = set.uid.map(|uid| owners.user_to_server(uid));
+            set.gid = set.gid.map(|gid| owners.group_to_server(gid));
         }
     }
 

@@ -26,6 +26,8 @@ mod programs;
 mod secured;
 mod server;
 mod strict;
+#[path = "../surface/mod.rs"]
+mod surface;
 mod sync;
 mod test_script;
 mod transactions;

@@ -166,7 +166,7 @@ fn docs_citations_are_found() {
 /// The scripts that tests of the core run: their names have no ending.
 fn scripts() -> Vec<File> {
     let mut found = Vec::new();
-    for folder in ["grant", "hub", "lock", "open_mode", "session"] {
+    for folder in ["callback", "grant", "lock", "open_mode", "session"] {
         let folder = format!("crates/core/testdata/{folder}");
         for entry in root().join(&folder).read_dir().unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();

@@ -21,7 +21,7 @@ const TABLES: &[Table] = &[
     Table {
         letter: 'H',
         rows: 12,
-        folder: "crates/core/src/hub/",
+        folder: "crates/core/src/callback/",
         dropped: &[(6, "docs/internals/design/kernel.md")],
     },
     // Numbered in the module, in the order of table 9.4.

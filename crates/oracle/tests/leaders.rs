@@ -33,13 +33,13 @@ async fn one_server_leads_and_the_standby_takes_over() {
 async fn stored_values_survive_a_zookeeper_restart() {
     let mut server = zookeeper::Server::start();
     let oracle = ZooKeeper::connect(&server.address).await.unwrap();
-    assert_eq!(oracle.kept("maxver").await.unwrap(), None);
+    assert_eq!(oracle.get_value("maxver").await.unwrap(), None);
     for number in [10, 20] {
-        oracle.keep("maxver", &number.to_string()).await.unwrap();
+        oracle.set_value("maxver", &number.to_string()).await.unwrap();
     }
     server.kill_and_restart();
     let oracle = ZooKeeper::connect(&server.address).await.unwrap();
-    assert_eq!(oracle.kept("maxver").await.unwrap().as_deref(), Some("20"));
+    assert_eq!(oracle.get_value("maxver").await.unwrap().as_deref(), Some("20"));
 }
 
 #[tokio::test]
@@ -57,7 +57,7 @@ async fn regression_clients_create_nothing_and_nodes_get_the_acl_of_the_base_pat
     admin.create("/dfs/minver", b"1", &open).await.unwrap();
     let leader = ZooKeeper::connect(&cluster).await.unwrap();
     leader.lead("a:1", "one", |_| ()).await.unwrap();
-    leader.keep("maxver", "2").await.unwrap();
+    leader.set_value("maxver", "2").await.unwrap();
     for node in ["/dfs", "/dfs/leader", "/dfs/minver", "/dfs/maxver"] {
         assert_eq!(admin.get_acl(node).await.unwrap().0, acl, "{node}");
     }

@@ -28,7 +28,7 @@ use crate::waitlist::{WaitList, WaitingRequest};
 use call::Call;
 use dfs_client::vfs::{Entry, Vfs};
 use dfs_core::Ino;
-use dfs_core::access::Owners;
+use dfs_core::access::OwnerMap;
 use fuser::{FileAttr, INodeNo, Request};
 use std::path::Path;
 use std::sync::Arc;
@@ -97,7 +97,8 @@ impl Driver {
         cache: Option<&Path>,
         ended: impl Fn() + Send + Sync + 'static,
     ) -> std::io::Result<Driver> {
-        let owners = vfs.client().session.acts_as().map(|there| Owners::new(callers::own(), there));
+        let owners =
+            vfs.client().session.acts_as().map(|there| OwnerMap::new(callers::own(), there));
         let numbers = IdMap::new(vfs.root(), owners);
         let waits = Arc::new(WaitList::start()?);
         let backings = Arc::new(passthrough::Backings::of(cache));

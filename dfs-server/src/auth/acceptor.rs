@@ -3,9 +3,9 @@
 use super::{Audit, Peer, machine};
 use crate::auth::draining::DrainingStream;
 use dfs_core::access::Credentials;
-use dfs_core::limits::{HANDSHAKE_MAX, STRANGER_MAX, STRANGERS_PER_ADDRESS};
+use dfs_core::limits::{HANDSHAKE_MAX, UNAUTHENTICATED_PER_ADDRESS, UNAUTHENTICATED_TIMEOUT};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::link::Watched;
+use dfs_proto::link::MonitoredStream;
 use dfs_tls::BINDING;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -50,7 +50,7 @@ pub struct Acceptor {
 
 /// A connection with its peer.
 pub struct Connection {
-    stream: Watched<DrainingStream<Box<dyn Wire>>>,
+    stream: MonitoredStream<DrainingStream<Box<dyn Wire>>>,
     peer: Arc<Peer>,
     /// Completes when the connection must close; `None` if it never has to.
     leave: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -134,7 +134,7 @@ impl Acceptor {
         let mut unauthenticated =
             self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
         let count = unauthenticated.entry(address).or_default();
-        (*count < STRANGERS_PER_ADDRESS).then(|| {
+        (*count < UNAUTHENTICATED_PER_ADDRESS).then(|| {
             *count += 1;
             UnauthenticatedSlot(self.unauthenticated.clone(), address)
         })
@@ -186,13 +186,14 @@ impl Connection {
         let stays = slot.is_none() && peer.admitted().is_none();
         let own = peer.clone();
         let leave = async move {
-            if slot.is_some() && timeout(STRANGER_MAX, own.ended()).await.is_err() {
+            if slot.is_some() && timeout(UNAUTHENTICATED_TIMEOUT, own.ended()).await.is_err() {
                 own.end();
             }
             own.ended().await;
         };
         let leave = (!stays).then(|| Box::pin(leave) as Pin<Box<_>>);
-        let stream = Watched::server(DrainingStream::new(stream), socket, &peer.link, KEEPALIVE);
+        let stream =
+            MonitoredStream::server(DrainingStream::new(stream), socket, &peer.link, KEEPALIVE);
         Connection { stream, peer, leave }
     }
 }

@@ -7,7 +7,7 @@
 use super::{AuthenticatedMember, Member, Security, machine, no_program, now};
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Result};
-use dfs_tls::{Shown, Ticket};
+use dfs_tls::{Ticket, VerifiedTicket};
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -53,19 +53,20 @@ impl Security {
         token: &[u8],
         binding: &[u8],
     ) -> Result<Introduction> {
-        let introduced = Shown::by(token, binding).map_err(no_program).and_then(|shown| {
-            let user = self.note_user(by, &shown)?;
-            if !self.users_of(&by.name).contains(&user) {
-                self.reload_members();
-            }
-            let lasts = Duration::from_secs(shown.until.saturating_sub(now()));
-            Ok(Introduction { user, lasts, token: shown.token })
-        });
+        let introduced =
+            VerifiedTicket::verify(token, binding).map_err(no_program).and_then(|shown| {
+                let user = self.note_user(by, &shown)?;
+                if !self.users_of(&by.name).contains(&user) {
+                    self.reload_members();
+                }
+                let lasts = Duration::from_secs(shown.until.saturating_sub(now()));
+                Ok(Introduction { user, lasts, token: shown.token })
+            });
         introduced.inspect_err(|error| self.audit.note("refused", &by.name, &error.message))
     }
 
     /// The member that a verified ticket stands for. Fails with `NotPermitted`.
-    pub(super) fn member_of(&self, shown: &Shown) -> Result<Member> {
+    pub(super) fn member_of(&self, shown: &VerifiedTicket) -> Result<Member> {
         if machine::user(&shown.user)?.uid == 0 {
             let text =
                 format!("{} maps to the superuser, which needs an invitation", shown.principal);
@@ -74,7 +75,7 @@ impl Security {
         self.members.enter_principal(&shown.principal, &shown.user)
     }
 
-    fn note_user(&self, by: &AuthenticatedMember, shown: &Shown) -> Result<Credentials> {
+    fn note_user(&self, by: &AuthenticatedMember, shown: &VerifiedTicket) -> Result<Credentials> {
         let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
         let mut member = self.member_of(shown)?;
         let (own, host) = (&member.rights, &by.rights);

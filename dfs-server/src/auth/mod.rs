@@ -42,13 +42,13 @@ pub use tls_files::TlsFiles;
 use crate::storage::datadir::{self, DataDir};
 use authority::{CertificateAuthority, Kind};
 use connections::MemberCache;
-use dfs_core::access::{Credentials, Reach, Speaker};
+use dfs_core::access::{AccessScope, Credentials, TrustLevel};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::backup::SECURED_MARKER;
 use dfs_proto::v1::Rights;
-use dfs_tls::{Invitation, Pin, Secret, Shown, digest};
+use dfs_tls::{Invitation, Pin, Secret, VerifiedTicket, digest};
 use resolver::CurrentCertificate;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -240,14 +240,15 @@ impl Security {
         binding: &[u8],
         request: &[u8],
     ) -> Result<(IssuedCertificate, Vec<u8>)> {
-        let certified = Shown::by(token, binding).map_err(no_program).and_then(|shown| {
-            let certified = self.certify(request, |_| {
-                let until = UNIX_EPOCH + Duration::from_secs(shown.until);
-                let member = self.member_of(&shown)?;
-                Ok((member, until.min(SystemTime::now() + CERTIFIED)))
+        let certified =
+            VerifiedTicket::verify(token, binding).map_err(no_program).and_then(|shown| {
+                let certified = self.certify(request, |_| {
+                    let until = UNIX_EPOCH + Duration::from_secs(shown.until);
+                    let member = self.member_of(&shown)?;
+                    Ok((member, until.min(SystemTime::now() + CERTIFIED)))
+                });
+                Ok((certified?, shown.token))
             });
-            Ok((certified?, shown.token))
-        });
         self.audit
             .outcome("ticket", UNAUTHENTICATED, certified, |(certified, _)| certified.name.clone())
     }
@@ -255,7 +256,7 @@ impl Security {
     /// Authenticates an HTTP request by its Kerberos ticket. Also returns the token that
     /// authenticates the server. Blocks on a helper process.
     pub fn over_http(&self, token: &[u8]) -> Result<(HttpUser, Vec<u8>)> {
-        let shown = Shown::over_http(token).map_err(no_program)?;
+        let shown = VerifiedTicket::verify_http(token).map_err(no_program)?;
         let Member { name, rights, .. } = self.member_of(&shown)?;
         let (speaker, reach) = self.reach(&rights)?;
         let who = speaker.admit(machine::user(&shown.user)?, reach);
@@ -311,20 +312,20 @@ impl Security {
     }
 
     /// The users that a member with these rights may act as, and its access scope.
-    fn reach(&self, rights: &Rights) -> Result<(Speaker, Reach)> {
+    fn reach(&self, rights: &Rights) -> Result<(TrustLevel, AccessScope)> {
         let Rights { user, root, read_only, .. } = rights;
         let speaker = match user.as_str() {
-            "" if *root => Speaker::Everybody,
-            "" => Speaker::Users,
-            user => Speaker::One(machine::user(user)?),
+            "" if *root => TrustLevel::Everybody,
+            "" => TrustLevel::Users,
+            user => TrustLevel::One(machine::user(user)?),
         };
-        if speaker != Speaker::Everybody {
+        if speaker != TrustLevel::Everybody {
             // Here rather than in the first request that needs it: this thread may block.
             self.subtrees.prepare_checks();
         }
         let names = path_of(rights)?;
         let root = if names.is_empty() { Ino::ROOT } else { self.subtrees.resolve(&names)? };
-        Ok((speaker, Reach { root, read_only: *read_only }))
+        Ok((speaker, AccessScope { root, read_only: *read_only }))
     }
 }
 

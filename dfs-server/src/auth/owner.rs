@@ -6,12 +6,12 @@
 use super::authority::{self, CertificateAuthority, Kind};
 use super::{AuthenticatedMember, Security, channel, seconds};
 use crate::storage::datadir;
-use dfs_core::access::{Reach, Speaker};
+use dfs_core::access::{AccessScope, TrustLevel};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::v1::paths_client::PathsClient;
 use dfs_proto::v1::{self, Rights};
-use dfs_tls::{Connector, Identity, Key, Pin, Place, SERVER_NAME};
+use dfs_tls::{Connector, Identity, IdentityDir, Key, Pin, SERVER_NAME};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -36,14 +36,14 @@ pub fn issue(folder: &Path, authority: &CertificateAuthority) -> Result<Authenti
     let certificate = authority.certify((NAME, Kind::Client), &public, until)?;
     let pin = Pin::of(&certificate);
     let identity = Identity::new(SERVER_NAME, authority.certificate().clone(), certificate, key);
-    Place::new(folder.join(IDENTITY)).put(&identity)?;
+    IdentityDir::new(folder.join(IDENTITY)).put(&identity)?;
     Ok(AuthenticatedMember {
         name: NAME.into(),
         rights: Rights { root: true, admin: true, ..Rights::default() },
         pin,
         until: seconds(until),
-        speaker: Speaker::Everybody,
-        reach: Reach::default(),
+        speaker: TrustLevel::Everybody,
+        reach: AccessScope::default(),
     })
 }
 
@@ -85,7 +85,7 @@ pub fn is_directory(folder: &Path, path: &[u8]) -> Result<bool> {
     let never_started = || FsError::new(Code::Unavailable, "the server has not been started");
     let address =
         std::fs::read_to_string(folder.join(LOCAL_ADDRESS)).map_err(|_| never_started())?;
-    let identity = Place::new(folder.join(IDENTITY)).find()?.ok_or_else(never_started)?;
+    let identity = IdentityDir::new(folder.join(IDENTITY)).find()?.ok_or_else(never_started)?;
     let request = v1::StatReq {
         user: Some(v1::User { client: "dfs-server invite".into(), ..v1::User::default() }),
         place: Some(v1::Place { at: Some(v1::place::At::RawPath(path.to_vec().into())) }),

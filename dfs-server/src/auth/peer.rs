@@ -1,7 +1,7 @@
 //! The authenticated peer of a connection, and the calls that it may make.
 
 use super::queries::SessionOwners;
-use dfs_core::access::{Credentials, Reach, Speaker};
+use dfs_core::access::{AccessScope, Credentials, TrustLevel};
 use dfs_core::limits::SESSIONS_PER_MEMBER;
 use dfs_core::negotiate::DELEGATION;
 use dfs_core::{Code, FsError, Ino, Result, SessionId};
@@ -80,8 +80,8 @@ pub const UNAUTHENTICATED: &str = "a stranger";
 #[derive(Debug)]
 pub struct Peer {
     who: PeerKind,
-    speaker: Speaker,
-    reach: Reach,
+    speaker: TrustLevel,
+    reach: AccessScope,
     /// The prefix of this peer's client IDs; `None` if authentication is disabled.
     tag: Option<[u8; 8]>,
     /// The session that was last verified to belong to this peer.
@@ -112,9 +112,9 @@ pub struct AuthenticatedMember {
     /// The certificate's expiry, in Unix seconds.
     pub until: u64,
     /// The users that the member may act as.
-    pub speaker: Speaker,
+    pub speaker: TrustLevel,
     /// The member's access scope.
-    pub reach: Reach,
+    pub reach: AccessScope,
 }
 
 #[derive(Debug)]
@@ -161,7 +161,7 @@ impl PeerKind {
 }
 
 impl Peer {
-    fn new(who: PeerKind, speaker: Speaker, reach: Reach) -> Peer {
+    fn new(who: PeerKind, speaker: TrustLevel, reach: AccessScope) -> Peer {
         let (session, over, ended) = (AtomicU64::new(0), AtomicBool::new(false), Notify::new());
         let (refused, routes) = (AtomicBool::new(false), OnceLock::new());
         let named = !matches!(who, PeerKind::Anybody);
@@ -196,7 +196,7 @@ impl Peer {
 
     /// A fully trusted peer, for a server without authentication.
     pub fn anybody() -> Peer {
-        Peer::new(PeerKind::Anybody, Speaker::Everybody, Reach::default())
+        Peer::new(PeerKind::Anybody, TrustLevel::Everybody, AccessScope::default())
     }
 
     /// An unauthenticated peer.
@@ -210,15 +210,15 @@ impl Peer {
     }
 
     fn nobody(who: PeerKind) -> Peer {
-        Peer::new(who, Speaker::One(Credentials::nobody()), Reach::default())
+        Peer::new(who, TrustLevel::One(Credentials::nobody()), AccessScope::default())
     }
 
     /// A local process. Root and the server's own user may act as any user.
     pub fn local(who: Credentials) -> Peer {
         let name = format!("uid:{}", who.uid);
         let admin = who.uid == 0 || who.uid == crate::storage::disk::own_user();
-        let speaker = if admin { Speaker::Everybody } else { Speaker::One(who) };
-        Peer::new(PeerKind::Local { name, admin }, speaker, Reach::default())
+        let speaker = if admin { TrustLevel::Everybody } else { TrustLevel::One(who) };
+        Peer::new(PeerKind::Local { name, admin }, speaker, AccessScope::default())
     }
 
     /// A member with a certificate from the server's CA or an external one.
@@ -396,20 +396,20 @@ impl Peer {
     /// The user that all calls of this peer act as; `None` if it may state the user.
     pub fn acts_as(&self) -> Option<&Credentials> {
         match &self.speaker {
-            Speaker::One(who) => Some(who),
+            TrustLevel::One(who) => Some(who),
             _ => None,
         }
     }
 
     /// Whether the peer cannot act as root: root is mapped to nobody, or it is a single user.
     pub fn is_squashed(&self) -> bool {
-        self.speaker != Speaker::Everybody
+        self.speaker != TrustLevel::Everybody
     }
 
     /// Removes features that the peer must not use. A single-user peer gets no delegations, because
     /// files in a delegated directory are created with the credentials that the client states.
     pub fn limit(&self, features: &mut Vec<String>) {
-        if matches!(self.speaker, Speaker::One(_)) {
+        if matches!(self.speaker, TrustLevel::One(_)) {
             features.retain(|feature| feature != DELEGATION);
         }
     }

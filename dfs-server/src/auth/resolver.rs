@@ -4,7 +4,7 @@ use super::authority::CertificateAuthority;
 use super::channel::Encrypted;
 use super::tls_files;
 use dfs_core::{Code, FsError, Result};
-use dfs_tls::{Connector, Place, SERVER_NAME, STORE_NAME};
+use dfs_tls::{Connector, IdentityDir, SERVER_NAME, STORE_NAME};
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
@@ -46,7 +46,7 @@ impl CurrentCertificate {
     }
 
     /// A file store's certificate, reloaded from disk to pick up renewals.
-    pub fn of_store(place: Place) -> Result<Arc<CurrentCertificate>> {
+    pub fn of_store(place: IdentityDir) -> Result<Arc<CurrentCertificate>> {
         let read = move || {
             let text = "the certificate of this file store is missing: run `dfs-server join`";
             let found = place.find()?.ok_or_else(|| FsError::new(Code::NotFound, text))?;

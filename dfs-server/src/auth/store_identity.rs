@@ -11,7 +11,7 @@ use crate::storage::datadir::DataDir;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::v1::{JoinReq, RenewReq};
-use dfs_tls::{Connector, Identity, Invitation, Pin, Place, SERVER_NAME};
+use dfs_tls::{Connector, Identity, IdentityDir, Invitation, Pin, SERVER_NAME};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use std::path::Path;
@@ -23,7 +23,7 @@ const ANSWER: Duration = Duration::from_secs(10);
 
 /// The identity and TLS configuration of a file store that has joined a cluster.
 pub struct StoreIdentity {
-    place: Place,
+    place: IdentityDir,
     own: Arc<CurrentCertificate>,
     authority: CertificateDer<'static>,
     tls: Arc<ServerConfig>,
@@ -33,7 +33,7 @@ pub struct StoreIdentity {
 impl StoreIdentity {
     /// Loads the identity of a data directory. Fails with `NotFound` if it never joined.
     pub fn open(data: &DataDir, audit: Audit) -> Result<Arc<StoreIdentity>> {
-        let place = || Place::new(data.security());
+        let place = || IdentityDir::new(data.security());
         let text = || {
             format!(
                 "{0} has not joined a cluster: run `dfs-server invite NAME --store` at the name server, \
@@ -93,7 +93,7 @@ pub fn join(data: &Path, invitation: &Invitation) -> Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| crate::storage::disk::failed("start", &e))?;
     let folder = DataDir::open(data)?;
-    let place = Place::new(folder.security());
+    let place = IdentityDir::new(folder.security());
     if folder.is_secured()? && place.find().ok().flatten().is_none() && folder.security().exists() {
         let text = format!("{} belongs to a name server: use another directory", data.display());
         return Err(FsError::new(Code::Exists, text));
@@ -106,7 +106,7 @@ pub fn join(data: &Path, invitation: &Invitation) -> Result<String> {
     ))
 }
 
-async fn get(place: &Place, invitation: &Invitation) -> Result<String> {
+async fn get(place: &IdentityDir, invitation: &Invitation) -> Result<String> {
     let key = place.key()?;
     let (secret, request) = (invitation.secret.0.to_vec().into(), key.request()?.into());
     let request = JoinReq { secret, request, store: true };

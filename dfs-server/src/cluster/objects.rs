@@ -10,7 +10,7 @@ use dfs_core::extent::ObjectName;
 use dfs_core::range::Range;
 use dfs_core::stores::{Stripes, ranked};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::objects::Reading;
+use dfs_proto::objects::ObjectReader;
 use dfs_proto::{objects, v1};
 use futures_util::future::BoxFuture;
 
@@ -81,7 +81,7 @@ impl Replicas {
             let chain = &stores[..stores.len().min(self.plan.replicas - has)];
             let Some((first, rest)) = chain.split_first() else { return Ok(()) };
             let (to, header) = (self.peers()?.to(first)?, objects::header(name, version));
-            match objects::create_along(to, rest, header, bytes.clone()).await {
+            match objects::create_chained(to, rest, header, bytes.clone()).await {
                 Err(FsError { code: Code::NoCopy(place), message })
                     if chain.len() > place as usize =>
                 {
@@ -135,7 +135,7 @@ async fn read_from(peers: &Peers, store: &str, name: &str, part: Option<Range>) 
         None => (0, 0),
     };
     let request = v1::ReadObjectReq { path: name.into(), off, len, ..Default::default() };
-    let mut reading = Reading::start(peers.to(store)?, request).await?;
+    let mut reading = ObjectReader::start(peers.to(store)?, request).await?;
     let mut pieces = Vec::new();
     while let Some(piece) = reading.next().await? {
         pieces.push(piece);

@@ -12,7 +12,7 @@ use crate::storage::objects::ObjectStore;
 use crate::storeserver::{FileStore, Peers};
 use crate::timers::timers;
 use dfs_core::extent::ObjectName;
-use dfs_core::stores::{self, Clock, Draw, key_of};
+use dfs_core::stores::{self, Allocation, Clock, key_of};
 use dfs_core::{BootTime, Code, FsError, Result};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -126,9 +126,9 @@ impl Replicas {
     pub(super) async fn number(&self) -> Result<u64> {
         let mut clock = self.clock.lock().await;
         loop {
-            match clock.draw() {
-                Draw::Number(number) => return Ok(number),
-                Draw::Raise(max) => {
+            match clock.allocate() {
+                Allocation::Number(number) => return Ok(number),
+                Allocation::Raise(max) => {
                     self.oracle.set(Key::Maxver, max).await?;
                     clock.raised(max);
                 }

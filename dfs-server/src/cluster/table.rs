@@ -60,7 +60,7 @@ impl Table {
     pub fn add(&self, store: &str, copies: &[v1::Copy]) -> Result<()> {
         let mut table = self.lock();
         let change = table.transaction().map_err(failed)?;
-        // The order of `dfs_core::stores::Held`.
+        // The order of `dfs_core::stores::ReplicaRecord`.
         let write = "INSERT INTO copy VALUES (?1, ?2, ?3, ?4, ?5, ?6) ON CONFLICT DO UPDATE SET \
                      version = ?3, tombstone = ?4, len = ?5, born = ?6 \
                      WHERE (?6, ?4, ?3) >= (born, tombstone, version)";

@@ -9,7 +9,7 @@ use crate::paths::{Paths, User};
 use crate::storeserver::{FileStore, Guard, Reporter};
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
-use dfs_core::standing::Holders;
+use dfs_core::persistent_lock::Holders;
 use dfs_core::{Ino, Result};
 use dfs_proto::v1;
 use std::net::IpAddr;

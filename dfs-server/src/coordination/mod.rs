@@ -79,7 +79,7 @@ impl Oracle {
     pub async fn read(&self, key: Key) -> Result<Option<String>> {
         let folder = match self {
             Oracle::Alone(folder) => folder,
-            Oracle::Shared(zookeeper) => return zookeeper.kept(key.name()).await,
+            Oracle::Shared(zookeeper) => return zookeeper.get_value(key.name()).await,
         };
         match std::fs::read_to_string(folder.join(key.name())) {
             Ok(text) => Ok(Some(text)),
@@ -96,7 +96,7 @@ impl Oracle {
             Oracle::Alone(folder) => {
                 datadir::replace(folder, key.name(), format!("{text}\n").as_bytes())
             }
-            Oracle::Shared(zookeeper) => zookeeper.keep(key.name(), text).await,
+            Oracle::Shared(zookeeper) => zookeeper.set_value(key.name(), text).await,
         }
     }
 }

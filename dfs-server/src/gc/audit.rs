@@ -6,7 +6,7 @@ use crate::nameserver::committer::CountEdit;
 use crate::nameserver::data::references::COUNTS_MAX;
 use crate::storage::metadata::Reference;
 use crate::timers::timers;
-use dfs_core::collect::{Finding, Suspects, judge};
+use dfs_core::collect::{Finding, Suspects, classify};
 use dfs_core::extent::ObjectName;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::refcount::Changes;
@@ -84,7 +84,7 @@ impl Collector {
         let holds =
             self.server.references.holds(others.iter().map(|(name, _)| *name).collect()).await?;
         for ((name, bytes), holds) in others.into_iter().zip(holds) {
-            match judge(holds.usage, holds.count) {
+            match classify(holds.usage, holds.count) {
                 Finding::Explained => {}
                 Finding::Abandoned => abandoned.push(*name),
                 Finding::Unexplained => {

@@ -14,7 +14,7 @@ use crate::storage::metadata::MetaStore;
 use crate::storage::objects::{Depth, Health, ObjectStore, Temp};
 use crate::storeserver::VERIFY_BATCH_MAX;
 use dfs_core::extent::ObjectName;
-use dfs_core::fsck::Damage;
+use dfs_core::fsck::Inconsistency;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::backup::{self as layout, object_path};
 use dfs_proto::object_file;
@@ -163,8 +163,8 @@ impl Backup {
 /// Describes the corruption of metadata that loses data; wrong counts lose none.
 fn metadata_losses(store: &dyn MetaStore) -> Result<Vec<String>> {
     let (checked, mut found) = read_rows(store)?;
-    let is_harmless = |damage: &Damage| {
-        use Damage::{Entries, Kind, Links, Parent};
+    let is_harmless = |damage: &Inconsistency| {
+        use Inconsistency::{Entries, Kind, Links, Parent};
         matches!(damage, Links { .. } | Entries { .. } | Kind { .. } | Parent { .. })
     };
     found.extend(checked.damages.into_iter().filter(|d| !is_harmless(d)).map(Found::from));

@@ -8,7 +8,7 @@ use crate::nameserver::data::snapshot::Snapshot;
 use crate::paths;
 use crate::storage::metadata::{MetaStore, Row};
 use crate::storage::objects::Depth;
-use dfs_core::fsck::{Checked, Damage, Tree};
+use dfs_core::fsck::{CheckOutcome, Inconsistency, Tree};
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,12 +52,13 @@ impl Check {
         let mut damages = checked.damages;
         for ino in checked.removed {
             if server.references.is_forgotten(ino).await? {
-                damages.push(Damage::Removed { ino });
+                damages.push(Inconsistency::Removed { ino });
             }
         }
         // Repairs of names change counts, which must be right by then.
-        let is_count =
-            |damage: &Damage| matches!(damage, Damage::Links { .. } | Damage::Entries { .. });
+        let is_count = |damage: &Inconsistency| {
+            matches!(damage, Inconsistency::Links { .. } | Inconsistency::Entries { .. })
+        };
         damages.sort_by_key(|damage| !is_count(damage));
         first.extend(damages.into_iter().map(Found::from));
         let depth = if options.data { Depth::Content } else { Depth::Footers };
@@ -92,7 +93,7 @@ impl Check {
 
 /// Reads all rows. The second result lists the unreadable ones. Fails with `Io` if the store cannot
 /// be scanned.
-pub fn read_rows(store: &dyn MetaStore) -> Result<(Checked, Vec<Found>)> {
+pub fn read_rows(store: &dyn MetaStore) -> Result<(CheckOutcome, Vec<Found>)> {
     let (mut tree, mut unreadable) = (Tree::default(), Vec::new());
     store.each_row(&mut |row| match row {
         Ok(Row::Inode(row)) => tree.inode(&row.attr, row.unit),

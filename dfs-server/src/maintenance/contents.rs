@@ -5,7 +5,7 @@ use crate::cluster::Replica;
 use crate::storage::objects::{Depth, Health, ObjectStore};
 use crate::storeserver::VERIFY_BATCH_MAX;
 use dfs_core::extent::ObjectName;
-use dfs_core::fsck::{Damage, Use};
+use dfs_core::fsck::{Inconsistency, ObjectUse};
 use dfs_core::range::Range;
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ const MISMATCH: &str = "is not as it was written";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// The damage, if the tree has any that a repair could address.
-    pub damage: Option<Damage>,
+    pub damage: Option<Inconsistency>,
     /// The affected inode.
     pub ino: Option<Ino>,
     /// The affected file store, if the finding concerns all of it.
@@ -37,8 +37,8 @@ pub struct Found {
     pub repaired: Option<String>,
 }
 
-impl From<Damage> for Found {
-    fn from(damage: Damage) -> Found {
+impl From<Inconsistency> for Found {
+    fn from(damage: Inconsistency) -> Found {
         let (ino, what) = (Some(damage.ino()), damage.to_string());
         Found { damage: Some(damage), ino, what, ..Found::default() }
     }
@@ -49,7 +49,7 @@ pub struct Contents {
     storage: Storage,
     depth: Depth,
     /// Sorted by object.
-    uses: Vec<Use>,
+    uses: Vec<ObjectUse>,
     at: usize,
     /// Bytes per second; 0: no limit.
     rate: u64,
@@ -67,7 +67,7 @@ pub struct Contents {
 
 impl Contents {
     /// Reads at most `rate` bytes per second of each replica; 0 means no limit.
-    pub fn new(storage: Storage, depth: Depth, uses: Vec<Use>, rate: u64) -> Contents {
+    pub fn new(storage: Storage, depth: Depth, uses: Vec<ObjectUse>, rate: u64) -> Contents {
         Contents {
             all: uses.iter().map(|used| used.range.len()).sum(),
             storage,
@@ -107,7 +107,7 @@ impl Contents {
     async fn check_batch(&mut self, found: &mut Vec<Found>) -> Result<()> {
         let size = if self.depth == Depth::Content { DATA_BATCH } else { VERIFY_BATCH_MAX };
         let groups = self.uses[self.at..].chunk_by(|a, b| a.object == b.object).take(size);
-        let groups: Vec<Vec<Use>> = groups.map(<[Use]>::to_vec).collect();
+        let groups: Vec<Vec<ObjectUse>> = groups.map(<[ObjectUse]>::to_vec).collect();
         let objects: Vec<_> = groups.iter().map(|uses| uses[0].object).collect();
         let probed = self.storage.probe(&objects, self.depth).await?;
         for (uses, replicas) in groups.iter().zip(probed) {
@@ -133,7 +133,12 @@ impl Contents {
     }
 
     /// Reports a corrupt replica, and repairs it from the intact `source` if that is wanted.
-    async fn corrupt_replica(&self, used: &Use, replica: &Replica, source: &Replica) -> Found {
+    async fn corrupt_replica(
+        &self,
+        used: &ObjectUse,
+        replica: &Replica,
+        source: &Replica,
+    ) -> Found {
         let (object, store) = (ObjectStore::text(used.object), &replica.store);
         let fault = replica.health.lost.unwrap_or(MISMATCH);
         let what = format!("the replica of object {object} on {store} {fault}");
@@ -149,7 +154,7 @@ impl Contents {
         found
     }
 
-    fn without_intact_replica(&mut self, uses: &[Use], replicas: &[Replica]) -> Vec<Found> {
+    fn without_intact_replica(&mut self, uses: &[ObjectUse], replicas: &[Replica]) -> Vec<Found> {
         if !self.storage.is_complete() {
             return uses.iter().map(unavailable).collect();
         }
@@ -166,17 +171,17 @@ impl Contents {
 }
 
 /// The bytes of a file that a replica in this state cannot supply.
-fn losses(used: &Use, health: &Health) -> Vec<Found> {
+fn losses(used: &ObjectUse, health: &Health) -> Vec<Found> {
     if let Some(why) = health.lost {
-        return used.hurt_by(Range::ALL, why).into_iter().map(Found::from).collect();
+        return used.affected_by(Range::ALL, why).into_iter().map(Found::from).collect();
     }
-    let short = used.hurt_by(Range::new(health.len, u64::MAX), "is too short");
-    let bad = health.bad.iter().filter_map(|bad| used.hurt_by(*bad, MISMATCH));
+    let short = used.affected_by(Range::new(health.len, u64::MAX), "is too short");
+    let bad = health.bad.iter().filter_map(|bad| used.affected_by(*bad, MISMATCH));
     short.into_iter().chain(bad).map(Found::from).collect()
 }
 
 /// An unreachable store may hold the data, so this is not damage and no repair acts on it.
-fn unavailable(used: &Use) -> Found {
+fn unavailable(used: &ObjectUse) -> Found {
     let (Range { start, end }, object) = (used.range, ObjectStore::text(used.object));
     let what = format!(
         "bytes {start} to {end} are unavailable: no reachable file store has an intact replica of \

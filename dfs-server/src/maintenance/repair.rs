@@ -5,7 +5,7 @@ use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{Mkdir, Op, Repair};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::access::Credentials;
-use dfs_core::fsck::Damage;
+use dfs_core::fsck::Inconsistency;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
@@ -14,32 +14,36 @@ use std::sync::Arc;
 const LOST_FOUND: &str = "lost+found";
 
 /// Repairs one finding and describes the repair. `None` if no lossless repair exists.
-pub async fn repair(server: &Arc<NameServer>, damage: &Damage) -> Result<Option<String>> {
+pub async fn repair(server: &Arc<NameServer>, damage: &Inconsistency) -> Result<Option<String>> {
     let done = match damage {
         // The entry is the only hint to what the remaining data belongs to.
-        Damage::Nowhere { ino, .. } if !server.store.stripes(*ino, 0, u64::MAX)?.is_empty() => {
+        Inconsistency::Nowhere { ino, .. }
+            if !server.store.stripes(*ino, 0, u64::MAX)?.is_empty() =>
+        {
             return Ok(None);
         }
-        Damage::Nowhere { .. } => "the name was removed".to_owned(),
-        Damage::Kind { .. }
-        | Damage::Links { .. }
-        | Damage::Entries { .. }
-        | Damage::Parent { .. } => "corrected".to_owned(),
-        Damage::Unnamed { ino, .. } => format!("it is /{LOST_FOUND}/{} now", Repair::name_of(*ino)),
-        Damage::Removed { ino } => {
+        Inconsistency::Nowhere { .. } => "the name was removed".to_owned(),
+        Inconsistency::Kind { .. }
+        | Inconsistency::Links { .. }
+        | Inconsistency::Entries { .. }
+        | Inconsistency::Parent { .. } => "corrected".to_owned(),
+        Inconsistency::Unnamed { ino, .. } => {
+            format!("it is /{LOST_FOUND}/{} now", Repair::name_of(*ino))
+        }
+        Inconsistency::Removed { ino } => {
             server.free_orphan(*ino);
             return Ok(Some("its space is freed".to_owned()));
         }
-        Damage::Adrift { .. }
-        | Damage::Names { .. }
-        | Damage::Circle { .. }
-        | Damage::Extents { .. }
-        | Damage::Content { .. } => return Ok(None),
+        Inconsistency::Adrift { .. }
+        | Inconsistency::Names { .. }
+        | Inconsistency::Circle { .. }
+        | Inconsistency::Extents { .. }
+        | Inconsistency::Content { .. } => return Ok(None),
     };
     // Repairs run as root regardless of root squashing.
     let session = EphemeralSession::open_unsquashed(server, Credentials::root(), "dfs fsck")?;
     let found_in = match damage {
-        Damage::Unnamed { .. } => lost_found(server, &session).await?,
+        Inconsistency::Unnamed { .. } => lost_found(server, &session).await?,
         _ => Ino::ROOT,
     };
     change(server, &session, Repair { damage: damage.clone(), found_in }).await?;

@@ -8,7 +8,7 @@ use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use crate::storage::metadata::{self, Durability, MetaStore};
 use crate::storage::objects::{Depth, ObjectStore, Options};
-use dfs_core::data_folder::BACKUP;
+use dfs_core::data_dir::BACKUP;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::backup::{self as layout, METADATA, Manifest, OBJECTS, SECURITY};
 use std::fs::{self, DirBuilder, File, Permissions};

@@ -47,7 +47,7 @@ use data::references::References;
 use data::uploads::UploadManager;
 use data::write::Writer;
 use dfs_core::access::Credentials;
-use dfs_core::hub::Key;
+use dfs_core::callback::Key;
 use dfs_core::name::Name;
 use dfs_core::{BootTime, Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use dfs_proto::v1;

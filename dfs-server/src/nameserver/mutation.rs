@@ -1,7 +1,7 @@
 //! The request, signals and result of a mutation.
 
 use super::op::{Op, Outcome};
-use dfs_core::hub::Key;
+use dfs_core::callback::Key;
 use dfs_core::{Fence, GrantId, Ino, Seq, SessionId};
 use std::sync::Arc;
 

@@ -33,7 +33,7 @@ use dfs_core::identity::Position;
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, OpenSession};
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Result, Seq, hub};
+use dfs_core::{Ino, Result, Seq, callback};
 use std::sync::{Arc, Mutex};
 
 /// What the components need to know about this start.
@@ -156,7 +156,7 @@ impl NameServer {
         machines.rows = sessions.iter().map(|s| (s.sid, s.clone())).collect();
         machines.session(now, session::Event::Load { sessions });
         for ino in recovered.orphans {
-            machines.hub(now, hub::Event::Orphaned { ino });
+            machines.hub(now, callback::Event::Orphaned { ino });
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::{Paths, Place, User};
 use crate::nameserver::coherence::changes::ChangedItems;
 use dfs_core::attr::Attr;
-use dfs_core::hub::Item;
+use dfs_core::callback::Item;
 use dfs_core::{Code, Ino, Result};
 use lru::LruCache;
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! Persistent locks, which are taken by inode number and last until they are released.
 
 use super::{Paths, Place, User};
-use dfs_core::standing::Holders;
+use dfs_core::persistent_lock::Holders;
 use dfs_core::{Ino, Result};
 use std::time::Duration;
 

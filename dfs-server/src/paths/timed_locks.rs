@@ -127,7 +127,7 @@ impl Paths {
     /// Releases a lock. Errors: `Fenced` if it has expired, `NotPermitted` if another user owns it.
     pub fn unlock(&self, user: &User, token: Token) -> Result<()> {
         let now = self.server.clock.now();
-        let lease = self.locks.table().give_back(now, token, user.who.uid)?;
+        let lease = self.locks.table().release(now, token, user.who.uid)?;
         // Release now, even if an upload still uses it. It may already have been revoked.
         let _ = self.server.leases.release(&lease.session.caller(), lease.guard);
         Ok(())

@@ -8,7 +8,7 @@ use super::{Paths, Place, User};
 use crate::nameserver::coherence::changes::ChangedItems;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::hub::Item;
+use dfs_core::callback::Item;
 use dfs_core::limits::{PAGE_PATH_BYTES, READDIR_PAGE};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};

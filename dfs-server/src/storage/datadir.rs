@@ -18,7 +18,7 @@
 //! as is a new directory with foreign files.
 
 use crate::storage::disk::{self, Space};
-use dfs_core::data_folder::{BACKUP, LOCK, LOST_FOUND};
+use dfs_core::data_dir::{BACKUP, LOCK, LOST_FOUND};
 use dfs_core::{Code, FsError, Result};
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, DirBuilder, File, OpenOptions};

@@ -1,7 +1,7 @@
 //! The tombstone table of a file store. All stores hold the same tombstones, even for names they
 //! never had, until `minver` passes them.
 
-use dfs_core::stores::{Digest, Held, merged, part_of};
+use dfs_core::stores::{Digest, ReplicaRecord, merged, part_of};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1;
 use rusqlite::{Connection, OptionalExtension, Row, params};
@@ -20,9 +20,9 @@ pub fn failed(error: rusqlite::Error) -> FsError {
     FsError::new(Code::Io, format!("replica index: {error}"))
 }
 
-fn held_of(row: &Row<'_>, at: usize) -> rusqlite::Result<Held> {
+fn held_of(row: &Row<'_>, at: usize) -> rusqlite::Result<ReplicaRecord> {
     let number = |at| row.get::<_, i64>(at).map(|number| number as u64);
-    Ok(Held { version: number(at)?, tombstone: true, born: number(at + 1)? })
+    Ok(ReplicaRecord { version: number(at)?, tombstone: true, born: number(at + 1)? })
 }
 
 /// Loads the digest, and migrates tombstones that an earlier release kept only in the replica
@@ -37,7 +37,7 @@ pub fn open(table: &Connection) -> Result<Digest> {
     let mut old = Vec::new();
     each(table, "SELECT name, version, born FROM copy WHERE tombstone", &mut |name, held| {
         let born = if held.born == 0 { held.version } else { held.born };
-        old.push((name, Held { born, ..held }));
+        old.push((name, ReplicaRecord { born, ..held }));
         Ok(())
     })?;
     for (name, held) in old {
@@ -51,7 +51,7 @@ pub fn open(table: &Connection) -> Result<Digest> {
 fn each(
     table: &Connection,
     read: &str,
-    found: &mut dyn FnMut(String, Held) -> Result<()>,
+    found: &mut dyn FnMut(String, ReplicaRecord) -> Result<()>,
 ) -> Result<()> {
     let mut read = table.prepare(read).map_err(failed)?;
     let rows = read.query_map((), |row| Ok((row.get(0)?, held_of(row, 1)?))).map_err(failed)?;
@@ -63,7 +63,7 @@ fn each(
 }
 
 /// The latest tombstone for a name.
-pub fn get(table: &Connection, name: &str) -> Result<Option<Held>> {
+pub fn get(table: &Connection, name: &str) -> Result<Option<ReplicaRecord>> {
     let read = "SELECT version, born FROM deletion WHERE part = ?1 AND name = ?2";
     let mut read = table.prepare_cached(read).map_err(failed)?;
     let found = read.query_row((part_of(name) as i64, name), |row| held_of(row, 0)).optional();
@@ -87,7 +87,12 @@ impl Change {
 }
 
 /// Records a tombstone; `None` if it is not newer than the known state.
-pub fn put(table: &Connection, name: &str, new: Held, minver: u64) -> Result<Option<Change>> {
+pub fn put(
+    table: &Connection,
+    name: &str,
+    new: ReplicaRecord,
+    minver: u64,
+) -> Result<Option<Change>> {
     let has = get(table, name)?;
     let Some(held) = merged(has, new, minver) else { return Ok(None) };
     let write = "INSERT OR REPLACE INTO deletion VALUES (?1, ?2, ?3, ?4)";
@@ -122,7 +127,7 @@ pub fn of(table: &Connection, parts: &[usize]) -> Result<(Vec<usize>, Vec<v1::Co
         taken.push(*part);
         let rows = read.query_map([*part as i64], |row| Ok((row.get(0)?, held_of(row, 1)?)));
         for row in rows.map_err(failed)? {
-            let (name, Held { version, tombstone, born }) = row.map_err(failed)?;
+            let (name, ReplicaRecord { version, tombstone, born }) = row.map_err(failed)?;
             found.push(v1::Copy { name, version, tombstone, len: 0, born });
         }
     }

@@ -4,7 +4,7 @@
 use super::names::Name;
 use super::{FileStore, ReplicaIndex};
 use crate::clock::{Clock, SystemClock};
-use dfs_core::stores::{GONE, Members, Store, Told};
+use dfs_core::stores::{MEMBER_TIMEOUT, MemberReport, Members, Store};
 use dfs_core::{BootTime, Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::convert::store_from;
@@ -75,7 +75,7 @@ impl ClusterView {
     /// leader.
     pub fn leaderless_view(&self) -> Option<(Vec<Store>, usize, u32)> {
         let known = self.lock();
-        let is_left = known.info.id != 0 && now().since(known.led) >= GONE;
+        let is_left = known.info.id != 0 && now().since(known.led) >= MEMBER_TIMEOUT;
         let ClusterInfo { replicas, width, .. } = known.info;
         is_left.then(|| (known.members.alive(now()), replicas as usize, width))
     }
@@ -157,7 +157,7 @@ impl FileStore {
     fn message(&self) -> Result<GossipReq> {
         let (cluster, told) = {
             let mut known = self.cluster_view.lock();
-            (known.info.id, known.members.tell(now()))
+            (known.info.id, known.members.gossip(now()))
         };
         Ok(GossipReq {
             cluster,
@@ -212,13 +212,13 @@ impl FileStore {
     }
 }
 
-fn beat_to(told: Told) -> StoreBeat {
-    let Told { store: Store { address, group, weight, is_leaving }, beat, silent } = told;
+fn beat_to(told: MemberReport) -> StoreBeat {
+    let MemberReport { store: Store { address, group, weight, is_leaving }, beat, silent } = told;
     let store = StoreInfo { address, group, weight, draining: is_leaving, ..StoreInfo::default() };
     StoreBeat { store: Some(store), beat, silent_ms: silent.as_millis() as u64 }
 }
 
-fn beat_from(beat: StoreBeat) -> Option<Told> {
+fn beat_from(beat: StoreBeat) -> Option<MemberReport> {
     let store = store_from(&beat.store?);
-    Some(Told { store, beat: beat.beat, silent: Duration::from_millis(beat.silent_ms) })
+    Some(MemberReport { store, beat: beat.beat, silent: Duration::from_millis(beat.silent_ms) })
 }

@@ -37,7 +37,7 @@ use crate::storage::objects::{Entry, ObjectStore};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::object_to;
-use dfs_proto::objects::Reading;
+use dfs_proto::objects::ObjectReader;
 use dfs_proto::v1;
 use dfs_threads::Threads;
 use names::{Name, objects_of};
@@ -374,7 +374,7 @@ impl FileStore {
     /// Reads a replica from another store and writes it locally.
     async fn pull(self: &Arc<Self>, name: Name, from: &str, version: u64) -> Result<v1::Copy> {
         let request = v1::ReadObjectReq { path: name.to_string(), ..v1::ReadObjectReq::default() };
-        let mut reading = Reading::start(self.peers.to(from)?, request).await?;
+        let mut reading = ObjectReader::start(self.peers.to(from)?, request).await?;
         let first = reading.next().await?;
         let header = reading
             .header

@@ -5,7 +5,7 @@ use super::{FileStore, copy_of, cut_off};
 use bytes::{Bytes, BytesMut};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::bulk::Receiving;
+use dfs_proto::bulk::MessageReader;
 use dfs_proto::convert::object_from;
 use dfs_proto::objects;
 use dfs_proto::v1::{self, CreateObjectReq, ObjectHeader};
@@ -23,7 +23,7 @@ impl FileStore {
     pub async fn receive(
         self: &Arc<Self>,
         first: CreateObjectReq,
-        stream: &mut Receiving<CreateObjectReq>,
+        stream: &mut MessageReader<CreateObjectReq>,
     ) -> Result<()> {
         let header = first.header.clone().unwrap_or_default();
         let name = match header.path.as_str() {

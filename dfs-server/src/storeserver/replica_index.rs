@@ -5,7 +5,7 @@
 
 use super::deletions::{self, failed};
 use super::names::Name;
-use dfs_core::stores::{Digest, Held, later, merged};
+use dfs_core::stores::{Digest, ReplicaRecord, later, merged};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
@@ -160,12 +160,13 @@ impl ReplicaIndex {
         let change = table.transaction().map_err(failed)?;
         let (mut changes, mut buried) = (Vec::new(), Vec::new());
         for tombstone in deleted {
-            let (name, new) = (&tombstone.name, Held { tombstone: true, ..held_from(tombstone) });
+            let (name, new) =
+                (&tombstone.name, ReplicaRecord { tombstone: true, ..held_from(tombstone) });
             changes.extend(deletions::put(&change, name, new, minver)?.map(|noted| (name, noted)));
             let has = get(&change, name)?;
             if let Some(held) = merged(has.as_ref().map(held_from), new, minver) {
                 write(&change, &v1::Copy { len: 0, ..tombstone.clone() }, held, false)?;
-                let Held { version, tombstone, born } = held;
+                let ReplicaRecord { version, tombstone, born } = held;
                 let now = v1::Copy { name: name.clone(), version, tombstone, len: 0, born };
                 buried.push((now, has.filter(|has| !has.tombstone)));
             }
@@ -278,10 +279,10 @@ impl ReplicaIndex {
     }
 }
 
-fn write(table: &Connection, copy: &v1::Copy, held: Held, is_new: bool) -> Result<()> {
+fn write(table: &Connection, copy: &v1::Copy, held: ReplicaRecord, is_new: bool) -> Result<()> {
     let write = "INSERT OR REPLACE INTO copy VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
     let mut write = table.prepare_cached(write).map_err(failed)?;
-    let Held { version, tombstone, born } = held;
+    let ReplicaRecord { version, tombstone, born } = held;
     let (version, len, born) = (version as i64, copy.len as i64, born as i64);
     let row = params![copy.name, version, tombstone, len, born, is_new];
     write.execute(row).map(drop).map_err(failed)

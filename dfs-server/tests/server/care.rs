@@ -3,8 +3,8 @@
 use crate::harness::process::{Process, until_it_listens};
 use crate::harness::program::{Program, at, root};
 use crate::harness::{Client, Running, run};
-use dfs_core::birth;
 use dfs_core::limits::{CHECKSUM_BLOCK, STRIPE_UNIT};
+use dfs_core::new_inode;
 use dfs_core::{Code, Ino, Seq};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::care_client::CareClient;
@@ -196,7 +196,7 @@ fn leaked_orphan_inode_is_found_and_freed() {
             (server.store.clone(), server.leader_epoch)
         };
         let kind = dfs_core::attr::Kind::File;
-        let mut attr = birth::blank(Ino(77), kind, dfs_core::time::Timestamp::default());
+        let mut attr = new_inode::blank(Ino(77), kind, dfs_core::time::Timestamp::default());
         attr.nlink = 0;
         let mut batch = Batch::default();
         batch.inodes.insert(Ino(77), Some(Inode { attr, unit: STRIPE_UNIT }));

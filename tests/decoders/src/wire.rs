@@ -3,7 +3,7 @@
 use crate::{Decoder, unsealed};
 use bytes::Bytes;
 use dfs_core::Result as Checked;
-use dfs_proto::bulk::{Bulk, Keeping, Sending};
+use dfs_proto::bulk::{Bulk, CaptureResponse, MessageBody};
 use dfs_proto::v1::*;
 use dfs_proto::{convert, fail, mount};
 use futures_util::FutureExt;
@@ -181,7 +181,7 @@ fn example_header() -> ObjectHeader {
 
 /// Returns the wire encoding of these messages.
 fn sent(messages: Vec<CreateObjectReq>) -> Vec<u8> {
-    let mut body = Sending::request(tokio_stream::iter(messages));
+    let mut body = MessageBody::request(tokio_stream::iter(messages));
     let (mut bytes, mut cx) = (Vec::new(), Context::from_waker(Waker::noop()));
     while let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut body).poll_frame(&mut cx) {
         bytes.extend(frame.into_data().expect("a request has no trailers"));
@@ -197,7 +197,7 @@ fn received<M: Bulk>(bytes: &[u8], len: usize) -> Result<Vec<M>, String> {
         let body = pieces.take().unwrap_or_default();
         async { Ok::<_, Infallible>(Response::new(body)) }
     });
-    let (mut channel, kept) = Keeping::new(answer);
+    let (mut channel, kept) = CaptureResponse::new(answer);
     let done = channel.call(Request::new(Body::empty())).now_or_never();
     assert!(done.is_some_and(|answer| answer.is_ok()));
     let (mut receiving, mut messages) = (kept.received(LONGEST), Vec::new());

@@ -2,7 +2,7 @@
 
 use crate::history::Moment;
 use dfs_client::vfs::Vfs;
-use dfs_core::hub::Key;
+use dfs_core::callback::Key;
 use dfs_core::{Seq, SessionId};
 use dfs_server::nameserver::NameServer;
 use std::cell::{Cell, RefCell};

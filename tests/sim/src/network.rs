@@ -5,7 +5,7 @@
 
 use crate::machine;
 use dfs_client::config::{Dialing, Wire};
-use dfs_proto::link::{Link, Watched};
+use dfs_proto::link::{Link, MonitoredStream};
 use dfs_server::auth::KEEPALIVE;
 use dfs_server::auth::Peer;
 use dfs_server::auth::draining::DrainingStream;
@@ -93,7 +93,7 @@ pub async fn serve(routes: Routes) -> turmoil::Result {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let connection = DrainingStream::new(Connection::new(stream, 0.0));
-            let connection = Watched::server(connection, None, &Link::default(), KEEPALIVE);
+            let connection = MonitoredStream::server(connection, None, &Link::default(), KEEPALIVE);
             if accepted.send(Ok::<_, io::Error>(connection)).await.is_err() {
                 return;
             }

@@ -17,7 +17,7 @@ use tonic::Streaming;
 
 impl Client {
     /// Returns the entry at `path`, or `None` if it does not exist.
-    pub async fn look(&self, path: &TreePath) -> Result<Option<Entry>> {
+    pub async fn lookup(&self, path: &TreePath) -> Result<Option<Entry>> {
         match self.node(path.place()).await {
             Ok(entry) => Ok(Some(entry)),
             Err(error) if matches!(error.code, Code::NotFound | Code::NotDirectory) => Ok(None),

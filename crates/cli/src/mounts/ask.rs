@@ -1,11 +1,11 @@
-//! Requests to mount daemons (`proto/src/mount.rs`). Each has a timeout: [`Question::within`].
+//! Requests to mount daemons (`proto/src/mount.rs`). Each has a timeout: [`DaemonRequest::within`].
 
 use super::Mount;
 use crate::failure::{Failure, Result};
 use crate::text;
 use dfs_core::{Code, FsError, errno};
 use dfs_proto::call::Reply;
-use dfs_proto::mount::{ANSWER_MAX, SOCKETS, Socket, from_bytes, listening, to_bytes};
+use dfs_proto::mount::{REPLY_MAX, SOCKETS, Socket, from_bytes, listening, to_bytes};
 use dfs_proto::v1::mount_rep::Answer;
 use dfs_proto::v1::mount_req::Ask;
 use dfs_proto::v1::*;
@@ -21,7 +21,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const WORK_WITHIN: Duration = Duration::from_secs(60);
 
 /// A request to a mount daemon.
-pub trait Question: Clone + Send + 'static {
+pub trait DaemonRequest: Clone + Send + 'static {
     /// The reply type.
     type Answer: Send + 'static;
     /// Converts the request to its wire form.
@@ -34,7 +34,7 @@ pub trait Question: Clone + Send + 'static {
 
 macro_rules! questions {
     ($($kind:ident: $question:ident -> $answer:ident within $within:ident,)*) => {$(
-        impl Question for $question {
+        impl DaemonRequest for $question {
             type Answer = $answer;
             fn ask(self) -> Ask {
                 Ask::$kind(self)
@@ -63,7 +63,7 @@ questions! {
 }
 
 /// Sends a request to all of these mounts concurrently.
-pub async fn ask_all<Q: Question>(
+pub async fn ask_all<Q: DaemonRequest>(
     mounts: Vec<Mount>,
     question: Q,
 ) -> Vec<(Mount, Result<Q::Answer>)> {
@@ -85,7 +85,7 @@ pub async fn ask_all<Q: Question>(
 }
 
 /// Sends a request to the daemon of a mount.
-pub async fn ask<Q: Question>(mount: &Mount, question: Q) -> Result<Q::Answer> {
+pub async fn ask<Q: DaemonRequest>(mount: &Mount, question: Q) -> Result<Q::Answer> {
     let failure = |what: &str| Failure::new(text::shown(&mount.at), what);
     let table = std::fs::read_to_string(SOCKETS).unwrap_or_default();
     let socket = listening(&table).into_iter().find(|socket| socket.device == mount.device);
@@ -108,7 +108,7 @@ pub async fn ask<Q: Question>(mount: &Mount, question: Q) -> Result<Q::Answer> {
     }
 }
 
-async fn converse<Q: Question>(
+async fn converse<Q: DaemonRequest>(
     socket: &Socket,
     mount: &Mount,
     question: Q,
@@ -125,7 +125,7 @@ async fn converse<Q: Question>(
     stream.write_all(&to_bytes(&question)).await.map_err(lost)?;
     stream.shutdown().await.map_err(lost)?;
     let mut answer = Vec::new();
-    stream.take(ANSWER_MAX).read_to_end(&mut answer).await.map_err(lost)?;
+    stream.take(REPLY_MAX).read_to_end(&mut answer).await.map_err(lost)?;
     let answer = from_bytes::<MountRep>(&answer)?.into_result()?.answer;
     let unknown = || FsError::new(Code::NotSupported, "its daemon sent an unexpected reply");
     answer.and_then(Q::answer).ok_or_else(unknown)

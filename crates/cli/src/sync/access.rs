@@ -115,7 +115,7 @@ impl Sides {
             let meta = self.root.meta(path)?;
             return Ok(meta.map(|meta| (meta.ino(), meta.mode() & 0o7777, meta.is_dir())));
         }
-        let attr = self.client.look(&self.remote_path(path)).await?.map(|entry| entry.attr);
+        let attr = self.client.lookup(&self.remote_path(path)).await?.map(|entry| entry.attr);
         Ok(attr.map(|attr| (attr.ino.0, attr.mode, attr.kind == dfs_core::attr::Kind::Directory)))
     }
 

@@ -261,7 +261,7 @@ impl Sides {
     /// Whether the uploaded file is still linked at `path`. If another client removed or replaced
     /// it during the upload, the data is gone with it.
     async fn has_name(&self, path: &[u8], stored: &Entry) -> Result<bool, StepError> {
-        let found = self.client.look(&self.remote_path(path)).await?;
+        let found = self.client.lookup(&self.remote_path(path)).await?;
         let same = |found: Entry| {
             let (found, stored) = (&found.attr, &stored.attr);
             // It may already have a newer version.

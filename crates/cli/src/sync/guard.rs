@@ -69,7 +69,7 @@ impl Sides {
 
     /// Checks that the remote path still leads to the synced directory.
     pub async fn guard_remote_directory(&self) -> Result<(), StepError> {
-        match self.client.look(&self.remote).await? {
+        match self.client.lookup(&self.remote).await? {
             Some(remote) if remote.attr.ino.0 == self.remote_ino => Ok(()),
             _ => Err(StepError::Refused(Refusal::Rule(
                 "not synced: the directory on the server was renamed or removed",
@@ -79,7 +79,7 @@ impl Sides {
 
     /// Checks the rule file of the server.
     pub async fn guard_remote_rules(&self) -> Result<(), StepError> {
-        let found = self.client.look(&self.remote_path(FILE.as_bytes())).await?;
+        let found = self.client.lookup(&self.remote_path(FILE.as_bytes())).await?;
         self.guard_rule_file(found.as_ref())
     }
 

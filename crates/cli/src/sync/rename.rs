@@ -34,7 +34,7 @@ impl Sides {
                 here: self.local_ino(&old)?,
                 there: self
                     .client
-                    .look(&self.remote_path(&old))
+                    .lookup(&self.remote_path(&old))
                     .await?
                     .map(|found| found.attr.ino.0),
             };

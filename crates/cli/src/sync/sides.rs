@@ -147,7 +147,7 @@ impl Sides {
     /// Reads the server's entry.
     pub async fn read_remote(&self, path: &[u8]) -> Result<Option<RemoteState>, StepError> {
         let place = self.remote_path(path);
-        let Some(entry) = self.client.look(&place).await? else { return Ok(None) };
+        let Some(entry) = self.client.lookup(&place).await? else { return Ok(None) };
         let mut there = stored(&entry)?;
         if entry.attr.has_xattrs && entry.attr.kind == Kind::File {
             let xattrs = self.client.user_xattrs(&place, None).await?;

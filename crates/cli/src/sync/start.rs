@@ -209,7 +209,7 @@ impl<'a> Start<'a> {
             client => client?,
         };
         let path = self.remote.clone();
-        let mut found = client.look(&path).await?;
+        let mut found = client.lookup(&path).await?;
         let state = reconciler.server(&client, &path, found.as_ref()).await?;
         if found.is_none() && !self.args.dry_run {
             found = Some(self.create_remote(&client).await?);
@@ -233,7 +233,7 @@ async fn read_remote_rules(
     rules: &mut Ignore,
 ) -> Result<(), StepError> {
     let file = remote.below(ignore::FILE.as_bytes());
-    rules.remote = rule_version(client.look(&file).await?.as_ref());
+    rules.remote = rule_version(client.lookup(&file).await?.as_ref());
     if rules.remote.is_none() {
         return Ok(());
     }

@@ -282,7 +282,7 @@ impl Sides {
         self.guard_deletion(path)?;
         if there.state.thing == EntryContent::Directory {
             let place = self.remote_path(path);
-            let entry = self.client.look(&place).await?.ok_or(StepError::Changed)?;
+            let entry = self.client.lookup(&place).await?.ok_or(StepError::Changed)?;
             if entry.attr.size > 0 {
                 return self.handle_nonempty_remote(path, here).await;
             }
@@ -333,7 +333,7 @@ impl Sides {
     /// Whether an ancestor of the path on the server is not a directory.
     pub async fn is_blocked_remotely(&self, path: &[u8]) -> Result<bool, StepError> {
         for above in above(path) {
-            let found = self.client.look(&self.remote_path(above)).await?;
+            let found = self.client.lookup(&self.remote_path(above)).await?;
             if found.as_ref().is_none_or(|found| found.attr.kind != Kind::Directory) {
                 return Ok(found.is_some());
             }
@@ -410,7 +410,7 @@ impl Sides {
     pub async fn create_remote_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
         self.guard_remote_directory().await?;
         let parent = split(path).0;
-        if parent.is_empty() || self.client.look(&self.remote_path(parent)).await?.is_some() {
+        if parent.is_empty() || self.client.lookup(&self.remote_path(parent)).await?.is_some() {
             return Err(StepError::Changed);
         }
         for above in above(path) {

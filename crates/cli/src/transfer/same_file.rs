@@ -34,7 +34,7 @@ async fn referent(client: &Client, link: &TreePath) -> Option<Vec<u8>> {
     let (mut at, mut rest, mut links) = (b"/".to_vec(), reversed(&link.absolute()), 0);
     while let Some(name) = rest.pop() {
         let next = TreePath::new(&at, &name);
-        let attr = client.look(&next).await.ok()??.attr;
+        let attr = client.lookup(&next).await.ok()??.attr;
         if attr.kind != Kind::Symlink {
             at = next.absolute();
             continue;

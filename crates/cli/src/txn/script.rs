@@ -103,7 +103,7 @@ impl Line {
     pub async fn add_to(self, plan: &mut Plan, client: &Client) -> Result<()> {
         let Line { label, path, action } = self;
         // The transaction itself reports a path that cannot be looked up.
-        let current = async || client.look(&path).await.ok().flatten().map(|entry| entry.attr);
+        let current = async || client.lookup(&path).await.ok().flatten().map(|entry| entry.attr);
         let moves_to_directory = matches!(&action, Action::Move(to) if to.written.ends_with(b"/"));
         if (path.written.ends_with(b"/") || moves_to_directory)
             && current().await.is_some_and(|attr| attr.kind != Kind::Directory)

@@ -9,7 +9,7 @@ use super::descriptors;
 use super::directory::CacheDir;
 use super::disk::{self, io_error};
 use super::journal;
-use dfs_core::limits::AHEAD_CALLS;
+use dfs_core::limits::PIPELINED_CALLS;
 use dfs_core::{Ino, Result};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of spares, each an open file. Exceeds the number of commits in flight.
-const SPARES_MAX: usize = 2 * AHEAD_CALLS;
+const SPARES_MAX: usize = 2 * PIPELINED_CALLS;
 /// Spares use at most 1/`SPARES_PART` of the descriptor limit.
 const SPARES_PART: usize = 16;
 /// Larger spares are truncated.

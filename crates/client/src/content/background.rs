@@ -42,9 +42,9 @@ async fn run_background(content: Weak<Content>, full: Arc<Notify>, wakeups: Arc<
     loop {
         let due = tokio::select! {
             _ = tick.tick(), if watching => Due::Deadlines,
-            () = wakeups.deadlines.over(), if !watching => Due::Deadlines,
+            () = wakeups.deadlines.woken(), if !watching => Due::Deadlines,
             () = sleep_until(persist), if in_use => Due::Index,
-            () = wakeups.opened.over(), if !in_use => Due::Index,
+            () = wakeups.opened.woken(), if !in_use => Due::Index,
             () = full.notified() => Due::Index,
             _ = mapped.tick(), if in_use => Due::Mapped,
         };
@@ -52,7 +52,7 @@ async fn run_background(content: Weak<Content>, full: Arc<Notify>, wakeups: Arc<
         match due {
             Due::Deadlines => watching = content.tick(),
             Due::Index => {
-                wakeups.opened.begin();
+                wakeups.opened.set_idle();
                 let wrote = content.files.persist().await;
                 in_use =
                     wrote || content.files.handles.any() || content.passthrough.expects_stores();
@@ -121,7 +121,7 @@ impl Content {
             };
             self.dispatcher.tick_file(&file);
         }
-        self.files.wakeups.deadlines.begin();
+        self.files.wakeups.deadlines.set_idle();
         self.files.has_deadlines()
     }
 

@@ -13,7 +13,7 @@ use crate::content::remote::{Remote, system};
 use crate::content::version::{VersionTracker, have_ver};
 use crate::interrupt;
 use dfs_core::access::Credentials;
-use dfs_core::inode_state::{Effect, Event, Held};
+use dfs_core::inode_state::{Effect, Event, HeldLease};
 use dfs_core::limits::REPLY_DATA_MAX;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1;
@@ -203,7 +203,12 @@ impl LeaseManager {
     }
 
     /// Records the writer and the fence for the journal.
-    pub(crate) fn record_owner(&self, file: &File, creds: &Credentials, held: Held) -> Result<()> {
+    pub(crate) fn record_owner(
+        &self,
+        file: &File,
+        creds: &Credentials,
+        held: HeldLease,
+    ) -> Result<()> {
         let path = self.client.metadata.last_path(file.ino);
         file.view().working.set_owner(Owner { fence: held.fence, path, uid: creds.uid })
     }
@@ -245,7 +250,7 @@ impl LeaseManager {
             let state = file.lock();
             state.machine.writable().filter(|_| state.machine.writers() == 0)
         };
-        if let Some(Held { grant, fence, .. }) = idle {
+        if let Some(HeldLease { grant, fence, .. }) = idle {
             self.dispatcher.step(file, Event::Recall { grant, fence, hold: Duration::ZERO });
         }
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::extent::{Extent, Source};
-use dfs_core::inode_state::Held;
+use dfs_core::inode_state::HeldLease;
 use dfs_core::limits::REPLY_DATA_MAX;
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result};
@@ -171,7 +171,7 @@ impl Remote {
         &self,
         creds: &Credentials,
         request: v1::AcquireReq,
-    ) -> Result<(Held, Update)> {
+    ) -> Result<(HeldLease, Update)> {
         let context = self.request_context();
         let reply = self.client.call_about(&[Ino(request.ino)], creds, request).await?;
         self.granted(context, reply)
@@ -183,14 +183,18 @@ impl Remote {
         ino: Ino,
         base_ver: u64,
         fence: Fence,
-    ) -> Result<(Held, Update)> {
+    ) -> Result<(HeldLease, Update)> {
         let context = self.request_context();
         let request = v1::RescueReq { caller: None, ino: ino.0, base_ver, fence: fence.0 };
         let reply = self.client.call_about(&[ino], &system(), request).await?;
         self.granted(context, reply)
     }
 
-    fn granted(&self, context: RequestContext, reply: v1::AcquireRep) -> Result<(Held, Update)> {
+    fn granted(
+        &self,
+        context: RequestContext,
+        reply: v1::AcquireRep,
+    ) -> Result<(HeldLease, Update)> {
         let grant = reply.grant.ok_or_else(|| missing("a grant"))?;
         let content = reply.content.ok_or_else(|| missing("content"))?;
         Ok((held(&grant), self.learn(context, content, 0)?))
@@ -239,8 +243,8 @@ impl Remote {
 }
 
 /// The core's view of a grant.
-pub(crate) fn held(grant: &v1::Grant) -> Held {
-    Held {
+pub(crate) fn held(grant: &v1::Grant) -> HeldLease {
+    HeldLease {
         grant: GrantId(grant.id),
         fence: Fence(grant.fence),
         hold: Duration::from_millis(grant.min_hold_ms.into()),

@@ -7,13 +7,13 @@
 
 use super::order::Step;
 use dfs_core::Ino;
-use dfs_core::limits::AHEAD_CALLS;
+use dfs_core::limits::PIPELINED_CALLS;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 /// Maximum number of changes in flight.
-const CONCURRENCY_MAX: usize = AHEAD_CALLS;
+const CONCURRENCY_MAX: usize = PIPELINED_CALLS;
 
 /// The acknowledged changes in flight, by directory.
 #[derive(Debug)]

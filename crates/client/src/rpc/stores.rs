@@ -13,7 +13,7 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::convert::{object_to, store_from};
 use dfs_proto::link::{Link, Route};
-use dfs_proto::objects::{self, Reading};
+use dfs_proto::objects::{self, ObjectReader};
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::{self, ObjectHeader};
 use std::collections::{HashMap, VecDeque};
@@ -101,7 +101,7 @@ fn decisive(first: FsError, second: FsError) -> FsError {
 
 /// A read whose first piece has arrived.
 struct StartedRead {
-    reading: Reading,
+    reading: ObjectReader,
     first: Bytes,
     from: String,
 }
@@ -186,7 +186,7 @@ impl Stores {
         };
         let header = ObjectHeader { capability, ..objects::header(name, version) };
         let written =
-            objects::create_along(self.channel(&chain[0])?, &chain[1..], header, bytes).await;
+            objects::create_chained(self.channel(&chain[0])?, &chain[1..], header, bytes).await;
         written.map_err(|error| {
             match error.code {
                 Code::NoCopy(place) => {
@@ -282,7 +282,7 @@ impl Stores {
                 let (channel, request) = (self.channel(&from)?, request.clone());
                 running.spawn(async move {
                     let begun = async {
-                        let mut reading = Reading::start(channel, request).await?;
+                        let mut reading = ObjectReader::start(channel, request).await?;
                         let cut = || FsError::new(Code::Unavailable, "the store sent no data");
                         let first = reading.next().await?.ok_or_else(cut)?;
                         Ok::<_, FsError>((reading, first))

@@ -9,9 +9,9 @@ use crate::config::Address;
 use crate::interrupt;
 use crate::transport::{TicketAuthenticator, on_blocking_thread};
 use dfs_core::access::Credentials;
-use dfs_core::limits::{TICKET_MISSED_FOR, TICKET_SHOWN_EVERY};
+use dfs_core::limits::{TICKET_REFRESH_INTERVAL, TICKET_RETRY_INTERVAL};
 use dfs_core::{Code, FsError, Result};
-use dfs_tls::Bearer;
+use dfs_tls::TicketOwner;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -60,7 +60,7 @@ impl Users {
     fn known(&self, requester: &Requester) -> Option<Credentials> {
         let state = self.state();
         let missed = state.missed.get(&(requester.uid, requester.tid));
-        let missed = missed.is_some_and(|at| at.elapsed() < TICKET_MISSED_FOR);
+        let missed = missed.is_some_and(|at| at.elapsed() < TICKET_RETRY_INTERVAL);
         state.proven.get(&requester.uid).cloned().or_else(|| missed.then(Credentials::nobody))
     }
 
@@ -68,7 +68,7 @@ impl Users {
     async fn find(self: &Arc<Self>, requester: Requester) -> Result<Credentials> {
         let turn = {
             let mut state = self.state();
-            state.missed.retain(|_, at| at.elapsed() < TICKET_MISSED_FOR);
+            state.missed.retain(|_, at| at.elapsed() < TICKET_RETRY_INTERVAL);
             state.turns.retain(|_, turn| Arc::strong_count(turn) > 1);
             state.turns.entry(requester.uid).or_default().clone()
         };
@@ -87,7 +87,7 @@ impl Users {
 
     async fn show(self: &Arc<Self>, requester: Requester) -> Result<Credentials> {
         let Requester { tid, uid, gid, ticket_cache } = requester;
-        let bearer = Bearer {
+        let bearer = TicketOwner {
             uid,
             gid,
             cache: on_blocking_thread(move || Ok(ticket_cache(&requester))).await?,
@@ -110,16 +110,16 @@ impl Users {
 }
 
 /// Presents a user's ticket periodically, until there is no valid one or the mount ends.
-async fn keep(users: Weak<Users>, bearer: Bearer, mut lasts: Duration) {
+async fn keep(users: Weak<Users>, bearer: TicketOwner, mut lasts: Duration) {
     loop {
-        sleep((lasts / 2).clamp(TICKET_MISSED_FOR, TICKET_SHOWN_EVERY)).await;
+        sleep((lasts / 2).clamp(TICKET_RETRY_INTERVAL, TICKET_REFRESH_INTERVAL)).await;
         let Some(users) = users.upgrade() else { return };
         match users.authenticator.introduce(bearer.clone()).await {
             Ok((user, left)) => {
                 users.state().proven.insert(bearer.uid, user);
                 lasts = left;
             }
-            Err(error) if is_away(&error) => lasts = lasts.min(TICKET_SHOWN_EVERY / 4),
+            Err(error) if is_away(&error) => lasts = lasts.min(TICKET_REFRESH_INTERVAL / 4),
             Err(error) => {
                 tracing::info!(uid = bearer.uid, %error, "ticket no longer valid: user is nobody");
                 users.state().proven.remove(&bearer.uid);

@@ -7,7 +7,7 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::credentials_from;
 use dfs_proto::v1::auth_client::AuthClient;
 use dfs_proto::v1::{IntroduceRep, IntroduceReq};
-use dfs_tls::{Bearer, Connector, Identities, Ticket};
+use dfs_tls::{Connector, Identities, Ticket, TicketOwner};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tonic::transport::Channel;
@@ -33,12 +33,12 @@ impl TicketAuthenticator {
 
     /// Presents a ticket. Returns the user's server credentials and their lifetime. Errors:
     /// `Unavailable`; `NotPermitted` without a valid ticket.
-    pub(crate) async fn introduce(&self, bearer: Bearer) -> Result<(Credentials, Duration)> {
+    pub(crate) async fn introduce(&self, bearer: TicketOwner) -> Result<(Credentials, Duration)> {
         let Opened { channel, host, binding } = self.connection().await?;
         let (token, ticket) =
-            on_blocking_thread(move || Ticket::show(&host, &binding, Some(&bearer))).await?;
+            on_blocking_thread(move || Ticket::initiate(&host, &binding, Some(&bearer))).await?;
         let IntroduceRep { token, user, lasts_ms, .. } = self.send(channel, token).await?;
-        on_blocking_thread(move || ticket.is_answered(&token)).await?;
+        on_blocking_thread(move || ticket.verify_reply(&token)).await?;
         let user = user.ok_or_else(|| FsError::new(Code::Invalid, "reply without a user"))?;
         Ok((credentials_from(&user), Duration::from_millis(lasts_ms)))
     }

@@ -8,7 +8,8 @@ use dfs_proto::status;
 use dfs_proto::v1::auth_client::AuthClient;
 use dfs_proto::v1::{CertificateRep, JoinReq, RenewReq, TicketReq, WhoAmIRep, WhoAmIReq};
 use dfs_tls::{
-    Changing, Connector, Files, Identities, Identity, Invitation, Key, Pin, SERVER_NAME, Ticket,
+    Connector, Files, Identities, IdentitiesLock, Identity, Invitation, Key, Pin, SERVER_NAME,
+    Ticket,
 };
 use std::future::{Future, pending};
 use std::io;
@@ -34,7 +35,10 @@ pub async fn join(server: &str, invitation: &Invitation, first: bool) -> Result<
     let place = changing.place(server)?;
     if first && let Some(identity) = place.find()? {
         let same = Pin::of(&identity.authority) == invitation.pin;
-        if same && !identity.is_over(SystemTime::now())? && !is_refused(server, &identity).await? {
+        if same
+            && !identity.is_expired(SystemTime::now())?
+            && !is_refused(server, &identity).await?
+        {
             return Ok(None);
         }
     }
@@ -101,8 +105,10 @@ async fn is_refused(server: &str, identity: &Identity) -> Result<bool> {
 /// Errors: `Unavailable` if the server is unreachable; `NotPermitted` without a valid ticket or if
 /// a different server responds; `NotSupported` without the Kerberos helper program.
 pub async fn ticket(server: &str) -> Result<String> {
-    let Opened { channel, host, binding } = Box::pin(open(server, Connector::unproven()?)).await?;
-    let (token, ticket) = on_blocking_thread(move || Ticket::show(&host, &binding, None)).await?;
+    let Opened { channel, host, binding } =
+        Box::pin(open(server, Connector::unverified()?)).await?;
+    let (token, ticket) =
+        on_blocking_thread(move || Ticket::initiate(&host, &binding, None)).await?;
     let changing = change().await?;
     let place = changing.place(server)?;
     let key = place.key()?;
@@ -110,7 +116,7 @@ pub async fn ticket(server: &str) -> Result<String> {
     let mut auth = AuthClient::new(channel);
     let shown = answer(auth.ticket(request)).await?;
     // The reply is trusted only after the server is authenticated.
-    on_blocking_thread(move || ticket.is_answered(&shown.token)).await?;
+    on_blocking_thread(move || ticket.verify_reply(&shown.token)).await?;
     let given = shown.certificate.unwrap_or_default();
     place.put(&identity(key, &given)?)?;
     Ok(given.name)
@@ -144,7 +150,7 @@ pub async fn renew(server: &str) -> Result<bool> {
     let place = changing.place(server)?;
     let Some(identity) = due(place.find()?)? else { return Ok(false) };
     let renewed = async {
-        if identity.is_over(SystemTime::now())? {
+        if identity.is_expired(SystemTime::now())? {
             return Err(FsError::new(
                 Code::NotPermitted,
                 "the certificate has expired: run `kinit` or use a new invitation",
@@ -187,7 +193,7 @@ pub async fn keep(server: &Address) {
 }
 
 /// Locks the identity store. Another process may hold the lock while it waits for a server.
-async fn change() -> Result<Changing> {
+async fn change() -> Result<IdentitiesLock> {
     on_blocking_thread(|| Identities::of_caller().change()).await
 }
 

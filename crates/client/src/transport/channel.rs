@@ -7,7 +7,7 @@ use super::written::{CountingStream, WriteCounter};
 use crate::config::Address;
 use dfs_core::limits::{CONNECTION_WINDOW, MESSAGE_MAX, STREAM_WINDOW};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::link::{Link, PING_TIMEOUT_DISABLED, Route, Watched};
+use dfs_proto::link::{Link, MonitoredStream, PING_TIMEOUT_DISABLED, Route};
 use dfs_proto::v1::calls_client::CallsClient;
 use dfs_proto::v1::coherence_client::CoherenceClient;
 use dfs_proto::v1::meta_client::MetaClient;
@@ -113,7 +113,12 @@ pub async fn connect_now(
         let server = server.clone();
         async move {
             let (wire, socket) = open(&server).await?;
-            io::Result::Ok(TokioIo::new(Watched::client(wire, socket, &Link::default(), timeout)))
+            io::Result::Ok(TokioIo::new(MonitoredStream::client(
+                wire,
+                socket,
+                &Link::default(),
+                timeout,
+            )))
         }
     });
     endpoint.keep_alive_timeout(PING_TIMEOUT_DISABLED).connect_with_connector(connector).await
@@ -153,7 +158,7 @@ where
         let (opening, link) = (open(), shared.clone());
         async move {
             let (wire, socket) = opening.await?;
-            io::Result::Ok(TokioIo::new(Watched::client(wire, socket, &link, PING_TIMEOUT)))
+            io::Result::Ok(TokioIo::new(MonitoredStream::client(wire, socket, &link, PING_TIMEOUT)))
         }
     }));
     Route { channel, link }

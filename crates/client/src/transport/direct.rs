@@ -8,7 +8,7 @@ use super::stream::{CallPosition, CallStream, PendingReply};
 use crate::config::Address;
 use crate::sending;
 use connection::Connection;
-use dfs_core::limits::AHEAD_CALLS;
+use dfs_core::limits::PIPELINED_CALLS;
 use dfs_proto::status;
 use dfs_proto::v1::one_call;
 use dfs_threads::Threads;
@@ -76,7 +76,7 @@ impl Direct {
             return None;
         }
         let after = after.iter().map(|sent| sent.0.place.get()).collect::<Option<Vec<_>>>()?;
-        let takes = |calls: &CallStream| !calls.is_absent() && calls.under_way() < AHEAD_CALLS;
+        let takes = |calls: &CallStream| !calls.is_absent() && calls.under_way() < PIPELINED_CALLS;
         let (open, begun) = match self.driver()? {
             Driver::Sender(connection) => {
                 let mut turn = connection.enter()?;

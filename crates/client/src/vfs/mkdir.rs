@@ -8,7 +8,7 @@ use crate::metadata::{Key, RequestStamp, Target};
 use dfs_core::access::{self, Credentials};
 use dfs_core::attr::{Attr, Kind, MKDIR_MODE, MODE_MASK, NewMode};
 use dfs_core::name::Name;
-use dfs_core::{BootTime, Code, Ino, Result, birth};
+use dfs_core::{BootTime, Code, Ino, Result, new_inode};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
@@ -65,7 +65,8 @@ impl Vfs {
         let known_here = |at| {
             let child = |dir: &Attr| {
                 let may = access::permits(creds, dir, None, access::WRITE | access::EXEC);
-                let attr = birth::plain_child(reserved.ino, Kind::Directory, mode, dir, creds, at);
+                let attr =
+                    new_inode::plain_child(reserved.ino, Kind::Directory, mode, dir, creds, at);
                 (may && dir.nlink < u32::MAX).then_some(attr)
             };
             client.metadata.defer(dir, name, child)?;

@@ -2,7 +2,7 @@
 
 use crate::LONG;
 use crate::site::{Site, until};
-use dfs_core::limits::TICKET_SHOWN_EVERY;
+use dfs_core::limits::TICKET_REFRESH_INTERVAL;
 use nix::unistd::User;
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader, Write};
@@ -202,5 +202,5 @@ fn regression_revocation_works_while_another_member_is_corrupt() {
     fs::write(site.kdc.path("data/security/members/other"), "damaged").unwrap();
     site.administer("revoke daemon@ONE.TEST");
     until("access is denied", || site.refuses("daemon", "mktemp -p lab/daemon"));
-    assert!(shown.elapsed() < TICKET_SHOWN_EVERY, "refused by the mount, not the server");
+    assert!(shown.elapsed() < TICKET_REFRESH_INTERVAL, "refused by the mount, not the server");
 }

@@ -4,7 +4,7 @@ use super::Services;
 use super::paths::place_from;
 use crate::auth::Audit;
 use crate::nameserver::locks::list::holder_to;
-use dfs_core::standing::{Holder, Holders};
+use dfs_core::persistent_lock::{Holder, Holders};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::{BreakLocksRep, BreakLocksReq};
 

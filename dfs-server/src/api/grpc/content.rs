@@ -5,7 +5,7 @@ use super::{NOBODY, Services, file_store};
 use bytes::Bytes;
 use dfs_core::limits::{MESSAGE_MAX, STRIPE_UNIT};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::bulk::{Handed, Receiving, Sending};
+use dfs_proto::bulk::{BodySlot, MessageBody, MessageReader};
 use dfs_proto::call::{Reply, Request as _};
 use dfs_proto::convert::{ino_from, object_from};
 use dfs_proto::v1::file_store_server::FileStore;
@@ -29,7 +29,7 @@ fn cut_off() -> FsError {
 
 impl Services {
     /// Receives an object. A separate thread writes to disk while further chunks arrive.
-    async fn receive(&self, mut stream: Receiving<CreateObjectReq>) -> Result<CreateObjectRep> {
+    async fn receive(&self, mut stream: MessageReader<CreateObjectReq>) -> Result<CreateObjectRep> {
         let first = next(&mut stream).await?.ok_or_else(|| invalid("missing object header"))?;
         let header = first.header.clone().ok_or_else(|| invalid("missing object header"))?;
         if !header.path.is_empty() || header.version != 0 {
@@ -95,7 +95,7 @@ impl Services {
     }
 }
 
-async fn next(stream: &mut Receiving<CreateObjectReq>) -> Result<Option<CreateObjectReq>> {
+async fn next(stream: &mut MessageReader<CreateObjectReq>) -> Result<Option<CreateObjectReq>> {
     stream.message().await.map_err(|status| dfs_proto::status::to_error(&status))
 }
 
@@ -103,7 +103,7 @@ async fn next(stream: &mut Receiving<CreateObjectReq>) -> Result<Option<CreateOb
 impl FileStore for Services {
     async fn create(&self, req: Request<Streaming<CreateObjectReq>>) -> Answer<CreateObjectRep> {
         // The generated server would copy every byte into a message.
-        let body = req.extensions().get::<Handed>().cloned().unwrap_or_default();
+        let body = req.extensions().get::<BodySlot>().cloned().unwrap_or_default();
         let received = Box::pin(self.receive(body.received(MESSAGE_MAX)));
         self.answer("object_create", NOBODY, received).await
     }
@@ -182,7 +182,7 @@ fn handed(
     queue: mpsc::Receiver<ReadObjectRep>,
 ) -> Response<tokio_stream::Empty<Result<ReadObjectRep, Status>>> {
     let mut response = Response::new(tokio_stream::empty());
-    response.extensions_mut().insert(Handed::new(Sending::reply(ReceiverStream::new(queue))));
+    response.extensions_mut().insert(BodySlot::new(MessageBody::reply(ReceiverStream::new(queue))));
     response
 }
 

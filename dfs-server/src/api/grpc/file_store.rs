@@ -9,7 +9,7 @@ use crate::storeserver::names::Name;
 use dfs_core::limits::{MESSAGE_MAX, STRIPE_UNIT};
 use dfs_core::stores::Right;
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::bulk::{Handed, Passing, Sending};
+use dfs_proto::bulk::{BodySlot, BypassCodec, MessageBody};
 use dfs_proto::call::Reply;
 use dfs_proto::convert::object_from;
 use dfs_proto::v1::file_store_server::{self, FileStoreServer};
@@ -40,7 +40,7 @@ impl StoreService {
     /// The routes of the service.
     pub fn routes(self) -> Routes {
         let server = FileStoreServer::new(self).max_decoding_message_size(MESSAGE_MAX);
-        let (memory, server) = (RequestMemory::default(), Passing::new(server, "Create"));
+        let (memory, server) = (RequestMemory::default(), BypassCodec::new(server, "Create"));
         Routes::new(Bounded::new(&memory, FieldLimit::REQUEST, server))
             .add_service(super::reflection())
     }
@@ -84,7 +84,7 @@ pub fn sent(
         }
     });
     let mut response = Response::new(tokio_stream::empty());
-    response.extensions_mut().insert(Handed::new(Sending::reply(ReceiverStream::new(rx))));
+    response.extensions_mut().insert(BodySlot::new(MessageBody::reply(ReceiverStream::new(rx))));
     response
 }
 
@@ -125,7 +125,7 @@ pub fn listed(
 impl file_store_server::FileStore for StoreService {
     async fn create(&self, req: Request<Streaming<CreateObjectReq>>) -> Answer<CreateObjectRep> {
         let peer = Peer::of(req.extensions());
-        let body = req.extensions().get::<Handed>().cloned().unwrap_or_default();
+        let body = req.extensions().get::<BodySlot>().cloned().unwrap_or_default();
         let mut stream = body.received::<CreateObjectReq>(MESSAGE_MAX);
         let work = async {
             let first = stream.message().await.map_err(|s| dfs_proto::status::to_error(&s))?;

@@ -39,12 +39,12 @@ use crate::storeserver::FileStore;
 use bounded::Bounded;
 use bytes::Bytes;
 use dfs_core::attr::Attr;
-use dfs_core::hub::Key;
-use dfs_core::limits::{MESSAGE_MAX, STRANGER_MESSAGE_MAX};
+use dfs_core::callback::Key;
+use dfs_core::limits::{MESSAGE_MAX, UNAUTHENTICATED_MESSAGE_MAX};
 use dfs_core::name::Name;
 use dfs_core::stores::Right;
 use dfs_core::{Code, FsError, Result, SessionId};
-use dfs_proto::bulk::Passing;
+use dfs_proto::bulk::BypassCodec;
 use dfs_proto::call::{Reply, Request};
 use dfs_proto::convert::attr_to;
 use dfs_proto::v1;
@@ -192,7 +192,7 @@ impl Services {
             };
         }
         let (memory, fields) = (&self.memory, FieldLimit::REQUEST);
-        let file_store = Passing::new(server!(FileStoreServer), "Create");
+        let file_store = BypassCodec::new(server!(FileStoreServer), "Create");
         Routes::new(Bounded::new(memory, fields, server!(SessionServer)))
             .add_service(Bounded::new(memory, fields, server!(MetaServer)))
             .add_service(Bounded::new(memory, FieldLimit::ENVELOPE, server!(CallsServer)))
@@ -205,7 +205,8 @@ impl Services {
             .add_service(Bounded::new(memory, fields, server!(NameServerServer)))
             .add_service(Bounded::new(memory, fields, server!(CareServer)))
             .add_service(
-                AuthServer::new(self.clone()).max_decoding_message_size(STRANGER_MESSAGE_MAX),
+                AuthServer::new(self.clone())
+                    .max_decoding_message_size(UNAUTHENTICATED_MESSAGE_MAX),
             )
             .add_service(reflection())
     }

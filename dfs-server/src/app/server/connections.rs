@@ -36,7 +36,7 @@ const QUEUE: usize = 16;
 /// The pause after a failed accept.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The HTTP/2 server below all services. Its connections must be `Watched`.
+/// The HTTP/2 server below all services. Its connections must be `MonitoredStream`.
 pub fn grpc() -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)

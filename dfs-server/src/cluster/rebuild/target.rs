@@ -3,7 +3,7 @@
 
 use crate::storage::datadir::{self, DataDir, FORMAT_FILE, META, OBJECTS};
 use crate::storage::disk::{failed, sync_directory};
-use dfs_core::data_folder::LOCK;
+use dfs_core::data_dir::LOCK;
 use dfs_core::{Code, FsError, Result};
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -67,7 +67,7 @@ fn remove_leftovers(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         let is_ours = match name.trim_end_matches(datadir::NEW) {
-            dfs_core::data_folder::LOST_FOUND => continue,
+            dfs_core::data_dir::LOST_FOUND => continue,
             OBJECTS => fs::read_dir(path.join(OBJECTS))?.next().is_none(),
             LOCK | MARKER => true,
             _ if name == SECURITY_COPY || name == "format.new" => is_marked,

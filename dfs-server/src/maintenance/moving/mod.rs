@@ -9,7 +9,7 @@ use crate::storage::metadata::number_names::MOVED;
 use crate::storage::metadata::{
     self, Batch, Durability, MetaStore, PostgresStore, Read, SqliteStore,
 };
-use dfs_core::data_folder::{LOCK, LOST_FOUND};
+use dfs_core::data_dir::{LOCK, LOST_FOUND};
 use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, FsError, Result, Seq};
 use std::fs;

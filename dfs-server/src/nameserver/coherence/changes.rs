@@ -1,6 +1,6 @@
 //! Broadcasts committed changes to watchers.
 
-use dfs_core::hub::Item;
+use dfs_core::callback::Item;
 use std::sync::Arc;
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::broadcast::{Receiver, Sender};

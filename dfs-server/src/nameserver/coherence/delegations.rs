@@ -12,7 +12,7 @@ use super::Coherence;
 use crate::nameserver::state::NOBODY;
 use crate::storage::disk;
 use dfs_core::planted::{Fault, planted};
-use dfs_core::{Ino, Result, SessionId, hub};
+use dfs_core::{Ino, Result, SessionId, callback};
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -94,7 +94,8 @@ impl Coherence {
             present.retain(|_, sid| machines.rows.get(sid).is_some_and(|row| !row.absent));
             present.iter().for_each(|(dir, sid)| of.entry(*sid).or_default().push(*dir));
             for (session, dirs) in of {
-                machines.hub(self.state.clock.now(), hub::Event::WasDelegated { session, dirs });
+                machines
+                    .hub(self.state.clock.now(), callback::Event::WasDelegated { session, dirs });
             }
         }
         delegations.rewrite(present).map_err(failed)?;

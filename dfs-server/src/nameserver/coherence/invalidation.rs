@@ -4,7 +4,7 @@ use super::Coherence;
 use crate::nameserver::mutation::{GrantedPromises, Signal};
 use crate::nameserver::replies::stopping;
 use crate::nameserver::state::{NOBODY, State};
-use dfs_core::hub::{self, Hold, IntentKey, Key, MutationId};
+use dfs_core::callback::{self, Hold, IntentKey, Key, MutationId};
 use dfs_core::{Code, FsError, Ino, Result, Seq, SessionId};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl Coherence {
     /// Recalls a directory's delegation, and returns when the delegate has sent its changes or its
     /// session has lapsed. Must not be called with an intent held.
     pub async fn end_delegation(&self, dir: Ino) -> Result<()> {
-        self.invalidate(NOBODY, Vec::new(), hub::Item::Undelegate { dir }).await?;
+        self.invalidate(NOBODY, Vec::new(), callback::Item::Undelegate { dir }).await?;
         self.note_delegations(&[dir]);
         Ok(())
     }
@@ -67,7 +67,7 @@ impl Coherence {
     /// Notifies the clients that cache a file that it has an appender (`Promised.appended`).
     pub async fn notify_appender(&self, ino: Ino) {
         let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
-        if let Err(error) = self.invalidate(NOBODY, intents, hub::Item::Attr { ino }).await {
+        if let Err(error) = self.invalidate(NOBODY, intents, callback::Item::Attr { ino }).await {
             tracing::debug!(%ino, %error, "cannot notify clients of an appender");
         }
     }
@@ -77,7 +77,7 @@ impl Coherence {
         &self,
         origin: SessionId,
         intents: Vec<(IntentKey, Hold)>,
-        item: hub::Item,
+        item: callback::Item,
     ) -> Result<()> {
         let (running, granted) = Running::begin(self.state.clone(), origin, intents);
         granted.await.map_err(|_| stopping())?;

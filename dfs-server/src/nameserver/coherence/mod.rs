@@ -19,7 +19,7 @@ use super::op::recent::RecentChanges;
 use super::state::State;
 use changes::{ChangedItems, Changes};
 use delegations::Delegations;
-use dfs_core::hub::Key;
+use dfs_core::callback::Key;
 use dfs_core::time::Timestamp;
 use dfs_core::{Result, Seq, SessionId};
 use holders::Watchers;

@@ -2,7 +2,7 @@
 
 use super::Coherence;
 use crate::nameserver::Caller;
-use dfs_core::hub::Key;
+use dfs_core::callback::Key;
 use dfs_core::name::Name;
 use dfs_core::{Ino, Seq};
 

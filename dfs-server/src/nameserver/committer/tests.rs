@@ -323,7 +323,7 @@ fn relaxed_commit_waits_for_the_disk_only_on_sync() {
     for durability in [Durability::Strict, Durability::Relaxed] {
         let setting = start(durability);
         let (ino, mut file) = (Ino(7), Batch::default());
-        let attr = dfs_core::birth::blank(ino, Kind::File, SystemClock.wall());
+        let attr = dfs_core::new_inode::blank(ino, Kind::File, SystemClock.wall());
         file.inodes.insert(ino, Some(Inode { attr, unit: STRIPE_UNIT }));
         setting.run(Work::Rows(file)).unwrap();
         // A block of version numbers is recorded with the first one.

@@ -11,7 +11,7 @@ use crate::nameserver::resolve::PERSISTENT_LOCK_XATTR;
 use crate::nameserver::state::State;
 use crate::storage::metadata::codec;
 use dfs_core::page::{Key, Page, PageRequest};
-use dfs_core::standing::{Holder, Holders};
+use dfs_core::persistent_lock::{Holder, Holders};
 use dfs_core::{Code, FsError, Ino, Result, SessionId};
 use dfs_proto::v1::{LockHolder, LockInfo};
 use std::sync::Arc;

@@ -16,7 +16,7 @@ use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
 use crate::request_memory::before_lock_wait;
 use dfs_core::limits::LEASE_WAIT_MAX;
-use dfs_core::standing::Holders;
+use dfs_core::persistent_lock::Holders;
 use dfs_core::{Code, Ino, Result};
 use std::pin::pin;
 use std::sync::Arc;

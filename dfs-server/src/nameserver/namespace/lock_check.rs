@@ -10,7 +10,7 @@
 use crate::nameserver::Caller;
 use crate::nameserver::op::{self, Op};
 use crate::nameserver::state::State;
-use dfs_core::standing::Owner;
+use dfs_core::persistent_lock::Owner;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -17,7 +17,7 @@ use crate::nameserver::replies::stopping;
 use crate::nameserver::resolve::objects_of;
 use crate::nameserver::state::replay::Arrival;
 use crate::nameserver::state::{NOBODY, State};
-use dfs_core::hub::{self, Key};
+use dfs_core::callback::{self, Key};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, GrantId, Ino, OpId, Result, SessionId, grant};
 use std::sync::Arc;
@@ -228,7 +228,7 @@ impl Mutator {
         self.coherence.announce(changed);
         for &dir in &applied.outcome.moved_from {
             // Sent after the commit, so an acknowledging client's kernel has seen the new name.
-            let item = hub::Item::DirNames { dir, names: Vec::new() };
+            let item = callback::Item::DirNames { dir, names: Vec::new() };
             self.coherence.invalidate(caller.sid, Vec::new(), item).await?;
         }
         Ok(Some(applied))
@@ -316,10 +316,10 @@ impl Mutator {
         let Some(object) = &outcome.object else { return };
         let (ino, now, mut machines) = (object.ino, self.state.clock.now(), self.state.lock());
         if outcome.created && object.nlink == 0 {
-            machines.hub(now, hub::Event::Orphaned { ino });
-            machines.hub(now, hub::Event::OpenHold { session, inos: vec![ino] });
+            machines.hub(now, callback::Event::Orphaned { ino });
+            machines.hub(now, callback::Event::OpenHold { session, inos: vec![ino] });
         } else if object.nlink > 0 && machines.hub.is_orphan(ino) {
-            machines.hub(now, hub::Event::Linked { ino });
+            machines.hub(now, callback::Event::Linked { ino });
         }
     }
 }

@@ -25,7 +25,7 @@ pub struct PreallocatedRange {
 impl Mutator {
     /// Preallocates numbers for up to `count` files.
     pub async fn reserve(&self, caller: &Caller, count: u32) -> Result<PreallocatedRange> {
-        let count = count.clamp(1, limits::RESERVED_AT_ONCE);
+        let count = count.clamp(1, limits::RESERVED_PER_REQUEST);
         self.state.lock().sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
         let ino = Ino(self.state.commit_work(Work::Inos(count)).await?.number);
         let mut machines = self.state.lock();

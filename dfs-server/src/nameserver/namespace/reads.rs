@@ -13,7 +13,7 @@ use crate::nameserver::resolve::{self, Page, Xattrs};
 use crate::nameserver::state::State;
 use dfs_core::access::{READ, WRITE};
 use dfs_core::attr::Attr;
-use dfs_core::hub::Key;
+use dfs_core::callback::Key;
 use dfs_core::name::Name;
 use dfs_core::{Ino, Result};
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use super::intents::Intents;
 use super::{Context, Flush, Op, Outcome, Txn, Verdict, holders};
 use crate::nameserver::resolve::PERSISTENT_LOCK_XATTR;
 use crate::storage::metadata::Read;
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// Breaks the persistent locks of a file. Fails with `Invalid` if it has none.

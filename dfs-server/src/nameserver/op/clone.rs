@@ -8,8 +8,8 @@ use crate::nameserver::resolve;
 use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::{Privilege, READ, WRITE};
 use dfs_core::attr::SetAttr;
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::extent::{self, Extent};
-use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 

@@ -5,8 +5,8 @@ use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict};
 use crate::nameserver::resolve;
 use crate::storage::metadata::{Read, Stripe};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::extent::{self, ObjectName, compaction};
-use dfs_core::hub::{Hold, IntentKey};
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// Points the extents that were copied at the new object.

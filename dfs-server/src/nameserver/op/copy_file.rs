@@ -10,7 +10,7 @@ use crate::nameserver::resolve;
 use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::{Privilege, READ, WRITE};
 use dfs_core::attr::{Kind, SetAttr, SetTime};
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};

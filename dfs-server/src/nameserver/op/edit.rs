@@ -6,8 +6,8 @@ use super::{Context, Txn};
 use crate::nameserver::resolve;
 use crate::storage::metadata::{Dentry, Inode};
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::birth;
 use dfs_core::name::Name;
+use dfs_core::new_inode;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -113,7 +113,7 @@ impl Txn<'_> {
     /// Like [`Txn::names_changed`], for an operation that took place at `at`.
     pub(super) fn names_changed_at(&mut self, dir: Ino, at: Timestamp) -> Result<Attr> {
         let mut row = self.inode(dir)?;
-        birth::named_at(&mut row.attr, at);
+        new_inode::named_at(&mut row.attr, at);
         let attr = row.attr.clone();
         self.put(row);
         Ok(attr)

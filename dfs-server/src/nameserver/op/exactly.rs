@@ -2,7 +2,7 @@
 
 use super::{Context, Flush, Op, Outcome, Txn, Verdict, rules};
 use crate::storage::metadata::Read;
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 

@@ -4,7 +4,7 @@ use super::intents::Intents;
 use super::{Context, Flush, Op, Outcome, Txn, Verdict};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::limits::FILE_SIZE_MAX;
 use dfs_core::{Code, FsError, Ino, Result};
 

@@ -3,8 +3,8 @@
 use super::Txn;
 use crate::storage::metadata::{Inode, Read, Stripe};
 use dfs_core::attr::Attr;
+use dfs_core::callback::Item;
 use dfs_core::extent::{self, Extent, Source};
-use dfs_core::hub::Item;
 use dfs_core::limits::FILE_SIZE_MAX;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};

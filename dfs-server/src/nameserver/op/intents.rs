@@ -1,7 +1,7 @@
 //! Collecting the keys an operation touches.
 
 use dfs_core::Ino;
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::name::Name;
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@ use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
 use dfs_core::access::{READ, WRITE};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, S_IXGRP};
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};

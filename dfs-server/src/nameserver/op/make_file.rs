@@ -8,11 +8,11 @@ use super::{Context, Flush, Op, Outcome, Txn, Verdict, rules};
 use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Kind, NewMode};
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Result, birth};
+use dfs_core::{Ino, Result, new_inode};
 
 /// A deferred file creation with its first commit.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ impl Op for MakeFile {
         self.changed_at.map_or(Ok(()), rules::valid_time)?;
         let ino = self.commit.ino;
         rules::made_ahead(view, (ino, self.at))?;
-        let attr = birth::plain_child(ino, Kind::File, self.mode, &dir, &self.who, self.at);
+        let attr = new_inode::plain_child(ino, Kind::File, self.mode, &dir, &self.who, self.at);
         self.commit.check_on(cx, view, &Inode { attr, unit: STRIPE_UNIT })?;
         Ok(Verdict::Change(rules::names_items(self.dir, &[&self.name])))
     }

@@ -7,7 +7,7 @@ use super::node::NewNode;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
 use crate::storage::metadata::Read;
 use dfs_core::attr::{Kind, MKDIR_MODE, NewMode};
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};

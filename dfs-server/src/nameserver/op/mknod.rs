@@ -6,7 +6,7 @@ use super::{Context, Op, Outcome, Txn, Verdict, rules};
 use crate::storage::metadata::Read;
 use dfs_core::access::Privilege;
 use dfs_core::attr::{Kind, NewMode};
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 

@@ -80,7 +80,7 @@ pub use {
 use crate::nameserver::resolve::Context;
 use crate::storage::metadata::{Batch, Overlay, Read};
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 

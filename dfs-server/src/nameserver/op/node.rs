@@ -5,9 +5,9 @@ use crate::nameserver::{RootDir, resolve};
 use crate::storage::metadata::Inode;
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
 use dfs_core::attr::{Attr, Kind, NewMode};
-use dfs_core::birth;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::name::Name;
+use dfs_core::new_inode;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
@@ -16,7 +16,7 @@ const PERMISSIONS: u32 = 0o777;
 
 /// The root directory of a new file system.
 pub fn root(root: RootDir, now: Timestamp) -> Inode {
-    let mut attr = birth::blank(Ino::ROOT, Kind::Directory, now);
+    let mut attr = new_inode::blank(Ino::ROOT, Kind::Directory, now);
     (attr.uid, attr.gid, attr.mode) = (root.uid, root.gid, root.mode);
     attr.parent = Ino::ROOT;
     Inode { attr, unit: STRIPE_UNIT }
@@ -92,8 +92,8 @@ impl NewNode<'_> {
             _ => resolve::default_acl(&txn.view(), &parent)?,
         };
         let mut attr = match default {
-            Some(_) => birth::child(ino, self.kind, self.mode.mode, &parent, cx.who, at),
-            None => birth::plain_child(ino, self.kind, self.mode, &parent, cx.who, at),
+            Some(_) => new_inode::child(ino, self.kind, self.mode.mode, &parent, cx.who, at),
+            None => new_inode::plain_child(ino, self.kind, self.mode, &parent, cx.who, at),
         };
         if !named {
             attr.nlink = 0;

@@ -7,8 +7,8 @@ use crate::nameserver::resolve::{self, PERSISTENT_LOCK_XATTR};
 pub use crate::storage::metadata::number_names::PERSISTENT_LOCKS_USED_KEY;
 use crate::storage::metadata::{Read, codec};
 use dfs_core::access::{READ, WRITE};
-use dfs_core::hub::{Hold, IntentKey};
-use dfs_core::standing::{Holder, Holders, Owner};
+use dfs_core::callback::{Hold, IntentKey};
+use dfs_core::persistent_lock::{Holder, Holders, Owner};
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// Takes or releases a persistent lock. Fails with `WouldBlock` on a conflict, or with `Fenced` if
@@ -38,7 +38,7 @@ impl SetPersistentLock {
             Some(write) => {
                 holders.take(&self.owner, write).map_err(|other| lock_conflict(self.ino, other))?
             }
-            None if holders.give_back(&self.owner) => {}
+            None if holders.release(&self.owner) => {}
             None => {
                 let text = format!(
                     "cannot unlock inode {}: '{}' holds no persistent lock on it; the lock was \

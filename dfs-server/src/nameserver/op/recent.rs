@@ -5,7 +5,7 @@
 //! enough.
 
 use dfs_core::Ino;
-use dfs_core::hub::Item;
+use dfs_core::callback::Item;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use std::collections::HashMap;

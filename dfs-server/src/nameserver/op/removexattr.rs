@@ -6,7 +6,7 @@ use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT};
 use dfs_core::attr::Kind;
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::xattr::CAPABILITY;
 use dfs_core::{Code, FsError, Ino, Result};
 

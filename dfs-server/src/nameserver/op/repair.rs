@@ -8,8 +8,8 @@ use super::{Context, Op, Outcome, Txn, Verdict, rules};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
 use dfs_core::attr::Kind;
-use dfs_core::fsck::Damage;
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
+use dfs_core::fsck::Inconsistency;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -17,7 +17,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 #[derive(Clone, Debug)]
 pub struct Repair {
     /// What is wrong.
-    pub damage: Damage,
+    pub damage: Inconsistency,
     /// The directory into which an unreachable inode is linked.
     pub found_in: Ino,
 }
@@ -36,19 +36,23 @@ impl Repair {
         };
         let row = |ino| -> Result<_> { Ok(view.inode(ino)?.map(|row| row.attr)) };
         Ok(match &self.damage {
-            Damage::Nowhere { dir, name, ino } => {
+            Inconsistency::Nowhere { dir, name, ino } => {
                 entry(*dir, name, *ino)?.is_some() && row(*ino)?.is_none()
             }
-            Damage::Kind { dir, name, ino } => match (entry(*dir, name, *ino)?, row(*ino)?) {
-                (Some(entry), Some(attr)) => entry.kind != attr.kind,
-                _ => false,
-            },
-            Damage::Links { ino, said, .. } => {
+            Inconsistency::Kind { dir, name, ino } => {
+                match (entry(*dir, name, *ino)?, row(*ino)?) {
+                    (Some(entry), Some(attr)) => entry.kind != attr.kind,
+                    _ => false,
+                }
+            }
+            Inconsistency::Links { ino, said, .. } => {
                 row(*ino)?.is_some_and(|a| a.nlink > 0 || *said == 0)
             }
-            Damage::Entries { dir, .. } => row(*dir)?.is_some(),
-            Damage::Parent { dir, said, .. } => row(*dir)?.is_some_and(|a| a.parent == *said),
-            Damage::Unnamed { ino, said } => {
+            Inconsistency::Entries { dir, .. } => row(*dir)?.is_some(),
+            Inconsistency::Parent { dir, said, .. } => {
+                row(*dir)?.is_some_and(|a| a.parent == *said)
+            }
+            Inconsistency::Unnamed { ino, said } => {
                 let taken =
                     resolve::entry(cx.cookie_key, view, self.found_in, &Self::name_of(*ino))?;
                 taken.is_none() && row(*ino)?.is_some_and(|a| a.nlink == *said)
@@ -58,7 +62,7 @@ impl Repair {
     }
 }
 
-fn cannot(damage: &Damage) -> FsError {
+fn cannot(damage: &Inconsistency) -> FsError {
     FsError::new(Code::NotSupported, format!("cannot repair automatically: {damage}"))
 }
 
@@ -78,10 +82,10 @@ impl Op for Repair {
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         let intents = match &self.damage {
-            Damage::Nowhere { dir, name, ino } | Damage::Kind { dir, name, ino } => {
+            Inconsistency::Nowhere { dir, name, ino } | Inconsistency::Kind { dir, name, ino } => {
                 Intents::of_name(*dir, name).attr(*ino)
             }
-            Damage::Unnamed { ino, .. } => {
+            Inconsistency::Unnamed { ino, .. } => {
                 Intents::of_name(self.found_in, &Self::name_of(*ino)).attr(*ino)
             }
             other => Intents::of_attr(other.ino()),
@@ -94,10 +98,10 @@ impl Op for Repair {
             return Ok(Verdict::Done(Outcome::default()));
         }
         let mut items = match &self.damage {
-            Damage::Nowhere { dir, name, .. } | Damage::Kind { dir, name, .. } => {
+            Inconsistency::Nowhere { dir, name, .. } | Inconsistency::Kind { dir, name, .. } => {
                 rules::names_items(*dir, &[name])
             }
-            Damage::Unnamed { ino, .. } => {
+            Inconsistency::Unnamed { ino, .. } => {
                 rules::names_items(self.found_in, &[&Self::name_of(*ino)])
             }
             _ => Vec::new(),
@@ -108,7 +112,7 @@ impl Op for Repair {
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
         let object = match &self.damage {
-            Damage::Nowhere { dir, name, .. } => {
+            Inconsistency::Nowhere { dir, name, .. } => {
                 let entry = txn.known_entry(cx, *dir, name)?;
                 txn.batch.dentries.insert((*dir, entry.cookie), None);
                 // Its counts may be wrong, too.
@@ -119,20 +123,22 @@ impl Op for Repair {
                 })?;
                 txn.names_changed(*dir)?
             }
-            Damage::Kind { dir, name, ino } => {
+            Inconsistency::Kind { dir, name, ino } => {
                 let child = txn.attr(*ino)?;
                 txn.set_name(cx, *dir, name, &child)?;
                 txn.names_changed(*dir)?
             }
-            Damage::Links { ino, said, found } => txn.change(*ino, |attr| {
+            Inconsistency::Links { ino, said, found } => txn.change(*ino, |attr| {
                 let links = corrected(attr.nlink.into(), (*said).into(), (*found).into());
                 attr.nlink = links.clamp(1, u32::MAX.into()) as u32;
             })?,
-            Damage::Entries { dir, said, found } => {
+            Inconsistency::Entries { dir, said, found } => {
                 txn.change(*dir, |attr| attr.size = corrected(attr.size, *said, *found))?
             }
-            Damage::Parent { dir, found, .. } => txn.change(*dir, |attr| attr.parent = *found)?,
-            Damage::Unnamed { ino, .. } => {
+            Inconsistency::Parent { dir, found, .. } => {
+                txn.change(*dir, |attr| attr.parent = *found)?
+            }
+            Inconsistency::Unnamed { ino, .. } => {
                 let child = txn.change(*ino, |attr| match attr.kind {
                     Kind::Directory => attr.parent = self.found_in,
                     _ => attr.nlink = 1,

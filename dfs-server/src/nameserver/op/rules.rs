@@ -6,7 +6,7 @@ use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
 use dfs_core::access::may_remove_entry;
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::hub::Item;
+use dfs_core::callback::Item;
 use dfs_core::limits::LINK_MAX;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;

@@ -6,7 +6,7 @@ use super::{Context, Op, Outcome, Txn, Verdict, attributes};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
 use dfs_core::attr::SetAttr;
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 

@@ -4,7 +4,7 @@ use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, xattr};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::limits::{XATTR_LIST_MAX, XATTR_TOTAL_MAX, XATTR_VALUE_MAX};
 use dfs_core::{Code, FsError, Ino, Result};
 

@@ -5,7 +5,7 @@ use super::node::NewNode;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
 use crate::storage::metadata::Read;
 use dfs_core::attr::Kind;
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::limits::SYMLINK_MAX;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};

@@ -7,7 +7,7 @@ use crate::nameserver::resolve;
 use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::Privilege;
 use dfs_core::attr::SetAttr;
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::{Ino, Result};
 
 /// Sets the size of a file. If the size is unchanged, only the times change, not the version.

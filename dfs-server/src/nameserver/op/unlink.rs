@@ -4,7 +4,7 @@ use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};

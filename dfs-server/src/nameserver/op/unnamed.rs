@@ -8,7 +8,7 @@ use super::{Context, Link, Op, Outcome, Txn, Verdict, rules};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
 use dfs_core::attr::{Kind, NewMode};
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// Creates a regular file with no links. The directory is not changed.

@@ -4,7 +4,7 @@ use super::Sessions;
 use crate::nameserver::Caller;
 use crate::nameserver::state::outbox::Message;
 use crate::storage::metadata::Durability;
-use dfs_core::hub::{self, Key};
+use dfs_core::callback::{self, Key};
 use dfs_core::session::{Effect, Event, LostItem};
 use dfs_core::{Code, FsError, GrantId, Ino, Result, Seq, SessionId, grant, limits, negotiate};
 use dfs_proto::convert::{ino_from, time_to};
@@ -119,7 +119,7 @@ impl Sessions {
             has_guarded_stores: self.state.objects.is_shared() && stores == StoresFor::Guarded,
         };
         machines.outboxes.send(sid, from_server::Kind::Attached(attached));
-        machines.hub(now, hub::Event::Attach { session: sid });
+        machines.hub(now, callback::Event::Attach { session: sid });
         let recalls: Vec<_> = machines
             .grants
             .grants()
@@ -174,7 +174,7 @@ impl Sessions {
                 machines.grant(now, grant::Event::Progress { session: sid, id, bytes });
                 return Ok(());
             }
-            from_client::Kind::Ack(ack) => hub::Event::Ack {
+            from_client::Kind::Ack(ack) => callback::Event::Ack {
                 session: sid,
                 number: ack.number,
                 open: inos(ack.open),
@@ -183,16 +183,16 @@ impl Sessions {
             from_client::Kind::Forget(forget) => {
                 let attrs = forget.attrs.into_iter().map(|ino| Key::Attr(ino_from(ino)));
                 let dirs = forget.dirs.into_iter().map(|ino| Key::Dir(ino_from(ino)));
-                hub::Event::Forget { session: sid, keys: attrs.chain(dirs).collect() }
+                callback::Event::Forget { session: sid, keys: attrs.chain(dirs).collect() }
             }
             from_client::Kind::OpenHold(hold) => {
-                hub::Event::OpenHold { session: sid, inos: inos(hold.inos) }
+                callback::Event::OpenHold { session: sid, inos: inos(hold.inos) }
             }
             from_client::Kind::Unpin(unpin) => {
-                hub::Event::Unpin { session: sid, versions: versions(unpin.versions) }
+                callback::Event::Unpin { session: sid, versions: versions(unpin.versions) }
             }
             from_client::Kind::OrphanDone(done) => {
-                hub::Event::OrphanDone { session: sid, inos: inos(done.inos) }
+                callback::Event::OrphanDone { session: sid, inos: inos(done.inos) }
             }
         };
         machines.hub(now, event);

@@ -11,7 +11,7 @@ use crate::nameserver::state::machines::Machines;
 use dfs_core::grant::{self, Mode};
 use dfs_core::lock::{self, Owner, RecordLock};
 use dfs_core::session::{Effect, Event, LostItem};
-use dfs_core::{BootTime, Code, Fence, FsError, GrantId, Ino, Result, SessionId, hub, limits};
+use dfs_core::{BootTime, Code, Fence, FsError, GrantId, Ino, Result, SessionId, callback, limits};
 use dfs_proto::convert::{ino_from, lock_kind_from, object_from, range_from};
 use dfs_proto::v1;
 use std::collections::BTreeSet;
@@ -60,7 +60,7 @@ impl Sessions {
         }
         // Too many losses may have closed the session.
         machines.sessions.check_reclaim(sid, caller.epoch)?;
-        machines.hub(now, hub::Event::ReclaimOpen { session: sid, inos });
+        machines.hub(now, callback::Event::ReclaimOpen { session: sid, inos });
         for pin in pins {
             reclaim_pin(&mut machines, now, sid, pin)?;
         }
@@ -187,7 +187,7 @@ fn reclaim_pin(
         return Ok(());
     }
     let objects = pin.objects.into_iter().map(|o| object_from(Some(o))).collect::<Result<_>>()?;
-    machines.hub(now, hub::Event::ReclaimPin { session: sid, versions: vec![(ino, ver)] });
+    machines.hub(now, callback::Event::ReclaimPin { session: sid, versions: vec![(ino, ver)] });
     if machines.hub.pinned(ino, ver) {
         machines.uploads.pin(ino, ver, objects);
     }

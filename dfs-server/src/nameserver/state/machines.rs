@@ -16,8 +16,8 @@ use super::uploads::Uploads;
 use crate::nameserver::Caller;
 use crate::nameserver::mutation::{GrantedPromises, Guard, Signal};
 use crate::timers::timers;
+use dfs_core::callback::{self, CallbackManager, Key, MutationId};
 use dfs_core::grant::{self, GrantTable};
-use dfs_core::hub::{self, Hub, Key, MutationId};
 use dfs_core::lock::{self, LockTable};
 use dfs_core::range::Range;
 use dfs_core::seq::Sequencer;
@@ -34,7 +34,7 @@ pub struct Machines {
     /// Read and write leases.
     pub grants: GrantTable,
     /// Callback promises and invalidations.
-    pub hub: Hub,
+    pub hub: CallbackManager,
     /// Record locks.
     pub locks: LockTable,
     /// Uploads of objects that are not committed yet.
@@ -65,7 +65,7 @@ pub struct Machines {
 enum Effect {
     Session(session::Effect),
     Grant(grant::Effect),
-    Hub(hub::Effect),
+    Hub(callback::Effect),
     Lock(lock::Effect),
 }
 
@@ -80,7 +80,10 @@ impl Machines {
                 ..session::Config::default()
             }),
             grants: GrantTable::new(),
-            hub: Hub::new(hub::Config { pushes_above, ..hub::Config::default() }),
+            hub: CallbackManager::new(callback::Config {
+                pushes_above,
+                ..callback::Config::default()
+            }),
             locks: LockTable::new(lock::Config::default()),
             uploads: Uploads::default(),
             reserved: Reserved::default(),
@@ -123,7 +126,7 @@ impl Machines {
     }
 
     /// Steps the callback manager.
-    pub fn hub(&mut self, now: BootTime, event: hub::Event) {
+    pub fn hub(&mut self, now: BootTime, event: callback::Event) {
         let effects = self.with_seq(|m, seq| m.hub.step(now, event, seq));
         self.run(now, effects.into_iter().map(Effect::Hub));
     }
@@ -144,7 +147,7 @@ impl Machines {
             self.grant(now, grant::Event::Tick);
         }
         if due(self.hub.next_deadline()) {
-            self.hub(now, hub::Event::Tick);
+            self.hub(now, callback::Event::Tick);
         }
     }
 
@@ -160,7 +163,7 @@ impl Machines {
         if self.hub.has_orphans()
             && let Some(until) = self.sessions.heard_until(now)
         {
-            self.hub(now, hub::Event::Heard { until });
+            self.hub(now, callback::Event::Heard { until });
         }
     }
 
@@ -169,12 +172,12 @@ impl Machines {
         &mut self,
         now: BootTime,
         origin: SessionId,
-        intents: Vec<(hub::IntentKey, hub::Hold)>,
+        intents: Vec<(callback::IntentKey, callback::Hold)>,
     ) -> (MutationId, oneshot::Receiver<Signal>) {
         let m = MutationId(self.number());
         let (tx, rx) = oneshot::channel();
         self.mutations.insert(m, tx);
-        self.hub(now, hub::Event::Begin { m, origin, intents });
+        self.hub(now, callback::Event::Begin { m, origin, intents });
         (m, rx)
     }
 
@@ -183,12 +186,12 @@ impl Machines {
         &mut self,
         now: BootTime,
         m: MutationId,
-        items: Vec<hub::Item>,
+        items: Vec<callback::Item>,
         origin_open: Vec<Ino>,
     ) -> oneshot::Receiver<Signal> {
         let (tx, rx) = oneshot::channel();
         self.mutations.insert(m, tx);
-        self.hub(now, hub::Event::Push { m, items, origin_open });
+        self.hub(now, callback::Event::Push { m, items, origin_open });
         rx
     }
 
@@ -201,7 +204,7 @@ impl Machines {
         keep: Vec<Key>,
     ) -> GrantedPromises {
         let delegate = self.outboxes.understands(origin, negotiate::DELEGATION);
-        self.hub(now, hub::Event::Committed { m, keep, delegate });
+        self.hub(now, callback::Event::Committed { m, keep, delegate });
         self.kept.remove(&m).unwrap_or_default()
     }
 
@@ -234,7 +237,7 @@ impl Machines {
     /// Aborts a mutation.
     pub fn abort(&mut self, now: BootTime, m: MutationId) {
         self.mutations.remove(&m);
-        self.hub(now, hub::Event::Abort { m });
+        self.hub(now, callback::Event::Abort { m });
     }
 
     /// Requests a grant. The receiver gets the result.
@@ -298,7 +301,7 @@ impl Machines {
         queue.extend(effects.into_iter().map(Effect::Grant));
     }
 
-    fn queue_hub(&mut self, now: BootTime, event: hub::Event, queue: &mut VecDeque<Effect>) {
+    fn queue_hub(&mut self, now: BootTime, event: callback::Event, queue: &mut VecDeque<Effect>) {
         let effects = self.with_seq(|m, seq| m.hub.step(now, event, seq));
         queue.extend(effects.into_iter().map(Effect::Hub));
     }
@@ -356,19 +359,19 @@ impl Machines {
         }
     }
 
-    fn hub_effect(&mut self, effect: hub::Effect) {
+    fn hub_effect(&mut self, effect: callback::Effect) {
         match effect {
-            hub::Effect::Granted { m } => self.signal(m, Signal::Granted),
-            hub::Effect::Ready { m, kept, .. } => self.signal(m, Signal::Ready(kept)),
-            hub::Effect::Kept { m, keys, delegated } => {
+            callback::Effect::Granted { m } => self.signal(m, Signal::Granted),
+            callback::Effect::Ready { m, kept, .. } => self.signal(m, Signal::Ready(kept)),
+            callback::Effect::Kept { m, keys, delegated } => {
                 self.kept.insert(m, GrantedPromises { keys, delegated });
             }
-            hub::Effect::Send { session, push } => {
+            callback::Effect::Send { session, push } => {
                 let as_of = self.as_of();
                 self.outboxes.push(session, push, as_of);
             }
-            hub::Effect::OrphanFree { ino } => self.orphans.push(ino),
-            hub::Effect::Unpinned { ino, ver } => self.uploads.unpinned(ino, ver),
+            callback::Effect::OrphanFree { ino } => self.orphans.push(ino),
+            callback::Effect::Unpinned { ino, ver } => self.uploads.unpinned(ino, ver),
         }
     }
 

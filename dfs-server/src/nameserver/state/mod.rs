@@ -28,7 +28,7 @@ use crate::storage::metadata::{Batch, MetaStore};
 use crate::storage::objects::Objects;
 use dfs_core::access::Credentials;
 use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result, Seq, SessionId, grant, lock};
-use dfs_threads::Rest;
+use dfs_threads::IdleSignal;
 use journal::{Continuation, Entry, Journal, Record, rows_of};
 use machines::Machines;
 use std::borrow::Cow;
@@ -71,7 +71,7 @@ pub struct State {
     locked_time: Spent,
     journal: Mutex<Journal>,
     /// Wakes the timer task.
-    rest: Arc<Rest>,
+    rest: Arc<IdleSignal>,
     me: Weak<State>,
 }
 
@@ -254,7 +254,7 @@ impl State {
             if let Err(error) = done {
                 tracing::error!(%error, "session records could not be journaled, trying again");
                 this.pending().failed(this.clock.now(), records);
-                return this.rest.end();
+                return this.rest.wake();
             }
             this.pending().committed();
             records.into_iter().for_each(|record| this.journaled(record.then));
@@ -306,7 +306,7 @@ impl DerefMut for Locked<'_> {
 
 impl Drop for Locked<'_> {
     fn drop(&mut self) {
-        self.state.rest.end();
+        self.state.rest.wake();
         self.state.journal(std::mem::take(&mut self.machines.records));
         for ino in std::mem::take(&mut self.machines.orphans) {
             self.state.free_orphan(ino);

@@ -4,7 +4,7 @@
 //! the next `Attach`. A full queue therefore closes the stream, and the client reconnects.
 
 use bytes::Bytes;
-use dfs_core::hub::{Item, Push};
+use dfs_core::callback::{Item, Push};
 use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::{Fence, GrantId, Ino, Seq, SessionId, negotiate};
 use dfs_proto::v1::{self, from_server, inval_item};

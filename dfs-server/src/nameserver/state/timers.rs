@@ -28,8 +28,8 @@ impl State {
             }
             let pause = this.pass_time();
             drop(this);
-            if timeout(pause, rest.over()).await.is_err() {
-                rest.give_up();
+            if timeout(pause, rest.woken()).await.is_err() {
+                rest.clear_idle();
             }
         }
     }
@@ -40,7 +40,7 @@ impl State {
         let now = self.clock.now();
         let (next, longest) = {
             let machines = self.inspect();
-            self.rest.begin();
+            self.rest.set_idle();
             let is_settling = machines.hub.has_unsettled_orphans(now);
             (machines.next_deadline(), if is_settling { ORPHAN_CHECK } else { REST_MAX })
         };

@@ -197,7 +197,7 @@ impl ObjectStore {
     }
 
     fn leaf_path(&self, leaf: u16) -> PathBuf {
-        self.inner.dir.join(name::leaf_folder(leaf))
+        self.inner.dir.join(name::leaf_dir(leaf))
     }
 
     fn path_of(&self, name: ObjectName) -> PathBuf {
@@ -213,7 +213,7 @@ impl ObjectStore {
         }
         let path = self.leaf_path(leaf);
         let above = path.parent().expect("a leaf is two levels down");
-        if !folders[name::beside(leaf)].contains(&true) {
+        if !folders[name::sibling_leaves(leaf)].contains(&true) {
             make_directory(above)?;
             disk::sync_directory(&self.inner.dir)?;
         }

@@ -65,7 +65,7 @@ impl ObjectStore {
 
     /// The path of an object's file, relative to the store directory.
     pub fn place(name: ObjectName) -> String {
-        format!("{}/{}", name::leaf_folder(name::leaf(name.ino)), name::text(name))
+        format!("{}/{}", name::leaf_dir(name::leaf(name.ino)), name::text(name))
     }
 
     /// Opens an object's file unverified, with its length; `None` if missing. Fails with `Io`.

@@ -1,7 +1,7 @@
 //! Name servers and file stores as separate processes on loopback ports.
 
 use dfs_proto::call::Reply;
-use dfs_proto::objects::{self, Reading};
+use dfs_proto::objects::{self, ObjectReader};
 use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::*;
@@ -169,7 +169,7 @@ pub async fn put(names: &Server, path: &str, bytes: &[u8]) -> DoCreateRep {
 /// Reads a file from the store at an address.
 pub async fn get(store: &str, path: &str) -> dfs_core::Result<(CopyHeader, Vec<u8>)> {
     let request = ReadObjectReq { path: path.into(), ..ReadObjectReq::default() };
-    let mut reading = Reading::start(to(store), request).await?;
+    let mut reading = ObjectReader::start(to(store), request).await?;
     let mut bytes = Vec::new();
     while let Some(piece) = reading.next().await? {
         bytes.extend_from_slice(&piece);

@@ -56,6 +56,6 @@ fn mount_device(at: &Path) -> io::Result<File> {
 
 /// The address of a socket is limited to 107 bytes, so it names the directory by a descriptor.
 fn with_address<T>(staging: &Path, call: impl FnOnce(&str) -> io::Result<T>) -> io::Result<T> {
-    let dir = local::reach(staging)?;
+    let dir = local::open_path(staging)?;
     call(&format!("/proc/self/fd/{}/socket", dir.as_raw_fd()))
 }

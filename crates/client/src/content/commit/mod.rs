@@ -39,7 +39,7 @@ use crate::content::version::VersionTracker;
 use crate::transport::Sent;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::extent::{Extent, Source};
-use dfs_core::inode_state::{Event, Held};
+use dfs_core::inode_state::{Event, HeldLease};
 use dfs_core::limits::{INLINE_MAX, MESSAGE_MAX};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};
@@ -81,7 +81,7 @@ pub(crate) enum CommitPurpose {
 /// The inputs of one commit.
 #[derive(Debug)]
 pub(crate) struct Job {
-    pub(crate) held: Held,
+    pub(crate) held: HeldLease,
     pub(crate) view: Arc<View>,
     pub(crate) snapshot: Snapshot,
     /// Whether the data changes, rather than only attributes.

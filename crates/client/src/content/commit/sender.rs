@@ -18,7 +18,7 @@ use crate::sending;
 use crate::transport::Sent;
 use dfs_core::access::Credentials;
 use dfs_core::inode_state::Event;
-use dfs_core::limits::RESERVED_AT_ONCE;
+use dfs_core::limits::RESERVED_PER_REQUEST;
 use dfs_core::{Code, Fence, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
@@ -126,7 +126,7 @@ impl CommitSender {
         let Some(age) = self.client.pending.creates.runs_low() else { return };
         let client = Arc::clone(&self.client);
         self.client.runtime.spawn(async move {
-            let request = v1::ReserveReq { caller: None, count: RESERVED_AT_ONCE };
+            let request = v1::ReserveReq { caller: None, count: RESERVED_PER_REQUEST };
             let reply = client.call(&Credentials::root(), request).await;
             let reply = reply.inspect_err(|error| tracing::debug!(%error, "cannot reserve inodes"));
             let v1::ReserveRep { count, first_ino, first_grant, .. } = reply.unwrap_or_default();

@@ -4,7 +4,7 @@ use super::State;
 use super::view::View;
 use crate::cache::{Snapshot, UploadedRange};
 use dfs_core::extent::{Extent, ObjectName, Source};
-use dfs_core::inode_state::Held;
+use dfs_core::inode_state::HeldLease;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OnceCell};
@@ -12,7 +12,7 @@ use tokio::sync::{Notify, OnceCell};
 /// Objects of one file for the next commit.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    pub(crate) held: Held,
+    pub(crate) held: HeldLease,
     pub(crate) view: Arc<View>,
     /// Their version number, requested with the first upload.
     pub(crate) ver: OnceCell<u64>,
@@ -44,7 +44,7 @@ pub(crate) struct UploadedObject {
 #[derive(Debug)]
 pub(crate) struct FinishedUploads {
     /// The lease they were written under.
-    pub(crate) held: Held,
+    pub(crate) held: HeldLease,
     /// The version number of the objects, also valid for further ones.
     pub(crate) ver: u64,
     /// The number of the next object.
@@ -56,7 +56,7 @@ pub(crate) struct FinishedUploads {
 }
 
 impl Batch {
-    pub(crate) fn new(held: Held, view: Arc<View>) -> Batch {
+    pub(crate) fn new(held: HeldLease, view: Arc<View>) -> Batch {
         Batch {
             held,
             view,

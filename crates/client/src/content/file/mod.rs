@@ -13,8 +13,8 @@ use crate::content::file::pages::Pages;
 use crate::content::file::view::{View, base_size};
 use batch::Batch;
 use dfs_core::access::Credentials;
-use dfs_core::ahead::Ahead;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
+use dfs_core::early_upload::EarlyUploads;
 use dfs_core::inode_state::InodeState;
 use dfs_core::limits::{COMMIT_EVERY, COMMIT_EVERY_APPEND, LEASE_HOLD_MIN_APPEND};
 use dfs_core::open_mode::OpenMode;
@@ -120,7 +120,7 @@ pub(crate) struct State {
     /// Version numbers reserved for uploads that no commit references yet.
     pub(crate) uploading: BTreeSet<u64>,
     /// The schedule and the objects of uploads ahead of the next commit.
-    pub(crate) ahead: Ahead,
+    pub(crate) ahead: EarlyUploads,
     pub(crate) batch: Option<Arc<Batch>>,
     /// A commit is about to take its snapshot.
     pub(crate) committing: bool,
@@ -180,7 +180,7 @@ impl File {
                 failure: None,
                 pins: BTreeMap::new(),
                 uploading: BTreeSet::new(),
-                ahead: Ahead::default(),
+                ahead: EarlyUploads::default(),
                 batch: None,
                 committing: false,
                 closing: false,

@@ -5,7 +5,7 @@ use super::PageCache;
 use crate::cache::ReadOutcome;
 use crate::content::file::pages::Pages;
 use crate::content::file::{File, State};
-use dfs_core::limits::PAGES_GIVEN_MAX;
+use dfs_core::limits::PAGE_CACHE_PREFILL_MAX;
 use dfs_core::range::Range;
 use std::sync::atomic::Ordering;
 
@@ -14,7 +14,7 @@ impl PageCache {
     /// in flight then, so none of its pages is locked. Called with the gate held.
     pub(crate) fn preload(&self, file: &File, state: &mut State) {
         let (ver, size) = (state.view.working.version(), state.view.working.size());
-        let small = 1..=PAGES_GIVEN_MAX;
+        let small = 1..=PAGE_CACHE_PREFILL_MAX;
         if state.pages != Pages::Of(ver) || !small.contains(&size) || state.invalidations > 0 {
             return;
         }

@@ -7,10 +7,10 @@ use crate::pending::creates::PendingCreate;
 use crate::types::{OpenFlags, Opened};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind, NewMode};
-use dfs_core::inode_state::{Event, Held};
+use dfs_core::inode_state::{Event, HeldLease};
 use dfs_core::limits::LEASE_HOLD_MIN;
 use dfs_core::name::Name;
-use dfs_core::{GrantId, Ino, Result, birth};
+use dfs_core::{GrantId, Ino, Result, new_inode};
 use std::sync::Arc;
 
 impl Opener {
@@ -36,8 +36,9 @@ impl Opener {
             Arc::new(PendingCreate::new(reserved, dir, name.clone(), creds.clone(), mode, at, now));
         // Registered before the file is visible, so that a recall of the directory finds it.
         creates.add(Arc::clone(&file));
-        let child =
-            |dir: &Attr| Some(birth::plain_child(reserved.ino, Kind::File, mode, dir, creds, at));
+        let child = |dir: &Attr| {
+            Some(new_inode::plain_child(reserved.ino, Kind::File, mode, dir, creds, at))
+        };
         let Some(attr) = self.client.metadata.defer(dir, name, child) else {
             creates.remove(reserved.ino);
             creates.put_back(reserved);
@@ -46,7 +47,7 @@ impl Opener {
         creates.record(&file);
         self.sender.start_create_timer();
         let (grant, fence) = (GrantId(reserved.fence.0), reserved.fence);
-        let held = Held { grant, fence, hold: LEASE_HOLD_MIN };
+        let held = HeldLease { grant, fence, hold: LEASE_HOLD_MIN };
         Some(self.open_new(creds, &attr, held, flags).map(|opened| (attr, opened)))
     }
 
@@ -55,7 +56,7 @@ impl Opener {
         &self,
         creds: &Credentials,
         attr: &Attr,
-        grant: Option<Held>,
+        grant: Option<HeldLease>,
         flags: OpenFlags,
     ) -> Result<Opened> {
         if let Some(held) = grant {
@@ -79,7 +80,7 @@ impl Opener {
         &self,
         creds: &Credentials,
         attr: &Attr,
-        held: Held,
+        held: HeldLease,
         flags: OpenFlags,
     ) -> Result<Opened> {
         let (file, counted) = self.count_new(attr, flags)?;

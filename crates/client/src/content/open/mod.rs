@@ -232,7 +232,7 @@ impl Opener {
         }
         let handle = Handle::new(Arc::clone(&file), flags, creds.clone(), snapshot);
         let (fh, handle) = self.files.handles.add(handle);
-        self.files.wakeups.opened.end();
+        self.files.wakeups.opened.wake();
         self.passthrough.decide(fh, &handle)
     }
 

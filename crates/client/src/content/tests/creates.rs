@@ -9,7 +9,7 @@ use crate::pending::creates::DEFER_MAX;
 use crate::session::Events;
 use dfs_core::attr::{Kind, SetAttr};
 use dfs_core::name::Name;
-use dfs_core::{Code, Ino, Seq, birth};
+use dfs_core::{Code, Ino, Seq, new_inode};
 use dfs_proto::v1;
 use std::sync::Arc;
 use std::task::Poll;
@@ -40,7 +40,7 @@ pub(super) async fn alone_at(clock: Arc<ManualClock>, change: impl FnOnce(&mut C
     let rig = Rig::with_clock(clock, change).await;
     let metadata = &rig.client.metadata;
     let (stamp, mark) = (metadata.stamp(), rig.fake.lock().mark());
-    let dir = birth::blank(DIR, Kind::Directory, Default::default());
+    let dir = new_inode::blank(DIR, Kind::Directory, Default::default());
     metadata.store_attr(stamp, &mark, dir);
     metadata.store_listing(stamp, Seq(mark.as_of), DIR, Listing::new(0, Arc::default()));
     metadata.delegated(stamp, Seq(mark.as_of), DIR);

@@ -2,7 +2,7 @@
 
 use super::rig::{Rig, root, run};
 use crate::client::ContentHooks;
-use dfs_core::limits::{AHEAD_AT_ONCE, AHEAD_STRIPES};
+use dfs_core::limits::{EARLY_UPLOAD_STRIPES, EARLY_UPLOADS_PER_FILE};
 use dfs_core::{Code, Ino};
 use dfs_proto::v1;
 
@@ -35,7 +35,7 @@ async fn until_stored(rig: &Rig, objects: usize) {
     rig.until("objects are stored", |rig| rig.fake.lock().objects.len() >= objects).await;
     let idle = |rig: &Rig| {
         rig.content.internals.uploader.ahead_slots().available_permits()
-            == dfs_core::limits::AHEAD_OF_ALL
+            == dfs_core::limits::EARLY_UPLOADS_PER_CLIENT
     };
     rig.until("uploads end", idle).await;
 }
@@ -75,7 +75,7 @@ fn early_upload_skips_small_files_and_scattered_writes() {
     run(async {
         let rig = rig().await;
         let fh = rig.create(7).await;
-        write(&rig, fh, 0, &bytes(AHEAD_STRIPES * UNIT - 1)).await;
+        write(&rig, fh, 0, &bytes(EARLY_UPLOAD_STRIPES * UNIT - 1)).await;
         for at in (0..20).rev() {
             write(&rig, fh, at * UNIT, &bytes(UNIT)).await;
         }
@@ -134,7 +134,7 @@ fn early_upload_to_a_full_server_fails_the_commit_not_the_writes() {
         rig.until("an upload is refused", refused).await;
         assert_eq!(rig.content.fsync(fh).await.unwrap_err().code, Code::NoSpace);
         let refused = rig.fake.lock().refused;
-        assert!(refused <= 2 * AHEAD_AT_ONCE as u64, "{refused} were tried");
+        assert!(refused <= 2 * EARLY_UPLOADS_PER_FILE as u64, "{refused} were tried");
         rig.fake.lock().full = false;
         rig.content.fsync(fh).await.unwrap();
         assert!(rig.fake.lock().bytes(7) == want);

@@ -239,7 +239,8 @@ impl Store {
         }
         let mut rep = self.commit_rep(r.ino)?;
         if let Some(new) = &r.create {
-            let mut dir = dfs_core::birth::blank(Ino(new.dir), Kind::Directory, Default::default());
+            let mut dir =
+                dfs_core::new_inode::blank(Ino(new.dir), Kind::Directory, Default::default());
             let names = self.names.len() as u64;
             (dir.dir_ver, dir.attr_ver, dir.size) = (names, names + 1, names);
             rep.dir = Some(convert::attr_to(&dir));

@@ -2,7 +2,7 @@
 
 use super::rig::{Kernel, Rig, flags, root, run};
 use dfs_core::Ino;
-use dfs_core::limits::PAGES_GIVEN_MAX;
+use dfs_core::limits::PAGE_CACHE_PREFILL_MAX;
 use std::sync::Arc;
 
 /// A client with a kernel and the cached, closed files 7 and 8.
@@ -103,7 +103,9 @@ fn pages_are_not_preloaded_after_copy_file_range() {
 fn large_files_are_not_preloaded() {
     run(async {
         let (rig, kernel) = with_files().await;
-        for (ino, size, given) in [(10, PAGES_GIVEN_MAX, 1), (11, PAGES_GIVEN_MAX + 1, 0)] {
+        for (ino, size, given) in
+            [(10, PAGE_CACHE_PREFILL_MAX, 1), (11, PAGE_CACHE_PREFILL_MAX + 1, 0)]
+        {
             let fh = rig.create(ino).await;
             rig.content.write(fh, 0, &vec![1; size as usize], false).await.unwrap();
             rig.content.flush(fh).await.unwrap();

@@ -5,7 +5,7 @@ use crate::client::ContentHooks;
 use crate::content::held;
 use crate::content::lease::LeaseRequest;
 use dfs_core::Ino;
-use dfs_core::inode_state::{Event, Held};
+use dfs_core::inode_state::{Event, HeldLease};
 use dfs_proto::v1;
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ fn regression_reply_to_append_flag_update_is_not_the_awaited_lease() {
         let rig = Rig::new().await;
         let _fh = rig.create(7).await;
         let file = rig.content.files.find(Ino(7)).unwrap();
-        let Held { grant, fence, .. } = file.lock().machine.writable().unwrap();
+        let HeldLease { grant, fence, .. } = file.lock().machine.writable().unwrap();
         let (creds, append) = (root(), true);
         let lease_request =
             LeaseRequest { creds, nonblock: false, append, opened: true, with_data: false };

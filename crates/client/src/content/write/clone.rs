@@ -11,7 +11,7 @@ use crate::content::remote::{ContentRequest, system};
 use crate::interrupt;
 use crate::metadata::Key;
 use dfs_core::access::Privilege;
-use dfs_core::inode_state::Held;
+use dfs_core::inode_state::HeldLease;
 use dfs_core::limits::{FILE_SIZE_MAX, INLINE_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
@@ -82,7 +82,7 @@ impl Writer {
         &self,
         from: &Arc<File>,
         by: &Handle,
-        held: Held,
+        held: HeldLease,
         copy: Copy,
     ) -> Result<()> {
         let to = &by.file;

@@ -11,7 +11,7 @@ use dfs_core::attr::{Attr, Kind, SetAttr};
 use dfs_core::limits::LINK_MAX;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Seq, birth};
+use dfs_core::{Ino, Seq, new_inode};
 use dfs_proto::v1;
 
 /// A link or rename within one directory.
@@ -114,7 +114,7 @@ impl Cache {
         if parent.nlink == 0 || parent.has_xattrs || !may(parent, &child) {
             return None;
         }
-        birth::named_at(parent, at);
+        new_inode::named_at(parent, at);
         parent.size += u64::from(old.is_none());
         let dir_ver = parent.dir_ver;
         let edit = match old {

@@ -9,7 +9,7 @@ use crate::metadata::{Edit, Key, Metadata, RequestStamp, Target};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Seq, birth};
+use dfs_core::{Ino, Seq, new_inode};
 use dfs_proto::v1;
 pub use links::Naming;
 
@@ -142,7 +142,7 @@ impl Cache {
             return None;
         }
         let attr = child(parent)?;
-        birth::named_at(parent, attr.btime);
+        new_inode::named_at(parent, attr.btime);
         parent.size += 1;
         let directory = attr.kind == Kind::Directory;
         parent.nlink += u32::from(directory);
@@ -197,7 +197,7 @@ impl Cache {
         if parent.nlink == 0 || parent.has_xattrs || !may(parent, &child) {
             return None;
         }
-        birth::named_at(parent, at);
+        new_inode::named_at(parent, at);
         parent.size = parent.size.saturating_sub(1);
         parent.nlink = parent.nlink.saturating_sub(directory.into());
         let dir_ver = parent.dir_ver;

@@ -8,7 +8,7 @@ use super::{Context, Op, Outcome, Txn, Verdict, rules};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};

@@ -5,7 +5,7 @@ use crate::nameserver::op::*;
 use dfs_core::Ino;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Kind;
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
 
 const ROOT: Ino = Ino::ROOT;
 

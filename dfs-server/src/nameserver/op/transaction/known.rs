@@ -5,7 +5,7 @@ use super::DRY_RUN_BASE;
 use crate::nameserver::resolve::{self, Context, Place};
 use crate::storage::metadata::Read;
 use dfs_core::Ino;
-use dfs_core::hub::{Hold, IntentKey, Item};
+use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::name::Name;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,7 +14,7 @@ use super::recent::RecentChanges;
 use super::{Allocate, Context, Flush, FreeOrphan, Op, Outcome, Txn, Verdict};
 use crate::nameserver::resolve::Place;
 use crate::storage::metadata::{Batch, Read};
-use dfs_core::hub::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use known::Known;

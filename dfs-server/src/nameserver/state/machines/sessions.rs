@@ -3,7 +3,7 @@
 use super::{Effect, Machines};
 use crate::nameserver::state::journal::{Continuation, Entry};
 use dfs_core::session::{self, LostItem};
-use dfs_core::{BootTime, SessionId, grant, hub, lock};
+use dfs_core::{BootTime, SessionId, callback, grant, lock};
 use std::collections::VecDeque;
 
 impl Machines {
@@ -24,20 +24,20 @@ impl Machines {
             session::Effect::Lapsed { sid } => {
                 tracing::info!(session = %sid, "session lapsed");
                 self.record_row(sid, |row| row.absent = true);
-                self.queue_hub(now, hub::Event::Void { session: sid }, queue);
+                self.queue_hub(now, callback::Event::Void { session: sid }, queue);
                 self.queue_grant(now, grant::Event::Lapsed { session: sid }, queue);
                 self.queue_lock(now, lock::Event::Lapsed { session: sid }, queue);
             }
             session::Effect::Back { sid } => {
                 tracing::info!(session = %sid, "session is back");
-                self.queue_hub(now, hub::Event::Activate { session: sid }, queue);
+                self.queue_hub(now, callback::Event::Activate { session: sid }, queue);
                 self.queue_grant(now, grant::Event::Back { session: sid }, queue);
                 self.queue_lock(now, lock::Event::Back { session: sid }, queue);
             }
             session::Effect::DropUnreclaimed { sid, floor } => {
                 tracing::warn!(session = %sid, "session missed the reclaim window");
                 self.record_row(sid, |row| (row.floor, row.absent) = (floor, true));
-                self.queue_hub(now, hub::Event::Gone { session: sid }, queue);
+                self.queue_hub(now, callback::Event::Gone { session: sid }, queue);
                 self.queue_grant(now, grant::Event::Gone { session: sid }, queue);
                 self.queue_lock(now, lock::Event::Gone { session: sid }, queue);
                 self.uploads.forget(sid);
@@ -48,7 +48,7 @@ impl Machines {
             }
             session::Effect::Gone { sid } => {
                 self.rows.remove(&sid);
-                self.queue_hub(now, hub::Event::Gone { session: sid }, queue);
+                self.queue_hub(now, callback::Event::Gone { session: sid }, queue);
                 self.queue_grant(now, grant::Event::Gone { session: sid }, queue);
                 self.queue_lock(now, lock::Event::Gone { session: sid }, queue);
                 self.uploads.forget(sid);
@@ -58,7 +58,7 @@ impl Machines {
             }
             session::Effect::GraceEnd => self.open(now),
             reply @ session::Effect::Reclaimed { sid } => {
-                self.queue_hub(now, hub::Event::Activate { session: sid }, queue);
+                self.queue_hub(now, callback::Event::Activate { session: sid }, queue);
                 return Some(reply);
             }
             reply @ (session::Effect::Established { .. }
@@ -82,7 +82,7 @@ impl Machines {
             self.reserved.inherit(sid, session.uuid);
             self.rows.insert(sid, session.clone());
             self.record(Entry::Open(session), Continuation::Nothing);
-            self.queue_hub(now, hub::Event::Activate { session: sid }, queue);
+            self.queue_hub(now, callback::Event::Activate { session: sid }, queue);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The encoding of a file's persistent lock holders, stored as a row of the xattr table.
 
-use dfs_core::standing::{Holder, Holders, Owner};
+use dfs_core::persistent_lock::{Holder, Holders, Owner};
 use dfs_core::{Code, FsError, Result};
 use prost::Message;
 

@@ -1,4 +1,4 @@
-//! Uploads ahead of a commit. `dfs_core::ahead` selects the stripes, and a [`Batch`] collects the
+//! Uploads ahead of a commit. `dfs_core::early_upload` selects the stripes, and a [`Batch`] collects the
 //! objects for one commit.
 //!
 //! This is only an optimization. The commit uploads whatever was skipped, failed or changed since,

@@ -17,8 +17,8 @@ use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::content::task::{joined, off_thread};
 use dfs_core::extent::{Extent, ObjectName, Source};
-use dfs_core::inode_state::Held;
-use dfs_core::limits::{AHEAD_OF_ALL, STRIPE_UNIT};
+use dfs_core::inode_state::HeldLease;
+use dfs_core::limits::{EARLY_UPLOADS_PER_CLIENT, STRIPE_UNIT};
 use dfs_core::range::Range;
 use dfs_core::{GrantId, Ino, Result};
 use dfs_proto::v1;
@@ -48,7 +48,7 @@ impl Uploader {
             client: Arc::clone(&services.client),
             dispatcher: Arc::clone(&services.dispatcher),
             sender: Arc::clone(sender),
-            ahead_slots: Arc::new(Semaphore::new(AHEAD_OF_ALL)),
+            ahead_slots: Arc::new(Semaphore::new(EARLY_UPLOADS_PER_CLIENT)),
         })
     }
 
@@ -59,7 +59,7 @@ impl Uploader {
     }
 
     /// Reserves a version number for objects totalling `bytes`.
-    async fn reserve_number(&self, file: &Arc<File>, held: Held, bytes: u64) -> Result<u64> {
+    async fn reserve_number(&self, file: &Arc<File>, held: HeldLease, bytes: u64) -> Result<u64> {
         // The server grants nothing for a file whose create is still deferred.
         self.sender.send_create(file.ino).await?;
         let request = v1::NewUploadReq {

@@ -19,7 +19,7 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, Fence, FsError, Ino, Result};
-use dfs_threads::Rest;
+use dfs_threads::IdleSignal;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -58,9 +58,9 @@ struct Files {
 #[derive(Debug, Default)]
 pub(crate) struct Wakeups {
     /// A deadline was set.
-    pub(crate) deadlines: Rest,
+    pub(crate) deadlines: IdleSignal,
     /// A file was opened.
-    pub(crate) opened: Rest,
+    pub(crate) opened: IdleSignal,
 }
 
 impl FileTable {
@@ -167,7 +167,7 @@ impl FileTable {
     /// Schedules an unlinked file for the next deadline check, which drops it.
     pub(crate) fn add_unlinked(&self, ino: Ino) {
         self.lock().removed.push(ino);
-        self.wakeups.deadlines.end();
+        self.wakeups.deadlines.wake();
     }
 
     /// Takes the files that [`add_unlinked`](Self::add_unlinked) has scheduled.
@@ -178,7 +178,7 @@ impl FileTable {
     /// Adds the file to the periodic deadline checks.
     pub(crate) fn watch(&self, ino: Ino) {
         self.lock().active.insert(ino);
-        self.wakeups.deadlines.end();
+        self.wakeups.deadlines.wake();
     }
 
     /// Removes the file from the periodic deadline checks.

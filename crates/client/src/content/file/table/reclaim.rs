@@ -4,7 +4,7 @@ use super::FileTable;
 use crate::client::ReclaimState;
 use crate::content::file::File;
 use dfs_core::extent::compaction;
-use dfs_core::inode_state::Held;
+use dfs_core::inode_state::HeldLease;
 use dfs_core::range::Range;
 use dfs_proto::{convert, v1};
 
@@ -41,7 +41,7 @@ impl FileTable {
     }
 }
 
-fn grant(file: &File, held: Held, write: bool, content_ver: u64) -> v1::ReclaimGrant {
+fn grant(file: &File, held: HeldLease, write: bool, content_ver: u64) -> v1::ReclaimGrant {
     v1::ReclaimGrant {
         ino: file.ino.0,
         grant: held.grant.0,
