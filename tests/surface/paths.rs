@@ -289,7 +289,7 @@ fn dfs_server() {
         lasting, metastore, metrics, nameserver, oracle, paths, rpc, security, server, stores}; }
     { use dfs_server::care::{backup, check, moving, repair, restore}; }
     { use dfs_server::care::backup::Backup; }
-    { use dfs_server::care::check::{Check, Contents, Found, Wish, named, read_rows}; }
+    { use dfs_server::care::check::{Check, Contents, Found, Wish, read_rows}; }
     { use dfs_server::care::moving::{from_database, to_database}; }
     { use dfs_server::care::repair::repair; }
     { use dfs_server::care::restore::{Restored, restore, run}; }

@@ -6,7 +6,7 @@ use crate::create_locks::CreateLocks;
 use crate::memory::MemoryCache;
 use crate::notifier::ChangeNotifier;
 use crate::path::follow;
-use dfs_client::config::{Address, Config, Patience, RdwrLease, Reads};
+use dfs_client::config::{Address, Config, RdwrLease, Reads, RetryPolicy};
 use dfs_client::interrupt::{self, Interrupt};
 use dfs_client::vfs::Vfs;
 use dfs_core::access::Credentials;
@@ -200,7 +200,7 @@ fn config(source: &Source, cache: &Path) -> Config {
         cache_dir: cache.to_owned(),
         cache_bytes: CACHE_BYTES,
         read_only: false,
-        patience: Patience::Soft(WAIT_TIMEOUT),
+        patience: RetryPolicy::Soft(WAIT_TIMEOUT),
         strict: false,
         reads: Reads::Snapshot,
         rdwr_lease: RdwrLease::UntilClose,

@@ -1,6 +1,6 @@
 //! `fsck` and `scrub` (`dfs_core::fsck`): all rows of one snapshot, then the objects they refer to.
 
-use super::contents::{Contents, Found};
+pub use super::contents::{Contents, Found};
 use super::repair::repair;
 use super::storage::Storage;
 use crate::nameserver::NameServer;
@@ -12,6 +12,10 @@ use dfs_core::fsck::{CheckOutcome, Inconsistency, Tree};
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+#[deprecated]
+#[doc(hidden)]
+pub type Wish = Options;
 
 /// The options of a check.
 #[derive(Clone, Copy, Debug)]

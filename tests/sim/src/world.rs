@@ -7,7 +7,7 @@ use crate::mix::{Mix, Verb};
 use crate::program::Program;
 use crate::scenario::{Homes, LARGE, Scenario};
 use crate::{Failure, disk, machine, network};
-use dfs_client::config::{Address, Config, Dialer, Patience, RdwrLease, Reads, StoreDialer};
+use dfs_client::config::{Address, Config, Dialer, RdwrLease, Reads, RetryPolicy, StoreDialer};
 use dfs_client::vfs::Vfs;
 use dfs_fuse::notifier::Notifier;
 use rand::rngs::StdRng;
@@ -235,7 +235,7 @@ fn config(name: &str, world: &World) -> Config {
         cache_dir: world.folder.join(name).join("cache"),
         cache_bytes: 64 << 20,
         read_only: false,
-        patience: Patience::Hard,
+        patience: RetryPolicy::Hard,
         strict: false,
         reads: Reads::Follow,
         rdwr_lease: RdwrLease::Try,

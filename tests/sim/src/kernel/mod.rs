@@ -27,7 +27,7 @@ use crate::machine;
 use cache::Cache;
 use dfs_client::vfs::{Entry, Vfs};
 use dfs_core::Ino;
-use dfs_fuse::notifier::Arriving;
+use dfs_fuse::notifier::RecentInodes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -39,7 +39,7 @@ const WOKEN: Duration = Duration::from_millis(5);
 /// The kernel of one machine with one mount.
 pub struct Kernel {
     vfs: Arc<Vfs>,
-    arriving: Arc<Arriving>,
+    arriving: Arc<RecentInodes>,
     cache: Mutex<Cache>,
     locks: Mutex<BTreeMap<Ino, Locks>>,
 }

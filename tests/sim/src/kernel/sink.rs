@@ -1,7 +1,7 @@
 //! How the kernel handles notifications.
 
 use super::Kernel;
-use dfs_client::client::Later;
+use dfs_client::client::BoxFuture;
 use dfs_client::kernel::StaleEntry;
 use dfs_core::Ino;
 use dfs_core::range::Range;
@@ -34,11 +34,11 @@ impl Sink for Notified {
         Epoch::Raised
     }
 
-    fn moment(&self) -> Later<'_, ()> {
+    fn moment(&self) -> BoxFuture<'_, ()> {
         Box::pin(tokio::time::sleep(Duration::from_micros(50)))
     }
 
-    fn entry<'a>(&'a self, entry: &'a StaleEntry) -> Later<'a, ()> {
+    fn entry<'a>(&'a self, entry: &'a StaleEntry) -> BoxFuture<'a, ()> {
         Box::pin(async {
             let Some(kernel) = self.0.upgrade() else { return };
             if !kernel.cache().has(entry.dir) {
@@ -54,7 +54,7 @@ impl Sink for Notified {
         })
     }
 
-    fn pages(&self, ino: Ino, range: Range) -> Later<'_, ()> {
+    fn pages(&self, ino: Ino, range: Range) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Some(kernel) = self.0.upgrade() else { return };
             kernel.cache().forget_attr(ino);
@@ -70,7 +70,7 @@ impl Sink for Notified {
         false
     }
 
-    fn look_up<'a>(&'a self, _: &'a Path) -> Later<'a, ()> {
+    fn look_up<'a>(&'a self, _: &'a Path) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }
 }

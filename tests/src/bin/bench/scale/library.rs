@@ -1,7 +1,7 @@
 //! Sessions through the client library, without mounts, all in this process.
 
 use super::{Cluster, Failure, median};
-use dfs_client::config::{Address, Config, Patience, RdwrLease, Reads};
+use dfs_client::config::{Address, Config, RdwrLease, Reads, RetryPolicy};
 use dfs_client::kernel::NoKernel;
 use dfs_client::vfs::{Found, OpenFlags, Positions, Vfs};
 use dfs_core::access::Credentials;
@@ -40,7 +40,7 @@ pub fn session(
         cache_dir: cluster.dir().join(format!("library-{name}")),
         cache_bytes: CACHE_BYTES,
         read_only: false,
-        patience: Patience::Soft(PATIENCE),
+        patience: RetryPolicy::Soft(PATIENCE),
         strict: false,
         reads: Reads::Follow,
         rdwr_lease: RdwrLease::Try,
