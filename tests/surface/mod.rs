@@ -14,7 +14,6 @@
 //! | compaction of one range | `dfs_core::extent::{needs_compaction, part_to_compact, replace}` |
 //! | remote calls of the object store | `dfs_server::{cluster::Stores, filestore::Elsewhere}` |
 //! | backup listing | `dfs_server::care::backup::Listed` |
-//! | findings built from paths | `dfs_server::care::check::named` |
 
 #![allow(deprecated, unused_imports, dead_code)]
 

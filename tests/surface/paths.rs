@@ -235,7 +235,7 @@ fn dfs_client() {
     { use dfs_client::session::{Events, Identity, MountId, ObjectsAt, Session, outbox}; }
     { use dfs_client::session::outbox::Outbox; }
     { use dfs_client::transport::{Call, Channels, Introducer, Verb, join, keep, present, reach,
-        reason, renew, secured, ticket}; }
+        reason, renew, secured, tcp, ticket}; }
     { use dfs_client::types::{Entry, Fallocate, Found, Listed, OpenFlags, Opened, Positions,
         RecordLock, RenameFlags, Seek, StatFs, XattrMode}; }
     { use dfs_client::vfs::{Asker, Entry, Fallocate, Found, Listed, OpenFlags, Opened, Positions,
@@ -289,7 +289,7 @@ fn dfs_server() {
         lasting, metastore, metrics, nameserver, oracle, paths, rpc, security, server, stores}; }
     { use dfs_server::care::{backup, check, moving, repair, restore}; }
     { use dfs_server::care::backup::Backup; }
-    { use dfs_server::care::check::{Check, Contents, Found, Wish, read_rows}; }
+    { use dfs_server::care::check::{Check, Contents, Found, Wish, named, read_rows}; }
     { use dfs_server::care::moving::{from_database, to_database}; }
     { use dfs_server::care::repair::repair; }
     { use dfs_server::care::restore::{Restored, restore, run}; }

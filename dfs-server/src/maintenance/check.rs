@@ -17,6 +17,14 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub type Wish = Options;
 
+#[deprecated = "use `add_paths`"]
+#[doc(hidden)]
+pub fn named(store: &dyn MetaStore, damages: Vec<Inconsistency>) -> Result<Vec<Found>> {
+    let mut found: Vec<Found> = damages.into_iter().map(Found::from).collect();
+    add_paths(store, &mut found)?;
+    Ok(found)
+}
+
 /// The options of a check.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
