@@ -7,7 +7,10 @@ use dfs_tests::world::World;
 use dfs_tests::{programs, shell, sizes, wait, world};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rand::RngExt;
+use rustix::fs::{XattrFlags, getxattr, setxattr};
 use std::fs;
+use std::io::Write;
+use std::path::Path;
 use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +20,16 @@ const LIMIT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_secs(120);
 /// Number of files, which must all have the same data at any time.
 const FILES: usize = 60;
+/// The ACL `u::rw,u:65534:r,g::-,m::r,o::-` as an extended attribute.
+const USER_MAY_READ: &[u8] = b"\x02\0\0\0\x01\0\x06\0\xff\xff\xff\xff\x02\0\x04\0\xfe\xff\0\0\
+    \x04\0\0\0\xff\xff\xff\xff\x10\0\x04\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";
+
+/// The ACL of a path, as an extended attribute. `kind` is `access` or `default`.
+fn acl_of(path: &Path, kind: &str) -> Option<Vec<u8>> {
+    let mut value = [0; 256];
+    let len = getxattr(path, format!("system.posix_acl_{kind}"), &mut value).ok()?;
+    Some(value[..len].to_vec())
+}
 
 /// Runs a script in a mount.
 fn run(mount: &Mount, script: &str) -> Output {
@@ -132,6 +145,44 @@ fn regression_replacing_a_hard_link_leaves_the_other_names_unchanged() {
         for (name, wanted) in [("kept", "old\n"), ("removed", "new\n"), ("edited", "new\n")] {
             assert_eq!(fs::read_to_string(b.at(name)).unwrap(), wanted, "{name}");
         }
+    });
+}
+
+#[test]
+fn regression_renamed_file_keeps_its_open_writer_and_its_acl() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        require_overlayfs(w);
+        shell::script(STEP, a.path(), "mkdir d; echo 1 > d/log; echo x > x; echo y > y");
+        setxattr(a.at("x"), "system.posix_acl_access", USER_MAY_READ, XattrFlags::empty()).unwrap();
+        let mut log = fs::File::options().append(true).open(b.at("d/log")).unwrap();
+        let done = run(&a, "mv d/log log.1; rmdir d; mv x t; mv y x; mv t y; echo z >> y");
+        assert!(done.status.success(), "{done:?}");
+        log.write_all(b"2\n").and_then(|()| log.sync_all()).unwrap();
+        assert_eq!(shell::script(STEP, a.path(), "ls -A; cat *"), "log.1\nx\ny\n1\n2\ny\nx\nz\n");
+        assert_eq!(acl_of(&b.at("y"), "access").unwrap(), USER_MAY_READ);
+        assert_eq!(acl_of(&b.at("x"), "access"), None);
+    });
+}
+
+#[test]
+fn regression_acls_and_trusted_attributes_that_root_sets_are_committed() {
+    world::run(LIMIT, |w| {
+        dfs_fixtures::require_program("setfattr");
+        let (_server, a, b) = w.two_mounts();
+        require_overlayfs(w);
+        shell::script(STEP, a.path(), "mkdir d; touch f");
+        let acl: String = USER_MAY_READ.iter().map(|byte| format!("{byte:02x}")).collect();
+        let set = |kind| format!("setfattr -n system.posix_acl_{kind} -v 0x{acl}");
+        let (access, default) = (set("access"), set("default"));
+        let script = format!("{access} f; touch d/early; {default} d; touch d/late");
+        let done = run(&a, &format!("{script}; setfattr -n trusted.t -v 1 f"));
+        assert!(done.status.success(), "{done:?}");
+        for (path, kind) in [("f", "access"), ("d", "default"), ("d/late", "access")] {
+            assert_eq!(acl_of(&b.at(path), kind).unwrap(), USER_MAY_READ, "{path}");
+        }
+        assert_eq!(acl_of(&b.at("d/early"), "access"), None);
+        assert_eq!(getxattr(b.at("f"), "trusted.t", &mut [0; 8]), Ok(1));
     });
 }
 

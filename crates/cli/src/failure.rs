@@ -86,7 +86,7 @@ impl Failure {
                 failure.hint("the server has just started: try again in a few seconds")
             }
             Code::Busy | Code::WouldBlock | Code::TextBusy => {
-                failure.hint("`dfs leases` shows which client is writing each file")
+                failure.hint("`dfs leases` and `dfs locks` show which client holds each file")
             }
             _ => failure,
         }

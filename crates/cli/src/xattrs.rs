@@ -21,13 +21,18 @@ const BYTES_MAX: usize = 65_536;
 
 /// Reads a file's attributes, sorted by name. Empty if the file system does not support them.
 pub fn read(file: &Path) -> io::Result<Xattrs> {
+    read_matching(file, |name| name.starts_with(USER))
+}
+
+/// Like [`read`], for the names of any namespace that `wanted` accepts.
+pub fn read_matching(file: &Path, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Xattrs> {
     let mut names = vec![0; BYTES_MAX];
     let len = match llistxattr(file, &mut names[..]) {
         Err(Errno::NOTSUP) => 0,
         len => len?,
     };
     let mut all = Vec::new();
-    for name in names[..len].split(|byte| *byte == 0).filter(|name| name.starts_with(USER)) {
+    for name in names[..len].split(|byte| *byte == 0).filter(|name| wanted(name)) {
         let mut value = vec![0; BYTES_MAX];
         match lgetxattr(file, OsStr::from_bytes(name), &mut value[..]) {
             // Removed just now, which changes the file's ctime.

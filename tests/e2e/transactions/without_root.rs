@@ -1,6 +1,8 @@
 //! `dfs txn run` for a user other than root, on its FUSE overlay.
 
-use super::{LIMIT, LISTING, STEP, TREE, USER, run_with_other, set_fuse_mode};
+use super::{
+    LIMIT, LISTING, STEP, TREE, USER, USER_MAY_READ, acl_of, run_with_other, set_fuse_mode,
+};
 use dfs_tests::mount::Mount;
 use dfs_tests::server::Server;
 use dfs_tests::world::World;
@@ -13,9 +15,6 @@ use std::process::Output;
 
 /// Random calls in one transaction.
 const CALLS: usize = 50;
-/// The ACL `u::rw,u:65534:r,g::-,m::r,o::-` as an extended attribute.
-const USER_MAY_READ: &[u8] = b"\x02\0\0\0\x01\0\x06\0\xff\xff\xff\xff\x02\0\x04\0\xfe\xff\0\0\
-    \x04\0\0\0\xff\xff\xff\xff\x10\0\x04\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";
 
 /// A user who owns the directory `t`, which holds [`TREE`].
 struct User {
@@ -83,6 +82,28 @@ fn regression_directory_renamed_without_root_keeps_its_inodes() {
         user.transaction("perl -e 'rename q(out), q(new) or die $!'; test -e $OTHER/out");
         assert_eq!(user.other(&format!("test ! -e out; cd new; {details}")), before);
         assert_eq!(user.script("find ~ -name 'dfs-txn-*'"), "", "the layers are removed");
+    });
+}
+
+#[test]
+fn regression_files_keep_their_inodes_and_acls_without_root() {
+    world::run_apart(LIMIT, |w| {
+        let user = User::new(w);
+        user.script("echo 1 > moved; echo 1 > linked; echo 1 > protected");
+        for name in ["t/moved", "t/protected"] {
+            let (path, flags) = (user.a.at(name), XattrFlags::empty());
+            setxattr(path, "system.posix_acl_access", USER_MAY_READ, flags).unwrap();
+        }
+        user.script("chmod u-w protected");
+        let acl = acl_of(&user.b.at("t/protected"), "access").unwrap();
+        let inodes = user.other("stat -c %i moved linked linked");
+        user.transaction(
+            "mv moved out/new; ln linked first
+             chmod u+w protected; echo 2 >> protected; chmod u-w protected",
+        );
+        assert_eq!(user.other("stat -c %i out/new first linked"), inodes);
+        assert_eq!(acl_of(&user.b.at("t/out/new"), "access").unwrap(), USER_MAY_READ);
+        assert_eq!(acl_of(&user.b.at("t/protected"), "access").unwrap(), acl);
     });
 }
 

@@ -4,16 +4,18 @@
 //! client has touched the same name or inode since the command started. Conditions are checked
 //! before the first change and use old paths; changes use new paths.
 
+use super::attributes::{ACCESS_ACL, DEFAULT_ACL, OWNER_ALL, OWNER_WRITE};
+use super::attributes::{committed_xattrs, xattr};
+use super::attributes::{different, is_read_only, unprotected_mode, with_mtime};
 use super::plan::Plan;
 use super::upper::{self, names, of_local};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
-use crate::transfer::mtime;
+use crate::text;
 use crate::transfer::replace::temporary_name;
-use crate::xattrs::{self, Xattrs};
-use crate::{local, text};
+use crate::xattrs::Xattrs;
 use dfs_client::rpc::transaction::Content;
-use dfs_core::attr::{MODE_MASK, S_ISGID, SetAttr, SetTime};
+use dfs_core::attr::{MODE_MASK, S_ISGID, SetAttr};
 use dfs_core::time::Timestamp;
 use dfs_proto::convert::set_attr_to;
 use dfs_proto::v1::change::What;
@@ -27,10 +29,6 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-
-/// Permission bits of the owner.
-const OWNER_ALL: u32 = 0o700;
-const OWNER_WRITE: u32 = 0o200;
 
 /// The state of the server when the command started.
 pub struct Baseline {
@@ -70,9 +68,19 @@ pub fn conflict(path: impl Display) -> Failure {
 impl Layer<'_> {
     /// All changes with their conditions, labelled by path.
     pub fn changes(&self) -> Result<Plan> {
-        let renamed = upper::renamed_directories(self.upper)?;
-        let (plan, links, parked) = Default::default();
-        let mut walk = Walk { layer: self, plan, links, renamed, parked };
+        let mut renamed = upper::renamed_directories(self.upper)?;
+        let walk = self.walk(renamed.clone())?;
+        // The layer has no record of renamed files. They show as a removed name and a new copy.
+        let directories = renamed.len();
+        for (ino, new) in &walk.copies {
+            renamed.extend(walk.removed.get(ino).map(|old| (new.clone(), old.clone())));
+        }
+        Ok(if renamed.len() == directories { walk.plan } else { self.walk(renamed)?.plan })
+    }
+
+    fn walk(&self, renamed: BTreeMap<PathBuf, PathBuf>) -> Result<Walk<'_>> {
+        let (plan, links, parked, removed, copies) = Default::default();
+        let mut walk = Walk { layer: self, plan, links, renamed, parked, removed, copies };
         let (top, now) = (Path::new(""), of_local(self.upper, self.upper.metadata())?);
         let old = Old { path: top.into(), meta: self.top.clone() };
         walk.unprotect(top, &old);
@@ -81,12 +89,12 @@ impl Layer<'_> {
         }
         walk.park_renamed()?;
         walk.update_dir(top, &now, &old, Xattrs::new())?;
-        walk.entries(top, Some(top))?;
+        walk.fill(top, Some(top), Xattrs::new())?;
         for (name, origin) in self.linked.iter().flatten() {
             walk.plan.change(&label(origin), self.place(name), What::Remove(true));
         }
         walk.protect(top, &now);
-        Ok(walk.plan)
+        Ok(walk)
     }
 
     fn place(&self, path: &Path) -> Place {
@@ -105,10 +113,14 @@ struct Walk<'a> {
     plan: Plan,
     /// Files with several names, by device and inode.
     links: HashMap<(u64, u64), Place>,
-    /// The old paths of renamed directories, by new path.
+    /// The old paths of renamed directories and files, by new path.
     renamed: BTreeMap<PathBuf, PathBuf>,
     /// Their temporary paths, by old path.
     parked: BTreeMap<PathBuf, PathBuf>,
+    /// The old path of each file that loses a name, by inode number.
+    removed: HashMap<u64, PathBuf>,
+    /// The first path of each copy that is not at the place of its original, by the original.
+    copies: HashMap<u64, PathBuf>,
 }
 
 impl Walk<'_> {
@@ -167,7 +179,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Moves renamed directories to temporary names, so that swaps and nested renames need no
+    /// Moves renamed entries to temporary names, so that swaps and nested renames need no
     /// order. The names are in the deepest common ancestor that the command did not replace.
     fn park_renamed(&mut self) -> Result<()> {
         let parents =
@@ -189,13 +201,28 @@ impl Walk<'_> {
         let changed: BTreeSet<PathBuf> = sources.chain([&*common]).map(Into::into).collect();
         for path in changed {
             let dir = self.old(&path)?.ok_or_else(|| conflict(label(&path)))?;
-            self.unprotect(&path, &dir);
+            if dir.meta.is_dir() {
+                self.unprotect(&path, &dir);
+            }
         }
         // A directory moves before those that contain it.
         for (old, temporary) in self.parked.clone().iter().rev() {
             self.demand(old, Expected::Exists(true));
             self.change(old, What::MoveToFree(self.layer.place(temporary)));
         }
+        Ok(())
+    }
+
+    /// Commits the entries of a directory, and its default ACL, which was `had`. A new ACL is set
+    /// last, because entries that inherited it in the overlay bring their own.
+    fn fill(&mut self, path: &Path, lower: Option<&Path>, had: Xattrs) -> Result<()> {
+        let has = self.default_acl(&self.layer.upper.join(path))?;
+        if has == had {
+            return self.entries(path, lower);
+        }
+        self.set_xattrs(path, Xattrs::new(), had);
+        self.entries(path, lower)?;
+        self.set_xattrs(path, has, Xattrs::new());
         Ok(())
     }
 
@@ -282,7 +309,11 @@ impl Walk<'_> {
             self.remove_below(path, &old)?;
         }
         self.update_dir(path, new, &old, self.xattrs_of(&old)?)?;
-        self.entries(path, Some(old.path.as_path()).filter(|_| !is_opaque))?;
+        let acl = self.default_acl(&self.layer.lower.join(&old.path))?;
+        if acl != self.default_acl(&self.layer.upper.join(path))? {
+            self.demand_unchanged(&old)?;
+        }
+        self.fill(path, Some(old.path.as_path()).filter(|_| !is_opaque), acl)?;
         self.protect(path, new);
         Ok(())
     }
@@ -296,8 +327,8 @@ impl Walk<'_> {
         self.change(path, What::MakeDir(mode | OWNER_ALL));
         let set = SetAttr { mode: own_setgid.then_some(mode | OWNER_ALL), ..different(new, None) };
         self.set_attributes(path, set);
-        self.set_xattrs(path, &self.layer.upper.join(path), Xattrs::new())?;
-        self.entries(path, None)?;
+        self.set_xattrs(path, self.xattrs(&self.layer.upper.join(path))?, Xattrs::new());
+        self.fill(path, None, Xattrs::new())?;
         // The final mode may forbid adding entries, and adding them moves the time.
         let mode = (mode & OWNER_ALL != OWNER_ALL).then_some(mode);
         let set = with_mtime(new, SetAttr { mode, ..SetAttr::default() });
@@ -310,7 +341,7 @@ impl Walk<'_> {
         let set = different(new, Some(&old.meta));
         let mode = set.mode.map(|mode| unprotected_mode(new).unwrap_or(mode));
         self.set_attributes(path, SetAttr { mode, ..set });
-        let has_new_xattrs = self.set_xattrs(path, &self.layer.upper.join(path), had)?;
+        let has_new_xattrs = self.set_xattrs(path, self.xattrs(&self.layer.upper.join(path))?, had);
         if has_new_xattrs || set != SetAttr::default() {
             let now = self.old(&old.path)?.ok_or_else(|| conflict(label(&old.path)))?;
             return self.demand_unchanged(&now);
@@ -333,19 +364,27 @@ impl Walk<'_> {
         }
         if new.nlink() > 1 {
             if let Some(file) = self.links.get(&(new.dev(), new.ino())).cloned() {
-                if old.is_some() {
-                    self.change(path, What::Remove(true));
+                if let Some(old) = &old {
+                    self.remove_name(path, old);
                 }
                 self.change(path, What::Link(file));
                 return Ok(());
             }
             self.links.insert((new.dev(), new.ino()), place.clone());
         }
-        // The server stores no data in a file that was read-only when the transaction began.
-        let mut keeps_data = false;
-        if let Some(file) = old.as_ref().filter(|old| is_read_only(&old.meta)) {
-            keeps_data = upper::has_same_data(upper, &self.layer.lower.join(&file.path))?;
-            if !keeps_data && file.meta.nlink() == 1 {
+        if let (None, Some(original)) = (&old, upper::original(upper)) {
+            self.copies.entry(original).or_insert_with(|| path.into());
+        }
+        let (mut keeps_data, mut acl) = (false, Xattrs::new());
+        let is_renamed = self.renamed.contains_key(path);
+        if let Some(file) = old.as_ref().filter(|old| is_renamed || is_read_only(&old.meta)) {
+            let lower = self.layer.lower.join(&file.path);
+            keeps_data = upper::has_same_data(upper, &lower)?;
+            // The server stores no data in a file that was read-only when the transaction began.
+            if !keeps_data && is_read_only(&file.meta) && file.meta.nlink() == 1 {
+                if self.layer.linked.is_some() {
+                    acl = xattr(&lower, ACCESS_ACL)?;
+                }
                 self.change(path, What::Remove(true));
                 old = None;
             }
@@ -353,7 +392,8 @@ impl Walk<'_> {
         let had = old.as_ref().map(|old| self.xattrs_of(old)).transpose()?.unwrap_or_default();
         // Changing a `user.*` attribute needs write permission.
         let mode = new.mode() & MODE_MASK;
-        let needs_write = mode & OWNER_WRITE == 0 && user_xattrs(upper)? != had;
+        let has = self.xattrs(upper)?;
+        let needs_write = mode & OWNER_WRITE == 0 && has != had;
         let mut set = different(new, old.as_ref().map(|old| &old.meta));
         if needs_write && old.is_some() {
             set.mode = Some(mode | OWNER_WRITE);
@@ -368,8 +408,8 @@ impl Walk<'_> {
             };
             self.plan.store(&label(path), place, content, Content::File(upper.into(), new.len()));
         }
-        self.set_xattrs(path, upper, had)?;
-        if needs_write {
+        self.set_xattrs(path, has, had);
+        if self.set_xattrs(path, acl, Xattrs::new()) || needs_write {
             self.set_mode(path, mode);
         }
         Ok(())
@@ -381,17 +421,18 @@ impl Walk<'_> {
         }
     }
 
-    /// Gives `path` the `user.*` attributes of `upper`. Returns whether they differ from `had`.
-    fn set_xattrs(&mut self, path: &Path, upper: &Path, had: Xattrs) -> Result<bool> {
-        let has = user_xattrs(upper)?;
+    /// Replaces the extended attributes `had` with `has`. Returns whether they differ.
+    fn set_xattrs(&mut self, path: &Path, mut has: Xattrs, had: Xattrs) -> bool {
         let is_changed = has != had;
+        // An ACL sets the mode, which may then forbid changing the other attributes.
+        has.sort_by_key(|(name, _)| name == ACCESS_ACL);
         for (name, _) in had.iter().filter(|(name, _)| has.iter().all(|(other, _)| other != name)) {
             self.change(path, What::RemoveXattr(name.clone().into()));
         }
         for (name, value) in has.into_iter().filter(|xattr| !had.contains(xattr)) {
             self.change(path, What::SetXattr(Xattr { name: name.into(), value: value.into() }));
         }
-        Ok(is_changed)
+        is_changed
     }
 
     /// Removes `old`, which is now at `path`, and its contents.
@@ -401,8 +442,15 @@ impl Walk<'_> {
             self.unprotect(path, old);
             self.remove_below(path, old)?;
         }
-        self.change(path, What::Remove(true));
+        self.remove_name(path, old);
         Ok(())
+    }
+
+    fn remove_name(&mut self, path: &Path, old: &Old) {
+        if old.meta.is_file() {
+            self.removed.insert(old.meta.ino(), old.path.clone());
+        }
+        self.change(path, What::Remove(true));
     }
 
     fn remove_below(&mut self, path: &Path, dir: &Old) -> Result<()> {
@@ -424,43 +472,18 @@ impl Walk<'_> {
     }
 
     fn xattrs_of(&self, old: &Old) -> Result<Xattrs> {
-        user_xattrs(&self.layer.lower.join(&old.path))
+        self.xattrs(&self.layer.lower.join(&old.path))
     }
-}
 
-/// The `user.*` attributes of a path, without those of the overlay.
-fn user_xattrs(path: &Path) -> Result<Xattrs> {
-    let mut all = of_local(path, xattrs::read(path))?;
-    all.retain(|(name, _)| !upper::is_mark(name));
-    Ok(all)
-}
+    fn xattrs(&self, path: &Path) -> Result<Xattrs> {
+        committed_xattrs(path, self.layer.linked.is_none())
+    }
 
-/// The mode that lets the caller change a directory; `None` if it is unnecessary or cannot be set.
-fn unprotected_mode(dir: &Metadata) -> Option<u32> {
-    let is_protected = !local::is_root() && dir.mode() & OWNER_ALL != OWNER_ALL;
-    (is_protected && dir.uid() == local::user()).then_some(dir.mode() & MODE_MASK | OWNER_ALL)
-}
-
-fn is_read_only(file: &Metadata) -> bool {
-    !local::is_root() && file.mode() & OWNER_WRITE == 0
-}
-
-fn with_mtime(new: &Metadata, set: SetAttr) -> SetAttr {
-    SetAttr { mtime: Some(SetTime::To(mtime(new))), ..set }
+    fn default_acl(&self, dir: &Path) -> Result<Xattrs> {
+        if self.layer.linked.is_some() { Ok(Xattrs::new()) } else { xattr(dir, DEFAULT_ACL) }
+    }
 }
 
 fn label(path: &Path) -> String {
     if path.as_os_str().is_empty() { ".".into() } else { text::shown(path).into_owned() }
-}
-
-/// The mode and owner to set, where they differ. Something new belongs to the caller.
-fn different(new: &Metadata, old: Option<&Metadata>) -> SetAttr {
-    let caller = (local::user(), local::group());
-    let (uid, gid) = old.map_or(caller, |old| (old.uid(), old.gid()));
-    SetAttr {
-        mode: old.filter(|old| old.mode() != new.mode()).map(|_| new.mode() & MODE_MASK),
-        uid: (new.uid() != uid).then(|| new.uid()),
-        gid: (new.gid() != gid).then(|| new.gid()),
-        ..SetAttr::default()
-    }
 }

@@ -4,6 +4,7 @@
 //! (`private`, `overlay`, `layer`). Either becomes a `Plan` of conditions and changes, sent as one
 //! transaction.
 
+mod attributes;
 mod layer;
 mod overlay;
 mod plan;
@@ -120,7 +121,10 @@ pub async fn run(command: &[OsString]) -> Result<()> {
     // It holds copies of files whose directories other users may not enter.
     let private = Permissions::from_mode(0o700);
     let made = tempfile::Builder::new().prefix("dfs-txn-").permissions(private).tempdir_in(&above);
-    let folder = made.map_err(|error| Failure::of_local(&above, &error))?;
+    let folder = made.map_err(|error| {
+        Failure::of_local(&above, &error.kind().into())
+            .hint("TMPDIR must be a writable directory of a local file system")
+    })?;
     let mut view = private::View::new(at.clone(), folder.path(), command)?;
     let upper = private::upper(folder.path());
     let top = upper::of_local(&upper, upper.metadata())?;
@@ -159,13 +163,13 @@ async fn wait_for(view: private::View, server: Option<&Server>) -> Result<ExitSt
     let mut is_echo = false;
     loop {
         tokio::select! {
-                    ended = &mut command => {
-                        return ended.map_err(|_| Failure::line("cannot wait for the command"))?;
-                    }
-                    Some(()) = interrupts.recv() => {
-         is_echo = !is_echo && server.is_some_and(Server::interrupt);
+            ended = &mut command => {
+                return ended.map_err(|_| Failure::line("cannot wait for the command"))?;
+            }
+            Some(()) = interrupts.recv() => {
+                is_echo = !is_echo && server.is_some_and(Server::interrupt);
+            }
         }
-                }
     }
 }
 

@@ -4,6 +4,7 @@
 //! Root uses overlayfs. Other users get a FUSE mount that `overlay` serves, or overlayfs if they
 //! cannot mount FUSE.
 
+use super::attributes::DEFAULT_ACL;
 use super::overlay::{self, Server};
 use crate::failure::{Failure, Result};
 use crate::{local, mounts, text};
@@ -63,6 +64,8 @@ pub fn top(mount: &Path, here: &Path) -> Result<PathBuf> {
 impl View {
     /// Creates the layers in the empty directory `folder`.
     pub fn new(at: PathBuf, folder: &Path, command: &[OsString]) -> Result<View> {
+        // New files must not inherit a default ACL of the temporary directory. Most have none.
+        let _ = rustix::fs::removexattr(folder, DEFAULT_ACL);
         for layer in [upper(folder), work(folder)] {
             std::fs::create_dir(&layer).map_err(|error| Failure::of_local(&layer, &error))?;
         }
@@ -131,9 +134,10 @@ impl View {
         }
         let (nothing, all) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
         mount(nothing, "/", nothing, all, nothing)?;
+        // Nothing can be committed once `dfs txn run` has ended.
+        set_pdeathsig(Signal::SIGTERM)?;
         if self.fuse && overlay::connect(&self.at, &work(&self.folder))? {
-            // The command cannot work without the server of its mount.
-            return Ok(set_pdeathsig(Signal::SIGTERM)?);
+            return Ok(());
         }
         let (source, kind) = (Some(mounts::TXN_VIEW), Some("overlay"));
         let overlay =
