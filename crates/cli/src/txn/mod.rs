@@ -122,7 +122,7 @@ pub async fn run(command: &[OsString]) -> Result<()> {
     let private = Permissions::from_mode(0o700);
     let made = tempfile::Builder::new().prefix("dfs-txn-").permissions(private).tempdir_in(&above);
     let folder = made.map_err(|error| {
-        Failure::of_local(&above, &error.kind().into())
+        Failure::of_local(&above, &error)
             .hint("TMPDIR must be a writable directory of a local file system")
     })?;
     let mut view = private::View::new(at.clone(), folder.path(), command)?;
@@ -160,6 +160,7 @@ async fn wait_for(view: private::View, server: Option<&Server>) -> Result<ExitSt
     let interrupts = signal(SignalKind::interrupt());
     let mut interrupts = interrupts.map_err(|error| Failure::of_system("signals", &error))?;
     let mut command = tokio::task::spawn_blocking(move || view.run());
+    // A signal that is passed on to the server thread arrives here again, and must not loop.
     let mut is_echo = false;
     loop {
         tokio::select! {

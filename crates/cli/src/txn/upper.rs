@@ -48,8 +48,8 @@ pub fn is_copy(path: &Path) -> bool {
     mark(path, "origin").is_some()
 }
 
-/// The inode that it was copied from; the kernel records it only for root. The mark ends with a
-/// FUSE file handle: the two halves of the inode number, and a generation.
+/// The inode that it was copied from. Overlayfs records it only for root; our FUSE overlay always
+/// does. The mark ends with a FUSE file handle: both halves of the inode number, and a generation.
 pub fn original(path: &Path) -> Option<u64> {
     let mark = mark(path, "origin")?;
     let handle = mark.last_chunk::<12>()?;
