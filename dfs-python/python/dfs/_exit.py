@@ -15,7 +15,7 @@ import traceback
 import weakref
 from typing import IO, Any
 
-from dfs import _dfs
+from dfs import _dfs, _native_threads
 
 # Files of this process that are open for writing, by `id`.
 _writers: weakref.WeakValueDictionary[int, IO[Any]] = weakref.WeakValueDictionary()
@@ -90,4 +90,6 @@ def _finish_worker() -> None:
 
 
 atexit.register(_flush_writers)
+# Hooks run in reverse order: the threads may still write.
+atexit.register(_native_threads.wait_until_idle)
 os.register_at_fork(after_in_child=_writers.clear)
