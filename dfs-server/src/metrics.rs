@@ -140,6 +140,8 @@ pub struct Seen {
     pub stores: StoresRep,
     /// The last scan of the replicas.
     pub scan: Option<Arc<Scan>>,
+    /// The bytes of objects that the name server itself has read and written.
+    pub object_bytes: (u64, u64),
 }
 
 /// All metrics of one server.
@@ -150,6 +152,7 @@ pub struct Metrics {
     sessions: Gauge,
     promises: Gauge,
     serial: Family<Part, Counter<f64, AtomicU64>>,
+    object_bytes: Family<Verb, Counter>,
     stores: Stores,
     availability: Availability,
 }
@@ -167,11 +170,24 @@ impl Metrics {
         let serial = Family::default();
         let text = "Time in serialized sections, by part; at a rate of 1, more threads do not help";
         registry.register_with_unit("serial", text, Unit::Seconds, serial.clone());
+        let object_bytes = Family::default();
+        let text = "File data that the name server itself read or wrote, excluding inline data";
+        registry.register_with_unit("object_io", text, Unit::Bytes, object_bytes.clone());
         let stores = Stores::default();
         stores.register(&mut registry);
         let availability = Availability::default();
         availability.register(&mut registry);
-        Metrics { availability, registry, rpcs, refusals, sessions, promises, serial, stores }
+        Metrics {
+            availability,
+            registry,
+            rpcs,
+            refusals,
+            sessions,
+            promises,
+            serial,
+            object_bytes,
+            stores,
+        }
     }
 
     /// Counts a call.
@@ -191,6 +207,9 @@ impl Metrics {
         for (part, time) in &seen.serial {
             let total = self.serial.get_or_create(&Part { part });
             total.inner().store(time.as_secs_f64().to_bits(), Ordering::Relaxed);
+        }
+        for (op, bytes) in [("read", seen.object_bytes.0), ("write", seen.object_bytes.1)] {
+            self.object_bytes.get_or_create(&Verb { op }).inner().store(bytes, Ordering::Relaxed);
         }
         self.stores.set(&seen.stores);
         self.availability.set(seen.scan.as_deref());
@@ -219,11 +238,13 @@ mod tests {
         metrics.rpc("lookup");
         metrics.refused("lookup");
         let serial = vec![("rules", Duration::from_millis(1500))];
-        let seen = Seen { serial, ..Seen::default() };
+        let seen = Seen { serial, object_bytes: (3, 4), ..Seen::default() };
         let text = metrics.text(&seen);
         assert!(text.contains("dfs_rpc_total{op=\"lookup\"} 2"), "{text}");
         assert!(text.contains("dfs_rpc_refused_total{op=\"lookup\"} 1"), "{text}");
         assert!(text.contains("dfs_serial_seconds_total{part=\"rules\"} 1.5"), "{text}");
+        assert!(text.contains("dfs_object_io_bytes_total{op=\"read\"} 3"), "{text}");
+        assert!(text.contains("dfs_object_io_bytes_total{op=\"write\"} 4"), "{text}");
     }
 
     #[test]

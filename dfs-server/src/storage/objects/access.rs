@@ -15,6 +15,7 @@ use dfs_threads::Threads;
 use futures_util::future::BoxFuture;
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -44,6 +45,8 @@ pub struct Objects {
     local: ObjectStore,
     replicated: Option<Arc<dyn Replicated>>,
     threads: Threads,
+    bytes_read: Arc<AtomicU64>,
+    bytes_written: Arc<AtomicU64>,
 }
 
 impl Objects {
@@ -53,7 +56,13 @@ impl Objects {
         replicated: Option<Arc<dyn Replicated>>,
         threads: Threads,
     ) -> Objects {
-        Objects { local, replicated, threads }
+        let (bytes_read, bytes_written) = Default::default();
+        Objects { local, replicated, threads, bytes_read, bytes_written }
+    }
+
+    /// The bytes of all reads and of all writes so far, including failed ones.
+    pub fn transferred(&self) -> (u64, u64) {
+        (self.bytes_read.load(Ordering::Relaxed), self.bytes_written.load(Ordering::Relaxed))
     }
 
     /// The object directory of this process. In a cluster it has only some objects, or none.
@@ -97,6 +106,7 @@ impl Objects {
     /// Reads and verifies `len` bytes from `off`. Fails as [`ObjectStore::read`] or
     /// [`Replicated::read`].
     pub async fn read(&self, name: ObjectName, off: u64, len: u64) -> Result<Bytes> {
+        self.bytes_read.fetch_add(len, Ordering::Relaxed);
         let local = self.local.clone();
         match self.on_disk(async move { local.read(name, off, len) }).await? {
             Err(error) => self.read_replica(name, Some(Range::of_len(off, len)), error).await,
@@ -107,10 +117,12 @@ impl Objects {
     /// Reads and verifies a whole object. Fails as [`read`](Objects::read).
     pub async fn read_whole(&self, name: ObjectName) -> Result<Bytes> {
         let local = self.local.clone();
-        match self.on_disk(async move { local.read_whole(name) }).await? {
-            Err(error) => self.read_replica(name, None, error).await,
-            read => read,
-        }
+        let bytes = match self.on_disk(async move { local.read_whole(name) }).await? {
+            Err(error) => self.read_replica(name, None, error).await?,
+            Ok(bytes) => bytes,
+        };
+        self.bytes_read.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        Ok(bytes)
     }
 
     /// The bytes of `range` of a file, given its extents, which all lie within `range`. Holes read
@@ -136,6 +148,7 @@ impl Objects {
         off: u64,
         len: u64,
     ) -> Result<Vec<(Bytes, u32)>> {
+        self.bytes_read.fetch_add(len, Ordering::Relaxed);
         let local = self.local.clone();
         let read = self.on_disk(async move {
             let mut chunks = Vec::new();
@@ -162,6 +175,7 @@ impl Objects {
         len: u64,
         mut sink: impl FnMut(Bytes, u32) -> Taken + Send + 'static,
     ) -> Result<()> {
+        self.bytes_read.fetch_add(len, Ordering::Relaxed);
         let local = self.local.clone();
         let read = self.on_disk(async move {
             let mut sent = 0;
@@ -185,6 +199,7 @@ impl Objects {
     /// Writes an object durably, with all its replicas. Fails with `Invalid` (length), `NoSpace`,
     /// `Io`, or `Unavailable` if too few file stores accept it.
     pub async fn write(&self, name: ObjectName, bytes: Bytes) -> Result<()> {
+        self.bytes_written.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         if self.replicated.as_ref().is_none_or(|stores| stores.includes_local()) {
             let (local, bytes) = (self.local.clone(), bytes.clone());
             let write = self.on_disk(async move {
@@ -214,6 +229,7 @@ impl Objects {
                 objects.write(name, gather(name, len, chunks).await?).await
             });
         }
+        self.bytes_written.fetch_add(len, Ordering::Relaxed);
         self.threads.blocking(&Handle::current(), async move {
             let mut writer = objects.local.create(name, len)?;
             while let Some((data, crc)) = chunks.recv().await {
