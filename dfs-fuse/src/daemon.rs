@@ -94,6 +94,7 @@ fn serve(
         runtime.block_on(check_multiuser(&args.source.server))?;
     }
     let vfs = start_client(&runtime, client_config(args, &mountpoint, location), notifier.clone())?;
+    vfs.set_write_back(options.write_back);
     let shutdown = Arc::new(Shutdown::for_mount(vfs, notifier, runtime, lock, mountpoint.clone()));
 
     let (session, insight) = start_session(args, &mountpoint, &location.cache, &shutdown)

@@ -61,7 +61,8 @@ Waiting:
 
 Sharing:
   mode=close             close-to-open consistency: other clients see writes after close (default)
-  mode=strict            each read sees every write before it, on all machines; nothing is cached
+  mode=strict            each read sees every write before it, on all machines
+  write_back=on|off      in strict mode, keep writes in memory for up to 5 s (default: off)
   reads=follow           open readers see each new version of a file (default)
   reads=snapshot         open readers keep the version they opened
   rdwr_lease=try         opening read-write takes the write lease if it is free (default)

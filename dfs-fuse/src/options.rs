@@ -35,6 +35,8 @@ pub struct Options {
     pub multiuser: bool,
     /// `mode=close|strict`.
     pub strict: bool,
+    /// `write_back=on|off`.
+    pub write_back: bool,
     /// `reads=follow|snapshot`.
     pub reads: Reads,
     /// `rdwr_lease=try|open`.
@@ -86,6 +88,7 @@ impl Default for Options {
             ticket: false,
             oracle: None,
             strict: false,
+            write_back: false,
             reads: Reads::Follow,
             rdwr_lease: RdwrLease::Try,
             rwlock: false,
@@ -112,6 +115,7 @@ impl Options {
             ("hard or soft", self.patience == other.patience),
             ("multiuser", self.multiuser == other.multiuser),
             ("mode", self.strict == other.strict),
+            ("write_back", self.write_back == other.write_back),
             ("reads", self.reads == other.reads),
             ("rdwr_lease", self.rdwr_lease == other.rdwr_lease),
             ("rwlock", self.rwlock == other.rwlock),

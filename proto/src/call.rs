@@ -111,6 +111,7 @@ requests!(
     CloneReq,
     ReadRangeReq,
     WriteRangeReq,
+    CommitRangesReq,
     LockReq,
     UnlockReq,
     TestLockReq,

@@ -268,6 +268,14 @@ pub fn extents_from(extents: Vec<v1::Extent>) -> Result<Vec<Extent>> {
     Ok(extents)
 }
 
+/// The CRC-32C of the inline bytes of all extents.
+pub fn inline_crc(extents: &[Extent]) -> u32 {
+    extents.iter().fold(0, |crc, extent| match &extent.source {
+        Source::Inline(bytes) => crc32c::crc32c_append(crc, bytes),
+        Source::Object(..) | Source::Hole => crc,
+    })
+}
+
 /// The calling process of a request.
 pub fn credentials_from(caller: &v1::Caller) -> Credentials {
     let plain = Credentials::new(caller.uid, caller.gid, caller.groups.clone());

@@ -26,14 +26,24 @@ pub fn session(info: &SessionInfo) -> Value {
 
 /// A lease and the number of its waiters.
 pub fn lease(info: &GrantInfo, client: Option<&str>) -> Value {
-    json!({
+    let mut line = json!({
         "inode": info.ino,
         "session": info.sid,
         "client": client,
         "access": access(info.grant.as_ref().is_some_and(|grant| grant.write)),
         "state": info.state,
         "waiters": info.waiters,
-    })
+    });
+    if let Some((start, last)) = token_bytes(info) {
+        line["token"] = json!({ "start": start, "end": last });
+    }
+    line
+}
+
+/// If the grant is a token: its first byte, and its last one unless it is unbounded.
+pub fn token_bytes(info: &GrantInfo) -> Option<(u64, Option<u64>)> {
+    let range = info.grant.filter(|grant| grant.token)?.range?;
+    Some((range.off, range.len.checked_sub(1).map(|len| range.off.saturating_add(len))))
 }
 
 /// The file stores of a cluster.

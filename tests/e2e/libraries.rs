@@ -14,7 +14,7 @@ const LIMIT: Duration = Duration::from_secs(180);
 const STEP: Duration = Duration::from_secs(60);
 
 /// Compiles a C program with `libdfs_pfs`.
-fn compile(w: &World, source: &Path) -> PathBuf {
+pub fn compile(w: &World, source: &Path) -> PathBuf {
     dfs_fixtures::require_program("cc");
     let (library, program) = (programs::ours("libdfs_pfs.so"), w.dir().join("program"));
     let folder = library.parent().expect("a library has a parent directory").display();
@@ -29,13 +29,13 @@ fn compile(w: &World, source: &Path) -> PathBuf {
 }
 
 /// Returns a command that connects to `server` and keeps its caches in the test's directory.
-fn command(w: &World, program: &Path, server: &Server) -> Command {
+pub fn command(w: &World, program: &Path, server: &Server) -> Command {
     let mut command = Command::new(program);
     command.env("DFS_SERVER", server.source()).env("DFS_CACHE", w.dir().join("caches"));
     command
 }
 
-fn run(mut command: Command, arguments: &[&str]) -> String {
+pub fn run(mut command: Command, arguments: &[&str]) -> String {
     command.args(arguments);
     let output = shell::output_within(STEP, command);
     let good = output.status.success() && output.stderr.is_empty();

@@ -133,7 +133,7 @@ pub struct Config {
     pub patience: RetryPolicy,
     /// What open readers see.
     pub reads: Reads,
-    /// File data is not cached: reads and writes go to the server.
+    /// All files are opened in strict mode.
     pub strict: bool,
     /// When read-write opens take the lease.
     pub rdwr_lease: RdwrLease,

@@ -51,10 +51,19 @@ pub struct OpenFlags {
     pub exclusive: bool,
     /// O_DIRECT; also set for a handle that rewrites a file (`docs/internals/design/kernel.md`).
     pub direct: bool,
-    /// The handle bypasses the cache and reads and writes on the server.
+    /// The handle is in strict mode: it bypasses the whole-file cache and uses tokens.
     pub strict: bool,
     /// O_SYNC or O_DSYNC: every write is committed before it returns.
     pub sync: bool,
+}
+
+/// The options of a handle in strict mode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StrictOptions {
+    /// Writes stay in memory until a recall, an fsync or the close, and at most 5 s.
+    pub write_back: bool,
+    /// A read or write that begins past the end of the file fails with `Invalid`.
+    pub no_holes: bool,
 }
 
 /// An open file.

@@ -48,6 +48,7 @@ pub mod stores;
 pub mod sync;
 pub mod text;
 pub mod time;
+pub mod token;
 pub mod version;
 pub mod xattr;
 

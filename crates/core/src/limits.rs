@@ -63,6 +63,16 @@ pub const CONNECTION_WINDOW: u32 = 2 << 20;
 pub const SERVER_CONNECTION_WINDOW: u32 = CALLS_PER_CONNECTION * STREAM_WINDOW;
 /// Grants of one session.
 pub const GRANTS_PER_SESSION: usize = 262_144;
+/// Tokens that a client keeps of one file, and parts that it keeps of one token.
+pub const TOKENS_KEPT: usize = 256;
+/// The same two limits at the server, which leave room for returns that are in flight.
+pub const TOKENS_MAX: usize = 4 * TOKENS_KEPT;
+/// Bytes that a client caches in memory under tokens.
+pub const TOKEN_CACHE_MAX: u64 = 128 * 1024 * 1024;
+/// With write-back, a file is flushed before its unsaved data would exceed this many bytes.
+pub const WRITE_BACK_MAX: u64 = 16 * 1024 * 1024;
+/// The same for the unsaved data of all files of a client.
+pub const WRITE_BACK_TOTAL_MAX: u64 = 128 * 1024 * 1024;
 /// Unreported local creates plus preallocated inode numbers per session; the oldest are dropped.
 pub const RESERVED_PER_SESSION: usize = 1024;
 /// Inode numbers preallocated per request.

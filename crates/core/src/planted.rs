@@ -44,6 +44,10 @@ faults! {
     "A client that notices a restart too late keeps what it held." LateRestartUnnoticed,
     "A session ends while its client still relies on it." LapseTooEarly,
     "A file stays dirty if its commit reply arrives after the lease is lost." DirtyWithoutLease,
+    // Tokens.
+    "A client keeps the cached data of a token that it has returned." ReturnedDataKept,
+    "A token is returned before its writes are committed." TokenLeftDirty,
+    "A client uses its tokens again after its session has lapsed." TokensOutliveLapse,
     // Content.
     "The kernel keeps pages of an outdated version." ContentKept,
     "Pages of a removed file are not dropped if it reappears." PagesOfRemovedKept,

@@ -104,6 +104,7 @@ impl Options {
                 let choices = [("try", RdwrLease::Try), ("open", RdwrLease::Open)];
                 self.rdwr_lease = value::choice(text, &choices)?;
             }
+            "write_back" => self.write_back = value::choice(text, ON_OFF)?,
             "rwlock" => self.rwlock = value::choice(text, ON_OFF)?,
             "passthrough" => self.passthrough = value::choice(text, ON_OFF)?,
             "lease_wait" => self.lease_wait = value::time(text)?,

@@ -2,6 +2,7 @@
 
 use super::op::{Op, Outcome};
 use dfs_core::callback::Key;
+use dfs_core::range::Range;
 use dfs_core::{Fence, GrantId, Ino, Seq, SessionId};
 use std::sync::Arc;
 
@@ -14,6 +15,9 @@ pub struct Mutation {
     pub open: Vec<Ino>,
     /// The write grants it needs.
     pub guards: Vec<Guard>,
+    /// If not empty, `guards` are tokens of one file that together must cover these ranges.
+    /// Otherwise each is a lease on a whole file.
+    pub ranges: Vec<Range>,
     /// The caller is invalidated like any other client, and gets no promises.
     pub told: bool,
     /// The preallocated number of the new inode, with its fence.
@@ -27,6 +31,7 @@ impl Mutation {
             op: Arc::new(op),
             open: Vec::new(),
             guards: Vec::new(),
+            ranges: Vec::new(),
             told: false,
             drawn: None,
         }

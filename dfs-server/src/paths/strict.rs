@@ -1,4 +1,4 @@
-//! Uncached reads and writes of open files (PROTOCOL 4.4).
+//! Reads and writes in strict mode, for clients that have no tokens (PROTOCOL 4.4).
 //!
 //! Each call holds a lease on its byte range in an ephemeral session, so that unsaved data is
 //! committed first, even that of the same mount.
@@ -25,7 +25,7 @@ impl Paths {
     pub async fn read_range(&self, caller: &Caller, ino: Ino, range: Range) -> Result<Vec<u8>> {
         check_len(range.len())?;
         let session = self.session_of(caller, ino)?;
-        // The token ends with the session.
+        // The lease ends with the session.
         self.server
             .leases
             .acquire_for(&session, LeaseRequest::for_range(ino, Mode::Read, range))

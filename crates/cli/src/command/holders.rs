@@ -49,8 +49,13 @@ pub async fn leases(client: &Client, here: &[u8], args: &ListArgs) -> Result<()>
     let mut rows = vec![row!["ACCESS", "STATE", "WAITERS", "CLIENT", "FILE"]];
     for info in &grants {
         let write = info.grant.as_ref().is_some_and(|grant| grant.write);
+        let access = match json::token_bytes(info) {
+            Some((start, Some(last))) => format!("{} {start}-{last}", access(write)),
+            Some((start, None)) => format!("{} {start}-", access(write)),
+            None => access(write).to_owned(),
+        };
         rows.push(row![
-            access(write),
+            access,
             info.state.as_str(),
             info.waiters.to_string(),
             out.name(holder(info.sid).as_bytes()),

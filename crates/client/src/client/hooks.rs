@@ -54,6 +54,10 @@ pub trait ContentHooks: Send + Sync {
     fn resumed(&self);
     /// The state to reclaim from a restarted name server.
     fn restate(&self) -> ReclaimState;
+    /// The name server has restarted. Returns the tokens to reclaim; the others are dropped.
+    fn reclaim_tokens(&self) -> Vec<v1::ReclaimGrant> {
+        Vec::new()
+    }
     /// The last name of an inode that is not open here is gone, or about to go.
     fn removed(&self, ino: Ino);
     /// Starts sending a deferred create. The task ends when the server has accepted or refused it.

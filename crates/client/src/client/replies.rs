@@ -1,7 +1,7 @@
 //! Applies the replies that several operations share to the metadata cache.
 
 use crate::client::Client;
-use crate::metadata::{Edit, Listing, NameChange, RequestStamp, Target, Xattrs};
+use crate::metadata::{Edit, Key, Listing, NameChange, RequestStamp, Target, Xattrs};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
@@ -10,6 +10,16 @@ use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
 impl Client {
+    /// Processes the reply to a write in strict mode.
+    pub(crate) fn wrote_in_strict_mode(&self, ino: Ino, is_durable: bool) {
+        if !is_durable {
+            self.pending.unflushed.add();
+        }
+        // The reply has no promise, or every later writer would have to invalidate this client.
+        self.metadata.forget(&[Key::Attr(ino)]);
+        self.open_hold(ino);
+    }
+
     /// Caches a new name, its inode and its directory from the reply to a local change.
     pub(crate) fn named(
         &self,

@@ -5,6 +5,7 @@ use super::Content;
 use crate::types::{Fallocate, OpenFlags, Opened, Seek};
 use dfs_core::access::Credentials;
 use dfs_core::{Ino, Result};
+use dfs_proto::v1::UnsavedFile;
 
 impl Content {
     /// Opens a file at its current version; for writing with the lease as the flags ask for it.
@@ -131,6 +132,13 @@ impl Content {
         len: u64,
     ) -> Result<u64> {
         self.writer.copy_file_range(src, src_off, dst, dst_off, len).await
+    }
+
+    /// Files with work that the server does not have, the oldest first.
+    pub(crate) fn unsaved(&self) -> Vec<UnsavedFile> {
+        let mut unsaved = [self.files.unsaved(), self.tokens.unsaved()].concat();
+        unsaved.sort_by_key(|file| std::cmp::Reverse(file.since_ms));
+        unsaved
     }
 
     /// The recovery entry that holds unsaved bytes of the file, if there is one (the value of the

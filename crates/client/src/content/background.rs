@@ -128,6 +128,9 @@ impl Content {
     /// Commits all work and releases all leases, several files at a time.
     pub(crate) async fn stop(&self) {
         self.client.send_pending_changes().await;
+        if let Err(error) = self.tokens.flush_all().await {
+            tracing::error!(%error, "cannot commit buffered writes; they are lost");
+        }
         let files = self.files.all();
         let mut running = JoinSet::new();
         for file in files {

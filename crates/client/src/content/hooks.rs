@@ -7,7 +7,7 @@ use dfs_core::inode_state::{Effect, Event, InodeState};
 use dfs_core::limits::LEASE_HOLD_MIN_APPEND;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Fence, GrantId, Ino, Result};
-use dfs_proto::v1;
+use dfs_proto::{convert, v1};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -39,12 +39,16 @@ impl ContentHooks for Content {
     }
 
     fn overlay(&self, attr: &mut Attr) -> bool {
-        let Some(file) = self.files.find(attr.ino) else { return false };
-        file.lock().overlay(attr, self.client.session.first_version())
+        let Some(file) = self.files.find(attr.ino) else { return self.tokens.overlay(attr) };
+        let is_unsaved = file.lock().overlay(attr, self.client.session.first_version());
+        self.tokens.overlay(attr) || is_unsaved
     }
 
     fn recall(&self, recall: v1::Recall) {
         let (grant, fence) = (GrantId(recall.grant), Fence(recall.fence));
+        if recall.part.is_some() {
+            return self.tokens.recall(Ino(recall.ino), grant, convert::range_from(recall.part));
+        }
         let hold = Duration::from_millis(recall.hold_ms.into());
         let Some(file) = self.files.find_or_mark_released(Ino(recall.ino), fence) else {
             let content = self.arc();
@@ -98,6 +102,7 @@ impl ContentHooks for Content {
     }
 
     fn session_replaced(&self) {
+        self.tokens.doubt_all();
         for file in self.files.all() {
             self.dispatcher.step(&file, Event::SessionGone);
             self.dispatcher.step_reader(&file, Event::SessionGone);
@@ -110,8 +115,11 @@ impl ContentHooks for Content {
     }
 
     fn lapsed(&self) {
-        // Cached content names its version and never becomes wrong, only old (PROTOCOL 2.3 step 3);
-        // opens and writes wait at the gate.
+        // Cached files name their version and never become wrong, only old (PROTOCOL 2.3 step 3).
+        // Tokens may be revoked from now on, and the next renewal can overtake that news.
+        if !planted(Fault::TokensOutliveLapse) {
+            self.tokens.doubt_all();
+        }
     }
 
     fn resumed(&self) {
@@ -129,6 +137,10 @@ impl ContentHooks for Content {
 
     fn restate(&self) -> ReclaimState {
         self.files.reclaim_state()
+    }
+
+    fn reclaim_tokens(&self) -> Vec<v1::ReclaimGrant> {
+        self.tokens.reclaim()
     }
 
     fn removed(&self, ino: Ino) {

@@ -198,6 +198,7 @@ impl LeaseManager {
             opened: lease_request.opened,
             have_ver: have_ver(&file.view().working, data_max),
             data_max_bytes: data_max,
+            token: None,
             append: lease_request.append,
         }
     }

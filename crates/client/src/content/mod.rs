@@ -21,6 +21,7 @@
 //! | `read` | `Fetcher`, `Revalidator`, `Prefetcher`, `Reader` | reads |
 //! | `write` | `Writer` | writes and size changes |
 //! | `open` | `Opener` | open, close and fsync |
+//! | `tokens` | `Tokens` | reads and writes in strict mode |
 //!
 //! Lock order: see `file::File` and `file::table`.
 
@@ -42,6 +43,7 @@ mod space;
 mod task;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tokens;
 mod version;
 mod write;
 
@@ -70,6 +72,7 @@ pub(crate) use remote::held;
 use services::Services;
 use space::CacheSpace;
 use std::sync::{Arc, Weak};
+use tokens::Tokens;
 use write::Writer;
 
 /// The content layer of one client.
@@ -89,6 +92,7 @@ pub struct Content {
     pub(crate) reader: Arc<Reader>,
     pub(crate) writer: Arc<Writer>,
     pub(crate) opener: Arc<Opener>,
+    pub(crate) tokens: Arc<Tokens>,
     me: Weak<Content>,
     #[cfg(test)]
     internals: tests::Internals,
@@ -114,6 +118,7 @@ impl Content {
             let opener =
                 Opener::new(&services, &sender, &committer, &revalidator, &prefetcher, &writer);
             Content {
+                tokens: Tokens::new(&services),
                 client: services.client,
                 cache: services.cache,
                 files: services.files,

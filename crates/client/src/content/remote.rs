@@ -150,6 +150,7 @@ impl Remote {
             data_max_bytes: wanted.data_max,
             range: (wanted.from > 0).then_some(v1::Range { off: wanted.from, len: 0 }),
             opened: wanted.opened,
+            under_token: false,
         };
         let reply = self.client.call_about(&[ino], creds, request).await?;
         self.learn(context, reply, wanted.from)
@@ -215,7 +216,8 @@ impl Remote {
 
     /// Releases a grant that is no longer used. An already expired grant is not an error.
     pub(crate) async fn release_grant(&self, ino: Ino, grant: GrantId, fence: Fence) {
-        let request = v1::ReleaseReq { caller: None, ino: ino.0, grant: grant.0, fence: fence.0 };
+        let request =
+            v1::ReleaseReq { caller: None, ino: ino.0, grant: grant.0, fence: fence.0, part: None };
         match self.client.call_about(&[ino], &system(), request).await {
             Ok(_) => {}
             Err(e) if e.code == Code::Fenced => {}

@@ -123,10 +123,11 @@ impl Events for Client {
         self.kernel.bump_epoch();
         self.forget_in_kernel(stale, None);
         let restated = self.hooks().map(|hooks| hooks.restate()).unwrap_or_default();
+        let tokens = self.hooks().map(|hooks| hooks.reclaim_tokens()).unwrap_or_default();
         v1::ReclaimReq {
             caller: None,
             leader_epoch: 0,
-            grants: restated.grants,
+            grants: [restated.grants, tokens].concat(),
             locks: self.locks.restate(),
             open: restated.open,
             pins: restated.pins,

@@ -6,6 +6,7 @@
 
 use super::Session;
 use super::establish::{self, offset};
+use super::features::ServerFeatures;
 use crate::transport::{self, Verb, jitter, session_client};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{BootTime, Code, FsError, Result};
@@ -258,14 +259,12 @@ impl<'a> Stream<'a> {
             state.relaxed = attached.relaxed;
             state.root_squash = attached.root_squash;
             state.first_version = attached.first_version;
-            state.ordered_calls = attached.ordered_calls;
-            state.made_directories = attached.made_directories;
+            state.features = ServerFeatures::of(&attached);
             state.objects_at = match (attached.has_stores, attached.has_guarded_stores) {
                 (_, true) => ObjectsAt::GuardedStores,
                 (true, _) => ObjectsAt::Stores,
                 _ => ObjectsAt::NameServer,
             };
-            state.calls_in_turn = attached.calls_in_turn;
             (other, restated)
         };
         if (restarted || attached.reclaim)

@@ -7,6 +7,7 @@
 mod callers;
 mod control;
 mod establish;
+mod features;
 mod mount_id;
 pub(crate) mod ops;
 pub mod outbox;
@@ -25,6 +26,7 @@ use dfs_core::{BootTime, Code, FsError, Ino, Result};
 use dfs_proto::v1;
 use dfs_threads::Threads;
 use establish::SessionGrant;
+use features::ServerFeatures;
 pub use mount_id::MountId;
 use ops::Ops;
 use outbox::Outbox;
@@ -96,15 +98,10 @@ struct State {
     root_squash: bool,
     /// See [`Session::first_version`].
     first_version: u64,
-    /// The server can order a call after another one of the same stream.
-    ordered_calls: bool,
-    /// The server accepts directories with client-chosen inode numbers.
-    made_directories: bool,
+    features: ServerFeatures,
     objects_at: ObjectsAt,
     /// The leader epoch that received our reclaim, even if it did not confirm completion.
     reclaimed_epoch: u32,
-    /// See [`Session::calls_in_turn`].
-    calls_in_turn: bool,
     /// The server reported that `identity` has expired.
     expired: bool,
     /// The reason for which the server has stopped admitting this client.
@@ -232,24 +229,9 @@ impl Session {
         self.state().first_version
     }
 
-    /// Whether the server can order a call after another one (`OneCall.after`).
-    pub fn ordered_calls(&self) -> bool {
-        self.state().ordered_calls
-    }
-
-    /// Whether the server accepts directories with client-chosen inode numbers.
-    pub fn made_directories(&self) -> bool {
-        self.state().made_directories
-    }
-
     /// Where objects are.
     pub fn objects_at(&self) -> ObjectsAt {
         self.state().objects_at
-    }
-
-    /// Whether the server can order a call after all earlier ones.
-    pub fn calls_in_turn(&self) -> bool {
-        self.state().calls_in_turn
     }
 
     /// The server's wall clock minus our steady clock, in nanoseconds.
@@ -464,11 +446,9 @@ impl State {
             relaxed: true,
             root_squash: false,
             first_version: 0,
-            ordered_calls: false,
-            made_directories: false,
+            features: ServerFeatures::default(),
             objects_at: ObjectsAt::NameServer,
             reclaimed_epoch: 0,
-            calls_in_turn: false,
             expired: false,
             refused: None,
             live: false,

@@ -145,6 +145,7 @@ verbs! {
     Clone "clone": CloneReq => CommitRep, coherence CoherenceClient::clone, true, [streamed];
     ReadRange "read_range": ReadRangeReq => ReadRangeRep, coherence CoherenceClient::read_range, false, [alone];
     WriteRange "write_range": WriteRangeReq => CommitRep, coherence CoherenceClient::write_range, true, [alone];
+    CommitRanges "commit_ranges": CommitRangesReq => CommitRep, coherence CoherenceClient::commit_ranges, true, [streamed];
     Lock "lock": LockReq => LockRep, coherence CoherenceClient::lock, true, [alone];
     Unlock "unlock": UnlockReq => UnlockRep, coherence CoherenceClient::unlock, true, [streamed];
     TestLock "test_lock": TestLockReq => TestLockRep, coherence CoherenceClient::test_lock, false, [streamed];

@@ -61,6 +61,8 @@ impl Vfs {
             return self.getattr(ino, fh).await;
         }
         self.writable()?;
+        // A later commit of buffered writes would change the times and the set-ID bits again.
+        self.content.tokens.flush_inode(ino).await?;
         if set.size.is_some() && fh.is_none() {
             self.check_for_squashed(creds, ino, access::WRITE).await?;
         }

@@ -159,7 +159,7 @@ impl Vfs {
     }
 
     async fn release_fence(&self, ino: Ino) -> Result<()> {
-        let saved = self.content.save(ino).await;
+        let saved = self.content.save(ino).await.and(self.content.tokens.flush_inode(ino).await);
         self.content.end_locked_writes(ino);
         saved
     }

@@ -22,6 +22,7 @@ mod report;
 mod space;
 mod statfs;
 mod strict;
+mod strict_remote;
 mod sync;
 mod unnamed;
 mod users;
@@ -115,7 +116,7 @@ impl Vfs {
     /// Saves everything and ends the session.
     pub async fn shutdown(&self) {
         self.client.shutdown().await;
-        if !self.is_away() && self.content.files.unsaved().is_empty() {
+        if !self.is_away() && self.content.unsaved().is_empty() {
             self.content.cache.retire_uuid();
         }
     }

@@ -61,6 +61,26 @@ impl Vfs {
         Some(found.or_else(|error| self.entry_or_error(dir, &name, error)))
     }
 
+    /// Whether an inode still has a name. Its last known name usually proves that without a request,
+    /// even while other clients keep changing its attributes.
+    pub async fn is_linked(&self, creds: &Credentials, ino: Ino) -> Result<bool> {
+        self.client.session.gate().await?;
+        let metadata = &self.client.metadata;
+        if let Some((dir, name)) = metadata.last_dir(ino).zip(metadata.last_name(ino)) {
+            if metadata.name(dir, &name).is_none() {
+                // Refills the cache. After an error, the attributes decide.
+                let _ = self.find(creds, dir, &name).await;
+            }
+            if metadata.name(dir, &name) == Some(Target::Present(ino)) {
+                return Ok(true);
+            }
+        }
+        match self.client.attr(ino).await {
+            Err(error) if error.code == Code::Stale => Ok(false),
+            attr => Ok(attr?.nlink > 0),
+        }
+    }
+
     /// Resolves a file handle (open_by_handle_at(2)), for which the kernel looks up `.`. As on a
     /// local disk, an unlinked inode is stale.
     async fn by_handle(&self, ino: Ino) -> Result<Entry> {

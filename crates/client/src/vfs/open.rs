@@ -128,7 +128,7 @@ impl Vfs {
 
     /// The last reference to an open file is gone. Errors: `BadHandle`.
     pub fn release(&self, fh: u64) -> Result<()> {
-        self.strict.remove(fh);
+        self.release_strict(fh);
         self.content.release(fh)
     }
 

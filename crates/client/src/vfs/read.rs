@@ -25,7 +25,7 @@ impl Vfs {
     /// The size of the version that a handle on `ino` reads. Errors: `BadHandle`.
     pub async fn size(&self, ino: Ino, fh: u64) -> Result<u64> {
         match self.strict.has(fh) {
-            true => Ok(self.client.attr(ino).await?.size),
+            true => self.size_strict(ino).await,
             false => self.content.size(fh),
         }
     }

@@ -24,7 +24,7 @@ impl Vfs {
             used_bytes: cache.used_bytes,
             limit_bytes: cache.limit_bytes,
             without_passthrough: without_passthrough.to_owned(),
-            unsaved: self.content.files.unsaved(),
+            unsaved: self.content.unsaved(),
             recovered: self.content.rescuer.recovered.count(),
             cache_failure: health.failure.map(|error| error.message).unwrap_or_default(),
             cache_recreated_ms: health.recreated.map(|at| at.elapsed().as_millis() as u64),
@@ -57,6 +57,6 @@ impl Vfs {
             let path = self.client.metadata.named(Ino(file.ino));
             if file.why.is_empty() { path } else { format!("{path} ({})", file.why) }
         };
-        self.content.files.unsaved().into_iter().map(line).collect()
+        self.content.unsaved().into_iter().map(line).collect()
     }
 }

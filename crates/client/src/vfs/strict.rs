@@ -1,47 +1,61 @@
-//! Strict mode: files that are not cached. Every read and write is executed on the server, in order
-//! with those of other clients (PROTOCOL 4.4).
+//! Strict mode: every read and write is ordered with those of other clients (PROTOCOL 4.4).
+//!
+//! The content layer's tokens execute them. A server that grants none executes each call itself.
 
-use super::{OpenFlags, Opened, Seek, Vfs};
-use crate::client::Client;
-use crate::metadata::{Key, Xattrs};
+use super::{OpenFlags, Opened, Seek, StrictOptions, Vfs};
+use crate::content::tokens::{self, TokenFile, Write};
+use crate::metadata::Xattrs;
 use dfs_core::access::Credentials;
-use dfs_core::attr::{Attr, SetAttr};
+use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::{Code, FsError, Ino, Result};
-use dfs_proto::v1;
 use std::collections::HashMap;
-use std::sync::{PoisonError, RwLock};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 
 /// If this attribute is `strict`, the file is opened in strict mode on every mount.
 const MODE: &[u8] = b"user.dfs.mode";
 
 /// The handles in strict mode.
 #[derive(Default)]
-pub(super) struct Handles(RwLock<HashMap<u64, Handle>>);
+pub(super) struct Handles {
+    open: RwLock<HashMap<u64, Arc<Handle>>>,
+    /// The default of [`StrictOptions::write_back`].
+    write_back: AtomicBool,
+}
 
-#[derive(Clone)]
-struct Handle {
+pub(super) struct Handle {
     ino: Ino,
     creds: Credentials,
-    flags: OpenFlags,
+    pub(super) flags: OpenFlags,
+    options: StrictOptions,
+    file: Arc<TokenFile>,
+    /// The losses of the file that predate this handle or that it has reported.
+    reported: AtomicU64,
 }
 
 impl Handles {
-    fn get(&self, fh: u64) -> Option<Handle> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&fh).cloned()
+    pub(super) fn get(&self, fh: u64) -> Option<Arc<Handle>> {
+        self.open.read().unwrap_or_else(PoisonError::into_inner).get(&fh).cloned()
     }
 
     /// Whether a handle is in strict mode.
     pub fn has(&self, fh: u64) -> bool {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).contains_key(&fh)
+        self.open.read().unwrap_or_else(PoisonError::into_inner).contains_key(&fh)
+    }
+}
+
+impl Handle {
+    /// Fails once for each loss of buffered writes, if this handle can write.
+    fn check_losses(&self) -> Result<()> {
+        let losses = self.file.losses();
+        match self.reported.fetch_max(losses, Ordering::Relaxed) < losses && self.flags.write {
+            true => Err(tokens::lost(self.ino)),
+            false => Ok(()),
+        }
     }
 
-    /// Removes a closed handle.
-    pub fn remove(&self, fh: u64) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&fh);
-    }
-
-    fn add(&self, fh: u64, handle: Handle) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(fh, handle);
+    fn past_the_end(&self, off: u64) -> FsError {
+        FsError::new(Code::Invalid, format!("offset {off} is past the end of inode {}", self.ino))
     }
 }
 
@@ -50,6 +64,12 @@ fn says_strict(all: &Xattrs) -> bool {
 }
 
 impl Vfs {
+    /// Sets [`StrictOptions::write_back`] for the files that [`open`](Vfs::open) and
+    /// [`create`](Vfs::create) open in strict mode from now on.
+    pub fn set_write_back(&self, write_back: bool) {
+        self.strict.write_back.store(write_back, Ordering::Relaxed);
+    }
+
     /// Whether a file is opened in strict mode; `None` if that needs a request.
     pub(super) fn is_strict_now(&self, ino: Ino) -> Option<bool> {
         let metadata = &self.client.metadata;
@@ -68,45 +88,87 @@ impl Vfs {
         }
     }
 
-    /// Opens a file in strict mode.
+    /// Opens a file in strict mode, with the options of the mount.
     pub(super) async fn open_strict(
         &self,
         creds: &Credentials,
         ino: Ino,
         flags: OpenFlags,
     ) -> Result<Opened> {
+        let write_back = self.strict.write_back.load(Ordering::Relaxed) && !flags.sync;
+        let options = StrictOptions { write_back, ..StrictOptions::default() };
+        self.open_strict_with(creds, ino, flags, options).await
+    }
+
+    /// Opens a file in strict mode. The caller has checked the permissions. Errors: those of
+    /// [`open`](Vfs::open).
+    pub async fn open_strict_with(
+        &self,
+        creds: &Credentials,
+        ino: Ino,
+        flags: OpenFlags,
+        mut options: StrictOptions,
+    ) -> Result<Opened> {
         if flags.write || flags.truncate {
             self.writable()?;
+        }
+        if options.write_back && flags.write {
+            // Only a commit clears these bits, and they must not apply to the new bytes.
+            options.write_back = self.client.attr(ino).await?.mode & (S_ISUID | S_ISGID) == 0;
         }
         // Keeps the inode alive while it is open; nothing is read through this handle.
         let anchor = OpenFlags { read: true, direct: true, strict: true, ..OpenFlags::default() };
         let opened = self.content.open(creds, ino, anchor).await?;
-        self.strict.add(opened.fh, Handle { ino, creds: creds.clone(), flags });
+        let file = self.content.tokens.open(ino);
+        let reported = file.losses().into();
+        let handle = Arc::new(Handle { ino, creds: creds.clone(), flags, options, file, reported });
+        self.strict.open.write().unwrap_or_else(PoisonError::into_inner).insert(opened.fh, handle);
         if flags.truncate
             && let Err(error) = self.cut_strict(creds, ino, opened.fh, 0).await
         {
             self.release(opened.fh)?;
             return Err(error);
         }
-        Ok(opened)
+        Ok(Opened { flush: opened.flush || options.write_back && flags.write, ..opened })
+    }
+
+    /// Removes a closed handle, if it is in strict mode.
+    pub(super) fn release_strict(&self, fh: u64) {
+        let handle = self.strict.open.write().unwrap_or_else(PoisonError::into_inner).remove(&fh);
+        if let Some(handle) = handle {
+            self.content.tokens.close(&handle.file);
+        }
+    }
+
+    /// Reads atomically through a handle in strict mode, however long `buffer` is. Returns the
+    /// number of bytes. Errors: those of [`read`](Vfs::read); `BadHandle` for other handles.
+    pub async fn read_into(&self, fh: u64, off: u64, buffer: &mut [u8]) -> Result<usize> {
+        let handle = self.strict.get(fh).ok_or(Code::BadHandle)?;
+        let Handle { ino, creds, file, options, .. } = &*handle;
+        let read = match self.content.tokens.read(file, creds, off, buffer).await {
+            Err(error) if error.code == Code::NotSupported => {
+                let len = Box::pin(self.read_at_server(creds, *ino, off, buffer)).await?;
+                let may_be_past = len == 0 && options.no_holes;
+                (!may_be_past || off <= self.client.attr(*ino).await?.size).then_some(len)
+            }
+            read => read?,
+        };
+        handle.check_losses()?;
+        read.or((!options.no_holes).then_some(0)).ok_or_else(|| handle.past_the_end(off))
     }
 
     /// Reads, if the handle is in strict mode.
     pub(super) async fn read_strict(&self, fh: u64, off: u64, len: u32) -> Option<Result<Vec<u8>>> {
-        let handle = self.strict.get(fh)?;
-        let request = v1::ReadRangeReq { caller: None, ino: handle.ino.0, off, len };
-        let read = async {
-            let v1::ReadRangeRep { data, crc, .. } =
-                self.client.call(&handle.creds, request).await?;
-            match crc32c::crc32c(&data) == crc {
-                true => Ok(data.to_vec()),
-                false => Err(FsError::new(Code::BadChecksum, "data was corrupted in transit")),
-            }
-        };
-        Some(read.await)
+        let mut buffer = self.strict.has(fh).then(|| vec![0; len as usize])?;
+        let read = Box::pin(self.read_into(fh, off, &mut buffer)).await;
+        Some(read.map(|len| {
+            buffer.truncate(len);
+            buffer
+        }))
     }
 
-    /// Writes, if the handle is in strict mode. `mapped` data goes to `off` even with O_APPEND.
+    /// Writes, if the handle is in strict mode. `mapped` data goes to `off` even with O_APPEND, and
+    /// is not buffered, because no flush may follow.
     pub(super) async fn write_strict(
         &self,
         fh: u64,
@@ -114,30 +176,39 @@ impl Vfs {
         data: &[u8],
         mapped: bool,
     ) -> Option<Result<usize>> {
-        let Handle { ino, creds, flags } = self.strict.get(fh)?;
-        let request = v1::WriteRangeReq {
-            caller: None,
-            ino: ino.0,
-            off: (mapped || !flags.append).then_some(off),
-            crc: crc32c::crc32c(data),
-            data: data.to_vec().into(),
-            tell: self.content.files.is_read_here(ino),
+        let handle = self.strict.get(fh)?;
+        let Handle { creds, flags, options, .. } = &*handle;
+        let write = Write {
+            creds,
+            at: (mapped || !flags.append).then_some(off),
+            data,
+            may_buffer: options.write_back && !mapped,
+            durable: flags.sync,
+            no_holes: options.no_holes,
         };
-        let write = async {
-            let apply = move |client: &Client, _: &v1::CommitRep| {
-                // Every later writer would have to invalidate all clients that cache the
-                // attributes.
-                client.metadata.forget(&[Key::Attr(ino)]);
-                client.open_hold(ino);
-                Ok(())
-            };
-            self.client.change(&creds, vec![Key::Attr(ino)], request, apply).await?;
-            if flags.sync {
-                self.client.flush().await?;
+        let written = async {
+            if !flags.write && !mapped {
+                return Err(FsError::new(Code::BadHandle, "the file is not open for writing"));
             }
-            Ok(data.len())
+            if data.is_empty() {
+                return self.read_into(fh, off, &mut []).await;
+            }
+            handle.check_losses()?;
+            let is_written = match self.content.tokens.write(&handle.file, write).await {
+                Err(error) if error.code == Code::NotSupported => {
+                    self.write_at_server(handle.ino, write).await?
+                }
+                written => written?,
+            };
+            is_written.then_some(data.len()).ok_or_else(|| handle.past_the_end(off))
         };
-        Some(write.await)
+        Some(Box::pin(written).await)
+    }
+
+    /// Commits the buffered writes of a handle's file, and reports their loss.
+    pub(super) async fn flush_strict(&self, handle: &Handle) -> Result<()> {
+        self.content.tokens.flush(&handle.file).await?;
+        handle.check_losses()
     }
 
     /// Atomically sets the size of a handle's file.
@@ -152,11 +223,18 @@ impl Vfs {
         self.set_at_server(creds, ino, Some(fh), &set).await
     }
 
+    /// The size of a file in strict mode, including this client's buffered writes.
+    pub(super) async fn size_strict(&self, ino: Ino) -> Result<u64> {
+        let mut attr = self.client.attr(ino).await?;
+        self.content.tokens.overlay(&mut attr);
+        Ok(attr.size)
+    }
+
     /// Everything below the end is data.
     pub(super) async fn seek_strict(&self, fh: u64, off: u64, seek: Seek) -> Option<Result<u64>> {
         let ino = self.strict.get(fh)?.ino;
         let found = async {
-            let size = self.client.attr(ino).await?.size;
+            let size = self.size_strict(ino).await?;
             match seek {
                 _ if off >= size => Err(FsError::from(Code::NoDevice)),
                 Seek::Data => Ok(off),

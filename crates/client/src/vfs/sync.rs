@@ -11,16 +11,18 @@ impl Vfs {
     /// Errors: `NoSpace`, `QuotaExceeded`: the bytes stay cached and are retried; `Io`: they are in
     /// the recovery area; `Interrupted`: the commit continues.
     pub async fn flush(&self, fh: u64) -> Result<()> {
+        if let Some(handle) = self.strict.get(fh).filter(|handle| handle.flags.write) {
+            self.flush_strict(&handle).await?;
+        }
         self.content.flush(fh).await
     }
 
     /// fsync(2) and fdatasync(2): returns when the servers hold everything. Errors as
     /// [`flush`](Vfs::flush); each failure in the background is reported once per handle.
     pub async fn fsync(&self, fh: u64) -> Result<()> {
-        match self.strict.has(fh) {
-            true => self.client.flush().await,
-            false => self.content.fsync(fh).await,
-        }
+        let Some(handle) = self.strict.get(fh) else { return self.content.fsync(fh).await };
+        self.flush_strict(&handle).await?;
+        self.client.flush().await
     }
 
     /// fsync(2) of the directory `dir` through the handle `fh`: returns when every acknowledged
@@ -42,6 +44,7 @@ impl Vfs {
     /// [`fsyncdir`](Vfs::fsyncdir).
     pub async fn syncfs(&self) -> Result<()> {
         let saved = self.content.save_all().await;
+        let saved = saved.and(self.content.tokens.flush_all().await);
         saved.and(self.fsyncdir().await)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::record::{Grant, Mode};
+use super::record::{Grant, Mode, Owner};
 use crate::range::Range;
 use crate::{BootTime, Fence, FsError, GrantId, Ino, RequestId, SessionId};
 
@@ -31,6 +31,14 @@ pub struct Request {
     pub append: bool,
     /// The name server requests the grant for its own use, on behalf of the session.
     pub passing: bool,
+    /// A token instead of a lease. Every request gets a new one.
+    pub token: bool,
+}
+
+impl Request {
+    pub(super) fn owner(&self) -> Owner {
+        Owner { session: self.session, token: self.token }
+    }
 }
 
 /// A request to regain a lost write grant, after the shell has verified that the file data is
@@ -92,6 +100,17 @@ pub enum Event {
         /// Its fence as the holder knows it.
         fence: Fence,
     },
+    /// The holder returns a part of a token. The token ends with its last part.
+    Return {
+        /// The holder.
+        session: SessionId,
+        /// The file.
+        ino: Ino,
+        /// The token.
+        id: GrantId,
+        /// The bytes; those that the token does not cover are ignored.
+        range: Range,
+    },
     /// A recalled holder reports what it has flushed (K7).
     Progress {
         /// The holder.
@@ -134,6 +153,8 @@ pub enum Event {
     },
     /// A session reclaims a grant during the grace period (K17).
     Reclaim(Reclaim),
+    /// A session reclaims one part of a token during the grace period.
+    ReclaimToken(Reclaim),
     /// A session asks for a grant it lost (K18).
     Rescue(Rescue),
     /// Time has passed (K10, K14).
@@ -190,6 +211,13 @@ pub enum Effect {
         fence: Fence,
         /// Guaranteed time that is left.
         hold: Duration,
+    },
+    /// Ask the holder to return a part of a token.
+    RecallPart {
+        /// The token.
+        grant: Grant,
+        /// The bytes that a waiting request needs.
+        range: Range,
     },
     /// Record the loss with the session (`session::Event::Conflict`); when the outcome is durable,
     /// answer with `LostDurable`. Until then nobody gets these bytes.

@@ -63,7 +63,10 @@ impl Index {
                     self.grants.remove(&id);
                     self.remove((session, ino, Member::Grant(id)));
                 }
-                Effect::Fenced { .. } | Effect::Recall { .. } | Effect::JournalLost { .. } => {}
+                Effect::Fenced { .. }
+                | Effect::Recall { .. }
+                | Effect::RecallPart { .. }
+                | Effect::JournalLost { .. } => {}
             }
         }
     }

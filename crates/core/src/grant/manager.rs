@@ -3,6 +3,8 @@
 use crate::planted::{Fault, planted};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::record::Owner;
+use super::tokens::Parts;
 use super::{Effect, Grant, Mode, Reclaim, Request, Rescue, State};
 use crate::limits::GRANT_WAITERS;
 use crate::range::Range;
@@ -26,6 +28,30 @@ pub(super) struct HeldGrant {
     pub(super) commits: u32,
     /// The holder released it while a commit was in flight; it ends with the last such commit.
     pub(super) released: bool,
+    /// The remaining bytes of a token; `None` for a lease.
+    pub(super) parts: Option<Box<Parts>>,
+}
+
+impl HeldGrant {
+    pub(super) fn new(grant: Grant) -> HeldGrant {
+        let parts = grant.token.then(|| Box::new(Parts::of(grant.range)));
+        HeldGrant { grant, state: State::Held, commits: 0, released: false, parts }
+    }
+
+    /// The held ranges inside `range`, in order.
+    pub(super) fn within(&self, range: Range) -> impl Iterator<Item = Range> + '_ {
+        let whole = self.parts.is_none().then(|| self.grant.range.intersect(range));
+        let parts = self.parts.iter().flat_map(move |parts| parts.held.within(range));
+        whole.filter(|whole| !whole.is_empty()).into_iter().chain(parts)
+    }
+
+    /// Whether the grant keeps `owner` from having `mode` on `range`.
+    pub(super) fn forbids(&self, owner: Owner, mode: Mode, range: Range) -> bool {
+        self.grant.owner() != owner
+            && (self.grant.mode == Mode::Write || mode == Mode::Write)
+            && self.grant.range.overlaps(range)
+            && self.within(range).next().is_some()
+    }
 }
 
 /// One inode. Invariants after each step: no two grants conflict; a `HELD` grant conflicts with no
@@ -52,6 +78,9 @@ impl Manager {
     }
 
     pub(super) fn request(&mut self, request: Request, step: &mut Step) {
+        if request.token && self.has_too_many_tokens(request.owner()) {
+            return deny(request, Code::NoLocks, "the session has too many tokens of", step);
+        }
         match self.decide(&request, self.queue.len()) {
             Decision::Own(id) => self.confirm(&request, id, step), // K2
             Decision::Grant(range) => self.grant(&request, range, step), // K1
@@ -101,11 +130,17 @@ impl Manager {
     /// K8: a released grant ends when no commit under it is in flight. Otherwise the next holder
     /// would start from a version that the commit is about to replace.
     pub(super) fn end_if_released(&mut self, id: GrantId, step: &mut Step) {
-        let held = &self.grants[&id];
-        if held.released && held.commits == 0 && held.state != State::Revoking {
-            self.drop_grant(id, step);
-            self.settle(step);
+        let held = self.grants.get_mut(&id).expect("only known grants are released");
+        if held.commits > 0 || held.state == State::Revoking {
+            return;
         }
+        let has_shrunk = held.remove_returned();
+        if held.released {
+            self.drop_grant(id, step);
+        } else if !has_shrunk {
+            return;
+        }
+        self.settle(step);
     }
 
     /// The grant of that number, if its session may still use it (K9, K16).
@@ -119,8 +154,9 @@ impl Manager {
     pub(super) fn reclaim(&mut self, claim: Reclaim, step: &mut Step) -> bool {
         let Reclaim { session, ino, id, fence, mode, range, min_hold } = claim;
         let min_until = BootTime::default();
-        let (append, passing) = (false, false);
-        let grant = Grant { id, session, ino, mode, range, fence, min_until, append, passing };
+        let (append, passing, token) = (false, false, false);
+        let grant =
+            Grant { id, session, ino, mode, range, fence, min_until, append, passing, token };
         if let Some(held) = self.grants.get(&id) {
             // The answer to the first claim was lost.
             let known = Grant { min_until, append, passing, ..held.grant };
@@ -130,15 +166,14 @@ impl Manager {
         }
         // Reject conflicts and IDs that were never issued.
         let given_out = fence.0 <= step.seq.last().0 && id.0 <= step.seq.last().0;
-        if !given_out || self.conflicting(session, mode, range).next().is_some() {
+        if !given_out || self.conflicting(grant.owner(), mode, range).next().is_some() {
             return false;
         }
         let grant = match min_hold.is_zero() {
             true => grant,
             false => Grant { min_until: step.now + min_hold, ..grant },
         };
-        self.grants
-            .insert(id, HeldGrant { grant, state: State::Held, commits: 0, released: false });
+        self.grants.insert(id, HeldGrant::new(grant));
         step.out.push(Effect::Reclaimed { grant });
         self.settle(step);
         true
@@ -159,6 +194,7 @@ impl Manager {
             min_hold,
             append: false,
             passing: false,
+            token: false,
         };
         let given_out = old_fence.0 <= step.seq.last().0;
         match self.decide(&request, self.queue.len()) {
@@ -200,11 +236,13 @@ impl Manager {
         debug_assert!(self.is_exclusive(), "I1: a write grant must be exclusive");
     }
 
+    /// Tokens only shrink, and can be many, so each is checked once, when it is granted.
     fn is_exclusive(&self) -> bool {
-        self.grants.values().all(|held| {
-            let Grant { session, mode, range, .. } = held.grant;
-            self.conflicting(session, mode, range).next().is_none()
-        })
+        self.grants.values().all(|held| held.grant.token || self.is_alone(&held.grant))
+    }
+
+    pub(super) fn is_alone(&self, grant: &Grant) -> bool {
+        self.conflicting(grant.owner(), grant.mode, grant.range).next().is_none()
     }
 
     /// Walks the queue in order and grants each request that conflicts with neither a grant nor an
@@ -229,28 +267,28 @@ impl Manager {
 
     /// Decides on a request that has `earlier` requests ahead of it in the queue.
     fn decide(&self, request: &Request, earlier: usize) -> Decision {
-        let Request { session, mode, required, .. } = *request;
-        if self.conflicting(session, mode, required).next().is_some() {
+        let (owner, Request { mode, required, .. }) = (request.owner(), *request);
+        if self.conflicting(owner, mode, required).next().is_some() {
             let shared = planted(Fault::LeaseShared);
             return if shared { Decision::Grant(required) } else { Decision::Wait };
         }
         let before = || self.queue.iter().take(earlier);
-        if before().any(|waiter| must_wait_for(request, waiter)) {
+        if before().any(|waiter| must_wait_for(request, waiter)) || self.is_returning(owner) {
             return Decision::Wait;
         }
         let own = self.grants.values().find(|held| {
-            let usable =
-                held.state == State::Held && !held.released && held.grant.session == session;
-            usable && held.grant.allows(mode, required)
+            let usable = held.state == State::Held && !held.released && !held.grant.token;
+            usable && held.grant.owner() == owner && held.grant.allows(mode, required)
         });
         if let Some(own) = own {
             return Decision::Own(own.grant.id);
         }
         // Extend `required` toward `desired` without overlapping a conflicting grant or an earlier
         // request.
-        let held = self.conflicting(session, mode, request.desired).map(|held| held.grant.range);
+        let held = self.conflicting(owner, mode, request.desired);
+        let held = held.flat_map(|held| held.within(request.desired));
         let wanted = before().filter(|waiter| {
-            waiter.session != session && (mode == Mode::Write || waiter.mode == Mode::Write)
+            waiter.owner() != owner && (mode == Mode::Write || waiter.mode == Mode::Write)
         });
         let taken = held.chain(wanted.map(|waiter| waiter.required));
         let free = taken.fold(request.desired, |free, taken| shrink(free, required, taken));
@@ -284,12 +322,13 @@ impl Manager {
             min_until: step.now + request.min_hold,
             append: request.append,
             passing: request.passing,
+            token: request.token,
         };
-        if !grant.passing {
+        if !grant.passing && !grant.token {
             self.replace_reads(grant, step);
         }
-        self.grants
-            .insert(grant.id, HeldGrant { grant, state: State::Held, commits: 0, released: false });
+        self.grants.insert(grant.id, HeldGrant::new(grant));
+        debug_assert!(!grant.token || self.is_alone(&grant), "I1: a write grant must be exclusive");
         step.out.push(Effect::Granted { req: request.req, grant, fresh: true });
     }
 
@@ -300,7 +339,7 @@ impl Manager {
         let replaced: Vec<GrantId> = self
             .grants
             .values()
-            .filter(|held| held.grant.session == grant.session && held.state != State::Revoking)
+            .filter(|held| held.grant.owner() == grant.owner() && held.state != State::Revoking)
             .filter(|held| {
                 held.grant.mode == Mode::Read && grant.allows(held.grant.mode, held.grant.range)
             })
@@ -312,18 +351,18 @@ impl Manager {
     }
 
     /// Whether `request` would wait for a reader that itself waits to write and needs this
-    /// session's read grant first.
+    /// session's read lease first. Tokens cannot deadlock, because a waiting client returns them.
     fn deadlocks(&self, request: &Request) -> bool {
-        if request.mode == Mode::Read {
+        let is_write_lease = |request: &Request| request.mode == Mode::Write && !request.token;
+        if !is_write_lease(request) {
             return false;
         }
-        self.queue.iter().filter(|waiter| waiter.mode == Mode::Write).any(|waiter| {
-            let reads_of = |session: SessionId, wanted: &Request| {
-                let Request { session: by, mode, required, .. } = *wanted;
-                self.conflicting(by, mode, required)
-                    .any(|held| held.grant.session == session && held.grant.mode == Mode::Read)
+        self.queue.iter().filter(|waiter| is_write_lease(waiter)).any(|waiter| {
+            let reads_of = |owner: Owner, wanted: &Request| {
+                self.conflicting(wanted.owner(), wanted.mode, wanted.required)
+                    .any(|held| held.grant.owner() == owner && held.grant.mode == Mode::Read)
             };
-            reads_of(request.session, waiter) && reads_of(waiter.session, request)
+            reads_of(request.owner(), waiter) && reads_of(waiter.owner(), request)
         })
     }
 
@@ -334,23 +373,24 @@ impl Manager {
         step.out.push(Effect::Dropped { session, ino, id, fence });
     }
 
-    /// The grants that keep a session from having `mode` on `range`.
+    /// The grants that keep `owner` from having `mode` on `range`.
     pub(super) fn conflicting(
         &self,
-        session: SessionId,
+        owner: Owner,
         mode: Mode,
         range: Range,
     ) -> impl Iterator<Item = &HeldGrant> {
-        self.grants.values().filter(move |held| held.grant.forbids(session, mode, range))
+        self.grants.values().filter(move |held| held.forbids(owner, mode, range))
     }
 
     /// Whether any waiting request conflicts with this grant.
-    pub(super) fn is_wanted(&self, grant: &Grant) -> bool {
-        let wants = |w: &Request| grant.forbids(w.session, w.mode, w.required);
+    pub(super) fn is_wanted(&self, held: &HeldGrant) -> bool {
+        let wants = |w: &Request| held.forbids(w.owner(), w.mode, w.required);
         self.queue.iter().any(wants)
     }
 
-    /// K16: whether bytes of `range` may be committed under this grant.
+    /// K16: whether bytes of `range` may be committed under this lease. Of a token, only its
+    /// existence can be checked here, with an empty range.
     pub(super) fn check_commit(
         &self,
         session: SessionId,
@@ -359,7 +399,10 @@ impl Manager {
         range: Range,
     ) -> Result<()> {
         let grant = self.current(session, id, fence);
-        let allowed = grant.is_some_and(|grant| grant.allows(Mode::Write, range));
+        let allowed = grant.is_some_and(|grant| match range.is_empty() {
+            true => grant.mode == Mode::Write,
+            false => !grant.token && grant.allows(Mode::Write, range),
+        });
         match allowed || planted(Fault::NoFencing) {
             true => Ok(()),
             false => Err(fenced(id)), // K9
@@ -369,7 +412,7 @@ impl Manager {
 
 /// I12: whether a request must wait for an earlier one.
 fn must_wait_for(request: &Request, earlier: &Request) -> bool {
-    request.session != earlier.session
+    request.owner() != earlier.owner()
         && (request.mode == Mode::Write || earlier.mode == Mode::Write)
         && request.required.overlaps(earlier.required)
 }

@@ -23,6 +23,7 @@
 //!   a lapsed session fail with `SessionExpired`.
 //! * A new write grant replaces its session's read grants inside its range (`Dropped`).
 //! * A grant's ID and fence are the same sequence number, so IDs stay unique across restarts.
+//! * Tokens have rules of their own, in `tokens`.
 
 mod event;
 mod index;
@@ -31,6 +32,7 @@ mod recall;
 mod record;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +40,7 @@ pub use event::{Effect, Event, Reclaim, Request, Rescue};
 pub use record::{Grant, GrantInfo, Mode, State};
 
 use crate::deadlines::Deadlines;
+use crate::planted::{Fault, planted};
 use crate::range::Range;
 use crate::seq::Sequencer;
 use crate::{BootTime, Code, Fence, FsError, GrantId, Ino, RequestId, Result, SessionId};
@@ -88,6 +91,11 @@ impl GrantTable {
                 // K9
                 out.extend((!known).then_some(Effect::Fenced { session, ino, id, fence }));
             }
+            Event::Return { session, ino, id, range } => {
+                self.with_manager(ino, now, seq, &mut out, |manager, step| {
+                    manager.return_part(session, id, range, step)
+                });
+            }
             Event::Progress { session, id, bytes } => {
                 if let Some(ino) = self.index.ino_of(id) {
                     self.with_manager(ino, now, seq, &mut out, |manager, _| {
@@ -109,22 +117,17 @@ impl GrantTable {
             }
             Event::Lapsed { session } => {
                 self.lapsed.insert(session);
-                for ino in self.index.inos_of(session) {
-                    self.with_manager(ino, now, seq, &mut out, |manager, step| {
-                        manager.lapsed(session, step)
-                    });
-                }
+                self.with_managers_of(session, now, seq, &mut out, Manager::lapsed);
             }
             Event::Back { session } => drop(self.lapsed.remove(&session)),
             Event::Gone { session } => {
                 self.lapsed.remove(&session);
-                for ino in self.index.inos_of(session) {
-                    self.with_manager(ino, now, seq, &mut out, |manager, step| {
-                        manager.remove_session(session, step)
-                    });
-                }
+                self.with_managers_of(session, now, seq, &mut out, Manager::remove_session);
             }
-            Event::Reclaim(claim) => self.reclaim(claim, now, seq, &mut out),
+            Event::Reclaim(claim) => self.reclaim(claim, now, seq, &mut out, Manager::reclaim),
+            Event::ReclaimToken(claim) => {
+                self.reclaim(claim, now, seq, &mut out, Manager::reclaim_part)
+            }
             Event::Rescue(rescue) => {
                 assert!(!rescue.range.is_empty(), "rescue of an empty range");
                 let ino = rescue.ino;
@@ -172,6 +175,40 @@ impl GrantTable {
     ) -> Result<()> {
         let manager = self.managers.get(&ino).ok_or_else(|| manager::no_grant(ino, grant))?;
         manager.check_commit(sid, grant, fence, range)
+    }
+
+    /// Whether these write tokens of `sid` together cover all `ranges`. Errors: `Fenced`.
+    pub fn check_tokens(
+        &self,
+        sid: SessionId,
+        ino: Ino,
+        tokens: impl IntoIterator<Item = GrantId>,
+        ranges: &[Range],
+    ) -> Result<()> {
+        let writable = self.managers.get(&ino).map(|manager| manager.writable(sid, tokens));
+        let writable = writable.unwrap_or_default();
+        match ranges.iter().find(|range| !writable.covers(**range)) {
+            Some(range) if !planted(Fault::NoFencing) => {
+                let text = format!("no write token covers {range:?} of inode {ino}");
+                Err(FsError::new(Code::Fenced, text))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The ranges that a grant covers, in order.
+    pub fn parts(&self, ino: Ino, id: GrantId) -> Vec<Range> {
+        self.held(ino, id).into_iter().flat_map(|held| held.within(Range::ALL)).collect()
+    }
+
+    /// The recalled ranges of a token that its holder has not returned yet.
+    pub fn recalled_parts(&self, ino: Ino, id: GrantId) -> Vec<Range> {
+        let parts = self.held(ino, id).and_then(|held| held.parts.as_ref());
+        parts.into_iter().flat_map(|parts| parts.recalled.iter()).collect()
+    }
+
+    fn held(&self, ino: Ino, id: GrantId) -> Option<&manager::HeldGrant> {
+        self.managers.get(&ino)?.grants.get(&id)
     }
 
     /// All grants, by inode and number.
@@ -230,14 +267,29 @@ impl GrantTable {
         now: BootTime,
         seq: &mut Sequencer,
         out: &mut Vec<Effect>,
+        insert: fn(&mut Manager, Reclaim, &mut Step) -> bool,
     ) {
         let Reclaim { session, ino, id, fence, range, .. } = claim;
         // An ID identifies one grant on one inode, whatever a client claims.
         let elsewhere = self.index.ino_of(id).is_some_and(|known| known != ino);
         let accepted = !elsewhere
             && !range.is_empty()
-            && self.with_manager(ino, now, seq, out, |manager, step| manager.reclaim(claim, step));
+            && self.with_manager(ino, now, seq, out, |manager, step| insert(manager, claim, step));
         out.extend((!accepted).then_some(Effect::Fenced { session, ino, id, fence }));
+    }
+
+    /// Runs a step of each manager in which the session holds or awaits a grant.
+    fn with_managers_of(
+        &mut self,
+        session: SessionId,
+        now: BootTime,
+        seq: &mut Sequencer,
+        out: &mut Vec<Effect>,
+        act: fn(&mut Manager, SessionId, &mut Step),
+    ) {
+        for ino in self.index.inos_of(session) {
+            self.with_manager(ino, now, seq, out, |manager, step| act(manager, session, step));
+        }
     }
 
     /// Runs a step of one manager and brings index and deadlines up to date.

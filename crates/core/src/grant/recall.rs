@@ -12,7 +12,7 @@ impl Manager {
     pub(super) fn recall_conflicting(&mut self, step: &mut Step) {
         for id in self.grants.keys().copied().collect::<Vec<_>>() {
             let held = &self.grants[&id];
-            if !self.is_wanted(&held.grant) {
+            if !self.is_wanted(held) {
                 continue;
             }
             let grant = held.grant;
@@ -22,6 +22,7 @@ impl Manager {
                 State::Held | State::Recalling { .. } if step.lapsed.contains(&grant.session) => {
                     self.revoke(id, step)
                 }
+                State::Held | State::Recalling { .. } if grant.token => self.recall_parts(id, step),
                 State::Held => {
                     // K4, K6; K5: the holder waits out its term, which the recall states
                     let from = grant.min_until.max(step.now);
@@ -102,6 +103,7 @@ impl Manager {
         for held in self.grants.values_mut().filter(|held| held.grant.session == session) {
             if let State::Recalling { .. } = held.state {
                 held.state = State::Held;
+                held.parts.iter_mut().for_each(|parts| parts.recalled.clear());
             }
         }
         self.settle(step);
@@ -130,7 +132,7 @@ impl Manager {
     /// When `tick` is next due. An expired recall matters only while a request waits for the grant.
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
         let waits = self.queue.iter().map(|waiter| waiter.deadline);
-        let wanted = self.grants.values().filter(|held| self.is_wanted(&held.grant));
+        let wanted = self.grants.values().filter(|held| self.is_wanted(held));
         let recalls = wanted.filter_map(HeldGrant::revocation_time);
         waits.chain(recalls).min()
     }
@@ -144,6 +146,7 @@ impl HeldGrant {
     /// When the grant will be revoked, if it was recalled.
     fn revocation_time(&self) -> Option<BootTime> {
         match self.state {
+            _ if self.grant.token => None,
             State::Recalling { hard, .. } if self.commits > 0 => Some(hard),
             State::Recalling { soft, .. } => Some(soft),
             State::Held | State::Revoking => None,

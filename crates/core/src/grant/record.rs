@@ -12,7 +12,7 @@ pub enum Mode {
     Write,
 }
 
-/// A recorded access right. A lease is a grant on all bytes; a token is a grant on a range.
+/// A recorded access right: a lease, or a token, which can be recalled and returned in parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// Its number.
@@ -33,15 +33,22 @@ pub struct Grant {
     pub append: bool,
     /// A short-lived grant that the name server took for itself; the session is unaware of it.
     pub passing: bool,
+    /// It is a token. `range` then encloses the parts that the holder has not returned.
+    pub token: bool,
+}
+
+/// One of the two caches of a session: that of its leases, or that of its tokens.
+///
+/// Grants of one owner never conflict, because the client orders its own threads (PROTOCOL 9.2).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Owner {
+    pub(super) session: SessionId,
+    pub(super) token: bool,
 }
 
 impl Grant {
-    /// Whether the grant keeps `session` from having `mode` on `range`. Grants of one session never
-    /// conflict: the client orders its own threads (PROTOCOL 9.2).
-    pub(super) fn forbids(&self, session: SessionId, mode: Mode, range: Range) -> bool {
-        self.session != session
-            && (self.mode == Mode::Write || mode == Mode::Write)
-            && self.range.overlaps(range)
+    pub(super) fn owner(&self) -> Owner {
+        Owner { session: self.session, token: self.token }
     }
 
     /// Whether it allows its holder `mode` on all of `range`.

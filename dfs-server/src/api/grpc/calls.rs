@@ -207,6 +207,9 @@ impl Services {
                 Reply::NewUpload(done(self.new_upload(tonic::Request::new(r)).await)?)
             }
             Request::Commit(r) => Reply::Commit(done(self.commit(tonic::Request::new(r)).await)?),
+            Request::CommitRanges(r) => {
+                Reply::CommitRanges(done(self.commit_ranges(tonic::Request::new(r)).await)?)
+            }
             Request::Clone(r) => {
                 Reply::Clone(done(Coherence::clone(self, tonic::Request::new(r)).await)?)
             }

@@ -2,7 +2,7 @@
 
 use super::{Services, attr_of, mark, mark_of, name_of};
 use crate::nameserver::data::content::{ContentRequest, Found};
-use crate::nameserver::data::write::{FileChange, MountCommit};
+use crate::nameserver::data::write::{FileChange, MountCommit, TokenCommit};
 use crate::nameserver::locks::leases::{self, grant_to, guard};
 use crate::nameserver::locks::record::{self, held_to};
 use crate::nameserver::locks::request::LeaseRequest;
@@ -10,13 +10,14 @@ use crate::nameserver::mutation::Applied;
 use crate::nameserver::op;
 use dfs_core::attr::{NewMode, SetTime};
 use dfs_core::extent::{Extent, ObjectName};
+use dfs_core::grant::Mode;
 use dfs_core::lock::{Owner, RecordLock, range_of};
 use dfs_core::stores::{Right, to_create};
 use dfs_core::{Code, Fence, FsError, Result, SessionId, limits, range};
 use dfs_proto::call::{Reply as _, Request as _};
 use dfs_proto::convert::{
-    attr_to, extent_to, extents_from, ino_from, lock_kind_from, range_from, set_attr_from,
-    time_from,
+    attr_to, extent_to, extents_from, inline_crc, ino_from, lock_kind_from, range_from,
+    set_attr_from, time_from,
 };
 use dfs_proto::v1::coherence_server::Coherence;
 use dfs_proto::v1::*;
@@ -49,6 +50,12 @@ fn commit_rep(applied: &Applied, roomy: bool) -> CommitRep {
     CommitRep { fail: None, mark, attr, dir, roomy }
 }
 
+/// The range of a request; all bytes if it is unset.
+fn nonempty_range(range: Option<Range>) -> Result<range::Range> {
+    let range = Some(range_from(range)).filter(|range| !range.is_empty());
+    range.ok_or_else(|| FsError::new(Code::Invalid, "the range is empty"))
+}
+
 /// Builds a record lock with no PID that may be shared across clients.
 fn record_lock(
     session: SessionId,
@@ -78,15 +85,21 @@ impl Services {
             0 => limits::LEASE_WAIT_MAX,
             ms => Duration::from_millis(ms.into()),
         };
-        let kind = match req.write {
-            true => LeaseRequest::cached_write(ino_from(req.ino), req.append),
-            false => LeaseRequest::read(ino_from(req.ino)),
+        let (ino, bytes) = (ino_from(req.ino), nonempty_range(req.token)?);
+        let (kind, range) = match (req.token, req.write) {
+            (None, true) => (LeaseRequest::cached_write(ino, req.append), bytes),
+            (None, false) => (LeaseRequest::read(ino), bytes),
+            (Some(_), false) => (LeaseRequest::for_token(ino, Mode::Read, bytes), bytes),
+            // A writer needs only the size.
+            (Some(_), true) => {
+                (LeaseRequest::for_token(ino, Mode::Write, bytes), range::Range::new(0, 0))
+            }
         };
         let request = LeaseRequest { nonblock: req.nonblock, wait, opened: req.opened, ..kind };
         let wanted = ContentRequest {
             have_ver: req.have_ver,
             data_max: req.data_max_bytes.min(limits::REPLY_DATA_MAX).into(),
-            range: range::Range::ALL,
+            range,
             opened: true,
         };
         let (grant, found) =
@@ -152,6 +165,27 @@ impl Services {
         Ok(commit_rep(&applied, self.server.mutator.is_roomy()))
     }
 
+    async fn save_ranges(&self, req: CommitRangesReq) -> Result<CommitRep> {
+        let (caller, ino) = (self.caller(&req), ino_from(req.ino));
+        let extents = extents_from(req.extents)?;
+        if inline_crc(&extents) != req.crc {
+            return Err(FsError::new(Code::BadChecksum, "the data was corrupted in transit"));
+        }
+        if req.tokens.len() > limits::TOKENS_MAX {
+            return Err(FsError::new(Code::Invalid, "the commit names too many tokens"));
+        }
+        let inline = extents.iter().map(Extent::inline_len).sum();
+        self.server.traffic.session(caller.sid).written(inline);
+        let commit = TokenCommit {
+            tokens: req.tokens.iter().map(|&token| guard(req.ino, token, token)).collect(),
+            write: op::WriteExtents { ino, extents, durable: req.durable },
+            upload: req.upload_ver,
+            invalidate_caller: req.invalidate_caller,
+        };
+        let applied = self.server.writer.commit_ranges(caller, commit).await?;
+        Ok(commit_rep(&applied, self.server.mutator.is_roomy()))
+    }
+
     async fn copy(&self, req: CloneReq) -> Result<CommitRep> {
         let clone = op::CloneRange {
             src: ino_from(req.src),
@@ -192,8 +226,11 @@ impl Coherence for Services {
                 range: range_from(req.range),
                 opened: req.opened,
             };
-            let caller = self.caller(&req);
-            let found = self.server.files.content(&caller, ino_from(req.ino), wanted).await?;
+            let (caller, ino) = (self.caller(&req), ino_from(req.ino));
+            let found = match req.under_token {
+                true => self.server.files.content_under_token(&caller, ino, wanted.range)?,
+                false => self.server.files.content(&caller, ino, wanted).await?,
+            };
             Ok(self.content_for(caller.sid, found))
         })
         .await
@@ -222,7 +259,11 @@ impl Coherence for Services {
     async fn release(&self, req: Request<ReleaseReq>) -> Answer<ReleaseRep> {
         let req = req.into_inner();
         self.answer("release", req.identity(), async {
-            self.server.leases.release(&self.caller(&req), guard(req.ino, req.grant, req.fence))?;
+            let (caller, grant) = (self.caller(&req), guard(req.ino, req.grant, req.fence));
+            match req.part {
+                None => self.server.leases.release(&caller, grant)?,
+                part => self.server.leases.release_part(&caller, grant, nonempty_range(part)?)?,
+            }
             Ok(ReleaseRep::default())
         })
         .await
@@ -295,6 +336,11 @@ impl Coherence for Services {
         let req = req.into_inner();
         let identity = req.identity();
         self.answer("writerange", identity, Box::pin(Services::write_range(self, req))).await
+    }
+
+    async fn commit_ranges(&self, req: Request<CommitRangesReq>) -> Answer<CommitRep> {
+        let req = req.into_inner();
+        self.answer("commitranges", req.identity(), Box::pin(self.save_ranges(req))).await
     }
 
     async fn clone(&self, req: Request<CloneReq>) -> Answer<CommitRep> {

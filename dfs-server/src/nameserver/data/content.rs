@@ -13,7 +13,7 @@ use crate::storage::metadata::Read;
 use dfs_core::attr::Attr;
 use dfs_core::extent::{ObjectName, Source};
 use dfs_core::grant::Grant;
-use dfs_core::limits::{CONTENTS_MAX, REPLY_DATA_MAX};
+use dfs_core::limits::{CONTENTS_MAX, INLINE_MAX, REPLY_DATA_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, Ino, Result};
 use std::sync::Arc;
@@ -112,7 +112,9 @@ impl FileReader {
             if wanted.have_ver != 0 && wanted.have_ver == attr.content_ver {
                 return Ok(Found { attr, content: None, data: None, promised });
             }
-            let is_asked = attr.size <= wanted.data_max && wanted.range == Range::ALL;
+            // Larger data is not relayed from file stores: the client reads it there.
+            let limit = if self.state.objects.is_shared() { INLINE_MAX } else { u64::MAX };
+            let is_asked = attr.size <= wanted.data_max.min(limit) && wanted.range == Range::ALL;
             if !is_asked || content.more || !names_objects(&content) {
                 return Ok(Found { attr, content: Some(content), data: None, promised });
             }
@@ -151,6 +153,17 @@ impl FileReader {
         Ok(contents)
     }
 
+    /// Reads the size, and the extents of a range that the caller's tokens keep from changing.
+    /// Commits of other ranges do not disturb this, and need not invalidate the caller later.
+    pub fn content_under_token(&self, caller: &Caller, ino: Ino, range: Range) -> Result<Found> {
+        self.state.may_read(caller)?;
+        self.access.reaches(caller, ino)?;
+        let cx = self.state.context(caller);
+        let content = resolve::content(&cx, &*self.state.store, ino, range, true)?;
+        let (attr, promised) = (content.attr.clone(), Promised::default());
+        Ok(Found { attr, content: Some(content), data: None, promised })
+    }
+
     /// Takes a grant together with the content it is based on.
     pub async fn acquire_with_content(
         &self,
@@ -159,6 +172,9 @@ impl FileReader {
         wanted: ContentRequest,
     ) -> Result<(Grant, Found)> {
         let grant = self.leases.acquire(caller, request).await?;
+        if request.token {
+            return Ok((grant, self.content_under_token(caller, request.ino, wanted.range)?));
+        }
         let found =
             self.content(caller, request.ino, ContentRequest { opened: true, ..wanted }).await?;
         Ok((grant, found))

@@ -30,7 +30,8 @@ impl UploadManager {
             let machines = self.state.lock();
             machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
             let (ino, id, fence) = (guard.ino, guard.grant, guard.fence);
-            machines.grants.check_commit(caller.sid, ino, id, fence, Range::ALL)?;
+            // The commit checks the range.
+            machines.grants.check_commit(caller.sid, ino, id, fence, Range::new(0, 0))?;
             if machines.uploads.count(caller.sid) >= limits::UPLOADS_PER_SESSION {
                 let text = format!("session {} has too many uploads", caller.sid);
                 return Err(FsError::new(Code::Busy, text));

@@ -20,7 +20,9 @@ use crate::nameserver::mutation::{Applied, Guard, Mutation};
 use crate::nameserver::namespace::mutate::Mutator;
 use crate::nameserver::namespace::preallocation::PreallocatedRange;
 use crate::nameserver::namespace::reads::Reader;
-use crate::nameserver::op::{CloneRange, Commit, MakeFile, Transaction, Truncate, Write};
+use crate::nameserver::op::{
+    CloneRange, Commit, MakeFile, Transaction, Truncate, Write, WriteExtents,
+};
 use crate::nameserver::replies::busy;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
@@ -30,7 +32,7 @@ use dfs_core::extent::{self, Extent, ObjectName, Source};
 use dfs_core::grant::Mode;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, GrantId, Ino, Result, SessionId};
+use dfs_core::{Code, FsError, GrantId, Ino, Result, SessionId, token};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -79,7 +81,17 @@ pub struct MountCommit {
     pub release: bool,
 }
 
-/// An uncached write to an open file.
+/// The commit of a client that has tokens and has uploaded the objects.
+pub struct TokenCommit {
+    pub tokens: Vec<Guard>,
+    pub write: WriteExtents,
+    /// The version of the upload; 0 if there is none.
+    pub upload: u64,
+    /// Invalidate the caller's own cache too.
+    pub invalidate_caller: bool,
+}
+
+/// A write of a client without tokens.
 pub struct RangeWrite {
     pub ino: Ino,
     /// The file offset; `None` appends.
@@ -172,10 +184,8 @@ impl Writer {
     /// Commits what a mount has uploaded. Also returns whether the disk has ample free space.
     pub async fn commit(&self, caller: &Caller, commit: MountCommit) -> Result<(Applied, bool)> {
         let MountCommit { grant, change, upload, release } = commit;
-        let check = |(name, end)| self.uploads.check_object(caller, name, grant.ino, end);
-        if let Err(error) = object_ends(&change.commit().extents).into_iter().try_for_each(check) {
-            // A retried commit finds its upload ended: return the stored reply.
-            return Ok((self.mutator.answered(caller)?.ok_or(error)?, false));
+        if let Some(stored) = self.check_objects(caller, grant.ino, &change.commit().extents)? {
+            return Ok((stored, false));
         }
         if matches!(change, FileChange::Create { .. }) {
             self.mutator.check_made_ahead()?;
@@ -189,6 +199,47 @@ impl Writer {
             let _ = self.leases.release(caller, grant);
         }
         Ok((applied, self.mutator.is_roomy()))
+    }
+
+    /// Commits ranges that a client has written under its tokens.
+    pub async fn commit_ranges(&self, caller: Caller, commit: TokenCommit) -> Result<Applied> {
+        let TokenCommit { tokens, write, upload, invalidate_caller } = commit;
+        let (ino, sid) = (write.ino, caller.sid);
+        if write.extents.is_empty() {
+            return Err(FsError::new(Code::Invalid, "the commit has no extents"));
+        }
+        if let Some(stored) = self.check_objects(&caller, ino, &write.extents)? {
+            return Ok(stored);
+        }
+        // While the tokens last, no other client can move the end of the file into these ranges.
+        let size = self.state.store.inode(ino)?.map_or(u64::MAX, |row| row.attr.size);
+        let written: Vec<Range> = write.extents.iter().map(|extent| extent.range).collect();
+        let ranges = written.iter().map(|range| token::required(Mode::Write, *range, size));
+        let mutation = Mutation {
+            guards: tokens,
+            ranges: ranges.collect(),
+            told: invalidate_caller,
+            ..Mutation::new(write)
+        };
+        let applied = self.mutator.mutate(caller, mutation).await?;
+        self.end_upload(sid, Some(upload).filter(|version| *version != 0));
+        self.compactor.note_written(ino, written);
+        Ok(applied)
+    }
+
+    /// Checks that the objects of a commit belong to an upload of the caller. A retried commit
+    /// finds its upload ended, and gets its stored reply.
+    fn check_objects(
+        &self,
+        caller: &Caller,
+        ino: Ino,
+        extents: &[Extent],
+    ) -> Result<Option<Applied>> {
+        let check = |(name, end)| self.uploads.check_object(caller, name, ino, end);
+        match object_ends(extents).into_iter().try_for_each(check) {
+            Ok(()) => Ok(None),
+            Err(error) => self.mutator.answered(caller)?.ok_or(error).map(Some),
+        }
     }
 
     /// Commits the content of a whole file in the session of its lease.
@@ -210,8 +261,8 @@ impl Writer {
             .ok_or_else(|| FsError::new(Code::Io, "the change returned no attributes"))
     }
 
-    /// Writes a range for a mount, exactly once. The upload and the range token belong to
-    /// `session`, so the mount's own unsaved data is committed first. The token ends with it.
+    /// Writes a range for a mount, exactly once. The upload and the lease belong to
+    /// `session`, so the mount's own unsaved data is committed first. The lease ends with it.
     pub async fn write_range(
         &self,
         caller: Caller,
@@ -224,8 +275,7 @@ impl Writer {
         stream.take(Piece::Data(data, None)).await?;
         let Uploaded { size: len, extents, guard } = stream.finish().await?;
         // The offset of an append is not known yet, and other writers need not wait for the upload.
-        let range = at.map_or(Range::ALL, |at| Range::of_len(at, len));
-        self.leases.acquire_for(&session, LeaseRequest::for_range(ino, Mode::Write, range)).await?;
+        self.lease_range(&session, ino, at.map_or(Range::ALL, |at| Range::of_len(at, len))).await?;
         let write = Write { ino, at, len, stored: extents.clone() };
         let mutation = Mutation { told: invalidate_caller, ..Mutation::new(write) };
         let upload = guard.map(UploadGuard::begin_commit);
@@ -240,6 +290,23 @@ impl Writer {
         let written = extent::share(&extents, Range::new(0, len), at, STRIPE_UNIT);
         self.compactor.note_written(ino, written.iter().map(|extent| extent.range));
         Ok(applied)
+    }
+
+    /// Acquires a lease for writing `range`, which includes the end of the file if that will move.
+    async fn lease_range(&self, session: &EphemeralSession, ino: Ino, range: Range) -> Result<()> {
+        let request = LeaseRequest::for_range(ino, Mode::Write, range);
+        for _ in 0..LEASE_TRIES {
+            let guard = self.leases.acquire_for(session, request).await?;
+            let size = self.state.store.inode(ino)?.map_or(u64::MAX, |row| row.attr.size);
+            let (sid, required) = (session.caller().sid, token::required(Mode::Write, range, size));
+            let Guard { grant, fence, .. } = guard;
+            if self.state.lock().grants.check_commit(sid, ino, grant, fence, required).is_ok() {
+                return Ok(());
+            }
+            // The file was truncated during the wait.
+            self.leases.end(&session.caller(), guard);
+        }
+        Err(busy("file"))
     }
 
     /// Sets the size of a file, under a lease that lasts for this change only.

@@ -1,4 +1,4 @@
-//! Acquiring, releasing and rescuing read and write leases (PROTOCOL 4.1, 2.3).
+//! Acquiring, releasing and rescuing leases and tokens (PROTOCOL 4.1, 4.4, 2.3).
 
 use super::request::LeaseRequest;
 use super::slots::LockSlots;
@@ -15,7 +15,7 @@ use dfs_core::callback::Key;
 use dfs_core::grant::{self, Grant, Mode};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::range::Range;
-use dfs_core::{BootTime, Code, Fence, FsError, GrantId, Ino, RequestId, Result, limits};
+use dfs_core::{BootTime, Code, Fence, FsError, GrantId, Ino, RequestId, Result, limits, token};
 use dfs_proto::convert::{ino_from, range_to};
 use dfs_proto::v1;
 use std::sync::Arc;
@@ -101,7 +101,9 @@ impl Leases {
         resolve::demand_open(&cx, &*self.state.store, &attr, want, request.opened)?;
         resolve::demand_file(&attr)?;
         self.state.lock().admit(self.state.clock.now(), caller)?;
-        let grant = self.wait_for(caller, request).await?;
+        // If the file shrinks during the wait, the client finds its token too small and asks again.
+        let range = token::required(request.mode, request.range, attr.size);
+        let grant = self.wait_for(caller, LeaseRequest { range, ..request }).await?;
         if grant.append
             && self.state.lock().hub.is_known_to_others(caller.sid, Key::Attr(request.ino))
         {
@@ -119,12 +121,13 @@ impl Leases {
                 ino: request.ino,
                 mode: request.mode,
                 required: request.range,
-                desired: request.range,
+                desired: if request.token { Range::ALL } else { request.range },
                 nonblock: request.nonblock,
                 deadline: now + request.wait.min(limits::LEASE_WAIT_MAX),
                 min_hold: request.min_hold,
                 append: request.append,
                 passing: request.passing,
+                token: request.token,
             })
         };
         self.wait_for_grant(caller, now, event).await
@@ -178,6 +181,16 @@ impl Leases {
 
     /// Releases a grant.
     pub fn release(&self, caller: &Caller, guard: Guard) -> Result<()> {
+        self.give_up(caller, guard, release_event(caller, guard))
+    }
+
+    /// Releases a part of a token.
+    pub fn release_part(&self, caller: &Caller, guard: Guard, range: Range) -> Result<()> {
+        let Guard { ino, grant: id, .. } = guard;
+        self.give_up(caller, guard, grant::Event::Return { session: caller.sid, ino, id, range })
+    }
+
+    fn give_up(&self, caller: &Caller, guard: Guard, event: grant::Event) -> Result<()> {
         let now = self.state.clock.now();
         let mut machines = self.state.lock();
         machines.sessions.check_read(caller.sid, caller.epoch, now)?;
@@ -185,7 +198,7 @@ impl Leases {
             // K9
             return Err(FsError::new(Code::Fenced, format!("grant {} is gone", guard.grant)));
         }
-        machines.grant(now, release_event(caller, guard));
+        machines.grant(now, event);
         Ok(())
     }
 
@@ -260,5 +273,6 @@ pub fn grant_to(grant: &Grant, now: BootTime) -> v1::Grant {
         min_hold_ms: grant.min_until.since(now).as_millis().min(u128::from(u32::MAX)) as u32,
         range: Some(range_to(grant.range)),
         write: grant.mode == Mode::Write,
+        token: grant.token,
     }
 }

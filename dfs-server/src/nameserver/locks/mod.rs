@@ -1,7 +1,7 @@
 //! All lock types: leases, record locks and persistent locks, and one listing of them.
 //!
-//! Leases and record locks are in the state machines and end with their session. Timed locks and
-//! range tokens are leases of ephemeral sessions. Persistent locks are rows of the metadata store.
+//! Leases, tokens and record locks are in the state machines and end with their session. Timed
+//! locks are leases of ephemeral sessions. Persistent locks are rows of the metadata store.
 //! Taking one requires the file's write lease, and a write lease is granted only while no other
 //! owner has one.
 //!

@@ -32,6 +32,8 @@ pub struct LeaseRequest {
     pub passing: bool,
     /// Permission was checked when the handle was opened.
     pub opened: bool,
+    /// A token, which is extended over all free bytes around `range`.
+    pub token: bool,
 }
 
 impl LeaseRequest {
@@ -47,6 +49,7 @@ impl LeaseRequest {
             append: false,
             passing: false,
             opened: true,
+            token: false,
         }
     }
 
@@ -75,7 +78,12 @@ impl LeaseRequest {
         LeaseRequest { min_hold: UNTIL_DONE, opened: false, ..LeaseRequest::new(ino, Mode::Write) }
     }
 
-    /// A token for one uncached read or write of a range.
+    /// A token that the client keeps, for at least `range`.
+    pub fn for_token(ino: Ino, mode: Mode, range: Range) -> LeaseRequest {
+        LeaseRequest { token: true, ..LeaseRequest::for_range(ino, mode, range) }
+    }
+
+    /// A lease for one read or write of a client without tokens.
     pub fn for_range(ino: Ino, mode: Mode, range: Range) -> LeaseRequest {
         LeaseRequest { range, ..LeaseRequest::new(ino, mode) }
     }

@@ -210,7 +210,7 @@ impl Mutator {
             Box::pin(self.state.reclaim_until(|| self.check_room(&*mutation.op).is_ok())).await;
             self.check_room(&*mutation.op)?;
         }
-        self.state.lock().holds(caller, &mutation.guards)?;
+        self.state.lock().holds(caller, mutation)?;
         let changed: ChangedItems = items.as_slice().into();
         let ready = {
             let mut machines = self.state.lock();
@@ -243,7 +243,7 @@ impl Mutator {
     ) -> Result<(Turn<'_>, oneshot::Receiver<Result<Done>>)> {
         let machines = self.state.lock();
         machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
-        machines.holds(caller, &mutation.guards)?;
+        machines.holds(caller, mutation)?;
         let answer = AnswerKey { sid: caller.sid, op: caller.op, done_below: caller.done_below };
         let answer = machines.is_remembered(caller.sid).then_some(answer);
         // This change may remove the only path to a file that a session has open.

@@ -68,7 +68,7 @@ pub use transaction::{Change, Condition, Content, Expected, Transaction};
 pub use truncate::Truncate;
 pub use unlink::Unlink;
 pub use unnamed::{CreateUnnamed, LinkUnnamed};
-pub use write::Write;
+pub use write::{Write, WriteExtents};
 
 #[deprecated]
 #[doc(hidden)]

@@ -1,10 +1,11 @@
 //! Writes bytes into the current version of a file, whichever that is (PROTOCOL 4.4).
 
+use super::intents::Intents;
 use super::{Commit, Context, Flush, Op, Outcome, Txn, Verdict};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
 use dfs_core::access::Privilege;
-use dfs_core::attr::SetAttr;
+use dfs_core::attr::{Attr, SetAttr};
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::extent::{Extent, share};
 use dfs_core::limits::FILE_SIZE_MAX;
@@ -24,6 +25,32 @@ pub struct Write {
     pub stored: Vec<Extent>,
 }
 
+/// Writes extents into the current version of a file, under the caller's tokens.
+#[derive(Clone, Debug)]
+pub struct WriteExtents {
+    /// The file.
+    pub ino: Ino,
+    /// The written ranges, with the constraints of [`Commit::extents`].
+    pub extents: Vec<Extent>,
+    /// The reply waits until the write is durable.
+    pub durable: bool,
+}
+
+/// The commit that writes sorted extents into the version that `attr` describes.
+fn on_top_of(attr: &Attr, extents: Vec<Extent>) -> Commit {
+    Commit {
+        ino: attr.ino,
+        base_ver: attr.content_ver,
+        min_size: attr.size,
+        size: extents.last().map_or(0, |last| last.range.end).max(attr.size),
+        extents,
+        set: SetAttr::default(),
+        attrs_only: false,
+        later: true,
+        trusted: false,
+    }
+}
+
 impl Write {
     /// The equivalent commit on the current version.
     fn commit(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Commit> {
@@ -34,15 +61,10 @@ impl Write {
             end.ok_or_else(|| FsError::new(Code::FileTooBig, "the file would be too large"))?;
         let drop_suid = !cx.who.may(Privilege::SetId);
         Ok(Commit {
-            ino: self.ino,
-            base_ver: row.attr.content_ver,
-            min_size: row.attr.size,
             size: row.attr.size.max(end),
-            extents: share(&self.stored, Range::new(0, self.len), at, row.unit),
             set: SetAttr { drop_suid, ..SetAttr::default() },
-            attrs_only: false,
-            later: true,
             trusted: true,
+            ..on_top_of(&row.attr, share(&self.stored, Range::new(0, self.len), at, row.unit))
         })
     }
 }
@@ -53,8 +75,8 @@ impl Op for Write {
     }
 
     fn flush(&self) -> Flush {
-        // As on a local disk, durability requires fsync(2).
-        Flush::Later
+        // Released clients send no `Flush` for an fsync(2) unless the server is relaxed.
+        Flush::AsSet
     }
 
     fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
@@ -68,6 +90,35 @@ impl Op for Write {
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
         self.commit(cx, &txn.view())?.effect(cx, txn)?;
         // The writer gets no promise, so the next writer need not invalidate it.
+        Ok(Outcome::default())
+    }
+}
+
+impl WriteExtents {
+    fn commit(&self, view: &dyn Read) -> Result<Commit> {
+        Ok(on_top_of(&resolve::attr(view, self.ino)?, self.extents.clone()))
+    }
+}
+
+impl Op for WriteExtents {
+    fn verb(&self) -> &'static str {
+        "write"
+    }
+
+    fn flush(&self) -> Flush {
+        if self.durable { Flush::Always } else { Flush::Later }
+    }
+
+    fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
+        Ok(Intents::of_attr(self.ino).done())
+    }
+
+    fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
+        self.commit(view)?.check(cx, view)
+    }
+
+    fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
+        self.commit(&txn.view())?.effect(cx, txn)?;
         Ok(Outcome::default())
     }
 }

@@ -115,6 +115,7 @@ impl Sessions {
             ordered_calls: true,
             made_directories: true,
             calls_in_turn: true,
+            tokens: true,
             has_stores: self.state.objects.is_shared() && stores == StoresFor::All,
             has_guarded_stores: self.state.objects.is_shared() && stores == StoresFor::Guarded,
         };
@@ -127,7 +128,12 @@ impl Sessions {
             .map(|g| g.grant)
             .collect();
         for g in recalls {
-            machines.outboxes.recall(sid, g.ino, g.id, g.fence, g.min_until.since(now));
+            if !g.token {
+                machines.outboxes.recall(sid, g.ino, g.id, g.fence, g.min_until.since(now));
+            }
+            for part in machines.grants.recalled_parts(g.ino, g.id) {
+                machines.outboxes.recall_part(&g, part);
+            }
         }
         Ok((stream, queue))
     }

@@ -115,7 +115,8 @@ impl Sessions {
                 range,
                 min_hold: Duration::ZERO,
             };
-            machines.grant(now, grant::Event::Reclaim(event));
+            let kind = if claim.token { grant::Event::ReclaimToken } else { grant::Event::Reclaim };
+            machines.grant(now, kind(event));
         }
         let own = |held: grant::Grant| held.session == sid && held.id == id && held.fence == fence;
         if machines.grants.holders(ino).any(own) { Ok(()) } else { Err(item) }

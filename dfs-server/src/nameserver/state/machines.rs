@@ -14,7 +14,7 @@ use super::preallocated::Reserved;
 use super::replay::Replay;
 use super::uploads::Uploads;
 use crate::nameserver::Caller;
-use crate::nameserver::mutation::{GrantedPromises, Guard, Signal};
+use crate::nameserver::mutation::{GrantedPromises, Guard, Mutation, Signal};
 use crate::timers::timers;
 use dfs_core::callback::{self, CallbackManager, Key, MutationId};
 use dfs_core::grant::{self, GrantTable};
@@ -215,8 +215,14 @@ impl Machines {
         self.grants.holders(guard.ino).any(own)
     }
 
-    /// `Fenced` unless the caller may commit under all of these grants.
-    pub fn holds(&self, caller: &Caller, guards: &[Guard]) -> Result<()> {
+    /// `Fenced` unless the caller has the grants that the mutation needs.
+    pub fn holds(&self, caller: &Caller, mutation: &Mutation) -> Result<()> {
+        let Mutation { guards, ranges, .. } = mutation;
+        if !ranges.is_empty() {
+            let ino = guards.first().map_or(Ino(0), |guard| guard.ino);
+            let tokens = guards.iter().map(|guard| guard.grant);
+            return self.grants.check_tokens(caller.sid, ino, tokens, ranges);
+        }
         guards.iter().try_for_each(|guard| {
             let Guard { ino, grant, fence } = *guard;
             self.grants.check_commit(caller.sid, ino, grant, fence, Range::ALL)
@@ -332,6 +338,7 @@ impl Machines {
             grant::Effect::Recall { session, ino, id, fence, hold } => {
                 self.outboxes.recall(session, ino, id, fence, hold);
             }
+            grant::Effect::RecallPart { grant, range } => self.outboxes.recall_part(&grant, range),
             grant::Effect::Revoked { session, ino, id, fence } => {
                 self.uploads.grant_ended(fence);
                 self.outboxes.revoked(session, ino, id, fence);

@@ -5,8 +5,11 @@
 
 use bytes::Bytes;
 use dfs_core::callback::{Item, Push};
+use dfs_core::grant::Grant;
 use dfs_core::limits::MESSAGE_MAX;
+use dfs_core::range::Range;
 use dfs_core::{Fence, GrantId, Ino, Seq, SessionId, negotiate};
+use dfs_proto::convert::range_to;
 use dfs_proto::v1::{self, from_server, inval_item};
 use prost::Message as _;
 use std::collections::HashMap;
@@ -127,8 +130,15 @@ impl Outboxes {
     /// Recalls a grant.
     pub fn recall(&mut self, sid: SessionId, ino: Ino, id: GrantId, fence: Fence, hold: Duration) {
         let hold_ms = hold.as_millis().min(u128::from(u32::MAX)) as u32;
-        let recall = v1::Recall { grant: id.0, fence: fence.0, ino: ino.0, hold_ms };
+        let recall = v1::Recall { grant: id.0, fence: fence.0, ino: ino.0, hold_ms, part: None };
         self.send(sid, from_server::Kind::Recall(recall));
+    }
+
+    /// Recalls a part of a token.
+    pub fn recall_part(&mut self, token: &Grant, range: Range) {
+        let (grant, fence, part) = (token.id.0, token.fence.0, Some(range_to(range)));
+        let recall = v1::Recall { grant, fence, ino: token.ino.0, hold_ms: 0, part };
+        self.send(token.session, from_server::Kind::Recall(recall));
     }
 
     /// Notifies the client that a grant was revoked.

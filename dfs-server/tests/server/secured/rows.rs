@@ -222,6 +222,10 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         "Coherence.NewUpload" => ask!(all, NewUploadReq { caller, ino, grant: 1, fence: 1 }),
         "Coherence.ReadRange" => ask!(readers, ReadRangeReq { caller, ino, len: 1 }),
         "Coherence.WriteRange" => ask!(all, WriteRangeReq { caller, ino, off: Some(0) }),
+        "Coherence.CommitRanges" => {
+            let extents = vec![Extent { len: 1, ..Extent::default() }];
+            ask!(all, CommitRangesReq { caller, ino, tokens: vec![1], extents })
+        }
         // Only preallocates inode numbers for the caller.
         "Coherence.Reserve" => ask!(no, ReserveReq { caller, count: 1 }),
         "Coherence.Commit" => ask!(all, CommitReq { caller, ino, grant: 1, fence: 1, size: 1 }),

@@ -109,7 +109,7 @@ impl Opener {
         }
         let snapshot = self.snapshot(&file, flags).await?;
         interrupt::wait(file.wait_for_invalidations()).await?;
-        if flags.read {
+        if flags.read && !flags.strict {
             self.prefetcher.fetch_early(&file);
         }
         if flags.read && !flags.write {
@@ -200,7 +200,7 @@ impl Opener {
     /// The version that a reader stays on under `reads=snapshot`. All extents are fetched now,
     /// because the server lists only those of the current version.
     async fn snapshot(&self, file: &Arc<File>, flags: OpenFlags) -> Result<Option<Arc<View>>> {
-        if self.client.config.reads != Reads::Snapshot || flags.write {
+        if self.client.config.reads != Reads::Snapshot || flags.write || flags.strict {
             return Ok(None);
         }
         loop {
@@ -368,7 +368,7 @@ fn lease_request(creds: &Credentials, flags: OpenFlags) -> LeaseRequest {
 }
 
 fn data_max(flags: OpenFlags) -> u32 {
-    if flags.read && !flags.truncate { REPLY_DATA_MAX } else { 0 }
+    if flags.read && !flags.truncate && !flags.strict { REPLY_DATA_MAX } else { 0 }
 }
 
 /// Counts a file as open until this guard is dropped or kept.

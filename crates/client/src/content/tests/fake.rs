@@ -174,7 +174,7 @@ impl Store {
     pub(super) fn grant(&mut self, ino: u64) -> Grant {
         let n = self.number();
         self.files.get_mut(&ino).unwrap().held = Some(n);
-        Grant { id: n, fence: n, min_hold_ms: 5000, range: None, write: true }
+        Grant { id: n, fence: n, min_hold_ms: 5000, range: None, write: true, token: false }
     }
 
     fn acquire(&mut self, r: &AcquireReq) -> Result<AcquireRep> {
@@ -358,6 +358,9 @@ impl Coherence for Fake {
         Err(Status::unimplemented("locks"))
     }
     async fn read_range(&self, _: Request<ReadRangeReq>) -> Answer<ReadRangeRep> {
+        Err(Status::unimplemented("strict mode"))
+    }
+    async fn commit_ranges(&self, _: Request<CommitRangesReq>) -> Answer<CommitRep> {
         Err(Status::unimplemented("strict mode"))
     }
     async fn write_range(&self, _: Request<WriteRangeReq>) -> Answer<CommitRep> {

@@ -31,7 +31,10 @@ fn regression_changes_beyond_the_message_limit_are_committed_in_parts() {
             rig.content.write(fh, 2 * n + 1, b"x", false).await.unwrap();
         }
         let fence = rig.fake.lock().files[&7].held.unwrap();
-        ContentHooks::recall(&*rig.content, v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0 });
+        ContentHooks::recall(
+            &*rig.content,
+            v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0, part: None },
+        );
         rig.until("the lease is released", |rig| rig.fake.lock().files[&7].held.is_none()).await;
         let store = rig.fake.lock();
         let parts: Vec<_> = store.commits.iter().map(|c| (c.extents.len(), c.release)).collect();

@@ -286,5 +286,6 @@ impl Coherence for Locks {
         test_lock: TestLockReq => TestLockRep;
         read_range: ReadRangeReq => ReadRangeRep;
         write_range: WriteRangeReq => CommitRep;
+        commit_ranges: CommitRangesReq => CommitRep;
     }
 }

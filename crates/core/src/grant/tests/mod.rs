@@ -46,6 +46,7 @@ impl Bench {
             min_hold: HOLD,
             append: false,
             passing: false,
+            token: false,
         }
     }
 

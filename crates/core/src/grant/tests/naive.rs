@@ -72,6 +72,7 @@ impl Naive {
                     assert!(!self.away.contains(&known.grant.session));
                     assert_eq!(*hold, known.grant.min_until.since(now));
                 }
+                Effect::RecallPart { .. } => panic!("a lease is recalled as a whole"),
                 Effect::JournalLost { id, .. } => self.journal_lost(now, event, *id),
                 Effect::Revoked { id, .. } => {
                     assert!(self.known(*id).dying);
@@ -224,5 +225,6 @@ fn rescue_as_request(rescue: &Rescue) -> Request {
         min_hold: rescue.min_hold,
         append: false,
         passing: false,
+        token: false,
     }
 }

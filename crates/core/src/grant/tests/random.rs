@@ -114,6 +114,7 @@ impl World {
                     min_hold: Duration::from_secs(*hold_s),
                     append: false,
                     passing: false,
+                    token: false,
                 })
             }
             Op::Cancel(n) if self.naive.line.is_empty() => {

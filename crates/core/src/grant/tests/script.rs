@@ -96,6 +96,7 @@ impl Script {
             min_hold: Duration::from_millis(number(case, "hold_ms").unwrap_or(5_000)),
             append: false,
             passing: false,
+            token: false,
         }
     }
 
@@ -164,6 +165,7 @@ impl Script {
             Effect::Recall { session, id, hold, .. } => {
                 format!("recall {} from session {session} hold {hold:?}", self.name(*id))
             }
+            Effect::RecallPart { .. } => panic!("a lease is recalled as a whole"),
             Effect::JournalLost { session, id, .. } => {
                 format!("journal lost {} of session {session}", self.name(*id))
             }

@@ -49,5 +49,6 @@ fn grant(file: &File, held: HeldLease, write: bool, content_ver: u64) -> v1::Rec
         write,
         range: Some(convert::range_to(Range::ALL)),
         content_ver,
+        token: false,
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 impl FileTable {
-    /// Files with work that the server does not have, the oldest first.
+    /// Files with work that the server does not have.
     pub(crate) fn unsaved(&self) -> Vec<UnsavedFile> {
         let mut unsaved: BTreeMap<Ino, UnsavedFile> = BTreeMap::new();
         for create in self.client.pending.creates.all() {
@@ -26,9 +26,7 @@ impl FileTable {
             entry.bytes = state.view.working.dirty_bytes();
             entry.why = state.failure.as_ref().map(FsError::to_string).unwrap_or_default();
         }
-        let mut unsaved: Vec<UnsavedFile> = unsaved.into_values().collect();
-        unsaved.sort_by_key(|file| std::cmp::Reverse(file.since_ms));
-        unsaved
+        unsaved.into_values().collect()
     }
 
     /// A file whose unsaved bytes have no lease and no rescue in progress, so that nothing would

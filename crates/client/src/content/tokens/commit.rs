@@ -1,0 +1,130 @@
+//! Commits bytes under write tokens: inline, or as one object per stripe, written in parallel.
+
+use super::file::TokenFile;
+use super::{Tokens, transfers};
+use crate::client::Client;
+use crate::content::remote::system;
+use crate::content::task::joined;
+use crate::metadata::Key;
+use bytes::Bytes;
+use dfs_core::access::Credentials;
+use dfs_core::extent::{self, Extent, ObjectName, Source};
+use dfs_core::limits::{INLINE_MAX, STRIPE_UNIT};
+use dfs_core::range::Range;
+use dfs_core::token::Run;
+use dfs_core::{Code, FsError, GrantId, Ino, Result};
+use dfs_proto::{convert, v1};
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+impl Tokens {
+    /// Commits sorted runs atomically. Errors: `Fenced` if the tokens are lost and nothing was
+    /// committed. After any other error the outcome is unknown.
+    pub(super) async fn commit(
+        &self,
+        file: &TokenFile,
+        creds: &Credentials,
+        tokens: Vec<GrantId>,
+        runs: Vec<Run>,
+        durable: bool,
+    ) -> Result<()> {
+        file.state().commits += 1;
+        let committed = self.send(file.ino, creds, tokens, runs, durable).await;
+        let mut state = file.state();
+        state.commits -= 1;
+        state.committed += 1;
+        committed
+    }
+
+    async fn send(
+        &self,
+        ino: Ino,
+        creds: &Credentials,
+        tokens: Vec<GrantId>,
+        runs: Vec<Run>,
+        durable: bool,
+    ) -> Result<()> {
+        let lost = || FsError::new(Code::Fenced, format!("the tokens of inode {ino} are lost"));
+        let first =
+            *tokens.first().filter(|_| self.client.session.has_tokens()).ok_or_else(lost)?;
+        let pieces = cut_at_stripes(runs);
+        let len: u64 = pieces.iter().map(Extent::inline_len).sum();
+        let (upload_ver, extents) = match len <= INLINE_MAX {
+            true => (0, pieces),
+            false => self.repeatable(self.upload(ino, first, &pieces, len)).await?,
+        };
+        let request = v1::CommitRangesReq {
+            caller: None,
+            ino: ino.0,
+            tokens: tokens.iter().map(|token| token.0).collect(),
+            upload_ver,
+            crc: convert::inline_crc(&extents),
+            extents: extents.iter().map(convert::extent_to).collect(),
+            durable,
+            invalidate_caller: self.cached_files.is_read_here(ino),
+        };
+        let apply = move |client: &Client, _: &v1::CommitRep| {
+            client.wrote_in_strict_mode(ino, durable);
+            Ok(())
+        };
+        self.client.change(creds, vec![Key::Attr(ino)], request, apply).await.map(drop)
+    }
+
+    /// Writes inline pieces as objects. Returns the version of the upload, and their extents.
+    async fn upload(
+        &self,
+        ino: Ino,
+        token: GrantId,
+        pieces: &[Extent],
+        size_hint_bytes: u64,
+    ) -> Result<(u64, Vec<Extent>)> {
+        let (grant, fence) = (token.0, token.0);
+        let request = v1::NewUploadReq { caller: None, ino: ino.0, grant, fence, size_hint_bytes };
+        let creds = system();
+        let (begun, stripes) =
+            tokio::try_join!(self.client.call_about(&[], &creds, request), self.stripes(ino))?;
+        let born = begun.ver;
+        self.client.rpc.begun_upload(ObjectName { ino, born, n: 0 }, begun.capability);
+        let (mut extents, mut running) = (Vec::new(), JoinSet::new());
+        let stripe_of = |piece: &Extent| piece.range.start / STRIPE_UNIT;
+        let by_stripe: Vec<_> = pieces.chunk_by(|a, b| stripe_of(a) == stripe_of(b)).collect();
+        for (count, stripe) in (0..).zip(by_stripe) {
+            if running.len() >= transfers(stripes) {
+                joined(running.join_next().await)?;
+            }
+            let n = stripes.map_or(count, |stripes| stripes.number(count, stripe[0].range.start));
+            let name = ObjectName { ino, born, n };
+            let (bytes, packed) = pack(name, stripe);
+            extents.extend(packed);
+            let client = Arc::clone(&self.client);
+            let write = async move { client.rpc.create_object(&system(), name, bytes).await };
+            running.spawn_on(write, &self.client.runtime);
+        }
+        while joined(running.join_next().await)?.is_some() {}
+        Ok((born, extents))
+    }
+}
+
+/// Inline extents for the runs, each inside one stripe.
+fn cut_at_stripes(runs: Vec<Run>) -> Vec<Extent> {
+    let mut pieces = Vec::new();
+    for (off, bytes) in runs {
+        let range = Range::of_len(off, bytes.len() as u64);
+        let whole = Extent { range, source: Source::Inline(bytes) };
+        pieces.extend(extent::split_at_stripes(&whole, STRIPE_UNIT).map(|(_, piece)| piece));
+    }
+    pieces
+}
+
+/// The object that has the bytes of these inline extents back to back, and the extents in it.
+fn pack(name: ObjectName, pieces: &[Extent]) -> (Bytes, Vec<Extent>) {
+    let (mut parts, mut extents, mut off) = (Vec::new(), Vec::new(), 0);
+    for Extent { range, source } in pieces {
+        let Source::Inline(bytes) = source else { unreachable!("all pieces are inline") };
+        parts.push(bytes.clone());
+        extents.push(Extent { range: *range, source: Source::Object(name, off) });
+        off += range.len();
+    }
+    let bytes = if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() };
+    (bytes, extent::merge(extents))
+}

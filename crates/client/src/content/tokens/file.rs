@@ -1,0 +1,137 @@
+//! The state of one file in strict mode.
+
+use super::range_lock::RangeLock;
+use dfs_core::access::Credentials;
+use dfs_core::time::Timestamp;
+use dfs_core::token::TokenCache;
+use dfs_core::{BootTime, FsError, GrantId, Ino};
+use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
+
+/// A file that is open in strict mode. Lock order: `requests`, `ranges`, `state`.
+pub(crate) struct TokenFile {
+    pub(super) ino: Ino,
+    /// Held during a request for a token.
+    pub(super) requests: tokio::sync::Mutex<()>,
+    /// Notified when such a request ends.
+    pub(super) answered: Notify,
+    pub(super) ranges: Arc<RangeLock>,
+    state: Mutex<State>,
+    usage: Arc<Usage>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) cache: TokenCache,
+    pub(super) handles: u32,
+    /// The time of the last access.
+    pub(super) used_at: BootTime,
+    /// Counts how often the tokens were put in doubt. Work that spans a change is not cached.
+    pub(super) generation: u64,
+    /// The tokens are in doubt, and are kept only to commit the unsaved data.
+    pub(super) is_doubtful: bool,
+    /// Tokens that are no longer used, until the server has confirmed their release.
+    pub(super) abandoned: BTreeSet<GrantId>,
+    /// Set during a request: the unknown tokens that were released meanwhile. Its reply may bring
+    /// one of them.
+    pub(super) disowned: Option<BTreeSet<GrantId>>,
+    /// The last token that a reply has brought. Later ones have higher numbers.
+    pub(super) newest: GrantId,
+    /// Commits in flight.
+    pub(super) commits: u32,
+    /// Counts the commits that have ended.
+    pub(super) committed: u64,
+    /// Set exactly while the cache has unsaved data.
+    pub(super) unsaved: Option<Unsaved>,
+    /// Whether a task flushes the unsaved data periodically.
+    pub(super) has_timer: bool,
+    /// How often unsaved data was lost.
+    pub(super) losses: u64,
+}
+
+/// The origin of the unsaved data.
+pub(super) struct Unsaved {
+    /// The writer, on whose privileges it depends whether the commit clears set-user-ID.
+    pub(super) writer: Credentials,
+    pub(super) since: BootTime,
+    /// The time of the last write, by the server's clock.
+    pub(super) written_at: Timestamp,
+    /// Why the last flush failed.
+    pub(super) failure: Option<FsError>,
+}
+
+/// The memory that all files take, in bytes.
+#[derive(Default)]
+pub(super) struct Usage {
+    cached: AtomicU64,
+    dirty: AtomicU64,
+}
+
+impl Usage {
+    pub(super) fn cached(&self) -> u64 {
+        self.cached.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn dirty(&self) -> u64 {
+        self.dirty.load(Ordering::Relaxed)
+    }
+}
+
+impl TokenFile {
+    pub(super) fn new(ino: Ino, usage: &Arc<Usage>) -> Arc<TokenFile> {
+        let (requests, answered, ranges, state) = Default::default();
+        Arc::new(TokenFile { ino, requests, answered, ranges, state, usage: Arc::clone(usage) })
+    }
+
+    pub(super) fn state(&self) -> StateGuard<'_> {
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        StateGuard { before: state.memory(), state, usage: &self.usage }
+    }
+
+    /// How often unsaved data of this file was lost.
+    pub(crate) fn losses(&self) -> u64 {
+        self.state().losses
+    }
+}
+
+impl State {
+    pub(super) fn is_dirty(&self) -> bool {
+        self.unsaved.is_some()
+    }
+
+    fn memory(&self) -> [u64; 2] {
+        [self.cache.cached_bytes(), self.cache.dirty().memory()]
+    }
+}
+
+/// The locked state. Dropping it updates the client's memory usage.
+pub(super) struct StateGuard<'a> {
+    state: MutexGuard<'a, State>,
+    before: [u64; 2],
+    usage: &'a Usage,
+}
+
+impl Deref for StateGuard<'_> {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
+}
+
+impl DerefMut for StateGuard<'_> {
+    fn deref_mut(&mut self) -> &mut State {
+        &mut self.state
+    }
+}
+
+impl Drop for StateGuard<'_> {
+    fn drop(&mut self) {
+        let [cached, dirty] = self.state.memory();
+        self.usage.cached.fetch_add(cached.wrapping_sub(self.before[0]), Ordering::Relaxed);
+        self.usage.dirty.fetch_add(dirty.wrapping_sub(self.before[1]), Ordering::Relaxed);
+    }
+}

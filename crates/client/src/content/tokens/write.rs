@@ -1,0 +1,261 @@
+//! Writes under tokens: committed before they return, or buffered and flushed later.
+
+use super::Tokens;
+use super::acquire::{Access, Permit};
+use super::file::{TokenFile, Unsaved};
+use super::read::CACHED_MAX;
+use crate::content::task::joined;
+use bytes::Bytes;
+use dfs_core::access::Credentials;
+use dfs_core::grant::Mode;
+use dfs_core::limits::{COMMIT_EVERY, FILE_SIZE_MAX, WRITE_BACK_MAX, WRITE_BACK_TOTAL_MAX};
+use dfs_core::range::Range;
+use dfs_core::{Code, FsError, Ino, Result, token};
+use std::sync::Arc;
+
+/// Attempts at a write whose tokens keep being revoked.
+const ATTEMPTS: u32 = 8;
+
+/// One write.
+#[derive(Clone, Copy)]
+pub(crate) struct Write<'a> {
+    pub(crate) creds: &'a Credentials,
+    /// The offset; `None` appends.
+    pub(crate) at: Option<u64>,
+    /// Not empty.
+    pub(crate) data: &'a [u8],
+    /// It may stay in memory until the next flush.
+    pub(crate) may_buffer: bool,
+    /// Unless it is buffered, it is durable when it returns.
+    pub(crate) durable: bool,
+    /// It must not begin past the end of the file.
+    pub(crate) no_holes: bool,
+}
+
+impl Tokens {
+    /// Writes atomically. Returns false if `no_holes` has prevented it.
+    ///
+    /// Errors: those of [`permit`](Tokens::permit); `NoSpace`; `FileTooBig`.
+    pub(crate) async fn write(
+        self: &Arc<Self>,
+        file: &Arc<TokenFile>,
+        write: Write<'_>,
+    ) -> Result<bool> {
+        let Write { creds, at, data, .. } = write;
+        let len = data.len() as u64;
+        let range = at.map_or(Ok(token::APPEND), |at| within_limit(at, len))?;
+        let buffers = write.may_buffer && len <= WRITE_BACK_MAX / 2;
+        let mut attempts = 0;
+        loop {
+            let permit = self.permit(Access { file, creds, mode: Mode::Write, range }).await?;
+            let range = within_limit(at.unwrap_or(permit.size), len)?;
+            if write.no_holes && range.start > permit.size {
+                return Ok(false);
+            }
+            if self.must_flush_first(file, write, buffers) {
+                drop(permit);
+                self.flush(file).await?;
+            } else if buffers {
+                if self.buffer(file, &permit, write, range) {
+                    return Ok(true);
+                }
+            } else {
+                match Box::pin(self.write_through(file, permit, write, range)).await {
+                    Err(error) if error.code == Code::Fenced && attempts < ATTEMPTS => {
+                        attempts += 1
+                    }
+                    done => return done.map(|()| true),
+                }
+            }
+        }
+    }
+
+    fn must_flush_first(&self, file: &TokenFile, write: Write<'_>, buffers: bool) -> bool {
+        let (state, len) = (file.state(), write.data.len() as u64);
+        state.unsaved.as_ref().is_some_and(|unsaved| {
+            !buffers
+                || unsaved.writer != *write.creds
+                || state.cache.dirty().memory() + len > WRITE_BACK_MAX
+                || self.usage.dirty() + len > WRITE_BACK_TOTAL_MAX
+        })
+    }
+
+    /// Keeps a write in memory. Returns false if the permit has become void.
+    fn buffer(
+        self: &Arc<Self>,
+        file: &Arc<TokenFile>,
+        permit: &Permit,
+        write: Write<'_>,
+        range: Range,
+    ) -> bool {
+        let written_at = self.client.session.server_time();
+        let mut state = file.state();
+        if state.generation != permit.generation {
+            return false;
+        }
+        state.cache.write(range.start, write.data);
+        state.cache.touch(range);
+        let since = state.used_at;
+        let first = || Unsaved { writer: write.creds.clone(), since, written_at, failure: None };
+        state.unsaved.get_or_insert_with(first).written_at = written_at;
+        if !std::mem::replace(&mut state.has_timer, true) {
+            self.client.runtime.spawn(Arc::clone(self).flush_periodically(Arc::clone(file)));
+        }
+        true
+    }
+
+    /// Commits a write. Its task keeps the permit even if the caller is interrupted.
+    async fn write_through(
+        self: &Arc<Self>,
+        file: &Arc<TokenFile>,
+        permit: Permit,
+        write: Write<'_>,
+        range: Range,
+    ) -> Result<()> {
+        let (tokens, file, creds) = (Arc::clone(self), Arc::clone(file), write.creds.clone());
+        let (data, durable) = (Bytes::copy_from_slice(write.data), write.durable);
+        let task = self.client.runtime.spawn(async move {
+            let required = token::required(Mode::Write, range, permit.size);
+            let under = {
+                let state = file.state();
+                let is_valid = state.generation == permit.generation;
+                if is_valid { state.cache.write_tokens(required) } else { Vec::new() }
+            };
+            let runs = vec![(range.start, data.clone())];
+            let committed = tokens.commit(&file, &creds, under, runs, durable).await;
+            let mut state = file.state();
+            let is_valid = state.generation == permit.generation;
+            if is_valid && committed.is_ok() {
+                state.cache.committed(range);
+                state.cache.touch(range);
+                if range.len() <= CACHED_MAX {
+                    state.cache.fill(range.start, &data);
+                }
+            }
+            drop(state);
+            if is_valid && committed.is_err() {
+                tokens.doubt(&file);
+            }
+            drop(permit);
+            tokens.tidy_up(&file);
+            committed
+        });
+        joined(Some(self.client.wait_for_save(task).await?)).map(drop)
+    }
+
+    /// Commits the unsaved data of a file durably. A loss is counted instead of returned. After an
+    /// error the data stays in memory.
+    pub(crate) async fn flush(self: &Arc<Self>, file: &Arc<TokenFile>) -> Result<()> {
+        if !file.state().is_dirty() {
+            return Ok(());
+        }
+        let (tokens, file) = (Arc::clone(self), Arc::clone(file));
+        let task = self.client.runtime.spawn(async move {
+            let _lock = file.ranges.lock_all().await;
+            tokens.flush_locked(&file).await
+        });
+        joined(Some(self.client.wait_for_save(task).await?)).map(drop)
+    }
+
+    /// As [`flush`](Tokens::flush), if the inode is open in strict mode.
+    pub(crate) async fn flush_inode(self: &Arc<Self>, ino: Ino) -> Result<()> {
+        match self.find(ino) {
+            Some(file) => self.flush(&file).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Flushes all files, and returns the first error. A loss is an error here.
+    pub(crate) async fn flush_all(self: &Arc<Self>) -> Result<()> {
+        let mut result = Ok(());
+        for file in self.all() {
+            let losses = file.losses();
+            result = result.and(self.flush(&file).await);
+            if file.losses() != losses {
+                result = result.and(Err(lost(file.ino)));
+            }
+        }
+        result
+    }
+
+    /// As [`flush`](Tokens::flush), by the holder of the lock on the whole file.
+    pub(super) async fn flush_locked(self: &Arc<Self>, file: &Arc<TokenFile>) -> Result<()> {
+        loop {
+            let (generation, writer, under, runs) = {
+                let state = file.state();
+                let Some(unsaved) = &state.unsaved else { return Ok(()) };
+                let under = state.cache.write_tokens(Range::ALL);
+                (state.generation, unsaved.writer.clone(), under, state.cache.dirty().runs())
+            };
+            let Err(error) = self.commit(file, &writer, under, runs, true).await else { break };
+            let has_restarted = file.state().generation != generation;
+            match error.code {
+                // The tokens may have been reclaimed, but not the upload.
+                Code::Fenced | Code::Invalid if has_restarted => {}
+                Code::Fenced | Code::Stale => self.lose(file, &error),
+                _ => {
+                    file.state().unsaved.iter_mut().for_each(|it| it.failure = Some(error.clone()));
+                    if !matches!(error.code, Code::NoSpace | Code::QuotaExceeded) {
+                        // The commit may still be executed, so it must end before new tokens begin.
+                        self.doubt(file);
+                    }
+                    return Err(error);
+                }
+            }
+        }
+        let mut state = file.state();
+        state.cache.flushed();
+        state.unsaved = None;
+        if state.is_doubtful {
+            self.abandon(file, &mut state);
+        }
+        drop(state);
+        self.tidy_up(file);
+        Ok(())
+    }
+
+    /// Drops unsaved data that cannot be committed. The handles report that on their next call.
+    pub(super) fn lose(self: &Arc<Self>, file: &Arc<TokenFile>, error: &FsError) {
+        let path = self.client.metadata.named(file.ino);
+        tracing::error!(path, %error, "cannot commit buffered writes; they are lost");
+        let mut state = file.state();
+        state.losses += 1;
+        self.abandon(file, &mut state);
+        drop(state);
+        self.tidy_up(file);
+    }
+
+    fn tidy_up(self: &Arc<Self>, file: &Arc<TokenFile>) {
+        self.retire_if_unused(file);
+        self.evict();
+    }
+
+    async fn flush_periodically(self: Arc<Self>, file: Arc<TokenFile>) {
+        loop {
+            tokio::time::sleep(COMMIT_EVERY).await;
+            let flushed = self.flush(&file).await;
+            if let Err(error) = &flushed {
+                let path = self.client.metadata.named(file.ino);
+                tracing::warn!(path, %error, "cannot commit buffered writes; will retry");
+            }
+            let is_stopping = flushed.is_err_and(|error| error.code == Code::NotConnected);
+            let mut state = file.state();
+            state.has_timer = state.is_dirty() && !is_stopping;
+            if !state.has_timer {
+                return;
+            }
+        }
+    }
+}
+
+/// The error for buffered writes that were lost.
+pub(crate) fn lost(ino: Ino) -> FsError {
+    FsError::new(Code::Io, format!("buffered writes of inode {ino} were lost with their token"))
+}
+
+fn within_limit(at: u64, len: u64) -> Result<Range> {
+    match at.checked_add(len).filter(|end| *end <= FILE_SIZE_MAX) {
+        Some(end) => Ok(Range::new(at, end)),
+        None => Err(FsError::new(Code::FileTooBig, "the file would be too large")),
+    }
+}
