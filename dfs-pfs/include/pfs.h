@@ -2,9 +2,9 @@
  *
  * The environment variable DFS_SERVER names the server: HOST[:PORT][/DIR], or any other mount
  * source. On failure, calls return -1 and set errno; it is EIO if the server does not respond for
- * 30 s. When a call returns, its changes are on the server and visible to all clients and mounts.
- * All calls are thread-safe. A child of fork(2) must call pfs_initialize again, and inherits no
- * descriptors.
+ * 30 s. When a call returns, its changes are on the server and visible to all clients and mounts,
+ * except with PFS_WRITE_BACK. All calls are thread-safe. A child of fork(2) must call
+ * pfs_initialize again, and inherits no descriptors.
  */
 #ifndef DFS_PFS_H
 #define DFS_PFS_H
@@ -21,6 +21,11 @@ extern "C" {
 /* Access modes for pfs_open. */
 #define PFS_READ 1
 #define PFS_READ_WRITE 2
+
+/* Add to PFS_READ_WRITE with | to keep writes in memory until another client reads or writes their
+ * bytes, until pfs_fsync or pfs_close, and at most 5 s. They are lost if the program is killed. If
+ * it loses its session, they may be lost, and the next call on the descriptor fails with EIO. */
+#define PFS_WRITE_BACK 0x100
 
 /* File attributes. New fields are only ever appended. */
 struct pfs_metadata {
@@ -41,18 +46,22 @@ int pfs_initialize(void);
 int pfs_create(const char *filename, int stripe_width);
 
 /* Opens a file and returns a positive descriptor. Fails with ENOENT if it does not exist, and with
- * EBUSY if this client already has it open. Other clients may open it at the same time. */
+ * EBUSY if this client already has it open. Other clients may open it at the same time. The
+ * descriptor stays valid if the file is renamed. */
 int pfs_open(const char *filename, int mode);
 
 /* Reads at an offset and returns the number of bytes read, which is short near the end of the file
- * and 0 at the end. Fails with EINVAL past the end. All bytes come from one version of the file. */
+ * and 0 at the end. Fails with EINVAL past the end. It sees each write entirely or not at all. */
 int pfs_read(int fd, void *buf, size_t num_bytes, off_t offset);
 
-/* Writes at an offset and returns the number of bytes written. Fails with EINVAL if the offset is
+/* Writes atomically at an offset and returns the number of bytes. Fails with EINVAL if the offset is
  * past the end of the file, and with EBADF if the file is open read-only. */
 int pfs_write(int fd, const void *buf, size_t num_bytes, off_t offset);
 
-/* Closes a descriptor. */
+/* Makes the writes of a descriptor durable. Without PFS_WRITE_BACK they already are. */
+int pfs_fsync(int fd);
+
+/* As pfs_fsync, and closes the descriptor even if that fails. */
 int pfs_close(int fd);
 
 /* Removes a file. Later calls on its descriptors fail with ENOENT. */

@@ -1,28 +1,32 @@
 //! The process-wide client and its descriptors.
 
-use dfs_library::{Access, Attr, Code, FsError, Kind, Result, Session};
+use dfs_library::{Attr, Code, File, FsError, Kind, Result, Session, SharedOptions};
 use std::collections::BTreeMap;
 use std::ffi::c_int;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// `PFS_READ`.
 const READ: c_int = 1;
 /// `PFS_READ_WRITE`.
 const READ_WRITE: c_int = 2;
+/// `PFS_READ_WRITE | PFS_WRITE_BACK`.
+const WRITE_BACK: c_int = READ_WRITE | 0x100;
 
 /// A session and the table of open descriptors.
 pub struct Client {
     session: Session,
-    open: Mutex<BTreeMap<c_int, Descriptor>>,
+    open: Mutex<BTreeMap<c_int, Arc<Descriptor>>>,
 }
 
-/// The state of a descriptor. The file itself is open only during a read or write, so that other
-/// clients can use it.
-#[derive(Clone)]
+/// The state of a descriptor. A missing permission fails the reads or writes, not `pfs_open`.
 struct Descriptor {
     name: String,
     ino: u64,
-    writes: bool,
+    file: Result<File>,
+    /// Why it cannot be written.
+    read_only: Option<FsError>,
+    /// It was opened with `PFS_WRITE_BACK`.
+    buffers: bool,
 }
 
 /// The result of `pfs_fstat`.
@@ -49,7 +53,7 @@ impl Client {
         Ok(Client { session, open: Mutex::default() })
     }
 
-    fn open_files(&self) -> MutexGuard<'_, BTreeMap<c_int, Descriptor>> {
+    fn open_files(&self) -> MutexGuard<'_, BTreeMap<c_int, Arc<Descriptor>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -71,53 +75,53 @@ impl Client {
 
     /// See `pfs_open`.
     pub fn open(&self, name: &str, mode: c_int) -> Result<c_int> {
-        if ![READ, READ_WRITE].contains(&mode) {
+        if ![READ, READ_WRITE, WRITE_BACK].contains(&mode) {
             return Err(FsError::new(Code::Invalid, format!("invalid mode {mode}")));
         }
         let attr = self.session.stat_afresh(name)?;
         if attr.kind != Kind::File {
             return Err(FsError::new(Code::IsDirectory, format!("'{name}' is not a file")));
         }
+        let descriptor = Descriptor::open(&self.session, name, attr.ino.0, mode)?;
         let mut open = self.open_files();
         if open.values().any(|open| open.ino == attr.ino.0) {
             return Err(FsError::new(Code::Busy, format!("'{name}' is already open")));
         }
         let free = (1..).find(|fd| !open.contains_key(fd));
         let fd = free.ok_or_else(|| FsError::new(Code::TooManyOpen, "no descriptor is left"))?;
-        let writes = mode == READ_WRITE;
-        open.insert(fd, Descriptor { name: name.to_owned(), ino: attr.ino.0, writes });
+        open.insert(fd, Arc::new(descriptor));
         Ok(fd)
     }
 
-    fn get(&self, fd: c_int) -> Result<Descriptor> {
+    fn get(&self, fd: c_int) -> Result<Arc<Descriptor>> {
         let open = self.open_files().get(&fd).cloned();
         open.ok_or_else(|| FsError::new(Code::BadHandle, format!("descriptor {fd}")))
     }
 
     /// See `pfs_read`.
     pub fn read(&self, fd: c_int, buffer: &mut [u8], offset: u64) -> Result<usize> {
-        let open = self.get(fd)?;
-        let file = self.session.open_file(&open.name, Access::Read)?;
-        open.check(&file.stat()?, offset)?;
-        file.read_at(buffer, offset)
+        self.get(fd)?.linked()?.read_at(buffer, offset)
     }
 
     /// See `pfs_write`.
     pub fn write(&self, fd: c_int, bytes: &[u8], offset: u64) -> Result<()> {
         let open = self.get(fd)?;
-        if !open.writes {
-            return Err(FsError::new(Code::BadHandle, format!("descriptor {fd} is read-only")));
+        match &open.read_only {
+            Some(refusal) => Err(refusal.clone()),
+            None => open.linked()?.write_at(bytes, offset),
         }
-        let file = self.session.open_file(&open.name, Access::Shared)?;
-        open.check(&file.stat()?, offset)?;
-        file.write_at(bytes, offset)
+    }
+
+    /// See `pfs_fsync`.
+    pub fn sync(&self, fd: c_int) -> Result<()> {
+        self.get(fd)?.sync()
     }
 
     /// See `pfs_close`.
     pub fn close(&self, fd: c_int) -> Result<()> {
-        self.get(fd)?;
+        let open = self.get(fd)?;
         self.open_files().remove(&fd);
-        Ok(())
+        open.sync()
     }
 
     /// See `pfs_delete`.
@@ -133,25 +137,55 @@ impl Client {
     /// See `pfs_fstat`.
     pub fn stat(&self, fd: c_int) -> Result<FileStatus> {
         let open = self.get(fd)?;
-        let attr = self.session.stat_afresh(&open.name)?;
-        open.check(&attr, 0)?;
-        let width = self.session.width(&open.name)? as c_int;
-        Ok(FileStatus { name: open.name, attr, width })
+        let attr = match &open.file {
+            Ok(file) => file.stat_afresh(),
+            Err(_) => self.session.stat_afresh(&open.name),
+        };
+        let attr =
+            attr.map_err(|error| if error.code == Code::Stale { open.removed() } else { error })?;
+        if attr.nlink == 0 || attr.ino.0 != open.ino {
+            return Err(open.removed());
+        }
+        let width = self.session.width_of_id(open.ino)? as c_int;
+        Ok(FileStatus { name: open.name.clone(), attr, width })
     }
 }
 
 impl Descriptor {
-    /// Fails unless this is still the file that was opened and `offset` is not past its end.
-    fn check(&self, attr: &Attr, offset: u64) -> Result<()> {
-        if attr.ino.0 != self.ino {
-            let text = format!("'{}' was replaced since it was opened", self.name);
-            return Err(FsError::new(Code::NotFound, text));
-        }
-        if offset > attr.size {
-            let text =
-                format!("offset {offset} is past the end of '{}' ({} bytes)", self.name, attr.size);
-            return Err(FsError::new(Code::Invalid, text));
-        }
-        Ok(())
+    fn open(session: &Session, name: &str, ino: u64, mode: c_int) -> Result<Descriptor> {
+        let is_refusal =
+            |error: &FsError| matches!(error.code, Code::AccessDenied | Code::ReadOnly);
+        let open = |write| {
+            let options = SharedOptions { write, write_back: mode == WRITE_BACK, no_holes: true };
+            match session.open_shared(ino, options) {
+                Err(error) if error.code == Code::Stale => Err(FsError::new(Code::NotFound, name)),
+                Err(error) if !is_refusal(&error) => Err(error),
+                opened => Ok(opened),
+            }
+        };
+        let writable = match mode {
+            READ => Err(FsError::new(Code::BadHandle, format!("'{name}' is open read-only"))),
+            _ => open(true)?,
+        };
+        let (file, read_only) = match writable {
+            Ok(file) => (Ok(file), None),
+            Err(refusal) => (open(false)?, Some(refusal)),
+        };
+        Ok(Descriptor { name: name.to_owned(), ino, file, read_only, buffers: mode == WRITE_BACK })
+    }
+
+    /// The file, unless it was removed.
+    fn linked(&self) -> Result<&File> {
+        let file = self.file.as_ref().map_err(FsError::clone)?;
+        if file.is_linked()? { Ok(file) } else { Err(self.removed()) }
+    }
+
+    /// Commits the buffered writes.
+    fn sync(&self) -> Result<()> {
+        self.file.iter().filter(|_| self.buffers).try_for_each(File::sync)
+    }
+
+    fn removed(&self) -> FsError {
+        FsError::new(Code::NotFound, format!("'{}' was removed since it was opened", self.name))
     }
 }

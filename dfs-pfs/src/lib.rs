@@ -52,6 +52,8 @@ fn client() -> Result<Arc<Client>> {
 /// Ends the session at exit, so that other clients do not wait for its leases to expire.
 extern "C" fn end() {
     ffi_call(|| {
+        // First, because this thread can no longer make the calls that close the descriptors.
+        dfs_library::end_sessions(dfs_library::Unsaved::Commit);
         let client = client_slot().take();
         drop(client);
         Ok(0)
@@ -160,6 +162,12 @@ pub unsafe extern "C" fn pfs_write(
         };
         client()?.write(fd, bytes, offset).map(|()| length as c_int)
     })
+}
+
+/// See `pfs.h`.
+#[unsafe(no_mangle)]
+pub extern "C" fn pfs_fsync(fd: c_int) -> c_int {
+    ffi_call(|| client()?.sync(fd).map(|()| 0))
 }
 
 /// See `pfs.h`.

@@ -5,6 +5,8 @@ use dfs_client::vfs::OpenFlags;
 use dfs_core::access;
 use dfs_core::attr::{Attr, SetAttr};
 use dfs_core::{Ino, Result};
+use dfs_proto::convert::need_attr;
+use dfs_proto::v1::GetAttrReq;
 use std::sync::Arc;
 
 /// Bytes per read or write request.
@@ -20,8 +22,9 @@ pub enum Access {
     /// Reading and writing. No other client writes the file until it is closed, and other clients
     /// see the changes only after [`File::sync`] or [`File::close`].
     ReadWrite,
-    /// Reading and writing concurrently with other clients. Each call executes on the server, and a
-    /// write is durable when it returns.
+    /// Reading and writing concurrently with other clients. Each call is atomic, whatever its
+    /// length, and a write is durable when it returns. [`SharedOptions`](crate::SharedOptions) has
+    /// variants.
     Shared,
 }
 
@@ -53,6 +56,9 @@ impl File {
     /// Reads at an offset and returns the number of bytes read, which is less than the buffer
     /// length only at the end of the file.
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+        if self.flags.strict {
+            return self.client.run(self.client.vfs().read_into(self.fh, offset, buffer));
+        }
         let mut read = 0;
         while read < buffer.len() {
             let asked = (buffer.len() - read).min(PIECE);
@@ -71,6 +77,10 @@ impl File {
     /// clients see them after [`sync`](File::sync) or [`close`](File::close).
     pub fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
         let nobody = None::<fn() -> access::Credentials>;
+        if self.flags.strict {
+            let write = self.client.vfs().write(self.fh, offset, bytes, nobody);
+            return self.client.run(write).map(drop);
+        }
         let piece_max = if self.flags.append { APPEND_MAX } else { PIECE };
         let mut done = 0;
         while done < bytes.len() {
@@ -99,6 +109,22 @@ impl File {
     pub fn stat(&self) -> Result<Attr> {
         let attr = self.client.vfs().getattr(self.ino, Some(self.fh));
         self.client.run(async { Ok(attr.await?.attr) })
+    }
+
+    /// The attributes on the server, with this session's unsaved changes. Unlike
+    /// [`stat`](File::stat), it fails if the server is unreachable.
+    pub fn stat_afresh(&self) -> Result<Attr> {
+        self.client.run(async {
+            let client = self.client.vfs().client();
+            let request = GetAttrReq { ino: self.ino.0, ..Default::default() };
+            let reply = client.call(&self.client.credentials, request).await?;
+            Ok(client.entry(need_attr(reply.attr)?).attr)
+        })
+    }
+
+    /// Whether the file still has a name, under whichever path.
+    pub fn is_linked(&self) -> Result<bool> {
+        self.client.run(self.client.vfs().is_linked(&self.client.credentials, self.ino))
     }
 
     /// Commits all writes, and returns when the server has them.

@@ -37,6 +37,7 @@ mod notifier;
 mod open;
 mod path;
 mod session;
+mod shared;
 mod transaction;
 mod watch;
 
@@ -50,5 +51,6 @@ pub use exit::end_sessions;
 pub use file::{Access, File};
 pub use open::OpenOptions;
 pub use session::Session;
+pub use shared::SharedOptions;
 pub use transaction::Transaction;
 pub use watch::Watch;

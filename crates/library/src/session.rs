@@ -10,7 +10,7 @@ use dfs_client::vfs::XattrMode;
 use dfs_core::access;
 use dfs_core::attr::Attr;
 use dfs_core::stores::{Stripes, WIDTH, WIDTH_MAX};
-use dfs_core::{Code, FsError, Result, SessionId};
+use dfs_core::{Code, FsError, Ino, Result, SessionId};
 use dfs_proto::v1::{GetAttrReq, StoresRep};
 use std::path::Path;
 use std::sync::Arc;
@@ -114,14 +114,14 @@ impl Session {
 
     /// The stripe width of a file: the number of file stores that its data is spread over.
     pub fn width(&self, path: impl AsRef<Path>) -> Result<u32> {
-        let path = path.as_ref();
+        self.width_of_id(self.stat(path)?.ino.0)
+    }
+
+    /// As [`width`](Session::width), by inode number.
+    pub fn width_of_id(&self, id: u64) -> Result<u32> {
         let all = Stripes { width: self.stores()?.width.max(1), ..Stripes::default() };
-        let own = self.0.run(async {
-            let (vfs, who) = (self.0.vfs(), &self.0.credentials);
-            let ino = follow(vfs, who, path, true).await?.found(path)?.ino;
-            vfs.getxattr(ino, WIDTH).await
-        });
-        match own {
+        self.0.run(self.0.require_path(Ino(id)))?;
+        match self.0.run(self.0.vfs().getxattr(Ino(id), WIDTH)) {
             Ok(value) => Ok(all.of_file(&[(WIDTH.to_vec(), value)]).width),
             Err(error) if error.code == Code::NoData => Ok(all.width),
             Err(error) => Err(error),
