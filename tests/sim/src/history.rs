@@ -8,11 +8,13 @@
 mod calls;
 mod lines;
 mod races;
+mod ranges;
 mod register;
 mod turns;
 
 use dfs_core::Ino;
 use races::Race;
+pub use ranges::{RangeCall, UNWRITTEN};
 pub use register::{Register, Value};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -64,6 +66,8 @@ struct Past {
     /// The last write of each machine to each file, unless it was lost: when it returned, and its
     /// tag.
     written: BTreeMap<(String, Ino), (Moment, u64)>,
+    /// Reads and writes of byte ranges, by file.
+    ranges: BTreeMap<Ino, Vec<ranges::Recorded>>,
     log: Vec<String>,
     /// Calls that have not returned, by their start.
     running: BTreeMap<Moment, calls::Call>,
@@ -295,9 +299,10 @@ impl History {
             let lines = past.log.iter().filter(|line| line.contains(about)).cloned();
             return Some(Violation { text: wrong.clone(), lines: lines.collect() });
         }
-        let races = past.races.iter().map(|(name, race)| (name, race.check()));
-        let turns = past.turns.iter().map(|(file, turns)| (file, turns::check(turns)));
-        for (name, checked) in races.chain(turns) {
+        let races = past.races.iter().map(|(name, race)| (name.clone(), race.check()));
+        let turns = past.turns.iter().map(|(file, turns)| (file.clone(), turns::check(turns)));
+        let ranges = past.ranges.iter().map(|(ino, calls)| (ino.to_string(), ranges::check(calls)));
+        for (name, checked) in races.chain(turns).chain(ranges) {
             if let Err((wrong, lines)) = checked {
                 let lines = lines.iter().map(|line| past.log[*line].clone()).collect();
                 return Some(Violation { text: format!("{name}: {wrong}"), lines });

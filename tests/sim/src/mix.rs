@@ -27,6 +27,11 @@ pub enum Verb {
     /// Replace two files in one transaction.
     Transact,
     ReadPair,
+    /// Read cells of the file in strict mode.
+    ReadRange,
+    WriteRange,
+    /// Write cells with write-back.
+    BufferRange,
     /// Memory pressure on the machine.
     Shrink,
 }

@@ -6,6 +6,7 @@ mod dirs;
 mod log;
 mod names;
 mod pair;
+mod ranges;
 
 pub use pair::PATH_API;
 
@@ -45,6 +46,8 @@ pub struct Program {
     pub server: Dialer,
     /// The size of all file contents, so that a write replaces the old data completely.
     pub size: usize,
+    /// The file in strict mode, once it is open.
+    pub ranges: Option<ranges::Handles>,
 }
 
 /// A name in a directory.
@@ -86,6 +89,9 @@ impl Program {
             Verb::Count => return self.count().await,
             Verb::Transact => return self.transact().await,
             Verb::ReadPair => return self.read_pair().await,
+            Verb::ReadRange => return self.read_range().await,
+            Verb::WriteRange => return self.write_range(false).await,
+            Verb::BufferRange => return self.write_range(true).await,
             Verb::Shrink => {
                 self.history.note(format_args!("{}: memory is short", self.machine));
                 return self.kernel.shrink();
@@ -184,6 +190,9 @@ impl Program {
         }
         self.read_log().await;
         self.read_pair().await;
+        if self.scenario.mix.iter().any(|(verb, _)| *verb == Verb::ReadRange) {
+            self.read_all_ranges().await;
+        }
     }
 
     fn begin(&self, call: String) -> Moment {

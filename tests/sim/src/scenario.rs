@@ -133,6 +133,9 @@ const CLUSTER: Scenario = Scenario {
     ..CONTENDED
 };
 
+const TOKENS: Scenario =
+    Scenario { mix: &[(ReadRange, 6), (WriteRange, 1), (BufferRange, 2)], ..CONTENDED };
+
 const DELAYS: Flaws = Flaws { delays: 0.1, ..Flaws::NONE };
 const SYNC: Scenario =
     Scenario { calls: 30, flaws: Flaws { delays: 0.02, ..Flaws::NONE }, ..GENERAL };
@@ -361,6 +364,45 @@ const FOCUSED: &[Scenario] = &[
     Scenario { name: "sync-alone", faults: Faults::Sync(Editing::Alone), ..SYNC },
     Scenario { name: "sync-races", faults: Faults::Sync(Editing::Together), ..SYNC },
     Scenario { name: "sync-outages", faults: Faults::Sync(Editing::WithOutages), ..SYNC },
+    // A seed in `regressions.txt` has this position.
+    GENERAL,
+    // Recalls overtake replies, and requests are retransmitted.
+    Scenario { name: "tokens", flaws: Flaws { resets: 0.01, ..DELAYS }, ..TOKENS },
+    Scenario {
+        name: "token-crashes",
+        size: None,
+        pause: Duration::from_millis(400),
+        faults: Faults::Random,
+        ..TOKENS
+    },
+    // A client returns after its tokens were revoked, with cached and with unsaved data.
+    Scenario {
+        name: "token-lapses",
+        calls: 40,
+        pause: Duration::from_millis(150),
+        faults: Faults::Ambush(Ambush {
+            calls: &["read", "write"],
+            caller: Some(Outage::Hold),
+            lasts_ms: 16_000..19_000,
+            times: 2,
+            ..NO_AMBUSH
+        }),
+        ..TOKENS
+    },
+    // Tokens with unsaved data are reclaimed, and a commit loses its upload.
+    Scenario {
+        name: "token-restarts",
+        size: Some(LARGE),
+        calls: 15,
+        faults: Faults::Ambush(Ambush {
+            calls: &["write"],
+            server: Some(Outage::Kill),
+            server_after_ms: 60,
+            times: 4,
+            ..NO_AMBUSH
+        }),
+        ..TOKENS
+    },
 ];
 
 impl Scenario {
@@ -371,7 +413,8 @@ impl Scenario {
 
     /// The names of all scenarios.
     pub fn names() -> impl Iterator<Item = &'static str> {
-        [&GENERAL].into_iter().chain(FOCUSED).map(|scenario| scenario.name)
+        let focused = FOCUSED.iter().filter(|scenario| scenario.name != GENERAL.name);
+        [&GENERAL].into_iter().chain(focused).map(|scenario| scenario.name)
     }
 }
 

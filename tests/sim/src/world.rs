@@ -109,6 +109,7 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
             scenario: world.scenario,
             server: world.server.clone(),
             size: world.size,
+            ranges: None,
         }
     };
     let run = |number: usize| {

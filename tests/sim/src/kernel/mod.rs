@@ -59,6 +59,11 @@ impl Kernel {
         Arc::new(Kernel { vfs, arriving, cache, locks })
     }
 
+    /// The mount, for handles in strict mode, of which the kernel caches nothing.
+    pub fn vfs(&self) -> &Vfs {
+        &self.vfs
+    }
+
     fn cache(&self) -> MutexGuard<'_, Cache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
