@@ -30,4 +30,5 @@ mod strict;
 mod surface;
 mod sync;
 mod test_script;
+mod tokens;
 mod transactions;
