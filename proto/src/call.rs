@@ -156,6 +156,8 @@ replies!(
     UnlockFileRep,
     ListRep,
     FetchRep,
+    UploadRep,
+    DownloadRep,
     DeleteRep,
     NamesRep,
     TableRep,

@@ -14,6 +14,10 @@ use tokio::sync::mpsc;
 
 /// Maximum number of pieces queued for the network.
 const QUEUE: usize = 4;
+/// Maximum number of extents in a page, not counting holes.
+const PAGE_EXTENTS: usize = 1024;
+/// A page ends when it has this many inline bytes.
+const PAGE_INLINE: u64 = 1 << 20;
 
 /// A file that is being read.
 pub struct Fetched {
@@ -32,7 +36,64 @@ struct Version {
     held: HeldObjects,
 }
 
+/// A version of a file whose objects are kept until this is dropped.
+pub struct HeldVersion {
+    version: Version,
+    session: EphemeralSession,
+}
+
+impl HeldVersion {
+    /// Its attributes.
+    pub fn attr(&self) -> &Attr {
+        &self.version.attr
+    }
+
+    /// The number of its bytes that are in objects.
+    pub fn object_bytes(&self) -> u64 {
+        let stored = self.version.extents.iter();
+        let stored = stored.filter(|extent| matches!(extent.source, Source::Object(..)));
+        stored.map(|extent| extent.range.len()).sum()
+    }
+
+    /// The extents and holes from `off` on that fit one message, with at most `objects_max`
+    /// objects, which must not be 0. It is empty only at the end of the file.
+    pub fn page(&self, off: u64, objects_max: usize) -> Vec<Extent> {
+        let Version { extents, range, .. } = &self.version;
+        let rest = &extents[extents.partition_point(|extent| extent.range.end <= off)..];
+        let (mut objects, mut inline, mut end) = (0, 0, range.end);
+        for (count, extent) in rest.iter().enumerate() {
+            objects += usize::from(matches!(extent.source, Source::Object(..)));
+            if objects > objects_max || inline >= PAGE_INLINE || count == PAGE_EXTENTS {
+                end = extent.range.start;
+                break;
+            }
+            if matches!(extent.source, Source::Inline(_)) {
+                inline += extent.range.len();
+            }
+        }
+        plan(rest, Range::new(off.min(end), end))
+    }
+}
+
 impl Paths {
+    /// Holds the current version of a file. Errors: those of [`fetch`](Paths::fetch).
+    pub async fn hold_version(&self, user: &User, place: &Place) -> Result<HeldVersion> {
+        let result = async {
+            let session = self.session(user)?;
+            let attr = self.find(&session, place).await?;
+            let version = self.version(&session, attr, |_| Range::ALL).await?;
+            Ok(HeldVersion { version, session })
+        }
+        .await;
+        self.explain(user, &[place], result).await
+    }
+
+    /// Reads a held version from `off` to its end.
+    pub fn send_version(&self, mut held: HeldVersion, off: u64) -> Fetched {
+        held.version.range.start = off.min(held.version.range.end);
+        self.spawn_sender(held, None)
+    }
+
     /// Reads the range of a file that `part` selects. Errors: `NotFound`, `IsDirectory`,
     /// `AccessDenied`. Disk errors are delivered in place of a piece.
     pub async fn fetch(
@@ -59,8 +120,13 @@ impl Paths {
             _ => self.find(&session, place).await?,
         };
         let version = self.version(&session, attr, part).await?;
+        let lock = lock.map(|lock| (lock, user.clone()));
+        Ok(self.spawn_sender(HeldVersion { version, session }, lock))
+    }
+
+    fn spawn_sender(&self, held: HeldVersion, lock: Option<(Token, User)>) -> Fetched {
+        let (HeldVersion { version, session }, paths) = (held, self.clone());
         let (attr, (send, pieces)) = (version.attr.clone(), mpsc::channel(QUEUE));
-        let (paths, lock) = (self.clone(), lock.map(|lock| (lock, user.clone())));
         // The task ends at the end of the file or when the receiver is dropped.
         tokio::spawn(async move {
             if let Err(error) = paths.send(&version, &send, lock).await {
@@ -69,7 +135,7 @@ impl Paths {
             }
             drop((version.held, session));
         });
-        Ok(Fetched { attr, pieces })
+        Fetched { attr, pieces }
     }
 
     /// The attributes of a file and its extents from `off`. Errors: `NotFound`, `IsDirectory`.

@@ -22,11 +22,11 @@ mod transaction;
 mod watch;
 
 pub use exact::{Seen, Xattrs};
-pub use fetch::Fetched;
+pub use fetch::{Fetched, HeldVersion};
 pub use fetched::{Callback, Known};
 pub use list::{Filter, Page, Step};
 pub use names::paths_to;
-pub use store::{Source, StoreOptions};
+pub use store::{Feeder, Source, StoreOptions};
 pub use timed_locks::TimedLock;
 pub use transaction::{Budget, Part, Parts};
 pub use watch::{Found, WatchEvent};

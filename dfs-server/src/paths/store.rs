@@ -2,7 +2,7 @@
 
 use super::{Paths, Piece, Place, Precondition, User};
 use crate::nameserver::data::guards::LeaseGuard;
-use crate::nameserver::data::stream::Uploaded;
+use crate::nameserver::data::stream::{UploadStream, Uploaded};
 use crate::nameserver::data::write::FileChange;
 use crate::nameserver::op::{Commit, MakeFile};
 use crate::nameserver::session::ephemeral::EphemeralSession;
@@ -42,6 +42,21 @@ pub trait Source: Send {
     }
 }
 
+/// The client of an upload, which may also write objects itself.
+pub trait Feeder: Send {
+    /// Applies the client's next message, and returns whether more follow. An error leaves the
+    /// file unchanged.
+    fn feed(&mut self, stream: &mut UploadStream<'_>) -> impl Future<Output = Result<bool>> + Send;
+}
+
+impl<S: Source> Feeder for S {
+    async fn feed(&mut self, stream: &mut UploadStream<'_>) -> Result<bool> {
+        let link = self.link();
+        let Some(piece) = receive(&link, self.next()).await?? else { return Ok(false) };
+        stream.take(piece).await.map(|()| true)
+    }
+}
+
 /// The destination file of an upload.
 struct Target<'a> {
     lease: LeaseGuard<'a>,
@@ -59,7 +74,7 @@ impl Paths {
         user: &User,
         place: &Place,
         how: StoreOptions,
-        source: &mut impl Source,
+        source: &mut impl Feeder,
     ) -> Result<Attr> {
         self.store_if(user, place, (how, None), source).await
     }
@@ -70,7 +85,7 @@ impl Paths {
         user: &User,
         place: &Place,
         (how, precondition): (StoreOptions, Option<Precondition<'_>>),
-        source: &mut impl Source,
+        source: &mut impl Feeder,
     ) -> Result<Attr> {
         let result = async {
             let lease = how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
@@ -83,9 +98,7 @@ impl Paths {
                 precondition(self.present(session, place, &target).await?.as_ref())?;
             }
             let mut stream = self.server.writer.upload(session, target.lease.grant().ino);
-            let link = source.link();
-            while let Some(piece) = receive(&link, source.next()).await?? {
-                stream.take(piece).await?;
+            while source.feed(&mut stream).await? {
                 how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
             }
             self.commit(session, target, how, stream.finish().await?).await

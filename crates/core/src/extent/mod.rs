@@ -8,12 +8,14 @@ mod compare;
 mod map;
 mod patch;
 mod read;
+mod segment;
 #[cfg(test)]
 mod tests;
 
 pub use map::{blocks, cut, merge, overlay, share, split_at_stripes};
 pub use patch::Patch;
 pub use read::{plan, seek_data, seek_hole};
+pub use segment::{Segment, Segmenter};
 
 use crate::id::Ino;
 use crate::range::Range;

@@ -1,5 +1,7 @@
 //! The `Paths` service: path-based file access.
 
+mod transfers;
+
 use super::{NOBODY, Services, attr_of};
 use crate::auth::Peer;
 use crate::nameserver::session::traffic::Counts;
@@ -7,7 +9,7 @@ use crate::paths::{self, DIR_MODE, FILE_MODE, Fetched, Filter, Piece};
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::file_lock::Token;
-use dfs_core::limits::{DESCRIPTION_MAX, READDIR_PAGE};
+use dfs_core::limits::{DESCRIPTION_MAX, INLINE_MAX, READDIR_PAGE};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::convert::{identity_to, ino_from, range_from, set_attr_from, time_from};
@@ -21,6 +23,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use transfers::Replies;
 
 type Answer<T> = Result<Response<T>, Status>;
 type Sent = Result<FetchRep, Status>;
@@ -41,6 +44,23 @@ pub(super) fn place_from(place: Option<Place>) -> Result<paths::Place> {
 /// Parses a lock token; `None` if it is empty.
 fn lock_from(token: &str) -> Result<Option<Token>> {
     (!token.is_empty()).then(|| token.parse()).transpose()
+}
+
+/// The stated caller, the destination and the options of an upload.
+fn store_options(
+    header: Option<StoreHeader>,
+) -> Result<(Option<User>, paths::Place, paths::StoreOptions)> {
+    let missing = || FsError::new(Code::Invalid, "the first message has no header");
+    let header = header.ok_or_else(missing)?;
+    let place = place_from(header.place)?;
+    let how = paths::StoreOptions {
+        mode: header.mode.unwrap_or(FILE_MODE),
+        mtime: header.mtime.map(|at| time_from(Some(at))).transpose()?,
+        if_version: header.if_version,
+        lock: lock_from(&header.lock)?,
+        set: Default::default(),
+    };
+    Ok((header.user, place, how))
 }
 
 /// A path as text, and also as bytes if it is not valid UTF-8.
@@ -159,9 +179,20 @@ impl Services {
 
     async fn send_file(&self, req: FetchReq, to: &mpsc::Sender<Sent>) -> Result<()> {
         let (user, place) = (self.user(req.user), place_from(req.place)?);
+        let may_redirect = req.prefers_download && req.range.is_none() && self.offers_stores();
         let range = range_from(req.range);
         let counts = self.server.traffic.program(&user.client);
         let (fetched, lock) = match FetchMode::try_from(req.mode) {
+            Ok(FetchMode::Read) if may_redirect => {
+                let version = self.paths.hold_version(&user, &place).await?;
+                if version.object_bytes() > INLINE_MAX {
+                    let only = FetchRep { use_download: true, ..FetchRep::default() };
+                    // The client may have disconnected.
+                    let _ = to.send(Ok(only)).await;
+                    return Ok(());
+                }
+                (self.paths.send_version(version, 0), None)
+            }
             Ok(FetchMode::Read) => (self.paths.fetch(&user, &place, |_| range).await?, None),
             Ok(FetchMode::Write) => {
                 let how = (lock_from(&req.lock)?, Duration::from_millis(req.term_ms.into()));
@@ -191,16 +222,8 @@ impl Services {
         let link = Peer::of(req.extensions()).link.clone();
         let mut stream = req.into_inner();
         let mut first = received(&mut stream).await?;
-        let missing = || FsError::new(Code::Invalid, "the first message has no header");
-        let header = first.header.take().ok_or_else(missing)?;
-        let (user, place) = (self.user(header.user), place_from(header.place)?);
-        let how = paths::StoreOptions {
-            mode: header.mode.unwrap_or(FILE_MODE),
-            mtime: header.mtime.map(|at| time_from(Some(at))).transpose()?,
-            if_version: header.if_version,
-            lock: lock_from(&header.lock)?,
-            set: Default::default(),
-        };
+        let (user, place, how) = store_options(first.header.take())?;
+        let user = self.user(user);
         let counts = self.server.traffic.program(&user.client);
         let mut source = Incoming { counts, stream, link, first: Some(first), end: false };
         let attr = self.paths.store(&user, &place, how, &mut source).await?;
@@ -248,6 +271,19 @@ impl Paths for Services {
     async fn store(&self, req: Request<Streaming<StoreReq>>) -> Answer<NodeRep> {
         let stored = Box::pin(self.stored(req));
         self.answer("paths.store", NOBODY, stored).await
+    }
+
+    type UploadStream = Replies<UploadRep>;
+
+    async fn upload(&self, req: Request<Streaming<UploadReq>>) -> Answer<Self::UploadStream> {
+        let link = Peer::of(req.extensions()).link.clone();
+        Ok(Response::new(self.spawn_upload(req.into_inner(), link)))
+    }
+
+    type DownloadStream = Replies<DownloadRep>;
+
+    async fn download(&self, req: Request<Streaming<DownloadReq>>) -> Answer<Self::DownloadStream> {
+        Ok(Response::new(self.spawn_download(req.into_inner())))
     }
 
     async fn unlock(&self, req: Request<UnlockFileReq>) -> Answer<UnlockFileRep> {

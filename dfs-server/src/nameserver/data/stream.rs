@@ -4,15 +4,16 @@ use super::guards::UploadGuard;
 use super::uploads::UploadManager;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
-use bytes::{Bytes, BytesMut};
-use dfs_core::extent::{self, Extent};
-use dfs_core::limits::{FILE_SIZE_MAX, INLINE_MAX, STRIPE_UNIT};
+use bytes::Bytes;
+use dfs_core::extent::{self, Extent, ObjectName, Segment, Segmenter};
+use dfs_core::limits::{FILE_SIZE_MAX, INLINE_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
+use std::collections::BTreeMap;
 use tokio::task::JoinHandle;
 
-/// Shorter holes are stored as zeros, so that a file is not cut into many objects.
-const HOLE_MIN: u64 = 64 * 1024;
+/// Maximum number of reserved objects of one upload that are not complete.
+const RESERVED_MAX: usize = 64;
 
 /// One consecutive part of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,10 +41,10 @@ pub struct UploadStream<'a> {
     ino: Ino,
     /// The upload, which begins with the first object.
     guard: Option<UploadGuard<'a>>,
-    /// Bytes from `at` on, fewer than a stripe.
-    stripe: BytesMut,
-    at: u64,
+    segmenter: Segmenter,
     extents: Vec<Extent>,
+    /// The objects that the client has yet to write to the file stores, with their lengths.
+    reserved: BTreeMap<ObjectName, u64>,
     /// The in-flight object write, which overlaps with receiving the next stripe.
     writing: Option<JoinHandle<Result<()>>>,
 }
@@ -61,75 +62,109 @@ impl<'a> UploadStream<'a> {
             session,
             ino,
             guard: None,
-            stripe: BytesMut::new(),
-            at: 0,
+            segmenter: Segmenter::default(),
             extents: Vec::new(),
+            reserved: BTreeMap::new(),
             writing: None,
         }
     }
 
     /// The number of bytes received.
     pub fn end(&self) -> u64 {
-        self.at + self.stripe.len() as u64
+        self.segmenter.end()
     }
 
-    /// Bytes until the stripe is full.
-    fn room(&self) -> u64 {
-        STRIPE_UNIT - self.end() % STRIPE_UNIT
-    }
-
+    /// Appends a piece. Errors: `FileTooBig`, `BadChecksum`, and those of writing an object.
     pub async fn take(&mut self, piece: Piece) -> Result<()> {
-        let len = match &piece {
-            Piece::Data(bytes, _) => bytes.len() as u64,
-            Piece::Hole(len) => *len,
-        };
-        if self.end().checked_add(len).is_none_or(|end| end > FILE_SIZE_MAX) {
-            return Err(FsError::new(Code::FileTooBig, "the file would be too large"));
-        }
         match piece {
-            Piece::Data(bytes, crc) => {
+            Piece::Data(mut bytes, crc) => {
+                self.check_size(bytes.len() as u64)?;
                 if crc.is_some_and(|crc| crc32c::crc32c(&bytes) != crc) {
                     let text = format!("bytes at {} were corrupted in transit", self.end());
                     return Err(FsError::new(Code::BadChecksum, text));
                 }
-                self.add(bytes).await
+                while let Some(segment) = self.segmenter.add(&mut bytes) {
+                    self.write(Some(segment)).await?;
+                }
+                Ok(())
             }
-            Piece::Hole(len) => self.skip(len).await,
-        }
-    }
-
-    async fn add(&mut self, mut bytes: Bytes) -> Result<()> {
-        while !bytes.is_empty() {
-            let part = bytes.split_to(bytes.len().min(self.room() as usize));
-            self.stripe.extend_from_slice(&part);
-            if self.end().is_multiple_of(STRIPE_UNIT) {
-                self.write().await?;
+            Piece::Hole(len) => {
+                self.check_size(len)?;
+                let segment = self.segmenter.skip(len);
+                self.write(segment).await
             }
         }
-        Ok(())
     }
 
-    async fn skip(&mut self, len: u64) -> Result<()> {
-        if self.stripe.is_empty() {
-            self.at += len;
-            return Ok(());
+    /// Appends `len` bytes that the client will write to the file stores, and names their object.
+    /// [`confirm`](Self::confirm) or [`relay`](Self::relay) must complete it.
+    pub async fn reserve(&mut self, len: u64) -> Result<ObjectName> {
+        self.check_size(len)?;
+        if !(1..=self.segmenter.room()).contains(&len) {
+            let text = format!("{len} bytes at {} are not within one stripe", self.end());
+            return Err(FsError::new(Code::Invalid, text));
         }
-        if len < HOLE_MIN {
-            return self.add(Bytes::from(vec![0; len as usize])).await;
+        if self.reserved.len() >= RESERVED_MAX {
+            let text = format!("{RESERVED_MAX} reserved objects are incomplete");
+            return Err(FsError::new(Code::Invalid, text));
         }
-        self.write().await?;
-        self.at += len;
-        Ok(())
+        let buffered = self.segmenter.flush();
+        self.write(buffered).await?;
+        let name = self.add_object(Range::of_len(self.end(), len)).await?;
+        // The buffer is empty, so this only advances the offset.
+        self.segmenter.skip(len);
+        self.reserved.insert(name, len);
+        Ok(name)
     }
 
-    /// Writes the buffered part of the stripe as an object.
-    async fn write(&mut self) -> Result<()> {
-        let bytes = std::mem::take(&mut self.stripe).freeze();
-        let range = Range::of_len(self.at, bytes.len() as u64);
-        self.at = range.end;
-        if bytes.iter().all(|byte| *byte == 0) {
-            return Ok(());
+    /// Completes a reserved object if the file stores have it, and returns whether they do. The
+    /// client's word is not enough: from its host, a store's address may lead to another cluster.
+    pub async fn confirm(&mut self, name: ObjectName) -> Result<bool> {
+        let (len, objects) = (self.reserved_len(name)?, &self.state.objects);
+        // A store reports a replica after it has replied to the client.
+        let is_stored = objects.stored_len(name)? == Some(len)
+            || Box::pin(objects.read(name, len - 1, 1)).await.is_ok();
+        if is_stored {
+            self.reserved.remove(&name);
         }
+        Ok(is_stored)
+    }
+
+    /// Writes a reserved object for a client that has failed to. `crc` is the CRC-32C of `bytes`.
+    pub async fn relay(&mut self, name: ObjectName, bytes: Bytes, crc: u32) -> Result<()> {
+        let len = self.reserved_len(name)?;
+        if bytes.len() as u64 != len {
+            let text = format!("received {} bytes for an object of {len}", bytes.len());
+            return Err(FsError::new(Code::Invalid, text));
+        }
+        if crc32c::crc32c(&bytes) != crc {
+            return Err(FsError::new(Code::BadChecksum, "an object was corrupted in transit"));
+        }
+        self.reserved.remove(&name);
+        self.start_write(name, bytes).await
+    }
+
+    fn reserved_len(&self, name: ObjectName) -> Result<u64> {
+        let unknown = || FsError::new(Code::Invalid, "the object is not reserved for this upload");
+        self.reserved.get(&name).copied().ok_or_else(unknown)
+    }
+
+    fn check_size(&self, more: u64) -> Result<()> {
+        match self.end().checked_add(more).is_some_and(|end| end <= FILE_SIZE_MAX) {
+            true => Ok(()),
+            false => Err(FsError::new(Code::FileTooBig, "the file would be too large")),
+        }
+    }
+
+    /// Writes a segment, if there is one, as an object.
+    async fn write(&mut self, segment: Option<Segment>) -> Result<()> {
+        let Some(Segment { range, bytes }) = segment else { return Ok(()) };
+        let name = self.add_object(range).await?;
+        self.start_write(name, bytes).await
+    }
+
+    /// Names the object for a range, and adds its extent.
+    async fn add_object(&mut self, range: Range) -> Result<ObjectName> {
         let born = match &self.guard {
             Some(guard) => guard.version(),
             None => {
@@ -138,11 +173,15 @@ impl<'a> UploadStream<'a> {
         };
         let count = self.extents.len() as u32;
         let name = self.uploads.object_name(self.ino, born, count, range.start)?;
+        self.extents.push(Extent { range, source: extent::Source::Object(name, 0) });
+        Ok(name)
+    }
+
+    async fn start_write(&mut self, name: ObjectName, bytes: Bytes) -> Result<()> {
         self.written().await?;
-        self.uploads.make_room(range.len()).await;
+        self.uploads.make_room(bytes.len() as u64).await;
         let objects = self.state.objects.clone();
         self.writing = Some(tokio::spawn(async move { objects.write(name, bytes).await }));
-        self.extents.push(Extent { range, source: extent::Source::Object(name, 0) });
         Ok(())
     }
 
@@ -154,12 +193,15 @@ impl<'a> UploadStream<'a> {
 
     /// Stores the rest of the data, and waits until all objects are written.
     pub async fn finish(&mut self) -> Result<Uploaded<'a>> {
+        if !self.reserved.is_empty() {
+            let text = format!("{} reserved objects were not written", self.reserved.len());
+            return Err(FsError::new(Code::Invalid, text));
+        }
         let size = self.end();
-        if self.stripe.len() as u64 > INLINE_MAX {
-            self.write().await?;
-        } else if !self.stripe.is_empty() {
-            let bytes = std::mem::take(&mut self.stripe).freeze();
-            let range = Range::of_len(self.at, bytes.len() as u64);
+        if self.segmenter.buffered() > INLINE_MAX {
+            let tail = self.segmenter.flush();
+            self.write(tail).await?;
+        } else if let Some(Segment { range, bytes }) = self.segmenter.take() {
             self.extents.push(Extent { range, source: extent::Source::Inline(bytes) });
         }
         self.written().await?;

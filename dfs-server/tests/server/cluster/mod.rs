@@ -1,5 +1,6 @@
 //! A cluster of file stores, as seen by clients that use only the gRPC services.
 
+pub mod direct;
 mod gossip;
 pub mod site;
 

@@ -260,6 +260,12 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
             let header = Some(StoreHeader { user, place: new, ..StoreHeader::default() });
             ask!(all, StoreReq { header, end: true })
         }
+        "Paths.Download" => ask!(readers, DownloadReq { user, place: file, objects_max: 1 }),
+        // A single server only refers the caller to `Store`; see `stores.rs` for a cluster.
+        "Paths.Upload" => {
+            let header = Some(StoreHeader { user, place: new, ..StoreHeader::default() });
+            ask!(no, UploadReq { header })
+        }
         "Paths.Unlock" => ask!(all, UnlockFileReq { user, lock: "x".to_owned() }),
         "Paths.Delete" => ask!(all, DeleteReq { user, place: file }),
         "Paths.MakeDir" => ask!(all, MakeDirReq { user, place: new }),

@@ -4,6 +4,7 @@ use super::rows;
 use super::rows::{Scene, Session, done};
 use super::site::{Certified, Site, plainly};
 use super::wire::{Said, Wire, bytes, methods};
+use crate::cluster::direct::Upload;
 use crate::harness::{DEADLINE, run};
 use bytes::Bytes;
 use dfs_core::limits::CAPABILITY_TERM;
@@ -197,5 +198,37 @@ fn revoked_store_loses_access_to_the_cluster() {
         until(false).await;
         let said = call(&connect().await.0, "dfs.v1.NameServer.HeartBeat", Vec::new()).await;
         assert!(matches!(&said, Said::NoCall(status) if status.code() == Code::PermissionDenied));
+    });
+}
+
+#[test]
+fn direct_transfer_needs_permission_and_grants_single_objects() {
+    run(async {
+        let site = Site::with_store().await;
+        let scene = Scene::new(&site).await;
+        let (user, place) = (rows::root(), rows::place("mine/file"));
+        let header = StoreHeader { user: user.clone(), place: place.clone(), ..Default::default() };
+        for (who, rights, _) in rows::WHO {
+            let names = site.member(who, rights).await.0;
+            assert!(Upload::start(names, header.clone()).await.is_err(), "{who}");
+        }
+        let owner = Member::new(&site, "owner", &["--root"]).await;
+        let request = bytes(DownloadReq { user, place, off: 0, objects_max: 1 });
+        let listed: DownloadRep = done(&owner.names, "dfs.v1.Paths.Download", request).await;
+        let to_read = &listed.parts[0].capability;
+        let mut upload = Upload::start(owner.names.0.clone(), header).await.unwrap();
+        let UploadRep { object, capability, .. } = upload.reserve(1).await.unwrap();
+        let new = object.unwrap();
+        let begun = Instant::now();
+        while !site.has(scene.object) {
+            assert!(begun.elapsed() < DEADLINE, "the store gets a replica");
+            // Polling interval.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert!(matches!(owner.reads(scene.object, to_read).await, Said::Done(_)));
+        assert!(matches!(owner.creates(new, &capability).await, Said::Done(_)));
+        is_refused("another version", &owner.reads(new, to_read).await, "does not cover");
+        let next = ObjectName { n: new.n + 1, ..new };
+        is_refused("another object", &owner.creates(next, &capability).await, "does not cover");
     });
 }
