@@ -1,29 +1,23 @@
 //! Streams file data to and from the server.
 
+use super::direct::Download;
+use super::piece::{Piece, check};
 use super::{Client, Entry, entry_of, with_grace_retries};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
+use dfs_core::limits::INLINE_MAX;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError};
 use dfs_proto::call::Reply;
-use dfs_proto::v1::{FetchRep, FetchReq, Place, StoreHeader, StoreReq, place};
+use dfs_proto::v1::{FetchRep, FetchReq, Node, Place, StoreHeader, StoreReq, place};
 use dfs_proto::{convert, status};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use tonic::codegen::Bytes;
 
-/// One piece of a file. Pieces are sent in file order.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Piece {
-    /// The next bytes.
-    Data(Bytes),
-    /// A hole of this many bytes.
-    Hole(u64),
-    /// The end of the file. A stream without it is incomplete.
-    End,
-}
+/// Maximum number of pieces that are read ahead to find out whether a file is large.
+const PEEK_MAX: usize = 64;
 
 /// The attributes and preconditions of an upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +37,17 @@ pub struct Content {
     /// The attributes of that version.
     pub entry: Entry,
     path: TreePath,
+    source: Source,
+}
+
+/// The call that delivers a download.
+enum Source {
+    Relayed(Box<Fetch>),
+    Direct(Box<Download>),
+}
+
+/// A `Paths.Fetch` in progress.
+struct Fetch {
     stream: Streaming<FetchRep>,
     /// The first reply, which carried `entry` and may also carry data.
     first: Option<FetchRep>,
@@ -57,20 +62,30 @@ impl Client {
 
     /// Like [`Client::fetch`], but returns the server's error.
     pub async fn content(&self, path: &TreePath) -> dfs_core::Result<Content> {
-        let (user, place) = (Some(self.user.clone()), Some(path.place()));
-        let request = FetchReq { user, place, ..FetchReq::default() };
-        let begun = with_grace_retries(|| {
-            let (mut paths, request) = (self.paths.clone(), request.clone());
-            async move {
-                let reply = paths.fetch(request).await.map_err(|s| status::to_error(&s))?;
-                let mut stream = reply.into_inner();
-                let first = message(&mut stream).await?;
-                Ok((stream, first))
+        let (node, source) = with_grace_retries(|| self.start_download(path.place())).await?;
+        Ok(Content { entry: entry_of(node)?, path: path.clone(), source })
+    }
+
+    async fn start_download(&self, place: Place) -> dfs_core::Result<(Option<Node>, Source)> {
+        let (user, place) = (Some(self.user.clone()), Some(place));
+        let mut direct = self.direct.as_ref().filter(|direct| !direct.is_suspended());
+        loop {
+            let (user, place, prefers_download) = (user.clone(), place.clone(), direct.is_some());
+            let request = FetchReq { user, place, prefers_download, ..FetchReq::default() };
+            let reply = self.paths.clone().fetch(request.clone()).await;
+            let mut stream = reply.map_err(|s| status::to_error(&s))?.into_inner();
+            let mut first = message(&mut stream).await?;
+            let Some(direct) = direct.take().filter(|_| first.use_download) else {
+                let node = first.node.take();
+                let fetch = Fetch { stream, first: Some(first), ended: false };
+                return Ok((node, Source::Relayed(Box::new(fetch))));
+            };
+            if direct.is_usable().await {
+                let file = (request.user, request.place);
+                let (node, download) = Download::start(direct, self.paths.clone(), file).await?;
+                return Ok((node, Source::Direct(Box::new(download))));
             }
-        });
-        let (stream, mut first) = begun.await?;
-        let entry = entry_of(first.node.take())?;
-        Ok(Content { entry, path: path.clone(), stream, first: Some(first), ended: false })
+        }
     }
 
     /// Replaces a file's data with `pieces`, atomically when [`Piece::End`] arrives. If the channel
@@ -79,7 +94,7 @@ impl Client {
         &self,
         path: &TreePath,
         header: Header,
-        pieces: mpsc::Receiver<Piece>,
+        mut pieces: mpsc::Receiver<Piece>,
     ) -> dfs_core::Result<Entry> {
         let header = StoreHeader {
             user: Some(self.user.clone()),
@@ -92,8 +107,19 @@ impl Client {
             if_version: header.if_version,
             lock: String::new(),
         };
-        let first = StoreReq { header: Some(header), ..StoreReq::default() };
-        let requests = tokio_stream::once(first).chain(ReceiverStream::new(pieces).map(to_wire));
+        let (direct, mut first) = (self.direct.as_ref().filter(|d| !d.is_suspended()), Vec::new());
+        let upload = match direct {
+            Some(direct) if peek(&mut pieces, &mut first).await => {
+                Box::pin(direct.upload(self.paths.clone(), header.clone())).await?
+            }
+            _ => None,
+        };
+        let pieces = tokio_stream::iter(first).chain(ReceiverStream::new(pieces));
+        if let Some(upload) = upload {
+            return entry_of(Box::pin(upload.run(pieces)).await?);
+        }
+        let header = StoreReq { header: Some(header), ..StoreReq::default() };
+        let requests = tokio_stream::once(header).chain(pieces.map(to_wire));
         let reply = self.paths.clone().store(requests).await.map_err(|s| status::to_error(&s))?;
         entry_of(reply.into_inner().into_result()?.node)
     }
@@ -107,6 +133,15 @@ impl Content {
 
     /// Like [`Content::next`], but returns the server's error.
     pub async fn piece(&mut self) -> dfs_core::Result<Piece> {
+        match &mut self.source {
+            Source::Relayed(fetch) => fetch.piece().await,
+            Source::Direct(download) => download.piece().await,
+        }
+    }
+}
+
+impl Fetch {
+    async fn piece(&mut self) -> dfs_core::Result<Piece> {
         while !self.ended {
             let reply = match self.first.take() {
                 Some(first) => first,
@@ -131,11 +166,23 @@ async fn message(stream: &mut Streaming<FetchRep>) -> dfs_core::Result<FetchRep>
     message.ok_or_else(cut)?.into_result()
 }
 
-fn check(data: &[u8], crc: u32) -> dfs_core::Result<()> {
-    match crc32c::crc32c(data) == crc {
-        true => Ok(()),
-        false => Err(FsError::new(Code::BadChecksum, "data was corrupted in transit")),
+/// Receives the first pieces, and returns whether the file is too large to be stored inline.
+async fn peek(pieces: &mut mpsc::Receiver<Piece>, first: &mut Vec<Piece>) -> bool {
+    let mut bytes = 0;
+    while bytes <= INLINE_MAX && first.len() < PEEK_MAX {
+        first.push(match pieces.recv().await {
+            Some(Piece::Data(data)) => {
+                bytes += data.len() as u64;
+                Piece::Data(data)
+            }
+            Some(piece) => piece,
+            None => return false,
+        });
+        if first.last() == Some(&Piece::End) {
+            return false;
+        }
     }
+    true
 }
 
 fn to_wire(piece: Piece) -> StoreReq {
@@ -153,7 +200,7 @@ mod tests {
 
     #[test]
     fn corrupt_piece_is_rejected() {
-        let sent = to_wire(Piece::Data(Bytes::from_static(b"abc")));
+        let sent = to_wire(Piece::Data(bytes::Bytes::from_static(b"abc")));
         check(&sent.data, sent.crc.unwrap()).unwrap();
         assert_eq!(check(b"abd", sent.crc.unwrap()).unwrap_err().code, Code::BadChecksum);
     }

@@ -4,15 +4,18 @@
 //! server's grace period, and validates every path that the server returns.
 
 mod content;
+mod direct;
 mod listings;
 mod locks;
 mod maintenance;
+mod piece;
 mod raw;
 mod resolve;
 mod sync;
 
-pub use content::{Content, Header, Piece};
+pub use content::{Content, Header};
 pub use maintenance::Snapshot;
+pub use piece::Piece;
 pub use raw::WatchUpdate;
 
 use crate::failure::{Failure, Result};
@@ -32,7 +35,9 @@ use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::paths_client::PathsClient;
 use dfs_proto::v1::*;
 use dfs_proto::{convert, status};
+use direct::Direct;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
@@ -64,6 +69,8 @@ pub struct Client {
     names: Box<NameServerClient<Channel>>,
     // Boxed, because every transfer in flight holds a clone of this struct.
     maintenance: Box<CareClient<Channel>>,
+    /// The file stores; `None` if a dialer is the only way out.
+    direct: Option<Arc<Direct>>,
     user: User,
 }
 
@@ -134,14 +141,15 @@ impl Client {
                 Address::Tcp(server.to_owned())
             }
         };
-        let channel = open_channel(address).await.map_err(|why| failure(&why))?;
+        let channel = open_channel(address.clone()).await.map_err(|why| failure(&why))?;
+        let direct = Some(Arc::new(Direct::new(address, channel.clone())));
         if !is_local {
             // A failed renewal is retried later; some commands run for months.
             let _ = timeout(RENEW_TIMEOUT, Box::pin(transport::renew(server))).await;
             let server = Address::Tcp(server.to_owned());
             tokio::spawn(async move { transport::keep(&server).await });
         }
-        Ok(Client::new(channel, local::caller(command)))
+        Ok(Client { direct, ..Client::new(channel, local::caller(command)) })
     }
 
     /// Connects as root through a dialer. `name` describes this client.
@@ -158,6 +166,7 @@ impl Client {
             admin: AdminClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX),
             names: NameServerClient::new(channel.clone()).into(),
             maintenance: CareClient::new(channel).max_decoding_message_size(MESSAGE_MAX).into(),
+            direct: None,
             user,
         }
     }

@@ -110,20 +110,11 @@ pub async fn receive(
     loop {
         let piece = content.next().await?;
         let is_last = piece == Piece::End;
-        let len = length(&piece);
+        let len = piece.length();
         if to.send(piece).await.is_err() || is_last {
             return Ok(());
         }
         progress.add(len);
-    }
-}
-
-/// The number of file bytes that a piece covers.
-pub fn length(piece: &Piece) -> u64 {
-    match piece {
-        Piece::Data(data) => data.len() as u64,
-        Piece::Hole(len) => *len,
-        Piece::End => 0,
     }
 }
 

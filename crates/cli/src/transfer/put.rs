@@ -6,7 +6,7 @@ pub use super::reading::Pieces;
 use super::reading::Version;
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, PIECES_AHEAD, destination_kind, joined, length, mtime, reading};
+use super::{CopyPool, PIECES_AHEAD, destination_kind, joined, mtime, reading};
 use crate::client::{Client, Entry, Filter, Header, MAKE_PARENTS, with_grace_retries};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
@@ -336,7 +336,7 @@ async fn upload(
     let (pieces, read) = mpsc::channel(PIECES_AHEAD);
     let reading = tokio::task::spawn_blocking(move || {
         version.send(&file, |piece| {
-            progress.add(length(&piece));
+            progress.add(piece.length());
             pieces.blocking_send(piece).is_ok()
         })
     });

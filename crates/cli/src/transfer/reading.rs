@@ -199,7 +199,6 @@ pub fn buffer(path: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transfer::length;
     use std::time::SystemTime;
 
     const SIZE: usize = 200_000;
@@ -238,7 +237,7 @@ mod tests {
                 pieces.push(piece);
                 true
             })
-            .map(|()| pieces.iter().map(length).sum::<u64>())
+            .map(|()| pieces.iter().map(Piece::length).sum::<u64>())
         };
         assert_eq!(read((1 << 20) + 2).unwrap(), (1 << 20) + 2);
         assert_eq!(read(3 << 20).unwrap(), 3 << 20);

@@ -8,12 +8,14 @@ mod call;
 mod capabilities;
 mod listing;
 mod objects;
+mod store_client;
 mod stores;
 pub mod transaction;
 mod users;
 
 pub(crate) use call::Order;
 pub use listing::Pages;
+pub use store_client::StoreClient;
 pub use users::Requester;
 
 use crate::config::{Config, RetryPolicy};

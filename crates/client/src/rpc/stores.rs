@@ -117,7 +117,7 @@ impl Stores {
     }
 
     /// Fetches the store list if it is missing or expired.
-    async fn refresh(&self, names: &Channel) -> Result<()> {
+    pub(super) async fn refresh(&self, names: &Channel) -> Result<()> {
         if self.lock().requested_at.is_some_and(|requested_at| requested_at.elapsed() < FRESH) {
             return Ok(());
         }
@@ -148,7 +148,7 @@ impl Stores {
         Ok(self.lock().rep.clone())
     }
 
-    fn channel(&self, store: &str) -> Result<Route> {
+    pub(super) fn channel(&self, store: &str) -> Result<Route> {
         let mut known = self.lock();
         if let Some(channel) = known.channels.get(store) {
             return Ok(channel.clone());
@@ -173,9 +173,18 @@ impl Stores {
     /// Makes one attempt to write an object to its replica chain. Errors: `Retry` with other
     /// stores, `Unavailable`, `NoSpace`.
     pub(super) async fn create(&self, wanted: &ObjectAccess<'_>, bytes: Bytes) -> Result<()> {
-        let name = wanted.name;
         self.refresh(wanted.names).await?;
         let capability = self.capabilities.get(wanted, Right::Create).await?;
+        self.create_with(wanted.name, capability, bytes).await
+    }
+
+    /// Like [`create`](Stores::create), with a given capability and the cached store list.
+    pub(super) async fn create_with(
+        &self,
+        name: ObjectName,
+        capability: Bytes,
+        bytes: Bytes,
+    ) -> Result<()> {
         let (chain, version) = {
             let mut known = self.lock();
             let chain = known.chain(name);
@@ -217,6 +226,18 @@ impl Stores {
         let ObjectAccess { names, name, .. } = *wanted;
         self.refresh(names).await?;
         let capability = self.capabilities.get(wanted, Right::Read).await?;
+        self.read_with(names, (name, capability), off, len, pieces).await
+    }
+
+    /// Like [`read`](Stores::read), with a given capability and the cached store list.
+    pub(super) async fn read_with(
+        &self,
+        names: &Channel,
+        (name, capability): (ObjectName, Bytes),
+        off: u64,
+        len: u64,
+        pieces: &mut Vec<Bytes>,
+    ) -> Result<()> {
         let ranked: Vec<String> =
             self.lock().ranked(name).iter().map(|store| store.address.clone()).collect();
         let (mut have, mut stall, mut located) = (0, STALL, false);

@@ -7,7 +7,7 @@ use crate::command::cat;
 use crate::failure::{Failure, Result};
 use crate::local;
 use crate::text;
-use crate::transfer::{PIECES_AHEAD, joined, length};
+use crate::transfer::{PIECES_AHEAD, joined};
 use dfs_core::range::Range;
 use std::fs::File;
 use std::io;
@@ -57,7 +57,7 @@ pub async fn send(
         while at < gap.start {
             let piece = piece(&data, Range::new(at, gap.start));
             let piece = piece.map_err(|error| Failure::of_local(&path, &error))?;
-            at += length(&piece);
+            at += piece.length();
             if to.send(piece).await.is_err() {
                 return Ok(());
             }
@@ -68,7 +68,7 @@ pub async fn send(
                 Some(theirs) => theirs.next(rest).await?,
                 None => Piece::Hole(rest.len()),
             };
-            at += length(&piece);
+            at += piece.length();
             if to.send(piece).await.is_err() {
                 return Ok(());
             }
@@ -107,8 +107,8 @@ impl BaseReader {
 
     /// Returns the first piece of `part`, which must follow all earlier ranges.
     async fn next(&mut self, part: Range) -> Result<Piece> {
-        while self.piece != Piece::End && self.at + length(&self.piece) <= part.start {
-            self.at += length(&self.piece);
+        while self.piece != Piece::End && self.at + self.piece.length() <= part.start {
+            self.at += self.piece.length();
             self.piece = self.content.next().await?;
         }
         Ok(cut(&self.piece, self.at, part))
@@ -118,7 +118,7 @@ impl BaseReader {
 /// Trims `piece`, which starts at `at` and covers the start of `part`, to `part`. Data past the end
 /// of the file reads as zeros.
 fn cut(piece: &Piece, at: u64, part: Range) -> Piece {
-    let here = Range::of_len(at, length(piece)).intersect(part);
+    let here = Range::of_len(at, piece.length()).intersect(part);
     match piece {
         Piece::End => Piece::Hole(part.len()),
         Piece::Hole(_) => Piece::Hole(here.len()),
@@ -152,8 +152,8 @@ mod tests {
             if let Piece::Data(data) = &piece {
                 sum += data.iter().map(|byte| u64::from(*byte)).sum::<u64>();
             }
-            assert!(length(&piece) > 0);
-            at += length(&piece);
+            assert!(piece.length() > 0);
+            at += piece.length();
         }
         assert_eq!((at, sum), (end, 7 * 4096));
     }

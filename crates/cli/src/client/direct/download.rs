@@ -1,0 +1,141 @@
+//! The client of `Paths.Download`: reads the objects of a file concurrently, and returns their
+//! bytes in order.
+
+use super::{Direct, Share, Task, reply};
+use crate::client::piece::{Piece, check};
+use bytes::Bytes;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::convert::object_from;
+use dfs_proto::status;
+use dfs_proto::v1::paths_client::PathsClient;
+use dfs_proto::v1::{DownloadRep, DownloadReq, FilePart, Node, Place, User};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+use tonic::transport::Channel;
+
+/// A download in progress. The server holds the objects of its version until it is dropped.
+pub struct Download {
+    share: Share,
+    requests: mpsc::Sender<DownloadReq>,
+    replies: Streaming<DownloadRep>,
+    /// The parts from `returned` to `listed`, in file order.
+    parts: VecDeque<Part>,
+    /// The number of objects in `parts`.
+    objects: usize,
+    returned: u64,
+    listed: u64,
+    size: u64,
+    /// The name server sends the rest of the file.
+    is_relayed: bool,
+}
+
+enum Part {
+    Ready(Piece),
+    Object(Task<Vec<Bytes>>),
+}
+
+impl Download {
+    /// Starts a download, and returns it with the file's node.
+    pub async fn start(
+        direct: &Arc<Direct>,
+        mut paths: PathsClient<Channel>,
+        (user, place): (Option<User>, Option<Place>),
+    ) -> Result<(Option<Node>, Download)> {
+        let (share, (requests, stream)) = (Share::new(direct), mpsc::channel(1));
+        // The queue is new and holds one message.
+        let objects_max = share.window() as u32;
+        let _ = requests.try_send(DownloadReq { user, place, off: 0, objects_max });
+        let replies = paths.download(ReceiverStream::new(stream)).await;
+        let mut replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
+        let DownloadRep { node, parts, .. } = reply(&mut replies).await?;
+        let size = node.as_ref().and_then(|node| node.attr.as_ref()).map_or(0, |attr| attr.size);
+        let mut download = Download {
+            share,
+            requests,
+            replies,
+            parts: VecDeque::new(),
+            objects: 0,
+            returned: 0,
+            listed: 0,
+            size,
+            is_relayed: false,
+        };
+        download.enqueue(parts)?;
+        Ok((node, download))
+    }
+
+    /// Returns the next verified piece. Repeats [`Piece::End`] at the end.
+    pub async fn piece(&mut self) -> Result<Piece> {
+        loop {
+            match self.parts.pop_front() {
+                Some(Part::Ready(piece)) => {
+                    self.returned += piece.length();
+                    return Ok(piece);
+                }
+                Some(Part::Object(task)) => self.finish_read(task).await?,
+                None if self.returned == self.size => return Ok(Piece::End),
+                None => self.list_more().await?,
+            }
+        }
+    }
+
+    /// Puts the bytes of the first object at the head of the queue, or switches to the relay.
+    async fn finish_read(&mut self, mut task: Task<Vec<Bytes>>) -> Result<()> {
+        // Half of the window at a time, so that few round trips keep it filled.
+        if self.objects <= self.share.window() / 2 && self.listed < self.size {
+            self.list_more().await?;
+        }
+        let Some(pieces) = task.join().await else {
+            self.share.0.suspend();
+            self.parts.clear();
+            (self.objects, self.listed, self.is_relayed) = (0, self.returned, true);
+            self.request(0).await;
+            return Ok(());
+        };
+        self.objects -= 1;
+        for data in pieces.into_iter().rev() {
+            self.parts.push_front(Part::Ready(Piece::Data(data)));
+        }
+        Ok(())
+    }
+
+    async fn list_more(&mut self) -> Result<()> {
+        if !self.is_relayed {
+            self.request(self.share.window().saturating_sub(self.objects).max(1)).await;
+        }
+        let parts = reply(&mut self.replies).await?.parts;
+        self.enqueue(parts)
+    }
+
+    async fn request(&mut self, objects_max: usize) {
+        let (off, objects_max) = (self.listed, objects_max as u32);
+        // If the call has ended, its next reply says why.
+        let _ = self.requests.send(DownloadReq { off, objects_max, ..Default::default() }).await;
+    }
+
+    /// Queues parts. Their reads start now, while the capabilities are fresh.
+    fn enqueue(&mut self, parts: Vec<FilePart>) -> Result<()> {
+        let invalid = || FsError::new(Code::Invalid, "the server sent parts of a wrong length");
+        let before = self.listed;
+        for FilePart { len, data, crc, object, object_off, capability } in parts {
+            let end = self.listed.checked_add(len).filter(|end| *end <= self.size);
+            self.listed = end.ok_or_else(invalid)?;
+            self.parts.push_back(match object {
+                Some(_) => {
+                    let (direct, name) = (self.share.0.clone(), object_from(object)?);
+                    self.objects += 1;
+                    Part::Object(Task::spawn(async move {
+                        direct.stores.read(name, capability, object_off, len).await
+                    }))
+                }
+                None if data.is_empty() => Part::Ready(Piece::Hole(len)),
+                None if data.len() as u64 != len => return Err(invalid()),
+                None => check(&data, crc).map(|()| Part::Ready(Piece::Data(data)))?,
+            });
+        }
+        (self.listed > before || self.listed == self.size).then_some(()).ok_or_else(invalid)
+    }
+}

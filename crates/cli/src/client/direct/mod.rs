@@ -1,0 +1,117 @@
+//! Moves large files directly to and from the file stores of a cluster (PROTOCOL 6.5).
+//!
+//! Whatever fails at the stores is repeated through the name server, within the same call. So a
+//! direct transfer fails only if a relayed one would.
+
+mod download;
+mod upload;
+
+pub use download::Download;
+
+use dfs_client::config::Address;
+use dfs_client::rpc::StoreClient;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::call::Reply;
+use dfs_proto::status;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tonic::Streaming;
+use tonic::transport::Channel;
+
+/// Objects in flight for all transfers together. Each takes up to 4 MiB of memory.
+const OBJECTS_IN_FLIGHT: usize = 8;
+/// Objects in flight that each transfer may have regardless.
+const WINDOW_MIN: usize = 2;
+/// Time for which it is remembered whether the stores are usable.
+const RECHECK_AFTER: Duration = Duration::from_secs(60);
+
+/// The file stores, and whether this client can use them.
+pub struct Direct {
+    stores: StoreClient,
+    /// The last finding whether they are usable, and its time.
+    usable: Mutex<Option<(bool, Instant)>>,
+    /// Held during a probe, so that concurrent transfers share it.
+    probing: tokio::sync::Mutex<()>,
+    transfers: AtomicUsize,
+}
+
+impl Direct {
+    pub fn new(server: Address, names: Channel) -> Direct {
+        let (usable, probing, transfers) = Default::default();
+        Direct { stores: StoreClient::new(server, names), usable, probing, transfers }
+    }
+
+    /// Whether the stores have recently been found unusable.
+    pub fn is_suspended(&self) -> bool {
+        self.recent() == Some(false)
+    }
+
+    /// Whether the stores are usable. Probes them unless that is known.
+    pub async fn is_usable(&self) -> bool {
+        let _alone = self.probing.lock().await;
+        if let Some(usable) = self.recent() {
+            return usable;
+        }
+        let usable = Box::pin(self.stores.probe()).await;
+        *self.usable() = Some((usable, Instant::now()));
+        usable
+    }
+
+    /// Sends the next transfers through the name server.
+    fn suspend(&self) {
+        *self.usable() = Some((false, Instant::now()));
+    }
+
+    fn recent(&self) -> Option<bool> {
+        self.usable().filter(|(_, at)| at.elapsed() < RECHECK_AFTER).map(|(usable, _)| usable)
+    }
+
+    fn usable(&self) -> MutexGuard<'_, Option<(bool, Instant)>> {
+        self.usable.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A transfer's share of the objects in flight.
+struct Share(Arc<Direct>);
+
+impl Share {
+    fn new(direct: &Arc<Direct>) -> Share {
+        direct.transfers.fetch_add(1, Ordering::Relaxed);
+        Share(direct.clone())
+    }
+
+    /// The number of objects that the transfer may have in flight now.
+    fn window(&self) -> usize {
+        (OBJECTS_IN_FLIGHT / self.0.transfers.load(Ordering::Relaxed)).max(WINDOW_MIN)
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.0.transfers.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A read or write of an object in the background. Dropping it cancels the work.
+struct Task<T>(JoinSet<Result<T>>);
+
+impl<T: Send + 'static> Task<T> {
+    fn spawn(work: impl Future<Output = Result<T>> + Send + 'static) -> Task<T> {
+        Task(JoinSet::from_iter([work]))
+    }
+
+    /// Waits for the result, which is `None` after a failure. The relay reports lasting errors.
+    async fn join(&mut self) -> Option<T> {
+        crate::failure::joined(self.0.join_next().await?).ok()
+    }
+}
+
+/// The next reply of a transfer, or its error.
+async fn reply<R: Reply>(replies: &mut Streaming<R>) -> Result<R> {
+    let message = replies.message().await.map_err(|s| status::to_error(&s))?;
+    let cut = || FsError::new(Code::Unavailable, "the transfer ended prematurely");
+    message.ok_or_else(cut)?.into_result()
+}
