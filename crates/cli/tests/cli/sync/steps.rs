@@ -260,6 +260,8 @@ fn daemons_follow_changes_and_catch_up_after_a_kill() {
         a.start();
         is("b/f", "while it was dead");
         is("a/g", "while it was dead");
+        // A download that is not recorded yet would be repeated after the removal below.
+        a.until_says("in step");
         b.kill();
     }
     // The server is down.
