@@ -4,7 +4,7 @@
  * source. On failure, calls return -1 and set errno; it is EIO if the server does not respond for
  * 30 s. When a call returns, its changes are on the server and visible to all clients and mounts,
  * except with PFS_WRITE_BACK. All calls are thread-safe. A child of fork(2) must call
- * pfs_initialize again, and inherits no descriptors.
+ * pfs_initialize again, and inherits no descriptors. Calls before that fail with ENOTCONN.
  */
 #ifndef DFS_PFS_H
 #define DFS_PFS_H
@@ -23,8 +23,9 @@ extern "C" {
 #define PFS_READ_WRITE 2
 
 /* Add to PFS_READ_WRITE with | to keep writes in memory until another client reads or writes their
- * bytes, until pfs_fsync or pfs_close, and at most 5 s. They are lost if the program is killed. If
- * it loses its session, they may be lost, and the next call on the descriptor fails with EIO. */
+ * bytes, until pfs_fsync or pfs_close, and at most 5 s. exit(3) saves them. They are lost if the
+ * program is killed or calls _exit(2). If it loses its session, they may be lost, and the next read,
+ * write, pfs_fsync or pfs_close fails with EIO. */
 #define PFS_WRITE_BACK 0x100
 
 /* File attributes. New fields are only ever appended. */
@@ -47,7 +48,8 @@ int pfs_create(const char *filename, int stripe_width);
 
 /* Opens a file and returns a positive descriptor. Fails with ENOENT if it does not exist, and with
  * EBUSY if this client already has it open. Other clients may open it at the same time. The
- * descriptor stays valid if the file is renamed. */
+ * descriptor stays valid if the file is renamed. Without permission, its reads or writes fail with
+ * EACCES. */
 int pfs_open(const char *filename, int mode);
 
 /* Reads at an offset and returns the number of bytes read, which is short near the end of the file
@@ -64,7 +66,7 @@ int pfs_fsync(int fd);
 /* As pfs_fsync, and closes the descriptor even if that fails. */
 int pfs_close(int fd);
 
-/* Removes a file. Later calls on its descriptors fail with ENOENT. */
+/* Removes a file. Later reads, writes and pfs_fstat calls on its descriptors fail with ENOENT. */
 int pfs_delete(const char *filename);
 
 /* Fetches the current attributes of a file from the server. */

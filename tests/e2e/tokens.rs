@@ -9,7 +9,7 @@ use dfs_tests::{programs, shell, sys, wait};
 use nix::libc;
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::time::Duration;
@@ -125,7 +125,7 @@ fn write_back_is_flushed_by_recall_fsync_close_and_time_and_survives_a_restart()
         let server = w.server();
         let (mut a, b) = (strict(w, &server, "a", "on"), strict(w, &server, "b", "off"));
         let (writer, reader) = (open(&a), open(&b));
-        let committed_size = || reader.metadata().unwrap().len();
+        let commits = || metric(&server, "dfs_rpc_total", "\"commitranges\"");
         let sent = requests(&server, || {
             (0..100).for_each(|block| writer.write_all_at(&[1; 100], block * 100).unwrap());
         });
@@ -133,18 +133,19 @@ fn write_back_is_flushed_by_recall_fsync_close_and_time_and_survives_a_restart()
         assert!(sent.iter().map(|(_, count)| count).sum::<u64>() < 10, "{sent:?}");
         assert_eq!(writer.metadata().unwrap().len(), 10_000);
         assert_eq!(read(&reader, 9_999, 10), [1]);
+        let before = commits();
         writer.write_all_at(&[2], 10_000).unwrap();
         writer.sync_all().unwrap();
-        assert_eq!(committed_size(), 10_001);
+        assert_eq!(commits(), before + 1);
         writer.write_all_at(&[3], 10_001).unwrap();
-        wait::until_true(STEP, "the periodic flush", || committed_size() == 10_002);
+        wait::until_true(STEP, "the periodic flush", || commits() == before + 2);
         writer.write_all_at(&[4], 10_002).unwrap();
         server.kill_and_restart();
         assert_eq!(read(&reader, 10_000, 10), [2, 3, 4]);
         writer.write_all_at(&[5], 10_003).unwrap();
         drop(writer);
         a.kill();
-        assert_eq!(committed_size(), 10_004);
+        assert_eq!(reader.metadata().unwrap().len(), 10_004);
     });
 }
 
@@ -162,6 +163,8 @@ fn tokens_of_a_stopped_client_expire_and_are_fenced() {
         other.write_all_at(b"new new", 0).unwrap();
         a.daemon().signal(Signal::SIGCONT);
         assert_eq!(read(&reader, 4, 3), b"new", "the cache ends with the session lease");
+        // The close of an inherited descriptor must not consume the error.
+        drop(stopped.try_clone().unwrap());
         assert_eq!(stopped.sync_all().unwrap_err().raw_os_error(), Some(libc::EIO));
         for file in [&stopped, &other] {
             assert_eq!(read(file, 0, 10), b"new new");
@@ -186,5 +189,52 @@ fn write_back_is_kept_and_reported_while_the_disk_is_full() {
         wait::until_true(STEP, "the flush succeeds", || file.sync_all().is_ok());
         let stored = fs::read(w.mount(&server, "b").at("f")).unwrap();
         assert!(stored == block.repeat(blocks as usize), "{} of {blocks} MiB", stored.len() >> 20);
+    });
+}
+
+#[test]
+fn regression_other_clients_see_the_size_and_time_of_buffered_writes() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, b) = (strict(w, &server, "a", "on"), strict(w, &server, "b", "on"));
+        let (writer, mut other, plain) = (open(&a), open(&b), w.mount(&server, "c"));
+        for size in 1..4 {
+            writer.write_all_at(b"x", size - 1).unwrap();
+            assert_eq!(other.seek(SeekFrom::End(0)).unwrap(), size);
+        }
+        writer.write_all_at(b"y", 3).unwrap();
+        assert_eq!(fs::read(plain.at("f")).unwrap(), b"xxxy");
+        writer.write_all_at(b"z", 4).unwrap();
+        let written = writer.metadata().unwrap().modified().unwrap();
+        assert!(fs::metadata(plain.at("f")).unwrap().modified().unwrap() <= written);
+    });
+}
+
+#[test]
+fn regression_sync_mount_buffers_nothing() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let builder = w.mount_builder(&server, "a").option("mode=strict").option("write_back=on");
+        let mount = builder.option("sync").start();
+        let file = open(&mount);
+        let sent = requests(&server, || (0..3).for_each(|at| file.write_all_at(b"x", at).unwrap()));
+        assert!(sent.contains(&("commitranges", 3)), "{sent:?}");
+    });
+}
+
+#[test]
+fn regression_sendfile_sees_a_remote_write() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, b) = (strict(w, &server, "a", "off"), strict(w, &server, "b", "off"));
+        let writer = open(&a);
+        writer.write_all_at(b"one", 0).unwrap();
+        let (reader, copy) = (open(&b), w.dir().join("copy"));
+        for text in [b"two", b"six"] {
+            writer.write_all_at(text, 0).unwrap();
+            let target = File::create(&copy).unwrap();
+            let sent = rustix::fs::sendfile(&target, &reader, Some(&mut 0), 3).unwrap();
+            assert_eq!((sent, fs::read(&copy).unwrap()), (3, text.to_vec()));
+        }
     });
 }

@@ -43,7 +43,7 @@ pub(crate) struct Client {
     /// `None` only during drop.
     vfs: Option<Arc<Vfs>>,
     runtime: Handle,
-    /// The credentials of this process.
+    /// The credentials of this process, as the server maps them.
     pub credentials: Credentials,
     /// The opened directory on the server, without leading or trailing slashes.
     pub dir: Vec<u8>,
@@ -73,9 +73,10 @@ impl Client {
         let notifier = Arc::new(ChangeNotifier::default());
         let (vfs, claim) = runtime.block_on(start(&parsed, &notifier, &runtime))?;
         Ok(Client {
+            // The local permission checks must match those of the server.
+            credentials: vfs.as_the_server_sees(caller()),
             vfs: Some(Arc::new(vfs)),
             runtime,
-            credentials: caller(),
             dir: parsed.path(),
             create_locks: CreateLocks::new(),
             memory: MemoryCache::default(),

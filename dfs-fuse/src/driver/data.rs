@@ -5,7 +5,7 @@ use super::flags;
 use crate::callers;
 use dfs_core::Code;
 use dfs_core::access::Privilege;
-use fuser::{ReplyData, ReplyEmpty, ReplyLseek, ReplyWrite, WriteFlags};
+use fuser::{OpenFlags, ReplyData, ReplyEmpty, ReplyLseek, ReplyWrite, WriteFlags};
 
 /// Maximum bytes per copy_file_range(2) request, because the reply has a 32-bit count.
 const COPY_MAX: u64 = 1 << 30;
@@ -21,14 +21,23 @@ pub fn read(call: Call<'_>, fh: u64, off: u64, len: u32, for_pages: bool, reply:
     call.serve(reply, work, |reply, data| reply.data(&data));
 }
 
-pub fn write(call: Call<'_>, fh: u64, off: u64, data: &[u8], flags: WriteFlags, reply: ReplyWrite) {
+pub fn write(
+    call: Call<'_>,
+    fh: u64,
+    off: u64,
+    data: &[u8],
+    (flags, file_flags): (WriteFlags, OpenFlags),
+    reply: ReplyWrite,
+) {
     let vfs = call.vfs();
     let strips = flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
     let mapped = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+    // With direct I/O, no fsync follows for RWF_DSYNC or the mount option `sync`.
+    let syncs = !mapped && flags::open(file_flags.0).sync;
     let now = || vfs.write_now(fh, off, data, strips);
     // A write is at most `connect::MAX_WRITE` long.
     let send_reply = |reply: ReplyWrite, written| reply.written(written as u32);
-    let reply = match mapped {
+    let reply = match mapped || syncs {
         true => reply,
         false => match call.serve_now(reply, now, send_reply) {
             Some(reply) => reply,
@@ -40,10 +49,14 @@ pub fn write(call: Call<'_>, fh: u64, off: u64, data: &[u8], flags: WriteFlags, 
     let creds = move || callers::exactly(tid, uid, gid, &[Privilege::SetId]);
     let unprivileged = strips.then_some(creds);
     let work = async move {
-        match mapped {
-            true => vfs.write_pages(fh, off, &data, unprivileged).await,
-            false => vfs.write(fh, off, &data, unprivileged).await,
+        let written = match mapped {
+            true => vfs.write_pages(fh, off, &data, unprivileged).await?,
+            false => vfs.write(fh, off, &data, unprivileged).await?,
+        };
+        if syncs {
+            vfs.fsync(fh).await?;
         }
+        Ok(written)
     };
     call.serve(reply, work, send_reply);
 }

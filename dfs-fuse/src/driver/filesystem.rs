@@ -219,11 +219,12 @@ impl Filesystem for Driver {
         offset: u64,
         data: &[u8],
         write_flags: WriteFlags,
-        _flags: OpenFlags,
+        flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        data::write(self.call("write", req, ino), fh.0, offset, data, write_flags, reply);
+        let flags = (write_flags, flags);
+        data::write(self.call("write", req, ino), fh.0, offset, data, flags, reply);
     }
 
     fn flush(

@@ -3,10 +3,12 @@
 use super::{LIMIT, STEP, metric, strict};
 use crate::cluster::store;
 use crate::libraries::{command, compile, run};
+use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::world::{self, World};
 use dfs_tests::{programs, sys, wait};
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 const MIB: u64 = 1 << 20;
@@ -61,6 +63,32 @@ fn mounts_and_the_c_library_stripe_directly_over_the_stores() {
                 assert!(fs::read(b.at(what)).unwrap() == data);
             });
         }
+    });
+}
+
+#[test]
+fn regression_c_library_stripes_for_a_mapped_user_and_for_the_owner() {
+    world::run(LIMIT, |w| {
+        administer(&w.dir().join("data"), "secure");
+        let (names, stores) = cluster(w);
+        let program = compile(w, &programs::workspace().join("tests/e2e/tokens/shared.c"));
+        let line = administer(names.data(), "invite a --host --root");
+        let mount = w.mount_builder(&names, "a").option(format!("invite={line}")).start();
+        fs::set_permissions(mount.path(), Permissions::from_mode(0o777)).unwrap();
+        let as_user = |program: &Path, identities: &str| {
+            let mut command = command(w, program, &names);
+            command.env("DFS_IDENTITIES", w.dir().join(identities));
+            command
+        };
+        let line = administer(names.data(), "invite user --as daemon");
+        run(as_user(&programs::ours("dfs"), "user"), &["login", &line]);
+        demand_striped("with authentication", &names, &stores, || {
+            run(as_user(&program, "user"), &["stripe"]);
+        });
+        assert_ne!(fs::metadata(mount.at("striped")).unwrap().uid(), 0);
+        fs::remove_file(mount.at("striped")).unwrap();
+        // The owner of the data directory needs no login, and has no certificate for the stores.
+        run(as_user(&program, "none"), &["stripe"]);
     });
 }
 

@@ -51,7 +51,9 @@ impl Rpc {
     /// The name server's current list of file stores; empty if it stores all objects itself.
     /// Errors: `Unavailable`.
     pub async fn file_stores(&self) -> Result<v1::StoresRep> {
-        match self.has_stores() {
+        // A client without a certificate has no access to the stores, but its files are striped.
+        // Every server that grants tokens knows the request.
+        match self.has_stores() || self.session.has_tokens() {
             true => self.stores.now(self.channels.names()).await,
             false => Ok(v1::StoresRep::default()),
         }

@@ -23,10 +23,10 @@ pub(super) struct Handles {
     write_back: AtomicBool,
 }
 
-pub(super) struct Handle {
+struct Handle {
     ino: Ino,
     creds: Credentials,
-    pub(super) flags: OpenFlags,
+    flags: OpenFlags,
     options: StrictOptions,
     file: Arc<TokenFile>,
     /// The losses of the file that predate this handle or that it has reported.
@@ -34,7 +34,7 @@ pub(super) struct Handle {
 }
 
 impl Handles {
-    pub(super) fn get(&self, fh: u64) -> Option<Arc<Handle>> {
+    fn get(&self, fh: u64) -> Option<Arc<Handle>> {
         self.open.read().unwrap_or_else(PoisonError::into_inner).get(&fh).cloned()
     }
 
@@ -49,6 +49,15 @@ impl Handle {
     fn check_losses(&self) -> Result<()> {
         let losses = self.file.losses();
         match self.reported.fetch_max(losses, Ordering::Relaxed) < losses && self.flags.write {
+            true => Err(tokens::lost(self.ino)),
+            false => Ok(()),
+        }
+    }
+
+    /// As [`check_losses`](Handle::check_losses), but the loss will be reported again. A child
+    /// process closes its copy of the descriptor and ignores the result.
+    fn check_losses_at_close(&self) -> Result<()> {
+        match self.reported.load(Ordering::Relaxed) < self.file.losses() {
             true => Err(tokens::lost(self.ino)),
             false => Ok(()),
         }
@@ -119,7 +128,7 @@ impl Vfs {
         // Keeps the inode alive while it is open; nothing is read through this handle.
         let anchor = OpenFlags { read: true, direct: true, strict: true, ..OpenFlags::default() };
         let opened = self.content.open(creds, ino, anchor).await?;
-        let file = self.content.tokens.open(ino);
+        let file = self.content.tokens.open(ino, options.write_back && flags.write);
         let reported = file.losses().into();
         let handle = Arc::new(Handle { ino, creds: creds.clone(), flags, options, file, reported });
         self.strict.open.write().unwrap_or_else(PoisonError::into_inner).insert(opened.fh, handle);
@@ -205,10 +214,28 @@ impl Vfs {
         Some(Box::pin(written).await)
     }
 
-    /// Commits the buffered writes of a handle's file, and reports their loss.
-    pub(super) async fn flush_strict(&self, handle: &Handle) -> Result<()> {
+    /// Commits the buffered writes of a file whose descriptor is closed, if it can write.
+    pub(super) async fn flush_strict(&self, fh: u64) -> Result<()> {
+        let Some(handle) = self.strict.get(fh).filter(|it| it.flags.write) else { return Ok(()) };
         self.content.tokens.flush(&handle.file).await?;
-        handle.check_losses()
+        handle.check_losses_at_close()
+    }
+
+    /// fsync(2), if the handle is in strict mode.
+    pub(super) async fn fsync_strict(&self, fh: u64) -> Option<Result<()>> {
+        let handle = self.strict.get(fh)?;
+        let synced = async {
+            self.content.tokens.flush(&handle.file).await?;
+            handle.check_losses()?;
+            self.client.flush().await
+        };
+        Some(synced.await)
+    }
+
+    /// Records that the kernel caches pages of a handle's file, if it is in strict mode. It does
+    /// that for mappings and sendfile(2) even with direct I/O.
+    pub(super) fn note_pages_strict(&self, fh: u64) {
+        self.strict.get(fh).iter().for_each(|handle| handle.file.note_pages());
     }
 
     /// Atomically sets the size of a handle's file.

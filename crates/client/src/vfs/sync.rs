@@ -11,18 +11,17 @@ impl Vfs {
     /// Errors: `NoSpace`, `QuotaExceeded`: the bytes stay cached and are retried; `Io`: they are in
     /// the recovery area; `Interrupted`: the commit continues.
     pub async fn flush(&self, fh: u64) -> Result<()> {
-        if let Some(handle) = self.strict.get(fh).filter(|handle| handle.flags.write) {
-            self.flush_strict(&handle).await?;
-        }
+        self.flush_strict(fh).await?;
         self.content.flush(fh).await
     }
 
     /// fsync(2) and fdatasync(2): returns when the servers hold everything. Errors as
     /// [`flush`](Vfs::flush); each failure in the background is reported once per handle.
     pub async fn fsync(&self, fh: u64) -> Result<()> {
-        let Some(handle) = self.strict.get(fh) else { return self.content.fsync(fh).await };
-        self.flush_strict(&handle).await?;
-        self.client.flush().await
+        match self.fsync_strict(fh).await {
+            Some(synced) => synced,
+            None => self.content.fsync(fh).await,
+        }
     }
 
     /// fsync(2) of the directory `dir` through the handle `fh`: returns when every acknowledged

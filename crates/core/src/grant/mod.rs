@@ -158,7 +158,13 @@ impl GrantTable {
 
     /// Whether another session appends to the file.
     pub fn is_appended(&self, session: SessionId, ino: Ino) -> bool {
-        self.holders(ino).any(|grant| grant.append && grant.session != session)
+        self.holders(ino).any(|grant| grant.append && !grant.token && grant.session != session)
+    }
+
+    /// Whether another session may have moved the end of the file with buffered writes.
+    pub fn is_extended(&self, session: SessionId, ino: Ino) -> bool {
+        let has_end = |grant: Grant| grant.append && grant.token && grant.range.end == u64::MAX;
+        self.holders(ino).any(|grant| has_end(grant) && grant.session != session)
     }
 
     /// Whether `sid` may commit bytes of `range` under this grant: it is its write grant, the fence

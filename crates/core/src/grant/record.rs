@@ -29,7 +29,7 @@ pub struct Grant {
     pub fence: Fence,
     /// The grant is not revoked from a live session before this time (server clock).
     pub min_until: BootTime,
-    /// The holder has declared that it appends.
+    /// The holder has declared that it appends or, for a token, that it buffers writes.
     pub append: bool,
     /// A short-lived grant that the name server took for itself; the session is unaware of it.
     pub passing: bool,

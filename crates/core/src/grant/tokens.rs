@@ -100,7 +100,8 @@ impl Manager {
     /// Reinserts one part of a token from before the restart (K17).
     pub(super) fn reclaim_part(&mut self, claim: Reclaim, step: &mut Step) -> bool {
         let Reclaim { session, ino, id, fence, mode, range, .. } = claim;
-        let (min_until, append, passing, token) = (BootTime::default(), false, false, true);
+        // Only tokens with buffered writes are reclaimed.
+        let (min_until, append, passing, token) = (BootTime::default(), true, false, true);
         let grant =
             Grant { id, session, ino, mode, range, fence, min_until, append, passing, token };
         let was_issued = id.0 == fence.0 && id.0 <= step.seq.last().0;

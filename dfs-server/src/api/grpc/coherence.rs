@@ -92,7 +92,8 @@ impl Services {
             (Some(_), false) => (LeaseRequest::for_token(ino, Mode::Read, bytes), bytes),
             // A writer needs only the size.
             (Some(_), true) => {
-                (LeaseRequest::for_token(ino, Mode::Write, bytes), range::Range::new(0, 0))
+                let token = LeaseRequest::for_token(ino, Mode::Write, bytes);
+                (LeaseRequest { append: req.append, ..token }, range::Range::new(0, 0))
             }
         };
         let request = LeaseRequest { nonblock: req.nonblock, wait, opened: req.opened, ..kind };
@@ -176,9 +177,10 @@ impl Services {
         }
         let inline = extents.iter().map(Extent::inline_len).sum();
         self.server.traffic.session(caller.sid).written(inline);
+        let written_at = req.written_at.map(|at| time_from(Some(at))).transpose()?;
         let commit = TokenCommit {
             tokens: req.tokens.iter().map(|&token| guard(req.ino, token, token)).collect(),
-            write: op::WriteExtents { ino, extents, durable: req.durable },
+            write: op::WriteExtents { ino, extents, written_at, durable: req.durable },
             upload: req.upload_ver,
             invalidate_caller: req.invalidate_caller,
         };

@@ -60,6 +60,7 @@ impl Services {
                 Box::pin(self.server.writer.truncate(caller, truncate)).await?
             }
             None => {
+                self.server.leases.publish_size(&caller, ino).await;
                 let mutation =
                     Mutation::new(op::SetAttributes { ino, set, opened, at: shown_at(req.at)? });
                 self.server.mutator.mutate(caller, mutation).await?
@@ -165,6 +166,7 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("getattr", req.identity(), async {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
+            self.server.leases.publish_size(&caller, ino).await;
             let (attr, promised) = self.server.reader.attributes(&caller, ino).await?;
             Ok(AttrRep { fail: None, mark: Some(mark(promised)), attr: Some(attr_to(&attr)) })
         })

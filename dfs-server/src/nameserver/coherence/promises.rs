@@ -46,8 +46,11 @@ impl Coherence {
         let now = self.state.clock.now();
         let mut machines = self.state.lock();
         let delegated = machines.hub.delegated_from(caller.sid, key);
-        let names =
-            !machines.sessions.in_grace() && machines.hub.promise(now, caller.sid, key, name);
+        // No invalidation would announce the buffered writes that change the size.
+        let is_extended =
+            matches!(key, Key::Attr(ino) if machines.grants.is_extended(caller.sid, ino));
+        let may_promise = !machines.sessions.in_grace() && !is_extended;
+        let names = may_promise && machines.hub.promise(now, caller.sid, key, name);
         let appended =
             matches!(key, Key::Attr(ino) if machines.grants.is_appended(caller.sid, ino));
         Promised { as_of: machines.as_of(), attr: false, names, appended, delegated }

@@ -155,16 +155,31 @@ impl Leases {
     /// Before an open, makes other clients that append to the file commit their writes. A client
     /// that does not respond in time is skipped.
     pub(crate) async fn publish(&self, caller: &Caller, ino: Ino) {
-        if !self.state.lock().grants.is_appended(caller.sid, ino) {
-            return;
+        let is_appended = self.state.lock().grants.is_appended(caller.sid, ino);
+        match is_appended {
+            true => self.recall_briefly(caller, LeaseRequest::for_publish(ino)).await,
+            false => self.publish_size(caller, ino).await,
         }
-        let request = LeaseRequest::for_publish(ino);
+    }
+
+    /// Before attributes are read or set, makes a client commit the buffered writes with which it
+    /// may have moved the end of the file. A client that does not respond in time is skipped.
+    pub(crate) async fn publish_size(&self, caller: &Caller, ino: Ino) {
+        let is_extended = self.state.lock().grants.is_extended(caller.sid, ino);
+        if is_extended && self.access.reaches(caller, ino).is_ok() {
+            let request = LeaseRequest { range: token::APPEND, ..LeaseRequest::for_publish(ino) };
+            self.recall_briefly(caller, request).await;
+        }
+    }
+
+    async fn recall_briefly(&self, caller: &Caller, request: LeaseRequest) {
+        let ino = request.ino;
         match self.wait_for(caller, request).await {
             Ok(grant) => {
                 let guard = Guard { ino, grant: grant.id, fence: grant.fence };
                 self.end_passing(caller, guard);
             }
-            Err(error) => tracing::debug!(%ino, %error, "opening the last committed version"),
+            Err(error) => tracing::debug!(%ino, %error, "using the last committed version"),
         }
     }
 

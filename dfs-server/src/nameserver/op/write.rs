@@ -5,11 +5,12 @@ use super::{Commit, Context, Flush, Op, Outcome, Txn, Verdict};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
 use dfs_core::access::Privilege;
-use dfs_core::attr::{Attr, SetAttr};
+use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::extent::{Extent, share};
 use dfs_core::limits::FILE_SIZE_MAX;
 use dfs_core::range::Range;
+use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// A write that the server applies to the current version of a file.
@@ -32,6 +33,8 @@ pub struct WriteExtents {
     pub ino: Ino,
     /// The written ranges, with the constraints of [`Commit::extents`].
     pub extents: Vec<Extent>,
+    /// The time of the last write, if the client has buffered it.
+    pub written_at: Option<Timestamp>,
     /// The reply waits until the write is durable.
     pub durable: bool,
 }
@@ -94,12 +97,6 @@ impl Op for Write {
     }
 }
 
-impl WriteExtents {
-    fn commit(&self, view: &dyn Read) -> Result<Commit> {
-        Ok(on_top_of(&resolve::attr(view, self.ino)?, self.extents.clone()))
-    }
-}
-
 impl Op for WriteExtents {
     fn verb(&self) -> &'static str {
         "write"
@@ -114,11 +111,15 @@ impl Op for WriteExtents {
     }
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
-        self.commit(view)?.check(cx, view)
+        on_top_of(&resolve::attr(view, self.ino)?, self.extents.clone()).check(cx, view)
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        self.commit(&txn.view())?.effect(cx, txn)?;
+        let attr = resolve::attr(&txn.view(), self.ino)?;
+        // Another client may have written since, and the time must not go back.
+        let mtime = self.written_at.map(|at| SetTime::To(at.max(attr.mtime).min(txn.now)));
+        let set = SetAttr { mtime, ..SetAttr::default() };
+        Commit { set, ..on_top_of(&attr, self.extents.clone()) }.effect(cx, txn)?;
         Ok(Outcome::default())
     }
 }

@@ -156,6 +156,7 @@ impl Tokens {
             write: mode == Mode::Write,
             wait_ms: self.client.config.lease_wait.as_millis().min(u32::MAX.into()) as u32,
             opened: true,
+            append: mode == Mode::Write && file.state().buffers,
             token: Some(convert::range_to(range)),
             ..v1::AcquireReq::default()
         };

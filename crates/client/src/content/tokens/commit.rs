@@ -12,7 +12,7 @@ use dfs_core::extent::{self, Extent, ObjectName, Source};
 use dfs_core::limits::{INLINE_MAX, STRIPE_UNIT};
 use dfs_core::range::Range;
 use dfs_core::token::Run;
-use dfs_core::{Code, FsError, GrantId, Ino, Result};
+use dfs_core::{Code, FsError, GrantId, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -29,7 +29,7 @@ impl Tokens {
         durable: bool,
     ) -> Result<()> {
         file.state().commits += 1;
-        let committed = self.send(file.ino, creds, tokens, runs, durable).await;
+        let committed = self.send(file, creds, tokens, runs, durable).await;
         let mut state = file.state();
         state.commits -= 1;
         state.committed += 1;
@@ -38,12 +38,13 @@ impl Tokens {
 
     async fn send(
         &self,
-        ino: Ino,
+        file: &TokenFile,
         creds: &Credentials,
         tokens: Vec<GrantId>,
         runs: Vec<Run>,
         durable: bool,
     ) -> Result<()> {
+        let ino = file.ino;
         let lost = || FsError::new(Code::Fenced, format!("the tokens of inode {ino} are lost"));
         let first =
             *tokens.first().filter(|_| self.client.session.has_tokens()).ok_or_else(lost)?;
@@ -51,8 +52,9 @@ impl Tokens {
         let len: u64 = pieces.iter().map(Extent::inline_len).sum();
         let (upload_ver, extents) = match len <= INLINE_MAX {
             true => (0, pieces),
-            false => self.repeatable(self.upload(ino, first, &pieces, len)).await?,
+            false => self.repeatable(self.upload(file, first, &pieces, len)).await?,
         };
+        let written_at = file.state().unsaved.as_ref().map(|unsaved| unsaved.written_at);
         let request = v1::CommitRangesReq {
             caller: None,
             ino: ino.0,
@@ -61,6 +63,7 @@ impl Tokens {
             crc: convert::inline_crc(&extents),
             extents: extents.iter().map(convert::extent_to).collect(),
             durable,
+            written_at: written_at.map(convert::time_to),
             invalidate_caller: self.cached_files.is_read_here(ino),
         };
         let apply = move |client: &Client, _: &v1::CommitRep| {
@@ -73,16 +76,16 @@ impl Tokens {
     /// Writes inline pieces as objects. Returns the version of the upload, and their extents.
     async fn upload(
         &self,
-        ino: Ino,
+        file: &TokenFile,
         token: GrantId,
         pieces: &[Extent],
         size_hint_bytes: u64,
     ) -> Result<(u64, Vec<Extent>)> {
-        let (grant, fence) = (token.0, token.0);
+        let (ino, grant, fence) = (file.ino, token.0, token.0);
         let request = v1::NewUploadReq { caller: None, ino: ino.0, grant, fence, size_hint_bytes };
         let creds = system();
         let (begun, stripes) =
-            tokio::try_join!(self.client.call_about(&[], &creds, request), self.stripes(ino))?;
+            tokio::try_join!(self.client.call_about(&[], &creds, request), self.stripes(file))?;
         let born = begun.ver;
         self.client.rpc.begun_upload(ObjectName { ino, born, n: 0 }, begun.capability);
         let (mut extents, mut running) = (Vec::new(), JoinSet::new());

@@ -2,6 +2,7 @@
 
 use super::range_lock::RangeLock;
 use dfs_core::access::Credentials;
+use dfs_core::stores::Stripes;
 use dfs_core::time::Timestamp;
 use dfs_core::token::TokenCache;
 use dfs_core::{BootTime, FsError, GrantId, Ino};
@@ -27,6 +28,11 @@ pub(crate) struct TokenFile {
 pub(super) struct State {
     pub(super) cache: TokenCache,
     pub(super) handles: u32,
+    /// One of the handles has had write-back.
+    pub(super) buffers: bool,
+    /// The kernel may have pages of the file.
+    pub(super) has_pages: bool,
+    pub(super) stripes: Option<Stripes>,
     /// The time of the last access.
     pub(super) used_at: BootTime,
     /// Counts how often the tokens were put in doubt. Work that spans a change is not cached.
@@ -89,6 +95,11 @@ impl TokenFile {
     pub(super) fn state(&self) -> StateGuard<'_> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         StateGuard { before: state.memory(), state, usage: &self.usage }
+    }
+
+    /// Records that the kernel is about to cache pages, which must be dropped with their tokens.
+    pub(crate) fn note_pages(&self) {
+        self.state().has_pages = true;
     }
 
     /// How often unsaved data of this file was lost.

@@ -66,11 +66,14 @@ impl Tokens {
         self.table().values().cloned().collect()
     }
 
-    /// Counts a new handle of a file.
-    pub(crate) fn open(&self, ino: Ino) -> Arc<TokenFile> {
+    /// Counts a new handle of a file. `buffers`: it writes with write-back.
+    pub(crate) fn open(&self, ino: Ino, buffers: bool) -> Arc<TokenFile> {
         let mut table = self.table();
         let file = table.entry(ino).or_insert_with(|| TokenFile::new(ino, &self.usage));
-        file.state().handles += 1;
+        let mut state = file.state();
+        state.handles += 1;
+        state.buffers |= buffers;
+        drop(state);
         Arc::clone(file)
     }
 
@@ -158,12 +161,16 @@ impl Tokens {
         }
     }
 
-    /// The striping of a file; `None` without file stores.
-    async fn stripes(&self, ino: Ino) -> Result<Option<Stripes>> {
-        match self.client.rpc.stripes().await {
-            Some(stripes) => Ok(Some(stripes.of_file(&*self.client.xattrs(ino).await?))),
-            None => Ok(None),
+    /// The striping of a file; `None` without file stores. It is read once while the file is open.
+    async fn stripes(&self, file: &TokenFile) -> Result<Option<Stripes>> {
+        let known = file.state().stripes;
+        if known.is_some() {
+            return Ok(known);
         }
+        let Some(default) = self.client.rpc.stripes().await else { return Ok(None) };
+        let stripes = Some(default.of_file(&*self.client.xattrs(file.ino).await?));
+        file.state().stripes = stripes;
+        Ok(stripes)
     }
 
     /// Runs a step that may be repeated. If the session expires during it, its error is `Fenced`,

@@ -79,7 +79,7 @@ impl Tokens {
             missing.iter().flat_map(|gap| extent::plan(&extents, *gap)).collect();
         let objects = pieces.iter().filter(|piece| matches!(piece.source, Source::Object(..)));
         let stripes = match objects.count() > TRANSFERS_MIN {
-            true => self.stripes(file.ino).await?,
+            true => self.stripes(file).await?,
             false => None,
         };
         let mut running = JoinSet::new();

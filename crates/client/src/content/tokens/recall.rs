@@ -10,11 +10,14 @@ use dfs_core::{Code, GrantId, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Longest wait for the reply that a recall has overtaken. The reply may have been lost, and its
 /// retransmitted request may be queued behind the cause of the recall.
 const OVERTAKEN_MAX: Duration = Duration::from_secs(1);
+/// Longest wait for the kernel to drop pages.
+const DROP_PAGES_MAX: Duration = Duration::from_secs(1);
 /// Delay before a failed flush or release is repeated.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -39,8 +42,19 @@ impl Tokens {
                 true => tokens.surrender(&file, id, wanted).await,
                 false => Range::ALL,
             };
+            tokens.drop_pages(&file, range).await;
             tokens.release_until_confirmed(file.ino, id, range).await;
         });
+    }
+
+    /// Drops the kernel's pages of a range. The wait is bounded, because a read may hold one of
+    /// them while it waits for the client that has caused the recall.
+    async fn drop_pages(&self, file: &TokenFile, range: Range) {
+        if file.state().has_pages {
+            let (done, dropped) = oneshot::channel();
+            self.client.kernel.forget_pages(file.ino, range, Box::new(|| _ = done.send(())));
+            let _ = timeout(DROP_PAGES_MAX, dropped).await;
+        }
     }
 
     /// Commits the unsaved data and stops using `wanted`. Returns the range to release.
@@ -88,6 +102,7 @@ impl Tokens {
             state.abandoned.insert(id);
             let (tokens, file) = (Arc::clone(self), Arc::clone(file));
             self.client.runtime.spawn(async move {
+                tokens.drop_pages(&file, Range::ALL).await;
                 tokens.release_until_confirmed(file.ino, id, Range::ALL).await;
                 file.state().abandoned.remove(&id);
             });
