@@ -194,6 +194,7 @@ replies!(
     HeartBeatRep,
     AddCopyRep,
     DrainRep,
+    SetMaintenanceRep,
     TransactRep,
     ReadRangeRep,
     LockIdRep,

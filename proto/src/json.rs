@@ -1,6 +1,9 @@
 //! The JSON forms of server state, shared by `dfs --json` and the HTTP API.
 
-use crate::v1::{GrantInfo, LockInfo, Rights, SessionInfo, StatusRep, StoreInfo, StoresRep};
+use crate::v1::{
+    GrantInfo, LockInfo, MaintenanceWindow, RebalanceProgress, Rights, SessionInfo, StatusRep,
+    StoreInfo, StoresRep,
+};
 use serde_json::{Value, json};
 
 /// The access mode of a lease or lock.
@@ -56,10 +59,14 @@ pub fn stores(rep: &StoresRep) -> Value {
             "stored_bytes": store.stored_bytes,
             "free_bytes": store.free_bytes,
             "draining": store.draining,
-            "state": store_state(store),
+            "state": store_state_in(rep, store),
         })
     };
     let stores: Vec<Value> = rep.stores.iter().map(store).collect();
+    let window = |window: &MaintenanceWindow| {
+        let is_up = rep.stores.iter().any(|store| store.address == window.store);
+        json!({ "address": window.store, "until": window.until_s, "up": is_up })
+    };
     json!({
         "stores": stores,
         "planned": rep.planned,
@@ -68,7 +75,32 @@ pub fn stores(rep: &StoresRep) -> Value {
         "stripe_width": rep.width,
         "stripe_unit_bytes": rep.stripe_unit_bytes,
         "leader": rep.leader,
+        "rebalance": rep.rebalance.as_ref().map(rebalance),
+        "maintenance": rep.maintenance.iter().map(window).collect::<Vec<_>>(),
+        "maintenance_overridden": rep.maintenance_overridden,
     })
+}
+
+fn rebalance(progress: &RebalanceProgress) -> Value {
+    let state = match progress {
+        RebalanceProgress { rate_bytes: 0, .. } => "off",
+        RebalanceProgress { active: false, .. } => "idle",
+        RebalanceProgress { paused, .. } if paused.is_empty() => "running",
+        _ => "paused",
+    };
+    json!({
+        "state": state,
+        "reason": (state == "paused").then_some(&progress.paused),
+        "moved_bytes": progress.moved_bytes,
+        "remaining_bytes": progress.remaining_bytes,
+        "rate_bytes_per_second": progress.rate_bytes,
+    })
+}
+
+/// Like [`store_state`], with the state `maintenance`.
+pub fn store_state_in(rep: &StoresRep, store: &StoreInfo) -> &'static str {
+    let is_in_maintenance = rep.maintenance.iter().any(|window| window.store == store.address);
+    if is_in_maintenance && !store.draining { "maintenance" } else { store_state(store) }
 }
 
 /// The state of a file store as one word.

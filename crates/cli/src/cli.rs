@@ -120,7 +120,7 @@ pub enum Command {
     Leases(ListArgs),
     /// List record locks and persistent locks, or break a persistent lock
     Locks(Locks),
-    /// List the file stores of a cluster, or drain one
+    /// List the file stores of a cluster, drain one, or put one into maintenance
     Stores(Stores),
     /// Create or update a consistent backup of a running server
     #[command(after_help = BACKUP_HELP)]

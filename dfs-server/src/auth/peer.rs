@@ -54,7 +54,7 @@ const OF_SERVERS: [&str; 6] = [
     "/dfs.v1.Auth/WhoAmI",
 ];
 /// Calls that make changes outside file permissions; refused for read-only members.
-const CHANGES: [&str; 9] = [
+const CHANGES: [&str; 10] = [
     "/dfs.v1.Admin/BreakLocks",
     "/dfs.v1.Admin/Collect",
     "/dfs.v1.Auth/Invite",
@@ -64,6 +64,7 @@ const CHANGES: [&str; 9] = [
     "/dfs.v1.NameServer/DoCreate",
     "/dfs.v1.NameServer/DoDelete",
     "/dfs.v1.NameServer/Drain",
+    "/dfs.v1.NameServer/SetMaintenance",
 ];
 /// Calls that need no authentication.
 const FOR_UNAUTHENTICATED: [&str; 4] = [

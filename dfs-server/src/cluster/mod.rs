@@ -6,8 +6,10 @@
 //! are placed and when old ones are dropped.
 
 mod files;
+mod maintenance;
 mod objects;
 mod probe;
+mod rebalance;
 pub mod rebuild;
 mod records;
 mod registration;
@@ -58,6 +60,8 @@ pub struct Plan {
     pub is_shared: bool,
     /// Writes fail if fewer stores than this are available.
     pub min_write_replicas: usize,
+    /// The limit for rebalancing in bytes per second; 0 turns it off.
+    pub rebalance_rate: u64,
 }
 
 impl Default for Plan {
@@ -68,6 +72,7 @@ impl Default for Plan {
             stores: 1,
             is_shared: false,
             min_write_replicas: 1,
+            rebalance_rate: rebalance::DEFAULT_RATE,
         }
     }
 }
@@ -93,6 +98,10 @@ pub struct Cluster {
     missing: AtomicU64,
     /// Wakes the repair loop.
     changed: Notify,
+    /// Held from confirming replicas to dropping others, so that two drops cannot each rely on the
+    /// replica that the other removes.
+    dropping: tokio::sync::Mutex<surplus::UnansweredDrops>,
+    rebalance: Mutex<v1::RebalanceProgress>,
 }
 
 impl Deref for Cluster {
@@ -113,6 +122,7 @@ impl Cluster {
     ) -> Result<Arc<Cluster>> {
         let minver = replicas.oracle.get(Key::Minver).await?;
         replicas.connect(peers.clone());
+        let rate_bytes = replicas.plan.rebalance_rate;
         Ok(Arc::new(Cluster {
             paths: Paths::own(server.clone()),
             server,
@@ -126,6 +136,8 @@ impl Cluster {
             leader: AtomicU64::new(0),
             missing: AtomicU64::new(0),
             changed: Notify::new(),
+            dropping: Default::default(),
+            rebalance: Mutex::new(v1::RebalanceProgress { rate_bytes, ..Default::default() }),
         }))
     }
 
@@ -161,6 +173,9 @@ impl Cluster {
             missing: self.missing.load(Ordering::Relaxed),
             leader: self.address.clone(),
             min_write_replicas: self.plan.min_write_replicas as u32,
+            rebalance: self.is_shared().then(|| self.rebalance_progress().clone()),
+            maintenance: self.maintenance_windows(),
+            maintenance_overridden: self.is_maintenance_overridden(),
             ..v1::StoresRep::default()
         }
     }
@@ -222,6 +237,10 @@ impl Cluster {
             replicas: self.plan.replicas as u32,
             width: self.plan.stripes.width,
             absent: self.absent(),
+            maintenance: match self.is_maintenance_overridden() {
+                true => Vec::new(),
+                false => self.maintenance_windows(),
+            },
         })
     }
 
@@ -241,7 +260,7 @@ impl Cluster {
         self.oracle.set_stores(Key::Draining, &draining).await?;
         self.registry().draining = draining;
         if !undo {
-            self.registry().give_up(store);
+            self.registry().abandon(store);
         }
         self.changed.notify_one();
         Ok(())

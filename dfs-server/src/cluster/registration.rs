@@ -46,7 +46,7 @@ impl Cluster {
             let text = format!("another running file store announces {store}; check --advertise");
             return Err(FsError::new(Code::Invalid, text));
         }
-        self.registry().leave(store);
+        self.registry().restart(&info);
         self.table.forget(store)?;
         let (cluster, is_member) = (self.clone(), recorded.is_some() || is_embedded);
         Ok(Registration { cluster, info, is_member, withheld: Vec::new(), highest_born: None })

@@ -3,10 +3,11 @@
 use crate::timers::timers;
 use dfs_core::BootTime;
 use dfs_core::limits::STRIPE_UNIT;
-use dfs_core::stores::Store;
+use dfs_core::stores::{Maintenance, Store};
 use dfs_proto::convert::store_from;
 use dfs_proto::v1::StoreInfo;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The placement weight of the store with the most free space. A store with a quarter of that space
 /// gets a quarter as much new data.
@@ -27,6 +28,10 @@ pub struct StoreRegistry {
     absent: BTreeSet<String>,
     /// Stores that are being drained.
     pub draining: BTreeSet<String>,
+    /// Stores whose downtime is planned.
+    pub maintenance: Maintenance,
+    /// Replicas were lost for another reason than maintenance, and may not be replaced yet.
+    has_failure: bool,
     /// The process that last registered under each address.
     instances: BTreeMap<String, u64>,
     /// When a store last joined or left.
@@ -53,6 +58,38 @@ impl StoreRegistry {
     pub fn give_up(&mut self, address: &str) {
         self.absent.remove(address);
         self.awaited.remove(address);
+    }
+
+    /// Gives up a store that is being drained, if it is absent.
+    pub fn abandon(&mut self, address: &str) {
+        self.has_failure |= self.absent.contains(address);
+        self.give_up(address);
+    }
+
+    /// Whether repair waits for stores in maintenance to return.
+    pub fn defers_repair(&self) -> bool {
+        !self.has_failure && self.maintenance.explains(&self.absent)
+    }
+
+    /// Whether a store in maintenance is down, and its replicas are recreated nevertheless.
+    pub fn is_maintenance_overridden(&self) -> bool {
+        self.is_down_for_maintenance() && !self.defers_repair()
+    }
+
+    fn is_down_for_maintenance(&self) -> bool {
+        self.maintenance.0.keys().any(|store| self.absent.contains(store))
+    }
+
+    /// No replica is missing. A failure during a downtime counts until that downtime ends.
+    pub fn forget_failure(&mut self) {
+        self.has_failure &= self.is_down_for_maintenance();
+    }
+
+    /// A store begins to register. If it has lost most of its replicas, its disk was replaced.
+    pub fn restart(&mut self, info: &StoreInfo) {
+        let before = self.members.get(&info.address).map_or(0, |member| member.info.copies);
+        self.has_failure |= info.copies < before.div_ceil(2);
+        self.leave(&info.address);
     }
 
     /// The number of stores to wait for: those of the previous leader, and at least `planned`.
@@ -103,6 +140,9 @@ impl StoreRegistry {
         let gone = self.members.iter().filter(|(_, member)| is_silent(member));
         let gone: Vec<_> = gone.map(|(address, _)| address.clone()).collect();
         gone.iter().for_each(|address| self.leave(address));
+        let is_unplanned =
+            |store: &String| self.absent.contains(store) && !self.maintenance.0.contains_key(store);
+        self.has_failure |= gone.iter().any(is_unplanned);
         if !gone.is_empty() {
             self.changed = now;
         }
@@ -111,7 +151,17 @@ impl StoreRegistry {
 
     /// Whether the membership has been stable for one full repair interval.
     pub fn is_settled(&self, now: BootTime) -> bool {
-        now.since(self.changed) >= timers().full_repair()
+        self.stable_for(now) >= timers().full_repair()
+    }
+
+    /// The time since a store last joined or left.
+    pub fn stable_for(&self, now: BootTime) -> Duration {
+        now.since(self.changed)
+    }
+
+    /// Whether every registered store has sent a heartbeat at or after this time.
+    pub fn have_reported_since(&self, time: BootTime) -> bool {
+        self.members.values().all(|member| member.seen >= time)
     }
 
     /// A store is no longer registered. It counts as absent unless it was drained completely.
@@ -153,7 +203,7 @@ impl StoreRegistry {
 
 #[test]
 fn silent_stores_expire_and_weights_follow_free_space() {
-    let at = |seconds| BootTime(std::time::Duration::from_secs(seconds));
+    let at = |seconds| BootTime(Duration::from_secs(seconds));
     let info = |address: &str, free_bytes| StoreInfo {
         address: address.into(),
         free_bytes: free_bytes * STRIPE_UNIT,
@@ -180,4 +230,34 @@ fn silent_stores_expire_and_weights_follow_free_space() {
     assert_eq!(Vec::from_iter(registry.absent()), ["b", "c"], "drained is not absent");
     registry.enter(info("b", 200), at(301));
     assert_eq!(Vec::from_iter(registry.absent()), ["c"]);
+}
+
+#[test]
+fn any_other_failure_overrides_maintenance_until_the_store_returns() {
+    let at = |seconds| BootTime(Duration::from_secs(seconds));
+    let info =
+        |address: &str, copies| StoreInfo { address: address.into(), copies, ..Default::default() };
+    let during_downtime = || {
+        let mut registry =
+            StoreRegistry { maintenance: Maintenance::parse("a 1"), ..Default::default() };
+        registry.enter(info("a", 9), at(0));
+        registry.enter(info("b", 9), at(20));
+        assert!(!registry.defers_repair(), "no store is down");
+        assert!(registry.gone(at(31)) == ["a"] && registry.defers_repair());
+        registry
+    };
+    for (copies, is_deferred) in [(9, true), (0, false)] {
+        let mut registry = during_downtime();
+        registry.restart(&info("b", copies));
+        registry.enter(info("b", copies), at(32));
+        assert_eq!(registry.defers_repair(), is_deferred);
+    }
+    let mut registry = during_downtime();
+    assert_eq!(registry.gone(at(51)), ["b"]);
+    registry.abandon("b");
+    registry.forget_failure();
+    assert!(registry.is_maintenance_overridden());
+    registry.enter(info("a", 9), at(60));
+    registry.forget_failure();
+    assert!(registry.gone(at(91)) == ["a"] && registry.defers_repair());
 }

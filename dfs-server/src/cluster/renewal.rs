@@ -30,7 +30,8 @@ impl Cluster {
         };
         let Some(version) = version else { return Ok(()) };
         let count = self.registry().count();
-        if count < self.plan.stores || self.server.history.is_deletion_suspended() {
+        let is_absent = count < self.plan.stores || self.registry().defers_repair();
+        if is_absent || self.server.history.is_deletion_suspended() {
             tracing::info!("minver stays: a file store is absent or deletion is suspended");
             return Ok(());
         }

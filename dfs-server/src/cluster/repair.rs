@@ -14,7 +14,7 @@ use crate::storeserver::execute;
 use crate::storeserver::names::{Name, object_of};
 use crate::timers::timers;
 use dfs_core::collect::Usage;
-use dfs_core::stores::{Order, TICK, newest, repair, surplus};
+use dfs_core::stores::{Order, TICK, can_await_return, newest, repair, surplus};
 use dfs_core::{Code, FsError, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -197,6 +197,7 @@ impl Cluster {
             let registry = self.registry();
             (registry.stores(), registry.is_settled(now) && registry.count() >= self.plan.stores)
         };
+        let is_deferred = self.registry().defers_repair();
         let (mut orders, mut unwanted) = (Vec::new(), Surplus::default());
         let (full, mut missing) = (self.membership().replicas, 0);
         for ((name, holders), demand) in page.iter().zip(demands) {
@@ -219,7 +220,9 @@ impl Cluster {
             if demand.is_needed && newest(&held).is_some_and(|newest| !newest.tombstone) {
                 missing += full.saturating_sub(held.len());
             }
-            let mut repair = repair(&stores, key, &held, self.plan.replicas, demand.is_needed);
+            let waits = is_deferred && can_await_return(&stores, &held, self.plan.replicas);
+            let mut repair =
+                repair(&stores, key, &held, self.plan.replicas, demand.is_needed && !waits);
             if demand.is_needed && is_settled && held.len() > self.plan.replicas {
                 repair.moved.extend(surplus(&stores, key, &held, self.plan.replicas));
             }

@@ -47,7 +47,7 @@ impl Replicas {
         time: Arc<dyn clock::Clock>,
     ) -> Result<Arc<Replicas>> {
         let clock = Clock::lead(oracle.get(Key::Maxver).await?);
-        let registry = match plan.is_shared {
+        let mut registry = match plan.is_shared {
             true => StoreRegistry::after(
                 oracle.stores(Key::StoreRegistry).await?,
                 oracle.stores(Key::Absent).await?,
@@ -55,6 +55,8 @@ impl Replicas {
             ),
             false => StoreRegistry::default(),
         };
+        let windows = oracle.read(Key::Maintenance).await?.filter(|_| plan.is_shared);
+        registry.maintenance = stores::Maintenance::parse(&windows.unwrap_or_default());
         Ok(Arc::new(Replicas {
             plan,
             oracle,

@@ -6,9 +6,10 @@
 use super::table::{Holders, held};
 use super::{COPY, Cluster};
 use crate::storage::objects::{Depth, ObjectStore};
+use crate::timers::timers;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::stores::{newest, required_replicas};
-use dfs_core::{Code, Result};
+use dfs_core::{BootTime, Code, Result};
 use dfs_proto::call::answer;
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
@@ -18,7 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Replicas that a store verifies in one request.
 const VERIFY_MAX: usize = 32;
 
-/// Replicas that the repair loop wants to drop.
+/// When a request to drop a replica failed, by store and name. The store may still execute it, so
+/// that replica is no evidence for dropping another.
+pub(super) type UnansweredDrops = BTreeMap<(String, String), BootTime>;
+
+/// Replicas that repair or rebalancing wants to drop.
 #[derive(Default)]
 pub(super) struct Surplus {
     /// For each name, the stores that are to drop it.
@@ -54,8 +59,14 @@ impl Cluster {
     /// Drops the replicas that are safe to drop, and returns how many are left.
     pub(super) async fn drop_surplus(&self, surplus: Surplus) -> Result<usize> {
         let Surplus { leaving, staying, obsolete: mut dropping } = surplus;
+        if leaving.is_empty() && dropping.is_empty() {
+            return Ok(0);
+        }
+        let (mut unanswered, now) = (self.dropping.lock().await, self.now());
+        unanswered.retain(|_, since| now.since(*since) < timers().full_repair());
         let mut confirmed = BTreeMap::<String, usize>::new();
-        for (store, copies) in staying {
+        for (store, mut copies) in staying {
+            copies.retain(|copy| !unanswered.contains_key(&(store.clone(), copy.name.clone())));
             match self.confirm(&store, &copies, &leaving).await {
                 Ok(names) => {
                     names.into_iter().for_each(|name| *confirmed.entry(name).or_default() += 1)
@@ -77,6 +88,8 @@ impl Cluster {
             if let Err(error) = self.drop_replicas(&store, &names).await {
                 tracing::info!(store, %error, "cannot drop replicas");
                 left += names.len();
+                let now = self.now();
+                unanswered.extend(names.into_iter().map(|name| ((store.clone(), name), now)));
             }
         }
         Ok(left)

@@ -24,6 +24,8 @@ pub enum Key {
     StoreRegistry,
     /// The file stores that are being drained.
     Draining,
+    /// The file stores that are in maintenance, and until when.
+    Maintenance,
     /// The file stores that are not registered and may hold replicas.
     Absent,
     /// The file system and the last position of its history.
@@ -38,6 +40,7 @@ impl Key {
             Key::Maxver => "maxver",
             Key::StoreRegistry => "roster",
             Key::Draining => "draining",
+            Key::Maintenance => "maintenance",
             Key::Absent => "absent",
             Key::Identity => "identity",
         }

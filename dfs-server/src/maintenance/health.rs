@@ -6,7 +6,7 @@ use crate::cluster::Cluster;
 use crate::gc::Collector;
 use crate::nameserver::NameServer;
 use crate::storage::objects::Totals;
-use dfs_proto::v1::HealthCheck;
+use dfs_proto::v1::{HealthCheck, MaintenanceWindow};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ const STALE: Duration = Duration::from_secs(30);
 
 /// All checks, in display order. One returns `None` if it does not apply to this server. A check
 /// must not block.
-const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] = &[stores, data, replicas, collection];
+const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] =
+    &[stores, maintenance, placement, data, replicas, collection];
 
 /// The inputs of the checks.
 pub struct Context<'a> {
@@ -93,6 +94,37 @@ fn stores(context: &Context<'_>) -> Option<HealthCheck> {
     }
     let hint = "start the missing file stores, or give one up with `dfs stores drain`";
     Some(failed("stores", found, hint))
+}
+
+/// Informs only: while a store is down, `stores` and `replicas` fail, because redundancy is lower.
+fn maintenance(context: &Context<'_>) -> Option<HealthCheck> {
+    let (known, now) = (context.cluster?.known(), context.server.clock.wall().seconds);
+    let window = |window: &MaintenanceWindow| {
+        let minutes = u64::try_from(window.until_s - now).unwrap_or(0).div_ceil(60);
+        format!("{} for another {minutes} min", window.store)
+    };
+    let windows: Vec<_> = known.maintenance.iter().map(window).collect();
+    let effect = match known.maintenance_overridden {
+        true => "another store has failed, so all replicas are being recreated",
+        false => "re-replication is deferred",
+    };
+    let found = format!("{}; {effect}", windows.join(", "));
+    (!windows.is_empty()).then(|| passed("maintenance", found))
+}
+
+/// Fails if so many stores are full that new data lacks replicas.
+fn placement(context: &Context<'_>) -> Option<HealthCheck> {
+    let (known, wanted) = (context.cluster?.known(), context.cluster?.membership().replicas);
+    let staying = known.stores.iter().filter(|store| !store.draining);
+    let (full, with_room): (Vec<_>, Vec<_>) = staying.partition(|store| store.weight == 0);
+    let full: Vec<_> = full.iter().map(|store| store.address.as_str()).collect();
+    let found =
+        format!("new data gets {} of {wanted} replicas, full: {}", with_room.len(), full.join(" "));
+    let hint = match known.rebalance.is_some_and(|progress| progress.active) {
+        true => "data is moving to emptier stores; `dfs stores` shows the progress",
+        false => "delete files or add a file store, with --rebalance-rate above 0",
+    };
+    (!full.is_empty() && with_room.len() < wanted).then(|| failed("placement", found, hint))
 }
 
 fn data(context: &Context<'_>) -> Option<HealthCheck> {

@@ -4,7 +4,7 @@
 use super::names::Name;
 use super::{FileStore, ReplicaIndex};
 use crate::clock::{Clock, SystemClock};
-use dfs_core::stores::{MEMBER_TIMEOUT, MemberReport, Members, Store};
+use dfs_core::stores::{MEMBER_TIMEOUT, Maintenance, MemberReport, Members, Store};
 use dfs_core::{BootTime, Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::convert::store_from;
@@ -78,6 +78,16 @@ impl ClusterView {
         let is_left = known.info.id != 0 && now().since(known.led) >= MEMBER_TIMEOUT;
         let ClusterInfo { replicas, width, .. } = known.info;
         is_left.then(|| (known.members.alive(now()), replicas as usize, width))
+    }
+
+    /// Whether stores are down, and the last leader had all of them in maintenance.
+    pub fn defers_repair(&self) -> bool {
+        let (alive, known) = (self.alive(), self.lock());
+        let windows = known.info.maintenance.iter().map(|its| (its.store.clone(), its.until_s));
+        let mut windows = Maintenance(windows.collect());
+        windows.expire(SystemClock.wall().seconds);
+        let all = known.info.stores.iter().map(|store| &store.address).chain(&known.info.absent);
+        windows.explains(all.filter(|store| !alive.contains(store)))
     }
 
     /// The addresses of all live stores.

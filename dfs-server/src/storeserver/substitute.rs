@@ -4,7 +4,7 @@
 use super::names::Name;
 use super::{FileStore, execute};
 use dfs_core::Result;
-use dfs_core::stores::{Holders, Order, Store, repair};
+use dfs_core::stores::{Holders, Order, Store, can_await_return, repair};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::v1::{Copy, ListCopiesReq};
@@ -20,21 +20,23 @@ const EVERY: Duration = Duration::from_secs(5);
 impl FileStore {
     /// Runs leaderless repair until the process ends.
     pub(super) async fn keep_substituting(self: &Arc<Self>) {
-        // The live stores at the last complete pass.
-        let mut done = Vec::new();
+        // The live stores at the last complete pass, and whether it waited for a maintenance.
+        let mut done = None;
         loop {
             sleep(EVERY).await;
             let Some((stores, replicas, width)) = self.cluster_view.leaderless_view() else {
-                done.clear();
+                done = None;
                 continue;
             };
-            if stores == done {
+            let is_deferred = self.cluster_view.defers_repair();
+            let state = Some((stores.clone(), is_deferred));
+            if state == done {
                 continue;
             }
-            match self.look_after(&stores, replicas, width).await {
+            match self.look_after(&stores, replicas, width, is_deferred).await {
                 Ok(made) => {
                     tracing::info!(made, "created replicas without a leader");
-                    done = stores;
+                    done = state;
                 }
                 Err(error) => tracing::info!(%error, "cannot create replicas without a leader"),
             }
@@ -47,6 +49,7 @@ impl FileStore {
         stores: &[Store],
         replicas: usize,
         width: u32,
+        is_deferred: bool,
     ) -> Result<usize> {
         let (mut pages, mut made) = (self.pages(), 0);
         while let Some(page) = pages.recv().await {
@@ -64,7 +67,8 @@ impl FileStore {
             }
             for (name, holders) in things {
                 let key = Name::parse(&name)?.key(width);
-                for order in repair(stores, key, &holders, replicas, true).orders {
+                let waits = is_deferred && can_await_return(stores, &holders, replicas);
+                for order in repair(stores, key, &holders, replicas, !waits).orders {
                     // Only the store chosen as the source acts.
                     if matches!(&order, Order::Copy { from, .. } if *from == self.address) {
                         if self.cluster_view.leaderless_view().is_none() {

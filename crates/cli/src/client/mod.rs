@@ -318,12 +318,15 @@ impl Client {
     pub async fn drain(&self, store: &str, undo: bool) -> Result<()> {
         let request = DrainReq { store: store.into(), undo };
         let reply = self.names.clone().drain(request).await.map_err(admin_failure)?;
-        let done = reply.into_inner().into_result();
-        done.map(drop).map_err(|error| match error.code {
-            Code::NotFound => Failure::new(store, "no file store has this address")
-                .hint("`dfs stores` lists the addresses"),
-            _ => Failure::of_server(store, &error),
-        })
+        reply.into_inner().into_result().map(drop).map_err(|error| store_failure(store, &error))
+    }
+
+    /// Puts a store into maintenance for a time or, with `None`, ends its maintenance.
+    pub async fn set_maintenance(&self, store: &str, time: Option<Duration>) -> Result<()> {
+        let duration_ms = time.unwrap_or_default().as_millis() as u64;
+        let request = SetMaintenanceReq { store: store.into(), duration_ms, undo: time.is_none() };
+        let reply = self.names.clone().set_maintenance(request).await.map_err(admin_failure)?;
+        reply.into_inner().into_result().map(drop).map_err(|error| store_failure(store, &error))
     }
 
     /// Returns the cumulative traffic counters of each client.
@@ -424,6 +427,15 @@ fn path_of(node: Node) -> dfs_core::Result<Vec<u8>> {
         return Err(FsError::new(Code::Invalid, "the server sent an invalid path"));
     }
     Ok(path)
+}
+
+fn store_failure(store: &str, error: &FsError) -> Failure {
+    match error.code {
+        Code::NotFound => Failure::new(store, "no file store has this address")
+            .hint("`dfs stores` lists the addresses"),
+        Code::Busy => Failure::new(store, &error.message).hint("`dfs stores` shows the progress"),
+        _ => Failure::of_server(store, error),
+    }
 }
 
 fn admin_failure(status: tonic::Status) -> Failure {

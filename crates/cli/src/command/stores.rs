@@ -5,8 +5,11 @@ use crate::failure::Result;
 use crate::output::{Align, Output, Table};
 use crate::{row, text};
 use clap::{Args, Subcommand};
+use dfs_core::stores::MAINTENANCE_MAX;
+use dfs_core::time::Timestamp;
 use dfs_proto::json;
-use dfs_proto::v1::StoresRep;
+use dfs_proto::v1::{RebalanceProgress, StoresRep};
+use std::time::Duration;
 
 /// `dfs stores`
 #[derive(Debug, Args)]
@@ -27,14 +30,40 @@ enum Action {
         #[arg(long)]
         undo: bool,
     },
+    /// Let a store be down for a limited time without recreating its replicas elsewhere
+    Maintenance {
+        /// HOST:PORT of the store
+        store: String,
+        /// End the maintenance after this time, such as 90s, 10m or 2h; at most 24h
+        #[arg(long = "for", value_name = "TIME", default_value = "30m", value_parser = downtime)]
+        time: Duration,
+        /// End the maintenance now
+        #[arg(long, conflicts_with = "time")]
+        undo: bool,
+    },
 }
 
-/// Lists the stores, or drains one.
+fn downtime(typed: &str) -> std::result::Result<Duration, String> {
+    let time = dfs_core::time::parse_duration(typed, &["s", "m", "min", "h"]);
+    let time = time.filter(|time| !time.is_zero() && *time <= MAINTENANCE_MAX);
+    time.ok_or_else(|| "expected a time from 1s to 24h, such as 10m".into())
+}
+
+/// Lists the stores, drains one, or sets its maintenance.
 pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     if let Some(Action::Drain { store, undo }) = &args.action {
         client.drain(store, *undo).await?;
         if let Some(warning) = client.stores().await.ok().as_ref().and_then(shortage) {
             eprintln!("dfs: warning: {warning}");
+        }
+        return Ok(());
+    }
+    if let Some(Action::Maintenance { store, time, undo }) = &args.action {
+        client.set_maintenance(store, (!undo).then_some(*time)).await?;
+        if !undo && client.stores().await.is_ok_and(|stores| stores.replicas == 1) {
+            eprintln!(
+                "dfs: warning: with one replica, the data of a store is unavailable while it is down"
+            );
         }
         return Ok(());
     }
@@ -47,7 +76,7 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     let mut rows = vec![row!["STATE", "COPIES", "STORED", "FREE", "GROUP", "STORE"]];
     for store in &stores.stores {
         rows.push(row![
-            json::store_state(store),
+            json::store_state_in(&stores, store),
             store.copies.to_string(),
             text::size(store.stored_bytes),
             text::size(store.free_bytes),
@@ -66,7 +95,36 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
             stores.replicas
         ))?,
     }
+    for window in &stores.maintenance {
+        let is_up = stores.stores.iter().any(|store| store.address == window.store);
+        let (store, state) =
+            (text::safe(window.store.as_bytes()), if is_up { "up" } else { "down" });
+        let until = text::minute(Timestamp { seconds: window.until_s, ..Timestamp::default() });
+        out.line(&format!("{store} is in maintenance until {until}, and is {state}"))?;
+    }
+    if stores.maintenance_overridden {
+        out.line(
+            "another store has failed, so replicas are recreated in spite of the maintenance",
+        )?;
+    }
+    if let Some(line) = stores.rebalance.as_ref().and_then(rebalancing) {
+        out.line(&line)?;
+    }
     out.flush()
+}
+
+/// The progress of rebalancing, if there is any to report.
+fn rebalancing(progress: &RebalanceProgress) -> Option<String> {
+    let [moved, left, rate] =
+        [progress.moved_bytes, progress.remaining_bytes, progress.rate_bytes].map(text::size);
+    if !progress.active {
+        return (progress.moved_bytes > 0).then(|| format!("rebalancing finished: {moved} moved"));
+    }
+    let state = match progress.paused.as_str() {
+        "" => format!("at up to {rate}/s"),
+        why => format!("paused ({})", text::safe(why.as_bytes())),
+    };
+    Some(format!("rebalancing {state}: {moved} moved, about {left} left"))
 }
 
 /// A warning if drains leave fewer stores than replicas.
@@ -93,4 +151,23 @@ fn drain_warns_only_if_too_few_stores_remain() {
     assert_eq!((warning(&[true, false, false]), warning(&[false])), (None, None));
     assert!(warning(&[true, false]).unwrap().contains("fewer replicas"));
     assert!(warning(&[true, true]).unwrap().contains("cannot be written"));
+}
+
+#[test]
+fn rebalancing_is_shown_while_it_runs_and_after_it_has_moved_data() {
+    let mut progress = RebalanceProgress { rate_bytes: 32 << 20, ..Default::default() };
+    assert_eq!(rebalancing(&progress), None);
+    (progress.moved_bytes, progress.remaining_bytes) = (3 << 20, 5 << 30);
+    assert_eq!(rebalancing(&progress).unwrap(), "rebalancing finished: 3.0 MiB moved");
+    progress.active = true;
+    let running = "rebalancing at up to 32.0 MiB/s: 3.0 MiB moved, about 5.0 GiB left";
+    assert_eq!(rebalancing(&progress).unwrap(), running);
+    progress.paused = "a reason".into();
+    assert!(rebalancing(&progress).unwrap().starts_with("rebalancing paused (a reason): 3.0"));
+}
+
+#[test]
+fn maintenance_time_needs_a_unit_and_is_bounded() {
+    assert_eq!(downtime("10m"), Ok(Duration::from_secs(600)));
+    assert!(["", "30", "0s", "25h", "1d"].into_iter().all(|typed| downtime(typed).is_err()));
 }

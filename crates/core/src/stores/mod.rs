@@ -4,9 +4,11 @@
 //! Placement is a pure function of the object name and the member list, and records merge by taking
 //! the maximum. Name servers and stores therefore reach the same decisions from the same facts.
 
+mod balance;
 mod capability;
 mod clock;
 mod digest;
+mod maintenance;
 mod members;
 mod placement;
 mod record;
@@ -15,9 +17,11 @@ mod stripes;
 #[cfg(test)]
 mod tests;
 
+pub use balance::{Balance, Load, Move};
 pub use capability::{Capability, Right, to_create, to_read};
 pub use clock::{Allocation, Clock, TICK};
 pub use digest::{Digest, part_of};
+pub use maintenance::{MAINTENANCE_MAX, Maintenance, can_await_return};
 pub use members::{MEMBER_TIMEOUT, MemberReport, Members};
 pub use placement::{Key, Store, key_of, missing, ranked};
 pub use record::{Holders, ReplicaRecord, later, merged, newest};

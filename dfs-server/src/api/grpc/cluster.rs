@@ -11,6 +11,7 @@ use dfs_proto::convert::{identity_from, ino_from, object_from};
 use dfs_proto::status::to_error;
 use dfs_proto::v1::name_server_server::NameServer;
 use dfs_proto::v1::*;
+use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -172,5 +173,15 @@ impl NameServer for Services {
             Ok(DrainRep::default())
         };
         self.answer("store_drain", NOBODY, work).await
+    }
+
+    async fn set_maintenance(&self, req: Request<SetMaintenanceReq>) -> Answer<SetMaintenanceRep> {
+        let SetMaintenanceReq { store, duration_ms, undo } = req.into_inner();
+        let work = async {
+            let duration = (!undo).then(|| Duration::from_millis(duration_ms));
+            self.cluster()?.cluster.set_maintenance(&store, duration).await?;
+            Ok(SetMaintenanceRep::default())
+        };
+        self.answer("store_maintenance", NOBODY, work).await
     }
 }

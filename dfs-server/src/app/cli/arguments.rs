@@ -109,6 +109,9 @@ struct ClusterArguments {
     /// Accept writes only while this many file stores are up and have space [default: 1]
     #[arg(long, value_name = "N")]
     min_write_replicas: Option<String>,
+    /// Move at most this much data per second to emptier file stores; 0: none [default: 32M]
+    #[arg(long, value_name = "SIZE")]
+    rebalance_rate: Option<String>,
     /// Stripe each file over this many replica sets [default: 1]
     #[arg(long, value_name = "N")]
     stripe_width: Option<String>,
@@ -283,6 +286,7 @@ impl ClusterArguments {
             ("num-file-servers", self.num_file_servers),
             ("replicas", self.replicas),
             ("min-write-replicas", self.min_write_replicas),
+            ("rebalance-rate", self.rebalance_rate),
             ("stripe-width", self.stripe_width),
             ("stripe-unit", self.stripe_unit),
             ("host-group", self.host_group),

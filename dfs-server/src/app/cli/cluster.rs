@@ -37,7 +37,7 @@ pub struct Cluster {
 }
 
 /// The options that [`Cluster::set`] knows.
-const NAMES: [&str; 11] = [
+const NAMES: [&str; 12] = [
     "advertise",
     "role",
     "name-server",
@@ -46,6 +46,7 @@ const NAMES: [&str; 11] = [
     "num-file-servers",
     "replicas",
     "min-write-replicas",
+    "rebalance-rate",
     "stripe-width",
     "stripe-unit",
     "host-group",
@@ -80,6 +81,7 @@ impl Cluster {
             "num-file-servers" => self.plan.stores = count()?,
             "replicas" => self.plan.replicas = count()?,
             "min-write-replicas" => self.plan.min_write_replicas = count()?,
+            "rebalance-rate" => self.plan.rebalance_rate = rate(value)?,
             "stripe-width" => self.plan.stripes.width = width(count()?)?,
             "stripe-unit" => self.plan.stripes.unit = unit(value)?,
             _ => self.group = value.to_owned(),
@@ -164,6 +166,11 @@ fn unit(value: &str) -> Result<u64, String> {
     })
 }
 
+fn rate(value: &str) -> Result<u64, String> {
+    let bytes = dfs_core::size::parse(value).filter(|bytes| *bytes == 0 || *bytes >= 64 << 10);
+    bytes.ok_or_else(|| format!("--rebalance-rate is 0 or a size of at least 64K, not '{value}'"))
+}
+
 fn role(value: &str) -> Result<Role, String> {
     match value {
         "all" => Ok(Role::All),
@@ -205,6 +212,8 @@ fn cluster_options_are_validated() {
         ("advertise a:0", "wrong port"),
         ("role both", "all, name or store"),
         ("replicas 0", "a number from 1 to 10000"),
+        ("rebalance-rate 32", "at least 64K"),
+        ("rebalance-rate fast", "not 'fast'"),
         ("stripe-width 2", "more than --num-file-servers 1"),
         ("num-file-servers 3000 stripe-width 3000", "at most 2048"),
         ("stripe-unit 6M", "a multiple of 4M"),

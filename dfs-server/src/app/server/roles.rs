@@ -275,6 +275,7 @@ pub async fn sharing(
     if cluster.is_shared() {
         tokio::spawn(cluster.clone().keep());
         tokio::spawn(cluster.clone().keep_records());
+        tokio::spawn(cluster.clone().keep_balanced());
     }
     Ok(Some(ClusterState { cluster, keeper: own, lead }))
 }

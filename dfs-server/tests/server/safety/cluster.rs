@@ -6,21 +6,21 @@ use std::fs;
 
 const FILES: [&str; 3] = ["a", "b", "c"];
 
-fn store(dir: &Path, name: &str, names: &Server) -> Server {
+pub(super) fn store(dir: &Path, name: &str, names: &Server) -> Server {
     start(dir, name, &["--role", "store", "--name-server", &names.address])
 }
 
-async fn registered(names: &Server) -> Vec<String> {
+pub(super) async fn registered(names: &Server) -> Vec<String> {
     let Ok(reply) = names.names().stores(StoresReq {}).await else { return Vec::new() };
     reply.into_inner().stores.into_iter().map(|store| store.address).collect()
 }
 
-async fn until_registered(names: &Server, count: usize) {
+pub(super) async fn until_registered(names: &Server, count: usize) {
     until("the stores register", async || (registered(names).await.len() == count).then_some(()))
         .await;
 }
 
-async fn until_logged(server: &Server, text: &str) {
+pub(super) async fn until_logged(server: &Server, text: &str) {
     until(text, async || server.log().contains(text).then_some(())).await;
 }
 

@@ -1,6 +1,7 @@
 //! Operator mistakes on real processes: nothing is deleted without evidence (`docs/admin/safety.md`).
 
 mod cluster;
+mod growth;
 mod single;
 
 use crate::cluster::site::{Server, until};

@@ -161,6 +161,7 @@ fn regression_read_only_operator_changes_nothing_at_the_stores() {
             ("DoDelete", wire::bytes(DoDeleteReq { path: "/mine/file".into() })),
             ("DoCreate", wire::bytes(DoCreateReq { path: "/new".into() })),
             ("Drain", wire::bytes(DrainReq { store: site.address.clone(), undo: false })),
+            ("SetMaintenance", Vec::new()),
         ] {
             let method = methods().into_iter().find(|method| method.name() == name).unwrap();
             let said = wire.call(&method, request).await;

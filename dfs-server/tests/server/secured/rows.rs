@@ -155,6 +155,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         | "NameServer.HeartBeat"
         | "NameServer.AddFileOrTombstone"
         | "NameServer.Drain"
+        | "NameServer.SetMaintenance"
         | "Auth.Records"
         | "FileStore.Delete"
         | "FileStore.ListFilesAndTombstones"
