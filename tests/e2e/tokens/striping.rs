@@ -75,20 +75,20 @@ fn regression_c_library_stripes_for_a_mapped_user_and_for_the_owner() {
         let line = administer(names.data(), "invite a --host --root");
         let mount = w.mount_builder(&names, "a").option(format!("invite={line}")).start();
         fs::set_permissions(mount.path(), Permissions::from_mode(0o777)).unwrap();
-        let as_user = |program: &Path, identities: &str| {
+        let as_user = |program: &Path| {
             let mut command = command(w, program, &names);
-            command.env("DFS_IDENTITIES", w.dir().join(identities));
+            command.env("DFS_IDENTITIES", w.dir().join("user"));
             command
         };
         let line = administer(names.data(), "invite user --as daemon");
-        run(as_user(&programs::ours("dfs"), "user"), &["login", &line]);
+        run(as_user(&programs::ours("dfs")), &["login", &line]);
         demand_striped("with authentication", &names, &stores, || {
-            run(as_user(&program, "user"), &["stripe"]);
+            run(as_user(&program), &["stripe"]);
         });
         assert_ne!(fs::metadata(mount.at("striped")).unwrap().uid(), 0);
         fs::remove_file(mount.at("striped")).unwrap();
         // The owner of the data directory needs no login, and has no certificate for the stores.
-        run(as_user(&program, "none"), &["stripe"]);
+        run(command(w, &program, &names), &["stripe"]);
     });
 }
 

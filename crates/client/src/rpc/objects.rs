@@ -51,12 +51,14 @@ impl Rpc {
     /// The name server's current list of file stores; empty if it stores all objects itself.
     /// Errors: `Unavailable`.
     pub async fn file_stores(&self) -> Result<v1::StoresRep> {
-        // A client without a certificate has no access to the stores, but its files are striped.
         // Every server that grants tokens knows the request.
-        match self.has_stores() || self.session.has_tokens() {
-            true => self.stores.now(self.channels.names()).await,
-            false => Ok(v1::StoresRep::default()),
+        if !self.has_stores() && !self.session.has_tokens() {
+            return Ok(v1::StoresRep::default());
         }
+        // A client without a certificate has no access to the stores, but its files are striped.
+        let known = self.stores.now(self.channels.names()).await?;
+        let is_single = !self.has_stores() && known.stores.is_empty();
+        Ok(if is_single { v1::StoresRep::default() } else { known })
     }
 
     /// The striping over file stores; `None` if there are none or the request fails.
