@@ -93,6 +93,7 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
     let cluster = Cluster::lead(server.clone(), replicas, address(&name), peers()).await?;
     tokio::spawn(cluster.clone().keep());
     tokio::spawn(cluster.clone().keep_records());
+    tokio::spawn(cluster.clone().keep_balanced());
     let storage = storage(&server, Some(&cluster));
     let collector = Collector::new(server.clone(), storage, Some(witnesses), QUARANTINE_RETENTION);
     server::serve(server, collector, Some(ClusterState { cluster, keeper: None, lead: Some(lead) }))
